@@ -15,7 +15,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// version1 has the highest number of each message's fields, and of each enum's values, in version 1 (commit 0e9a1ae).
+// version1 has the highest number of each message's fields, and of each enum's values, in 0.1.0.
 // Every lower number is in use there. Nodes of that version ignore all other fields.
 var version1 = map[protoreflect.Name]int32{
 	"Listener": 5, "Certificate": 2, "Route": 21, "FieldMatch": 4, "RateLimit": 6, "Field": 2, "FieldEdits": 3,
@@ -73,7 +73,7 @@ type knownMessage struct {
 
 type knownField struct {
 	name    protoreflect.Name
-	option  string           // empty: version 1 has the field
+	option  string           // empty: 0.1.0 has the field
 	values  map[int32]string // the option of each value of an enum, or empty; nil: no enum
 	message *knownMessage    // nil: no message
 }
@@ -168,11 +168,11 @@ func keysBelow(section string) func(protoreflect.FieldDescriptor) string {
 	}
 }
 
-// NewerOptions returns the options of this version that version 1 does not have, sorted. Their names are config keys,
+// NewerOptions returns the options of this version that 0.1.0 does not have, sorted. Their names are config keys,
 // such as "server.timeouts.keep_alive"; those of a route have no prefix.
 func NewerOptions() []string { return known().options }
 
-// AddNewerOptions adds the options that an encoded resource uses, and that version 1 does not have, to used.
+// AddNewerOptions adds the options that an encoded resource uses, and that 0.1.0 does not have, to used.
 func AddNewerOptions(used map[string]bool, kind Kind, body []byte) {
 	if m := known().messages[kind]; m != nil {
 		_ = m.check(body, func(option string) { used[option] = true }) // a resource of this version has only known fields

@@ -42,7 +42,7 @@ func TestVersion1IsTheReleasedSchema(t *testing.T) {
 		found[protoreflect.Name(m[2])] = int32(highest)
 	}
 	if !maps.Equal(found, version1) {
-		t.Errorf("version 1 has %v", found)
+		t.Errorf("0.1.0 has %v", found)
 	}
 }
 

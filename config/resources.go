@@ -17,7 +17,7 @@ const (
 	KindCertificate Kind = "certificate"
 	KindRoute       Kind = "route"
 	KindPool        Kind = "pool"
-	// KindOption is an option that the bundle uses and that version 1 does not have; see [NewerOptions]. Its body is empty.
+	// KindOption is an option that the bundle uses and that 0.1.0 does not have; see [NewerOptions]. Its body is empty.
 	KindOption Kind = "option"
 	// KindFile is a file that routes refer to by its name, the SHA-256 of its content in hexadecimal. Its body is the normalized text, not a message.
 	KindFile Kind = "file"

@@ -108,7 +108,7 @@ func TestStoredFilesOfADocumentWithRestrictions(t *testing.T) {
 	}
 }
 
-// Version 1 applied such documents without the restriction. Applied again, they have it.
+// Version 0.1.0 applied such documents without the restriction. Applied again, they have it.
 func TestRestrictionsOfDocumentsThatVersion1Applied(t *testing.T) {
 	for _, document := range []string{
 		extension("security", "{ip_filtering: {whitelist: [10.0.0.0/8]}}"),
@@ -126,7 +126,7 @@ func TestRestrictionsOfDocumentsThatVersion1Applied(t *testing.T) {
 			r.Auth, r.Ip, r.RateLimit = nil, nil, nil
 		}
 		if missing := MissingRestrictions([]byte(document), served); len(missing) == 0 || strings.Contains(joined(missing), "hunter2") {
-			t.Errorf("%s: applied by version 1, it lacks %q", document, joined(missing))
+			t.Errorf("%s: applied by 0.1.0, it lacks %q", document, joined(missing))
 		}
 	}
 }
@@ -137,7 +137,7 @@ func TestMissingRestrictionsAreThoseOfEachRoute(t *testing.T) {
 	const filtered = "extensions: [{type: security, config: {ip_filtering: {whitelist: [10.0.0.0/8]}}}]"
 	for _, c := range []struct {
 		routes, settings string
-		missing          bool // from the routes as version 1 made them, without the settings
+		missing          bool // from the routes as 0.1.0 made them, without the settings
 	}{
 		{"[{path: /a, rate_limit: {requests: 1}}, {path: /b}]", limited, true},
 		{"[{path: /a, rate_limit: {requests: 1}}, {path: /b, rate_limit: off}]", limited, false},

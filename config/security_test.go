@@ -111,7 +111,7 @@ func TestCORSOfPyServe(t *testing.T) {
 	}
 }
 
-// Version 1 ignored these settings with a warning, and a node that runs alone reads its file again after an upgrade.
+// Version 0.1.0 ignored these settings with a warning, and a node that runs alone reads its file again after an upgrade.
 func TestActiveDocumentWithMistakesInSecurity(t *testing.T) {
 	for _, config := range []string{
 		"{cors: {origins: ['*'], credentials: true}}", "{cors: {enabled: true}}", "{cors: {origins: a, allow: b}}", "{security_headers: {headers: {Date: x, X-A: b}}}",

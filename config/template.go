@@ -39,7 +39,7 @@ var variableNames = map[string]Variable{
 	"scheme": VariableScheme, "method": VariableMethod, "request_id": VariableRequestID,
 }
 
-// isFirst reports whether version 1 has the variable. A group can have the name of any other one, and is then meant.
+// isFirst reports whether 0.1.0 has the variable. A group can have the name of any other one, and is then meant.
 func (v Variable) isFirst() bool { return v < VariableGroup }
 
 // TemplatePart is either literal text or a variable.

@@ -187,7 +187,7 @@ func (a *announcer) endpointsOf(others []store.Server) map[string]string {
 }
 
 // memberEndpoint returns the address that a control has announced in gossip. A control cannot announce it while the
-// cluster has a member of the first release: then it is probably at its gossip host.
+// cluster has a member of 0.1.0: then it is probably at its gossip host.
 func memberEndpoint(member Member, last store.Server) string {
 	host, _, err := net.SplitHostPort(member.Address)
 	_, port, errLast := net.SplitHostPort(last.Endpoint)

@@ -139,7 +139,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 }
 
 // controlRevocation is the name of the revocation of a removed control, which cannot be the name of a context. Controls of
-// commit 0e9a1ae store this revocation, too, and have no use for it.
+// 0.1.0 store this revocation, too, and have no use for it.
 func controlRevocation(name string) string { return "control:" + name }
 
 func (m *Membership) revokeCertificate(ctx context.Context, name string) error {

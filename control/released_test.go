@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// TestOpensTheDataOfTheRelease opens the data directory of a control of commit 0e9a1ae. TestReleasedData in e2e made it.
+// TestOpensTheDataOfTheRelease opens the data directory of a control of 0.1.0. TestReleasedData in e2e made it.
 func TestOpensTheDataOfTheRelease(t *testing.T) {
 	dir := t.TempDir()
 	if out, err := exec.Command("tar", "-xzf", "testdata/released.tar.gz", "-C", dir).CombinedOutput(); err != nil {

@@ -71,7 +71,7 @@ func (r *Replicas) promoteFollowers(ctx context.Context) {
 	}
 }
 
-// recordVersion corrects the record of a follower that was upgraded or went back. A control of commit 0e9a1ae neither
+// recordVersion corrects the record of a follower that was upgraded or went back. A control of 0.1.0 neither
 // reports its version nor keeps those of the others in its snapshots.
 func (r *Replicas) recordVersion(ctx context.Context, f fleet.Follower) {
 	server, ok := r.store.Server(f.ID)

@@ -113,7 +113,7 @@ func (r *Revisions) resources(revision *store.Snapshot) (*config.Resources, erro
 	return decoded, nil
 }
 
-// checkRestrictions logs if the active revision lacks restrictions of access that its document asks for. Version 1 stored such
+// checkRestrictions logs if the active revision lacks restrictions of access that its document asks for. Version 0.1.0 stored such
 // documents, and so only the revision at the start can be one.
 func (r *Revisions) checkRestrictions(logger *slog.Logger) {
 	active := r.store.Active()
@@ -204,7 +204,7 @@ var changeActions = map[config.Action]operatorv1.ChangeAction{
 	config.Removed: operatorv1.ChangeAction_CHANGE_ACTION_REMOVED,
 }
 
-// activeHasNewerOptions reports whether the active revision needs options that version 1 does not have.
+// activeHasNewerOptions reports whether the active revision needs options that 0.1.0 does not have.
 func (r *Revisions) activeHasNewerOptions() bool {
 	active := r.store.Active()
 	return active != nil && active.Bundle.MissingOptions(nil) != nil

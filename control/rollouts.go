@@ -114,7 +114,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 	return r.rollOut(ctx, nextRevision{resources, encoded, document.Data, author, o.GetMessage(), false, request}, o, emit)
 }
 
-// releasedControls returns the names of the connected controls that run commit 0e9a1ae, which knows neither newer options nor secrets.
+// releasedControls returns the names of the connected controls that run 0.1.0, which knows neither newer options nor secrets.
 func (r *Rollouts) releasedControls() (names []string) {
 	for _, f := range r.fleet.Followers() {
 		if server, ok := r.store.Server(f.ID); ok && f.CommandVersion == 0 {

@@ -248,7 +248,7 @@ func TestProblemsAreValidUTF8(t *testing.T) {
 	}
 }
 
-// Version 1 stored documents whose restrictions nodes did not support, with a warning.
+// Version 0.1.0 stored documents whose restrictions nodes did not support, with a warning.
 func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	join(t, c, &fleettest.Node{Name: "n1"})

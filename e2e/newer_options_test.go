@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// withNewerOption returns a document with one route, which has an option that version 1 ignores.
+// withNewerOption returns a document with one route, which has an option that 0.1.0 ignores.
 func withNewerOption(path string, port int) string {
 	return strings.Replace(route(path, port), "}", ", rewrite_redirects: false}", 1)
 }
@@ -53,7 +53,7 @@ func TestOptionThatAnOlderNodeLacksIsRefused(t *testing.T) {
 	serves("/two", "new", "old")
 }
 
-// TestOlderNodeServesNoStoredNewerOptions starts version 1 with the data directory of a newer node.
+// TestOlderNodeServesNoStoredNewerOptions starts 0.1.0 with the data directory of a newer node.
 func TestOlderNodeServesNoStoredNewerOptions(t *testing.T) {
 	t.Parallel()
 	old := released(t)

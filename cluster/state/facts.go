@@ -64,7 +64,7 @@ type Metadata struct {
 //	135-     only in layout 2: fields, each with its number, its length and its value. Unknown ones are skipped.
 //	the end  signature of 64 bytes over everything before it, see SignedMetadata
 //
-// Metadata of older members ends after 26 bytes, and without a voucher it ends after 34. Members of commit 0e9a1ae reject
+// Metadata of older members ends after 26 bytes, and without a voucher it ends after 34. Members of 0.1.0 reject
 // layout 2, and more than 200 bytes. So a member sends layout 2 only while all others read it.
 const (
 	layoutFixed   = 1

@@ -54,7 +54,7 @@ func TestLargestMetadataFits(t *testing.T) {
 	}
 	b := encodedMetadata(largest)
 	if released := 200; len(b) > released {
-		t.Errorf("the largest metadata of layout 1 has %d bytes, more than the %d that the first release reads", len(b), released)
+		t.Errorf("the largest metadata of layout 1 has %d bytes, more than the %d that 0.1.0 reads", len(b), released)
 	}
 	if got, _, err := DecodeMetadata(b); err != nil || !reflect.DeepEqual(got, largest) {
 		t.Errorf("decoded as %+v, %v", got, err)

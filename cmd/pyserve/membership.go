@@ -187,7 +187,7 @@ func (m *membership) servingPeers() []agent.Peer {
 	return out
 }
 
-// controls returns the addresses of the controls in gossip. While the cluster has a member of the first release, controls cannot
+// controls returns the addresses of the controls in gossip. While the cluster has a member of 0.1.0, controls cannot
 // announce theirs. Then they are probably at their gossip host, with a port as in --control.
 func (m *membership) controls() (addresses []string) {
 	c := m.joined()

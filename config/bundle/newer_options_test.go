@@ -39,16 +39,16 @@ func TestDocumentsOfVersion1KeepTheirDigest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const released = "94c64fe0db8c01d4746aa3d6c7f5e47d0828d489b20c214ae3972a65fca54dff" // by the programs of version 1
+	const released = "94c64fe0db8c01d4746aa3d6c7f5e47d0828d489b20c214ae3972a65fca54dff" // by the programs of 0.1.0
 	if digest := encoded(t, string(document)).Digest().String(); digest != released {
-		t.Errorf("the digest is %s, and version 1 has %s", digest, released)
+		t.Errorf("the digest is %s, and 0.1.0 has %s", digest, released)
 	}
 }
 
 func TestNewerOptionsAreResources(t *testing.T) {
 	b := encoded(t, "server: {reverse_proxy: [{path: /, host: b, rewrite_redirects: false, sticky: {same_site: strict}}]}")
 	if got := b.MissingOptions(nil); !slices.Equal(got, []string{"rewrite_redirects", "sticky.same_site"}) {
-		t.Errorf("a node of version 1 misses %q", got)
+		t.Errorf("a node of 0.1.0 misses %q", got)
 	}
 	resources, err := b.Decode()
 	if err != nil {

@@ -152,7 +152,7 @@ func Summary(calls int, outcome string) string {
 	return clip(fmt.Sprintf("%d refused calls, the last one: %s", calls, outcome))
 }
 
-// certificateMark precedes the serial number in What. The number has no field of its own: controls of commit 0e9a1ae would
+// certificateMark precedes the serial number in What. The number has no field of its own: controls of 0.1.0 would
 // drop it, and compute another hash.
 const certificateMark = "[certificate "
 

@@ -336,7 +336,7 @@ func reportOf(n Node) *replicav1.NodeReport {
 	return &replicav1.NodeReport{
 		Name: n.Name, Connected: n.Connected, Left: n.Left, Since: timestamppb.New(n.Since), Version: n.Version,
 		Applied: n.Applied, Refused: n.Refused, Rejected: n.Rejected, Refusals: n.Refusals, Status: n.Status, Ephemeral: n.Ephemeral, Host: n.Host,
-		// For leaders of version 1.
+		// For leaders of 0.1.0.
 		Listen: n.Status.GetListen(), Gossip: n.Status.GetGossipAddress(), Draining: n.Status.GetDraining(),
 		Authority: n.Status.GetAuthority(), Notes: n.Status.GetNotes(), GossipKeys: n.Status.GetGossipKeys(),
 	}
@@ -345,7 +345,7 @@ func reportOf(n Node) *replicav1.NodeReport {
 // receiveStatus replaces the status of a report with a bounded one. From then on, it is shared and never changed.
 func receiveStatus(r *replicav1.NodeReport) {
 	status := r.GetStatus()
-	if status == nil { // from a follower of version 1
+	if status == nil { // from a follower of 0.1.0
 		status = &fleetv1.Status{
 			Listen: r.GetListen(), GossipAddress: r.GetGossip(), Draining: r.GetDraining(),
 			Authority: r.GetAuthority(), Notes: r.GetNotes(), GossipKeys: r.GetGossipKeys(),

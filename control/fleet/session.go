@@ -27,7 +27,7 @@ type session struct {
 	applied       *fleetv1.Release
 	offer         *offer
 	refused       *refusal
-	options       []string // configuration options that the node supports, without those of version 1
+	options       []string // configuration options that the node supports, without those of 0.1.0
 	needsFull     bool     // the last delta did not match: send the full bundle
 	leaving       bool
 	bootID        string

@@ -28,7 +28,7 @@ import (
 
 const maxContext = 1 << 20
 
-// contextVersion is the format of the context file. Programs of commit 0e9a1ae reject every key that they do not know, so only
+// contextVersion is the format of the context file. Programs of 0.1.0 reject every key that they do not know, so only
 // a later format may have the key "version".
 const contextVersion = 1
 

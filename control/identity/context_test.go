@@ -283,5 +283,5 @@ func TestFilesOfALaterFormatAreNamedAsSuch(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "identity", versionFile)); err != nil {
 		t.Fatal(err)
 	}
-	open(t, dir) // as of the first release
+	open(t, dir) // as of 0.1.0
 }

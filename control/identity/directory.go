@@ -26,7 +26,7 @@ import (
 const (
 	caFile      = "ca.crt"
 	clusterFile = "cluster-id"
-	// versionFile has the version of the other files' formats. Directories of commit 0e9a1ae have none, which means 1.
+	// versionFile has the version of the other files' formats. Directories of 0.1.0 have none, which means 1.
 	versionFile = "version"
 
 	directoryVersion = 1

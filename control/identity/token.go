@@ -74,7 +74,7 @@ func (a *Authority) NewToken(kind TokenKind) (string, TokenRecord, error) {
 	return a.newToken(kind, "")
 }
 
-// replacesSuffix ends the id of a token that can replace nodes. It is part of the id because controls of commit 0e9a1ae would
+// replacesSuffix ends the id of a token that can replace nodes. It is part of the id because controls of 0.1.0 would
 // drop a field of the stored record that they do not know.
 const replacesSuffix = "-replace"
 

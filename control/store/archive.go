@@ -139,7 +139,7 @@ func (v *version) heapBytes() int {
 }
 
 // loadArchivedBodies adds the referenced bodies that only past versions hold to brought. Commands written by the
-// version of commit 0e9a1ae omit them.
+// version of 0.1.0 omit them.
 func (s *state) loadArchivedBodies(references []*storev1.ResourceReference, brought map[sum][]byte) error {
 	missing := map[sum]bool{}
 	for _, r := range references {

@@ -141,7 +141,7 @@ func TestRevisionStaysInMemoryIfItCannotBeArchived(t *testing.T) {
 	checkLarge(t, s, "one", "two", "three")
 }
 
-// Commands written by the version of commit 0e9a1ae omit bodies that old revisions hold.
+// Commands written by 0.1.0 omit bodies that old revisions hold.
 func TestCommandMayReferenceBodiesOfOldRevisions(t *testing.T) {
 	m := newMachine(testSeal, t.TempDir())
 	apply := func(index uint64, c *storev1.Command) any {
@@ -194,7 +194,7 @@ func TestMemoryDoesNotGrowWithOldRevisions(t *testing.T) {
 	}
 }
 
-// The test data was written by the version of commit 0e9a1ae: four revisions, the third a rollback to the first, and a
+// The test data was written by 0.1.0: four revisions, the third a rollback to the first, and a
 // backup of the first two.
 func TestDataOfTheFirstReleaseIsRead(t *testing.T) {
 	const from = "testdata/0e9a1ae"

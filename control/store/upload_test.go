@@ -244,7 +244,7 @@ func TestControlJoinsDuringAnUpload(t *testing.T) {
 // TestUploadsWaitForTheLastUpgrade also checks that the cluster version does not fall after the first upload.
 func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 	c := newTrio(t, "c1", "c2", "c3")
-	c.reportVersions("c1", "c2") // c3 is of commit 0e9a1ae
+	c.reportVersions("c1", "c2") // c3 is of 0.1.0
 	c.commit(map[string]string{"a": largeBody("one")}, "one")
 	leader := c.leader()
 	if got := partsInLog(t, leader); got != 0 || leader.ClusterVersion() >= uploadVersion {

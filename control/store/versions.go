@@ -13,7 +13,7 @@ import (
 // CommandVersion is the highest version of commands that this program reads.
 const CommandVersion = 8
 
-// releasedVersion is what the controls of commit 0e9a1ae read. They do not report a version.
+// releasedVersion is what the controls of 0.1.0 read. They do not report a version.
 const releasedVersion = 4
 
 // rolloutVersion is the first version that has rollouts in waves. An earlier leader would ignore their entry, and apply another revision

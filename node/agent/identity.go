@@ -32,7 +32,7 @@ const controlServerName = "control.pyserve.internal"
 
 const identityFile = "identity.json"
 
-// identityVersion is the format of the identity file. Programs of commit 0e9a1ae reject every key that they do not know, the
+// identityVersion is the format of the identity file. Programs of 0.1.0 reject every key that they do not know, the
 // version included. So new fields need a file of their own while a downgrade to that version must be possible.
 const identityVersion = 1
 

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// testdata/released is the data directory of a node of commit 0e9a1ae, which served revision 1 and then 2. Its cluster no longer
+// testdata/released is the data directory of a node of 0.1.0, which served revision 1 and then 2. Its cluster no longer
 // exists.
 func TestNodeServesFromADirectoryOfTheRelease(t *testing.T) {
 	dir := t.TempDir()

@@ -17,7 +17,7 @@ import (
 )
 
 // releaseKeysFile has the public keys of the cluster once control has replaced its first one. They are not in the identity file, because
-// programs of commit 0e9a1ae reject unknown keys there. Those programs use the identity's release key alone.
+// programs of 0.1.0 reject unknown keys there. Those programs use the identity's release key alone.
 const releaseKeysFile = "release-keys.json"
 
 const (

@@ -1,4 +1,4 @@
-# Every kind of option that version 1 has.
+# Every kind of option that 0.1.0 has.
 server:
   host: 127.0.0.1
   port: 8080

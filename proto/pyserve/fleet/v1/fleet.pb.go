@@ -1855,7 +1855,7 @@ type Hello struct {
 	Applied *Release `protobuf:"bytes,4,opt,name=applied,proto3" json:"applied,omitempty"`
 	// The release on the node's disk, which it would serve after a restart; unset: none.
 	Stored *Release `protobuf:"bytes,5,opt,name=stored,proto3" json:"stored,omitempty"`
-	// The options that the node supports and version 1 does not have. Control offers no bundle that needs others.
+	// The options that the node supports and 0.1.0 does not have. Control offers no bundle that needs others.
 	Options []string `protobuf:"bytes,40,rep,name=options,proto3" json:"options,omitempty"`
 	// As in Status. Empty: the node has a version that learns a new key only when it renews its certificate.
 	ReleaseKeys []byte `protobuf:"bytes,60,opt,name=release_keys,json=releaseKeys,proto3" json:"release_keys,omitempty"`

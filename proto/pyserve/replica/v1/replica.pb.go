@@ -371,7 +371,7 @@ type NodeReport struct {
 	Silent bool `protobuf:"varint,19,opt,name=silent,proto3" json:"silent,omitempty"`
 	// As in Status.
 	GossipKeys []byte `protobuf:"bytes,21,opt,name=gossip_keys,json=gossipKeys,proto3" json:"gossip_keys,omitempty"`
-	// The node's last Status, without applied and backends. Fields 8 to 10, 13, 17, 18 and 21 repeat it for leaders of version 1.
+	// The node's last Status, without applied and backends. Fields 8 to 10, 13, 17, 18 and 21 repeat it for leaders of 0.1.0.
 	Status *v1.Status `protobuf:"bytes,22,opt,name=status,proto3" json:"status,omitempty"`
 	// As in Hello; unset: the follower has an older version.
 	Ephemeral *bool `protobuf:"varint,100,opt,name=ephemeral,proto3,oneof" json:"ephemeral,omitempty"`

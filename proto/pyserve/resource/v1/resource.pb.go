@@ -536,7 +536,7 @@ func (HealthCheckType) EnumDescriptor() ([]byte, []int) {
 // have additional or https_redirect; the trusted proxies and timeouts of the main one apply to them.
 type Listener struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An IP address or host name; "0.0.0.0" is every IPv4 address. Empty: every address, IPv4 and IPv6, also for nodes of version 1, which need
+	// An IP address or host name; "0.0.0.0" is every IPv4 address. Empty: every address, IPv4 and IPv6, also for nodes of 0.1.0, which need
 	// no IPv6 for it. A node's --listen overrides host and port.
 	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	// 1 to 65535.
