@@ -70,7 +70,7 @@ func (c *cluster) replaceControl(d *daemon, program string) {
 // All are killed rather than stopped.
 func TestControlsOfThreeVersions(t *testing.T) {
 	t.Parallel()
-	old, later := released(t), laterVersion(t)
+	old, later := released(t, "0.1.0"), laterVersion(t)
 	c := &cluster{t: t, dir: t.TempDir(), version: binaries{pyserve: old.pyserve}}
 	c.begin()
 	controls := []*daemon{c.control, c.addControlOf("c2", c.control, old.pyserve), c.addControlOf("c3", c.control, old.pyserve)}

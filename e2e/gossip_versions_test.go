@@ -10,7 +10,7 @@ import (
 // which cannot read it, still lists them.
 func TestGossipWithAReleasedNode(t *testing.T) {
 	t.Parallel()
-	old := released(t)
+	old := released(t, "0.1.0")
 	c := newCluster(t, "n1", "n2")
 	c.mustApply(route("/", newBackend(t, "b").port))
 	n1, n2 := c.node("n1"), c.node("n2")

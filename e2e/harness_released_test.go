@@ -7,39 +7,55 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-)
 
-// releasedCommit is version 1 of everything that users store or write programs against.
-const releasedCommit = "0e9a1ae"
+	"github.com/pyserve/pyserve/e2e/testenv"
+)
 
 // binaries are the paths of both programs.
 type binaries struct{ pyserve, pyservectl string }
 
-// released returns the programs of releasedCommit, built from the repository's history. It skips the test in a copy
-// of the source without that history.
-func released(t *testing.T) binaries {
+// releaseBuilds maps a version to a func() (binaries, error) that builds it once.
+var releaseBuilds sync.Map
+
+// released returns the programs of a release, such as "0.1.0", built from the git history.
+func released(t *testing.T, version string) binaries {
 	t.Helper()
-	if err := exec.Command("git", "cat-file", "-e", releasedCommit+"^{commit}").Run(); err != nil {
-		t.Skipf("this copy of the source does not have commit %s", releasedCommit)
-	}
-	programs, err := buildReleased()
+	commit := testenv.Commit(t, version)
+	build, _ := releaseBuilds.LoadOrStore(version, sync.OnceValues(func() (binaries, error) {
+		return buildRelease(version, commit)
+	}))
+	old, err := build.(func() (binaries, error))()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return programs
+	return old
 }
 
-// buildReleased builds into the directory of the programs under test, which TestMain removes.
-var buildReleased = sync.OnceValues(func() (binaries, error) {
-	dir := filepath.Join(filepath.Dir(programs.pyserve), "released")
+// forEachRelease runs test as a parallel subtest for each release.
+func forEachRelease(t *testing.T, test func(t *testing.T, version string, old binaries)) {
+	t.Helper()
+	testenv.Long(t, "builds the releases")
+	for _, r := range testenv.Releases(t) {
+		t.Run(r.Version, func(t *testing.T) {
+			t.Parallel()
+			test(t, r.Version, released(t, r.Version))
+		})
+	}
+}
+
+// buildRelease builds below the directory of the programs under test, which TestMain removes. With -trimpath the build
+// cache does not depend on that temporary directory.
+func buildRelease(version, commit string) (binaries, error) {
+	dir := filepath.Join(filepath.Dir(programs.pyserve), version)
 	source := filepath.Join(dir, "source")
 	if err := os.MkdirAll(source, 0o755); err != nil {
 		return binaries{}, err
 	}
-	script := `git -C "$(git rev-parse --show-toplevel)" archive "$1" | tar -x -C "$2" && cd "$2" && go build -o "$3" ./cmd/pyserve ./cmd/pyservectl`
-	build := exec.Command("sh", "-ec", script, "sh", releasedCommit, source, dir+string(filepath.Separator))
-	if out, err := build.CombinedOutput(); err != nil {
-		return binaries{}, fmt.Errorf("build commit %s: %w\n%s", releasedCommit, err, out)
+	const script = `git -C .. archive "$1" | tar -x -C "$2"
+		cd "$2"
+		go build -trimpath -buildvcs=false -ldflags "-s -X main.version=$4" -o "$3/" ./cmd/pyserve ./cmd/pyservectl`
+	if out, err := exec.Command("sh", "-ec", script, "sh", commit, source, dir, version).CombinedOutput(); err != nil {
+		return binaries{}, fmt.Errorf("build release %s: %w\n%s", version, err, out)
 	}
 	return binaries{filepath.Join(dir, "pyserve"), filepath.Join(dir, "pyservectl")}, nil
-})
+}

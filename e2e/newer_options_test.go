@@ -13,7 +13,7 @@ func withNewerOption(path string, port int) string {
 
 func TestOptionThatAnOlderNodeLacksIsRefused(t *testing.T) {
 	t.Parallel()
-	old := released(t)
+	old := released(t, "0.1.0")
 	c := newCluster(t, "new")
 	b := newBackend(t, "b")
 	n := c.addNode("old")
@@ -56,7 +56,7 @@ func TestOptionThatAnOlderNodeLacksIsRefused(t *testing.T) {
 // TestOlderNodeServesNoStoredNewerOptions starts 0.1.0 with the data directory of a newer node.
 func TestOlderNodeServesNoStoredNewerOptions(t *testing.T) {
 	t.Parallel()
-	old := released(t)
+	old := released(t, "0.1.0")
 	c := newCluster(t, "n")
 	b := newBackend(t, "b")
 	c.mustApply(route("/one", b.port))

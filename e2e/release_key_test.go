@@ -13,7 +13,7 @@ import (
 // is connected, and returns after it.
 func TestReleaseKeyRotation(t *testing.T) {
 	t.Parallel()
-	old := released(t)
+	old := released(t, "0.1.0")
 	c := newCluster(t, "n1", "n2", "away")
 	c1 := c.control
 	controls := []*daemon{c1, c.addControl("c2", c1), c.addControl("c3", c1)}

@@ -20,7 +20,7 @@ var update = flag.Bool("update", false, "make "+releasedData+" again")
 // this version wrote.
 func TestReleasedData(t *testing.T) {
 	t.Parallel()
-	old := released(t)
+	old := released(t, "0.1.0")
 	if *update {
 		makeReleasedData(t, old)
 	}

@@ -11,7 +11,7 @@ import (
 // TestTextFromAFileIsSentAndNotShown uses an older node as well, which serves secrets like any other text.
 func TestTextFromAFileIsSentAndNotShown(t *testing.T) {
 	t.Parallel()
-	old := released(t)
+	old := released(t, "0.1.0")
 	c := newCluster(t, "new")
 	b := newBackend(t, "b")
 	n := c.addNode("old")

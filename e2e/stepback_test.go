@@ -13,7 +13,7 @@ import (
 // released one, or the released one by this.
 func TestNodeChangesBetweenVersions(t *testing.T) {
 	t.Parallel()
-	old := released(t)
+	old := released(t, "0.1.0")
 	c := newCluster(t, "n1")
 	n1, n2 := c.node("n1"), c.addNode("n2")
 	n2.program = old.pyserve

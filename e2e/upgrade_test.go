@@ -115,7 +115,7 @@ func (u *upgrade) replace(t *testing.T, commands []string, b *balancer, daemons 
 // of docs/upgrading.md. No request may fail, and WebSockets end with 1001 only.
 func TestUpgradeAndBack(t *testing.T) {
 	t.Parallel()
-	page, old := upgradingPage(t), released(t)
+	page, old := upgradingPage(t), released(t, "0.1.0")
 	u := &upgrade{cluster: &cluster{t: t, dir: t.TempDir()}, packages: old}
 	for _, machine := range []string{"control", "c2", "c3", "n1", "n2", "n3"} {
 		if err := os.MkdirAll(u.bin(machine), 0o755); err != nil {

@@ -10,7 +10,7 @@ import (
 // pyservectl of either version operates.
 func TestVersionsWorkTogether(t *testing.T) {
 	t.Parallel()
-	versions := map[string]binaries{"released": released(t), "new": programs}
+	versions := map[string]binaries{"released": released(t, "0.1.0"), "new": programs}
 	for name, other := range map[string]string{"released": "new", "new": "released"} {
 		t.Run(name+" control first", func(t *testing.T) {
 			t.Parallel()

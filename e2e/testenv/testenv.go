@@ -1,0 +1,58 @@
+// Package testenv decides which tests run: it knows the two test tiers, the external tools and the released versions.
+//
+// "make test" runs with -short and needs only Go. "make test-all" also runs the tests that call [Long]. Such a test is
+// skipped on a machine that lacks something it needs, but fails if CI=true.
+package testenv
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"testing"
+)
+
+// Long skips the test in the short tier. The reason says what makes it long.
+func Long(t testing.TB, reason string) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("in make test-all: " + reason)
+	}
+}
+
+// SkipIfRace skips a test that the race detector would distort. Both tiers also run without the detector.
+func SkipIfRace(t testing.TB, reason string) {
+	t.Helper()
+	if Race {
+		t.Skip("runs without the race detector: " + reason)
+	}
+}
+
+// Unavailable skips the test because the machine lacks something. In the long tier with CI=true, the test fails instead.
+func Unavailable(t testing.TB, format string, args ...any) {
+	t.Helper()
+	reason := fmt.Sprintf(format, args...)
+	if os.Getenv("CI") == "true" && !testing.Short() {
+		t.Fatalf("%s (CI=true does not allow skipping this test)", reason)
+	}
+	t.Skip(reason)
+}
+
+// Tool returns the path of an external program, and moves the test to the long tier.
+func Tool(t testing.TB, name string) string {
+	t.Helper()
+	Long(t, "needs "+name)
+	path, err := exec.LookPath(name)
+	if err != nil {
+		Unavailable(t, "%s is not installed; .ci/install installs it on Debian", name)
+	}
+	return path
+}
+
+// Root skips the test unless it runs as root, and moves it to the long tier.
+func Root(t testing.TB, purpose string) {
+	t.Helper()
+	Long(t, "needs root "+purpose)
+	if os.Geteuid() != 0 {
+		Unavailable(t, "needs root %s", purpose)
+	}
+}
