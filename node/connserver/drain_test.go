@@ -205,7 +205,7 @@ func TestDrainClosesAllConnectionsAtItsDeadline(t *testing.T) {
 					Wait(t, "the backend receives the request", arrived)
 				}
 				nodetest.Eventually(t, "the connection is counted", func() bool { return p.Server.OpenConnections() == 1 })
-				got := <-drained(p, Short)
+				got := <-drained(p, 20*time.Millisecond)
 				if !errors.Is(got.err, context.DeadlineExceeded) || got.took > 10*time.Second {
 					t.Errorf("Drain returned %v after %v, want a timeout", got.err, got.took)
 				}

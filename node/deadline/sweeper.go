@@ -65,6 +65,7 @@ func (s *shard) move(w *Watch, list int) {
 type Sweeper struct {
 	base   time.Time
 	now    atomic.Int64           // since base, as of the last sweep
+	skip   atomic.Int64           // added to the clock by SkipTo
 	date   atomic.Pointer[[]byte] // the Date field for the current second
 	second int64                  // of date
 	shards [shardCount]shard
@@ -88,6 +89,11 @@ func (s *Sweeper) Catch() { s.tick(time.Now()) }
 
 // Now returns the time of the last sweep: nanoseconds since Start.
 func (s *Sweeper) Now() int64 { return s.now.Load() }
+
+// SkipTo moves the clock forward to at, as of the next sweep. Tests use it to expire timeouts without waiting.
+func (s *Sweeper) SkipTo(at int64) {
+	s.skip.Store(max(s.skip.Load(), at-int64(time.Since(s.base))))
+}
 
 // Date returns the line of the Date field.
 func (s *Sweeper) Date() []byte { return *s.date.Load() }
@@ -144,7 +150,7 @@ func (s *Sweeper) Run(done <-chan struct{}) {
 }
 
 func (s *Sweeper) tick(at time.Time) {
-	s.now.Store(int64(at.Sub(s.base)))
+	s.now.Store(int64(at.Sub(s.base)) + s.skip.Load())
 	if second := at.Unix(); second != s.second {
 		s.second = second
 		line := []byte("Date: " + at.UTC().Format(http.TimeFormat) + "\r\n")

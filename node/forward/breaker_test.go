@@ -145,11 +145,14 @@ func TestPendingRequestTimesOut(t *testing.T) {
 func TestRequestTimeoutIncludesPendingTime(t *testing.T) {
 	g := newGate(t)
 	s := bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, Whole(g.port))
-	s.Route.Timeouts = &resourcev1.Timeouts{Request: Seconds(2 * Short)}
+	s.Route.Timeouts = &resourcev1.Timeouts{Request: Seconds(Timeout)}
 	p := Start(t, s)
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
-	if got := <-begin(t, t.Context(), client(t, nil), p.URL("/2")); got != http.StatusGatewayTimeout {
+	second := begin(t, t.Context(), client(t, nil), p.URL("/2"))
+	nodetest.Eventually(t, "the second request is pending", func() bool { return p.Occupancy().Pending == 1 })
+	p.Advance(Timeout)
+	if got := <-second; got != http.StatusGatewayTimeout {
 		t.Errorf("after the request timeout: status %d, want 504", got)
 	}
 	<-first

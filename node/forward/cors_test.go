@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -20,7 +21,7 @@ func TestThePreflightIsForTheRouteOfTheAnnouncedMethod(t *testing.T) {
 	own, b := nodetest.NewRecorder(t, EmptyAnswer), nodetest.NewRecorder(t, EmptyAnswer)
 	reads, writes := allowing("https://a", Whole(own.Port())), allowing("https://b", Whole(b.Port()))
 	reads.Route.Methods, writes.Route.Methods = []string{"GET"}, []string{"PUT"}
-	writes.Route.RateLimit = &resourcev1.RateLimit{Requests: 1, Burst: 1, Per: Seconds(Short), Key: resourcev1.RateKey_RATE_KEY_ROUTE}
+	writes.Route.RateLimit = &resourcev1.RateLimit{Requests: 1, Burst: 1, Per: Seconds(time.Hour), Key: resourcev1.RateKey_RATE_KEY_ROUTE}
 	p := Start(t, reads, writes, Whole(own.Port()))
 	preflight := func(method, origin string) string {
 		return p.RoundTrip(t, "OPTIONS /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\nAccess-Control-Request-Method: "+method+"\r\n\r\n")

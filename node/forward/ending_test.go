@@ -80,7 +80,8 @@ func TestFailedWriteWithoutAResponseIsABackendFailure(t *testing.T) {
 func TestNoResponseIsReadAfterAnInterruptedWrite(t *testing.T) {
 	c := newUnwritable(Sized("late"))
 	c.block = make(chan struct{})
-	p := StartWith(t, Settings{Dial: gives(c)}, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(1)))
+	p := StartWith(t, Settings{Dial: gives(c)}, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(1)))
+	p.Expire(t, deadline.PhaseResponse)
 	if res, body := send(t, p, "POST", "body"); res.StatusCode != http.StatusGatewayTimeout {
 		t.Errorf("%s with the body %q, want 504", res.Status, body)
 	}
@@ -97,7 +98,7 @@ func TestResponseHeaderTimeoutAppliesAfterAFailedWrite(t *testing.T) {
 		io.Copy(io.Discard, w.In)
 		<-t.Context().Done()
 	})
-	limited := Within(&resourcev1.Timeouts{ResponseHeader: Seconds(Short), Idle: Seconds(time.Minute)}, Whole(b.Port()))
+	limited := Within(&resourcev1.Timeouts{ResponseHeader: Seconds(Timeout), Idle: Seconds(time.Minute)}, Whole(b.Port()))
 	p := Start(t, To("/unlimited", b.Port()), limited)
 	w := Connect(t, p)
 	w.Say(Ask("/unlimited"))
@@ -107,7 +108,7 @@ func TestResponseHeaderTimeoutAppliesAfterAFailedWrite(t *testing.T) {
 	c.CloseWrite()
 	c.Keep(0)
 	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
-	w.SetReadDeadline(time.Now().Add(20 * time.Second))
+	p.Expire(t, deadline.PhaseResponse)
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != http.StatusGatewayTimeout {
 		t.Errorf("response %v, want 504; error %v", res, err)
 	}

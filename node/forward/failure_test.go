@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -175,7 +176,8 @@ func TestSlowBackendIs504WithoutARetry(t *testing.T) {
 	})
 	t.Cleanup(func() { close(release) })
 	other, others := counting(t, Once(EmptyAnswer))
-	p := Start(t, answersWithin(Short, Whole(slow.Port(), other.Port())))
+	p := Start(t, answersWithin(Timeout, Whole(slow.Port(), other.Port())))
+	p.Expire(t, deadline.PhaseResponse)
 	if res, body := send(t, p, "GET", ""); res.StatusCode != http.StatusGatewayTimeout {
 		t.Errorf("%s with the body %q, want 504", res.Status, body)
 	}
@@ -319,8 +321,8 @@ func TestFailuresAreCountedAgainstABackend(t *testing.T) {
 		"500 response":              {says("HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n"), nil, post, "500", 0},
 		"closed without a response": {says(""), nil, post, "502", 1},
 		"invalid response":          {says("nonsense\r\n\r\n"), nil, post, "502", 1},
-		"response header timeout":   {silent, &resourcev1.Timeouts{ResponseHeader: Seconds(Short)}, post, "504", 1},
-		"request timeout":           {silent, &resourcev1.Timeouts{Request: Seconds(Short)}, post, "504", 1},
+		"response header timeout":   {silent, &resourcev1.Timeouts{ResponseHeader: Seconds(Timeout)}, post, "504", 1},
+		"request timeout":           {silent, &resourcev1.Timeouts{Request: Seconds(Timeout)}, post, "504", 1},
 		"closed during an upload": {
 			func(w *Wire) { nodetest.ReadHead(w.In) }, nil,
 			"POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 50000000\r\n\r\n" + strings.Repeat("x", 60<<10), "502", 1,
@@ -334,6 +336,9 @@ func TestFailuresAreCountedAgainstABackend(t *testing.T) {
 			p := Start(t, Within(c.timeouts, Whole(b.Port())))
 			w := Connect(t, p)
 			w.Say(c.request)
+			if c.timeouts != nil {
+				p.Expire(t, deadline.PhaseResponse)
+			}
 			w.Head("HTTP/1.1 " + c.status)
 			nodetest.Eventually(t, "the request has ended", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
 			if n := p.Backends[0].Counters(); n.Failures != c.failures || n.ConnectFailures != 0 {

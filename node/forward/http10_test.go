@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -153,8 +154,8 @@ func TestLimitsApplyToBufferedBody(t *testing.T) {
 		site       func(Site) Site
 		status     int
 	}{
-		{"idle timeout", "3\r\nabc\r\n", func(s Site) Site { return Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, s) }, 408},
-		{"request timeout", "3\r\nabc\r\n", func(s Site) Site { return Within(&resourcev1.Timeouts{Request: Seconds(Short)}, s) }, 504},
+		{"idle timeout", "3\r\nabc\r\n", func(s Site) Site { return Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, s) }, 408},
+		{"request timeout", "3\r\nabc\r\n", func(s Site) Site { return Within(&resourcev1.Timeouts{Request: Seconds(Timeout)}, s) }, 504},
 		{"max_body_bytes", "3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n", func(s Site) Site { s.Route.MaxBodyBytes = 4; return s }, 413},
 		{"invalid chunk", "3\r\nabcde", func(s Site) Site { return s }, 400},
 	} {
@@ -163,6 +164,9 @@ func TestLimitsApplyToBufferedBody(t *testing.T) {
 			p.Backends[0].RecordVersion(0)
 			w := Connect(t, p)
 			w.Say(chunks + c.body)
+			if strings.HasSuffix(c.name, "timeout") {
+				p.Expire(t, deadline.PhaseUpload)
+			}
 			if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != c.status || !res.Close {
 				t.Errorf("%v %q %v, want %d", res, body, err, c.status)
 			}

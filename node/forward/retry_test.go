@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/meter"
 	"github.com/pyserve/pyserve/node/nodetest"
@@ -253,9 +254,10 @@ func silent(t testing.TB) (uint32, *atomic.Int64) {
 func TestPerTryTimeoutRetriesOnAnotherBackend(t *testing.T) {
 	hangs, asked := silent(t)
 	good, _ := answers(t, 200)
-	r := upTo(10)
-	r.PerTryTimeout = durationpb.New(300 * time.Millisecond)
+	r := upTo(1)
+	r.PerTryTimeout = durationpb.New(Timeout)
 	p := Start(t, again(r, Whole(hangs, good)))
+	p.Expire(t, deadline.PhaseResponse)
 	if res, body := send(t, p, "PUT", "body"); res.StatusCode != 200 || body != "body" {
 		t.Errorf("%s %q", res.Status, body)
 	}
@@ -280,7 +282,8 @@ func TestPerTryTimeoutOfAllAttemptsIs504(t *testing.T) {
 func TestPostIsNotRetriedAfterTimeout(t *testing.T) {
 	hangs, asked := silent(t)
 	good, _ := answers(t, 200)
-	p := Start(t, answersWithin(Short, again(upTo(2), Whole(hangs, good))))
+	p := Start(t, answersWithin(Timeout, again(upTo(2), Whole(hangs, good))))
+	p.Expire(t, deadline.PhaseResponse)
 	if res, _ := send(t, p, "POST", "x"); res.StatusCode != http.StatusGatewayTimeout || asked.Load() != 1 {
 		t.Errorf("%s; the backend received %d requests", res.Status, asked.Load())
 	}
@@ -291,9 +294,10 @@ func TestRequestTimeoutCoversAllAttempts(t *testing.T) {
 	r := upTo(10)
 	r.PerTryTimeout = durationpb.New(time.Minute)
 	s := again(r, Whole(hangs))
-	s.Route.Timeouts = &resourcev1.Timeouts{Request: durationpb.New(100 * time.Millisecond)}
+	s.Route.Timeouts = &resourcev1.Timeouts{Request: durationpb.New(Timeout)}
 	p := Start(t, s)
-	if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusGatewayTimeout || asked.Load() > 1 {
+	p.Expire(t, deadline.PhaseResponse)
+	if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusGatewayTimeout || asked.Load() != 1 {
 		t.Errorf("%s; the backend received %d requests", res.Status, asked.Load())
 	}
 	wantRetries(t, p, 0, 0)

@@ -20,9 +20,10 @@ import (
 func TestResponseTimeoutKeepsClientConnection(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended), Serve(Sized("fast")))
-	p := Start(t, answersWithin(Short, Whole(b.Port())))
+	p := Start(t, answersWithin(Timeout, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say(Ask("/") + Ask("/"))
+	p.Expire(t, deadline.PhaseResponse)
 	if res, body, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 || res.Close || !strings.Contains(body, "did not respond in time") {
 		t.Fatal(res, body, err)
 	}
@@ -33,17 +34,17 @@ func TestResponseTimeoutKeepsClientConnection(t *testing.T) {
 func TestResponseTimeoutStartsAfterUpload(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended))
-	p := Start(t, answersWithin(Short, Whole(b.Port())))
+	p := Start(t, answersWithin(Timeout, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n")
-	begun := time.Now()
-	nodetest.Eventually(t, "twice the response timeout has passed", func() bool { return time.Since(begun) > 2*Short })
-	select {
-	case <-ended:
-		t.Fatal("the response timeout expired during the upload")
-	default:
+	nodetest.Eventually(t, "the backend has a connection", func() bool { return p.Backends[0].Counters().Open == 1 })
+	p.Advance(2 * Timeout)
+	p.Advance(0) // the sweep that saw the new time is over
+	if n := p.Backends[0].Counters().Open; n != 1 {
+		t.Fatalf("%d backend connections, want 1: the response timeout expired during the upload", n)
 	}
 	w.Say("ab")
+	p.Expire(t, deadline.PhaseResponse)
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 504 {
 		t.Error(res, err)
 	}
@@ -59,9 +60,10 @@ func TestStalledUploadIs408(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ended := make(chan struct{})
 			b, conns := Scripted(t, Silence(ended))
-			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 			w := Connect(t, p)
 			w.Say("PUT / HTTP/1.1\r\nHost: x\r\n" + body)
+			p.Expire(t, deadline.PhaseUpload)
 			if res, text, err := w.ReadResponse("PUT"); err != nil || res.StatusCode != 408 || !res.Close {
 				t.Error(res, text, err)
 			}
@@ -81,7 +83,7 @@ func TestBackendThatDoesNotReadUploadIs504(t *testing.T) {
 	release := make(chan struct{})
 	b, _ := Scripted(t, func(*Wire) { <-release })
 	t.Cleanup(func() { close(release) })
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 	w := Connect(t, p)
 	const size = 1 << 30 // more than the socket buffers hold
 	w.Say(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size))
@@ -90,6 +92,7 @@ func TestBackendThatDoesNotReadUploadIs504(t *testing.T) {
 		defer close(sent)
 		io.CopyN(w, &Zeros{Left: size}, size) // until the proxy closes the connection
 	}()
+	p.Expire(t, deadline.PhaseUpload)
 	if res, text, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 504 || !res.Close {
 		t.Error(res, text, err)
 	}
@@ -112,11 +115,12 @@ func TestBackendThatDoesNotReadUploadKeepsClientConnection(t *testing.T) {
 		ours, theirs := net.Pipe()
 		backends.Go(func() { (<-pipes)(NewWire(t, theirs)) })
 		return ours, nil
-	}}, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(1)))
+	}}, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(1)))
 	w := Connect(t, p)
 	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
 	Wait(t, "the backend receives the request", asked)
 	w.Say("abc")
+	p.Expire(t, deadline.PhaseUpload)
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 504 || res.Close {
 		t.Fatal(res, err)
 	}
@@ -136,9 +140,10 @@ func TestStalledResponseIsAborted(t *testing.T) {
 				io.WriteString(w, answer)
 				Silence(ended)(w)
 			})
-			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 			w := Connect(t, p)
 			w.Say(Ask("/"))
+			p.Expire(t, deadline.PhaseBody)
 			if res, body, err := w.ReadResponse("GET"); res == nil || err == nil {
 				t.Errorf("the truncated response looks complete: %q", body)
 			}
@@ -158,10 +163,11 @@ func TestClientThatDoesNotReadIsDisconnected(t *testing.T) {
 		fmt.Fprintf(w, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", int64(1)<<40)
 		io.CopyN(w, &Zeros{Left: 1 << 40}, 1<<40)
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say(Ask("/"))
 	w.Head("HTTP/1.1 200 ")
+	p.Expire(t, deadline.PhaseBody)
 	Wait(t, "the backend's connection ends", ended)
 	nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
 		return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
@@ -169,13 +175,14 @@ func TestClientThatDoesNotReadIsDisconnected(t *testing.T) {
 }
 
 func TestRequestTimeout(t *testing.T) {
-	limits := &resourcev1.Timeouts{Request: Seconds(Short)}
+	limits := &resourcev1.Timeouts{Request: Seconds(Timeout)}
 	t.Run("before the response is 504", func(t *testing.T) {
 		ended := make(chan struct{})
 		b, _ := Scripted(t, Silence(ended), Serve(Sized("fast")))
 		p := Start(t, Within(limits, Whole(b.Port())))
 		w := Connect(t, p)
 		w.Say(Ask("/") + Ask("/"))
+		p.Expire(t, deadline.PhaseResponse)
 		if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 {
 			t.Fatal(res, err)
 		}
@@ -195,6 +202,8 @@ func TestRequestTimeout(t *testing.T) {
 		p := Start(t, Within(limits, Whole(b.Port())))
 		w := Connect(t, p)
 		w.Say(Ask("/"))
+		w.In.Peek(1) // the response has begun
+		p.Advance(Timeout)
 		if res, body, err := w.ReadResponse("GET"); res == nil || err == nil {
 			t.Errorf("the truncated response looks complete: %d bytes", len(body))
 		}
@@ -205,6 +214,7 @@ func TestRequestTimeout(t *testing.T) {
 		p := Start(t, Within(limits, Whole(b.Port())))
 		w := Connect(t, p)
 		w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc")
+		p.Expire(t, deadline.PhaseUpload)
 		if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 504 || !res.Close {
 			t.Error(res, err)
 		}
@@ -213,20 +223,21 @@ func TestRequestTimeout(t *testing.T) {
 }
 
 func TestConnectTimeout(t *testing.T) {
+	const connect = 10 * time.Millisecond // real time, because it is the deadline of a context
 	var limit time.Duration
 	p := StartWith(t, Settings{Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		deadline, _ := ctx.Deadline()
 		limit = time.Until(deadline)
 		<-ctx.Done()
 		return nil, context.Cause(ctx)
-	}}, Within(&resourcev1.Timeouts{Connect: Seconds(Short)}, Whole(1)))
+	}}, Within(&resourcev1.Timeouts{Connect: Seconds(connect)}, Whole(1)))
 	w := Connect(t, p)
 	w.Say(Ask("/"))
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != http.StatusGatewayTimeout {
 		t.Error(res, err)
 	}
-	if limit <= 0 || limit > Short {
-		t.Errorf("connect timeout %v, want %v", limit, Short)
+	if limit > connect {
+		t.Errorf("connect timeout %v, want at most %v", limit, connect)
 	}
 }
 
@@ -235,7 +246,7 @@ func TestConnectIsCanceledWithRequest(t *testing.T) {
 		limits *resourcev1.Timeouts
 		gone   bool
 	}{
-		"request timeout": {&resourcev1.Timeouts{Request: Seconds(Short)}, false},
+		"request timeout": {&resourcev1.Timeouts{Request: Seconds(Timeout)}, false},
 		"client closes":   {nil, true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -251,8 +262,9 @@ func TestConnectIsCanceledWithRequest(t *testing.T) {
 			Wait(t, "the connect begins", begun)
 			if c.gone {
 				w.Close()
-			} else if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 {
-				t.Error(res, err)
+			} else {
+				p.Advance(Timeout)
+				w.Head("HTTP/1.1 504 ")
 			}
 			Wait(t, "the connect ends", ended)
 		})
@@ -263,7 +275,7 @@ func TestHeadTimeoutIs408(t *testing.T) {
 	front, client := Secure(t)
 	for name, s := range map[string]Settings{"plain": {}, "TLS": {TLS: front}} {
 		t.Run(name, func(t *testing.T) {
-			s.Options.HeadTimeout = Short
+			s.Options.HeadTimeout = Timeout
 			p := StartWith(t, s, Whole(Mirror(t).Port()))
 			for _, before := range []string{"", Ask("/1")} {
 				for _, part := range []string{"G", "\r\n", "GET / HTTP/1.1\r\nHost: x\r\nX-Half"} {
@@ -275,6 +287,7 @@ func TestHeadTimeoutIs408(t *testing.T) {
 					if before != "" {
 						w.Want("GET", 200, "GET /1")
 					}
+					p.Expire(t, deadline.PhaseHead)
 					if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 408 || !res.Close {
 						t.Errorf("%q: %v %v", part, res, err)
 					}
@@ -288,9 +301,10 @@ func TestHeadTimeoutIs408(t *testing.T) {
 func TestResponseTimeoutDoesNotAffectNextHead(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended))
-	p := Start(t, answersWithin(Short, Whole(b.Port())))
+	p := Start(t, answersWithin(Timeout, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say(Ask("/"))
+	p.Expire(t, deadline.PhaseResponse)
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 {
 		t.Fatal(res, err)
 	}
@@ -303,7 +317,7 @@ func TestIdleConnectionIsClosedWithoutResponse(t *testing.T) {
 	front, client := Secure(t)
 	for name, s := range map[string]Settings{"plain": {}, "TLS": {TLS: front}} {
 		t.Run(name, func(t *testing.T) {
-			s.Options.IdleTimeout = Short
+			s.Options.IdleTimeout = Timeout
 			p := StartWith(t, s, Whole(Mirror(t).Port()))
 			for _, before := range []string{"", Ask("/1")} {
 				w := Connect(t, p)
@@ -317,6 +331,7 @@ func TestIdleConnectionIsClosedWithoutResponse(t *testing.T) {
 				if before != "" {
 					w.Want("GET", 200, "GET /1")
 				}
+				p.Expire(t, deadline.PhaseIdle)
 				w.Ended()
 			}
 		})
@@ -344,7 +359,7 @@ func TestWebSocketIdleTimeout(t *testing.T) {
 		io.WriteString(w, switched)
 		Silence(ended)(w)
 	})
-	limits := &resourcev1.Timeouts{Request: Seconds(time.Hour), WebsocketIdle: Seconds(Short)}
+	limits := &resourcev1.Timeouts{Request: Seconds(time.Hour), WebsocketIdle: Seconds(time.Millisecond)}
 	p := Start(t, Within(limits, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say(raw)

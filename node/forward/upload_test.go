@@ -218,10 +218,11 @@ func TestStalledUploadAfterEarlyResponseIsAborted(t *testing.T) {
 		io.WriteString(w, Sized("early"))
 		io.Copy(io.Discard, w.In)
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
 	w.Want("POST", 200, "early")
+	p.Expire(t, deadline.PhaseUpload)
 	nodetest.Eventually(t, "both connections are closed", func() bool {
 		return Metric(t, p, "pyserve_client_connections") == 0 && p.Backends[0].Counters().Open == 0
 	})

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
 	"github.com/pyserve/pyserve/node/splice"
@@ -260,13 +261,14 @@ func TestInterruptedPipeWithDataIsClosed(t *testing.T) {
 		fmt.Fprintf(w, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", int64(1)<<40)
 		io.CopyN(w, &Zeros{Left: 1 << 40}, 1<<40)
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say(Ask("/"))
 	w.Head("HTTP/1.1 200 ")
 	if w.ReadString(200 << 10); pipes() == 0 {
 		t.Error("no pipe is open")
 	}
+	p.Expire(t, deadline.PhaseBody)
 	Wait(t, "the backend's connection ends", ended) // the client has stopped reading
 	nodetest.Eventually(t, "the pipe is closed", func() bool { return pipes() == 0 })
 	nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
@@ -293,11 +295,12 @@ func TestIncompleteSplicedUpload(t *testing.T) {
 				close(took)
 				io.Copy(io.Discard, w.In)
 			})
-			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(3 * Short)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 			w := Connect(t, p)
 			w.Say(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", 2*LargeSize, large))
 			Wait(t, "the backend has received half of the body", took)
 			if c.end(w); c.status != 0 {
+				p.Expire(t, deadline.PhaseUpload)
 				if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != c.status || !res.Close {
 					t.Error(res, err)
 				}

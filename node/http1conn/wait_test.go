@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -119,12 +120,15 @@ func TestFailuresAfterTheFirstRequest(t *testing.T) {
 	silent := nodetest.NewRawBackend(t, func(c net.Conn) { io.Copy(io.Discard, c) })
 	switching := Answering(t, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 	p := Start(t, Whole(Mirror(t).Port()), To("/refused", ClosedPort(t)), To("/switching", switching.Port()),
-		Within(&resourcev1.Timeouts{Request: Seconds(Short)}, To("/silent", silent.Port())))
+		Within(&resourcev1.Timeouts{Request: Seconds(Timeout)}, To("/silent", silent.Port())))
 	w := Connect(t, p)
 	w.Say(Ask("/first"))
 	w.Want("GET", 200, "GET /first")
 	for path, status := range map[string]int{"/refused": 502, "/switching": 502, "/silent": 504, "/silent/again": 504} {
 		w.Say(Ask(path))
+		if status == 504 {
+			p.Expire(t, deadline.PhaseResponse)
+		}
 		if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != status || res.Close {
 			t.Fatalf("%s: %v %v, want %d on a connection that stays open", path, res, err, status)
 		}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -326,9 +327,10 @@ func TestHTTP2ClientSocketFull(t *testing.T) {
 			}
 		}
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 	c := NewFramed(t, nodetest.Dial(t, p.Address), http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1<<31 - 1})
 	c.Sent(c.WriteWindowUpdate(0, 1<<30))
 	c.Open(1, true, Ordinary("GET", "/")...)
+	p.Expire(t, deadline.PhaseBody)
 	Wait(t, "the backend's connection ends", ended)
 }

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -94,12 +95,12 @@ func TestHTTP2RouteTimeouts(t *testing.T) {
 		upload   bool
 		status   string
 	}{
-		{"response header timeout", &resourcev1.Timeouts{ResponseHeader: Seconds(Short)}, "", false, "504"},
-		{"idle timeout of the response", &resourcev1.Timeouts{Idle: Seconds(Short)}, head, false, "reset"},
-		{"idle timeout of the upload", &resourcev1.Timeouts{Idle: Seconds(Short)}, "", true, "408"},
-		{"request timeout before the response", &resourcev1.Timeouts{Request: Seconds(Short)}, "", false, "504"},
-		{"request timeout during the response", &resourcev1.Timeouts{Request: Seconds(Short)}, head, false, "reset"},
-		{"request timeout during the upload", &resourcev1.Timeouts{Request: Seconds(Short)}, "", true, "504"},
+		{"response header timeout", &resourcev1.Timeouts{ResponseHeader: Seconds(Timeout)}, "", false, "504"},
+		{"idle timeout of the response", &resourcev1.Timeouts{Idle: Seconds(Timeout)}, head, false, "reset"},
+		{"idle timeout of the upload", &resourcev1.Timeouts{Idle: Seconds(Timeout)}, "", true, "408"},
+		{"request timeout before the response", &resourcev1.Timeouts{Request: Seconds(Timeout)}, "", false, "504"},
+		{"request timeout during the response", &resourcev1.Timeouts{Request: Seconds(Timeout)}, head, false, "reset"},
+		{"request timeout during the upload", &resourcev1.Timeouts{Request: Seconds(Timeout)}, "", true, "504"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			ended := make(chan struct{})
@@ -111,6 +112,14 @@ func TestHTTP2RouteTimeouts(t *testing.T) {
 			p := Start(t, Within(c.timeouts, Whole(b.Port())))
 			f := ConnectFrames(t, p)
 			f.Open(1, !c.upload, Ordinary("POST", "/")...)
+			switch {
+			case c.upload:
+				p.Expire(t, deadline.PhaseUpload)
+			case c.begin != "":
+				p.Expire(t, deadline.PhaseBody)
+			default:
+				p.Expire(t, deadline.PhaseResponse)
+			}
 			o := f.Await(1)
 			if c.status == "reset" && (o.Reset == nil || o.Ended) || c.status != "reset" && (o.Status != c.status || !o.Ended) {
 				t.Errorf("%v, want %s", o, c.status)
@@ -139,9 +148,10 @@ func TestHTTP2ClientThatDoesNotReadIsReset(t *testing.T) {
 			}
 		}
 	}, Serve(Sized("next")))
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Short)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
 	c := NewFramed(t, nodetest.Dial(t, p.Address), http2.Setting{ID: http2.SettingInitialWindowSize, Val: 10})
 	c.Open(1, true, Ordinary("GET", "/")...)
+	p.Expire(t, deadline.PhaseBody)
 	if o := c.Await(1); o.Reset == nil || len(o.Body) != 10 {
 		t.Error(o)
 	}

@@ -207,7 +207,11 @@ func TestHTTP2WebSocketEnds(t *testing.T) {
 				w.Close()
 				close(ended)
 			})
-			p := Start(t, Within(&resourcev1.Timeouts{WebsocketIdle: Seconds(2 * Short)}, Whole(b.Port())))
+			idle := time.Hour
+			if c.name == "both sides are idle" || c.name == "the client does not read" {
+				idle = 10 * time.Millisecond // nothing has to happen before it expires
+			}
+			p := Start(t, Within(&resourcev1.Timeouts{WebsocketIdle: Seconds(idle)}, Whole(b.Port())))
 			f := ConnectFrames(t, p)
 			f.Open(1, false, WebSocketConnect("/")...)
 			f.Next(http2.FrameHeaders, 1)

@@ -21,9 +21,6 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Short is a timeout that the test lets expire.
-const Short = 150 * time.Millisecond
-
 // Within returns s with the given timeouts.
 func Within(timeouts *resourcev1.Timeouts, s Site) Site {
 	s.Route.Timeouts = timeouts
