@@ -93,8 +93,11 @@ func (r *keyRotation) pending(ring keyring.Ring) (pending, away []keyring.Member
 }
 
 // Status returns the state of the rotation.
-func (r *keyRotation) Status() KeyStatus {
-	ring := r.ring()
+func (r *keyRotation) Status() KeyStatus { return r.statusOf(r.ring()) }
+
+// statusOf returns the state of the rotation at a step. A command reports the step that it stored, because the next steps
+// may follow before it returns.
+func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 	s := KeyStatus{Key: r.keyID(ring.Keys[0]), Stage: ring.Stage, Since: ring.Since}
 	switch ring.Stage {
 	case keyring.Install:
@@ -189,9 +192,9 @@ func (r *keyRotation) Rotate(ctx context.Context) (status KeyStatus, running boo
 		return status, running, err
 	}
 	if err := r.apply(); err != nil {
-		return r.Status(), false, fmt.Errorf("the rotation has begun and waits for this control, which tries again: %w", err)
+		return status, false, fmt.Errorf("the rotation has begun and waits for this control, which tries again: %w", err)
 	}
-	return r.Status(), false, nil
+	return status, false, nil
 }
 
 // begin creates a new key and begins to distribute it. running reports that a rotation is already under way; then nothing is
@@ -218,7 +221,7 @@ func (r *keyRotation) begin(ctx context.Context) (status KeyStatus, running bool
 	if err != nil {
 		return status, false, err
 	}
-	return r.Status(), false, nil
+	return r.statusOf(next), false, nil
 }
 
 func (r *keyRotation) watchRunning(ctx context.Context) (KeyStatus, bool, error) {
@@ -247,10 +250,10 @@ func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 	}
 	if r.apply != nil {
 		if err := r.apply(); err != nil {
-			return r.Status(), fmt.Errorf("the new key is withdrawn, but not yet on this control, which tries again: %w", err)
+			return r.statusOf(next), fmt.Errorf("the new key is withdrawn, but not yet on this control, which tries again: %w", err)
 		}
 	}
-	return r.Status(), nil
+	return r.statusOf(next), nil
 }
 
 const (

@@ -21,16 +21,22 @@ import (
 
 var inWaves = &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_WAVES}
 
-// judged returns options with which all comparisons have a verdict, and waves last a twentieth of their time. A node then has three
-// seconds to serve the revision of its wave, which is enough on a busy machine.
+// judged returns options with which all comparisons have the given verdict. While the verdict is NotWorse and the nodes of
+// a wave serve its revision, each comparison skips ten seconds. Otherwise time is real, so no limit of a rollout expires.
 func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
 	o.prepareWaves = func(w *Waves) {
-		began := time.Now()
+		var skipped atomic.Int64
 		w.interval = 5 * time.Millisecond
-		w.now = func() time.Time { return began.Add(20 * time.Since(began)) }
+		w.now = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
 		w.samples = func(context.Context, []string) map[string]*fleetv1.Sample { return nil }
 		w.newComparison = func() func([]evidence.Sample) evidence.Result {
-			return func([]evidence.Sample) evidence.Result { return *verdict.Load() }
+			return func([]evidence.Sample) evidence.Result {
+				result := *verdict.Load()
+				if result.Verdict == evidence.NotWorse && !w.served.IsZero() {
+					skipped.Add(int64(10 * time.Second))
+				}
+				return result
+			}
 		}
 	}
 	return o
@@ -287,7 +293,7 @@ func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 		if reason == "" {
 			t.Error("the status does not say what the rollout waits for")
 		}
-	case <-time.After(5 * time.Second):
+	case <-time.After(patience):
 		t.Fatal("the status waits")
 	}
 }

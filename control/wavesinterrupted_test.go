@@ -2,7 +2,9 @@ package control
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/pyserve/pyserve/control/evidence"
 	"github.com/pyserve/pyserve/control/fleet"
@@ -60,6 +62,17 @@ func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	o.Members = func() []Member {
 		return []Member{{Name: "n1", State: "alive"}, {Name: "n2", State: "alive"}, {Name: "n3", State: "alive"}}
 	}
+	var late atomic.Bool
+	prepare := o.prepareWaves
+	o.prepareWaves = func(w *Waves) {
+		prepare(w)
+		w.now = func() time.Time {
+			if late.Load() {
+				return time.Now().Add(returnTime)
+			}
+			return time.Now()
+		}
+	}
 	c := start(t, o)
 	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
 	join(t, c, nodes...)
@@ -68,6 +81,7 @@ func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	if err := first.Close(); err == nil {
 		t.Error("the connection did not break")
 	}
+	late.Store(true)
 	fleettest.Eventually(t, "the rollout ends", func() bool { return c.Waves.Status().GetState() == "rolled_back" })
 	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "node "+first.Name+" disconnected from control") || !strings.Contains(reason, "may be cut") {
 		t.Errorf("the reason is %q", reason)

@@ -116,6 +116,9 @@ func (r *Roster) settle(key Origin, old, m Member, now time.Time) Liveness {
 	switch {
 	case m.State == Left || known && old.Address != m.Address:
 		delete(r.returns, key)
+	case m.State == Alive && old.State == Dead && back.at.IsZero() && m.Sequence > old.Sequence:
+		// A member that refutes its death repeats its metadata. New metadata comes from a restarted process.
+		delete(r.returns, key)
 	case m.State == Alive && old.State == Dead:
 		if back.at.IsZero() {
 			back.at = now

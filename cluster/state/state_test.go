@@ -248,6 +248,20 @@ func TestRosterChanges(t *testing.T) {
 	}
 }
 
+func TestRestartedMemberIsAliveAtOnce(t *testing.T) {
+	r := NewRoster(time.Hour, 10)
+	now := time.Unix(1000, 0)
+	for start := range uint64(5) {
+		for _, want := range []Liveness{Alive, Dead} {
+			now = now.Add(3 * time.Second)
+			r.Merge([]Member{{Name: "c1", Role: RoleControl, Address: "10.0.0.1:7402", State: want, Sequence: start + 1}}, now)
+			if got := r.Members()[0].State; got != want {
+				t.Fatalf("start %d: state = %s, want %s", start+1, got, want)
+			}
+		}
+	}
+}
+
 func TestMemberThatCannotBeReachedStaysDead(t *testing.T) {
 	r := NewRoster(time.Hour, 10)
 	now := time.Unix(1000, 0)

@@ -229,6 +229,7 @@ func TestClientThatIgnoresGoAway(t *testing.T) {
 	s, conn := serve(t, echo)
 	p := newPeer(t, conn)
 	p.request(1, false)
+	p.await(func(f library.Frame) bool { return f.Header().StreamID == 1 }) // the server has accepted the request
 	s.GoAway()
 	p.await(func(f library.Frame) bool { return f.Header().Type == library.FrameGoAway })
 	s.mu.Lock()

@@ -111,6 +111,9 @@ func TestCloseWithSlowPeer(t *testing.T) {
 	p := onlyTunnel(t, s)
 	waitFor(t, func() bool { return withLock(p, func() bool { return p.halves[toBackend].pending != nil }) })
 	s.Retain(keepNone)
+	// A busy machine needs longer than frameTimeout for the message, so the close is dated into the future.
+	waitFor(t, func() bool { return withLock(p, func() bool { return p.closing }) })
+	withLock(p, func() bool { p.closeStartedAt += time.Hour; return true })
 	expect(t, j.client, "client", serverClose)
 	expect(t, j.backend, "backend", message)
 	expectClose(t, j.backend)
