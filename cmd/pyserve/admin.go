@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/pprof"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -29,22 +30,38 @@ type admin struct {
 	done   chan struct{}
 }
 
-// startAdmin serves on the listener, and closes it when it stops. ready reports whether the daemon is ready, with a note for
-// the response. page may be nil.
-func startAdmin(l net.Listener, metrics http.Handler, ready func() (ok bool, note string), page http.Handler, logger *slog.Logger) *admin {
+// adminPages are what an admin server serves.
+type adminPages struct {
+	metrics   http.Handler
+	ready     func() (ok bool, note string) // the note is part of the response
+	dashboard http.Handler                  // may be nil
+	pprof     bool
+}
+
+const pprofUsage = "serve Go profiles at /debug/pprof/ on the --admin address, without authentication"
+
+// startAdmin serves on the listener, and closes it when it stops.
+func startAdmin(l net.Listener, pages adminPages, logger *slog.Logger) *admin {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		ok, note := ready()
+		ok, note := pages.ready()
 		if !ok {
 			http.Error(w, note, http.StatusServiceUnavailable)
 			return
 		}
 		fmt.Fprintln(w, "ready"+note)
 	})
-	mux.Handle("GET /metrics", metrics)
-	if page != nil {
-		mux.Handle("/", page)
+	mux.Handle("GET /metrics", pages.metrics)
+	if pages.dashboard != nil {
+		mux.Handle("/", pages.dashboard)
+	}
+	if pages.pprof {
+		mux.HandleFunc("/debug/pprof/", pprof.Index)
+		mux.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
+		mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+		mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+		mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	}
 	a := &admin{
 		server: &http.Server{

@@ -163,7 +163,8 @@ func newSearch(o controlOptions, grpcListener, adminListener net.Listener, logge
 	}
 	s.serve(server, grpcListener, logger)
 	lent := lend(adminListener)
-	health := startAdmin(lent, serveMetrics(newRegistry(), nil), func() (bool, string) { return false, strings.TrimSuffix("starting: "+s.find.Waiting(), ": ") }, nil, logger)
+	starting := func() (bool, string) { return false, strings.TrimSuffix("starting: "+s.find.Waiting(), ": ") }
+	health := startAdmin(lent, adminPages{metrics: serveMetrics(newRegistry(), nil), ready: starting, pprof: o.pprof}, logger)
 	s.servers.add(func(ctx context.Context) error { return errors.Join(health.stop(ctx), lent.takeBack()) })
 	return s, nil
 }

@@ -23,7 +23,7 @@ type controlOptions struct {
 	joinTokenFile, controlTokenFile                                        string
 	advertiseGossip, advertiseRaft                                         string
 	bootstrapExpect                                                        int
-	forceSingle                                                            bool
+	forceSingle, pprof                                                     bool
 	dnsHook, dashboard                                                     string
 	forgetAfter                                                            time.Duration
 }
@@ -77,6 +77,7 @@ their old data.`,
 	f.StringVar(&o.listen, "listen", "127.0.0.1:7400", "gRPC address for nodes and pyservectl")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7401", "HTTP address for metrics, health and the dashboard")
 	f.StringVar(&o.dashboard, "dashboard", dashboardLogin, "login: pyservectl dashboard shows it; open: also at --admin, to everyone who reaches that")
+	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
 	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7402", "gossip address, UDP and TCP")
 	f.StringVar(&o.raft, "raft", "127.0.0.1:7403", "address for replication between controls; used only if there is more than one")
 	f.StringVar(&o.advertise, "advertise", "", "HOST or HOST:PORT that nodes and other controls connect to (default: the address of --listen)")

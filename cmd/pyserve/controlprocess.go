@@ -83,11 +83,11 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 		return nil, err
 	}
 	registry.MustRegister(p.control.Collector(), newGossipMetrics(gossip.cluster.Load))
-	page := web.Login()
+	pages := adminPages{metrics: serveMetrics(registry, nil), ready: p.readiness, dashboard: web.Login(), pprof: o.pprof}
 	if o.dashboard == dashboardOpen {
-		page = web.Handler(p.control, logger)
+		pages.dashboard = web.Handler(p.control, logger)
 	}
-	p.undo.add(startAdmin(adminListener, serveMetrics(registry, nil), p.readiness, page, logger).stop)
+	p.undo.add(startAdmin(adminListener, pages, logger).stop)
 	// This is the last cleanup that is added, so it runs first, while the control still serves.
 	p.undo.add(func(ctx context.Context) error {
 		if err := p.control.HandOver(ctx); err != nil {

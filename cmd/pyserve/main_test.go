@@ -203,7 +203,8 @@ func TestAdminAddress(t *testing.T) {
 	}
 	reason := "no configuration to serve yet"
 	page := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "page") })
-	a := startAdmin(l, serveMetrics(newRegistry(), nil), func() (bool, string) { return reason == "", reason }, page, slog.New(slog.DiscardHandler))
+	pages := adminPages{metrics: serveMetrics(newRegistry(), nil), ready: func() (bool, string) { return reason == "", reason }, dashboard: page}
+	a := startAdmin(l, pages, slog.New(slog.DiscardHandler))
 	client := &http.Client{}
 	get := func(path string) (int, string) {
 		t.Helper()

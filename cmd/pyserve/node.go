@@ -26,7 +26,7 @@ type nodeOptions struct {
 	accessLogFields                                         []string
 	accessLogMaxSize, accessLogKeep                         uint
 	publicAddresses                                         []string
-	ephemeral                                               bool
+	ephemeral, pprof                                        bool
 	// ownPort returns the addresses of further listeners that --listen does not have. Only pyserve up sets it.
 	ownPort func(listener string) string
 	// token is the join token itself, which only the environment and pyserve up can give.
@@ -82,6 +82,7 @@ process finishes its open requests.`,
 	f.StringVar(&o.dataDir, "data-dir", "", "directory for the node's identity and last configuration (default ./data/NAME)")
 	f.StringVar(&o.listen, "listen", "", "address for clients, over server.host and server.port of the configuration; NAME=HOST:PORT, comma separated, for further listeners")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7410", "HTTP address for metrics and health")
+	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
 	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7946", "gossip address, UDP and TCP")
 	f.StringVar(&o.advertiseGossip, "advertise-gossip", "", "HOST or HOST:PORT that others connect to for gossip, behind NAT or a mapped port (default: the address of --gossip)")
 	f.StringSliceVar(&o.publicAddresses, "public-address", nil, "IP addresses for clients that server.dns publishes, comma separated (default: the address that the node listens on, or connects to control from)")

@@ -245,7 +245,8 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
-	p.admin = startAdmin(adminListener, serveMetrics(registry, p.node.Tracing), p.readiness, nil, logger)
+	pages := adminPages{metrics: serveMetrics(registry, p.node.Tracing), ready: p.readiness, pprof: o.pprof}
+	p.admin = startAdmin(adminListener, pages, logger)
 	p.undo.add(p.admin.stop)
 	return nil
 }
