@@ -4,41 +4,58 @@ package release
 import (
 	"cmp"
 	_ "embed"
+	"regexp"
 	"runtime/debug"
 	"strings"
 )
 
-// archived has a placeholder. "git archive" replaces it with the tag, if there is one, and the commit, as in the source archives
-// that GitHub offers.
-//
-//go:embed archived.txt
-var archived string
+var (
+	// next is the version of the next release. The Makefile reads it, too.
+	//
+	//go:embed next.txt
+	next string
 
-// Version returns the version that the linker set. A program that was built without make and git has the version of its
-// source archive, or of its module: a tag after "go install module@version", a pseudo-version in a clone, and "dev" if the
-// build contains neither.
+	// archived has a placeholder that "git archive" replaces with the output of "git describe" and the commit.
+	//
+	//go:embed archived.txt
+	archived string
+)
+
+// Version returns the version that the linker set. A program that was built without make has the version of its source
+// archive or its module. That is the tag without its "v", such as 0.2.0, or else NEXT-dev+COMMIT.
 func Version(linked string) string {
-	build, ok := debug.ReadBuildInfo()
-	if !ok {
-		build = &debug.BuildInfo{}
+	module := ""
+	if build, ok := debug.ReadBuildInfo(); ok {
+		module = build.Main.Version
 	}
-	return cmp.Or(linked, archiveVersion(archived), moduleVersion(build))
+	return cmp.Or(linked, archiveVersion(archived), moduleVersion(module))
 }
+
+func development() string { return strings.TrimSpace(next) + "-dev" }
 
 // archiveVersion returns "" if the placeholder was not replaced.
 func archiveVersion(text string) string {
 	if strings.HasPrefix(text, "$") {
 		return ""
 	}
-	version, _, _ := strings.Cut(strings.TrimSpace(text), " ")
-	return version
+	described, commit, _ := strings.Cut(strings.TrimRight(text, "\r\n"), " ")
+	if described == "" || afterTag.MatchString(described) {
+		return development() + "+" + commit
+	}
+	return strings.TrimPrefix(described, "v")
 }
 
-func moduleVersion(build *debug.BuildInfo) string {
-	switch version := build.Main.Version; version {
-	case "", "(devel)":
-		return "dev"
-	default:
-		return version
+var (
+	afterTag      = regexp.MustCompile(`-\d+-g[0-9a-f]+$`)
+	pseudoVersion = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+dirty)?$`)
+)
+
+func moduleVersion(version string) string {
+	if version == "" || version == "(devel)" {
+		return development()
 	}
+	if m := pseudoVersion.FindStringSubmatch(version); m != nil {
+		return development() + "+" + m[1] + strings.Replace(m[2], "+", ".", 1)
+	}
+	return strings.TrimPrefix(version, "v")
 }

@@ -2,39 +2,66 @@ package release
 
 import (
 	"os/exec"
-	"runtime/debug"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestVersionOfAModule(t *testing.T) {
 	for version, want := range map[string]string{
-		"v1.4.0": "v1.4.0", "v0.0.0-20261218120000-0e9a1aec81f4+dirty": "v0.0.0-20261218120000-0e9a1aec81f4+dirty", "(devel)": "dev", "": "dev",
+		"v1.4.0":                                   "1.4.0",
+		"v1.4.0-rc.1":                              "1.4.0-rc.1",
+		"v0.0.0-20261218120000-abcdef012345":       development() + "+abcdef012345",
+		"v0.2.1-0.20261218120000-abcdef012345":     development() + "+abcdef012345",
+		"v0.0.0-20261218120000-abcdef012345+dirty": development() + "+abcdef012345.dirty",
+		"(devel)": development(),
+		"":        development(),
 	} {
-		if got := moduleVersion(&debug.BuildInfo{Main: debug.Module{Version: version}}); got != want {
-			t.Errorf("module version %q is shown as %q, want %q", version, got, want)
+		if got := moduleVersion(version); got != want {
+			t.Errorf("moduleVersion(%q) = %q, want %q", version, got, want)
 		}
 	}
-	if got := Version("1.2.3"); got != "1.2.3" {
-		t.Errorf("the linker's 1.2.3 is shown as %q", got)
+}
+
+func TestLinkedVersionWins(t *testing.T) {
+	if got, want := Version("1.2.3"), "1.2.3"; got != want {
+		t.Errorf("Version = %q, want %q", got, want)
 	}
 }
 
 func TestVersionOfASourceArchive(t *testing.T) {
-	for text, want := range map[string]string{"v1.4.0 0e9a1ae\n": "v1.4.0", " 0e9a1ae\n": "0e9a1ae", "$Format:%h$\n": ""} {
+	for text, want := range map[string]string{
+		"v1.4.0 abcdef0\n":            "1.4.0",
+		"v1.4.0-5-gabcdef0 abcdef0\n": development() + "+abcdef0",
+		" abcdef0\r\n":                development() + "+abcdef0",
+		"$Format:%h$\n":               "",
+	} {
 		if got := archiveVersion(text); got != want {
-			t.Errorf("%q gives the version %q, want %q", text, got, want)
+			t.Errorf("archiveVersion(%q) = %q, want %q", text, got, want)
 		}
 	}
-	commit, err := exec.Command("git", "rev-parse", "--short", "HEAD").Output()
+}
+
+func TestGitArchiveFillsInTheCommit(t *testing.T) {
+	git := testenv.Tool(t, "git")
+	commit, err := exec.Command(git, "rev-parse", "--short", "HEAD").Output()
 	if err != nil {
-		t.Skip("this is not a clone")
+		testenv.Unavailable(t, "the source is not a git clone")
 	}
-	archive, err := exec.Command("git", "-C", "../..", "archive", "HEAD", "cmd/release/archived.txt").Output()
+	archive, err := exec.Command(git, "-C", "../..", "archive", "HEAD", "cmd/release/archived.txt").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if strings.Contains(string(archive), "$Format") || !strings.Contains(string(archive), " "+string(commit)) {
-		t.Errorf("git archive did not replace the placeholder with %s", commit)
+	if want := " " + string(commit); !strings.Contains(string(archive), want) {
+		t.Errorf("archived.txt in the archive does not contain %q", want)
+	}
+}
+
+func TestNextVersionIsNotReleased(t *testing.T) {
+	for _, r := range testenv.Releases(t) {
+		if r.Version+"-dev" == development() {
+			t.Errorf("next.txt has %s, which CHANGELOG.md lists as released", r.Version)
+		}
 	}
 }
