@@ -36,6 +36,7 @@ contents:
   - {src: README.md, dst: /usr/share/doc/pyserve/README.md}
   - {src: CHANGELOG.md, dst: /usr/share/doc/pyserve/CHANGELOG.md}
   - {src: bin/package/stage/docs, dst: /usr/share/doc/pyserve/docs, type: tree}   # with the time of its files, which the script sets
+  - {src: bin/package/stage/examples, dst: /usr/share/doc/pyserve/examples, type: tree}
 
   # A removal by rpm leaves folders behind that the package does not contain.
   - {dst: /etc/pyserve, type: dir, packager: rpm}

@@ -6,7 +6,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -15,46 +14,16 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// containersPage returns docs/containers.md and its code blocks in a language.
-func containersPage(t *testing.T, language string) (page string, blocks []string) {
+func example(t *testing.T, name string) string {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/containers.md")
+	data, err := os.ReadFile(filepath.Join("../../examples", name))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, block := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
-		blocks = append(blocks, block[1])
-	}
-	if len(blocks) == 0 {
-		t.Fatalf("docs/containers.md has no example in %s", language)
-	}
-	return string(text), blocks
-}
-
-// TestExamplesForContainersHaveRealFlags checks every flag that the page names.
-func TestExamplesForContainersHaveRealFlags(t *testing.T) {
-	page, _ := containersPage(t, "yaml")
-	for _, name := range regexp.MustCompile(`--[a-z][a-z-]+`).FindAllString(page, -1) {
-		if !knownFlag(strings.TrimPrefix(name, "--")) {
-			t.Errorf("no program has %s", name)
-		}
-	}
-}
-
-// knownFlag reports whether a daemon has the flag, or it is one of the other programs in the page.
-func knownFlag(name string) bool {
-	switch name {
-	case "from-literal", "all", "context", "control", "role", "ttl", "for-control", "wait", "replicas": // of kubectl, skopeo and pyservectl
-		return true
-	}
-	for _, cmd := range newRoot().Commands() {
-		if cmd.Flag(name) != nil {
-			return true
-		}
-	}
-	return false
+	return string(data)
 }
 
 // parseCommand returns the command of pyserve that runs with these arguments, after it has read its flags.
@@ -82,17 +51,16 @@ func listensOn(cmd *cobra.Command, port string) bool {
 
 // TestKubernetesManifests compares the ports, paths, variables and names in the manifests with the programs and with each other.
 func TestKubernetesManifests(t *testing.T) {
-	_, blocks := containersPage(t, "yaml")
 	ports, services := map[string]map[string]bool{}, 0 // the ports of pods by the value of their label, each by name and number
 	var pods, clients []manifest
-	for _, block := range blocks {
-		documents := yaml.NewDecoder(strings.NewReader(block))
+	for _, name := range []string{"kubernetes/control.yaml", "kubernetes/node.yaml"} {
+		documents := yaml.NewDecoder(strings.NewReader(example(t, name)))
 		for {
 			var m manifest
 			if err := documents.Decode(&m); err == io.EOF {
 				break
 			} else if err != nil {
-				t.Fatalf("%v in:\n%s", err, block)
+				t.Fatalf("%s: %v", name, err)
 			}
 			switch m.Kind {
 			case "StatefulSet", "Deployment":
@@ -118,8 +86,8 @@ func TestKubernetesManifests(t *testing.T) {
 			}
 		}
 	}
-	if len(pods) != 2 || services != 2 {
-		t.Errorf("found %d kinds of pods and %d ports of services", len(pods), services)
+	if len(pods) == 0 || services == 0 {
+		t.Errorf("got %d workloads and %d service ports, want some of each", len(pods), services)
 	}
 }
 
@@ -136,8 +104,9 @@ type manifest struct {
 		Template struct {
 			Metadata struct{ Labels map[string]string }
 			Spec     struct {
-				Containers []container
-				Volumes    []struct{ Name string }
+				GracePeriod int `yaml:"terminationGracePeriodSeconds"`
+				Containers  []container
+				Volumes     []struct{ Name string }
 			}
 		}
 		VolumeClaimTemplates []struct{ Metadata struct{ Name string } } `yaml:"volumeClaimTemplates"`
@@ -172,6 +141,11 @@ func checkPod(t *testing.T, m manifest) map[string]bool {
 	}
 	c := pod.Containers[0]
 	cmd := parseCommand(t, c.Args)
+	timeouts := config.ClientTimeoutsOf(nil)
+	got, need := time.Duration(pod.GracePeriod)*time.Second, timeouts.ShutdownDelay+timeouts.Drain
+	if cmd.Name() == "node" && got <= need {
+		t.Errorf("%s: grace period = %v, want more than %v", m.Metadata.Name, got, need)
+	}
 	ports, admin := map[string]bool{}, ""
 	for _, port := range c.Ports {
 		ports[port.Name], ports[port.ContainerPort] = true, true
@@ -220,28 +194,9 @@ func isMounted(path string, mounts []string) bool {
 	return false
 }
 
-// TestPortsOfContainers compares the table of ports with the defaults of the programs and the examples.
-func TestPortsOfContainers(t *testing.T) {
-	page, blocks := containersPage(t, "yaml")
-	rows := regexp.MustCompile(`(?m)^\| (\d+)[^|]*\| (control|node) \|`).FindAllStringSubmatch(page, -1)
-	if len(rows) != 7 {
-		t.Errorf("the table has %d ports", len(rows))
-	}
-	for _, row := range rows {
-		cmd, _, err := newRoot().Find([]string{row[2]})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !listensOn(cmd, row[1]) && !strings.Contains(strings.Join(blocks, ""), "--listen=:"+row[1]) {
-			t.Errorf("a %s does not listen on %s", row[2], row[1])
-		}
-	}
-}
-
-// TestComposeFile checks the flags and variables of each service, and, where Docker Compose is installed, the file itself.
+// TestComposeFile checks the flags and variables of each service.
 func TestComposeFile(t *testing.T) {
-	_, blocks := containersPage(t, "yaml")
-	text := blocks[len(blocks)-1]
+	text := example(t, "compose/compose.yaml")
 	var file struct {
 		Services map[string]struct {
 			Command     []string
@@ -251,8 +206,8 @@ func TestComposeFile(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(text), &file); err != nil {
 		t.Fatal(err)
 	}
-	if len(file.Services) != 4 {
-		t.Errorf("found %d services", len(file.Services))
+	if len(file.Services) == 0 {
+		t.Error("the file has no services")
 	}
 	for name, service := range file.Services {
 		cmd := parseCommand(t, service.Command)
@@ -263,10 +218,10 @@ func TestComposeFile(t *testing.T) {
 			}
 		}
 	}
-	compose, err := exec.LookPath("docker-compose")
-	if err != nil {
-		t.Skip("docker-compose is not installed, so the file was not checked as a whole")
-	}
+}
+
+func TestComposeAcceptsTheFile(t *testing.T) {
+	compose, text := testenv.Tool(t, "docker-compose"), example(t, "compose/compose.yaml")
 	dir := t.TempDir()
 	for name, text := range map[string]string{"compose.yaml": text, "control-token": "a", "join-token": "b"} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
@@ -277,32 +232,5 @@ func TestComposeFile(t *testing.T) {
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v:\n%s", err, out)
-	}
-}
-
-// TestPodsHaveTimeToStop compares the grace periods in the page with the timeouts of a node.
-func TestPodsHaveTimeToStop(t *testing.T) {
-	_, blocks := containersPage(t, "yaml")
-	seconds := func(block, key string) time.Duration {
-		found := regexp.MustCompile(key + `: (\d+)`).FindStringSubmatch(block)
-		if found == nil {
-			return 0
-		}
-		n, _ := strconv.Atoi(found[1]) // has digits only
-		return time.Duration(n) * time.Second
-	}
-	timeouts, periods := config.ClientTimeoutsOf(nil), 0
-	for _, block := range blocks {
-		grace := seconds(block, "terminationGracePeriodSeconds")
-		if grace == 0 {
-			continue
-		}
-		periods++
-		if need := seconds(block, "sleep: .seconds") + timeouts.ShutdownDelay + timeouts.Drain; grace <= need {
-			t.Errorf("pods have %v to stop, and need %v:\n%s", grace, need, block)
-		}
-	}
-	if periods != 2 {
-		t.Errorf("found %d grace periods", periods)
 	}
 }

@@ -1,0 +1,22 @@
+# A new version of the application gets 5 % of the requests. A change of this file reaches a few nodes first, and is
+# rolled back if they do worse than the others.
+server:
+  port: 8080
+  rollout: {strategy: waves}
+  reverse_proxy:
+    - name: app
+      path: /
+      split:
+        - weight: 95
+          backends:
+            - {host: 10.0.1.1, port: 8000}
+            - {host: 10.0.1.2, port: 8000}
+        - weight: 5
+          backends:
+            - {host: 10.0.2.1, port: 8000}
+      health_check: {type: http, path: /healthz}
+    - name: testers # always get the new version
+      path: /
+      headers: {X-Canary: "1"}
+      host: 10.0.2.1
+      port: 8000
