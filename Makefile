@@ -1,16 +1,13 @@
-# What a clone needs is Go alone; `make help` lists the targets.
+# A clone needs only Go and make; `make help` lists the targets.
 
-# Without git it is empty, and the programs find it out by themselves: see cmd/release. The length of a commit's name is set, because
-# git's own choice depends on the clone, and packages of one commit are to be the same everywhere.
-VERSION ?= $(shell git describe --tags --always --dirty --abbrev=12 2>/dev/null)
+# The tag without its "v", or NEXT-dev+COMMIT. Without git it is empty, and cmd/release determines it. The length of the
+# commit hash is fixed, so that all clones build identical packages.
+TAG     := $(shell git describe --tags --exact-match --match 'v*' --dirty=+dirty 2>/dev/null)
+COMMIT  := $(shell git describe --always --exclude '*' --abbrev=12 --dirty=.dirty 2>/dev/null)
+VERSION ?= $(or $(TAG:v%=%),$(if $(COMMIT),$(shell cat cmd/release/next.txt)-dev+$(COMMIT)))
 LDFLAGS := -s -w -X main.version=$(VERSION)
 TOOL    := go tool -modfile=tools.mod
-# The race detector needs cgo and a C compiler; without one the tests run without it, and say so.
-RACE    := $(shell if [ "$$(go env CGO_ENABLED)" = 1 ] && command -v "$$(go env CC)" >/dev/null 2>&1; then echo -race -short; fi)
-# Tests that the race detector makes too slow. With it they are skipped or shorter, and run once more without it.
-SLOW    := LargeCluster|LossCauses|Oracle|Specification|LargeBodies|RejectedRoutes|SimulatedRollouts
-# Packages without goroutines, which the race detector only slows down.
-PURE    := ./config ./node/http1
+GOTEST  ?= go test
 FUZZTIME ?= 30s
 SOAK    ?= 5m
 BENCH   ?= .
@@ -18,10 +15,7 @@ COUNT   ?= 6
 PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
 CHAOS   ?= 8m
 RUNS    ?= 2000
-# Packages whose tests run in bubbles of synctest. With the race detector they get one processor: timers of a bubble that
-# fire on two at a time corrupt the detector's state, and it ends the test (golang/go#78156).
-BUBBLED := go list -test -f '{{range .Deps}}{{if eq . "testing/synctest"}}{{$$.ForTest}}{{end}}{{end}}' ./... | sort -u | grep -v /e2e
-# Tests of many nodes in virtual time, which say how long things took and how many bytes.
+# Tests of many nodes in virtual time, which log durations and traffic.
 VIRTUAL := LargeCluster|ProbesOfABackend|KilledBackend
 
 .DEFAULT_GOAL := help
@@ -50,35 +44,49 @@ docs: ## the manual as web pages in bin/docs; it fails for links that lead nowhe
 up: build ## the main job: a control, three nodes, demo backends, all on this machine; Ctrl-C stops it
 	@exec bin/pyserve up
 
+# Property tests try the same examples in every run, so a failure comes from the change. A plain `go test` tries new ones.
+test test-long test-race stress: export RAPID_SEED = 1
+# Most tests wait more than they compute, so more run at once than two cores suggest. ./e2e takes longest and starts first.
+PARALLEL := -p 4 -parallel 6
+
 .PHONY: test
-# Property tests try the same examples in every run, so that a failure comes from the change. `go test` by hand tries new ones.
-test: export RAPID_SEED = 1
-test: ## everything that a clone must pass: unit tests, with the race detector where there is a C compiler, and e2e
-	@if [ -z "$(RACE)" ]; then echo "no C compiler: the tests run without the race detector"; fi
-	go test $(RACE) -p 4 -timeout 10m $$(go list ./... | grep -v /e2e | grep -vxF "$$($(BUBBLED); go list $(PURE))") # many wait for timers
-	{ go test -timeout 10m $(PURE) && go test -timeout 10m -run '$(SLOW)' ./cluster ./control/evidence ./node/forward ./node/http2conn ./node/route; } & slow=$$!; \
-	go test $(RACE) $(if $(RACE),-cpu 1 -p 3) -timeout 10m $$($(BUBBLED)); bubbled=$$?; \
-	wait $$slow && exit $$bubbled
-	go test -parallel 3 -timeout 20m ./e2e/... # these wait, too
+test: ## every package and the main end-to-end scenarios; needs only Go
+	$(GOTEST) $(PARALLEL) -short ./e2e ./...
+
+.PHONY: test-all
+test-all: test test-long test-race ## all three tiers; .ci/install installs what they need
+
+.PHONY: test-long
+test-long: ## also old releases, network namespaces, the browser, external tools and large simulations
+	$(GOTEST) $(PARALLEL) -timeout 30m ./e2e ./...
+
+.PHONY: test-race
+test-race: ## the short tests with the race detector, except ./e2e; needs a C compiler
+	$(GOTEST) $(PARALLEL) -timeout 30m -short -race $$(go list ./... | grep -v '/e2e$$')
+
+.PHONY: stress
+stress: ## the short tests COUNT (6) times in random order, to find flaky tests
+	$(GOTEST) $(PARALLEL) -timeout 2h -short -shuffle=on -count=$(COUNT) ./e2e ./...
 
 .PHONY: e2e
-e2e: ## the built binaries, driven from outside
-	go test -count=1 -timeout 20m ./e2e/...
+e2e: ## all tests of the built binaries, without the test cache
+	$(GOTEST) $(PARALLEL) -timeout 30m -count=1 ./e2e
 
 .PHONY: soak
 soak: ## SOAK (5m) of everything at once: all traffic, clients that break off, dying backends, an apply a second
 	SOAK=$(SOAK) go test -count=1 -v -timeout 0 -run '^TestSoak$$' ./e2e
 
 .PHONY: h2spec
-h2spec: ## HTTP/2 by the book, over TLS and with prior knowledge; `make test` does it too
+h2spec: ## HTTP/2 by the book, over TLS and with prior knowledge; part of `make test-long`
 	go test -count=1 -v -run TestSpecification ./node/http2conn
 
 .PHONY: lint
-lint: ## gofmt, vet, staticcheck, buf and the words of .ci/words
+lint: ## gofmt, vet, staticcheck, buf, actionlint and the words of .ci/words
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
 	go vet ./...
 	$(TOOL) staticcheck ./...
 	$(TOOL) buf lint
+	$(TOOL) actionlint
 	@sh .ci/words
 
 .PHONY: generate
@@ -89,10 +97,8 @@ generate: ## make the Go code of the .proto files, the tables of docs/config.md 
 	go test -count=1 -run TestReferenceHasEveryField ./node/accesslog -update
 
 .PHONY: verify
-verify: docs ## generated code and docs fresh, messages compatible with the release, go.mod tidy, import floors kept
+verify: docs ## generated code is current, messages are compatible with the releases, go.mod is tidy, links work
 	@sh .ci/verify
-	go test -count=1 -run 'TestFloors|TestEveryPackageSaysWhatItOwns' .
-	go test -count=1 -run 'TestReference|TestSchemaFile' ./config ./cmd/pyserve
 
 .PHONY: fuzz
 fuzz: ## every fuzz test for FUZZTIME (30s) each

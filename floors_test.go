@@ -3,6 +3,7 @@
 package pyserve_test
 
 import (
+	"bytes"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -210,6 +211,19 @@ func TestConnectionsIgnoreProxyVariables(t *testing.T) {
 			}
 			return true
 		})
+	})
+}
+
+// A direct call of synctest.Test can crash the race detector; see testenv.Bubble.
+func TestBubblesGoThroughTestenv(t *testing.T) {
+	eachGoFile(t, func(path string) {
+		source, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if bytes.Contains(source, []byte("synctest."+"Test(")) && path != "e2e/testenv/bubble.go" {
+			t.Errorf("%s calls synctest.Test, want testenv.Bubble", path)
+		}
 	})
 }
 

@@ -9,13 +9,13 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/state"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// The clusters in this file run in fake time, so the results do not depend on the machine. Large ones still take real time, five
-// times as much under the race detector.
+// The clusters in this file run in fake time, so the results do not depend on the machine. Large ones still take real time.
 
-// clusterSize returns the number of members: raced under the race detector, plain otherwise. CLUSTER_SIZE overrides both.
-func clusterSize(t *testing.T, plain, raced int) int {
+// clusterSize returns the number of members: short in the short tier, full otherwise. CLUSTER_SIZE overrides both.
+func clusterSize(t *testing.T, full, short int) int {
 	t.Helper()
 	if text := os.Getenv("CLUSTER_SIZE"); text != "" {
 		n, err := strconv.Atoi(text)
@@ -24,10 +24,10 @@ func clusterSize(t *testing.T, plain, raced int) int {
 		}
 		return n
 	}
-	if raceDetector {
-		return raced
+	if testing.Short() {
+		return short
 	}
-	return plain
+	return full
 }
 
 // host returns the address of member i of a large cluster.
@@ -171,9 +171,7 @@ func (w *testNetwork) measureIdle(all []*Cluster) float64 {
 }
 
 func TestLargeClusterIdleTraffic(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the race detector makes it too slow; see SLOW in the Makefile")
-	}
+	testenv.Long(t, "simulates 50 members")
 	for _, size := range []int{10, 50} {
 		inNetwork(t, func(t *testing.T, w *testNetwork) {
 			w.network.SetLatency(time.Millisecond)
@@ -209,7 +207,7 @@ func TestLargeClusterHealsAfterPartition(t *testing.T) {
 // With 128 members this takes minutes, so only `make bench-cluster` uses that many.
 func TestLossCausesNoFalseDeaths(t *testing.T) {
 	size, long := clusterSize(t, 12, 6), time.Hour
-	if raceDetector {
+	if testing.Short() {
 		long = 5 * time.Minute
 	}
 	inNetwork(t, func(t *testing.T, w *testNetwork) {

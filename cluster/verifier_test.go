@@ -341,10 +341,11 @@ func TestIntruderCannotFillMemory(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		a, b := w.start(1), w.start(2, seeds(1))
 		awaitView(t, 5*time.Second, a, "n1 alive, n2 alive")
+		message := signedMessage(t, nodeOrigin("evil"), 1, b)
 		for i := range 20000 {
 			name := fmt.Sprint("evil", i)
 			_ = a.accept("node:"+name, netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), 7946), state.Metadata{}.EncodeUnsigned())
-			a.receive(signedMessage(t, nodeOrigin(name), uint64(i), b)[:i%90])
+			a.receive(message[:i%90])
 		}
 		for i := range 300 {
 			a.receive(signedMessage(t, nodeOrigin(fmt.Sprint("evil", i)), uint64(i), b))

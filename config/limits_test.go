@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // simpleRoutes returns a document with n routes of one backend each.
@@ -26,6 +28,7 @@ func wantOneProblem(t *testing.T, document []byte, files map[string][]byte, endi
 }
 
 func TestRouteLimit(t *testing.T) {
+	testenv.Long(t, "parses 100,000 routes twice")
 	var b strings.Builder
 	b.WriteString("server:\n  reverse_proxy:\n")
 	for i := range MaxRoutes {
@@ -40,6 +43,7 @@ func TestRouteLimit(t *testing.T) {
 }
 
 func TestBackendLimit(t *testing.T) {
+	testenv.Long(t, "parses 500,000 backends")
 	var b strings.Builder
 	b.WriteString("server:\n  reverse_proxy:\n    - path: /a\n      backends: &all\n")
 	for i := range 1000 {
@@ -52,6 +56,7 @@ func TestBackendLimit(t *testing.T) {
 }
 
 func TestNamesLimit(t *testing.T) {
+	testenv.Long(t, "parses 32 MiB of names")
 	var b strings.Builder
 	b.WriteString("server:\n  reverse_proxy:\n    - path: /a\n      hosts: &all\n")
 	for i := range maxHosts {

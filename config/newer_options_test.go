@@ -14,13 +14,14 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 func TestVersion1IsTheReleasedSchema(t *testing.T) {
-	released, err := exec.Command("git", "show", "0e9a1ae:proto/pyserve/resource/v1/resource.proto").Output()
+	released, err := exec.Command("git", "show", testenv.Commit(t, "0.1.0")+":proto/pyserve/resource/v1/resource.proto").Output()
 	if err != nil {
-		t.Skip("this copy of the source does not have the history")
+		t.Fatal(err)
 	}
 	comments := regexp.MustCompile(`//.*`)
 	types := regexp.MustCompile(`(?ms)^(message|enum) (\w+) \{(.*?)^\}`)

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
@@ -34,21 +35,25 @@ func TestSchemaFileIsCurrent(t *testing.T) {
 
 func compiledSchema(t *testing.T) *jsonschema.Schema {
 	t.Helper()
-	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(Schema()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := jsonschema.NewCompiler()
-	c.AssertFormat()
-	if err := c.AddResource("config.schema.json", document); err != nil {
-		t.Fatal(err)
-	}
-	compiled, err := c.Compile("config.schema.json")
+	compiled, err := compileSchema()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return compiled
 }
+
+var compileSchema = sync.OnceValues(func() (*jsonschema.Schema, error) {
+	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(Schema()))
+	if err != nil {
+		return nil, err
+	}
+	c := jsonschema.NewCompiler()
+	c.AssertFormat()
+	if err := c.AddResource("config.schema.json", document); err != nil {
+		return nil, err
+	}
+	return c.Compile("config.schema.json")
+})
 
 // plain parses a document as an editor does.
 func plain(t *testing.T, document string) any {

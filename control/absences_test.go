@@ -52,6 +52,7 @@ func TestNodeThatIsGoneForLongNoLongerCounts(t *testing.T) {
 
 // A control that restarts, or that becomes the leader, does not count the hour anew.
 func TestAbsenceIsStored(t *testing.T) {
+	t.Parallel()
 	clock, dir := newClock(), t.TempDir()
 	o := optionsFor(dir)
 	o.Now = clock.Now
@@ -81,6 +82,7 @@ func TestAbsenceIsStored(t *testing.T) {
 }
 
 func TestEphemeralNodeIsForgottenWhenItIsGone(t *testing.T) {
+	t.Parallel()
 	clock := newClock()
 	o := optionsFor(t.TempDir())
 	var dead atomic.Bool
@@ -122,6 +124,7 @@ func TestEphemeralNodeIsForgottenWhenItIsGone(t *testing.T) {
 
 // A container that was killed returns at once, with an empty disk.
 func TestNameOfAnEphemeralNodeIsFreeWhenItIsGone(t *testing.T) {
+	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1", Ephemeral: true}
 	join(t, c, n)

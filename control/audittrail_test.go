@@ -60,6 +60,7 @@ func TestAuditTrailHasEnrolmentsButNotCallersWithoutToken(t *testing.T) {
 }
 
 func TestAuditTrailLimitsRefusedCallsOfOneCaller(t *testing.T) {
+	t.Parallel()
 	clock := newClock()
 	o := optionsFor(t.TempDir())
 	o.Now = clock.Now

@@ -87,6 +87,7 @@ func TestSecretOfControlsIsKeptAndHidden(t *testing.T) {
 }
 
 func TestSecretIsKeptWhileTheHistoryMayNeedIt(t *testing.T) {
+	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
 	join(t, c, &fleettest.Node{Name: "n1"})
 	first, second := tsigSecret(1), tsigSecret(2)

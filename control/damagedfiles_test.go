@@ -30,6 +30,7 @@ func restartedAfter(t *testing.T, change func(dir string)) (c *Control, dir, war
 }
 
 func TestDamagedFilesAreReplacedAndSetAside(t *testing.T) {
+	t.Parallel()
 	for name, tt := range map[string]struct {
 		file   string
 		damage func(content []byte) []byte

@@ -76,6 +76,7 @@ func drain(c *Control, name string, change func(*operatorv1.DrainRequest)) ([]*o
 }
 
 func TestDrainWaitsUntilTheNodeHasNoClients(t *testing.T) {
+	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
 	nodes := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))
@@ -141,6 +142,7 @@ func TestDrainAfterAStartWaitsForTheReportsOfAllNodes(t *testing.T) {
 }
 
 func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
+	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
 	nodes := joinDrainable(t, c, "n1", "n2", "n3")
 	mustApply(t, c, document(1))
@@ -221,6 +223,7 @@ func TestDrainContinuesAfterItsCallerDisconnects(t *testing.T) {
 }
 
 func TestDrainOfANodeThatDisconnectsReportsItsLastLoad(t *testing.T) {
+	t.Parallel()
 	options := optionsFor(t.TempDir())
 	var later atomic.Bool // the time for nodes to reconnect after a start is over
 	options.Now = func() time.Time {

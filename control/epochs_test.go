@@ -78,6 +78,7 @@ func awaitConverged(t *testing.T, c *Control) {
 }
 
 func TestNodesFollowEachRestoreOfABackup(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	for name, clocks := range map[string][3]time.Time{
 		"right clock":             {now, now.Add(time.Minute), now.Add(2 * time.Minute)},
@@ -113,6 +114,7 @@ func TestNodesFollowEachRestoreOfABackup(t *testing.T) {
 }
 
 func TestForceSingleAndLostDiskBeginDifferentEpochs(t *testing.T) {
+	t.Parallel()
 	o := optionsFor(t.TempDir())
 	c, n := run(t, o), &fleettest.Node{Name: "n1"}
 	mustApply(t, c, document(1))

@@ -158,6 +158,7 @@ func TestGossipKeyRotatesInSteps(t *testing.T) {
 }
 
 func TestGossipKeyRotationWaitsForADisconnectedNodeForALimitedTime(t *testing.T) {
+	t.Parallel()
 	now := &clock{}
 	o := optionsFor(t.TempDir())
 	o.Now = now.now

@@ -46,6 +46,7 @@ func TestNodeThatConfirmsAnotherReleaseMakesTheApplyIncomplete(t *testing.T) {
 }
 
 func TestClientDisconnectDuringPrepareChangesNothing(t *testing.T) {
+	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
 	good, slow := &fleettest.Node{Name: "good"}, &fleettest.Node{Name: "slow", IgnoreOffers: true}
 	join(t, c, good, slow)

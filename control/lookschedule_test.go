@@ -2,12 +2,13 @@ package control
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestALookFollowsTheOneDuringWhichAWaveBegan(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := lookSchedule{interval: time.Second}
 		began := time.Now()
 		checkDue := func(want time.Duration) {

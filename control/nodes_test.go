@@ -310,6 +310,7 @@ func TestLeftNodeStaysLeftAfterARestart(t *testing.T) {
 // A machine is replaced: the old node leaves while the new one enrols under its name. Storing that the old one left
 // must not restore its key.
 func TestDepartureDoesNotRestoreAReplacedKey(t *testing.T) {
+	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
 	token, _ := createToken(t, c, TokenRequest{Replace: true})
 	for range 20 {

@@ -99,6 +99,7 @@ func rotateReleaseKey(t *testing.T, c *Control) KeyStatus {
 }
 
 func TestReleaseKeyRotatesInSteps(t *testing.T) {
+	t.Parallel()
 	o := optionsFor(t.TempDir())
 	var gossip atomic.Pointer[[][]byte]
 	o.GossipIssuers = func(issuers [][]byte, raw []byte) error {

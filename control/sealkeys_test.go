@@ -36,6 +36,7 @@ func storedSealKeys(t *testing.T, dir string) [][]byte {
 }
 
 func TestSealKeyRotationLeavesOneNewKey(t *testing.T) {
+	t.Parallel()
 	o := optionsFor(t.TempDir())
 	c := start(t, o)
 	fleettest.Eventually(t, "the first key is in use", sealSettled(c))
@@ -67,6 +68,7 @@ func TestSealKeyRotationLeavesOneNewKey(t *testing.T) {
 
 // Whatever a crash leaves in seal.key while the log says something else, the next start completes the step.
 func TestSealKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
+	t.Parallel()
 	old, next := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	for _, test := range []struct {
 		name string

@@ -21,8 +21,9 @@ import (
 
 var inWaves = &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_WAVES}
 
-// judged returns options with which all comparisons have the given verdict. While the verdict is NotWorse and the nodes of
-// a wave serve its revision, each comparison skips ten seconds. Otherwise time is real, so no limit of a rollout expires.
+// judged returns options with which all comparisons have the given verdict. While the verdict is NotWorse, all nodes are
+// connected and those of the wave serve its revision, each comparison skips ten seconds. Otherwise time is real, so no
+// limit of a rollout expires.
 func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
 	o.prepareWaves = func(w *Waves) {
 		var skipped atomic.Int64
@@ -32,7 +33,7 @@ func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
 		w.newComparison = func() func([]evidence.Sample) evidence.Result {
 			return func([]evidence.Sample) evidence.Result {
 				result := *verdict.Load()
-				if result.Verdict == evidence.NotWorse && !w.served.IsZero() {
+				if result.Verdict == evidence.NotWorse && !w.served.IsZero() && len(w.presence.disconnectedNodes()) == 0 {
 					skipped.Add(int64(10 * time.Second))
 				}
 				return result

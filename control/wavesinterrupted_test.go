@@ -150,6 +150,7 @@ func TestForceSingleEndsARolloutInWaves(t *testing.T) {
 }
 
 func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		name    string
 		crash   func(*testing.T, *Control, *storev1.Rollout) // the writes before it

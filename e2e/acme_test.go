@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/pebble"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // startPublicNodes starts three nodes that listen on one port of 127.0.0.2, 127.0.0.3 and 127.0.0.4, because an authority always connects to
@@ -64,6 +65,7 @@ func (c *cluster) haveCertificates(roots *x509.CertPool, hosts ...string) {
 }
 
 func TestCertificatesArriveAlthoughTheLeaderDies(t *testing.T) {
+	testenv.Long(t, "waits for a slow ACME server")
 	port := freePort(t)
 	authority := pebble.Start(t, pebble.Options{TLSPort: port, Environment: []string{"PEBBLE_VA_NOSLEEP=0", "PEBBLE_VA_SLEEPTIME=3"}})
 	c := newCluster(t)
@@ -79,7 +81,7 @@ func TestCertificatesArriveAlthoughTheLeaderDies(t *testing.T) {
 	// The leader fetches the authorization of an order after it has stored the order.
 	eventually(t, "all orders are stored", func() string {
 		if log := authority.Log(); strings.Count(log, "POST /authZ/") < len(hosts) {
-			return tail(log)
+			return "got: " + tail(log)
 		}
 		return ""
 	})
@@ -92,6 +94,7 @@ func TestCertificatesArriveAlthoughTheLeaderDies(t *testing.T) {
 }
 
 func TestRenewalUnderLoad(t *testing.T) {
+	testenv.Long(t, "waits for a certificate to age")
 	port := freePort(t)
 	authority := pebble.Start(t, pebble.Options{TLSPort: port, Profiles: map[string]time.Duration{"brief": 45 * time.Second}})
 	authority.SetAddress("shop.example.com", "127.0.0.2")
@@ -163,13 +166,12 @@ func dnsHook(t *testing.T, authority *pebble.Authority) string {
 	}
 	path := filepath.Join(t.TempDir(), "hook")
 	script := fmt.Sprintf("#!/bin/sh\n%s='%s' exec '%s' \"$@\"\n", hookVariable, authority.Challenges, self)
-	if err := os.WriteFile(path, []byte(script), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testenv.WriteExecutable(t, path, []byte(script))
 	return path
 }
 
 func TestWildcardCertificateBehindAFirewall(t *testing.T) {
+	testenv.Long(t, "waits for DNS propagation")
 	authority := pebble.Start(t, pebble.Options{}) // it reaches no node
 	c := &cluster{t: t, dir: t.TempDir()}
 	c.controlFlags = []string{"--dns-hook", dnsHook(t, authority)}
@@ -195,7 +197,7 @@ func TestCertificateByHTTPAndTheReasonOfAFailure(t *testing.T) {
 		r := c.ctl("get", "certificates")
 		for _, want := range []string{"valid", "failed", "the authority got no response from 127.0.0.9, which is no node of this cluster; point its DNS record to the nodes"} {
 			if !strings.Contains(r.stdout, want) {
-				return r.stdout + r.stderr
+				return "got: " + r.stdout + r.stderr
 			}
 		}
 		return ""

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // TestApplyIsRefusedIfANodeRefuses applies a document with a port that is in use. One node takes its port from the
@@ -146,6 +148,7 @@ func TestConcurrentApplies(t *testing.T) {
 
 // TestLargeDocument applies a document that needs several messages, and then adds one route.
 func TestLargeDocument(t *testing.T) {
+	testenv.Long(t, "applies a very large config")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")

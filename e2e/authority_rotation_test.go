@@ -82,14 +82,14 @@ func TestIdentityWithThreeControls(t *testing.T) {
 		if r.code == 0 {
 			t.Fatal("the rotation was finished while a control was down")
 		}
-		return r.stderr
+		return "got: " + r.stderr
 	})
 	c.start(c3)
 	c.controlsShow("c2", "c3", "control")
 	c.connected("n1")
 	eventually(t, "the rotation is finished", func() string {
 		if r := c.ctl("ca", "rotate", "--finish"); r.code != 0 {
-			return r.stderr
+			return "got: " + r.stderr
 		}
 		return ""
 	})

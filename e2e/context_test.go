@@ -115,7 +115,7 @@ func TestCopiedContextWorksWithoutItsControl(t *testing.T) {
 	c.control.kill()
 	eventually(t, "the copied context reaches a leader", func() string {
 		if r := c.ctl("get", "controls", "--context", laptop); r.code != 0 {
-			return r.stderr
+			return "got: " + r.stderr
 		}
 		return ""
 	})

@@ -47,7 +47,7 @@ func laterVersion(t *testing.T) (pyserve string) {
 			t.Fatal(err)
 		}
 	}
-	build := exec.Command("go", "build", "-overlay", overlay, "-o", program, "./cmd/pyserve")
+	build := exec.Command("go", "build", "-ldflags=-s", "-overlay", overlay, "-o", program, "./cmd/pyserve")
 	build.Dir = ".."
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build a later version: %v\n%s", err, out)

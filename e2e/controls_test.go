@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -393,13 +394,13 @@ func TestRevocationWhileTheLeaderHangs(t *testing.T) {
 	c3 := c.addControl("c3", c.control)
 	c.controlsShow("c2", "c3", "control")
 	c.ctl("context", "create", "alice", "--role", "viewer").must(t, 0)
-	followers := "--control=" + c2.listen + "," + c3.listen
+	controls := []*daemon{c.control, c2, c3}
+	leader := c.leads(controls...)
+	controls = slices.DeleteFunc(controls, func(d *daemon) bool { return d == leader })
+	followers := "--control=" + controls[0].listen + "," + controls[1].listen
 	c.ctl("node", "revoke", "n9", followers).must(t, 2, "no node of that name") // opens the connection to the leader
-	if leader := c.leads(c.control, c2, c3); leader != c.control {
-		t.Skipf("%s leads", leader.name)
-	}
-	c.control.signal(t, syscall.SIGSTOP)
-	defer c.control.signal(t, syscall.SIGCONT)
+	leader.signal(t, syscall.SIGSTOP)
+	defer leader.signal(t, syscall.SIGCONT)
 	c.ctl("node", "revoke", "n1", followers).must(t, 0, "node n1 revoked")
 	c.ctl("context", "revoke", "alice", followers).must(t, 0, "context alice revoked")
 }

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // copyOf returns a control that starts at other addresses with a copy of the data directory of d, which must be stopped.
@@ -22,6 +24,7 @@ func (c *cluster) copyOf(d *daemon, suffix string) *daemon {
 
 // TestCopiedControlIsRefused starts copies of a follower and of the leader while the originals run.
 func TestCopiedControlIsRefused(t *testing.T) {
+	testenv.Long(t, "waits for gossip timeouts")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control

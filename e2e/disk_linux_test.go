@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // newClusterOn is newCluster with a separate file system for the data directory of one daemon. size is in KiB.
@@ -24,11 +26,12 @@ func newClusterOn(t *testing.T, daemon string, size int, names ...string) *clust
 // smallDisk mounts a file system of size KiB. It skips the test if the system does not permit that.
 func smallDisk(t *testing.T, dir string, size int) {
 	t.Helper()
+	testenv.Root(t, "to mount a small disk")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if err := syscall.Mount("pyserve-e2e", dir, "tmpfs", 0, fmt.Sprintf("size=%dk,mode=0700", size)); err != nil {
-		t.Skipf("cannot mount a small disk, which needs root: %v", err)
+		testenv.Unavailable(t, "cannot mount a tmpfs: %v", err)
 	}
 	t.Cleanup(func() { // runs after the daemons have ended
 		if err := syscall.Unmount(dir, 0); err != nil {

@@ -1,6 +1,6 @@
 // Package e2e tests the built binaries from outside, as users and machines use them: processes with flags, files,
 // signals and sockets, pyservectl with its output and exit codes, and kill -9. It relies on documented behaviour only.
-// Of PyServe's packages it imports just those that issue test certificates.
+// Of PyServe's packages it imports little more than test helpers.
 //
 // The package contains only tests. TestMain builds pyserve and pyservectl once, with the race detector if
 // PYSERVE_E2E_RACE=1. Each test starts its own processes on 127.0.0.1, and they end with the test. The files

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // balancer is a client behind a simple round-robin load balancer. It polls the /readyz of every node ten times a second
@@ -209,6 +211,7 @@ func (b *balancer) talk(socket *websocket.Conn) error {
 }
 
 func TestRollingRestartLosesNoRequest(t *testing.T) {
+	testenv.Long(t, "restarts five nodes under load")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3", "n4", "n5")
 	backend := newBackend(t, "b1")

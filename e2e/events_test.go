@@ -184,7 +184,7 @@ func TestEventsContinueAfterASilentlyLostConnection(t *testing.T) {
 			if strings.Contains(p.stdout.String(), text) {
 				return ""
 			}
-			return p.stdout.String() + p.stderr.String()
+			return "got: " + p.stdout.String() + p.stderr.String()
 		})
 	}
 	shows(follow, "node-connected")

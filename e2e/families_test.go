@@ -6,13 +6,15 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // TestDefaultHostIsBothFamilies checks that a document without server.host is served over IPv4 and IPv6, and one with 0.0.0.0 over IPv4 only.
 func TestDefaultHostIsBothFamilies(t *testing.T) {
 	t.Parallel()
 	if l, err := net.Listen("tcp6", "[::1]:0"); err != nil {
-		t.Skip("this machine has no IPv6: ", err)
+		testenv.Unavailable(t, "no IPv6: %v", err)
 	} else {
 		l.Close()
 	}

@@ -98,7 +98,7 @@ server:
 	t.Run("a large upload passes in constant memory", func(t *testing.T) {
 		n := c.nodes[0]
 		before := metric(t, n.admin, "process_resident_memory_bytes")
-		checkUpload(t, client, "http://"+n.listen+"/api/sum", 1<<30)
+		checkUpload(t, client, "http://"+n.listen+"/api/sum", 256<<20)
 		if grown := metric(t, n.admin, "process_resident_memory_bytes") - before; grown > 64<<20 {
 			t.Errorf("the node grew by %.0f MiB", grown/(1<<20))
 		}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 type gossipKey struct {
@@ -110,6 +112,7 @@ func TestGossipKeyRotation(t *testing.T) {
 
 // TestGossipKeyRotationSurvivesALeaderFailure kills a node, so that the rotation waits for it, and then the leader.
 func TestGossipKeyRotationSurvivesALeaderFailure(t *testing.T) {
+	testenv.Long(t, "waits for several elections")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control
@@ -126,7 +129,7 @@ func TestGossipKeyRotationSurvivesALeaderFailure(t *testing.T) {
 		r := c.ctl(append([]string{"gossip", "status", "-o", "json"}, at...)...)
 		var k gossipKey
 		if err := json.Unmarshal([]byte(r.stdout), &k); err != nil {
-			return r.stderr
+			return "got: " + r.stderr
 		}
 		if k.Stage != "install" || k.New != begun.New || !slices.Contains(k.PendingControls, "control") {
 			return fmt.Sprintf("%+v", k)

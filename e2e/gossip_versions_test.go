@@ -45,13 +45,13 @@ func (c *cluster) memberSeen(at *daemon, name, what string, check func(memberRow
 		r := c.ctl("--control", at.gossip, "status", "-o", "json")
 		var s struct{ Nodes []memberRow }
 		if err := json.Unmarshal([]byte(r.stdout), &s); err != nil {
-			return r.stderr
+			return "got: " + r.stderr
 		}
 		for _, m := range s.Nodes {
 			if m.Name == name && check(m) {
 				return ""
 			}
 		}
-		return r.stdout
+		return "got: " + r.stdout
 	})
 }

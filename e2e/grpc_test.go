@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // interopCases are gRPC's own tests that need no credentials
@@ -18,6 +19,7 @@ var interopCases = []string{
 
 // TestGRPCInterop runs the interoperability tests of gRPC through three nodes.
 func TestGRPCInterop(t *testing.T) {
+	testenv.Long(t, "builds gRPC's interop client and server")
 	t.Parallel()
 	tool := func(name string) string {
 		path, err := proc.Tool("google.golang.org/grpc/interop/" + name)

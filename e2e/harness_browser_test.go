@@ -5,13 +5,14 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"testing"
 	"time"
 
 	"github.com/gorilla/websocket"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // browser is a page in headless Chromium, driven over the DevTools protocol (https://chromedevtools.github.io/devtools-protocol/).
@@ -27,10 +28,7 @@ var devTools = regexp.MustCompile(`DevTools listening on ws://([^/\s]+)/`)
 // startBrowser opens an empty page in a new Chromium with a profile of its own. It skips the test if there is no Chromium.
 func startBrowser(t *testing.T) *browser {
 	t.Helper()
-	program, err := exec.LookPath("chromium")
-	if err != nil {
-		t.Skip("needs chromium on PATH")
-	}
+	program := testenv.Tool(t, "chromium")
 	dir := t.TempDir()
 	args := []string{
 		"--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",

@@ -63,8 +63,8 @@ func build(dir string) error {
 
 // goBuild builds both programs into dir.
 func goBuild(dir string, flags ...string) error {
-	args := append([]string{"build", "-o", dir + string(filepath.Separator)}, flags...)
-	cmd := exec.Command("go", append(args, "./cmd/...")...)
+	args := append([]string{"build", "-ldflags=-s", "-o", dir + string(filepath.Separator)}, flags...)
+	cmd := exec.Command("go", append(args, "./cmd/pyserve", "./cmd/pyservectl")...)
 	cmd.Dir = ".."
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the binaries: %w\n%s", err, out)

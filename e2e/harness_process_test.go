@@ -13,12 +13,16 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 const (
 	// patience bounds every wait for an event. It is long, so that only a hang exceeds it and not a busy machine.
 	patience  = 30 * time.Second
 	pollEvery = 10 * time.Millisecond
+	// Many checks start pyservectl, so polling slows down to maxPoll rather than taking the CPU from the cluster.
+	maxPoll = 200 * time.Millisecond
 )
 
 // eventually polls until check returns no problem. It fails the test after patience. what describes the expected event.
@@ -32,9 +36,7 @@ func within(t testing.TB, limit time.Duration, what string, check func() (proble
 	t.Helper()
 	deadline := time.NewTimer(limit)
 	defer deadline.Stop()
-	tick := time.NewTicker(pollEvery)
-	defer tick.Stop()
-	for {
+	for pause := pollEvery; ; pause = min(pause*3/2, maxPoll) {
 		problem := check()
 		if problem == "" {
 			return
@@ -42,7 +44,7 @@ func within(t testing.TB, limit time.Duration, what string, check func() (proble
 		select {
 		case <-deadline.C:
 			t.Fatalf("%s: not within %s: %s", what, limit, problem)
-		case <-tick.C:
+		case <-time.After(pause):
 		}
 	}
 }
@@ -122,6 +124,7 @@ type command struct {
 // launch starts a process that ends with the test at the latest.
 func launch(t *testing.T, c command) *process {
 	t.Helper()
+	testenv.TrackSource(t)
 	p := &process{name: c.name, cmd: exec.Command(c.program, c.args...), ended: make(chan struct{})}
 	if p.cmd.Dir = c.dir; c.dir == "" {
 		p.cmd.Dir = t.TempDir()
@@ -249,6 +252,7 @@ type result struct {
 // runToEnd runs a command and waits for its end.
 func runToEnd(t *testing.T, c command, stdin string) result {
 	t.Helper()
+	testenv.TrackSource(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*patience) // a large apply takes a minute on a busy machine
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.program, c.args...)

@@ -43,19 +43,26 @@ func forEachRelease(t *testing.T, test func(t *testing.T, version string, old bi
 	}
 }
 
-// buildRelease builds below the directory of the programs under test, which TestMain removes. With -trimpath the build
-// cache does not depend on that temporary directory.
+// buildRelease builds into bin/releases, where later runs find the programs.
 func buildRelease(version, commit string) (binaries, error) {
-	dir := filepath.Join(filepath.Dir(programs.pyserve), version)
-	source := filepath.Join(dir, "source")
-	if err := os.MkdirAll(source, 0o755); err != nil {
+	dir, err := filepath.Abs(filepath.Join("..", "bin", "releases", version+"-"+commit))
+	if err != nil {
 		return binaries{}, err
 	}
-	const script = `git -C .. archive "$1" | tar -x -C "$2"
-		cd "$2"
-		go build -trimpath -buildvcs=false -ldflags "-s -X main.version=$4" -o "$3/" ./cmd/pyserve ./cmd/pyservectl`
-	if out, err := exec.Command("sh", "-ec", script, "sh", commit, source, dir, version).CombinedOutput(); err != nil {
+	old := binaries{filepath.Join(dir, "pyserve"), filepath.Join(dir, "pyservectl")}
+	if _, err := os.Stat(old.pyservectl); err == nil {
+		return old, nil
+	}
+	// pyservectl is moved last, so it marks a complete build.
+	const script = `source=$(mktemp -d)
+		mkdir -p "$2"
+		built=$(mktemp -d "$2/build.XXXXXX")
+		trap 'rm -rf "$source" "$built"' EXIT
+		git -C .. archive "$1" | tar -x -C "$source"
+		go build -C "$source" -buildvcs=false -ldflags "-s -X main.version=$3" -o "$built/" ./cmd/pyserve ./cmd/pyservectl
+		mv "$built/pyserve" "$built/pyservectl" "$2"`
+	if out, err := exec.Command("sh", "-ec", script, "sh", commit, dir, version).CombinedOutput(); err != nil {
 		return binaries{}, fmt.Errorf("build release %s: %w\n%s", version, err, out)
 	}
-	return binaries{filepath.Join(dir, "pyserve"), filepath.Join(dir, "pyservectl")}, nil
+	return old, nil
 }

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // Environment variables for more rounds of these tests, and for repeating an earlier run.
@@ -83,6 +85,7 @@ func (c *cluster) restart(killed []*daemon) {
 // TestKillDuringApply kills control, a node, or both at a random moment of an apply. Afterwards control must have
 // either the complete old or the complete new revision, all nodes must serve it, and the next apply must succeed.
 func TestKillDuringApply(t *testing.T) {
+	testenv.Long(t, "kills processes in many rounds")
 	t.Parallel()
 	rounds, random := killRounds(t, 25)
 	c := newCluster(t, "n1", "n2")
@@ -136,6 +139,7 @@ var bootedFrom = regexp.MustCompile(`msg="serving the last known good bundle" re
 // TestNodeKilledWhileItWritesABundle kills a node shortly after control has stored a revision. The node must start with
 // the complete old or the complete new bundle, and then serve the new one.
 func TestNodeKilledWhileItWritesABundle(t *testing.T) {
+	testenv.Long(t, "kills a node in many rounds")
 	t.Parallel()
 	rounds, random := killRounds(t, 50)
 	c := newCluster(t, "n1")

@@ -53,7 +53,7 @@ func TestGetWatch(t *testing.T) {
 		t.Helper()
 		eventually(t, "get routes -w prints "+want, func() string {
 			if out := follow.stdout.String(); strings.TrimSpace(out) != want {
-				return out
+				return "got: " + out
 			}
 			return ""
 		})

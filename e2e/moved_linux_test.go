@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // move gives a machine another address, as a container gets when it is started again.
@@ -19,6 +21,7 @@ func (l *lab) move(name string) {
 
 // Nothing but the node's gossip connects the controls afterwards.
 func TestControlsThatAllMovedAreFoundAgain(t *testing.T) {
+	testenv.Long(t, "waits for gossip timeouts")
 	t.Parallel()
 	controls := []string{"control", "c2", "c3"}
 	l := newLab(t, append(controls, "n1")...)

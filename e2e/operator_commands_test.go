@@ -213,7 +213,7 @@ func checkWatch(t *testing.T, c *cluster, document string) {
 		eventually(t, "status -w shows that every node serves "+revision, func() string {
 			_, last, found := strings.Cut(p.stdout.String(), revision+" (")
 			if !found || !strings.Contains(last, ": converged, ") {
-				return p.stdout.String()
+				return "got: " + p.stdout.String()
 			}
 			return ""
 		})

@@ -55,7 +55,7 @@ func TestEjectionIsSharedWithOtherNodes(t *testing.T) {
 	eventually(t, "all three nodes report the ejection", func() string {
 		r := c.ctl("get", "backends", "-o", "json").must(t, 0)
 		if !strings.Contains(r.stdout, `"ejected"`) || strings.Contains(r.stdout, `"nodes"`) { // "nodes" lists nodes with another state
-			return r.stdout
+			return "got: " + r.stdout
 		}
 		return ""
 	})

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // lab is a private network: one namespace for each machine, connected by a bridge in another namespace. Names and
@@ -34,19 +36,14 @@ var labs atomic.Int32 // number of networks so far, for unique names
 // newLab creates the network. It skips the test if that is not permitted or a tool is missing.
 func newLab(t *testing.T, names ...string) *lab {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("network namespaces need root")
-	}
-	for _, tool := range []string{"ip", "nft"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("%s is not installed: apt-get install iproute2 nftables", tool)
-		}
-	}
+	testenv.Root(t, "for network namespaces")
+	testenv.Tool(t, "ip")
+	testenv.Tool(t, "nft")
 	l := &lab{t: t, dir: t.TempDir(), machines: map[string]*machine{}}
 	prefix := fmt.Sprintf("pyserve-%d-%d-", os.Getpid(), labs.Add(1))
 	bridge := prefix + "switch"
 	if err := l.namespace(bridge); err != nil {
-		t.Skip("cannot create a network namespace:", err)
+		testenv.Unavailable(t, "cannot create a network namespace: %v", err)
 	}
 	l.must("ip", "-n", bridge, "link", "add", "bridge", "type", "bridge")
 	l.must("ip", "-n", bridge, "link", "set", "bridge", "up")

@@ -26,7 +26,7 @@ func TestClusterRateLimitAppliesAcrossNodes(t *testing.T) {
 	for _, n := range c.nodes {
 		eventually(t, n.name+" sees two other nodes in gossip", func() string {
 			if text := metrics(n); !strings.Contains(text, `pyserve_gossip_members{role="node",state="alive"} 3`) {
-				return text
+				return "got: " + text
 			}
 			return ""
 		})

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // TestReleaseKeyRotation replaces the key under load, while one node is away and leaders are killed. A released node holds the rotation while it
@@ -90,6 +92,7 @@ func TestReleaseKeyRotation(t *testing.T) {
 // TestCommandsAfterATheft runs the commands of docs/security.md in their order. Then nothing that the thief has copied from a control is
 // in use.
 func TestCommandsAfterATheft(t *testing.T) {
+	testenv.Long(t, "rotates every key")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	c1 := c.control

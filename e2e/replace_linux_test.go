@@ -24,6 +24,7 @@ import (
 	"github.com/gorilla/websocket"
 	"github.com/quic-go/quic-go/http3"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 )
 
@@ -47,6 +48,7 @@ func startReplaceable(t *testing.T, files map[string]string, flags ...string) *r
 // startReplaceableBy is startReplaceable with a command that passes the further arguments to ./pyserve.
 func startReplaceableBy(t *testing.T, cmd *exec.Cmd, files map[string]string, flags ...string) *replaceable {
 	t.Helper()
+	testenv.TrackSource(t)
 	r := &replaceable{dir: t.TempDir(), listen: local(freePort(t)), admin: local(freePort(t))}
 	for name, text := range files {
 		r.write(t, name, text)
@@ -107,9 +109,7 @@ func (r *replaceable) install(t *testing.T, program string) {
 		t.Fatal(err)
 	}
 	next := filepath.Join(r.dir, "pyserve.new")
-	if err := os.WriteFile(next, data, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testenv.WriteExecutable(t, next, data)
 	if err := os.Rename(next, filepath.Join(r.dir, "pyserve")); err != nil {
 		t.Fatal(err)
 	}
@@ -307,9 +307,7 @@ func TestFailedReplacement(t *testing.T) {
 	socket := dialWebSocket(t, "ws://"+r.listen+"/ws", nil)
 	script := func(text string) string {
 		path := filepath.Join(t.TempDir(), "program")
-		if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text+"\n"), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		testenv.WriteExecutable(t, path, []byte("#!/bin/sh\n"+text+"\n"))
 		return path
 	}
 	failures := 0
@@ -387,7 +385,7 @@ func TestReplaceAndReload(t *testing.T) {
 	r.awaitReplaced(t, 1)
 	eventually(t, "the new process serves the new configuration", func() string {
 		if reply := get(t, newClient(t, nil, false), "http://"+r.listen+"/after/x"); reply.status != http.StatusOK {
-			return reply.body
+			return "got: " + reply.body
 		}
 		return ""
 	})
@@ -503,7 +501,7 @@ func TestReplaceInCluster(t *testing.T) {
 	get(t, newClient(t, nil, false), "http://"+r.listen+"/new/x").received(t)
 	eventually(t, "the new process writes the access log", func() string {
 		if log := read(t, filepath.Join(r.dir, "access.log")); !strings.Contains(log, "/new/x") {
-			return log
+			return "got: " + log
 		}
 		return ""
 	})

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func sealKeysOf(t *testing.T, control *daemon) []string {
@@ -19,6 +21,7 @@ func sealKeysOf(t *testing.T, control *daemon) []string {
 
 // TestSealKeyRotationSurvivesKilledLeaders kills the leader at different moments of the rotation, under load.
 func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
+	testenv.Long(t, "kills the leader in several rounds")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control
@@ -84,7 +87,7 @@ func (c *cluster) leader(flags ...string) (name string) {
 		}
 		r := c.ctl(append([]string{"get", "controls", "-o", "json"}, flags...)...)
 		if err := json.Unmarshal([]byte(r.stdout), &out); err != nil {
-			return r.stderr
+			return "got: " + r.stderr
 		}
 		for _, control := range out.Controls {
 			if control.Role == "leader" {
@@ -92,7 +95,7 @@ func (c *cluster) leader(flags ...string) (name string) {
 				return ""
 			}
 		}
-		return r.stdout
+		return "got: " + r.stdout
 	})
 	return name
 }

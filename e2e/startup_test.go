@@ -79,7 +79,7 @@ func TestDataDirectories(t *testing.T) {
 
 	t.Run("that are not writable", func(t *testing.T) {
 		if os.Geteuid() == 0 {
-			t.Skip("root may write anywhere")
+			t.Skip("file permissions do not apply to root")
 		}
 		dir := t.TempDir()
 		if err := os.Chmod(dir, 0o500); err != nil {

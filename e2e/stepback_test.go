@@ -13,38 +13,39 @@ import (
 // released one, or the released one by this.
 func TestNodeChangesBetweenVersions(t *testing.T) {
 	t.Parallel()
-	old := released(t, "0.1.0")
-	c := newCluster(t, "n1")
-	n1, n2 := c.node("n1"), c.addNode("n2")
-	n2.program = old.pyserve
-	c.start(n2)
-	c.connected("n2")
-	b := newBackend(t, "b")
-	c.mustApply(route("/1", b.port))
+	forEachRelease(t, func(t *testing.T, _ string, old binaries) {
+		c := newCluster(t, "n1")
+		n1, n2 := c.node("n1"), c.addNode("n2")
+		n2.program = old.pyserve
+		c.start(n2)
+		c.connected("n2")
+		b := newBackend(t, "b")
+		c.mustApply(route("/1", b.port))
 
-	nodes := []*daemon{n1, n2}
-	before := map[*daemon]nodeIdentity{}
-	for _, n := range nodes {
-		before[n] = identityOf(t, n)
-	}
-	for _, path := range []string{"/1", "/2", "/3"} {
-		n1.program, n2.program = n2.program, n1.program
-		c.control.stop(t)
+		nodes := []*daemon{n1, n2}
+		before := map[*daemon]nodeIdentity{}
 		for _, n := range nodes {
-			n.stop(t)
-			c.start(n)
-			c.ready(n) // from its disk, as there is no control
-			get(t, newClient(t, nil, false), "http://"+n.listen+path+"/x").received(t)
+			before[n] = identityOf(t, n)
 		}
-		c.restartControl()
-		for _, n := range nodes {
-			c.connected(n.name)
-			if got := identityOf(t, n); got != before[n] {
-				t.Errorf("%s was %+v and is %+v now", n.name, before[n], got)
+		for _, path := range []string{"/1", "/2", "/3"} {
+			n1.program, n2.program = n2.program, n1.program
+			c.control.stop(t)
+			for _, n := range nodes {
+				n.stop(t)
+				c.start(n)
+				c.ready(n) // from its disk, as there is no control
+				get(t, newClient(t, nil, false), "http://"+n.listen+path+"/x").received(t)
 			}
+			c.restartControl()
+			for _, n := range nodes {
+				c.connected(n.name)
+				if got := identityOf(t, n); got != before[n] {
+					t.Errorf("%s was %+v and is %+v now", n.name, before[n], got)
+				}
+			}
+			c.mustApply(route(map[string]string{"/1": "/2", "/2": "/3", "/3": "/4"}[path], b.port))
 		}
-		c.mustApply(route(map[string]string{"/1": "/2", "/2": "/3", "/3": "/4"}[path], b.port))
-	}
+	})
 }
 
 type nodeIdentity struct {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // TestStoppedNodeCompletesItsRequests sends SIGTERM while requests are in progress: all of them succeed.
@@ -115,9 +117,7 @@ func TestControlStopsDuringAWatch(t *testing.T) {
 // TestNodeStopsWithAnOpenTunnel has a client that ignores the end of the drain. The node must stop, and still leave
 // gossip in order.
 func TestNodeStopsWithAnOpenTunnel(t *testing.T) {
-	if testing.Short() {
-		t.Skip("a drain takes 30 s")
-	}
+	testenv.Long(t, "a drain takes 30 s")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	c.mustApply(route("/", newBackend(t, "b").port))

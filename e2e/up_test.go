@@ -205,10 +205,11 @@ func TestUpInterruptedDuringStart(t *testing.T) {
 }
 
 func TestUpStopsWhenTheTerminalCloses(t *testing.T) {
-	if signal.Ignored(syscall.SIGHUP) {
-		t.Skip("the tests run under nohup, and child processes inherit that")
-	}
 	t.Parallel()
+	// Under nohup, child processes would ignore SIGHUP. They do not inherit a handler.
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	defer signal.Stop(hangups)
 	u := startUp(t, t.TempDir(), "--port", "0", "--nodes", "1")
 	u.signal(t, syscall.SIGHUP)
 	if code := u.wait(t); code != 0 {

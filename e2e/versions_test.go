@@ -10,34 +10,36 @@ import (
 // pyservectl of either version operates.
 func TestVersionsWorkTogether(t *testing.T) {
 	t.Parallel()
-	versions := map[string]binaries{"released": released(t, "0.1.0"), "new": programs}
-	for name, other := range map[string]string{"released": "new", "new": "released"} {
-		t.Run(name+" control first", func(t *testing.T) {
-			t.Parallel()
-			c := &cluster{t: t, dir: t.TempDir(), version: versions[name]}
-			c.begin()
-			backend := newBackend(t, "b1")
-			for version, program := range versions {
-				n := c.addNode(version + "1")
-				n.program = program.pyserve
-				c.start(n)
-			}
-			c.operateWith(t, versions, backend)
+	forEachRelease(t, func(t *testing.T, _ string, old binaries) {
+		versions := map[string]binaries{"released": old, "new": programs}
+		for name, other := range map[string]string{"released": "new", "new": "released"} {
+			t.Run(name+" control first", func(t *testing.T) {
+				t.Parallel()
+				c := &cluster{t: t, dir: t.TempDir(), version: versions[name]}
+				c.begin()
+				backend := newBackend(t, "b1")
+				for version, program := range versions {
+					n := c.addNode(version + "1")
+					n.program = program.pyserve
+					c.start(n)
+				}
+				c.operateWith(t, versions, backend)
 
-			second := c.addControlOf("second", c.control, versions[other].pyserve)
-			c.addControlOf("third", second, versions[other].pyserve)
-			c.controlsShow("control", "second", "third")
-			for version, program := range versions { // the join token is the first control's, the address the second's
-				n := c.addNode(version + "2")
-				n.program, n.flags = program.pyserve, []string{"--control", second.listen}
-				c.start(n)
-			}
-			c.operateWith(t, versions, backend)
-			c.control.stop(t) // a control of the other version leads
-			c.statusShows("convergence with the other control", func(s status) bool { return s.Converged && len(s.Nodes) == 4 })
-			c.operateWith(t, versions, backend)
-		})
-	}
+				second := c.addControlOf("second", c.control, versions[other].pyserve)
+				c.addControlOf("third", second, versions[other].pyserve)
+				c.controlsShow("control", "second", "third")
+				for version, program := range versions { // the join token is the first control's, the address the second's
+					n := c.addNode(version + "2")
+					n.program, n.flags = program.pyserve, []string{"--control", second.listen}
+					c.start(n)
+				}
+				c.operateWith(t, versions, backend)
+				c.control.stop(t) // a control of the other version leads
+				c.statusShows("convergence with the other control", func(s status) bool { return s.Converged && len(s.Nodes) == 4 })
+				c.operateWith(t, versions, backend)
+			})
+		}
+	})
 }
 
 // operateWith runs the commands of each version's pyservectl against all nodes.

@@ -84,6 +84,7 @@ func TestDrainMovesClientsWhileTheNodeKeepsServing(t *testing.T) {
 }
 
 func TestUndrainKeepsTheRemainingTunnels(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, Options{})
 	port, _ := echoBackend(t)
 	apply(t, n, 1, nodetest.NewBuild().Route("/ws", port))
@@ -105,6 +106,7 @@ func TestUndrainKeepsTheRemainingTunnels(t *testing.T) {
 
 // If the other nodes have no capacity, the drain closes no tunnel before its last tenth.
 func TestDrainWaitsForTheCapacityOfOtherNodes(t *testing.T) {
+	t.Parallel()
 	checked := make(chan struct{}, 1)
 	n := newNode(t, Options{PeerCapacity: func() int {
 		select {
@@ -262,6 +264,7 @@ func buildWithStopTimes(delay, drain time.Duration) *nodetest.Build {
 
 // The remaining idle connection does not count, because its client was asked to close it.
 func TestStopAfterALongDrainSkipsTheShutdownDelay(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, Options{})
 	apply(t, n, 1, buildWithStopTimes(time.Hour, time.Hour).Route("/", textBackend(t, "a")))
 	dialKeepAlive(t, n).get(t)

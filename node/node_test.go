@@ -93,6 +93,7 @@ func wantBody(t *testing.T, url, want string) {
 }
 
 func TestNodeServesOnlyAfterApply(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, Options{Name: "n1"})
 	if n.Ready() || n.Applied() != nil || n.ListenAddress() != "" || n.Backends() != nil {
 		t.Error("a new node reports that it serves")

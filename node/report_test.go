@@ -3,9 +3,9 @@ package node
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -17,7 +17,7 @@ func TestEachBackendPausesForRequests(t *testing.T) {
 	}
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
 	apply(t, n, 1, b)
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		began, seen := time.Now(), 0
 		for range n.EachBackend() {
 			time.Sleep(time.Millisecond) // stands for work

@@ -88,6 +88,7 @@ func TestTraceOfARetriedRequest(t *testing.T) {
 }
 
 func TestTracesOfCallsWebSocketsAndRefusedRequests(t *testing.T) {
+	t.Parallel()
 	port, _ := grpcBackend(t, new(calls), 0)
 	echo := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, err := new(websocket.Upgrader).Upgrade(w, r, http.Header{"X-Parent": r.Header["Traceparent"]}); err == nil {

@@ -37,6 +37,7 @@ func TestBackendThatClosesConnectionsIsEjectedByDefault(t *testing.T) {
 }
 
 func TestHangingBackendIsEjectedByDefault(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, Options{})
 	hung := nodetest.NewRawBackend(t, func(c net.Conn) { io.Copy(io.Discard, c) })
 	good := newStatusBackend(t, http.StatusOK)

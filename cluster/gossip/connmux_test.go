@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // startConnMux runs a connMux and returns the channel for accepted connections.
@@ -29,7 +31,7 @@ func startConnMux(t *testing.T, handleTLS func(net.Conn)) (*connMux, chan<- net.
 }
 
 func TestConnMuxRoutesByFirstByte(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		tls := make(chan net.Conn, 1)
 		m, accepted := startConnMux(t, func(c net.Conn) { tls <- c })
 		for _, text := range []string{"\x16hello", "\xf4label"} {
@@ -66,7 +68,7 @@ func closedAfter(t *testing.T, conn net.Conn) time.Duration {
 }
 
 func TestConnMuxLimitsSilentConnections(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		m, accepted := startConnMux(t, nil)
 		var silent []net.Conn
 		for range maxPending {
@@ -88,7 +90,7 @@ func TestConnMuxLimitsSilentConnections(t *testing.T) {
 }
 
 func TestConnMuxClosesTLSWithoutHandler(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		m, accepted := startConnMux(t, nil)
 		client, server := net.Pipe()
 		accepted <- server
@@ -102,7 +104,7 @@ func TestConnMuxClosesTLSWithoutHandler(t *testing.T) {
 }
 
 func TestConnMuxClosesPendingConnectionsAtShutdown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		accepted, stopped := make(chan net.Conn), make(chan struct{})
 		m := newConnMux(accepted, nil)
 		ctx, cancel := context.WithCancel(t.Context())

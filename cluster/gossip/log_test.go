@@ -5,8 +5,9 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func logged(lines ...string) string {
@@ -50,7 +51,7 @@ func TestLogTruncatesLongLines(t *testing.T) {
 }
 
 func TestLogWritesEachKindOnceAMinute(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var b bytes.Buffer
 		w := newLogWriter(slog.New(slog.NewTextHandler(&b, nil)))
 		write := func(line string) { _, _ = w.Write([]byte(line)) }

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node"
 )
 
@@ -253,10 +254,7 @@ func TestAlertsAreDocumented(t *testing.T) {
 // promtool runs Prometheus' tool, and skips the test where it is not installed.
 func promtool(t *testing.T, arguments ...string) {
 	t.Helper()
-	program, err := exec.LookPath("promtool")
-	if err != nil {
-		t.Skip("promtool is not installed (Debian's package prometheus)")
-	}
+	program := testenv.Tool(t, "promtool")
 	if out, err := exec.CommandContext(t.Context(), program, arguments...).CombinedOutput(); err != nil {
 		t.Errorf("promtool %s: %v\n%s", strings.Join(arguments, " "), err, out)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/handover"
 	"github.com/pyserve/pyserve/node/porttest"
 )
@@ -86,10 +87,7 @@ func TestNodeStartsWithoutControl(t *testing.T) {
 
 // TestUnitsAreValid checks the units with systemd's own tool.
 func TestUnitsAreValid(t *testing.T) {
-	analyze, err := exec.LookPath("systemd-analyze")
-	if err != nil {
-		t.Skip("systemd is not installed")
-	}
+	analyze := testenv.Tool(t, "systemd-analyze")
 	program, err := os.Executable() // systemd wants one that exists
 	if err != nil {
 		t.Fatal(err)

@@ -182,7 +182,11 @@ func (f *testFleet) dropped() map[string]uint64 {
 // first 15 s are three failed probes, 5 s apart; the rest is gossip. BURST=10x100/0,10x1000/5 sets other numbers of nodes and
 // backends, and the percentage of lost packets, as `make bench-cluster` does.
 func TestBackendFailuresReachAllNodes(t *testing.T) {
-	for size := range strings.SplitSeq(cmp.Or(os.Getenv("BURST"), "5x100/0,10x200/10"), ",") {
+	sizes := "5x100/0,10x200/10"
+	if testing.Short() {
+		sizes = "4x30/10"
+	}
+	for size := range strings.SplitSeq(cmp.Or(os.Getenv("BURST"), sizes), ",") {
 		t.Run(size, func(t *testing.T) {
 			var nodes, backends, loss int
 			if _, err := fmt.Sscanf(size, "%dx%d/%d", &nodes, &backends, &loss); err != nil {

@@ -9,11 +9,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -203,7 +203,7 @@ func TestApplyRedrawsNodesOnTerminal(t *testing.T) {
 }
 
 func TestApplyInWavesSaysWhatItWaitsForAndWhatWasCompared(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var out bytes.Buffer
 		v := newApplyView(&out, io.Discard, "f", false)
 		m := &operatorv1.RolloutStatus{Revision: 2, State: "running", Wave: 1, Waves: 4, New: 1, Old: 2, Reason: "comparing"}

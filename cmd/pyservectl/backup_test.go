@@ -10,12 +10,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -107,7 +107,7 @@ func runRestore(t *testing.T, control *fakeRestore, confirm func() (bool, error)
 	if err := os.WriteFile(file, []byte("a backup"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := &settings{timeout: time.Minute, output: "table"}
 		ctx, timer := s.startTimer(t.Context())
 		defer timer.end()

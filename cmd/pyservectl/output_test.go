@@ -5,12 +5,12 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func canonicalJSON(t *testing.T, v any) string {
@@ -71,7 +71,7 @@ func TestYAMLPreservesStrings(t *testing.T) {
 }
 
 func TestAge(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		if got := age(time.Time{}); got != "" {
 			t.Errorf("for an empty input: %q", got)
 		}

@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"io"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -28,7 +28,7 @@ func TestRotationWaitsUntilItHasSettled(t *testing.T) {
 		"longer than --timeout": {pending: 100, want: "96 pending\n", err: errNo},
 		"connection lost":       {pending: 2, getErr: lost, err: lost},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 4*rotationPollInterval+time.Millisecond)
 			defer cancel()
 			pending := tt.pending

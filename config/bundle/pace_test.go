@@ -2,12 +2,13 @@ package bundle
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestPaceSleepsBetweenBursts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var short, long Pace
 		began := time.Now()
 		for range 10 * stepsPerCheck {

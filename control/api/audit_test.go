@@ -3,7 +3,6 @@ package api
 import (
 	"errors"
 	"io"
-	"path"
 	"strings"
 	"testing"
 
@@ -15,27 +14,28 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// TestEveryMethodThatChangesSomethingIsAudited relies on the names: a method changes something unless its name begins
-// with a word for reading, or nodes call it.
-func TestEveryMethodThatChangesSomethingIsAudited(t *testing.T) {
-	reads := []string{"Get", "List", "Watch", "Find", "Diff", "Explain", "Connect", "Renew", "Prove"}
-	known := map[string]bool{}
-	for _, m := range methods() {
-		known[m.name] = true
-		changes := true
-		for _, word := range reads {
-			changes = changes && !strings.HasPrefix(path.Base(m.name), word)
+// Viewers cannot change anything. Every other operator method is audited, unless it is listed here as read-only.
+func TestMethodsThatViewersCannotCallAreAudited(t *testing.T) {
+	readOnly := map[string]bool{
+		operatorv1.Access_ListTokens_FullMethodName:    true,
+		operatorv1.Access_ListContexts_FullMethodName:  true,
+		operatorv1.Access_ListAudit_FullMethodName:     true,
+		operatorv1.Access_GetAuthority_FullMethodName:  true,
+		operatorv1.Access_GetReleaseKey_FullMethodName: true,
+		operatorv1.Access_GetSealKey_FullMethodName:    true,
+		operatorv1.Access_GetGossipKey_FullMethodName:  true,
+	}
+	for name, role := range permissions {
+		if !strings.HasPrefix(name, "/pyserve.operator.") {
+			continue
 		}
-		if strings.HasPrefix(m.name, "/pyserve.replica.v1.Replica/") {
-			changes = false // the control that received the original call has recorded it
-		}
-		if audited[m.name] != changes {
-			t.Errorf("%s: audited is %t", m.name, audited[m.name])
+		if got, want := audited[name], role != identity.RoleViewer && !readOnly[name]; got != want {
+			t.Errorf("audited[%s] = %t, want %t", name, got, want)
 		}
 	}
 	for name := range audited {
-		if !known[name] {
-			t.Errorf("%s is not a method", name)
+		if _, ok := permissions[name]; !ok {
+			t.Errorf("audited lists %s, which is not a method", name)
 		}
 	}
 }
@@ -77,6 +77,7 @@ func (s *site) last(t *testing.T, actor string) *operatorv1.AuditEntry {
 }
 
 func TestAuditTrailHasCalls(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	c := operatorv1.NewAccessClient(s.operator(t))
 	made, err := c.CreateToken(deadline(t), &operatorv1.CreateTokenRequest{Kind: operatorv1.TokenKind_TOKEN_KIND_JOIN, Uses: 2})

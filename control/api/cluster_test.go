@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -41,6 +42,7 @@ func TestServedByListsEveryMethod(t *testing.T) {
 }
 
 func TestFollowerForwardsCallsToTheLeader(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	events, err := apply(t, c3.operators(t), document(part("", sample))...)
 	if err != nil || len(events) == 0 || events[len(events)-1].GetResult().GetRevision() != 1 {
@@ -66,6 +68,7 @@ func TestFollowerForwardsCallsToTheLeader(t *testing.T) {
 
 // A control accepts 64 streams on one connection.
 func TestManyWatchersOfAFollowerDoNotBlockOtherCalls(t *testing.T) {
+	t.Parallel()
 	_, c2, _ := newCluster(t)
 	ctx := deadline(t)
 	for range 70 {
@@ -83,6 +86,7 @@ func TestManyWatchersOfAFollowerDoNotBlockOtherCalls(t *testing.T) {
 
 // A control that no longer leads sees only its own nodes.
 func TestWatcherIsEndedWhenAnotherControlLeads(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	direct := watchEvents(t, deadline(t), c1.site, &operatorv1.WatchEventsRequest{Follow: true})
 	forwarded := watchEvents(t, deadline(t), c2.site, &operatorv1.WatchEventsRequest{Follow: true})
@@ -104,6 +108,7 @@ func TestWatcherIsEndedWhenAnotherControlLeads(t *testing.T) {
 }
 
 func TestNodeEnrolsThroughAFollower(t *testing.T) {
+	t.Parallel()
 	_, c2, _ := newCluster(t)
 	conn := c2.node(t, "n1")
 	stream, err := fleetv1.NewFleetClient(conn).Connect(deadline(t))
@@ -141,6 +146,7 @@ func TestControlsAreListedWithTheirRoles(t *testing.T) {
 }
 
 func TestWithoutALeaderReadsWorkAndWritesFail(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
 		t.Fatal(err)
@@ -196,6 +202,7 @@ func TestLogRequiresTheCertificateOfAControl(t *testing.T) {
 }
 
 func TestSingleRemainingControlServesItsNodes(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
 		t.Fatal(err)
@@ -217,6 +224,7 @@ func TestSingleRemainingControlServesItsNodes(t *testing.T) {
 }
 
 func TestControlsThatHaveAllMovedFindEachOther(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
 		t.Fatal(err)
@@ -264,6 +272,7 @@ func TestControlsThatHaveAllMovedFindEachOther(t *testing.T) {
 }
 
 func TestStopClosesConnectionsToOtherLogs(t *testing.T) {
+	t.Parallel()
 	c1, _, _ := newCluster(t)
 	c1.stop()
 	c1.mu.Lock()
@@ -291,6 +300,7 @@ func FuzzOriginalCaller(f *testing.F) {
 }
 
 func TestWithoutALeaderAnUnknownNodeIsNotRefusedAsRevoked(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	conn, _, request := c3.enrolled(t, "n1")
 	fleettest.Eventually(t, "c3 lists n1", func() bool { return len(c3.control.Status.Nodes().GetNodes()) == 1 })
@@ -314,8 +324,19 @@ func TestWithoutALeaderAnUnknownNodeIsNotRefusedAsRevoked(t *testing.T) {
 
 // Right after the election, the new leader has no connection with the other follower yet.
 func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
-	c1, c2, c3 := newCluster(t)
-	began := time.Now()
+	// The leader waits for the other control nodes until 1.5 s after its election. A clock that runs backwards extends
+	// that wait, so the result does not depend on how fast they reconnect.
+	var elected atomic.Bool
+	var behind atomic.Int64
+	slowed := func(o *control.Options) {
+		o.Now = func() time.Time {
+			if elected.Load() {
+				return time.Now().Add(-time.Duration(behind.Add(int64(time.Minute))))
+			}
+			return time.Now()
+		}
+	}
+	c1, c2, c3 := newCluster(t, slowed)
 	if err := c1.control.HandOver(deadline(t)); err != nil {
 		t.Fatal(err)
 	}
@@ -328,11 +349,9 @@ func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
 		}
 		return leader != nil
 	})
+	elected.Store(true)
 	for _, m := range []*member{c1, c2, c3} {
 		_, err := leader.control.Membership.Remove(deadline(t), m.name)
-		if err == nil && time.Since(began) >= 1500*time.Millisecond { // as long as it waits for controls to reconnect
-			t.Skipf("in 1.5 s %s did not find the one that leads: this machine is too slow", m.name)
-		}
 		if !errors.Is(err, control.ErrControlRunning) {
 			t.Errorf("removing %s: %v", m.name, err)
 		}

@@ -56,6 +56,7 @@ func listControls(t *testing.T, conn *grpc.ClientConn) error {
 }
 
 func TestRevokedContextIsRefusedByEveryControlAndItsStreamsEnd(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	alice, bob := c1.issue(t, "alice", identity.RoleViewer), c1.issue(t, "bob", identity.RoleViewer)
 	var watches []operatorv1.Operator_WatchStatusClient

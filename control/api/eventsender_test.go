@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -35,7 +35,7 @@ func TestEventsAreSentInOrder(t *testing.T) {
 }
 
 func TestCallerThatReadsNothingTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		to := newEventSender(ctx, func(*operatorv1.ApplyEvent) error {
 			<-ctx.Done()
@@ -53,7 +53,7 @@ func TestCallerThatReadsNothingTimesOut(t *testing.T) {
 }
 
 func TestCallerThatReadsSlowlyTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		defer end()
 		sent := 0
@@ -74,7 +74,7 @@ func TestCallerThatReadsSlowlyTimesOut(t *testing.T) {
 }
 
 func TestEventQueueIsBoundedAndKeepsTheResult(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		let := make(chan struct{})
 		var last *operatorv1.ApplyEvent
 		sent := 0

@@ -60,6 +60,7 @@ func TestFailedJoinIsRetriedWithATokenForOneUse(t *testing.T) {
 }
 
 func TestStoppedControlIsRemoved(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	_, err := c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
 	checkCode(t, err, codes.AlreadyExists, "stop it first")
@@ -83,6 +84,7 @@ func TestStoppedControlIsRemoved(t *testing.T) {
 }
 
 func TestRemovedControlFailsToStart(t *testing.T) {
+	t.Parallel()
 	c1, _, c3 := newCluster(t)
 	c3.stop()
 	fleettest.Eventually(t, "c3 is removed", func() bool {
@@ -119,6 +121,7 @@ func TestTwoControlsJoinConcurrently(t *testing.T) {
 }
 
 func TestCertificateOfARemovedControlIsRefused(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	config, err := c3.control.PeerTLS() // as its copy of the authority's key can always make it
 	if err != nil {

@@ -39,9 +39,9 @@ type member struct {
 }
 
 // newMember starts a control that joins another one, or begins a cluster if joins is nil.
-func newMember(t *testing.T, name string, joins *member) *member {
+func newMember(t *testing.T, name string, joins *member, adjust ...func(*control.Options)) *member {
 	t.Helper()
-	m, err := startMember(t, name, joins, "")
+	m, err := startMemberIn(t, t.TempDir(), name, joins, "", adjust...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -154,10 +154,10 @@ func (m *member) operators(t *testing.T) operatorv1.OperatorClient {
 }
 
 // newCluster starts three controls, of which the first leads.
-func newCluster(t *testing.T) (c1, c2, c3 *member) {
+func newCluster(t *testing.T, adjust ...func(*control.Options)) (c1, c2, c3 *member) {
 	t.Helper()
-	c1 = newMember(t, "c1", nil)
-	c2 = newMember(t, "c2", c1)
-	c3 = newMember(t, "c3", c2) // through a follower
+	c1 = newMember(t, "c1", nil, adjust...)
+	c2 = newMember(t, "c2", c1, adjust...)
+	c3 = newMember(t, "c3", c2, adjust...) // through a follower
 	return c1, c2, c3
 }

@@ -54,6 +54,7 @@ func TestGossipKeyRotationOverTheWire(t *testing.T) {
 }
 
 func TestFollowersForwardCallsAfterTheOldAuthorityIsRemoved(t *testing.T) {
+	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	for _, m := range []*member{c2, c3} { // opens the connections to the leader
 		if _, err := m.operators(t).GetStatus(deadline(t), &operatorv1.GetStatusRequest{}); err != nil {
@@ -85,6 +86,7 @@ func TestFollowersForwardCallsAfterTheOldAuthorityIsRemoved(t *testing.T) {
 }
 
 func TestConnectionWithTheCertificateOfARemovedAuthorityIsClosed(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	old := s.operator(t) // as an older control would keep it
 	access := operatorv1.NewAccessClient(old)

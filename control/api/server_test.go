@@ -90,6 +90,7 @@ func call(t *testing.T, conn *grpc.ClientConn, m method) error {
 }
 
 func TestPermissionsOfEachRole(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	own, err := s.tls.GetCertificate(nil)
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // TestOneClusterUnderEveryOrder starts, kills and separates three or five controls at random, some with the loss of their
@@ -18,7 +19,7 @@ import (
 func TestOneClusterUnderEveryOrder(t *testing.T) {
 	for seed := range uint64(200) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { newWorld(t, seed).run() })
+			testenv.Bubble(t, func(t *testing.T) { newWorld(t, seed).run() })
 		})
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -16,9 +18,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func newHook(t *testing.T, script string) *Hook {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "hook")
-	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+script), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testenv.WriteExecutable(t, path, []byte("#!/bin/sh\n"+script))
 	h, err := NewHook(path)
 	if err != nil {
 		t.Fatal(err)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // noisy has a disturbance of each kind every minute, which is more than most clusters have.
@@ -19,9 +21,7 @@ var breakages = map[string]breakage{
 // TestSimulatedRollouts simulates rollouts to 20 nodes, and to the few of a small cluster, with 10 routes, of which the revision breaks one or none. EVIDENCE_RUNS, by default 4, is the
 // number of rollouts for each kind of revision; `make evidence` has thousands.
 func TestSimulatedRollouts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it runs without the race detector, which it has no goroutines for")
-	}
+	testenv.SkipIfRace(t, "it slows the simulation down, which has no goroutines")
 	runs := 4
 	if s := os.Getenv("EVIDENCE_RUNS"); s != "" {
 		var err error

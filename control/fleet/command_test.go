@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -138,7 +139,7 @@ func TestOffersHavePriorityOverCommands(t *testing.T) {
 }
 
 func TestCloseEndsPendingCommands(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFleet(Options{})
 		c := open(t, f, "n1", nil)
 		wait := sendCommand(t.Context(), f, "n1", "q")

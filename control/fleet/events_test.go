@@ -10,12 +10,13 @@ import (
 
 	"github.com/pyserve/pyserve/control/fleettest"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 // withJournal runs a test with a fleet that has a journal. newEvents returns the new events, one line each.
 func withJournal(t *testing.T, run func(t *testing.T, f *Fleet, newEvents func() []string)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		j, last := journal.New(1000, time.Now), uint64(0)
 		f := newFleet(Options{Journal: j})
 		defer f.Close()

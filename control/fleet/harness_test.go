@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/fleettest"
 	"github.com/pyserve/pyserve/control/rollout"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -117,7 +118,7 @@ func advance(d time.Duration) { time.Sleep(d) }
 
 // withFleet runs a test in a synctest bubble, with a fleet that is closed at the end.
 func withFleet(t *testing.T, options Options, run func(t *testing.T, f *Fleet)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFleet(options)
 		defer f.Close()
 		run(t, f)

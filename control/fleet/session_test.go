@@ -12,6 +12,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/fleettest"
 	"github.com/pyserve/pyserve/control/rollout"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -75,7 +76,7 @@ func TestSecondProcessWithTheSameIdentityIsRejected(t *testing.T) {
 }
 
 func TestLeavingIsReported(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFleet(Options{})
 		defer f.Close()
 		lefts := make(chan bool, 2)
@@ -108,7 +109,7 @@ func TestLeavingIsReported(t *testing.T) {
 }
 
 func TestCloseEndsAllStreams(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFleet(Options{})
 		a, quiet := &fleettest.Node{Name: "a"}, fleettest.Open(f.server("quiet"))
 		connect(f, a)
@@ -213,7 +214,7 @@ func TestBlockedStreamDoesNotDelayOtherNodes(t *testing.T) {
 }
 
 func TestCloseDoesNotWaitForABlockedStream(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFleet(Options{})
 		f.SetTarget(newTarget(t, 1, map[string]string{"/": "x"}))
 		c := open(t, f, "a", nil) // reads nothing after the Welcome

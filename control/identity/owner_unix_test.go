@@ -6,13 +6,13 @@ import (
 	"os"
 	"syscall"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // pyservectl often runs as root, and the control that the file belongs to does not.
 func TestSaveEndpointsKeepsTheOwner(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can write a file for another user")
-	}
+	testenv.Root(t, "to write a file for another user")
 	path, _ := savedContext(t, open(t, t.TempDir()))
 	if err := os.Chown(path, 65534, 65533); err != nil {
 		t.Fatal(err)

@@ -11,6 +11,8 @@ import (
 
 	"go.uber.org/goleak"
 	"pgregory.net/rapid"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -84,7 +86,7 @@ func TestReaderLearnsHowManyEventsItMissed(t *testing.T) {
 }
 
 func TestChangedWakesReaders(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		j := New(4, time.Now)
 		var readers sync.WaitGroup
 		for range 3 {

@@ -34,6 +34,7 @@ func signAgain(epoch uint64, active *Snapshot) *fleetv1.Release {
 }
 
 func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	s := c.leader()
 	c.commit(map[string]string{"a": "one"}, "one")

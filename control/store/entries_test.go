@@ -181,6 +181,7 @@ func TestFollowerStoresEntriesThroughTheLeader(t *testing.T) {
 		t.Errorf("while the others have not reported their version: %v", err)
 	}
 	c.reportVersions("c1", "c2", "c3")
+	eventually(t, "the follower knows the cluster version", func() bool { return follower.ClusterVersion() == CommandVersion })
 	if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
 		t.Fatal(err)
 	}

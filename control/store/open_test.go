@@ -16,6 +16,7 @@ import (
 )
 
 func TestReopenedStoreHasTheWholeState(t *testing.T) {
+	t.Parallel()
 	for name, snapshots := range map[string]int{"from the log": 0, "from a snapshot": 1, "from a snapshot and the log": 2} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -83,6 +84,7 @@ type fatal struct{}
 func (fatal) Fatal(args ...any) { panic(fmt.Sprint(args...)) }
 
 func TestKilledProcessLosesNoCommit(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	committed := uint64(0)
 	for round := range 8 {
@@ -228,6 +230,7 @@ func snapshotState(t *testing.T, dir string) string {
 }
 
 func TestDamagedFilesAreAnErrorAndNotAPanic(t *testing.T) {
+	t.Parallel()
 	overwrite := func(path string, offset int64, with []byte) error {
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)
 		if err != nil {

@@ -8,9 +8,9 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -42,6 +42,7 @@ func TestJoinedStoreHasTheWholeState(t *testing.T) {
 
 // The history is longer than the log, so a new replica and one that was away receive a snapshot.
 func TestJoinAndReturnBySnapshot(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	c.stop("c3")
 	for i := range 3 * snapshotEntries {
@@ -80,6 +81,7 @@ func TestFollowerForwardsWritesToTheLeader(t *testing.T) {
 }
 
 func TestNewLeaderIsElectedWhenTheLeaderStops(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	c.commit(map[string]string{"a": "one"}, "one")
 	c.stop("c1")
@@ -110,6 +112,7 @@ func TestLeadershipTransferNeedsNoElectionTimeout(t *testing.T) {
 }
 
 func TestLeadershipTransferSkipsStoppedControls(t *testing.T) {
+	t.Parallel()
 	for _, gone := range []string{"c2", "c3"} {
 		t.Run(gone, func(t *testing.T) {
 			c := newTrio(t, "c1", "c2", "c3")
@@ -127,6 +130,7 @@ func TestLeadershipTransferSkipsStoppedControls(t *testing.T) {
 }
 
 func TestWithoutAMajorityReadsWorkAndWritesFail(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	c.commit(map[string]string{"a": "one"}, "one")
 	eventually(t, "c2 has it", func() bool { return c.get("c2").Active() != nil })
@@ -189,6 +193,7 @@ func TestServerNamesAreUnique(t *testing.T) {
 }
 
 func TestReplicaRejoinsAfterARestart(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	for name := range c.dirs {
 		c.stop(name)
@@ -220,6 +225,7 @@ func TestAddressInUseFailsOnlyTheJoin(t *testing.T) {
 }
 
 func TestSameRequestCommitsOnce(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	p := proposal(c.leader(), routes(t, map[string]string{"a": "one"}), "one")
 	p.Request = NewRequestID()
@@ -277,6 +283,7 @@ func TestServersAndResultsSurviveASnapshot(t *testing.T) {
 }
 
 func TestForceSingleRecoversFromALostMajority(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	c.commit(map[string]string{"a": "one"}, "one")
 	eventually(t, "c2 has it", func() bool { return c.get("c2").Active() != nil })
@@ -347,7 +354,7 @@ func (d *slowDisk) Close() error                     { return nil }
 
 // writeSlowly writes repeatedly to a disk with this delay and returns what was reported about it.
 func writeSlowly(t *testing.T, takes time.Duration) (reported []error) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := newStorage(&slowDisk{takes: takes}, Options{OnDiskHang: func(err error) { reported = append(reported, err) }, DiskHangTimeout: 10 * time.Second})
 		for range 10 {
 			if err := s.SetUint64([]byte("LastVoteTerm"), 1); err != nil {

@@ -99,6 +99,7 @@ func TestResealedStoreOpensWithTheNewKeyOnly(t *testing.T) {
 }
 
 func TestSealKeysAreReplacedOnEveryControlWhileOthersWrite(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	c.commit(map[string]string{"a": "one"}, "one")
 	old, next, names := sealKeyOf(7), sealKeyOf(8), []string{"c1", "c2", "c3"}
@@ -164,6 +165,7 @@ func TestStoredSealKeysSurviveARestartAndAreNotInBackups(t *testing.T) {
 
 // A control that was away gets a snapshot, which leaves a gap in its log.
 func TestControlThatWasAwayReplacesItsSealKey(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	old, next := sealKeyOf(7), sealKeyOf(8)
 	for _, s := range c.stores {

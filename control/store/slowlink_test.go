@@ -8,14 +8,15 @@ import (
 	"os"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // sendSlowly sends a message of 1 MiB with raft's deadline to a peer that reads 64 KiB at a time with these pauses, and
 // reads the response.
 func sendSlowly(t *testing.T, pause time.Duration) (err error) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		here, there := net.Pipe()
 		var peer sync.WaitGroup
 		defer peer.Wait()
@@ -53,7 +54,7 @@ func TestDeadlineEndsAStalledCall(t *testing.T) {
 }
 
 func TestLongerDeadlineOfASnapshotIsKept(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		here, there := net.Pipe()
 		var peer sync.WaitGroup
 		defer peer.Wait()
@@ -78,7 +79,7 @@ func TestLongerDeadlineOfASnapshotIsKept(t *testing.T) {
 // TestLargeRevisionOverSlowLinks commits 2 MB that take twice as long to transmit as a call to another control may. The
 // time is simulated.
 func TestLargeRevisionOverSlowLinks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
 		leader := c.get("c1")
 		c.fabric.slowDown("c2:1", 100_000)

@@ -100,6 +100,7 @@ func written(t interface{ Fatal(...any) }, s *state) []byte {
 // TestRandomHistoriesAreStoredAndRestored commits random bundles. After each commit it checks that exactly the required
 // history is kept and that a snapshot restores to the same state.
 func TestRandomHistoriesAreStoredAndRestored(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		s := newState()
 		committed := []*bundle.Bundle{nil}

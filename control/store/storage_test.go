@@ -8,11 +8,12 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 	"unsafe"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // fullDiskFor accepts a term now and then, and entries once reason is nil.
@@ -109,7 +110,7 @@ func TestLargeEntriesMayTakeLongerOnDisk(t *testing.T) {
 		rate  int
 		hangs bool
 	}{{minDiskRate, false}, {minDiskRate / 3, true}} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			hung := false
 			s := newStorage(&diskOfRate{rate: c.rate}, Options{OnDiskHang: func(error) { hung = true }, DiskHangTimeout: 10 * time.Second})
 			for _, size := range []int{100, 17_000_000, 100, 100, 17_000_000, 100, 100, 100, 100, 100} {

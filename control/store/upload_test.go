@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -47,6 +47,7 @@ func reread(t interface{ Fatal(...any) }, s *state) *state {
 // TestUploadHasTheResultOfOneCommand cuts the same revision into other parts, sends some of them again, and continues with
 // a snapshot in between.
 func TestUploadHasTheResultOfOneCommand(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		whole, uploaded := newState(), newState()
 		for i := range rapid.IntRange(1, 4).Draw(t, "revisions") {
@@ -196,6 +197,7 @@ func (s *Store) uploadedBytes() int {
 }
 
 func TestNewLeaderContinuesAnUpload(t *testing.T) {
+	t.Parallel()
 	c := newUploadTrio(t)
 	c.commit(map[string]string{"a": "one"}, "one")
 	next, old := routes(t, map[string]string{"a": largeBody("two"), "b": "two"}), c.leader()
@@ -218,6 +220,7 @@ func TestNewLeaderContinuesAnUpload(t *testing.T) {
 
 // TestControlJoinsDuringAnUpload lets a control join by a snapshot with the first parts.
 func TestControlJoinsDuringAnUpload(t *testing.T) {
+	t.Parallel()
 	c := newUploadTrio(t)
 	leader := c.leader()
 	p := proposal(leader, routes(t, map[string]string{"a": largeBody("one")}), "one")
@@ -243,6 +246,7 @@ func TestControlJoinsDuringAnUpload(t *testing.T) {
 
 // TestUploadsWaitForTheLastUpgrade also checks that the cluster version does not fall after the first upload.
 func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	c.reportVersions("c1", "c2") // c3 is of 0.1.0
 	c.commit(map[string]string{"a": largeBody("one")}, "one")
@@ -280,6 +284,7 @@ func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 }
 
 func TestBackupOmitsAnUnfinishedUpload(t *testing.T) {
+	t.Parallel()
 	c := newUploadTrio(t)
 	c.commit(map[string]string{"a": "one"}, "one")
 	leader := c.leader()
@@ -302,6 +307,7 @@ func TestBackupOmitsAnUnfinishedUpload(t *testing.T) {
 }
 
 func TestUploadHasOneAuditEntry(t *testing.T) {
+	t.Parallel()
 	c := newUploadTrio(t)
 	leader := c.leader()
 	ctx, _ := audit.Begin(t.Context(), "alice", "admin", "", "Apply")
@@ -314,6 +320,7 @@ func TestUploadHasOneAuditEntry(t *testing.T) {
 }
 
 func TestOneOfConcurrentUploadsSucceeds(t *testing.T) {
+	t.Parallel()
 	c := newUploadTrio(t)
 	s := c.leader()
 	same := proposal(s, routes(t, map[string]string{"a": largeBody("same")}), "same")
@@ -349,7 +356,7 @@ func TestOneOfConcurrentUploadsSucceeds(t *testing.T) {
 // TestOtherWritesPassALargeRevision uploads an entry of 17 MB, as of a document of 10 MB, over links of 1 MB/s. The time is
 // simulated.
 func TestOtherWritesPassALargeRevision(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		c := newUploadTrio(t)
 		leader := c.get("c1")
 		c.fabric.slowDown("c2:1", 1_000_000)

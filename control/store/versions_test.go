@@ -49,6 +49,7 @@ func (c *trio) restart(name string) {
 }
 
 func TestNewCommandsWaitForTheLastUpgrade(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2", "c3")
 	c.versions = nextVersions()
 	token := Token{ID: "t1", Kind: "node", Created: someTime}
@@ -85,6 +86,7 @@ func TestNewCommandsWaitForTheLastUpgrade(t *testing.T) {
 // TestOldControlReturnsAfterANewCommand starts the old version on a control that was away when a new command was
 // written. It stops, the others go on, and it continues after the upgrade.
 func TestOldControlReturnsAfterANewCommand(t *testing.T) {
+	t.Parallel()
 	c := newTrio(t, "c1", "c2")
 	c.versions = nextVersions()
 	for _, name := range []string{"c1", "c2"} {

@@ -24,6 +24,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/proc"
 	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/porttest"
 )
 
 // Options configure an [Authority]. The zero value is an authority with the profiles "default", of 90 days, and "shortlived", of 6.
@@ -56,9 +57,9 @@ type Authority struct {
 // Start starts an authority that ends with the test.
 func Start(t testing.TB, o Options) *Authority {
 	t.Helper()
-	dir, ca, ports := t.TempDir(), certtest.New(t), proc.NewPorts()
+	dir, ca := t.TempDir(), certtest.New(t)
 	address := func() string {
-		a, err := ports.Take()
+		a, err := porttest.FreeAddress()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -15,13 +15,13 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/node/porttest"
 )
 
 // bench is the environment of all measurements. The caller must call close.
 type bench struct {
 	dir         string
 	self        string // the path of this program, which is also the backend and the load
-	ports       *proc.Ports
 	certificate certificate
 	backend     *proc.Process
 	address     string // of the backend
@@ -31,7 +31,7 @@ type bench struct {
 
 // newBench starts the backend.
 func newBench(ctx context.Context, dir string) (*bench, error) {
-	b := &bench{dir: dir, ports: proc.NewPorts(), idle: idleConnections}
+	b := &bench{dir: dir, idle: idleConnections}
 	var err error
 	if b.self, err = os.Executable(); err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func newBench(ctx context.Context, dir string) (*bench, error) {
 	if b.certificate, err = newCertificate(dir); err != nil {
 		return nil, fmt.Errorf("make a certificate: %w", err)
 	}
-	if b.address, err = b.ports.Take(); err != nil {
+	if b.address, err = porttest.FreeAddress(); err != nil {
 		return nil, err
 	}
 	if b.backend, err = proc.Start(dir, "backend", b.self, backendRole, b.address); err != nil {
@@ -76,7 +76,7 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 			return result{}, err
 		}
 	}
-	listen, err := b.ports.Take()
+	listen, err := porttest.FreeAddress()
 	if err != nil {
 		return result{}, err
 	}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/porttest"
 )
 
 func TestPercentile(t *testing.T) {
@@ -35,7 +37,7 @@ func TestPercentile(t *testing.T) {
 func loadOn(t *testing.T, scenario, address string) result {
 	t.Helper()
 	if _, err := proc.Memory(os.Getpid()); err != nil {
-		t.Skip("this test needs Linux:", err)
+		testenv.Unavailable(t, "needs Linux: %v", err)
 	}
 	r, err := runLoad(t.Context(), job{Scenario: scenario, Address: address, PID: os.Getpid(), Root: os.Getpid(), Seconds: 0.1, Idle: 10, Grace: time.Minute})
 	if err != nil {
@@ -101,7 +103,7 @@ func TestWrongHTTP2ResponsesCountAsErrors(t *testing.T) {
 
 func TestRefusedConnectionsAreCountedAsOneError(t *testing.T) {
 	t.Parallel()
-	address, err := proc.NewPorts().Take()
+	address, err := porttest.FreeAddress()
 	if err != nil {
 		t.Fatal(err)
 	}

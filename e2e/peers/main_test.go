@@ -13,6 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -53,9 +54,10 @@ func workloads() (names []string) {
 
 // TestMeasurement measures httputil.ReverseProxy, which needs no installation, in every scenario with real processes.
 func TestMeasurement(t *testing.T) {
+	testenv.Long(t, "runs every benchmark scenario")
 	t.Parallel()
 	if _, err := proc.Memory(os.Getpid()); err != nil {
-		t.Skip("this test needs Linux:", err)
+		testenv.Unavailable(t, "needs Linux: %v", err)
 	}
 	ctx := t.Context()
 	dir := t.TempDir()

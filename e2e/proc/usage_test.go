@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 const statLine = "4242 (nginx: w) orker (1)) S 17 17 17 0 -1 4194624 300 11 0 0 150 250 3 4 20 0 1 0 9999 12345678 1200 18446744073709551615\n"
@@ -94,7 +96,7 @@ func TestProcessorName(t *testing.T) {
 // TestOwnUsage reads the real files of /proc.
 func TestOwnUsage(t *testing.T) {
 	if _, err := os.Stat(fmt.Sprintf("/proc/%d/smaps_rollup", os.Getpid())); err != nil {
-		t.Skip("this test needs Linux:", err)
+		testenv.Unavailable(t, "needs Linux: %v", err)
 	}
 	if n, err := Switches(os.Getpid()); err != nil || n == 0 {
 		t.Errorf("%d context switches, %v", n, err)

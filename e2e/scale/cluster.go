@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/node/porttest"
 )
 
 // cluster consists of a control process, light nodes in this process, and an operator's client.
@@ -46,7 +47,7 @@ func (b *bench) startClusterWith(ctx context.Context, name string, prefix ...str
 	var addresses []string
 	c.args = append(prefix, b.pyserve, "control", "--data-dir", c.data(), "--name", "c1")
 	for _, flag := range []string{"--listen", "--admin", "--gossip", "--raft"} {
-		address, err := b.ports.Take()
+		address, err := porttest.FreeAddress()
 		if err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/node/porttest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -151,7 +152,7 @@ func (c *cluster) join(ctx context.Context, name string) (_ *cluster, err error)
 	next.args = []string{c.bench.pyserve, "control", "--data-dir", filepath.Join(c.dir, name), "--name", name}
 	var addresses []string
 	for _, flag := range []string{"--listen", "--admin", "--gossip", "--raft"} {
-		address, err := c.bench.ports.Take()
+		address, err := porttest.FreeAddress()
 		if err != nil {
 			return nil, err
 		}

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/pyserve/pyserve/node/porttest"
 )
 
 // backend is an HTTP server in this process.
@@ -25,7 +27,7 @@ func (b *bench) startBackend() (*backend, error) {
 }
 
 func (b *bench) startServer(handler http.Handler) (*backend, error) {
-	address, err := b.ports.Take()
+	address, err := porttest.FreeAddress()
 	if err != nil {
 		return nil, err
 	}

@@ -44,7 +44,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	b := &bench{options: o, dir: dir, ports: proc.NewPorts()}
+	b := &bench{options: o, dir: dir}
 	if b.pyserve, err = proc.BuildPyServe(ctx, dir); err != nil {
 		return err
 	}
@@ -143,7 +143,6 @@ type bench struct {
 	options options
 	dir     string
 	pyserve string // the path of the program
-	ports   *proc.Ports
 }
 
 // scenarios are listed in the order in which they run.

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -9,6 +11,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -34,16 +37,20 @@ func TestFlags(t *testing.T) {
 // TestEveryScenario runs each scenario once with built programs and few nodes, and checks that every figure is
 // measured.
 func TestEveryScenario(t *testing.T) {
+	testenv.Long(t, "runs every benchmark of the cluster")
+	testenv.TrackSource(t)
 	if _, err := proc.MachineCPU(); err != nil {
-		t.Skip("this test needs Linux:", err)
+		testenv.Unavailable(t, "needs Linux: %v", err)
 	}
 	o, err := parseFlags([]string{"-nodes", "3", "-routes", "10", "-rounds", "1", "-churn", "2s"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &bench{options: o, dir: t.TempDir(), ports: proc.NewPorts()}
-	if b.pyserve, err = proc.BuildPyServe(t.Context(), b.dir); err != nil {
-		t.Fatal(err)
+	b := &bench{options: o, dir: t.TempDir()}
+	b.pyserve = filepath.Join(b.dir, "pyserve")
+	// Without the flags of a release, this build reuses the packages that were compiled for the tests.
+	if out, err := exec.Command("go", "build", "-o", b.pyserve, "../../cmd/pyserve").CombinedOutput(); err != nil {
+		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	r, err := b.measure(t.Context())
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/proc"
+	"github.com/pyserve/pyserve/node/porttest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -28,7 +29,7 @@ func (c *cluster) newRealNode(name string, flags ...string) (*realNode, error) {
 		name    string
 		address *string
 	}{{"--listen", &n.listen}, {"--admin", &n.admin}, {"--gossip", new(string)}} {
-		address, err := c.bench.ports.Take()
+		address, err := porttest.FreeAddress()
 		if err != nil {
 			return nil, err
 		}

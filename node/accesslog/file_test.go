@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func openFile(t *testing.T, path string) *File {
@@ -208,7 +210,7 @@ func TestOpenFileError(t *testing.T) {
 
 func TestLogReopensFileWithinASecond(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "access.log")
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := openFile(t, path)
 		l := newLog(t, Options{Writer: f})
 		logTarget(l, "/one")
@@ -236,7 +238,7 @@ func TestReopenFailureIsReported(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var reports bytes.Buffer
 		f := openFile(t, filepath.Join(dir, "access.log"))
 		l := newLog(t, Options{Writer: f, Logger: slog.New(slog.NewTextHandler(&reports, nil))})
@@ -287,7 +289,7 @@ func TestPartialLineIsDroppedAtRotation(t *testing.T) {
 
 func TestReopen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "access.log")
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		l := newLog(t, Options{Writer: openFile(t, path), FlushInterval: time.Hour})
 		logTarget(l, "/one")
 		if err := os.Rename(path, path+".1"); err != nil {

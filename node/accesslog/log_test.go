@@ -12,6 +12,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 var errFull = errors.New("no space left on device")
@@ -20,7 +22,7 @@ var errFull = errors.New("no space left on device")
 func small(w io.Writer) Options { return Options{Writer: w, Queue: 8 << 10, MaxValue: 100} }
 
 func TestEntriesAreBatched(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		d := &disk{}
 		l := newLog(t, Options{Writer: d, FlushInterval: 200 * time.Millisecond})
 		defer closeLog(t, l)
@@ -46,7 +48,7 @@ func TestEntriesAreBatched(t *testing.T) {
 }
 
 func TestHalfFullQueueIsFlushed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		d := &disk{}
 		o := small(d)
 		o.FlushInterval = time.Hour
@@ -64,7 +66,7 @@ func TestHalfFullQueueIsFlushed(t *testing.T) {
 }
 
 func TestFullQueueDropsEntries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		d := &disk{hangs: make(chan struct{})}
 		l := newLog(t, small(d))
 		logTarget(l, "/first")
@@ -107,7 +109,7 @@ func TestCloseFlushes(t *testing.T) {
 }
 
 func TestCloseTimesOutDuringBlockedWrite(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		d := &disk{hangs: make(chan struct{})}
 		l := newLog(t, small(d))
 		logTarget(l, "/")
@@ -171,7 +173,7 @@ func checkOrder(t *testing.T, log string, want uint64, workers int) {
 }
 
 func TestWriteFailuresAreCountedAndReported(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var reports bytes.Buffer
 		d := &disk{}
 		d.fill(0, errFull)
@@ -207,7 +209,7 @@ func TestWriteFailuresAreCountedAndReported(t *testing.T) {
 }
 
 func TestFullQueueIsReported(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var reports bytes.Buffer
 		o := small(&disk{})
 		o.Logger = slog.New(slog.NewTextHandler(&reports, nil))
@@ -228,7 +230,7 @@ func TestFullQueueIsReported(t *testing.T) {
 // The disk becomes full in the middle of a line, and has space again later.
 func TestPartialLineIsCompleted(t *testing.T) {
 	for _, room := range []int{0, 1, 300, 500} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			d := &disk{}
 			l := newLog(t, small(d))
 			d.fill(room, errFull)
@@ -326,9 +328,7 @@ func TestLongestEntryFitsSmallestQueue(t *testing.T) {
 }
 
 func TestLoggingDoesNotAllocate(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	l := newLog(t, Options{Writer: io.Discard, FlushInterval: time.Hour})
 	defer closeLog(t, l)
 	method, host, target, agent := []byte("GET"), []byte("example.com"), []byte("/a"), bytes.Repeat([]byte("long "), 1000)
@@ -343,9 +343,7 @@ func TestLoggingDoesNotAllocate(t *testing.T) {
 }
 
 func TestFormattingDoesNotAllocate(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	for _, format := range []Format{Text, JSON} {
 		e := typicalEntry()
 		e.UserAgent = []byte("\x00é\u2028\xff\"")

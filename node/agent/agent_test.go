@@ -136,6 +136,7 @@ func TestFailedBootIsRetried(t *testing.T) {
 }
 
 func TestBootFailureIsReportedToControl(t *testing.T) {
+	t.Parallel()
 	s, dir := newFakeControl(t), t.TempDir()
 	b := bundleOf(t, "/a")
 	store(t, dir, s, b)
@@ -291,6 +292,7 @@ func TestWelcomeIsSavedForAStartWithoutControl(t *testing.T) {
 }
 
 func TestCertificateIsRenewedWithinAStreamAfterHalfOfItsLife(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: s.clock.now}).run()
 	w := s.welcome(t)
@@ -350,6 +352,7 @@ func TestNodeAnnouncesThatItLeaves(t *testing.T) {
 }
 
 func TestNodeStopsThoughControlDoesNotRead(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	s.unresponsive = true
 	r := newTestAgent(t, s, testOptions{}).run()

@@ -20,6 +20,7 @@ func refuseCopy(t *testing.T, s *fakeControl) (copied bool) {
 
 // After a power failure, control refuses the new process until the old one has been silent for 5 s.
 func TestOnlyALateRefusalProvesACopy(t *testing.T) {
+	t.Parallel()
 	s, clock, copied := newFakeControl(t), &clock{}, atomic.Bool{}
 	a := newTestAgent(t, s, testOptions{now: clock.now, copied: copied.Store}).run()
 	refuseCopy(t, s)

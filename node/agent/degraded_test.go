@@ -7,10 +7,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -72,7 +72,7 @@ func TestDamagedIdentityIsLoggedRegularly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		log := &nodetest.Journal{}
 		a := &Agent{options: Options{Logger: log.Logger(), Now: time.Now}}
 		a.disk = diskState{directory: directory, trial: openTrial(directory, time.Now, log.Logger())}

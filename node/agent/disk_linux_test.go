@@ -8,15 +8,17 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 // smallDisk mounts a file system of 256 KiB. It skips the test without the permission for that.
 func smallDisk(t *testing.T) string {
 	t.Helper()
+	testenv.Root(t, "to mount a small disk")
 	dir := t.TempDir()
 	if err := syscall.Mount("pyserve-test", dir, "tmpfs", 0, "size=256k,mode=0700"); err != nil {
-		t.Skipf("a small disk cannot be mounted here: %v", err)
+		testenv.Unavailable(t, "cannot mount a tmpfs: %v", err)
 	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, 0); err != nil {

@@ -69,6 +69,7 @@ func refusalText(m *fleetv1.Status) string {
 }
 
 func TestTwoCrashesOnTrialBootThePreviousBundle(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
 	r = boot(t, s, r.crash(t))
@@ -113,6 +114,7 @@ func TestTwoCrashesOnTrialBootThePreviousBundle(t *testing.T) {
 }
 
 func TestBundleThatPassedItsTrialSurvivesCrashes(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
 	r = boot(t, s, r.crash(t)).run()
@@ -130,6 +132,7 @@ func TestBundleThatPassedItsTrialSurvivesCrashes(t *testing.T) {
 }
 
 func TestOrderedStopIsNoCrash(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
 	for range 4 {
@@ -147,6 +150,7 @@ func TestOrderedStopIsNoCrash(t *testing.T) {
 }
 
 func TestKillAfterAStopRequestIsNoCrash(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
 	for range 3 {
@@ -158,6 +162,7 @@ func TestKillAfterAStopRequestIsNoCrash(t *testing.T) {
 }
 
 func TestRestartRetriesARejectedRelease(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
 	r = boot(t, s, r.crash(t))
@@ -206,6 +211,7 @@ func TestCrashesBeforeTheBundleIsCurrentOnDiskCount(t *testing.T) {
 }
 
 func TestCrashingBundleIsServedIfThereIsNoOther(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: s.clock.now}).run()
 	w := s.welcome(t)
@@ -227,6 +233,7 @@ func TestCrashingBundleIsServedIfThereIsNoOther(t *testing.T) {
 }
 
 func TestFallbackSkipsBundlesThatNeverPassedATrial(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r, w := onTrial(t, s)
 	b, c := bundleOf(t, "/2"), bundleOf(t, "/3")
@@ -238,6 +245,7 @@ func TestFallbackSkipsBundlesThatNeverPassedATrial(t *testing.T) {
 }
 
 func TestFallbackKeepsTheEpoch(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: s.clock.now}).run()
 	w := s.welcome(t)
@@ -255,6 +263,7 @@ func TestFallbackKeepsTheEpoch(t *testing.T) {
 }
 
 func TestDamagedTrialMarkIsIgnored(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
 	dir := r.crash(t)
@@ -266,6 +275,7 @@ func TestDamagedTrialMarkIsIgnored(t *testing.T) {
 }
 
 func TestDamagedBundleIsReportedUntilItIsReplaced(t *testing.T) {
+	t.Parallel()
 	s, dir := newFakeControl(t), t.TempDir()
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
 	store(t, dir, s, a, b)
@@ -323,6 +333,7 @@ func TestTwoDamagedBundlesAreReported(t *testing.T) {
 }
 
 func TestUnsavedBundleIsReportedAndSavedLater(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: s.clock.now}).run()
 	w := s.welcome(t)

@@ -85,6 +85,7 @@ func TestInvalidGossipKeysAreIgnored(t *testing.T) {
 }
 
 func TestUnsavedGossipKeysAreNotConfirmed(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{}).run()
 	w := s.welcomeWithKeys(t, someKeys(1))

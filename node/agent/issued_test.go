@@ -224,6 +224,7 @@ func TestDamagedFileOfIssuedCertificates(t *testing.T) {
 
 // Writing a large file for each change could keep a disk busy.
 func TestManyIssuedCertificatesAreSavedAtIntervals(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: s.clock.now}).run()
 	w := s.welcome(t)

@@ -3,11 +3,11 @@ package agent
 import (
 	"io"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -29,7 +29,7 @@ func (s *slowStream) Recv() (*fleetv1.ToNode, error) {
 }
 
 func TestReceivingALargeBundlePausesForRequests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		const parts = 10
 		s := &session{stream: &slowStream{left: parts}, received: make(chan *fleetv1.ToNode), failed: make(chan error, 1), stop: make(chan struct{})}
 		began := time.Now()

@@ -140,6 +140,7 @@ func TestNewerRevisionIsFetchedFromAPeerWhileControlIsAway(t *testing.T) {
 }
 
 func TestNoPeerIsContactedWhileControlIsConnected(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
 	n2 := s.newPeer(t, "n2", s.sign(1, 2, b), b)
@@ -197,6 +198,7 @@ func TestStatusNotesARevisionFromAPeer(t *testing.T) {
 }
 
 func TestInvalidReleasesOfPeersAreRejectedAndCounted(t *testing.T) {
+	t.Parallel()
 	s, stranger := newFakeControl(t), newFakeControl(t)
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
 	claimed := func(n *fakePeer, epoch, revision uint64) *fakePeer {
@@ -264,6 +266,7 @@ func TestPeerWithAnotherEpochOrAnOlderRevisionIsNotContacted(t *testing.T) {
 }
 
 func TestUnservableReleaseIsNotFetchedAgainForAWhile(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	bad, err := bundle.New([]bundle.Resource{{Key: bundle.Key{Kind: "unheard-of", Name: "x"}}})
 	if err != nil {

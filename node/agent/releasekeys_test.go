@@ -155,6 +155,7 @@ func TestInvalidReleaseKeysAreIgnored(t *testing.T) {
 }
 
 func TestUnsavedReleaseKeysAreNotConfirmed(t *testing.T) {
+	t.Parallel()
 	s, r, w := newConnectedAgent(t)
 	w.waitForReleaseKeys(t, s.authority.PublicReleaseKeys())
 	// A file of a later version stays as it is.

@@ -124,6 +124,7 @@ func (c *realControl) admin(t *testing.T) identity.Peer {
 }
 
 func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
+	t.Parallel()
 	c, clock, r := enrolledAt(t)
 	before := c.token(t, control.JoinTokenFile)
 	defer func() {
@@ -169,6 +170,7 @@ func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
 
 // A node whose clock is far ahead regards every new certificate as old.
 func TestClockAheadCausesOneRenewal(t *testing.T) {
+	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: func() time.Time { return s.clock.now().Add(16 * time.Hour) }}).run()
 	w := s.welcome(t)

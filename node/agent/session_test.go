@@ -19,6 +19,7 @@ import (
 )
 
 func TestBundleIsServedAndSavedAfterCommit(t *testing.T) {
+	t.Parallel()
 	s, r, w := newConnectedAgent(t)
 	b := bundleOf(t, "/a")
 	release := s.sign(1, 1, b)
@@ -123,6 +124,7 @@ func TestDeltaAppliesToTheServedBundle(t *testing.T) {
 
 // The node must not request the full bundle after a wrong signature: it would get the same one again, endlessly.
 func TestUnsignedBundleIsRejected(t *testing.T) {
+	t.Parallel()
 	s, r, w := newConnectedAgent(t)
 	a, b := bundleOf(t, "/a"), bundleOf(t, "/b")
 	w.serve(t, 1, s.sign(1, 1, a), nil, a)

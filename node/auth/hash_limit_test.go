@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"testing"
 	"testing/synctest"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 var attacker, visitor = netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")
@@ -25,7 +27,7 @@ func flood(t *testing.T, l *hashLimit) chan bool {
 }
 
 func TestPasswordChecksAreLimited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		l := newHashLimit()
 		results := flood(t, l)
 		if l.acquire(attacker) {
@@ -48,7 +50,7 @@ func TestPasswordChecksAreLimited(t *testing.T) {
 
 // Without a rate limit, a flood of wrong passwords must not refuse the logins of others.
 func TestClientsTakeTurnsWithPasswordChecks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		l := newHashLimit()
 		results := flood(t, l)
 		done := make(chan bool, 2)

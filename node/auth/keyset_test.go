@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -31,7 +32,7 @@ func (i *issuer) RoundTrip(r *http.Request) (*http.Response, error) {
 // withIssuer runs a test in virtual time, with a policy that fetches its keys.
 func withIssuer(t *testing.T, test func(t *testing.T, p *Policy, i *issuer)) {
 	issuerKeys() // outside of virtual time
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		i := &issuer{set: issuerKeys().set}
 		set := NewSet(slog.New(slog.DiscardHandler))
 		defer set.Close()

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -148,7 +148,7 @@ func TestFailedService(t *testing.T) {
 }
 
 func TestSlowServiceIsNotAwaited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		slow := roundTrip(func(r *http.Request) (*http.Response, error) {
 			select {
 			case <-time.After(30 * time.Second):

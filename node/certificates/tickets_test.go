@@ -3,9 +3,9 @@ package certificates
 import (
 	"crypto/tls"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 )
 
@@ -65,7 +65,7 @@ func TestRotatedSecretsKeepSessions(t *testing.T) {
 
 func TestTicketsAreAcceptedUntilTheNextDay(t *testing.T) {
 	for wait, want := range map[time.Duration]bool{0: true, 30 * time.Hour: true, 47 * time.Hour: true, 49 * time.Hour: false} {
-		synctest.Test(t, func(t *testing.T) { // begins at midnight
+		testenv.Bubble(t, func(t *testing.T) { // begins at midnight
 			s := site("shared", Settings{}, certtest.New(t).IssueUntil(t, time.Now().Add(100*time.Hour), "example.com"), t)
 			client := &tls.Config{ServerName: "example.com", ClientSessionCache: tls.NewLRUClientSessionCache(0)}
 			if _, err := connect(t, s, client); err != nil {

@@ -95,6 +95,7 @@ func TestHTTP2ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
 }
 
 func TestDrainServesLastRequestsOnIdleConnections(t *testing.T) {
+	t.Parallel()
 	p := Start(t, Whole(Mirror(t).Port()))
 	var idle []*Wire
 	for range 3 {
@@ -118,6 +119,7 @@ func TestDrainServesLastRequestsOnIdleConnections(t *testing.T) {
 }
 
 func TestDrainWaitsForRequests(t *testing.T) {
+	t.Parallel()
 	arrived, release := make(chan struct{}, 3), make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {
 		for {
@@ -160,6 +162,7 @@ func TestDrainWaitsForRequests(t *testing.T) {
 }
 
 func TestDrainClosesAllConnectionsAtItsDeadline(t *testing.T) {
+	t.Parallel()
 	front, config := Secure(t)
 	const upload = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc"
 	for _, c := range []struct {

@@ -2,12 +2,13 @@ package connserver
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestConnectionThatBeginsDuringADrainEndsAfterAWhile(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f, draining := new(Server), false
 		f.Start()
 		begin := func() (mustEnd func() bool) { return f.afterLifetime(func() bool { return draining }) }

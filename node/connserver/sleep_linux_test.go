@@ -93,6 +93,7 @@ func TestSleepDoesNotExtendIdleTimeout(t *testing.T) {
 }
 
 func TestSleepingConnectionIsClosedAfterIdleTimeout(t *testing.T) {
+	t.Parallel()
 	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
 	w := used(t, p)
 	lulled(t, p, 1)
@@ -117,6 +118,7 @@ func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
 }
 
 func TestDrainServesLastRequestOfSleepingConnection(t *testing.T) {
+	t.Parallel()
 	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
 	comes, sleeps := used(t, p), used(t, p)
 	lulled(t, p, 2)

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -72,7 +72,7 @@ func TestFailureLogForgetsKindsWithoutNewFailures(t *testing.T) {
 }
 
 func TestFailureLogRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var log nodetest.Journal
 		n := Log{Logger: log.Logger()}
 		done, ended := make(chan struct{}), make(chan struct{})

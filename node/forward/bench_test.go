@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -119,9 +120,7 @@ func (a *asker) ask() error {
 }
 
 func TestRequestOnReusedConnectionAllocatesNothing(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	for _, l := range loads {
 		if l.name == "64KiB upload" {
 			continue // the upload's goroutine may allocate

@@ -2,12 +2,13 @@ package forward
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestExplainedLoginsAreCountedByMinute(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var l explainedLogins
 		for range 2 {
 			for range maxExplainedLogins {

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -26,9 +27,7 @@ func newAskerOver2(t testing.TB) *asker {
 }
 
 func TestRequestOverHTTP2AllocatesNothing(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	a := newAskerOver2(t)
 	if n := testing.AllocsPerRun(1000, func() {
 		if err := a.ask(); err != nil {

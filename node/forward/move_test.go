@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	. "github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -89,7 +90,7 @@ func TestUploadMovesAfterAFailedConnect(t *testing.T) {
 
 // TestUploadThatEndsBeforeItMoves has a client that ends its body while the node opens the connection for the second attempt. That backend never responds.
 func TestUploadThatEndsBeforeItMoves(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
 		dials := 0
 		site := Within(&resourcev1.Timeouts{ResponseHeader: Seconds(time.Second)}, Whole(1))

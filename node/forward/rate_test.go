@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -111,9 +111,7 @@ func TestInvalidRateLimitIsRejected(t *testing.T) {
 }
 
 func TestClusterRateLimitDoesNotAllocate(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	r := slowRate(resourcev1.RateKey_RATE_KEY_CLIENT_IP, "")
 	r.Scope, r.Burst = resourcev1.RateScope_RATE_SCOPE_CLUSTER, 100_000
 	made, err := newRate("/", r)

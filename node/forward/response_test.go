@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
 )
@@ -226,9 +227,7 @@ func TestResponseBodyIsNotBuffered(t *testing.T) {
 }
 
 func TestLargeBodiesUseConstantMemory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves half a gigabyte")
-	}
+	testenv.Long(t, "moves half a gigabyte")
 	const size, allowance = 256 << 20, 32 << 20
 	var peak uint64
 	measure := func() {

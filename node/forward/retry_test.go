@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/meter"
@@ -454,9 +455,7 @@ func TestRouteInheritsRetryBudget(t *testing.T) {
 }
 
 func TestRetryPolicyDoesNotAllocate(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	a := newAskerOf(t, loads[0], again(budgeted(20), Site{Route: &resourcev1.Route{}}))
 	if n := testing.AllocsPerRun(1000, func() {
 		if err := a.ask(); err != nil {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/nodetest"
@@ -76,9 +77,7 @@ func TestRewrittenPathDoesNotAffectNextRequest(t *testing.T) {
 }
 
 func TestPathRewriteDoesNotAllocate(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	a := newAskerOf(t, loads[1], Site{Route: &resourcev1.Route{ForwardPath: "/under{path}"}})
 	if n := testing.AllocsPerRun(1000, func() {
 		if err := a.ask(); err != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -144,9 +145,7 @@ func TestErrorResponsesOfProxyAreNotEdited(t *testing.T) {
 }
 
 func TestHeaderEditsDoNotAllocate(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	s := Site{Route: &resourcev1.Route{
 		RequestHeaders:  edits("-cookie", "=X-Tenant: {host}", "+X-From: {client_ip} {path}?{query}"),
 		ResponseHeaders: edits("-server", "=Cache-Control: no-store"),

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
 	"github.com/pyserve/pyserve/node/upstream"
@@ -264,9 +265,7 @@ func TestHashSelectsSameBackendForSameKey(t *testing.T) {
 }
 
 func TestBackendSelectionDoesNotAllocate(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	for policy := range resourcev1.BalancingPolicy_name {
 		s := Site{Route: &resourcev1.Route{Sticky: hourly}}
 		s.Picks = upstream.PoolOptions{SlowStart: time.Hour, Balancing: &resourcev1.LoadBalancing{

@@ -6,15 +6,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/vote"
 )
@@ -62,9 +61,7 @@ const (
 // inFleet runs f in a bubble with n nodes that watch the same backends, each with a check of 5 s and 3 failures.
 func inFleet(t *testing.T, seed uint64, n int, backends []string, f func(fl *fleet)) {
 	t.Helper()
-	// As in gossiptest.Run: with more processors, the race detector crashes on a bubble's timers (Go 1.26).
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		fl := &fleet{
 			t: t, random: rand.New(rand.NewPCG(seed, 1)), loss: 0.2, nodes: make(map[string]*fleetNode),
 			reaches: everywhere, delivers: everywhere,

@@ -16,10 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/node/certtest"
-	"github.com/pyserve/pyserve/node/porttest"
-	"github.com/pyserve/pyserve/node/upstream"
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
@@ -31,6 +27,11 @@ import (
 	"google.golang.org/grpc/stats"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/upstream"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 func grpcCheck(path string) *resourcev1.HealthCheck {
@@ -71,11 +72,7 @@ func (l *countingListener) cut() {
 // serveGRPC runs a server until the test ends. h nil: without a health service.
 func serveGRPC(t *testing.T, h healthv1.HealthServer, options ...grpc.ServerOption) *countingListener {
 	t.Helper()
-	inner, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l := &countingListener{Listener: inner}
+	l := &countingListener{Listener: porttest.Listen(t)}
 	s := grpc.NewServer(options...)
 	if h != nil {
 		healthv1.RegisterHealthServer(s, h)
@@ -324,7 +321,7 @@ func TestReturningGRPCBackendIsDetectedAtOnce(t *testing.T) {
 	}
 	again, err := net.Listen("tcp", l.Addr().String())
 	if err != nil {
-		t.Skipf("the port was taken by another: %v", err)
+		t.Fatal(err)
 	}
 	s := grpc.NewServer()
 	healthv1.RegisterHealthServer(s, grpchealth.NewServer())

@@ -17,9 +17,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // fakeNetwork is a prober and a registry over a simulated network in fake time. It records when each address is dialled.
@@ -118,7 +120,7 @@ func tcpCheck() *resourcev1.HealthCheck {
 func middle(n time.Duration) time.Duration { return n / 2 }
 
 func TestProbesComeAtTheInterval(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		w.acquire(t, "a", tcpCheck())
@@ -131,7 +133,7 @@ func TestProbesComeAtTheInterval(t *testing.T) {
 }
 
 func TestFirstProbeStartsWithinAShortInterval(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		c := tcpCheck()
@@ -145,7 +147,7 @@ func TestFirstProbeStartsWithinAShortInterval(t *testing.T) {
 }
 
 func TestJitterIsAtMostATenth(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(nil), time.Now()
 		defer w.close()
 		hosts := []string{"a", "b", "c", "d", "e", "f", "g", "h"}
@@ -174,7 +176,7 @@ func TestJitterIsAtMostATenth(t *testing.T) {
 }
 
 func TestProbesOfOneBackendDoNotOverlap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		w.set(nil, 7*time.Second)
@@ -190,7 +192,7 @@ func TestProbesOfOneBackendDoNotOverlap(t *testing.T) {
 }
 
 func TestThresholdsDecideWhenABackendLeavesAndReturns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		b := w.acquire(t, "a", tcpCheck())
@@ -229,7 +231,7 @@ func TestThresholdsDecideWhenABackendLeavesAndReturns(t *testing.T) {
 }
 
 func TestFirstFailureDecides(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		w.set(errors.New("no such luck"), 0)
@@ -243,7 +245,7 @@ func TestFirstFailureDecides(t *testing.T) {
 
 // As in an apply: the new generation acquires before the old one releases.
 func TestApplyKeepsVerdictsAndProbes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		w.set(syscall.ECONNREFUSED, 0)
@@ -265,7 +267,7 @@ func TestApplyKeepsVerdictsAndProbes(t *testing.T) {
 }
 
 func TestRemovedBackendIsNotProbed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		gone := w.acquire(t, "gone", tcpCheck())
@@ -284,7 +286,7 @@ func TestRemovedBackendIsNotProbed(t *testing.T) {
 
 // Unwatch returns at once while a probe is running, and that probe has no result.
 func TestUnwatchCancelsARunningProbe(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		w.set(nil, time.Hour)
@@ -301,7 +303,7 @@ func TestUnwatchCancelsARunningProbe(t *testing.T) {
 }
 
 func TestTwoChecksOfOneAddressHaveSeparateVerdicts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		quick := tcpCheck()
@@ -322,7 +324,7 @@ func TestTheLogDistinguishesChecksOfOneAddress(t *testing.T) {
 		"http /healthz": {Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/healthz"},
 		"grpc":          {Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_GRPC},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			w := newFakeNetwork(middle)
 			defer w.close()
 			var log bytes.Buffer
@@ -339,7 +341,7 @@ func TestTheLogDistinguishesChecksOfOneAddress(t *testing.T) {
 }
 
 func TestWithoutCheckABackendIsHealthyAndNotProbed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		for host, c := range map[string]*resourcev1.HealthCheck{
@@ -359,7 +361,7 @@ func TestWithoutCheckABackendIsHealthyAndNotProbed(t *testing.T) {
 }
 
 func TestCheckWithoutNumbersHasDefaults(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		w.set(nil, time.Hour)
@@ -372,7 +374,7 @@ func TestCheckWithoutNumbersHasDefaults(t *testing.T) {
 }
 
 func TestClosedProberWatchesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		b := w.acquire(t, "a", tcpCheck())
 		w.prober.Watch(b) // no effect
@@ -401,7 +403,7 @@ func (s slowResolver) LookupNetIP(ctx context.Context, _, host string) ([]netip.
 }
 
 func TestNameThatCannotBeResolvedIsTheReason(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		p := NewProber(Options{Random: middle})
 		r := upstream.NewRegistry(upstream.Options{Added: p.Watch, Removed: p.Unwatch, Resolver: slowResolver(4 * time.Second)})
 		b, err := r.Acquire(upstream.Spec{Host: "api.internal", Port: 1, Check: tcpCheck()})

@@ -4,13 +4,14 @@ import (
 	"slices"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"pgregory.net/rapid"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/vote"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
-	"pgregory.net/rapid"
 )
 
 // pair returns a pool of two healthy backends.
@@ -32,7 +33,7 @@ func selects(pool *upstream.Pool, b *upstream.Backend) bool {
 
 // withPair runs a test in a bubble of synctest, with a pool of two healthy backends.
 func withPair(t *testing.T, run func(t *testing.T, w *fakeNetwork, pool *upstream.Pool, a, b *upstream.Backend)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		pool, a, b := pair(t, w)
@@ -111,7 +112,7 @@ func TestOnlyBackendOfAPoolIsUsedDespiteConnectFailures(t *testing.T) {
 }
 
 func TestBackendWithoutACheckIsNeverAvoided(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		b := w.acquire(t, "a", nil)
@@ -209,7 +210,7 @@ func TestUnusedBackendGetsNoConnectProbes(t *testing.T) {
 // The other nodes cannot reach most of these backends either and are unsure. A single old healthy vote must not count against
 // that: after all backends have failed, it would keep all nodes unsure until it expires.
 func TestNodeThatReachesNothingIsSureIfOthersAreUnsure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		w.prober.Close()
@@ -257,7 +258,7 @@ func TestNodeThatReachesNothingIsSureIfOthersAreUnsure(t *testing.T) {
 // If a connect failure were forgotten as soon as the verdict is unhealthy, the pool that then fails open would use all failed
 // backends again, and most requests would wait for a connect timeout.
 func TestConnectFailuresAreRememberedWhenAPoolFailsOpen(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		var members []upstream.Member
@@ -291,7 +292,7 @@ func TestConnectFailuresAreRememberedWhenAPoolFailsOpen(t *testing.T) {
 
 // A new version with a wrong check refuses connections while it starts. After that, requests succeed.
 func TestFailOpenPoolUsesAReachableBackendThatFailsItsCheck(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		check := tcpCheck()

@@ -9,12 +9,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/vote"
 )
 
 func TestInvalidMessagesAreRejected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		p := NewProber(Options{Self: "n0"})
 		defer p.Close()
 		v := vote.Vote{Origin: "n1", Sequence: uint64(time.Now().UnixMicro()), State: vote.Healthy, Repeat: time.Second, CastAt: time.Now()}
@@ -47,7 +48,7 @@ func TestInvalidMessagesAreRejected(t *testing.T) {
 }
 
 func TestVotesOnTooManyUnknownChecksAreRejectedAndCounted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		p := NewProber(Options{Self: "n0"})
 		defer p.Close()
 		var votes []vote.Vote
@@ -89,7 +90,7 @@ func TestNewNodeGetsTheVerdictWithTheFirstExchange(t *testing.T) {
 }
 
 func TestSyncMessagesBeginWithFailuresAndRotate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		turn := time.Duration(0)
 		p := NewProber(Options{Self: "n0", Random: func(n time.Duration) time.Duration {
 			turn++
@@ -136,7 +137,7 @@ func TestSyncMessagesBeginWithFailuresAndRotate(t *testing.T) {
 
 // A message is passed on only if it is signed and has a fresh vote. Votes that share a message are passed on together.
 func TestSyncMessagesAreSignedAndFresh(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		p := NewProber(Options{Self: "n0"})
 		defer p.Close()
 		deliver := func(h Received, state vote.State, keys ...byte) {
@@ -169,7 +170,7 @@ func TestSyncMessagesAreSignedAndFresh(t *testing.T) {
 
 // If a hundred backends fail at once, the first is published at once and the others share a few messages.
 func TestABurstOfVotesNeedsFewMessages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var mu sync.Mutex
 		published := make(map[vote.Key]bool)
 		messages := 0
@@ -212,7 +213,7 @@ func TestABurstOfVotesNeedsFewMessages(t *testing.T) {
 
 // Votes share messages, and each is repeated before it expires.
 func TestVotesAreRepeatedBeforeTheyExpireAndInFewMessages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var mu sync.Mutex
 		lastSent := make(map[vote.Key]time.Time)
 		messages, votes := 0, 0

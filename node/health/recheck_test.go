@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
@@ -33,7 +33,7 @@ func healthyWithin(t *testing.T, b *upstream.Backend, most time.Duration) {
 }
 
 func TestBackendThatStartsLateIsHealthyWithinASecond(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		w.set(syscall.ECONNREFUSED, 0)
@@ -45,7 +45,7 @@ func TestBackendThatStartsLateIsHealthyWithinASecond(t *testing.T) {
 }
 
 func TestBackendThatReturnsNeedsOneIntervalAndAConfirmation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		b := failingFor(t, w, 10*time.Minute)
@@ -55,7 +55,7 @@ func TestBackendThatReturnsNeedsOneIntervalAndAConfirmation(t *testing.T) {
 }
 
 func TestSuccessfulRequestTriggersAProbe(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		b := failingFor(t, w, 10*time.Minute)
@@ -71,7 +71,7 @@ func TestSuccessfulRequestTriggersAProbe(t *testing.T) {
 
 // Requests may succeed for hours while the check fails.
 func TestSuccessfulRequestsDoNotTriggerConstantProbes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		b := failingFor(t, w, time.Minute)
@@ -87,7 +87,7 @@ func TestSuccessfulRequestsDoNotTriggerConstantProbes(t *testing.T) {
 }
 
 func TestManyFailingBackendsAreNotProbedInABurst(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(nil)
 		defer w.close()
 		w.set(syscall.ECONNREFUSED, 0)

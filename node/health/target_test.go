@@ -15,11 +15,12 @@ import (
 	"time"
 	"unicode"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/porttest"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 func httpCheck(path string, expected ...*resourcev1.StatusRange) *resourcev1.HealthCheck {
@@ -320,10 +321,7 @@ func TestTLSProbeVerifies(t *testing.T) {
 
 // End to end over real sockets: a backend fails, leaves the pool, starts again and returns.
 func TestFailedBackendLeavesAndReturns(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := porttest.Listen(t)
 	address := l.Addr().(*net.TCPAddr)
 	changed := make(chan upstream.Verdict, 10)
 	p := NewProber(Options{})
@@ -349,8 +347,9 @@ func TestFailedBackendLeavesAndReturns(t *testing.T) {
 	want(upstream.Healthy, "")
 	l.Close()
 	want(upstream.Unhealthy, "connection refused")
-	if l, err = net.ListenTCP("tcp", address); err != nil {
-		t.Skipf("the port was taken by another: %v", err)
+	l, err := net.ListenTCP("tcp", address)
+	if err != nil {
+		t.Fatal(err)
 	}
 	defer l.Close()
 	want(upstream.Healthy, "")

@@ -7,8 +7,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"testing/synctest"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
 )
@@ -18,7 +18,7 @@ func TestShortBodyIsSentAtOnce(t *testing.T) {
 	body := strings.Repeat("0123456789abcdef", 3000) // longer than the buffer of a connection
 	for name, c := range map[string]struct{ pauses, wants bool }{"in pieces": {false, true}, "with a pause": {true, false}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				first := make(chan int, 1)
 				f := NewPipedFront(t, func(w *Wire) {
 					buf := make([]byte, 2*len(body))

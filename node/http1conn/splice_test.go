@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -27,7 +28,7 @@ import (
 func kept(t testing.TB) (pipes func() int) {
 	t.Helper()
 	if runtime.GOOS != "linux" {
-		t.Skip("splice(2) requires Linux")
+		testenv.Unavailable(t, "splice(2) requires Linux")
 	}
 	nodetest.Eventually(t, "the pipes of earlier tests are closed", func() bool {
 		splice.CloseIdle()
@@ -443,12 +444,12 @@ func TestConcurrentSplicesDoNotMix(t *testing.T) {
 	if clients.Wait(); pipes() == 0 {
 		t.Error("no pipe is open")
 	}
-	splice.CloseIdle()
+	nodetest.Eventually(t, "the pipes are closed", func() bool {
+		splice.CloseIdle() // the last pipe may return after its client has the response
+		return pipes() == 0
+	})
 	// Idle backend connections remain. Both of their ends are in this process.
 	nodetest.Eventually(t, "the descriptors are closed", func() bool { return descriptors(t) <= before+2*12 })
-	if n := pipes(); n != 0 {
-		t.Errorf("%d pipes are open", n)
-	}
 }
 
 // descriptors returns the number of open file descriptors of the process.

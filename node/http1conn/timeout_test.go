@@ -5,9 +5,9 @@ import (
 	"net"
 	"net/netip"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/http1conn"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -15,7 +15,7 @@ import (
 
 // Without a write timeout, a client that does not read a 1xx response would block its connection and a drain forever.
 func TestClientThatDoesNotReadInterimResponseIsDisconnected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := NewPipedFront(t, func(w *Wire) {
 			nodetest.ReadHead(w.In)
 			io.WriteString(w, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n")

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -70,9 +71,7 @@ func request(t testing.TB, c *Client, conn *Conn, text, buf []byte) *Conn {
 }
 
 func TestRequestAllocatesNothing(t *testing.T) {
-	if nodetest.RaceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	c, buf := dialStatic(t), make([]byte, 4096)
 	for name, text := range requests {
 		conn := NewConn()

@@ -18,6 +18,7 @@ import (
 	library "golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -460,9 +461,7 @@ func TestRequestStartsWithItsBody(t *testing.T) {
 }
 
 func TestRequestsDoNotAllocate(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	roundTrip := steady(t)
 	for range 100 {
 		roundTrip()

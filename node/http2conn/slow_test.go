@@ -7,11 +7,11 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/connserver"
 	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/http2conn"
@@ -54,7 +54,7 @@ func TestHTTP2StreamWithClosedWindowIsReset(t *testing.T) {
 		"route without an idle timeout": {"/", 0, deadline.StallTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				client := connectPiped(t, NewPipedFront(t, Serve(Sized("short")), idleFor(c.idle)), closedWindow)
 				begun := time.Now()
 				for i := range uint32(MaxStreams) {
@@ -79,7 +79,7 @@ func TestHTTP2StreamWithClosedWindowIsReset(t *testing.T) {
 func TestHTTP2EarlyResponseWithClosedWindowIsReset(t *testing.T) {
 	for _, status := range []string{"200 OK", "413 Too Large"} {
 		t.Run(status, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				client := connectPiped(t, NewPipedFront(t, func(w *Wire) {
 					nodetest.ReadHead(w.In)
 					io.WriteString(w, "HTTP/1.1 "+status+"\r\nContent-Length: 5\r\n\r\nshort")
@@ -98,7 +98,7 @@ func TestHTTP2EarlyResponseWithClosedWindowIsReset(t *testing.T) {
 
 // The whole response takes longer than the idle timeout, but its data keeps moving.
 func TestHTTP2SlowClientIsNotReset(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		const step, size, idle = 1 << 10, 300 << 10, 10 * time.Second // one write of the proxy takes longer
 		body := strings.Repeat("x", size)
 		client := connectPiped(t, NewPipedFront(t, Serve(Sized(body)), idleFor(idle)), closedWindow)
@@ -125,7 +125,7 @@ func TestHTTP2SlowClientIsNotReset(t *testing.T) {
 // A PING waits behind the data that a slow client has not read yet. A missing acknowledgement therefore does not mean that the
 // client is gone.
 func TestHTTP2SilentClientIsNotDisconnected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		client := connectPiped(t, NewPipedFront(t, func(w *Wire) {
 			w.Request()
 			time.Sleep(3 * time.Minute) // in the bubble's time

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 	. "github.com/pyserve/pyserve/node/proxytest"
 )
@@ -20,9 +21,7 @@ const specCases = 145
 // TestSpecification runs h2spec. The tool has its own modfile, so that it is not a dependency of the node. Its first run needs a
 // module proxy.
 func TestSpecification(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds and runs h2spec")
-	}
+	testenv.Long(t, "builds and runs h2spec")
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		io.WriteString(w, "a response of some length")

@@ -6,11 +6,11 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
@@ -23,7 +23,7 @@ func TestHTTP2HeadIsSentBeforeSlowBody(t *testing.T) {
 		"early hints":   "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				client := connectPiped(t, NewPipedFront(t, func(w *Wire) {
 					nodetest.ReadHead(w.In)
 					io.WriteString(w, begin)
@@ -45,7 +45,7 @@ func TestHTTP2HeadIsSentBeforeSlowBody(t *testing.T) {
 
 // This client sends SETTINGS frames and never reads the acknowledgements.
 func TestHTTP2ClientThatNeverReadsIsDisconnected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := NewPipedFront(t, nil, nil)
 		ours, theirs := net.Pipe()
 		ended := make(chan struct{})

@@ -6,12 +6,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/testutils/simnet"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/http3conn"
 	. "github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -70,7 +70,7 @@ func simulate(t *testing.T, lost int64, config *quic.Config, keepAlive, idle tim
 
 // A client that reads steadily is served to the end, although it reports its progress less often than the idle timeout allows.
 func TestHTTP3SlowReader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		const size, rate, buffer, idle = 4 << 20, 10 << 10, 3 << 20, time.Minute
 		config := &quic.Config{InitialStreamReceiveWindow: buffer, MaxStreamReceiveWindow: buffer, InitialConnectionReceiveWindow: 2 * buffer, KeepAlivePeriod: 15 * time.Second}
 		c := simulate(t, 0, config, time.Minute, idle, Serve(Sized(strings.Repeat("x", size))))
@@ -95,7 +95,7 @@ func TestHTTP3SlowReader(t *testing.T) {
 
 // A client that stops reading loses its response, even if the route has no timeout for bodies. Its connection stays open.
 func TestHTTP3ClientThatStopsReading(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		released := make(chan struct{})
 		c := simulate(t, 0, &quic.Config{KeepAlivePeriod: 15 * time.Second}, time.Minute, 0, func(w *Wire) {
 			defer close(released)
@@ -122,7 +122,7 @@ func TestHTTP3ClientThatStopsReading(t *testing.T) {
 
 // A short timeouts.keep_alive is for connections without a request. It does not end those whose client waits for a response.
 func TestHTTP3SlowBackend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		c := simulate(t, 0, nil, time.Second, time.Minute, func(w *Wire) {
 			if _, _, ok := w.Request(); ok {
 				time.Sleep(15 * time.Second) // in the bubble's time
@@ -137,7 +137,7 @@ func TestHTTP3SlowBackend(t *testing.T) {
 
 // Bodies arrive complete although a tenth of all packets is lost.
 func TestHTTP3LostPackets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		c := simulate(t, 10, &quic.Config{HandshakeIdleTimeout: time.Minute}, time.Minute, time.Minute, func(w *Wire) {
 			if _, body, ok := w.Request(); ok {
 				w.Say(Sized(body))

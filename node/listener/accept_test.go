@@ -11,9 +11,9 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/socket"
 )
@@ -45,7 +45,7 @@ func TestAcceptErrorsAreRetriedWithBackoff(t *testing.T) {
 	// Real connections do not work with fake time, so accept is replaced.
 	l := newTestListener(t, Options{})
 	for _, errno := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ECONNABORTED, syscall.ENOBUFS} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			var log logBuffer
 			var at []time.Duration
 			start := time.Now()

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -87,7 +87,7 @@ func TestIdleScansAreLimited(t *testing.T) {
 // The idle connections of one listener make room for the clients of another.
 // Refused clients have not proven their addresses. However many there are, they cost few connections and little time.
 func TestRefusedClientsCauseFewIdleScans(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		server, limit := &testServer{idle: true}, NewLimit(1, nil)
 		limit.add(server)
 		limit.open.Store(1)

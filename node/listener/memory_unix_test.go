@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/socket"
@@ -103,9 +104,7 @@ func dialRaw(t testing.TB) func(*Listener) func() {
 }
 
 func TestMemoryPerIdleConnection(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector has memory of its own")
-	}
+	testenv.SkipIfRace(t, "it has memory of its own")
 	if cost := idleCost(t, 400, Options{}, dialRaw(t)); cost > 6<<10 {
 		t.Errorf("%d bytes for an idle connection", cost)
 	}
@@ -147,9 +146,7 @@ func BenchmarkConnection(b *testing.B) {
 
 // An accepted socket needs four allocations, and its registration with the poller of an idle worker seven.
 func TestAllocationsPerConnection(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	const most = 4 + 7
 	server := &closingServer{ended: make(chan struct{})}
 	client := newRawClient(startTestListener(t, Options{ConnServer: server}))

@@ -13,6 +13,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 var testClasses = []string{"client", "upstream_before_bytes", "upstream_after_bytes", "ours"}
@@ -386,9 +388,7 @@ func TestInvalidOptions(t *testing.T) {
 }
 
 func TestCountingDoesNotAllocate(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	s := newSet(t, Options{})
 	r := s.Route("/")
 	r.Retried(0)
@@ -408,9 +408,7 @@ func TestCountingDoesNotAllocate(t *testing.T) {
 }
 
 func TestMemoryPerRoute(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector uses memory of its own")
-	}
+	testenv.SkipIfRace(t, "it uses memory of its own")
 	const routes, used = 100_000, 1000
 	count := make([]string, routes)
 	for i := range count {

@@ -3,10 +3,7 @@
 package porttest
 
 import (
-	"math/rand/v2"
 	"net"
-	"strconv"
-	"sync"
 	"testing"
 )
 
@@ -30,57 +27,4 @@ func Closed(t testing.TB) *net.TCPAddr {
 	}
 	t.Cleanup(func() { server.Close() })
 	return client.LocalAddr().(*net.TCPAddr)
-}
-
-// portRange hands out each port once. The ports are below the range from which kernels take client ports, so no
-// outgoing connection can occupy a port before its process listens on it.
-type portRange struct {
-	mu   sync.Mutex // guards next
-	next int
-}
-
-const (
-	firstPort = 12_000
-	lastPort  = 32_000
-)
-
-// ports starts at a random port, so that concurrent runs on one machine rarely try the same ones.
-var ports = &portRange{next: firstPort + rand.N(lastPort-firstPort)}
-
-func (r *portRange) take() int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.next++; r.next > lastPort {
-		r.next = firstPort
-	}
-	return r.next
-}
-
-// Free returns a port that is free for TCP and UDP.
-func Free(t testing.TB) int {
-	t.Helper()
-	for range 1000 {
-		port := ports.take()
-		if IsFree(port) {
-			return port
-		}
-	}
-	t.Fatal("no port is free")
-	return 0
-}
-
-// IsFree reports whether a port is free for TCP and UDP.
-func IsFree(port int) bool {
-	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		return false
-	}
-	defer l.Close()
-	packets, err := net.ListenPacket("udp", address)
-	if err != nil {
-		return false
-	}
-	packets.Close()
-	return true
 }

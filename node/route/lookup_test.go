@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -73,9 +74,7 @@ func TestLookupTimeIsBounded(t *testing.T) {
 
 // HTTP/2 clients may split a field into many lines.
 func TestHeaderLinesAreJoinedOnce(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector allocates by itself")
-	}
+	testenv.SkipIfRace(t, "it allocates by itself")
 	request := cookies("a=1", "b=2", "c=3")
 	for name, c := range map[string]struct {
 		of   func(i int) config.Conditions

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -251,7 +252,7 @@ func TestHostileInputIsCheap(t *testing.T) {
 // checkAllocations fails if f allocates. It does nothing under the race detector, which allocates itself.
 func checkAllocations(t *testing.T, name string, f func()) {
 	t.Helper()
-	if raceDetector {
+	if testenv.Race {
 		return
 	}
 	if n := testing.AllocsPerRun(100, f); n != 0 {

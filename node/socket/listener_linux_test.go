@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // listening returns a Listener on the loopback.
@@ -18,7 +20,7 @@ func listening(t testing.TB, network, address string) *Listener {
 	t.Helper()
 	tcp, err := net.Listen(network, address)
 	if err != nil {
-		t.Skip(err) // the machine has no IPv6
+		testenv.Unavailable(t, "no IPv6: %v", err)
 	}
 	l, err := NewListener(tcp.(*net.TCPListener))
 	if err != nil {

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // random returns reproducible pseudorandom bytes.
@@ -414,9 +416,7 @@ func TestUnsupportedIsRemembered(t *testing.T) {
 }
 
 func TestFillAndDrainDoNotAllocate(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector allocates")
-	}
+	testenv.SkipIfRace(t, "it allocates")
 	r := newRelayed(t)
 	m := r.mover(t)
 	defer m.Stop()

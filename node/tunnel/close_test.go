@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestGracefulClose(t *testing.T) {
@@ -149,7 +151,7 @@ func TestGracefulCloseOverTLS(t *testing.T) {
 }
 
 func TestCloseTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		start := time.Now()
 		j := startPiped(t, s, nil, false, func(time.Duration) {})
@@ -162,7 +164,7 @@ func TestCloseTimeout(t *testing.T) {
 }
 
 func TestFrameTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		client, near := net.Pipe()
 		backend, far := net.Pipe()
@@ -182,7 +184,7 @@ func TestFrameTimeout(t *testing.T) {
 
 // The backend's Close frame was in transit when Retain ended the tunnel, so the peers finish the close themselves.
 func TestFrameMayTakeLongerAfterPeerClose(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		client, near := net.Pipe()
 		backend, far := net.Pipe()
@@ -205,7 +207,7 @@ func TestFrameMayTakeLongerAfterPeerClose(t *testing.T) {
 }
 
 func TestCloseIsEvenForWebSockets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		received := make(chan time.Duration, 19)
 		for range 19 {
@@ -231,7 +233,7 @@ func TestCloseIsEvenForWebSockets(t *testing.T) {
 }
 
 func TestCloseMeetsDeadline(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		var all sync.WaitGroup
 		for range 50 {
@@ -276,9 +278,7 @@ func TestCloseAfterClosesNewTunnelsGracefully(t *testing.T) {
 }
 
 func TestMessagesDoNotAllocate(t *testing.T) {
-	if raceDetector {
-		t.Skip("the race detector drops what is in pools")
-	}
+	testenv.SkipIfRace(t, "it drops what is in pools")
 	forEachImplementation(t, func(t *testing.T, newSet func(Options) *Set) {
 		s := newSet(Options{})
 		once := newEchoer(t, s)
@@ -308,7 +308,7 @@ func BenchmarkEcho(b *testing.B) {
 
 // The backend receives no Close frame within a frame, so the tunnel must not wait for its response.
 func TestClientDisconnectsWithinFrame(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		client, near := net.Pipe()
 		backend, far := net.Pipe()
@@ -330,7 +330,7 @@ func TestClientDisconnectsWithinFrame(t *testing.T) {
 
 // Supervisors often kill a process 10 s after SIGTERM, and 5 s may have passed before Close.
 func TestCloseOfManyWebSockets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		const n = 3000
 		received := make(chan time.Duration, n)

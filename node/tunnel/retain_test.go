@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestStartAfterOwnerWasRemoved(t *testing.T) {
@@ -24,7 +26,7 @@ func TestStartAfterOwnerWasRemoved(t *testing.T) {
 }
 
 func TestDrainAndUndrain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{Spread: time.Second})
 		received := make(chan time.Duration, 8)
 		for range 8 {
@@ -52,7 +54,7 @@ func TestDrainAndUndrain(t *testing.T) {
 
 // An apply may remove routes while a node drains, and long after that.
 func TestRetainDuringDrain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		open := func(owner string) { startPiped(t, s, owner, true, func(time.Duration) {}) }
 		wantLeft := func(after time.Duration, want int) {
@@ -80,7 +82,7 @@ func TestRetainDuringDrain(t *testing.T) {
 
 // A client that has no other node comes back, often without a pause. It must not be disconnected for ever.
 func TestDrainKeepsClientsThatReturn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		start, closed := time.Now(), make(chan time.Duration)
 		open := func() { startPiped(t, s, "any", true, func(time.Duration) { closed <- time.Since(start) }) }
@@ -130,7 +132,7 @@ func TestDrainWaitsForCapacity(t *testing.T) {
 		}, map[time.Duration]int{209: 1, 359: 16, 399: 40}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := NewSet(Options{})
 				var received atomic.Int32
 				for range 40 {
@@ -151,7 +153,7 @@ func TestDrainWaitsForCapacity(t *testing.T) {
 }
 
 func TestDrainLimitPerFiveSeconds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		var received atomic.Int32
 		for range 400 {
@@ -175,7 +177,7 @@ func TestDrainLimitPerFiveSeconds(t *testing.T) {
 }
 
 func TestSecondDrainSetsNewTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		for range 4 {
 			startPiped(t, s, "any", true, func(time.Duration) {})
@@ -192,7 +194,7 @@ func TestSecondDrainSetsNewTime(t *testing.T) {
 }
 
 func TestRetain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{Spread: 8 * time.Second})
 		received := make(chan time.Duration, 8)
 		for range 4 {

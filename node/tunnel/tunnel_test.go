@@ -16,6 +16,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/socket"
 )
@@ -152,7 +153,7 @@ func TestResetAfterDataEndsTunnel(t *testing.T) {
 }
 
 func TestCloseWithoutHalfClose(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		client, near := net.Pipe()
 		backend, far := net.Pipe()
 		j := startTunnel(t, NewSet(Options{}), client, backend, near, far, nil)
@@ -167,7 +168,7 @@ func TestCloseWithoutHalfClose(t *testing.T) {
 }
 
 func TestIdleTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		client, near := net.Pipe()
 		backend, far := net.Pipe()
 		start := time.Now()
@@ -189,7 +190,7 @@ func TestIdleTimeout(t *testing.T) {
 }
 
 func TestCloseAbortsEvenly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		start := time.Now()
 		var mu sync.Mutex
@@ -224,7 +225,7 @@ func TestCloseAbortsEvenly(t *testing.T) {
 }
 
 func TestCloseReturnsAfterLastTunnel(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		client, near := net.Pipe()
 		backend, far := net.Pipe()
@@ -244,7 +245,7 @@ func TestCloseReturnsAfterLastTunnel(t *testing.T) {
 }
 
 func TestCloseWithoutDeadline(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
 		client, near := net.Pipe()
 		backend, far := net.Pipe()

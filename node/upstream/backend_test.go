@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/porttest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -98,7 +99,7 @@ func TestDialEndsWithItsContext(t *testing.T) {
 func TestIPv6BackendIsReached(t *testing.T) {
 	l, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {
-		t.Skipf("no IPv6 here: %v", err)
+		testenv.Unavailable(t, "no IPv6: %v", err)
 	}
 	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Host) })}
 	done := make(chan struct{})

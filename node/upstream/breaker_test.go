@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -165,7 +166,7 @@ func TestAPoolWithoutBackendsIsNotFull(t *testing.T) {
 // The pool of the next generation continues the counts. From its first request on, its limits also apply to requests that wait
 // for the old pool.
 func TestTheNextPoolKeepsTheCounts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
 		old := poolWithBreaker(t, breakerWith(0, 1, 2), roundRobin, backends)
 		held := mustAcquire(t, old, 0)

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -164,7 +165,7 @@ func TestConnectionKeptTwiceIsIdleOnce(t *testing.T) {
 }
 
 func TestCloseEndsARunningRead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r, b := newPipeBackend(t, Options{})
 		defer r.Close()
 		c := open(t, b)

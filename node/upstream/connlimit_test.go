@@ -6,12 +6,13 @@ import (
 	"net"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestIdleConnectionsMakeRoomForNewOnes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := NewRegistry(Options{MaxConns: 2, DialContext: pipeDialer(t)})
 		t.Cleanup(r.Close)
 		var backends []*Backend
@@ -84,7 +85,7 @@ func TestAProcessWithoutDescriptorsClosesIdleConnections(t *testing.T) {
 }
 
 func TestABackendThatHangsLeavesConnectionsForOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 90, DialContext: pipeDialer(t)})
 		var backends []*Backend
 		for port := range uint32(3) {
@@ -112,7 +113,7 @@ func TestABackendThatHangsLeavesConnectionsForOthers(t *testing.T) {
 }
 
 func TestTheOnlyBackendGetsAllConnections(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 90, DialContext: pipeDialer(t)})
 		b := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
 		for range 90 {
@@ -125,7 +126,7 @@ func TestTheOnlyBackendGetsAllConnections(t *testing.T) {
 }
 
 func TestAWaitingRequestReplacesAnIdleConnectionOfItsBackend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 9, DialContext: pipeDialer(t)})
 		b := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
 		acquire(t, r, Spec{Host: "10.0.0.1", Port: 2})
@@ -143,7 +144,7 @@ func TestAWaitingRequestReplacesAnIdleConnectionOfItsBackend(t *testing.T) {
 
 // Clients that are logged in hold a connection for as long as they keep theirs.
 func TestHeldConnectionsMakeRoomForNewOnes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 2, DialContext: pipeDialer(t)})
 		b := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
 		held := []*Conn{open(t, b), open(t, b)}

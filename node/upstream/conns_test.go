@@ -5,10 +5,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestConnectionKeptLastIsTakenFirst(t *testing.T) {
@@ -56,7 +57,7 @@ func TestIdleConnectionIsClosedAtTheEndOfItsTime(t *testing.T) {
 		{time.Second, 250 * time.Millisecond},
 	} {
 		for _, after := range []time.Duration{0, 10 * time.Millisecond, 240 * time.Millisecond, 990 * time.Millisecond} {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				r, b := newPipeBackend(t, Options{IdleTimeout: c.timeout})
 				defer r.Close()
 				conn := open(t, b)
@@ -79,7 +80,7 @@ func TestIdleConnectionIsClosedAtTheEndOfItsTime(t *testing.T) {
 }
 
 func TestAConnectionIsNotReusedAfterItsIdleTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r, b := newPipeBackend(t, Options{IdleTimeout: 4 * time.Second})
 		defer r.Close()
 		long, short := open(t, b), open(t, b)
@@ -107,7 +108,7 @@ func TestAConnectionIsNotReusedAfterItsIdleTimeout(t *testing.T) {
 }
 
 func TestAConnectionTooOldForOneCallerStaysIdle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r, b := newPipeBackend(t, Options{})
 		defer r.Close()
 		c := open(t, b)
@@ -124,7 +125,7 @@ func TestAConnectionTooOldForOneCallerStaysIdle(t *testing.T) {
 }
 
 func TestReuseResetsTheIdleTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r, b := newPipeBackend(t, Options{IdleTimeout: 4 * time.Second})
 		defer r.Close()
 		steady, spare, busy := open(t, b), open(t, b), open(t, b)

@@ -10,10 +10,11 @@ import (
 	"slices"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestDialsSpreadOverTheAddresses(t *testing.T) {
@@ -105,7 +106,7 @@ func (c *closeRecorder) Close() error {
 }
 
 func TestConnectionThatLostTheRaceIsClosed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		closed := make(chan string, 1)
 		delays := map[string]time.Duration{"a": 400 * time.Millisecond, "b": 50 * time.Millisecond}
 		dial := func(_ context.Context, _, address string) (net.Conn, error) { // does not respect its context in time

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/certtest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -270,7 +271,7 @@ func TestReleaseEndsTheWaitForTheFirstLookup(t *testing.T) {
 }
 
 func TestManyNamesAreNotAllLookedUpAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		names := newFakeResolver("10.0.0.1").after(time.Second)
 		r := NewRegistry(Options{Resolver: names})
 		defer r.Close()

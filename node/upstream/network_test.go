@@ -16,6 +16,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // fakeResolver returns configurable results for every name.
@@ -187,7 +189,7 @@ type namedBackend struct {
 
 // inFakeTime runs a test with such a backend. Its first lookup has started, and has ended unless it is delayed.
 func inFakeTime(t *testing.T, resolver *fakeResolver, story func(t *testing.T, n *namedBackend)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		n := &namedBackend{fakeResolver: resolver, fakeNetwork: newFakeNetwork(), journal: &logRecorder{}}
 		r := NewRegistry(Options{
 			Resolver: n.fakeResolver, DialContext: n.fakeNetwork.dial, Logger: n.journal.logger(),

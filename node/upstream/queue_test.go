@@ -8,11 +8,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // Requests get permits in the order of their arrival, and no permit is lost.
 func TestWaitersGetPermitsInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
 		p := poolWithBreaker(t, breakerWith(1, 0, 3), roundRobin, backends)
 		held := mustAcquire(t, p, 0)
@@ -46,7 +48,7 @@ func TestWaitersGetPermitsInOrder(t *testing.T) {
 }
 
 func TestWaitersLeaveTheQueue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
 		p := poolWithBreaker(t, breakerWith(1, 0, 3), roundRobin, backends)
 		held := mustAcquire(t, p, 0)
@@ -82,7 +84,7 @@ func TestWaitersLeaveTheQueue(t *testing.T) {
 // The first waiter is cancelled when its permit is granted. The next one gets it.
 func TestThePermitOfACancelledWaiterIsNotLost(t *testing.T) {
 	for range 200 {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			_, backends := poolOf(t, 1)
 			p := poolWithBreaker(t, breakerWith(1, 0, 2), roundRobin, backends)
 			held := mustAcquire(t, p, 0)
@@ -109,7 +111,7 @@ func TestThePermitOfACancelledWaiterIsNotLost(t *testing.T) {
 }
 
 func TestAReturningBackendServesWaiters(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
 		backends[1].SetVerdict(Verdict{State: Unhealthy})
 		p := poolWithBreaker(t, breakerWith(2, 0, 5), roundRobin, backends)
@@ -144,7 +146,7 @@ func TestAReturningBackendServesWaiters(t *testing.T) {
 
 // Requests that wait for the pools of two generations share one queue.
 func TestGenerationsShareOneQueue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
 		pools := []*Pool{poolWithBreaker(t, breakerWith(0, 1, 9), roundRobin, backends)}
 		pools = append(pools, nextPool(t, pools[0], breakerWith(0, 1, 9)))
@@ -176,7 +178,7 @@ func TestGenerationsShareOneQueue(t *testing.T) {
 
 // A request that waits for a full pool does not block requests for another generation's pool.
 func TestAFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
 		old := poolWithBreaker(t, breakerWith(1, 0, 9), roundRobin, backends[:1])
 		next := NewPool([]Member{{backends[1], 1}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 9), Before: old})
@@ -200,7 +202,7 @@ func TestAFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
 
 // No waiting request could use the free capacity of a backend that only accepts its own clients.
 func TestAcquireForDoesNotWaitBehindOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
 		p := NewPool([]Member{{backends[0], 1}, {backends[1], 0}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 1)})
 		defer p.Close()
@@ -249,7 +251,7 @@ func TestAPermitThatArrivesAtTheTimeout(t *testing.T) {
 
 // Tunnels may hold all permits of a pool whose backends have failed.
 func TestRequestsDoNotWaitWithoutABackend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
 		p := poolWithBreaker(t, breakerWith(0, 1, 1), roundRobin, backends)
 		mustAcquire(t, p, 0)

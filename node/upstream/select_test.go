@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/balance"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -227,7 +228,7 @@ func TestP2CDoesNotPreferQuickFailures(t *testing.T) {
 }
 
 func TestP2CTriesASlowBackendAgainInTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		p, backends := newPoolWith(t, p2cEWMA, PoolOptions{}, 1, 1)
 		p.ObserveLatency(backends[0], 100*time.Millisecond, false)
 		for range 60 {
@@ -243,7 +244,7 @@ func TestP2CTriesASlowBackendAgainInTime(t *testing.T) {
 
 func TestSlowStartGrowsEvenly(t *testing.T) {
 	for _, policy := range []resourcev1.BalancingPolicy{roundRobin, leastRequest, random, p2cEWMA} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			p, backends := newPoolWith(t, policy, PoolOptions{SlowStart: 40 * time.Second}, 1, 1, 1, 1)
 			if got := share(p, backends, 4000); got[0] < 900 {
 				t.Errorf("%v: backends that nothing has happened to start slowly: %v", policy, got)
@@ -417,7 +418,7 @@ func TestTheTableOfASmallPoolIsBuiltByItsFirstRequest(t *testing.T) {
 }
 
 func TestAFinishedSlowStartCostsNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		drawn := 0
 		_, backends := poolOf(t, 1, 1)
 		p := NewPool([]Member{{backends[0], 1}, {backends[1], 1}}, PoolOptions{SlowStart: time.Minute, Random: func() uint64 {

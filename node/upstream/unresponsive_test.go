@@ -3,9 +3,9 @@ package upstream
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/outlier"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -30,7 +30,7 @@ func waitRequests(backends []*Backend, n int) {
 // inFakePool runs a test with a pool of n backends in a bubble.
 func inFakePool(t *testing.T, n int, policy resourcev1.BalancingPolicy, run func(t *testing.T, p *Pool, backends []*Backend)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := NewRegistry(Options{})
 		defer r.Close()
 		var members []Member

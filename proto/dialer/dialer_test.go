@@ -7,8 +7,9 @@ import (
 	"net/netip"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 var errRefused = errors.New("refused")
@@ -51,7 +52,7 @@ func TestRace(t *testing.T) {
 		"all refuse":                            {[]time.Duration{-1, -1}, -1, 0, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				begin := time.Now()
 				var started atomic.Int32
 				conn, winner, errs := race(t.Context(), len(tt.delays), attempts(&started, tt.delays...))

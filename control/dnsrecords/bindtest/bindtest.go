@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // Secret is that of the keys "edge", which may change the zone, and "guest", which may not.
@@ -21,10 +23,7 @@ const Secret = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LTEyMzQ="
 // test.
 func Start(t testing.TB, records string) (server string) {
 	t.Helper()
-	program, err := exec.LookPath("named")
-	if err != nil {
-		t.Skip("BIND 9 is not installed (Debian: bind9)")
-	}
+	program := testenv.Tool(t, "named")
 	dir, port := t.TempDir(), freePort(t)
 	write := func(name, text string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {

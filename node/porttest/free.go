@@ -1,0 +1,95 @@
+package porttest
+
+import (
+	"errors"
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"sync"
+	"testing"
+)
+
+// The ports are below the range from which kernels take client ports, so no outgoing connection can occupy one before
+// its server listens on it.
+const (
+	firstPort, lastPort = 12_000, 32_000
+	blockSize           = 100
+	maxBlocks           = 40 // per process; after that, its ports are reused
+)
+
+// reserved has the blocks of ports that belong to this process. It listens on the first port of each block until it
+// exits, which keeps the tests of other packages out of the block.
+var reserved struct {
+	mu     sync.Mutex // guards the fields below
+	blocks []net.Listener
+	taken  int
+}
+
+func nextPort() (int, error) {
+	reserved.mu.Lock()
+	defer reserved.mu.Unlock()
+	block, offset := reserved.taken/(blockSize-1)%maxBlocks, reserved.taken%(blockSize-1)
+	for try := 0; block == len(reserved.blocks); try++ {
+		if try == 1000 {
+			return 0, errors.New("no block of ports is free")
+		}
+		first := firstPort + blockSize*rand.N((lastPort-firstPort)/blockSize)
+		if l, err := net.Listen("tcp", local(first)); err == nil {
+			reserved.blocks = append(reserved.blocks, l)
+		}
+	}
+	reserved.taken++
+	return reserved.blocks[block].Addr().(*net.TCPAddr).Port + 1 + offset, nil
+}
+
+func take() (int, error) {
+	for range 1000 {
+		if port, err := nextPort(); err != nil || IsFree(port) {
+			return port, err
+		}
+	}
+	return 0, errors.New("no port is free")
+}
+
+// Free returns a port that is free for TCP and UDP, and that no other test gets.
+func Free(t testing.TB) int {
+	t.Helper()
+	port, err := take()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return port
+}
+
+// FreeAddress returns 127.0.0.1 with a port chosen as by [Free].
+func FreeAddress() (string, error) {
+	port, err := take()
+	return local(port), err
+}
+
+// Listen listens on a port from [Free], so that the test can close the listener and listen there again.
+func Listen(t testing.TB) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", local(Free(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// IsFree reports whether a port is free for TCP and UDP.
+func IsFree(port int) bool {
+	l, err := net.Listen("tcp", local(port))
+	if err != nil {
+		return false
+	}
+	defer l.Close()
+	packets, err := net.ListenPacket("udp", local(port))
+	if err != nil {
+		return false
+	}
+	packets.Close()
+	return true
+}
+
+func local(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
