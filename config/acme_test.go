@@ -13,7 +13,7 @@ const macKey = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W
 // acmeDocument is a document with these hosts in a route.
 func acmeDocument(hosts, settings string) string {
 	if hosts != "" {
-		hosts = ", hosts: [" + hosts + "]"
+		hosts = ", port: 80, hosts: [" + hosts + "]"
 	}
 	return "server: {reverse_proxy: [{path: /" + hosts + "}]}\nssl:\n  enabled: true\n  acme: {" + settings + "}\n"
 }

@@ -12,6 +12,16 @@ import (
 // braced matches a word in braces, with all braces before it.
 var braced = regexp.MustCompile(`\{+\w+\}`)
 
+// wordsInBraces returns the words in single braces.
+func wordsInBraces(text string) (words []string) {
+	for _, found := range braced.FindAllString(text, MaxProblems) {
+		if found[1] != '{' {
+			words = append(words, found[1:len(found)-1])
+		}
+	}
+	return words
+}
+
 // ParseBody parses the body of a response. Unlike in other templates, only a variable or one of groups in single braces is not literal: bodies are
 // often JSON, or pages with templates such as {{path}} for the browser. The result has one part if the body has no variables.
 func ParseBody(text string, groups []string) (Template, error) {
@@ -51,20 +61,18 @@ func (t Template) countVariables() (n int) {
 
 // checkBody finds out whether the body of respond has variables.
 func (r *reader) checkBody(e *entry) {
-	respond := e.respond.value
-	if respond == nil || !strings.Contains(respond.Body, "{") || r.secrets[respond.Body] || isFileMarker(respond.Body) {
+	respond, at := e.respond.value, e.respond.at
+	if respond == nil || !strings.Contains(respond.Body, "{") || r.secrets[respond.Body] || isFileMarker(respond.Body) || r.isLiteral(at) {
 		return
 	}
-	switch t, err := ParseBody(respond.Body, e.groups()); {
-	case err != nil:
-		r.refusef(e.respond.at, "%s", err)
-	default:
-		if t.countVariables() > maxVariables {
-			r.refusef(e.respond.at, "the body has more than %d variables: write fewer", maxVariables)
-		}
-		if t.countVariables() > 0 {
-			e.ownExtras().bodyHasVariables = true
-		}
+	t, err := ParseBody(respond.Body, e.groups())
+	if err != nil || t.countVariables() > maxVariables {
+		r.warnf(at, "the body has more than %d variables, so it is sent literally: write fewer, or body: {literal: TEXT}", maxVariables)
+		return
+	}
+	r.warnOfBodyVariables(at, respond, e.groups())
+	if t.countVariables() > 0 {
+		e.ownExtras().bodyHasVariables = true
 	}
 }
 

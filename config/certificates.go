@@ -112,7 +112,7 @@ func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out
 	for i, files := range all {
 		file := files.certFile
 		if used[file.value] {
-			r.warnf(file.at, "%s is listed twice: delete one of the entries", quote(file.value))
+			r.warnf(file.at, "%s is listed twice: delete one of the entries", quoteFile(file.value))
 			continue
 		}
 		used[file.value] = true

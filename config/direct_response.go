@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"gopkg.in/yaml.v3"
+
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -29,7 +31,7 @@ var redirectSection = section[redirectSettings]{
 	keys: []key[redirectSettings]{
 		{name: "to", form: "URL or path, a template", about: "the target; the request's query is added unless the target has `?`, `#` or `{query}`",
 			read: func(r *reader, v value, s *redirectSettings) {
-				take(&s.to, v, func(v value) (string, bool) { return r.text(v, `a URL such as "https://example.com{path}"`) })
+				take(&s.to, v, func(v value) (string, bool) { return r.template(v, `a URL such as "https://example.com{path}"`) })
 			}},
 		{name: "status", form: "301, 302, 303, 307 or 308", initial: "308", about: "301 and 308 are permanent, and browsers cache them; with 303, the next request is a GET; 307 and 308 keep method and body",
 			read: func(r *reader, v value, s *redirectSettings) {
@@ -161,7 +163,7 @@ var respondSection = section[respondSettings]{
 			read: func(r *reader, v value, s *respondSettings) {
 				take(&s.status, v, func(v value) (uint32, bool) { return r.integer(v, 200, 599) })
 			}},
-		{name: "body", form: "text or `{file: NAME}`, at most 64 KiB", about: "can have [variables](#variables); other braces, and a text from a file, are sent literally",
+		{name: "body", form: "text, `{literal: TEXT}` or `{file: NAME}`, at most 64 KiB", about: "can have [variables](#variables); other braces, and a text from a file, are sent literally",
 			read: func(r *reader, v value, s *respondSettings) { take(&s.body, v, r.body) }},
 		{name: "content_type", form: "media type", initial: "text/plain; charset=utf-8", about: "the type of the body",
 			read: func(r *reader, v value, s *respondSettings) { take(&s.media, v, r.mediaType) }},
@@ -173,6 +175,9 @@ func (r *reader) respond(v value) (*resourcev1.Respond, bool) {
 	var s respondSettings
 	if !respondSection.read(r, v, &s) {
 		return nil, false
+	}
+	if r.isLiteral(s.body.at) {
+		r.markLiteral(v)
 	}
 	out := &resourcev1.Respond{Status: s.status.or(http.StatusOK), Body: s.body.value}
 	switch bare := out.Status == 204 || out.Status == 205 || out.Status == 304; {
@@ -191,6 +196,9 @@ func (r *reader) respond(v value) (*resourcev1.Respond, bool) {
 func (r *reader) body(v value) (string, bool) {
 	if isSecret(v) {
 		return r.secretBody(v)
+	}
+	if v.node.Kind == yaml.MappingNode {
+		return r.literal(v)
 	}
 	return r.text(v, `a text such as "ok"`)
 }

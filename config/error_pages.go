@@ -77,7 +77,7 @@ func (r *reader) errorPage(v value, statuses string) (*resourcev1.ErrorPage, boo
 		return nil, false
 	}
 	if page.Type = pageTypes[strings.ToLower(filepath.Ext(file.value))]; page.Type == "" {
-		r.errorf(v, "%s has an unknown type: write the name of a file that ends in .html, .txt or .json", quote(file.value))
+		r.errorf(v, "%s has an unknown type: write the name of a file that ends in .html, .txt or .json", quoteFile(file.value))
 		return nil, false
 	}
 	as := list{file.value, "an error page"}

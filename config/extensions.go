@@ -93,7 +93,7 @@ func (r *reader) extensionKind(e *extensionSettings) string {
 	case kind == "routing" || !routes && guess != "security":
 		return kind
 	case routes:
-		r.refusef(e.kind.at, "%s is not an extension: did you mean routing?", quote(kind))
+		r.warnf(e.kind.at, "%s is not an extension, so it is not used: did you mean routing?", quote(kind))
 		return ""
 	}
 	return guess
@@ -187,7 +187,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 		if ok && !e.isFallback() {
 			refuse := r.errorf
 			if e.respond.value.GetStatus() == http.StatusNotFound {
-				refuse = r.refusef // released versions accepted these
+				refuse = r.refusef // 0.1.0 accepted it, but the backend is left open
 			}
 			refuse(e.at, "in PyServe, this location comes before the route on %s, which would get its requests here: write that route as a location, or delete it", r.lineOf(shadow.at))
 		}

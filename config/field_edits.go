@@ -122,7 +122,7 @@ func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 				return
 			}
 			if text := item.node.Value; placeholder.MatchString(text) && !otherVariables.MatchString(text) {
-				r.refuseForeign(item, true)
+				r.checkForeign(item, true)
 			}
 			if isSecret(item) {
 				if text, ok := r.secretField(item, name.Value); ok {
@@ -135,7 +135,8 @@ func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 					r.warnf(item, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
 				}
 				field := &resourcev1.Field{Name: name.Value, Value: text}
-				e.entry.templates[len(e.entry.templates)-1].into = &field.Value
+				use := &e.entry.templates[len(e.entry.templates)-1]
+				use.into, use.isHeader = &field.Value, true
 				out = append(out, field)
 			}
 		}
@@ -157,16 +158,13 @@ func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 // requestOnly are the fields that only requests have, in lower case.
 var requestOnly = []string{"authorization", "cookie", "user-agent", "referer", "if-none-match", "if-modified-since", "if-match", "if-unmodified-since", "range"}
 
-// ambiguous are fields of responses that some clients also send.
-var ambiguous = []string{"server", "location", "age", "expires", "etag", "vary", "refresh", "x-powered-by", "x-cache", "x-cache-status", "accept-ranges", "server-timing"}
-
 // checkSide reports a field of responses that is set in requests, and a field of requests that is set in responses.
 func (r *reader) checkSide(at place, name string, request bool) {
 	folded := strings.ToLower(name)
 	switch {
 	case request && folded == "content-disposition":
 	case request && (&headerLine{name: name}).isOfResponses():
-		r.problemf(slices.Contains(ambiguous, folded) || r.tolerates(AcceptedBefore), at, "%s is a header of responses: write it below response_headers", name)
+		r.warnf(at, "%s is a header of responses: write it below response_headers", name)
 	case !request && slices.Contains(requestOnly, folded):
 		r.warnf(at, "%s is a header of requests: write it below request_headers", name)
 	}
@@ -232,7 +230,7 @@ func isSetByDefault(name, value string) bool {
 
 // fieldValue reads a value. Its template is checked later, when the groups of the path are known.
 func (r *reader) fieldValue(v value, name string, e *fieldEdits) (string, bool) {
-	text, ok := r.text(v, `a value such as "nosniff"`)
+	text, ok := r.template(v, `a value such as "nosniff"`)
 	switch {
 	case !ok:
 		return "", false
@@ -246,7 +244,7 @@ func (r *reader) fieldValue(v value, name string, e *fieldEdits) (string, bool) 
 		r.errorf(v, "%s begins or ends with a space, which headers ignore: delete it", quoteUnlessSecret(v, text))
 		return "", false
 	}
-	r.refuseDeceptive(v, text)
+	r.warnOfInvisible(v, text)
 	var check func(Template) error
 	if e.request && strings.EqualFold(name, "Host") {
 		check = checkHostTemplate
@@ -255,10 +253,10 @@ func (r *reader) fieldValue(v value, name string, e *fieldEdits) (string, bool) 
 	return text, true
 }
 
-// refuseDeceptive reports characters in a header's value that are invisible or control a terminal.
-func (r *reader) refuseDeceptive(v value, text string) {
+// warnOfInvisible reports characters in a header's value that are invisible or control a terminal.
+func (r *reader) warnOfInvisible(v value, text string) {
 	if !visible.Is(text) {
-		r.refusef(v, "%s has an invisible character, or one that controls how text is shown: delete it", quoteUnlessSecret(v, text))
+		r.warnf(v, "%s has an invisible character, or one that controls how text is shown: delete it", quoteUnlessSecret(v, text))
 	}
 }
 

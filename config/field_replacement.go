@@ -23,7 +23,7 @@ var replacementSection = section[replacementSettings]{
 			}},
 		{name: "to", form: "template", about: "",
 			read: func(r *reader, v value, s *replacementSettings) {
-				take(&s.to, v, func(v value) (string, bool) { return r.text(v, `a text such as "http:"`) })
+				take(&s.to, v, func(v value) (string, bool) { return r.template(v, `a text such as "http:"`) })
 			}},
 	},
 }
@@ -91,7 +91,7 @@ func (r *reader) replacement(v value, e *fieldEdits) *resourcev1.FieldReplacemen
 	if err != nil {
 		return nil // r.expression has reported it
 	}
-	r.refuseDeceptive(value{node: v.node, step: s.to.at.step}, one.To)
-	r.ownTemplate(e.entry, s.to.at, &one.To, own, checkGroups)
+	r.warnOfInvisible(value{node: v.node, step: s.to.at.step}, one.To)
+	r.ownTemplate(e.entry, s.to.at, &one.To, own, nil)
 	return one
 }

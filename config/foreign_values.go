@@ -17,56 +17,65 @@ var placeholder = regexp.MustCompile(`\$\{[A-Za-z_][^{}]*\}|\{\{-?\s*[.$A-Za-z_]
 
 var bracedVariable = regexp.MustCompile(`^\{(\$|env\.)[A-Za-z_][A-Za-z0-9_:]*\}$`)
 
+var bareVariable = regexp.MustCompile(`^\$\w+$`)
+
 var braceVariable = regexp.MustCompile(`^\$\{[a-z_]+\}$`)
 
-// refuseSeparators reports line separators that yaml.v3 treats differently from editors.
-func (r *reader) refuseSeparators(document []byte) {
+// separatorProblems returns the line separators that yaml.v3 treats differently from editors.
+func separatorProblems(document []byte) (problems Problems) {
 	for _, p := range yamltext.LineSeparators(document) {
-		r.refusef(place{line: int32(p.Line), column: int32(p.Column)}, "%s", p.Message)
+		problems = append(problems, Problem{Line: p.Line, Column: p.Column, Message: p.Message})
 	}
+	return problems
 }
 
-// refuseForeign rejects values with characters or placeholders of other programs. Some of them would be valid and match
-// no request. If template is set, nginx variables such as ${host} are allowed.
-func (r *reader) refuseForeign(v value, template bool) {
+// checkForeign looks for characters and placeholders of other programs in a value. If template is set, nginx variables
+// such as ${host} are allowed.
+func (r *reader) checkForeign(v value, template bool) {
 	text, isText := scalarOrBraced(v.node)
 	if !isText || r.schema != nil {
 		return
 	}
-	before := r.errorCount()
+	at := v.where()
 	first, _ := utf8.DecodeRuneInString(text)
-	at := strings.IndexFunc(text, yamltext.IsOddSpace)
+	space := strings.IndexFunc(text, yamltext.IsOddSpace)
 	switch found := placeholderIn(text); {
-	case found != "" && !(template && braceVariable.MatchString(found)) && !(found != text && isOfCredential(v)): // passwords have dollar signs
-		r.refusef(v, "%s", yamltext.Unfilled(found))
-	case v.node.Style&yaml.DoubleQuotedStyle != 0 && strings.ContainsFunc(text, isControl):
-		r.refusef(v, "%s", controlsIn(text))
+	case found != "" && !(template && braceVariable.MatchString(found)) && (!mayBeSecret(v) || isOnlyPlaceholder(text, found)):
+		if mayBeSecret(v) && bareVariable.MatchString(found) {
+			r.suspectf(v, at, "the value looks like an unfilled placeholder: fill it in first, for example with envsubst")
+		} else {
+			r.suspectf(v, at, "%s", yamltext.Unfilled(found))
+		}
+	case v.node.Style&yaml.DoubleQuotedStyle != 0 && strings.ContainsFunc(text, isControl) && !strings.Contains(text, "-----BEGIN"):
+		r.suspectf(v, at, "%s", controlsIn(text))
 	case yamltext.IsSmartQuote(first):
 		name, plain, _ := yamltext.OddCharacter(first)
-		r.refusef(v, "unexpected %s before %s: write a plain one (%s)", name, quoteUnlessSecret(v, strings.TrimFunc(text, yamltext.IsSmartQuote)), plain)
-	case at >= 0:
-		c, size := utf8.DecodeRuneInString(text[at:])
+		r.suspectf(v, at, "unexpected %s before %s: write a plain one (%s)", name, quoteUnlessSecret(v, strings.TrimFunc(text, yamltext.IsSmartQuote)), plain)
+	case space >= 0:
+		c, size := utf8.DecodeRuneInString(text[space:])
 		name, plain, _ := yamltext.OddCharacter(c)
-		where, advice := "after "+quoteUnlessSecret(v, text[:at]), "delete it"
+		where, advice := "after "+quoteUnlessSecret(v, text[:space]), "delete it"
 		switch {
-		case at == 0:
+		case space == 0:
 			where = "before " + quoteUnlessSecret(v, text[size:])
-		case at+size < len(text) && plain != "":
+		case space+size < len(text) && plain != "":
 			advice = "write a plain one"
 		}
-		place := v.where()
 		if isPlain(v.node) {
-			place.column += int32(utf8.RuneCountInString(text[:at]))
+			at.column += int32(utf8.RuneCountInString(text[:space]))
 		}
-		r.refusef(place, "unexpected %s %s: %s", name, where, advice)
+		r.suspectf(v, at, "unexpected %s %s: %s", name, where, advice)
+	default:
+		return
 	}
-	if r.errorCount() > before {
-		if r.explained == nil {
-			r.explained = make(map[spot]bool)
-		}
-		at := v.where()
-		r.explained[spot{at.line, at.column}] = true
+	if r.decidesAccess(v) {
+		r.refusef(v, "") // with the message of the suspicion
 	}
+}
+
+// isOnlyPlaceholder reports whether text is the placeholder, or a path with it. A password can contain what looks like one.
+func isOnlyPlaceholder(text, placeholder string) bool {
+	return text == placeholder || pathShape.MatchString(strings.Replace(text, placeholder, ".", 1)) && strings.Contains(text, "/")
 }
 
 // placeholderIn returns the first placeholder of a template. Most values have none of the characters that one needs.

@@ -58,12 +58,12 @@ func TestBackendLimit(t *testing.T) {
 func TestNamesLimit(t *testing.T) {
 	testenv.Long(t, "parses 32 MiB of names")
 	var b strings.Builder
-	b.WriteString("server:\n  reverse_proxy:\n    - path: /a\n      hosts: &all\n")
+	b.WriteString("server:\n  reverse_proxy:\n    - port: 80\n      hosts: &all\n")
 	for i := range maxHosts {
 		fmt.Fprintf(&b, "        - %s.host%d.example.com\n", strings.Repeat("x", 60), i)
 	}
 	for i := range 3000 {
-		fmt.Fprintf(&b, "    - {path: /a%d, hosts: *all}\n", i)
+		fmt.Fprintf(&b, "    - {path: /a%d, port: 80, hosts: *all}\n", i)
 	}
 	wantOneProblem(t, []byte(b.String()), nil, ": the paths and hosts up to here have more than 32 MiB: write fewer aliases")
 }

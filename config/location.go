@@ -178,7 +178,7 @@ func (l *location) prefix(r *reader, e *entry) {
 		r.errorf(l.at, "%s", err)
 		return
 	case advice != "":
-		r.refusef(l.at, "%s", advice)
+		r.warnf(l.at, "%s", advice)
 	}
 	e.path.value = "^" + regexp.QuoteMeta(path)
 }
@@ -242,15 +242,15 @@ func (l *location) applyReturn(r *reader, e *entry) {
 			return
 		}
 		if e.match.value == "exact" && text == e.path.value {
-			r.refusef(l.returned.at, "redirects to itself (%s): write another target", text)
+			r.warnf(l.returned.at, "redirects to itself (%s): write another target", text)
 		}
-		l.refuseGroups(r, l.returned.at, to)
 		e.useTemplate(l.returned.at, to, checkLocation)
 		e.redirect = option[*resourcev1.Redirect]{&resourcev1.Redirect{To: to, Status: uint32(status)}, l.returned.at}
 	default:
 		if name := nginxVariableIn(text); name != "" {
-			r.refusef(l.returned.at, "%s is sent literally, because return has no variables: delete it, or write proxy_pass", name)
+			r.warnf(l.returned.at, "%s is sent literally, because return has no variables: delete it, or write proxy_pass", name)
 		}
+		l.warnOfGroupsInBody(r, text, e)
 		answer := &resourcev1.Respond{Status: uint32(status)}
 		if bare := status == 204 || status == 205 || status == 304; text != "" && !bare {
 			answer.Body, answer.ContentType = text, l.contentType.or("text/plain")
@@ -262,10 +262,13 @@ func (l *location) applyReturn(r *reader, e *entry) {
 	}
 }
 
-// refuseGroups reports a reference to a numbered group that the pattern does not have.
-func (l *location) refuseGroups(r *reader, at place, text string) {
-	if group := groupReference.FindString(text); group != "" {
-		r.refusef(at, `%s is not a group of the pattern: write a pattern with groups, such as "~^/old/(.*)"`, group)
+// warnOfGroupsInBody warns about a group of the pattern in the text of return, which has no variables.
+func (l *location) warnOfGroupsInBody(r *reader, text string, e *entry) {
+	for _, word := range wordsInBraces(text) {
+		if Nearest(word, e.groups()) != "" {
+			r.warnf(l.returned.at, "{%s} is sent literally, because return has no variables: write a route with respond", word)
+			return
+		}
 	}
 }
 
@@ -282,12 +285,42 @@ func nginxVariableIn(text string) string {
 }
 
 // template translates the variables of PyServe and nginx into a template. Other braces remain literal.
-func (l *location) template(r *reader, at located, text string, e *entry) string {
+func (l *location) template(r *reader, at place, text string, e *entry) string {
+	if r.isLiteral(at) {
+		return text
+	}
 	return r.fromNginx(at, text, e, func(text string) string {
-		text = strings.ReplaceAll(text, "{", "{{")
+		l.warnOfUnknownGroups(r, at, text, e)
+		text = asTemplate(text)
 		for _, group := range e.groups() {
 			text = strings.ReplaceAll(text, "{{"+group+"}", "{"+group+"}")
 		}
 		return text
 	})
+}
+
+// nginxNames maps the variables of routes to those that locations have instead.
+var nginxNames = map[string]string{"path": "$uri", "host": "$host", "query": "$args", "client_ip": "$remote_addr", "scheme": "$scheme"}
+
+// warnOfUnknownGroups warns about references to groups that the pattern does not have, which stay literal text.
+func (l *location) warnOfUnknownGroups(r *reader, at place, text string, e *entry) {
+	groups := e.groups()
+	if group := groupReference.FindString(text); group != "" {
+		r.warnf(at, `%s is not a group of the pattern: write a pattern with groups, such as "~^/old/(.*)"`, group)
+		return
+	}
+	for _, word := range wordsInBraces(text) {
+		advice := "write (?P<" + short(word) + ">…) in the pattern"
+		switch guess := Nearest(word, groups); {
+		case slices.Contains(groups, word):
+			continue
+		case guess != "":
+			advice = "did you mean {" + guess + "}?"
+		case nginxNames[word] != "":
+			advice = "write " + nginxNames[word]
+		case len(word) == 1 && word >= "1" && word <= "9":
+			advice = "write $" + word
+		}
+		r.warnf(at, "{%s} is not a group of the pattern, so it is literal text: %s", short(word), advice)
+	}
 }

@@ -21,7 +21,7 @@ func (r *reader) headerLines(v value) []headerLine {
 	var out []headerLine
 	const form = `a line such as "X-Frame-Options: DENY"`
 	r.list(v, "a list such as [\"X-Frame-Options: DENY\"]", func(item value) {
-		text, ok := r.text(item, form)
+		text, ok := r.template(item, form)
 		if !ok {
 			return
 		}
@@ -45,20 +45,20 @@ func (l *location) applyHeaders(r *reader, e *entry) {
 		if isDirect || line.isOfResponses() {
 			into = response
 		}
-		switch {
-		case into == request && (isSetByDefault(line.name, line.value) || line.isOfUpgrades()):
-		case into == request && line.is("host", "$http_host"):
+		switch translates := into == request && !r.isLiteral(line.at); {
+		case translates && (isSetByDefault(line.name, line.value) || line.isOfUpgrades()):
+		case translates && line.is("host", "$http_host"):
 			e.preserveHost = option[bool]{true, line.at.where()}
 		default:
 			if into == request && strings.EqualFold(line.name, "Cache-Control") {
 				r.warnf(line.at, "is sent to the backend: write cache_control to set it in the response")
 			}
-			l.setField(r, into, line.at, line.name, l.template(r, line.at, line.value, e))
+			l.setField(r, into, line.at, line.name, l.template(r, line.at.where(), line.value, e))
 		}
 	}
 	if l.cacheControl.isSet() {
 		at := value{node: &yaml.Node{Line: int(l.cacheControl.at.line), Column: int(l.cacheControl.at.column)}, step: l.cacheControl.at.step}
-		l.setField(r, response, at, "Cache-Control", l.template(r, at, l.cacheControl.value, e))
+		l.setField(r, response, at, "Cache-Control", l.template(r, at.where(), l.cacheControl.value, e))
 	}
 	if len(request.Set) > 0 {
 		e.requestHeaders = option[*resourcev1.FieldEdits]{&request.FieldEdits, l.at}

@@ -51,9 +51,9 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 	switch {
 	case !slash || path == "":
 	case hasPath:
-		l.forwardAs(r, e, strings.TrimRight(l.template(r, at, "/"+path, e), "/")+"{path}")
+		l.forwardAs(e, strings.TrimRight(l.template(r, at, "/"+path, e), "/")+"{path}")
 	case written != l.proxyPass.value: // as in nginx, a URL with variables contains the whole path
-		l.forwardAs(r, e, l.template(r, at, "/"+path, e))
+		l.forwardAs(e, l.template(r, at, "/"+path, e))
 	default:
 		l.forwardPath(r, e, "/"+path)
 	}
@@ -108,8 +108,7 @@ func (l *location) withoutPath(e *entry) (rest string, is bool) {
 	return l.proxyPass.value, false
 }
 
-func (l *location) forwardAs(r *reader, e *entry, template string) {
-	l.refuseGroups(r, l.proxyPass.at, template)
+func (l *location) forwardAs(e *entry, template string) {
 	e.useTemplate(l.proxyPass.at, template, checkForwardPath)
 	e.forwardPath = template
 }
@@ -133,7 +132,7 @@ func (l *location) forwardPath(r *reader, e *entry, path string) {
 		}
 		e.path.value, template = fmt.Sprintf("(?:%s)(?P<%s>.*)$", e.path.value, group), template+"{"+group+"}"
 	}
-	l.forwardAs(r, e, template)
+	l.forwardAs(e, template)
 }
 
 // beginsAtStart reports whether an expression matches only at the beginning of the path.

@@ -84,9 +84,9 @@ func TestUsualHeadersOfNginx(t *testing.T) {
 
 func TestReturnHasNoVariables(t *testing.T) {
 	document := routing(`"/a": {return: "200 hello ${host}"}`)
-	wantProblems(t, document, nil, `5: extensions[0].config.regex_locations."/a".return: ${host} is sent literally, because return has no variables: delete it, or write proxy_pass`)
-	if r, _ := parse([]byte(document), nil, today, AcceptedBefore); r == nil || r.Routes["~ ^/a"].GetRespond().GetBody() != "hello ${host}" {
-		t.Error("an active document is rejected")
+	wantProblems(t, document, nil, `5: extensions[0].config.regex_locations."/a".return: warning: ${host} is sent literally, because return has no variables: delete it, or write proxy_pass`)
+	if got, want := only(t, document).GetRespond().GetBody(), "hello ${host}"; got != want {
+		t.Errorf("got the body %q, want %q", got, want)
 	}
 	if got := names(mustParse(t, routing(`"/a": {return: "200 it costs $5"}`), nil).Routes); !slices.Equal(got, []string{"~ ^/a"}) {
 		t.Errorf("got %q", got)

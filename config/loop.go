@@ -12,8 +12,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// refuseLoops reports redirects that lead back to their own route, at one of the listeners.
-func (s *routeSet) refuseLoops(listeners map[string]*resourcev1.Listener) {
+// warnOfLoops reports redirects that lead back to their own route, at one of the listeners.
+func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
 	steps := maxReachSteps
 	for _, g := range s.groups {
 		to := g.redirect.value
@@ -21,15 +21,14 @@ func (s *routeSet) refuseLoops(listeners map[string]*resourcev1.Listener) {
 			continue
 		}
 		for _, at := range g.first.sites() {
-			sure, loops := s.loops(g, at, listeners, &steps)
-			if !loops {
+			if !s.loops(g, at, listeners, &steps) {
 				continue
 			}
 			advice := "redirects to this route again: write another path or host, or delete the route"
 			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.or("prefix") == "prefix" && strings.Trim(to.To, "/") != strings.Trim(g.first.path.or("/"), "/") || to.To == g.first.path.value+"/" {
 				advice = "is a path of this route too, so it redirects again: write match: exact"
 			}
-			s.r.problemf(!sure || s.r.tolerates(AcceptedBefore), g.redirect.at, "%s %s", quote(to.To), advice)
+			s.r.warnf(g.redirect.at, "%s %s", quote(to.To), advice)
 			break
 		}
 	}
@@ -42,32 +41,30 @@ func repeats(g *routeGroup) bool {
 	return sameMethod && len(c.Headers) == 0 && (len(c.Query) == 0 || !strings.ContainsAny(to.To, "?#"))
 }
 
-// loops follows a redirect a few times, at one of the route's listeners and hosts. sure is false if the target names another port of
-// the same host, which a port mapping may lead here.
-func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev1.Listener, steps *int) (sure, loops bool) {
+// loops follows a redirect a few times, at one of the route's listeners and hosts.
+func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev1.Listener, steps *int) bool {
 	path, expression := g.first.path.or("/"), (*regexp.Regexp)(nil)
 	if g.first.match.value == "regex" {
 		parsed, err := syntax.Parse(path, syntax.Perl)
 		if err != nil {
-			return false, false
+			return false
 		}
 		expression = regexp.MustCompile(path)
 		path = "/" + strings.TrimPrefix(shortest(parsed), "/")
 	}
 	template, err := ParseTemplate(g.redirect.value.To, g.first.groups())
 	if err != nil {
-		return false, false
+		return false
 	}
 	name := strings.Replace(at.host, "*", "any", 1)
 	if name == "" {
 		name = "any.invalid"
 	}
-	sure = true
 	for range 3 {
 		var groups []string
 		if expression != nil {
 			if groups = expression.FindStringSubmatch(path); groups == nil {
-				return false, false
+				return false
 			}
 		}
 		var to strings.Builder
@@ -87,24 +84,24 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 		}
 		u, err := url.Parse(to.String())
 		if err != nil {
-			return false, false
+			return false
 		}
 		if u.Host != "" {
-			listener, certain := listenerOf(u, listeners)
+			listener := listenerOf(u, listeners)
 			if listeners[listener].GetHttpsRedirect() && !slices.Contains(g.first.listeners.value, listener) {
 				listener = ListenerName // it redirects there
 			}
 			if listener == "" || !strings.EqualFold(u.Hostname(), name) {
-				return false, false
+				return false
 			}
-			at.listener, sure = listener, sure && certain
+			at.listener = listener
 		}
 		path, err = normalPath("/" + strings.TrimLeft(u.EscapedPath(), "/"))
 		if err != nil || !s.serves(g, at, listeners[cmp.Or(at.listener, ListenerName)], path, steps) {
-			return false, false
+			return false
 		}
 	}
-	return sure, true
+	return true
 }
 
 func schemeAt(l *resourcev1.Listener) string {
@@ -114,20 +111,20 @@ func schemeAt(l *resourcev1.Listener) string {
 	return "http"
 }
 
-// listenerOf returns the name of the listener that a URL leads to, or "". sure is false if that depends on a port mapping.
-func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) (name string, sure bool) {
+// listenerOf returns the name of the listener that a URL leads to, or "". A URL without a port may get there by a port mapping.
+func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) string {
 	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	for name, l := range listeners {
 		if HasTLS(l) == (u.Scheme == "https") && strconv.Itoa(int(l.Port)) == port {
-			return name, true
+			return name
 		}
 	}
 	for _, name := range []string{ListenerName, PlainListenerName} {
 		if l := listeners[name]; l != nil && HasTLS(l) == (u.Scheme == "https") && u.Port() == "" {
-			return name, false
+			return name
 		}
 	}
-	return "", false
+	return ""
 }
 
 // serves reports whether this route, and no other, matches a path at a listener.

@@ -35,7 +35,7 @@ func TestRedirectLoops(t *testing.T) {
 		}
 	}
 	wantProblems(t, "server: {port: 443, reverse_proxy: [{path: /, redirect: {to: 'https://{host}{path}'}}]}\nssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}",
-		sslFiles(t), `1: server.reverse_proxy[0].redirect: "https://{host}{path}" redirects to this route again: write another path or host, or delete the route`)
+		sslFiles(t), `1: server.reverse_proxy[0].redirect: warning: "https://{host}{path}" redirects to this route again: write another path or host, or delete the route`)
 }
 
 // A redirect can lead to another listener that serves the same route.
@@ -66,9 +66,9 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 func TestHeadersOfTheWrongDirection(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
-		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: Set-Cookie is a header of responses: write it below response_headers",
-		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: Strict-Transport-Security is a header of responses: write it below response_headers",
-		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}":     "request_headers.set.Access-Control-Allow-Origin: Access-Control-Allow-Origin is a header of responses: write it below response_headers",
+		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: warning: Set-Cookie is a header of responses: write it below response_headers",
+		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: warning: Strict-Transport-Security is a header of responses: write it below response_headers",
+		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}":     "request_headers.set.Access-Control-Allow-Origin: warning: Access-Control-Allow-Origin is a header of responses: write it below response_headers",
 		"request_headers: {set: {Server: a}}":                            "request_headers.set.Server: warning: Server is a header of responses: write it below response_headers",
 		"response_headers: {set: {Authorization: a}}":                    "response_headers.set.Authorization: warning: Authorization is a header of requests: write it below request_headers",
 		"response_headers: {set: {X-A: a}, remove: [x-a]}":               "response_headers: warning: X-A is listed below set and below remove: delete one of them",

@@ -68,7 +68,7 @@ func (r *reader) words(v value) value {
 	}
 	separators := ", |"
 	if r.tolerates(AcceptedBefore) {
-		separators = ", " // earlier versions read "GET|POST" as one method
+		separators = ", " // 0.1.0 read "GET|POST" as one method
 	}
 	out := *v.node
 	out.Kind, out.Tag, out.Content = yaml.SequenceNode, sequenceTag, nil
@@ -97,13 +97,13 @@ func (r *reader) method(v value) (string, bool) {
 	switch {
 	case !isToken(method) || len(method) > longestMethod:
 		r.errorf(v, "%s is not a method: write one such as GET", quote(method))
-	case strings.ContainsAny(method, "*|!") || method == "ANY" || method == "ALL" || method == "WEBSOCKET":
-		r.refusef(v, "%s is not a method: write a list such as [GET, POST], or delete methods to match every method", quote(method))
-		return method, r.tolerates(AcceptedBefore)
 	case upper != method:
 		r.errorf(v, "%s is not in upper case, and methods are case-sensitive: write %s", quote(method), upper)
 	case method == "CONNECT":
 		r.errorf(v, "CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)")
+	case strings.ContainsAny(method, "*|!") || method == "ANY" || method == "ALL" || method == "WEBSOCKET":
+		r.unmatchedf(v, "%s is compared literally: write a list such as [GET, POST], or delete methods to match every method", quote(method))
+		return method, true
 	default:
 		return method, true
 	}
@@ -180,7 +180,7 @@ func (r *reader) headerMatch(at place, name string, v value) (*resourcev1.FieldM
 	case strings.Trim(exact, " \t") != exact:
 		r.errorf(v, "%s begins or ends with a space, which headers ignore: delete it", quote(exact))
 	default:
-		r.refuseDeceptive(v, exact)
+		r.warnOfInvisible(v, exact)
 		return m, true
 	}
 	return nil, false
@@ -246,7 +246,7 @@ func (r *reader) condition(v value, m *resourcev1.FieldMatch) bool {
 	return true
 }
 
-// checkExact rejects patterns of other programs, which would be compared literally.
+// checkExact reports patterns of other programs, which would be compared literally.
 func (r *reader) checkExact(v value, text string) {
 	expression := strings.TrimPrefix(strings.TrimPrefix(text, "~"), "*")
 	if inner, ok := strings.CutSuffix(text, "/"); ok && strings.HasPrefix(inner, "/^") {
@@ -254,9 +254,9 @@ func (r *reader) checkExact(v value, text string) {
 	}
 	switch {
 	case text == "*":
-		r.refusef(v, `"*" is compared literally: write {present: true} to match every value`)
+		r.unmatchedf(v, `"*" is compared literally: write {present: true} to match every value`)
 	case strings.HasPrefix(expression, "^"):
-		r.refusef(v, "%s is compared literally: write {regex: '%s'}", quote(text), strings.ReplaceAll(expression, "'", "''"))
+		r.unmatchedf(v, "%s is compared literally: write {regex: '%s'}", quote(text), strings.ReplaceAll(expression, "'", "''"))
 	}
 }
 

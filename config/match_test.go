@@ -115,8 +115,8 @@ server:
 func TestSameConditionsOnOneHost(t *testing.T) {
 	const document = `server:
   reverse_proxy:
-    - {path: /a, hosts: [a.com, b.com], methods: [GET]}
-    - {path: /a, hosts: [b.com], methods: [%s]}
+    - {path: /a, hosts: [a.com, b.com], methods: [GET], port: 80}
+    - {path: /a, hosts: [b.com], methods: [%s], port: 80}
 `
 	mustParse(t, fmt.Sprintf(document, "POST"), nil)
 	wantProblems(t, fmt.Sprintf(document, "GET"), nil,
@@ -164,7 +164,7 @@ func TestLimitsOfConditions(t *testing.T) {
 	for i := range maxAlike {
 		fmt.Fprintf(&b, "    - {path: /a, query: {v: '%d'}}\n", i)
 	}
-	b.WriteString("    - {path: /a}\n    - {path: /a, hosts: [a.com], query: {v: a}}\n")
+	b.WriteString("    - {path: /a}\n    - {path: /a, port: 80, hosts: [a.com], query: {v: a}}\n")
 	if _, problems := parse([]byte(b.String()), nil, today); problems.HasErrors() {
 		t.Fatal(joined(problems))
 	}

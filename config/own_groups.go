@@ -1,7 +1,6 @@
 package config
 
 import (
-	"fmt"
 	"regexp"
 	"regexp/syntax"
 	"slices"
@@ -38,7 +37,7 @@ var ownReference = regexp.MustCompile(`\$([0-9]+)|\$\{(\w+)\}|\\([0-9])`)
 // receives the template in our syntax.
 func (r *reader) ownTemplate(e *entry, at place, text *string, own *syntax.Regexp, check func(Template) error) {
 	use := templateUse{at: at, check: check, into: text}
-	if own != nil {
+	if own != nil && !r.isLiteral(at) {
 		use.groups = GroupsOf(own.CapNames())
 		*text = ownReference.ReplaceAllStringFunc(*text, func(found string) string {
 			m := ownReference.FindStringSubmatch(found)
@@ -50,14 +49,4 @@ func (r *reader) ownTemplate(e *entry, at place, text *string, own *syntax.Regex
 	}
 	use.text = *text
 	e.addTemplate(use)
-}
-
-// checkGroups rejects references to groups that do not exist. They would be sent literally.
-func checkGroups(t Template) error {
-	for _, part := range t {
-		if found := groupReference.FindString(part.Literal); found != "" {
-			return fmt.Errorf(`%s is not a group: write regex with a group, such as "^/old/(.*)", and {1}`, found)
-		}
-	}
-	return nil
 }

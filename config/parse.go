@@ -18,8 +18,9 @@ type Tolerance uint8
 const (
 	// AllowEmpty accepts a document without routes.
 	AllowEmpty Tolerance = 1 + iota
-	// AcceptedBefore is for a document that is already active. It accepts what earlier versions accepted, except where
-	// access would no longer be restricted.
+	// AcceptedBefore is the fallback for a config that may be in use and is refused without it. It accepts a config without
+	// routes or with an unusable source file, and reads wildcards in paths, methods and hosts literally, as 0.1.0 did.
+	// That changes the meaning of valid configs, so try without it first.
 	AcceptedBefore
 )
 
@@ -54,13 +55,17 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 		files = func(string) ([]byte, error) { return nil, errors.New("files are not available") }
 	}
 	r := &reader{files: newFileCache(files), now: now, tolerate: tolerate}
-	if r.refuseSeparators(document); r.errorCount() > 0 {
-		return nil, r.problems()
+	separators := separatorProblems(document)
+	for _, p := range separators {
+		r.warnf(place{line: int32(p.Line), column: int32(p.Column)}, "%s", p.Message)
 	}
 	root := r.parseRoutesApart(document, size)
 	if root == nil {
 		var problems Problems
 		if root, problems = parseText(document); problems != nil {
+			if separators != nil { // the likely cause
+				return nil, separators
+			}
 			if other := otherText(document); other != nil {
 				return nil, other
 			}
@@ -92,6 +97,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	if r.errorCount() > 0 && len(r.sources) > 0 && r.tolerates(AcceptedBefore) && !r.tolerates(withoutSources) {
 		return parseInPieces(size, document, r.files.get, now, append(slices.Clone(tolerate), withoutSources)...)
 	}
+	r.reportSuspicions()
 	if r.errorCount() > 0 {
 		resources = nil
 	}
@@ -317,8 +323,8 @@ func (r *reader) document(top value) *Resources {
 	}
 	routes.defaults = d.server.defaults.value
 	routes.checkListeners(out.Listeners())
-	routes.refuseUnreached()
-	routes.refuseLoops(out.Listeners())
+	routes.checkUnreached()
+	routes.warnOfLoops(out.Listeners())
 	redirects := append(d.redirects, d.server.redirects...)
 	d.locations.redirects = len(redirects) > 0
 	d.locations.addTo(routes)

@@ -15,7 +15,7 @@ func TestPrefixesWithAStar(t *testing.T) {
 		}
 	}
 	r, problems := parse([]byte(routeEntry("path: /api/*")), nil, today, AcceptedBefore)
-	if want := `3: server.reverse_proxy[0].path: warning: "*" is literal text until this document is applied again: write "/api" to match everything below it`; joined(problems) != want || r.Routes["/api/*"] == nil {
+	if want := `3: server.reverse_proxy[0].path: warning: "*" is literal text, as in 0.1.0: write "/api" to match everything below it`; joined(problems) != want || r.Routes["/api/*"] == nil {
 		t.Errorf("in a document that runs already: %s", joined(problems))
 	}
 }
@@ -53,7 +53,7 @@ func TestAdviceForPatterns(t *testing.T) {
 		_, problems := parse([]byte(routeEntry("path: '"+c.path+"'")), nil, today)
 		_, advice, _ := strings.Cut(joined(problems), "match: regex and path: '")
 		advice, _, _ = strings.Cut(advice, "'")
-		if !problems.HasErrors() || advice != c.expression {
+		if advice != c.expression {
 			t.Errorf("%s: %s", c.path, joined(problems))
 			continue
 		}
@@ -71,7 +71,7 @@ func TestPathsOfOtherPrograms(t *testing.T) {
 		" /shop":                              `" /shop" has a space or a quotation mark around the path: write "/shop"`,
 		"/a|/b":                               `"/a|/b" is 2 paths: write a route for each, /a and /b`,
 		"/a /b":                               `"/a /b" is 2 paths: write a route for each, /a and /b`,
-		"/api*":                               `"*" is literal text in a path: write "/api" for it and everything below it, or match: regex and path: '^/api'`,
+		"/api*":                               `warning: "*" is literal text in a path: write "/api" for it and everything below it, or match: regex and path: '^/api'`,
 		"= /health":                           `"= /health" is an nginx location: write match: exact and path: /health`,
 		"^~ /api":                             `"^~ /api" is an nginx location: write "/api"`,
 		"GET /api":                            `"GET /api" has a method before the path: write methods: [GET] and path: /api`,
@@ -81,8 +81,8 @@ func TestPathsOfOtherPrograms(t *testing.T) {
 		"location ~ ^/x":                      `"~ ^/x" is a regular expression: write match: regex and path: '^/x'`,
 		"@api":                                `"@api" is a named matcher of Caddy: write its path`,
 		"!/api":                               `"!/api" excludes a path: write a route for "/api", and one for the rest`,
-		"/api/...":                            `"..." is literal text in a path: write "/api" for everything below it`,
-		"/$1":                                 `"$1" is literal text in a path: write the path of the requests, or "/" for all`,
+		"/api/...":                            `warning: "..." is literal text in a path: write "/api" for everything below it`,
+		"/$1":                                 `warning: "$1" is literal text in a path: write the path of the requests, or "/" for all`,
 		"$request_uri":                        `"$request_uri" is literal text in a path: write the path of the requests, or "/" for all`,
 		"a.example.com/api":                   `"a.example.com/api" begins with a host: write hosts: [a.example.com] and path: /api`,
 		"Host(`a.com`) && PathPrefix(`/api`)": "\"Host(`a.com`) && PathPrefix(`/api`)\" is a Traefik rule: write hosts: [a.com] and path: /api",
@@ -91,7 +91,7 @@ func TestPathsOfOtherPrograms(t *testing.T) {
 	} {
 		wantProblems(t, routeEntry(`path: "`+path+`"`), nil, "3: server.reverse_proxy[0].path: "+want)
 	}
-	wantProblems(t, routeEntry("{path: /api/*, match: exact}"), nil, `3: server.reverse_proxy[0].path: "/api/*" is a prefix: write match: prefix and path: /api`)
+	wantProblems(t, routeEntry("{path: /api/*, match: exact}"), nil, `3: server.reverse_proxy[0].path: warning: "/api/*" is a prefix: write match: prefix and path: /api`)
 }
 
 func TestPathsThatLookLikePatterns(t *testing.T) {
@@ -106,8 +106,8 @@ func TestPathsThatLookLikePatterns(t *testing.T) {
 	}
 }
 
-func TestPatternInActiveDocumentIsLiteral(t *testing.T) {
-	r, problems := parse([]byte(routeEntry("path: /users/:id")), nil, today, AcceptedBefore)
+func TestPatternIsLiteral(t *testing.T) {
+	r, problems := parse([]byte(routeEntry("path: /users/:id")), nil, today)
 	if problems.HasErrors() || len(problems) != 1 || r.Routes["/users/:id"] == nil {
 		t.Errorf("%s", joined(problems))
 	}

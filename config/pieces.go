@@ -46,7 +46,7 @@ func (r *reader) routesApart(v value, add func(value)) {
 		next = parseAhead(r.pieces)
 		for _, node := range now.routes {
 			item := value{target(node), &step{v.step, "", index}}
-			r.refuseForeign(item, true)
+			r.checkForeign(item, true)
 			add(item)
 			index++
 		}

@@ -80,8 +80,8 @@ func (s *routeSet) reach() *reach {
 	return f
 }
 
-// refuseUnreached reports routes that never get a request, and advice in other problems that would create such routes.
-func (s *routeSet) refuseUnreached() {
+// checkUnreached reports routes that never get a request, and advice in other problems that would create such routes.
+func (s *routeSet) checkUnreached() {
 	f := s.reach()
 	for _, g := range s.groups {
 		f.check(g)
@@ -113,16 +113,17 @@ func (f *reach) check(g *routeGroup) {
 	if !at.isSet() {
 		at = g.first.at
 	}
-	behindPrefix := by.first.match.or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
-	if behindPrefix && !slices.Contains(f.r.advised, g.first) {
-		f.r.warnf(at, "this route gets no requests: %s", f.advice(g, by)) // only a warning, because documents in use have such routes
+	if slices.Contains(f.r.advised, g.first) {
+		f.r.warnf(at, "that expression would get no requests: %s", f.advice(g, by))
 		return
 	}
-	cause := "this route gets no requests"
-	if slices.Contains(f.r.advised, g.first) {
-		cause = "that expression would get no requests"
+	// A hidden route with auth or ip leaves the backend open. Behind a prefix, 0.2.0 accepted that.
+	behindPrefix := by.first.match.or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
+	report := f.r.warnf
+	if !behindPrefix && (g.auth.value != nil || g.ip.value != nil) {
+		report = f.r.refusef
 	}
-	f.r.refusef(at, "%s: %s", cause, f.advice(g, by))
+	report(at, "this route gets no requests: %s", f.advice(g, by))
 }
 
 // winner returns a route that takes precedence for all requests that g matches at a listener and host, or nil if none is known.

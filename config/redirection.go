@@ -37,12 +37,12 @@ func (r *reader) redirections(v value, into *[]redirection) {
 		return
 	}
 	if v.node.Kind != yaml.SequenceNode {
-		r.refusef(v, "%s", wrongValue(v.node, "write "+redirectionForm))
+		r.warnf(v, "is not used: %s", wrongValue(v.node, "write "+redirectionForm))
 		return
 	}
 	for _, item := range v.items() {
 		if item.node.Kind != yaml.MappingNode {
-			r.refusef(item, "%s", wrongValue(item.node, "write a path and its target, such as /old: /new"))
+			r.warnf(item, "is not used: %s", wrongValue(item.node, "write a path and its target, such as /old: /new"))
 			continue
 		}
 		r.redirectionPairs(item, into)
@@ -60,17 +60,17 @@ func (r *reader) redirectionPairs(v value, into *[]redirection) {
 		to := strings.ReplaceAll(child.node.Value, "{", "{{")
 		switch {
 		case err != nil:
-			r.refusef(at, "%s", err)
+			r.warnf(at, "is not used: %s", err)
 		case child.node.Kind != yaml.ScalarNode || to == "":
-			r.refusef(at, "%s", wrongValue(child.node, "write the target of the redirect, such as "+path+": /new"))
+			r.warnf(at, "is not used: %s", wrongValue(child.node, "write the target of the redirect, such as "+path+": /new"))
 		case strings.ContainsFunc(to, notInURL) || len(to) > longestLocation:
-			r.refusef(at, "%s is not the target of a redirect: write a URL or a path, without spaces", quote(child.node.Value))
+			r.warnf(at, "is not used: %s is not the target of a redirect: write a URL or a path, without spaces", quote(child.node.Value))
 		case len(*into) == maxRedirections:
-			r.refusef(at, "the list has more than %d redirects: write the others as routes with redirect", maxRedirections)
+			r.warnf(at, "is not used: the list has more than %d redirects: write the others as routes with redirect", maxRedirections)
 			return
 		default:
 			if err := checkLocation(Template{{Literal: child.node.Value}}); err != nil {
-				r.refusef(at, "%s: %s", quote(child.node.Value), err)
+				r.warnf(at, "is not used: %s: %s", quote(child.node.Value), err)
 				continue
 			}
 			*into = append(*into, redirection{at, path, to})
@@ -124,7 +124,7 @@ func (s *routeSet) redirect(all []redirection, locations *locationSet) {
 			entries[one.path].isDeadEnd = true
 			s.r.warnf(one.at, "redirects to %s, which no route matches: nodes do not serve files, so write a route to a server that does", to)
 		case to == one.path || to != "" && next[to] == one.path:
-			s.r.refusef(one.at, "redirects back to %s in an endless loop: write another target", one.path)
+			s.r.warnf(one.at, "redirects back to %s in an endless loop: write another target", one.path)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"strings"
 	"testing"
 )
 
@@ -59,10 +60,7 @@ func TestRedirectInstructionProblems(t *testing.T) {
 		"/old":                    `: "/old" is not valid here: write a list such as [/old: /new]`,
 	} {
 		document := redirecting(written, "  reverse_proxy: [{path: /a}]")
-		wantProblems(t, document, nil, "2: server.redirect_instructions"+want)
-		if r, problems := parse([]byte(document), nil, today, AcceptedBefore); r == nil || len(problems) != 1 {
-			t.Errorf("%s in an active document: %s", written, joined(problems))
-		}
+		wantProblems(t, document, nil, "2: server.redirect_instructions"+strings.Replace(want, ": ", ": warning: is not used: ", 1))
 	}
 	wantProblems(t, redirecting("[{/old: /a}, {/old: /b}]", "  reverse_proxy: [{path: /b}]"), nil,
 		`2: server.redirect_instructions[0]."/old": warning: is not used: /old is also on line 2, and the last one takes precedence`)
@@ -74,11 +72,11 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 	for _, c := range []struct{ to, rest, want string }{
 		{"/b", "", nowhere},
 		{"/b?x=1#y", "  reverse_proxy: [{path: /bc}]\n", nowhere},
-		{"/b", "  reverse_proxy: [{path: /b, hosts: [a.example.com]}]\n", ""},
+		{"/b", "  reverse_proxy: [{path: /b, port: 80, hosts: [a.example.com]}]\n", ""},
 		{"/b/c", "  reverse_proxy: [{path: /b}]\n", ""},
 		{"/b", routing(`"__default__": {proxy_pass: "http://b"}`), ""},
 		{"https://example.com/b", "", ""},
-		{"/a", "", at + "redirects back to /a in an endless loop: write another target"},
+		{"/a", "", at + "warning: redirects back to /a in an endless loop: write another target"},
 	} {
 		var want []string
 		if c.want != "" {
@@ -86,7 +84,7 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 		}
 		wantProblems(t, redirecting("[{/a: '"+c.to+"'}]", c.rest), nil, want...)
 	}
-	if _, problems := parse([]byte(redirecting("[{/a: /b}, {/b: /a}]", "")), nil, today); !problems.HasErrors() {
-		t.Error("two redirects that lead to each other are accepted")
+	if _, problems := parse([]byte(redirecting("[{/a: /b}, {/b: /a}]", "")), nil, today); !strings.Contains(joined(problems), "endless loop") {
+		t.Errorf("got %q for two redirects that lead to each other, want a warning", problems)
 	}
 }

@@ -34,11 +34,11 @@ var rewriteSection = section[rewriteSettings]{
 			}},
 		{name: "to", form: "path, a template", about: "can have the groups of `regex` by number or name: `{1}`, `{id}`",
 			read: func(r *reader, v value, s *rewriteSettings) {
-				take(&s.to, v, func(v value) (string, bool) { return r.text(v, `a path such as "/{1}"`) })
+				take(&s.to, v, func(v value) (string, bool) { return r.template(v, `a path such as "/{1}"`) })
 			}},
 		{name: "add_prefix", form: "path, a template", about: "written before the path, after the replacement",
 			read: func(r *reader, v value, s *rewriteSettings) {
-				take(&s.prefix, v, func(v value) (string, bool) { return r.text(v, "a path such as /app") })
+				take(&s.prefix, v, func(v value) (string, bool) { return r.template(v, "a path such as /app") })
 			}},
 		{name: "query", form: "section", about: "changes to the query parameters",
 			read: func(r *reader, v value, s *rewriteSettings) { queryEditsSection.read(r, v, &s.query) }},
@@ -81,7 +81,7 @@ func (r *reader) parameters(v value, q *queryEdits) {
 		ok := false
 		if isSecret(item) {
 			field.Value, ok = r.secretField(item, name.Value)
-		} else if field.Value, ok = r.text(item, "a value such as en"); len(field.Value) > longestFieldValue {
+		} else if field.Value, ok = r.template(item, "a value such as en"); len(field.Value) > longestFieldValue {
 			r.errorf(item, "the value has %d bytes: write at most %d", len(field.Value), longestFieldValue)
 		}
 		if q.Set = append(q.Set, field); ok && !isSecret(item) {
@@ -111,7 +111,7 @@ func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
 			r.errorf(s.regex.at, `needs to, which replaces its match: write it, such as to: "/{1}"`)
 		}
 		if why := unmatchable(out.Regex); why != "" {
-			r.errorf(s.regex.at, "no path matches %s: %s", quote(out.Regex), why)
+			r.warnf(s.regex.at, "no path matches %s: %s", quote(out.Regex), why)
 		}
 		own, _ = syntax.Parse(out.Regex, syntax.Perl)
 	}
@@ -123,7 +123,7 @@ func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
 	}
 	for _, field := range s.query.Set {
 		if at, ok := s.query.templates[field]; ok {
-			r.ownTemplate(e, at, &field.Value, own, checkGroups)
+			r.ownTemplate(e, at, &field.Value, own, nil)
 		}
 	}
 	if len(s.query.Set)+len(s.query.Remove) > 0 {
@@ -141,9 +141,6 @@ func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
 // checkReplacement accepts templates that yield a normalized path. own is the expression whose match they replace; nil: they are the
 // beginning of the path.
 func checkReplacement(t Template, own *syntax.Regexp) error {
-	if err := checkGroups(t); err != nil {
-		return err
-	}
 	var sample strings.Builder
 	for _, part := range t {
 		switch part.Variable {

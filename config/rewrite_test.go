@@ -41,10 +41,10 @@ func TestRewriteRefused(t *testing.T) {
 	for written, want := range map[string]string{
 		`{regex: "^/v1/(.*"}`:                 at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
 		`{regex: "^/v1/(.*)"}`:                at + `regex: needs to, which replaces its match: write it, such as to: "/{1}"`,
-		`{regex: "^v1", to: /}`:               at + `regex: no path matches "^v1": every path begins with /: write "^/v1"`,
+		`{regex: "^v1", to: /}`:               at + `regex: warning: no path matches "^v1": every path begins with /: write "^/v1"`,
 		`{regex: "^/v1/", to: ""}`:            at + `to: "": makes "x" of the path "/v1/x", which does not begin with "/": write "/" first`,
 		`{regex: "^/v1/(.*)", to: "/{2}"}`:    at + `to: "/{2}": {2} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
-		`{to: "/$1"}`:                         at + `to: "/$1": $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
+		`{to: "/$1"}`:                         at + `to: warning: $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
 		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at + `to: "/s?q={1}": a path ends before "?": write parameters below query, such as query: {set: {id: "{1}"}}`,
 		`{to: "/a b"}`:                        at + `to: "/a b": has a character that is not valid in a path: write it percent-encoded, as in "/a%20b"`,
 		`{to: "/a/../b"}`:                     at + `to: "/a/../b": is not a normalized path: write it without . and .. segments, and with percent-encodings in upper case`,

@@ -93,8 +93,8 @@ func TestFieldEditsRefused(t *testing.T) {
 		"request_headers: {set: {A: [b]}}":             at + `request_headers.set.A: a list is not valid here: write a value such as "nosniff"`,
 		"request_headers: {set: {'a b': c}}":           at + `request_headers.set."a b": "a b" is not the name of a header field: write letters, digits and hyphens`,
 		"request_headers: {set: {A: b, a: c}}":         at + "request_headers.set.a: is listed twice, in two spellings: keep one of them",
-		`request_headers: {set: {A: "b\x9b31m"}}`:      at + `request_headers.set.A: "b\u009b31m" has an invisible character, or one that controls how text is shown: delete it`,
-		`response_headers: {add: {A: ["b\u202e"]}}`:    at + `response_headers.add.A[0]: "b\u202e" has an invisible character, or one that controls how text is shown: delete it`,
+		`request_headers: {set: {A: "b\x9b31m"}}`:      at + `request_headers.set.A: warning: "b\u009b31m" has an invisible character, or one that controls how text is shown: delete it`,
+		`response_headers: {add: {A: ["b\u202e"]}}`:    at + `response_headers.add.A[0]: warning: "b\u202e" has an invisible character, or one that controls how text is shown: delete it`,
 		`request_headers: {set: {A: "b\r\nX: c"}}`:     at + `request_headers.set.A: "b\r\nX: c" has a control character, such as a line break: delete it`,
 		"request_headers: {set: {A: ' b'}}":            at + `request_headers.set.A: " b" begins or ends with a space, which headers ignore: delete it`,
 		"request_headers: {set: {A: '{hots}'}}":        at + `request_headers.set.A: "{hots}": {hots} is not a known variable: did you mean {host}? "{{" is a brace`,
@@ -307,10 +307,9 @@ func TestUnsupportedVariablesOfNginx(t *testing.T) {
 		"$time_local":    "write a text, {path}, {host}, {query} or {client_ip}",
 	} {
 		document := routeEntry("request_headers: {set: {X-A: secret" + text + "}}")
-		wantProblems(t, document, nil, at+text+" of nginx is not supported here: "+why)
-		r, problems := parse([]byte(document), nil, today, AcceptedBefore)
-		if problems.HasErrors() || len(problems) != 1 || r.Routes["/"].RequestHeaders.Set[0].Value != "secret"+text {
-			t.Errorf("%s in a document that runs already: %v, %s", text, r, joined(problems))
+		wantProblems(t, document, nil, at+"warning: "+text+" of nginx is not supported, so it is literal text: "+why)
+		if got, want := only(t, document).RequestHeaders.Set[0].Value, "secret"+text; got != want {
+			t.Errorf("got the value %q, want %q", got, want)
 		}
 	}
 }
@@ -328,8 +327,8 @@ func TestNumberedGroups(t *testing.T) {
 		}
 	}
 	const refused = ` is not a group of the path: write match: regex and a path with groups, such as "^/old/(.*)"`
-	wantProblems(t, routeEntry("{path: /old, redirect: {to: /new/$1}}"), nil, "3: server.reverse_proxy[0].redirect.to: $1"+refused)
-	wantProblems(t, routeEntry("{path: '^/(.)', match: regex, redirect: {to: /new/$2}}"), nil, "3: server.reverse_proxy[0].redirect.to: $2"+refused)
+	wantProblems(t, routeEntry("{path: /old, redirect: {to: /new/$1}}"), nil, "3: server.reverse_proxy[0].redirect.to: warning: $1"+refused)
+	wantProblems(t, routeEntry("{path: '^/old/(.)', match: regex, redirect: {to: /new/$2}}"), nil, "3: server.reverse_proxy[0].redirect.to: warning: $2"+refused)
 	if r := only(t, routeEntry("{path: /old, redirect: {to: '/odata?$top=1&$filter=a'}}")); r.Redirect.To != "/odata?$top=1&$filter=a" {
 		t.Errorf("a literal dollar: %s", r.Redirect.To)
 	}

@@ -260,6 +260,8 @@ func (r *reader) entry(v value) (*entry, bool) {
 		r.wrongValue(v, "write "+entrySection.form)
 		return nil, false
 	}
+	r.guarded = v.node.Kind == yaml.MappingNode && r.isGuarded(v)
+	defer func() { r.guarded = false }()
 	if !entrySection.read(r, v, e) {
 		return nil, false
 	}
@@ -281,6 +283,9 @@ func (r *reader) entry(v value) (*entry, bool) {
 	default:
 		e.single[0].at = e.at
 		e.backends.value = e.single[:]
+		if b := &e.single[0]; e.hosts.isSet() && !b.host.isSet() && !b.port.isSet() && r.errorCount() == before {
+			r.warnf(e.hosts.at, "the route has no backend, so its requests go to localhost:80: hosts only selects requests; write host and port, or backends")
+		}
 	}
 	r.checkHostEdit(e)
 	for i := range e.backends.value {
@@ -302,7 +307,7 @@ func (r *reader) checkPath(e *entry) {
 		if !r.tolerates(AcceptedBefore) {
 			text = plain
 		} else {
-			r.warnf(e.path.at, `"*" is literal text until this document is applied again: write %s to match everything below it`, quote(plain))
+			r.warnf(e.path.at, `"*" is literal text, as in 0.1.0: write %s to match everything below it`, quote(plain))
 		}
 	}
 	path, err := checkPath(text, prefix)
@@ -316,7 +321,7 @@ func (r *reader) checkPath(e *entry) {
 				r.errorf(e.path.at, "%s", advice)
 				return
 			}
-			r.refusef(e.path.at, "%s", advice)
+			r.unmatchedf(e.path.at, "%s", advice)
 		}
 	}
 	if err != nil {
@@ -337,7 +342,7 @@ func (e *entry) regexForm(expression string) string {
 // advise returns the entry's path written as an expression. It also adds that route to r.advised, which is later
 // checked for other routes that match its requests first.
 func (r *reader) advise(e *entry, expression string) string {
-	if e.path.at != e.at && len(r.advised) < MaxProblems && !r.tolerates(AcceptedBefore) {
+	if e.path.at != e.at && len(r.advised) < MaxProblems {
 		advised := e.copy()
 		advised.path.value, advised.match.value = expression, "regex"
 		r.advised = append(r.advised, advised)
@@ -355,7 +360,7 @@ func (r *reader) checkRegex(e *entry) {
 	}
 	if r.expression(e.path.at, e.path.value) {
 		if why := unmatchable(e.path.value); why != "" {
-			r.refusef(e.path.at, "no path matches %s: %s", quote(e.path.value), why)
+			r.unmatchedf(e.path.at, "no path matches %s: %s", quote(e.path.value), why)
 		}
 	}
 }

@@ -173,8 +173,8 @@ func TestHostPatterns(t *testing.T) {
 	} {
 		wantProblems(t, routeEntry("hosts: ["+written+"]"), nil, "3: server.reverse_proxy[0].hosts[0]: "+want)
 	}
-	wantProblems(t, routeEntry("hosts: [a.com, A.com]"), nil, `3: server.reverse_proxy[0].hosts[1]: warning: "a.com" is listed twice`)
-	wantProblems(t, routeEntry("hosts: ["+strings.Repeat("a.com,", maxHosts)+"b.com]")+"", nil, manyTwice(maxHosts)...)
+	wantProblems(t, routeEntry("{hosts: [a.com, A.com], port: 80}"), nil, `3: server.reverse_proxy[0].hosts[1]: warning: "a.com" is listed twice`)
+	wantProblems(t, routeEntry("hosts: ["+strings.Repeat("a.com,", maxHosts)+"b.com]\nport: 80"), nil, manyTwice(maxHosts)...)
 }
 
 // manyTwice returns the warnings for a host that is listed n times.
@@ -247,9 +247,9 @@ func TestEntriesOfOneRouteMustAgree(t *testing.T) {
 func TestOverlappingHosts(t *testing.T) {
 	wantProblems(t, `server:
   reverse_proxy:
-    - {path: /a, hosts: [x.com, y.com]}
-    - {path: /a, hosts: [z.com, y.com]}
-    - {path: /a, hosts: ["*.com"]}
+    - {path: /a, port: 80, hosts: [x.com, y.com]}
+    - {path: /a, port: 80, hosts: [z.com, y.com]}
+    - {path: /a, port: 80, hosts: ["*.com"]}
     - {path: /a}
 `, nil, `4: server.reverse_proxy[1].hosts: "y.com" already has a route for /a on line 3: write the same hosts in both, or delete it from one`)
 }

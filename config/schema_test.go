@@ -189,7 +189,11 @@ func TestEverySupportedKeyHasAnExample(t *testing.T) {
 		t.Fatal(err)
 	}
 	missing := make(map[string]bool)
-	properties(schema, "", func(path string) { missing[path] = true })
+	properties(schema, "", func(path string) {
+		if !strings.HasSuffix(path, ".literal") || strings.HasSuffix(path, "body.literal") { // the same in every template
+			missing[path] = true
+		}
+	})
 	for _, example := range examples(t, reference) {
 		used(schema, plain(t, example), "", func(path string) { delete(missing, path) })
 	}

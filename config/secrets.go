@@ -27,7 +27,7 @@ const hiddenText = "(secret)"
 type secretSettings struct{ file option[string] }
 
 var secretSection = section[secretSettings]{
-	form: "a text, or {file: NAME}",
+	form: "a text, {file: NAME} or {literal: TEXT}",
 	keys: []key[secretSettings]{
 		{name: "file", form: "file name", about: "the file that has the text; read next to the document and sent along with it",
 			read: func(r *reader, v value, s *secretSettings) {
@@ -53,16 +53,19 @@ func isOfCredential(l located) bool {
 	return s != nil && credentialName.MatchString(s.key)
 }
 
-// quoteUnlessSecret quotes a header's value for a message, unless it is usually secret.
+// mayBeSecret reports whether a value is a credential, or may be one in place of the path of its file.
+func mayBeSecret(l located) bool { return isOfCredential(l) || isFileKey(l) }
+
+// quoteUnlessSecret quotes a value for a message, unless it may be secret.
 func quoteUnlessSecret(l located, text string) string {
-	if isOfCredential(l) {
+	if mayBeSecret(l) && !(isFileKey(l) && LooksLikePath(text)) {
 		return "the value"
 	}
 	return quote(text)
 }
 
 // isSecret reports whether a file is named in place of a text.
-func isSecret(v value) bool { return v.node.Kind == yaml.MappingNode }
+func isSecret(v value) bool { return v.node.Kind == yaml.MappingNode && !v.has("literal") }
 
 // secretField reads the value of a header field, which is a template, from a file.
 func (r *reader) secretField(v value, name string) (string, bool) {
@@ -117,6 +120,7 @@ func (r *reader) secretBody(v value) (string, bool) {
 // secret reads the text of a file, in UTF-8 and without a byte order mark.
 func (r *reader) secret(v value) (text, file string, ok bool) {
 	var s secretSettings
+	r.recordsShape(v, func() shape { return literalSection.shape(r) }) // valid wherever a secret is
 	before := r.errorCount()
 	if !secretSection.read(r, v, &s) || r.errorCount() > before {
 		return "", "", false

@@ -150,7 +150,7 @@ func TestProblemsDoNotQuoteCredentials(t *testing.T) {
 	for _, value := range []string{`"hunter2\x01"`, `" hunter2"`, `"hunter2\u202e"`, "'{hunter2}'", "'hunter2{'"} {
 		for _, edits := range []string{"set: {Authorization: " + value + "}", "add: {X-Api-Key: [" + value + "]}"} {
 			_, problems := Parse([]byte(routeEntry("request_headers: {"+edits+"}")), nil)
-			if text := joined(problems); !problems.HasErrors() || strings.Contains(text, "hunter2") {
+			if text := joined(problems); len(problems) == 0 || strings.Contains(text, "hunter2") {
 				t.Errorf("%s: %s", edits, text)
 			}
 		}

@@ -73,9 +73,13 @@ type reader struct {
 	tolerate []Tolerance
 	// scheme is the URL scheme that clients use, http or https.
 	scheme string
-	// explained has the positions of values whose cause is reported. Their other problems follow from it and are not
-	// reported.
-	explained map[spot]bool
+	// suspicions are reported as warnings at the end, unless they explain an error. suspected has them by position.
+	suspicions []*suspicion
+	suspected  map[spot]*suspicion
+	// guarded is set while a route with auth or ip is read.
+	guarded bool
+	// literals has the positions of values that are written as {literal: TEXT}.
+	literals map[spot]bool
 	// secrets are the texts that were read from files.
 	secrets Secrets
 	// controlSecrets become [Resources.ControlSecrets].
@@ -89,15 +93,15 @@ type reader struct {
 // spot is a line and a column.
 type spot struct{ line, column int32 }
 
-func (r *reader) isExplained(l located) bool {
+func spotOf(l located) spot {
 	at := l.where()
-	return r.explained[spot{at.line, at.column}]
+	return spot{at.line, at.column}
 }
 
 func (r *reader) tolerates(t Tolerance) bool { return slices.Contains(r.tolerate, t) }
 
-// refusef reports an error for content that released versions accepted. If the document is already active, it is a
-// warning.
+// refusef reports an error that is only a warning with [AcceptedBefore]. It is for settings that would remove routes or
+// leave a backend open. Any other suspected mistake in something that a release accepted is a warning.
 func (r *reader) refusef(l located, format string, args ...any) {
 	r.problemf(r.tolerates(AcceptedBefore), l, format, args...)
 }
@@ -106,10 +110,14 @@ func (r *reader) errorf(l located, format string, args ...any) { r.problemf(fals
 
 func (r *reader) warnf(l located, format string, args ...any) { r.problemf(true, l, format, args...) }
 
-// problemf reports a warning or an error, unless the cause of all problems at that position is already reported.
+// problemf reports a warning or an error, or lets a suspicion about the same value stand for it.
 func (r *reader) problemf(warning bool, l located, format string, args ...any) {
 	at := l.where()
-	if r.isExplained(l) {
+	if s := r.suspected[spotOf(at)]; s != nil {
+		if !warning && !s.isError {
+			s.isError = true
+			s.report(r)
+		}
 		return
 	}
 	r.add(warning, int(at.line), int(at.column), func() (string, string) {
@@ -150,7 +158,7 @@ func (s *section[T]) read(r *reader, v value, into *T) bool {
 		switch k := &s.keys[i]; {
 		case k.use == supported, k.use == unused && k.read != nil:
 			if isText := strings.Contains(k.form, "text"); !isText {
-				r.refuseForeign(child, k.name == "proxy_pass" || strings.Contains(k.form, "template"))
+				r.checkForeign(child, k.name == "proxy_pass" || strings.Contains(k.form, "template"))
 			}
 			k.read(r, child, into)
 		case k.use == unused:
@@ -214,7 +222,7 @@ func (r *reader) list(v value, form string, item func(value)) bool {
 		return false
 	}
 	for _, child := range v.items() {
-		r.refuseForeign(child, true)
+		r.checkForeign(child, true)
 		item(child)
 	}
 	return true

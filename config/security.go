@@ -50,12 +50,12 @@ func (r *reader) securityPolicy(name string, v value, into *securitySettings) bo
 		}
 		r.restricting(func() { r.once(name, v, into, r.addressesOfPyServe) })
 	case "cors":
-		r.unlessActive(v, func() { r.once(name, v, into, r.corsOfPyServe) })
+		r.ignoreIfInvalid(v, func() { r.once(name, v, into, r.corsOfPyServe) })
 	case "security_headers":
 		if !v.has("headers") {
 			return false
 		}
-		r.unlessActive(v, func() { r.once(name, v, into, r.securityHeaders) })
+		r.ignoreIfInvalid(v, func() { r.once(name, v, into, r.securityHeaders) })
 	default:
 		return false
 	}
@@ -75,10 +75,10 @@ func (r *reader) once(name string, v value, into *securitySettings, read func(va
 	read(v, into)
 }
 
-// unlessActive calls read for a setting that earlier versions ignored. If it has errors, an active document stays valid, and the setting is still ignored.
-func (r *reader) unlessActive(v value, read func()) {
+// ignoreIfInvalid calls read for a setting that 0.1.0 ignored and that does not restrict access. Its errors become warnings.
+func (r *reader) ignoreIfInvalid(v value, read func()) {
 	kept, more := len(r.errors), r.errorsMore
-	if read(); r.tolerates(AcceptedBefore) && r.errorCount() > kept+more {
+	if read(); r.errorCount() > kept+more {
 		r.excuse(kept, more)
 		r.warnf(v, "is not used until this is corrected")
 	}

@@ -89,7 +89,8 @@ func TestSecurityHeadersOfPyServe(t *testing.T) {
 		t.Error("the route's own changes are gone")
 	}
 	wantProblems(t, secured("{path: /a}", `{security_headers: {headers: {Date: x}}}`), nil,
-		"2: extensions[0].config.security_headers.headers.Date: Date is required in every response: delete it")
+		"2: extensions[0].config.security_headers: warning: is not used until this is corrected",
+		"2: extensions[0].config.security_headers.headers.Date: warning: Date is required in every response: delete it")
 }
 
 func TestAddressFilterOfPyServe(t *testing.T) {
@@ -111,16 +112,13 @@ func TestCORSOfPyServe(t *testing.T) {
 	}
 }
 
-// Version 0.1.0 ignored these settings with a warning, and a node that runs alone reads its file again after an upgrade.
-func TestActiveDocumentWithMistakesInSecurity(t *testing.T) {
+// Version 0.1.0 ignored these settings with a warning.
+func TestInvalidSecuritySettingsAreIgnored(t *testing.T) {
 	for _, config := range []string{
 		"{cors: {origins: ['*'], credentials: true}}", "{cors: {enabled: true}}", "{cors: {origins: a, allow: b}}", "{security_headers: {headers: {Date: x, X-A: b}}}",
 	} {
 		document := []byte(secured("{path: /a}", config))
-		if _, problems := parse(document, nil, today); !problems.HasErrors() {
-			t.Errorf("%s is accepted in a new document", config)
-		}
-		r, problems := parse(document, nil, today, AcceptedBefore)
+		r, problems := parse(document, nil, today)
 		if r == nil || r.Routes["/a"].Cors != nil || r.Routes["/a"].ResponseHeaders != nil || !strings.Contains(joined(problems), "is not used until this is corrected") {
 			t.Errorf("%s: %s", config, joined(problems))
 		}

@@ -3,13 +3,12 @@ package config
 import (
 	"bytes"
 	"errors"
-	"io/fs"
 	"strconv"
 
 	"gopkg.in/yaml.v3"
 )
 
-// withoutSources ignores the locations in source files, as released versions did.
+// withoutSources ignores the locations in source files, as 0.1.0 did.
 const withoutSources Tolerance = 1 << 6
 
 // sourceFile is a YAML file that an extension names in its source key.
@@ -49,7 +48,11 @@ func (r *reader) sourced(e *extensionSettings) option[value] {
 	case !e.source.isSet():
 		return e.config
 	case e.config.isSet():
-		r.refusef(e.config.at, "cannot be combined with source, because PyServe reads only the file: delete one of them")
+		report := r.refusef // the file may restrict access
+		if e.kind.value == "routing" {
+			report = r.warnf
+		}
+		report(e.config.at, "is used instead of source, but PyServe reads only the file: delete one of them")
 		return e.config
 	case e.kind.value == "routing" && r.tolerates(withoutSources):
 		r.warnf(e.source.at, "%s is not used, because its locations conflict with this document: run pyservectl validate for details", quote(e.source.value))
@@ -61,7 +64,7 @@ func (r *reader) sourced(e *extensionSettings) option[value] {
 	}
 	var inner extensionSettings
 	if top := (value{node: target(root)}); sourceSection.read(r, top, &inner) && !inner.kind.isSet() {
-		r.refusef(top, "has no type: write type: %s", e.kind.value)
+		r.warnf(top, "has no type: write type: %s", e.kind.value)
 	}
 	return inner.config
 }
@@ -73,10 +76,7 @@ func (r *reader) sourceTree(file option[string]) *yaml.Node {
 		return nil // the caller only wants the names of the files
 	}
 	if err != nil && !errors.Is(err, ErrStored) {
-		if e, ok := errors.AsType[*fs.PathError](err); ok {
-			err = e.Err
-		}
-		r.refusef(file.at, "%s cannot be read: %s", quote(file.value), err)
+		r.refusef(file.at, "%s", unreadable(file.value, err))
 		return nil
 	}
 	if len(r.sources) == maxSources {

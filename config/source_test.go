@@ -36,7 +36,7 @@ func TestProblemsOfASourceFile(t *testing.T) {
 		"type: routing\nsource: ./routes.yaml\n":   "./routes.yaml:2: source: does not belong here: a source file cannot name another one: write the content of that file here",
 		"type: routing\nregex_locations: {}\n":     "./routes.yaml:2: regex_locations: does not belong here: write it below config",
 		"type: routing\nextensions: []\n":          "./routes.yaml:2: extensions: does not belong here: " + wholeDocument,
-		"config: {}":                               "./routes.yaml:1: has no type: write type: routing",
+		"config: {}":                               "warning: ./routes.yaml:1: has no type: write type: routing",
 		"type: routing\nconfig: {a: [}\n":          `./routes.yaml:2: a value is missing or begins with a character that needs quotes`,
 		"-----BEGIN PRIVATE KEY-----\nhunter2\n":   `"./routes.yaml" does not contain an extension: write type and config in it`,
 		"":                                         `"./routes.yaml" is empty: write type and config in it`,
@@ -50,7 +50,7 @@ func TestProblemsOfASourceFile(t *testing.T) {
 	}
 	wantProblems(t, sourced, nil, at+`"./routes.yaml" cannot be read: file does not exist`)
 	wantProblems(t, sourced+"    config: {}\n", withRoutes("type: routing"),
-		"5: extensions[0].config: cannot be combined with source, because PyServe reads only the file: delete one of them")
+		"5: extensions[0].config: warning: is used instead of source, but PyServe reads only the file: delete one of them")
 }
 
 func TestAccessRestrictionsInASourceFile(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -67,25 +66,6 @@ func tooLarge(size, limit int) error {
 	return fmt.Errorf("it has %d bytes, and the limit is %d", size, limit)
 }
 
-// fileName reads the name of a PEM file. Empty text means no file.
-func (r *reader) fileName(v value) (string, bool) { return r.pathOf(v, "a PEM file") }
-
-// pathOf reads the name of a file. what is what it should be.
-func (r *reader) pathOf(v value, what string) (string, bool) {
-	name, ok := r.text(v, "the path of "+what)
-	if !ok {
-		return "", false
-	}
-	if r.isExplained(v) {
-		return name, true // so that the file is not reported as missing as well
-	}
-	if len(name) > 4096 || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7F }) {
-		r.errorf(v, "%s is not a file name: write the path of %s", quote(name), what)
-		return "", false
-	}
-	return name, name != ""
-}
-
 // content returns the content of a PEM file.
 func (r *reader) content(name option[string]) ([]byte, bool) {
 	return r.contentUpTo(name, maxFileBytes)
@@ -103,11 +83,7 @@ func (r *reader) contentUpTo(name option[string], limit int) ([]byte, bool) {
 		return data, true
 	}
 	if err != nil {
-		// The message already contains the name.
-		if e, ok := errors.AsType[*fs.PathError](err); ok {
-			err = e.Err
-		}
-		r.errorf(name.at, "%s cannot be read: %s", quote(name.value), err)
+		r.errorf(name.at, "%s", unreadable(name.value, err))
 		return nil, false
 	}
 	return data, true
@@ -148,7 +124,7 @@ func (r *reader) readKeyPair(certFile, keyFile option[string]) keyPair {
 	var certificates []*x509.Certificate
 	var key *pem.Block
 	if certFile.isSet() {
-		certificates = r.certificates(certFile)
+		certificates = r.certificates(certFile, true)
 	}
 	if keyFile.isSet() {
 		key = r.privateKey(keyFile)
@@ -175,7 +151,7 @@ func (r *reader) readKeyPair(certFile, keyFile option[string]) keyPair {
 // other file.
 func (r *reader) nameKeyPair(certFile, keyFile option[string]) keyPair {
 	if certFile.isSet() && !r.isNameOnly(certFile) {
-		r.certificates(certFile)
+		r.certificates(certFile, true)
 	}
 	if keyFile.isSet() && !r.isNameOnly(keyFile) {
 		r.privateKey(keyFile)
@@ -184,8 +160,9 @@ func (r *reader) nameKeyPair(certFile, keyFile option[string]) keyPair {
 }
 
 // certificates returns the certificates of a file. If there are none, or one is invalid, it reports a problem and
-// returns nil.
-func (r *reader) certificates(file option[string]) []*x509.Certificate {
+// returns nil. A corrupt PEM block is skipped in a list of CAs, but not in a chain: that is usually a file that is still
+// being written, and clients would reject the rest.
+func (r *reader) certificates(file option[string], isChain bool) []*x509.Certificate {
 	data, ok := r.content(file)
 	if !ok {
 		return nil
@@ -200,7 +177,7 @@ func (r *reader) certificates(file option[string]) []*x509.Certificate {
 		}
 		number++
 		if block.Problem != "" {
-			r.refusef(file.at, "certificate %d in %s %s", number, quote(file.value), block.Problem)
+			r.problemf(!isChain || r.tolerates(AcceptedBefore), file.at, "certificate %d in %s %s", number, quote(file.value), block.Problem)
 			continue
 		}
 		certificate, err := x509.ParseCertificate(block.DER)
@@ -273,7 +250,7 @@ func (r *reader) authorities(file option[string]) []byte {
 		if r.isNameOnly(file) {
 			bundle = []byte(file.value)
 		} else {
-			bundle = encodeCertificates(r.certificates(file))
+			bundle = encodeCertificates(r.certificates(file, false))
 		}
 		r.files.authorities[file.value] = bundle
 	}

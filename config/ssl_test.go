@@ -134,13 +134,13 @@ func TestBackendTLSProblems(t *testing.T) {
 func TestEachFileIsReadOnce(t *testing.T) {
 	reads := make(map[string]int)
 	document := "server:\n  reverse_proxy:\n" +
-		"    - {path: /a, port: 443, ssl: true, tls: {ca_file: ca}}\n" +
-		"    - {path: /b, port: 443, ssl: true, tls: {ca_file: ca}}\n"
+		"    - {path: /a, port: 443, ssl: true, tls: {ca_file: ca.pem}}\n" +
+		"    - {path: /b, port: 443, ssl: true, tls: {ca_file: ca.pem}}\n"
 	_, problems := Parse([]byte(document), func(name string) ([]byte, error) {
 		reads[name]++
 		return nil, errors.New("the disk is gone")
 	})
-	if got, want := joined(problems), `3: server.reverse_proxy[0].tls.ca_file: "ca" cannot be read: the disk is gone`; got != want || reads["ca"] != 1 {
-		t.Errorf("%d reads, problems:\n%s", reads["ca"], got)
+	if got, want := joined(problems), `3: server.reverse_proxy[0].tls.ca_file: "ca.pem" cannot be read: the disk is gone`; got != want || reads["ca.pem"] != 1 {
+		t.Errorf("%d reads, problems:\n%s", reads["ca.pem"], got)
 	}
 }

@@ -166,11 +166,11 @@ var isPrice = regexp.MustCompile(`^\$[0-9][.,][0-9]`)
 // %DOWNSTREAM_REMOTE_ADDRESS%.
 var otherVariables = regexp.MustCompile(`%\{[^{}]*\}[a-z]?|%\[[^\]]*\]|%[A-Z]+(?:(?:_[A-Z]+)+(?:\([^)]*\))?|\([^)]*\))%`)
 
-// refuseOtherVariables reports a variable of another program, with its replacement. It returns whether there was one.
-func (r *reader) refuseOtherVariables(at located, text string) bool {
+// checkOtherVariables reports a variable of another program, with its replacement.
+func (r *reader) checkOtherVariables(at place, text string) {
 	found := otherVariables.FindString(text)
-	if found == "" {
-		return false
+	if found == "" || isOfCredential(at) {
+		return
 	}
 	write, folded := "{path}, {host}, {query} or {client_ip}", strings.ToLower(found)
 	for _, known := range [][2]string{{"host", "{host}"}, {"authority", "{host}"}, {"remote", "{client_ip}"}, {"src", "{client_ip}"}, {"query", "{query}"},
@@ -180,14 +180,13 @@ func (r *reader) refuseOtherVariables(at located, text string) bool {
 			break
 		}
 	}
-	r.refusef(at, "%s is literal text here: write %s", quote(found), write)
-	return true
+	r.suspectf(at, at, "%s is literal text here: write %s", quote(found), write)
 }
 
 // redirectPlace matches the placeholders of other programs in the target of a redirect: "/new/:splat", "/new/*".
 var redirectPlace = regexp.MustCompile(`/(:[A-Za-z]\w*|\*)(?:/|$)`)
 
-// fromNginx translates text with nginx variables into a template, and rejects variables without an equivalent. literal
+// fromNginx translates text with nginx variables into a template, and warns of variables without an equivalent. literal
 // translates the text between the variables; nil means that it is already a template.
 func (r *reader) fromNginx(at located, text string, e *entry, literal func(string) string) string {
 	if literal == nil {
@@ -217,7 +216,7 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 		return "{" + name + "}", true
 	}
 	if variable, ours := variableNames[name]; ours && variable.isFirst() {
-		r.refusef(at, "$%s is not supported here: write {%s}", name, name)
+		r.warnf(at, "$%s is literal text here: write {%s}", name, name)
 		return "", false
 	}
 	if name == "scheme" && r.scheme != "" {
@@ -227,7 +226,9 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 		return e.numberedGroup(int(name[0] - '0'))
 	}
 	if advice, ok := nginxAdvice(name); ok {
-		r.refusef(at, "$%s of nginx is not supported here: %s", name, advice)
+		r.warnf(at, "$%s of nginx is not supported, so it is literal text: %s", name, advice)
+	} else if guess := Nearest(name, e.groups()); guess != "" {
+		r.warnf(at, "$%s is not a group, so it is literal text: did you mean {%s}?", name, guess)
 	}
 	return "", false
 }
@@ -313,6 +314,8 @@ type templateUse struct {
 	check func(Template) error // optional further check
 	// into receives the template if text may contain nginx variables. It is nil otherwise.
 	into *string
+	// isHeader is set for the value of a header.
+	isHeader bool
 	// groups are those of an expression next to the template. Nil: those of the route's path.
 	groups []string
 }
@@ -326,28 +329,38 @@ func (e *entry) addTemplate(use templateUse) {
 	extras.templates = append(extras.templates, use)
 }
 
+// translate replaces the nginx variables of a template, and warns of what looks like a variable and is literal text.
+func (r *reader) translate(use *templateUse, e *entry) {
+	isRedirect := e.redirect.value != nil && use.into == &e.redirect.value.To
+	r.checkOtherVariables(use.at, use.text)
+	if place := redirectPlace.FindStringSubmatch(use.text); place != nil && isRedirect {
+		r.warnf(use.at, `%s is literal text here: write {path}, or match: regex, a path with a group such as "^/old/(?P<rest>.*)", and {rest}`, quote(place[1]))
+	}
+	text := r.fromNginx(use.at, use.text, e, nil)
+	switch {
+	case text == use.text:
+	case isRedirect:
+		text = keepQuery(text)
+	case use.isHeader:
+		r.warnOfHeaderVariables(use.at, use.text, e)
+	}
+	switch group := groupReference.FindString(text); {
+	case group == "" || isOfCredential(use.at):
+	case isRedirect || use.isHeader && e.match.value == "regex":
+		r.warnf(use.at, `%s is not a group of the path: write match: regex and a path with groups, such as "^/old/(.*)"`, group)
+	case !use.isHeader:
+		r.warnf(use.at, `%s is not a group: write regex with a group, such as "^/old/(.*)", and {1}`, group)
+	}
+	*use.into, use.text = text, text
+}
+
 func (r *reader) checkTemplates(e *entry) {
 	if len(e.templates) == 0 {
 		return
 	}
 	for i := range e.templates {
-		if use := &e.templates[i]; use.into != nil {
-			if r.refuseOtherVariables(use.at, use.text) && !r.tolerates(AcceptedBefore) {
-				use.text = ""
-				use.check = nil
-				continue
-			}
-			if place := redirectPlace.FindStringSubmatch(use.text); place != nil && e.redirect.isSet() && use.into == &e.redirect.value.To {
-				r.refusef(use.at, `%s is literal text here: write {path}, or match: regex, a path with a group such as "^/old/(?P<rest>.*)", and {rest}`, quote(place[1]))
-			}
-			text := r.fromNginx(use.at, use.text, e, nil)
-			if to := e.redirect.value; to != nil && use.into == &to.To && text != use.text {
-				text = keepQuery(text)
-			}
-			if group := groupReference.FindString(text); group != "" && e.redirect.isSet() {
-				r.refusef(use.at, `%s is not a group of the path: write match: regex and a path with groups, such as "^/old/(.*)"`, group)
-			}
-			*use.into, use.text = text, text
+		if use := &e.templates[i]; use.into != nil && !r.isLiteral(use.at) {
+			r.translate(use, e)
 		}
 	}
 	groups := e.groups()

@@ -14,6 +14,9 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
+// firstRevision is the revision that a standalone node starts with. Each reload counts as one more.
+const firstRevision = 1
+
 // runStandalone runs a node from a file, without control, gossip or a data directory.
 func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) error {
 	signals := newSignalHandler(logger)
@@ -22,7 +25,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 	err := p.openNode(o, registry, nil, logger)
 	if err == nil {
 		p.undo.add(p.drain(logger))
-		err = serveFile(p.node, o.config, 1, logger, config.AcceptedBefore) // an older version may have accepted the file
+		err = serveFile(p.node, o.config, firstRevision, logger)
 	}
 	if err == nil {
 		err = o.predecessor.take(p.node)
@@ -42,7 +45,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 // reloader returns a function that reads the file again. A file that is refused changes nothing. Once ctx has ended, the
 // node is stopping and the function does nothing.
 func reloader(ctx context.Context, n *node.Node, file string, logger *slog.Logger) func() {
-	revision := uint64(1)
+	revision := uint64(firstRevision)
 	return func() {
 		if ctx.Err() != nil {
 			logger.Info("not reloading the configuration: the node is stopping", "file", file)
@@ -58,19 +61,35 @@ func reloader(ctx context.Context, n *node.Node, file string, logger *slog.Logge
 	}
 }
 
-func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger, tolerate ...config.Tolerance) error {
+// loadFile returns the resources of a config file and logs its warnings. A starting node has no previous config to keep,
+// so it falls back to the reading of 0.1.0 for a file that is otherwise refused.
+func loadFile(file string, starting bool, logger *slog.Logger) (*config.Resources, error) {
 	text, files, err := docfile.Read(file, nil)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	resources, problems := config.Parse(text, files, tolerate...)
+	resources, problems := config.Parse(text, files)
+	if resources == nil && starting {
+		if tolerated, warnings := config.Parse(text, files, config.AcceptedBefore); tolerated != nil {
+			logger.Warn("serving the file in compatibility mode; a reload will refuse it", "error", problemsError(file, problems))
+			resources, problems = tolerated, warnings
+		}
+	}
 	for _, p := range problems {
 		if p.Warning {
 			logger.Warn(file + ":" + p.String())
 		}
 	}
 	if resources == nil {
-		return problemsError(file, problems)
+		return nil, problemsError(file, problems)
+	}
+	return resources, nil
+}
+
+func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) error {
+	resources, err := loadFile(file, revision == firstRevision, logger)
+	if err != nil {
+		return err
 	}
 	if resources.ACME != nil {
 		if resources.Listener.GetCertificate() == "" {

@@ -34,13 +34,13 @@ func Parse(document []byte) (*yaml.Node, []Problem) {
 	if p != nil {
 		return nil, []Problem{*p}
 	}
+	root, p, err := singleDocument(text)
 	var repaired *repairer
-	if bytes.Contains(text, []byte("{{")) {
+	if bytes.Contains(text, []byte("{{")) && (root == nil || hasMappingAsKey(root)) {
 		if repaired = repair(text); repaired.template {
 			return nil, repaired.problems
 		}
 	}
-	root, p, err := singleDocument(text)
 	if err != nil {
 		if repaired == nil {
 			repaired = repair(text)
@@ -59,6 +59,16 @@ func Parse(document []byte) (*yaml.Node, []Problem) {
 		return nil, []Problem{*p}
 	}
 	return root, nil
+}
+
+// hasMappingAsKey reports whether a tree has what YAML makes of an unquoted {{placeholder}}.
+func hasMappingAsKey(node *yaml.Node) bool {
+	for i, child := range node.Content {
+		if node.Kind == yaml.MappingNode && i%2 == 0 && child.Kind == yaml.MappingNode || hasMappingAsKey(child) {
+			return true
+		}
+	}
+	return false
 }
 
 // parse reads the repaired text, after the text itself failed with err. If the repaired text parses further, the replaced

@@ -31,6 +31,9 @@ type Mapping struct {
 	BackendPrefix string
 	// Forward returns the path that the backend gets for a public path, or false if the route does not forward it. Nil: the path without Prefix.
 	Forward func(path []byte) ([]byte, bool)
+
+	// OtherRoute reports whether a normalized public path belongs to another route. Nil if there are no other routes.
+	OtherRoute func(path []byte) bool
 }
 
 // AppendPublic appends a Location or Content-Location (RFC 9110 sections 10.2.2 and 8.7) for the client. Relative references and
@@ -91,7 +94,7 @@ func (m *Mapping) appendRewritten(out, rest []byte) []byte {
 }
 
 // AppendPublicCookie appends a Set-Cookie value with its Path (RFC 6265 section 4.1.2.4) for the client. "/" stays: such a cookie
-// is for the whole host on purpose.
+// is for the whole host on purpose. So does the path of another route, for which a login service may set cookies.
 func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
 	pair, cookie, more := bytes.Cut(cookie, []byte(";"))
 	if out = append(out, pair...); more {
@@ -102,7 +105,7 @@ func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
 		attribute, cookie, more = bytes.Cut(cookie, []byte(";"))
 		name, value, _ := bytes.Cut(attribute, []byte("="))
 		path := bytes.Trim(value, " \t")
-		if http1.EqualFold(bytes.Trim(name, " \t"), "path") && len(path) > 1 && path[0] == '/' && !m.hasPrefix(path) {
+		if http1.EqualFold(bytes.Trim(name, " \t"), "path") && len(path) > 1 && path[0] == '/' && !m.hasPrefix(path) && !m.isOtherRoute(path) {
 			out = append(append(out, name...), '=')
 			attribute = m.appendPath(nil, path)
 		}
@@ -111,6 +114,21 @@ func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
 		}
 	}
 	return out
+}
+
+// isOtherRoute reports whether a cookie's path is that of another route, with or without the prefixes of proxies in front.
+func (m *Mapping) isOtherRoute(cookiePath []byte) bool {
+	if m.OtherRoute == nil {
+		return false
+	}
+	path, err := normalPath(cookiePath)
+	if err != nil {
+		return false
+	}
+	if outer := strings.TrimSuffix(m.OuterPrefix, m.Prefix); len(path) > len(outer) && isBelow(path, outer) {
+		path = path[len(outer):]
+	}
+	return m.OtherRoute(path)
 }
 
 // AppendBackend appends a Destination (RFC 4918 section 10.3) for the backend. A URL that is not below the route passes unchanged.

@@ -52,8 +52,7 @@ func TestRejectedRoutesAreUnreachable(t *testing.T) {
 			draw := func(from []string) string { return rapid.SampledFrom(from).Draw(t, "part") }
 			routes = append(routes, fmt.Sprintf("name: r%d, path: ", i)+draw(paths)+draw(hosts)+draw(methods)+draw(headers))
 		}
-		_, problems := config.Parse(document(routes), nil)
-		resources, _ := config.Parse(document(routes), nil, config.AcceptedBefore)
+		resources, problems := config.Parse(document(routes), nil)
 		if resources == nil {
 			return // two of them clash
 		}

@@ -1,0 +1,56 @@
+package main
+
+import (
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func writeRoutes(t *testing.T, routes string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(file, []byte("server: {reverse_proxy: ["+routes+"]}"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+func TestValidFileMeansTheSameAtStartAndAtReload(t *testing.T) {
+	for route, want := range map[string]string{
+		`{methods: ["*"]}`:                "/",
+		`{methods: [ANY]}`:                "/",
+		`{methods: ["GET|POST"]}`:         "/ [GET,POST]",
+		`{hosts: [_], port: 80}`:          "/",
+		`{path: /api/*}`:                  "/api",
+		`{path: /logs-*, methods: [ALL]}`: "/logs-*",
+	} {
+		for _, starting := range []bool{true, false} {
+			resources, err := loadFile(writeRoutes(t, route), starting, slog.New(slog.DiscardHandler))
+			if err != nil {
+				t.Fatalf("%s: %v", route, err)
+			}
+			if got := slices.Collect(maps.Keys(resources.Routes)); !slices.Equal(got, []string{want}) {
+				t.Errorf("%s, starting %v: got the routes %q, want %q", route, starting, got, want)
+			}
+		}
+	}
+}
+
+func TestCompatibilityModeIsOnlyForTheStart(t *testing.T) {
+	file := writeRoutes(t, "{path: /api/*, respond: {status: 404}}, {path: /api}") // two routes in 0.1.0, a conflict today
+	var log strings.Builder
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	if _, err := loadFile(file, true, logger); err != nil {
+		t.Errorf("at the start: %v", err)
+	}
+	if got, want := log.String(), "compatibility mode"; !strings.Contains(got, want) {
+		t.Errorf("got the log %q, want %q in it", got, want)
+	}
+	if _, err := loadFile(file, false, logger); err == nil {
+		t.Error("a reload accepts the file")
+	}
+}

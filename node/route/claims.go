@@ -1,0 +1,30 @@
+package route
+
+import "slices"
+
+// arbitraryPath is a path that only catch-all rules match.
+var arbitraryPath = []byte("/%00/%00")
+
+// Claims reports whether a rule that accept approves is for path, or for the directory with that name. A rule with
+// conditions counts even if r does not meet them. Catch-all rules, such as the prefix "/", claim no path. The arguments
+// are those of [Table.Lookup]. Unlike Lookup, Claims allocates.
+func (t *Table[T]) Claims(host, path []byte, r Request, accept func(T) bool) bool {
+	rules := t.rulesFor(host, path, r)
+	if path[len(path)-1] != '/' {
+		rules = append(rules, t.rulesFor(host, append(slices.Clip(path), '/'), r)...)
+	}
+	catchAll := t.rulesFor(host, arbitraryPath, r)
+	return slices.ContainsFunc(rules, func(rule int32) bool {
+		return !slices.Contains(catchAll, rule) && accept(t.values[rule])
+	})
+}
+
+// rulesFor returns the rule for a request, after the rules that would have won if their conditions had matched.
+func (t *Table[T]) rulesFor(host, path []byte, r Request) (rules []int32) {
+	l := lookup{request: r, budget: t.budget}
+	l.onMiss = func(rule int32, _ *conditions, _ int) { rules = append(rules, rule) }
+	if rule := t.find(host, path, &l); rule >= 0 {
+		rules = append(rules, rule)
+	}
+	return rules
+}
