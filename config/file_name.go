@@ -1,11 +1,14 @@
 package config
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
 	"regexp"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/yamltext"
 )
 
 // fileName reads the name of a PEM file. Empty text means no file.
@@ -56,4 +59,33 @@ func isFileKey(l located) bool {
 	s := l.where().step
 	return s != nil && (s.key == "file" || s.key == "source" || strings.HasSuffix(s.key, "_file") ||
 		s.parent != nil && s.parent.key == "error_pages")
+}
+
+// fileKeyValue matches a key that takes the path of a file, and its value, in a line that may have a syntax error.
+var fileKeyValue = regexp.MustCompile(`(?:\bfile|_file|\bsource)\b["']?[\s:=]+["'“‘]?([^,}"'”’\r\n]*)`)
+
+// withoutSecrets returns the message of a syntax error, unless that may quote a line of a PEM block or a secret in place
+// of a path.
+func withoutSecrets(text []byte, p yamltext.Problem) string {
+	var line []byte
+	inPEM, number := false, 0
+	for line = range bytes.Lines(text) {
+		if number++; number == p.Line {
+			break
+		}
+		if !bytes.HasPrefix(bytes.TrimSpace(line), []byte("#")) {
+			inPEM = (inPEM || bytes.Contains(line, []byte("-----BEGIN "))) && !bytes.Contains(line, []byte("-----END "))
+		}
+	}
+	if inPEM {
+		return "this line of a PEM block is not valid YAML: save the block in a file, and write the path of that file"
+	}
+	for _, m := range fileKeyValue.FindAllSubmatch(line, -1) {
+		value := strings.TrimSpace(string(m[1]))
+		isPlaceholder := strings.HasPrefix(value, "${") || strings.HasPrefix(value, "{{")
+		if value != "" && strings.Contains(p.Message, value[:min(len(value), 8)]) && !LooksLikePath(value) && !isPlaceholder {
+			return "this line is not valid YAML: write the key, a colon, a space and the path of a file"
+		}
+	}
+	return p.Message
 }

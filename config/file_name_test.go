@@ -71,3 +71,16 @@ func TestMissingFileIsNamedIfItLooksLikeAPath(t *testing.T) {
 			`3: server.reverse_proxy[0].tls.ca_file: "`+name+`" cannot be read: file does not exist`)
 	}
 }
+
+func TestSyntaxErrorDoesNotShowASecretInPlaceOfAPath(t *testing.T) {
+	const pem = "-----BEGIN PRIVATE KEY-----\nHUNTER2a\nHUNTER2b\n-----END PRIVATE KEY-----"
+	for _, written := range []string{
+		": " + pem, ": |\n    " + pem, ": " + strings.ReplaceAll(pem, "\n", "\n  "),
+		": !HUNTER2", ": *HUNTER2", ": '%HUNTER2%'", ": %HUNTER2%", ": @HUNTER2@", ":HUNTER2", " = HUNTER2", " HUNTER2",
+	} {
+		_, problems := parse([]byte("server: {}\nssl:\n  enabled: true\n  key_file"+written+"\n  cert_file: a.pem\n"), memory(nil), today)
+		if got := joined(problems); strings.Contains(got, "HUNTER2") {
+			t.Errorf("key_file%s\ngot a message with the secret:\n%s", written, got)
+		}
+	}
+}

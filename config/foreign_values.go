@@ -17,7 +17,8 @@ var placeholder = regexp.MustCompile(`\$\{[A-Za-z_][^{}]*\}|\{\{-?\s*[.$A-Za-z_]
 
 var bracedVariable = regexp.MustCompile(`^\{(\$|env\.)[A-Za-z_][A-Za-z0-9_:]*\}$`)
 
-var bareVariable = regexp.MustCompile(`^\$\w+$`)
+// bareVariable matches the placeholders that could also be passwords.
+var bareVariable = regexp.MustCompile(`^[$%@]\w+[%@]?$`)
 
 var braceVariable = regexp.MustCompile(`^\$\{[a-z_]+\}$`)
 

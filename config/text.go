@@ -23,7 +23,7 @@ func parseText(document []byte) (*yaml.Node, Problems) {
 	}
 	var r report
 	for _, p := range found {
-		r.add(false, p.Line, p.Column, func() (string, string) { return "", p.Message })
+		r.add(false, p.Line, p.Column, func() (string, string) { return "", withoutSecrets(Text(document), p) })
 	}
 	return nil, r.problems()
 }

@@ -129,6 +129,10 @@ func (c *treeCheck) tag(node *yaml.Node) {
 	switch node.Tag {
 	case nullTag, boolTag, stringTag, integerTag, floatTag, timestampTag, sequenceTag, mappingTag:
 	default:
+		if last := len(c.path) - 1; last >= 0 && isFileKey(place{step: &c.path[last]}) {
+			c.errorf(node, `the value begins with "!", like a tag: write the path of a file`)
+			return
+		}
 		c.errorf(node, "unknown tag %s: delete it", quote(node.Tag))
 	}
 }
