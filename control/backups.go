@@ -1,18 +1,22 @@
 package control
 
 import (
+	"bytes"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/control/audit"
 	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/keyring"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -20,19 +24,21 @@ import (
 // MaxBackupBytes is the maximum size of a backup.
 const MaxBackupBytes = 2 << 30
 
-// maxListedNodes bounds how many returning nodes the plan of a restore names.
-const maxListedNodes = 20
+// maxListedNames bounds each list of nodes or tokens in the plan of a restore.
+const maxListedNames = 20
 
 // Backups writes and restores backups of the store.
 type Backups struct {
-	store      *store.Store
-	authority  *identity.Authority
-	leadership *Leadership
-	epochs     *epochs
-	nodes      *Nodes
-	lock       *rolloutLock
-	dataDir    string
-	logger     *slog.Logger
+	store       *store.Store
+	authority   *identity.Authority
+	leadership  *Leadership
+	epochs      *epochs
+	nodes       *Nodes
+	authorities *Authorities
+	admin       *adminContext
+	lock        *rolloutLock
+	dataDir     string
+	logger      *slog.Logger
 }
 
 // Write writes a backup, encrypted with the cluster's key.
@@ -74,7 +80,13 @@ func (b *Backups) Read(ctx context.Context, from io.ReadSeeker, size int64, seal
 	audit.Describe(ctx, "the backup of %s with revision %d", r.Info.Created.UTC().Format("2006-01-02 15:04:05"), r.Info.Revision)
 	plan := &operatorv1.RestorePlan{
 		Created: timestamppb.New(r.Info.Created), Revision: r.Info.Revision,
-		Returning: r.Returning[:min(len(r.Returning), maxListedNodes)], ReturningCount: uint32(len(r.Returning)),
+		Returning: r.Returning[:min(len(r.Returning), maxListedNames)], ReturningCount: uint32(len(r.Returning)),
+		Merge: &operatorv1.RestoreMerge{
+			Contexts: uint32(r.Contexts), Revocations: uint32(r.Revocations), Tokens: uint32(r.Tokens),
+			AuditEntries: uint32(r.AuditEntries),
+			RevokedNodes: abbreviateNames(r.RevokedNodes), RevokedTokens: abbreviateNames(r.RevokedTokens),
+		},
+		Warnings: b.warnings(r),
 	}
 	if r.Info.Revision > 0 {
 		plan.Digest = r.Info.Digest
@@ -85,7 +97,60 @@ func (b *Backups) Read(ctx context.Context, from io.ReadSeeker, size int64, seal
 	return r, plan, nil
 }
 
-// Restore replaces the content of the store with a backup, in a new epoch, so that all nodes follow it.
+func abbreviateNames(names []string) []string {
+	if more := len(names) - maxListedNames; more > 0 {
+		return append(names[:maxListedNames:maxListedNames], fmt.Sprintf("and %d more", more))
+	}
+	return names
+}
+
+// warnings describes what restoring r cannot recover.
+func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
+	add := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
+	if r.Info.Format < store.BackupFormat {
+		add("the backup has format %d (release 0.1.0 or 0.2.0). It lacks the release key's ID, so the restore cannot "+
+			"check that identity/%s is current", r.Info.Format, identity.ReleaseFile)
+		if !r.HasEntries {
+			add("the backup also lacks ACME certificates and accounts, backend drains and maintenance: " +
+				"release 0.1.0 had none, or the cluster did not use them")
+		}
+	}
+	if !r.Lost {
+		return warnings
+	}
+	add("this cluster has lost its history, so revocations newer than the backup (%s) are gone: repeat every later "+
+		"context revoke, token revoke and node revoke. Later token uses, node registrations and audit entries are "+
+		"gone too. Contexts created later still work but are not listed; context revoke accepts their names",
+		r.Info.Created.UTC().Format(time.RFC3339))
+	if b.hasNewerCA(r) && !bytes.Equal(r.Authorities[0].Certificate, b.authority.CACertificates()[0]) {
+		add("the backup has a newer CA than identity/, and the restore switches to it; copy identity/ again afterwards")
+	}
+	const staleKey = "identity/%s differs from the key in use at the time of the backup; unless it is newer, " +
+		"it is a retired key: run pyservectl %s rotate"
+	if ring := r.GossipKeys; ring != nil && !bytes.Equal(ring.Keys[0], b.authority.GossipKeys()[0]) {
+		add(staleKey, identity.GossipFile, "gossip")
+	}
+	if id := r.Info.ReleaseKeyID; id != "" && id != keyring.KeyID(b.authority.ReleaseSeeds()[0]) {
+		add(staleKey, identity.ReleaseFile, "release")
+	}
+	return warnings
+}
+
+// hasNewerCA reports whether the backup's CA rotation is at least as advanced as the identity directory's. An outdated
+// CA would accept the contexts that the rotation has ended, and reject all newer certificates.
+func (b *Backups) hasNewerCA(r *store.Restoration) bool {
+	if len(r.Authorities) == 0 {
+		return false
+	}
+	own, saved := b.authority.CACertificates(), r.Authorities[0].Certificate
+	if bytes.Equal(saved, own[0]) {
+		return len(r.Authorities) <= len(own)
+	}
+	ca, err := x509.ParseCertificate(saved)
+	return err == nil && identity.IssuedAt(ca).After(b.authority.AuthoritySince())
+}
+
+// Restore merges a backup into the store and activates its revision, in a new epoch, so that all nodes follow it.
 func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv1.RestoreResult, error) {
 	release, err := b.lock.acquire(ctx)
 	if err != nil {
@@ -94,6 +159,8 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	defer release()
 	b.nodes.registry.Lock()
 	defer b.nodes.registry.Unlock()
+	warnings := b.warnings(r)
+	r.UseAuthorities = r.Lost && b.hasNewerCA(r)
 	err = b.store.Restore(ctx, r, b.epochs.newestKnown(), b.epochs.sign)
 	if errors.Is(err, store.ErrNotLeader) {
 		return nil, fmt.Errorf("nothing was changed: %w", ErrNotLeader)
@@ -108,5 +175,12 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 		result.Revision, result.Digest = active.Number, active.Digest.String()
 	}
 	b.logger.Warn("restored a backup", "created", r.Info.Created, "revision", result.Revision, "epoch", epoch)
+	for _, warning := range warnings { // older versions of pyservectl do not print them
+		b.logger.Warn(warning)
+	}
+	// The backup may have invalidated admin.yaml, which the operator's next command needs.
+	if err := errors.Join(b.authorities.apply(), b.admin.ensure()); err != nil {
+		return nil, fmt.Errorf("the backup was restored, but the data directory cannot be updated: %w", err)
+	}
 	return result, nil
 }

@@ -15,12 +15,8 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-var (
-	// ErrContextRevoked is returned to a user whose certificate was revoked.
-	ErrContextRevoked = errors.New("the context was revoked; an admin can make another one (pyservectl context create)")
-	// ErrNoContext is returned for a name that no context has.
-	ErrNoContext = errors.New("there is no context of that name; pyservectl context list shows all")
-)
+// ErrContextRevoked is returned to a user whose certificate was revoked.
+var ErrContextRevoked = errors.New("the context was revoked; an admin can make another one (pyservectl context create)")
 
 // defaultContextLifetime is the lifetime of a context whose request names none.
 const defaultContextLifetime = 90 * 24 * time.Hour
@@ -65,8 +61,8 @@ func (c *Contexts) Create(ctx context.Context, author, name string, role identit
 	if err != nil {
 		return nil, err
 	}
-	// Store the record, with its audit entry, before the certificate is given out: an unlisted one could not be
-	// revoked.
+	// Store the record, with its audit entry, before the certificate is given out: an unlisted one would go
+	// unnoticed.
 	audit.Describe(ctx, "context %s, role %s, until %s, serial %s", name, role, leaf.NotAfter.UTC().Format(time.RFC3339), identity.Serial(leaf))
 	err = c.store.PutContext(ctx, store.Context{
 		KeyHash: hash, Name: name, Role: role.String(), Issued: identity.IssuedAt(leaf), Expires: leaf.NotAfter, Author: author,
@@ -121,17 +117,20 @@ func later(a, b time.Time) time.Time {
 const revocationSkew = time.Minute
 
 // Revoke revokes all contexts of a name that were issued until now, and ends the calls made with them. It returns those
-// that were not revoked before, and fails with [ErrNoContext].
+// that were not revoked before. The name need not be known: a context can be newer than the backup that the cluster
+// was rebuilt from.
 //
 // The admin contexts that controls create for their own data directories can be revoked too. Each control then creates
 // a new one at once: otherwise an operator who revokes every context would have no access left, and a reader of the
 // data directory has the keys of the cluster anyway.
-func (c *Contexts) Revoke(ctx context.Context, name string) ([]ContextState, error) {
-	audit.Describe(ctx, "context %.80q", name)
+func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextState, known bool, err error) {
+	if err := identity.CheckName(name); err != nil {
+		return nil, false, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	audit.Describe(ctx, "context %q", name)
 	now := c.now()
-	until := now.Add(revocationSkew)
-	var revoked []ContextState
-	known := false
+	// IssueUser postdates a certificate past the name's last revocation and the CA's creation.
+	until := later(now.Add(revocationSkew), later(c.revokedUntil(name).Add(time.Second), c.authority.AuthoritySince()))
 	for _, issued := range c.List() {
 		if issued.Name != name {
 			continue
@@ -145,16 +144,28 @@ func (c *Contexts) Revoke(ctx context.Context, name string) ([]ContextState, err
 			revoked = append(revoked, issued)
 		}
 	}
-	if !known {
-		return nil, fmt.Errorf("%.80q: %w", name, ErrNoContext)
-	}
 	r := store.Revocation{Name: name, Until: until, Ends: until.Add(identity.MaxContextLifetime)}
 	if err := c.store.RevokeContext(ctx, r, now); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	c.endRevokedCalls()
 	c.logger.Info("revoked a context", "name", name)
-	return revoked, nil
+	return revoked, known, nil
+}
+
+// RevokedNames returns the sorted names that are revoked and have no context in [Contexts.List].
+func (c *Contexts) RevokedNames() []string {
+	listed := map[string]bool{}
+	for _, issued := range c.List() {
+		listed[issued.Name] = true
+	}
+	var names []string
+	for _, r := range c.store.Revocations() {
+		if !listed[r.Name] && c.now().Before(r.Ends) {
+			names = append(names, r.Name)
+		}
+	}
+	return names
 }
 
 // revokedUntil returns the time until which the issued contexts of a name are revoked; zero: none are.

@@ -253,7 +253,7 @@ func (c *Control) assemble(started time.Time) {
 	}
 	c.Backups = &Backups{
 		store: c.store, authority: c.authority, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes,
-		lock: c.rolloutLock, dataDir: o.DataDir, logger: o.Logger,
+		authorities: c.Authorities, admin: c.admin, lock: c.rolloutLock, dataDir: o.DataDir, logger: o.Logger,
 	}
 	c.Waves = &Waves{
 		name: o.Name, store: c.store, fleet: c.fleet, leadership: c.Leadership, presence: c.presence, epochs: c.epochs, rollouts: c.Rollouts, journal: c.Journal,

@@ -139,7 +139,7 @@ func (n *Nodes) Registered(name string) bool {
 // status no longer lists it. The node keeps serving its last configuration. connected reports whether it was connected
 // to this control. Revoke fails with [ErrNoNode].
 func (n *Nodes) Revoke(ctx context.Context, name string) (connected bool, err error) {
-	audit.Describe(ctx, "node %.80q", name)
+	audit.Describe(ctx, "node %.80q", name) // a restore parses this text
 	n.registry.Lock()
 	defer n.registry.Unlock()
 	if _, known := n.store.Node(name); !known {

@@ -127,12 +127,15 @@ func (t *Tokens) Exists(id string) bool {
 // Revoke revokes a token. file is the file of this control that holds it, if any; the next start writes a new token
 // there. It fails with [store.ErrTokenNotFound].
 func (t *Tokens) Revoke(ctx context.Context, id string) (revoked store.Token, file string, err error) {
+	if len(id) > identity.MaxTokenID { // possibly a secret, which must reach neither the error nor the audit trail
+		return store.Token{}, "", fmt.Errorf("pass the token's ID, as shown by pyservectl token list: %w", store.ErrTokenNotFound)
+	}
 	audit.Describe(ctx, "token %.80q", id)
 	revoked, known := t.store.Token(id)
 	if !known {
 		return store.Token{}, "", fmt.Errorf("token %.80q: %w", id, store.ErrTokenNotFound)
 	}
-	audit.Describe(ctx, "%s token %s", revoked.Kind, id)
+	audit.Describe(ctx, "%s token %s", revoked.Kind, id) // a restore parses this text
 	if err := t.store.RemoveToken(ctx, id); err != nil {
 		return store.Token{}, "", err
 	}

@@ -95,7 +95,7 @@ func TestRevokedContext(t *testing.T) {
 	if !slices.Equal(states, []bool{true, false}) {
 		t.Errorf("alice's contexts are revoked: %v\n%s", states, r.stdout)
 	}
-	c.ctl("context", "revoke", "alicia").expect(t, 2, "there is no context of that name")
+	c.ctl("context", "revoke", "alicia").expect(t, 0, `no record of a context named "alicia"`)
 }
 
 // TestCopiedContextWorksWithoutItsControl copies admin.yaml while there is one control. The copy must work after two

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -24,8 +25,8 @@ func newBackupCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Back up the cluster's state to a file",
-		Long: `Back up the cluster's state to a file with mode 0600: every revision with its document and certificates, and the
-registered nodes.
+		Long: `Back up the cluster's state to a file with mode 0600: revisions, certificates, registered nodes, contexts, revocations,
+tokens and the audit trail.
 
 The backup is encrypted with the cluster's key, identity/seal.key in the data directory of every control. Keep a copy of
 that directory in another place: the backup cannot be restored without the key. After "pyservectl seal rotate", keep the old
@@ -64,6 +65,9 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 	if err != nil {
 		if cause := new(os.PathError); errors.As(err, &cause) { // without the temporary name
 			err = cause.Err
+		}
+		if shown := identity.DisplayPath(path); shown != path {
+			return 0, fmt.Errorf("write the backup: cannot create %s: %w", shown, err)
 		}
 		return 0, fmt.Errorf("write the backup: cannot create a file in the directory %s: %w", filepath.Dir(path), err)
 	}
@@ -104,9 +108,11 @@ func newRestoreCommand(s *settings) *cobra.Command {
 		Long: `Restore the cluster's state from a backup. The command shows what will change and asks for confirmation; --yes skips the
 question.
 
-The backup's revisions and registered nodes replace the current ones, and every node switches to the restored
-configuration. Revisions that are newer than the backup are lost. Tokens, the audit trail and the set of controls do not
-change. A damaged backup, or one from another cluster or a newer version, is refused and changes nothing.
+The backup's revisions replace the current ones, and every node switches to the restored config. Newer revisions are
+lost. Nodes, contexts, tokens and the audit trail are merged: a restore never removes an audit entry, undoes a revocation
+or revives a used token. After a total loss, revocations newer than the backup are gone; repeat them.
+
+A corrupt backup, or one from another cluster or in an unsupported format, is refused and changes nothing.
 
 A backup that was made before the last "pyservectl seal rotate" is encrypted with an older key. Name the identity/seal.key that
 was saved with it: --seal-key. Only this restore uses it.`,
@@ -146,7 +152,7 @@ func readSealKey(path string) ([]byte, error) {
 	if path == "" {
 		return nil, nil
 	}
-	f, err := os.Open(path)
+	f, err := identity.OpenFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("--seal-key: %w", err)
 	}
@@ -209,7 +215,8 @@ func (r *restoreCall) restore(ctx context.Context, c operatorv1.AccessClient, pa
 	if err != nil {
 		return callError(ctx, err)
 	}
-	printPlan(r.messages, response.GetPlan())
+	plan := response.GetPlan()
+	printPlan(r.messages, plan)
 	if sure, err := r.waitForConfirmation(); err != nil || !sure {
 		return errors.Join(err, stream.CloseSend(), errNotConfirmed)
 	}
@@ -223,7 +230,7 @@ func (r *restoreCall) restore(ctx context.Context, c operatorv1.AccessClient, pa
 		}
 		return rpcError(err)
 	}
-	return r.printResult(response.GetResult())
+	return r.printResult(response.GetResult(), restoreWarnings(plan))
 }
 
 // waitForConfirmation stops the timer while the operator decides: --timeout bounds only control.
@@ -236,9 +243,11 @@ func (r *restoreCall) waitForConfirmation() (bool, error) {
 	return r.confirm()
 }
 
-func (r *restoreCall) printResult(m *operatorv1.RestoreResult) error {
+func (r *restoreCall) printResult(m *operatorv1.RestoreResult, warnings []string) error {
 	if r.structured() {
-		return r.print(r.result, map[string]any{"revision": m.GetRevision(), "digest": m.GetDigest(), "epoch": m.GetEpoch()})
+		return r.print(r.result, map[string]any{
+			"revision": m.GetRevision(), "digest": m.GetDigest(), "epoch": m.GetEpoch(), "warnings": warnings,
+		})
 	}
 	_, err := fmt.Fprintf(r.messages, "restored: revision %d (%s) is active, epoch %d; nodes are updating: see pyservectl status -w\n", m.GetRevision(), short(m.GetDigest()), m.GetEpoch())
 	return err
@@ -256,7 +265,7 @@ var errNotConfirmed = errors.New("not restored: nothing was changed")
 
 // sendBackup sends the file in parts and marks the last one.
 func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []byte) error {
-	f, err := os.Open(path)
+	f, err := identity.OpenFile(path)
 	if err != nil {
 		return fmt.Errorf("read the backup: %w", err)
 	}
@@ -291,8 +300,31 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 		if more := n - len(p.GetReturning()); more > 0 {
 			names += fmt.Sprintf(" and %d more", more)
 		}
-		fmt.Fprintf(to, "nodes that will be registered again, although they were revoked later or are unknown to this cluster: %s\n", names)
+		fmt.Fprintf(to, "nodes that will be registered again: %s\n", names)
 	}
+	m := p.GetMerge()
+	if m.GetAuditEntries() > 0 {
+		fmt.Fprintf(to, "it adds contexts: %d, revoked context names: %d, tokens: %d, audit entries: %d\n",
+			m.GetContexts(), m.GetRevocations(), m.GetTokens(), m.GetAuditEntries())
+	}
+	if names := m.GetRevokedNodes(); len(names) > 0 {
+		fmt.Fprintf(to, "nodes that stay revoked or removed: %s\n", strings.Join(names, ", "))
+	}
+	if ids := m.GetRevokedTokens(); len(ids) > 0 {
+		fmt.Fprintf(to, "tokens that stay revoked or expired: %s\n", strings.Join(ids, ", "))
+	}
+	for _, warning := range restoreWarnings(p) {
+		fmt.Fprintln(to, "warning:", warning)
+	}
+}
+
+// restoreWarnings never returns nil, which would be null in JSON.
+func restoreWarnings(p *operatorv1.RestorePlan) []string {
+	if p.GetMerge() == nil {
+		return []string{"the control node is older than 0.3.0: it registers revoked nodes again, and ignores the " +
+			"backup's contexts, revocations, tokens and audit trail. Upgrade it before you restore"}
+	}
+	return append([]string{}, p.GetWarnings()...)
 }
 
 func revisionText(revision uint64, digest string) string {

@@ -97,21 +97,21 @@ func newContextListCommand(s *settings) *cobra.Command {
 						EndsWithRotation: c.GetEndsWithRotation(), Refused: c.GetRefused(),
 					})
 				}
-				return s.printContexts(cmd.OutOrStdout(), contexts)
+				return s.printContexts(cmd.OutOrStdout(), contexts, m.GetRevokedNames())
 			})
 		},
 	}
 }
 
-func (s *settings) printContexts(out io.Writer, contexts []contextOutput) error {
+func (s *settings) printContexts(out io.Writer, contexts []contextOutput, revokedNames []string) error {
 	return s.show(out, view{
-		value: map[string]any{"contexts": contexts},
+		value: map[string]any{"contexts": contexts, "revoked_names": append([]string{}, revokedNames...)},
 		names: namesOf(contexts, func(c contextOutput) string { return c.Name }),
-		text:  func(out io.Writer) error { return contextTable(out, contexts) },
+		text:  func(out io.Writer) error { return contextTable(out, contexts, revokedNames) },
 	})
 }
 
-func contextTable(out io.Writer, contexts []contextOutput) error {
+func contextTable(out io.Writer, contexts []contextOutput, revokedNames []string) error {
 	var rows [][]string
 	for _, c := range contexts {
 		state := "good"
@@ -125,6 +125,9 @@ func contextTable(out io.Writer, contexts []contextOutput) error {
 		}
 		rows = append(rows, []string{c.Name, c.Role, c.Issued, c.Expires, state, c.Author})
 	}
+	for _, name := range revokedNames {
+		rows = append(rows, []string{name, "-", "-", "-", "revoked", "-"})
+	}
 	return table(out, []string{"NAME", "ROLE", "ISSUED", "EXPIRES", "STATE", "AUTHOR"}, rows)
 }
 
@@ -133,7 +136,8 @@ func newContextRevokeCommand(s *settings) *cobra.Command {
 		Use:   "revoke NAME",
 		Short: "Revoke all contexts with a name",
 		Long: `Revoke all existing contexts with a name. Controls reject them, and calls that use them end. You can create a new context
-with the same name at once.
+with the same name at once. The name need not be listed: this also locks out a context that is newer than the backup
+that the cluster was rebuilt from.
 
 "admin" names the contexts in the controls' data directories. After it is revoked, each control writes a new admin.yaml,
 at once or at its next start, so access to a data directory still gives access to the cluster. Copies of the old
@@ -147,7 +151,10 @@ admin.yaml stop working.`,
 					return rpcError(err)
 				}
 				what := "revoked"
-				if n := len(m.GetRevoked()); n != 1 && !repeated {
+				if m.GetUnknown() {
+					fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster has no record of a context named %q; "+
+						"any certificate with that name is rejected now. Check the spelling: pyservectl context list\n", args[0])
+				} else if n := len(m.GetRevoked()); n != 1 && !repeated {
 					what = fmt.Sprintf("revoked (%d that were valid)", n)
 				}
 				return s.printDone(cmd, "context", args[0], what)

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -12,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/control/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -218,10 +221,14 @@ If the token comes from control's own join-token or control-token file, control 
 		Example: "  pyservectl token revoke 3f2a9c01b7de",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			id := cmp.Or(identity.TokenID(args[0]), args[0]) // the secret of a whole token is neither sent nor printed
+			if len(id) > identity.MaxTokenID {
+				return errors.New("there is no such token: pass its ID, as shown by pyservectl token list")
+			}
 			return s.revoke(cmd, func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error {
-				m, err := c.RevokeToken(ctx, &operatorv1.RevokeTokenRequest{Id: args[0]})
+				m, err := c.RevokeToken(ctx, &operatorv1.RevokeTokenRequest{Id: id})
 				if repeated && status.Code(err) == codes.NotFound {
-					return s.printDone(cmd, "token", args[0], "does not exist any more")
+					return s.printDone(cmd, "token", id, "does not exist any more")
 				}
 				if err != nil {
 					return rpcError(err)

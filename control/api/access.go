@@ -90,15 +90,17 @@ func (a *access) CreateContext(ctx context.Context, m *operatorv1.CreateContextR
 }
 
 func (a *access) ListContexts(context.Context, *operatorv1.ListContextsRequest) (*operatorv1.ListContextsResponse, error) {
-	return &operatorv1.ListContextsResponse{Contexts: contextSummaries(a.control.Contexts.List())}, nil
+	return &operatorv1.ListContextsResponse{
+		Contexts: contextSummaries(a.control.Contexts.List()), RevokedNames: a.control.Contexts.RevokedNames(),
+	}, nil
 }
 
 func (a *access) RevokeContext(ctx context.Context, m *operatorv1.RevokeContextRequest) (*operatorv1.RevokeContextResponse, error) {
-	revoked, err := a.control.Contexts.Revoke(ctx, m.GetName())
+	revoked, known, err := a.control.Contexts.Revoke(ctx, m.GetName())
 	if err != nil {
 		return nil, err
 	}
-	return &operatorv1.RevokeContextResponse{Revoked: contextSummaries(revoked)}, nil
+	return &operatorv1.RevokeContextResponse{Revoked: contextSummaries(revoked), Unknown: !known}, nil
 }
 
 func contextSummaries(all []control.ContextState) []*operatorv1.ContextSummary {

@@ -126,8 +126,11 @@ func TestListContextsAndRevokeAnUnknownOne(t *testing.T) {
 	if got := list(); len(got) != 4 || got[3].GetRevoked() {
 		t.Errorf("listed are %v; the last was made after it was revoked", got)
 	}
-	_, err := access.RevokeContext(deadline(t), &operatorv1.RevokeContextRequest{Name: "alicia"})
-	checkCode(t, err, codes.NotFound, `"alicia": there is no context of that name`)
+	if m, err := access.RevokeContext(deadline(t), &operatorv1.RevokeContextRequest{Name: "alicia"}); !m.GetUnknown() {
+		t.Errorf("revoke an unknown name: got %v, %v, want unknown: true", m, err)
+	}
+	_, err := access.RevokeContext(deadline(t), &operatorv1.RevokeContextRequest{Name: "alice smith"})
+	checkCode(t, err, codes.InvalidArgument, "may contain only")
 }
 
 // A control replaces the revoked context of its data directory: copies become invalid, and the operator is not locked

@@ -34,7 +34,6 @@ var statusCodes = []struct {
 	{control.ErrRevoked, codes.PermissionDenied},
 	{control.ErrNoNode, codes.NotFound},
 	{control.ErrContextRevoked, codes.Unauthenticated},
-	{control.ErrNoContext, codes.NotFound},
 	{control.ErrRotation, codes.FailedPrecondition},
 	{control.ErrGossipKey, codes.FailedPrecondition},
 	{control.ErrReleaseKey, codes.FailedPrecondition},

@@ -123,11 +123,12 @@ func (c *Context) Save(path string) error {
 	return WriteSecret(path, data)
 }
 
-// LoadContext reads the context file at path. Its errors name the file and a remedy.
+// LoadContext reads the context file at path, which may be a pipe: the caller must then keep the result, because a
+// pipe can be read only once. Its errors name the file and a remedy.
 func LoadContext(path string) (*Context, error) {
 	data, warnings, err := readContext(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control's data directory, or name one with --context", path)
+		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control's data directory, or name one with --context", DisplayPath(path))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the context file: %w", err)
@@ -151,12 +152,14 @@ func LoadContext(path string) (*Context, error) {
 // SaveEndpoints replaces the endpoints in the context file at path. It keeps the rest of the file, including comments, and
 // the file's owner: root may use the context of a control that runs as another user.
 func SaveEndpoints(path string, endpoints []string) error {
-	path, err := filepath.EvalSymlinks(path) // keep a symbolic link
+	before, err := os.Stat(path)
 	if err != nil {
 		return err
 	}
-	before, err := os.Stat(path)
-	if err != nil {
+	if !before.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file", path)
+	}
+	if path, err = filepath.EvalSymlinks(path); err != nil { // keep a symbolic link
 		return err
 	}
 	data, _, err := readContext(path)
@@ -191,7 +194,7 @@ func SaveEndpoints(path string, endpoints []string) error {
 }
 
 func readContext(path string) (data []byte, warnings []string, err error) {
-	f, err := os.Open(path)
+	f, err := OpenFile(path)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -200,10 +203,11 @@ func readContext(path string) (data []byte, warnings []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	if !info.Mode().IsRegular() {
-		return nil, nil, fmt.Errorf("%s is not a regular file", path)
+	pipe := info.Mode()&fs.ModeNamedPipe != 0
+	if !info.Mode().IsRegular() && !pipe {
+		return nil, nil, fmt.Errorf("%s is not a regular file or a pipe", path)
 	}
-	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+	if mode := info.Mode().Perm(); mode&0o077 != 0 && !pipe {
 		warnings = append(warnings, fmt.Sprintf("%s holds a private key and others may read it (mode %#o): chmod 600 it", path, mode))
 	}
 	data, err = io.ReadAll(io.LimitReader(f, maxContext+1))

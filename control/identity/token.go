@@ -68,6 +68,9 @@ const (
 	maxToken    = 256
 )
 
+// MaxTokenID is at least the length of a token's ID, and less than the length of a secret.
+const MaxTokenID = 31
+
 // NewToken creates a token, "PREFIX.ID.SECRET.PIN". PREFIX is psj1 for a node and psc1 for a control. PIN is the
 // SHA-256 of the authority's certificate in hexadecimal, which lets the bearer recognize the right cluster.
 func (a *Authority) NewToken(kind TokenKind) (string, TokenRecord, error) {

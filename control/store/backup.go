@@ -12,14 +12,13 @@ import (
 	"io"
 	"maps"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/keyring"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -27,7 +26,10 @@ import (
 // A backup consists of backupMagic, the header after its length (4 bytes), an encrypted snapshot, and the SHA-256 of
 // all this.
 const (
-	backupMagic   = "pyserve backup\n"
+	backupMagic = "pyserve backup\n"
+	// BackupFormat is the format that this program writes. Format 2 adds the release key's ID to the header.
+	BackupFormat = 2
+	// backupVersion is the oldest format that a reader must support.
 	backupVersion = 1
 	maxHeader     = 4 << 10
 )
@@ -52,6 +54,10 @@ type BackupInfo struct {
 	Digest          string
 	// Nodes is the number of enrolled nodes.
 	Nodes int
+	// Format is the format version.
+	Format int
+	// ReleaseKeyID is the [keyring.KeyID] of the release key's seed; empty in format 1, or if it was never rotated.
+	ReleaseKeyID string
 }
 
 // Backup writes an encrypted copy of the whole state at one moment. cluster is the cluster's id.
@@ -61,10 +67,18 @@ func (s *Store) Backup(cluster string, to io.Writer) (BackupInfo, error) {
 	s.machine.mu.RUnlock()
 	c.seal = s.machine.seal
 	c.sealKeys = nil // Restore keeps the current ones; a key must not be readable with the one before
-	c.kept = c.kept.lasting()
+	releaseKeys, err := parseReleaseKeys(c.kept.value(releaseKeysEntry))
+	if err != nil {
+		return BackupInfo{}, err
+	}
+	c.kept = c.kept.without(omittedPrefixes)
 	c.upload, c.used = upload{}, 0 // so that earlier versions can restore the backup
 	header := &storev1.BackupHeader{
 		Version: backupVersion, Cluster: cluster, Created: timestamppb.New(s.now()), Epoch: c.epoch, Nodes: uint32(len(c.nodes)),
+		Format: BackupFormat,
+	}
+	if releaseKeys != nil {
+		header.ReleaseKeyId = keyring.KeyID(releaseKeys.Keys[0])
 	}
 	if c.active != nil {
 		header.Revision, header.Digest = c.active.Number, c.active.Digest[:]
@@ -108,6 +122,7 @@ func infoOf(h *storev1.BackupHeader) BackupInfo {
 	return BackupInfo{
 		Cluster: h.GetCluster(), Created: h.GetCreated().AsTime(), Epoch: h.GetEpoch(), Revision: h.GetRevision(),
 		Digest: fmt.Sprintf("%x", h.GetDigest()), Nodes: int(h.GetNodes()),
+		Format: max(int(h.GetFormat()), 1), ReleaseKeyID: h.GetReleaseKeyId(),
 	}
 }
 
@@ -150,7 +165,7 @@ func readBackupHeader(r io.Reader) (*storev1.BackupHeader, error) {
 	if err := proto.Unmarshal(raw, header); err != nil {
 		return nil, fmt.Errorf("%w: its header cannot be read", ErrInvalidBackup)
 	}
-	if header.GetVersion() > backupVersion {
+	if header.GetVersion() > BackupFormat {
 		return nil, fmt.Errorf("the backup: %w", errTooNew)
 	}
 	if header.GetVersion() == 0 || header.GetCreated().CheckValid() != nil {
@@ -159,13 +174,20 @@ func readBackupHeader(r io.Reader) (*storev1.BackupHeader, error) {
 	return header, nil
 }
 
-// Restoration is a backup that was read completely and can replace the state.
+// Restoration is a backup that was read completely and can be restored.
 type Restoration struct {
 	Info BackupInfo
-	// Returning lists the nodes that are enrolled in the backup but not in the store: they were revoked since, or the
-	// store is new.
-	Returning []string
-	state     *state
+	// Merge is what a restore would have changed when the backup was read.
+	Merge
+	// Authorities and GossipKeys are the backup's; nil if they were never rotated.
+	Authorities []Authority
+	GossipKeys  *keyring.Ring
+	// HasEntries reports whether the backed-up store ever held an [Entry].
+	HasEntries bool
+	// UseAuthorities makes [Store.Restore] replace the current CAs by Authorities.
+	UseAuthorities bool
+
+	state *state
 }
 
 // ReadBackup reads a backup of the cluster. It changes nothing. keys are those that the backup was encrypted with, one
@@ -202,22 +224,23 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
 	}
-	out := &Restoration{Info: info, state: restored}
-	for _, name := range slices.Sorted(maps.Keys(restored.nodes)) {
-		if _, known := s.Node(name); !known {
-			out.Returning = append(out.Returning, name)
-		}
+	out := &Restoration{
+		Info: info, Authorities: restored.authorities, GossipKeys: restored.gossip, HasEntries: restored.entryChanges > 0,
+		state: restored,
 	}
+	s.machine.mu.RLock()
+	defer s.machine.mu.RUnlock()
+	_, out.Merge = mergeAccess(s.machine.state, restored)
 	return out, nil
 }
 
-// Restore replaces revisions and nodes by those of a backup, in a new epoch that is higher than the current one, that
-// of the backup, and served, the highest that a node reports. sign signs the active revision's release for the new
-// epoch, so that nodes follow whatever they serve.
+// Restore replaces the revisions by the backup's, in a new epoch that is higher than the current one, the backup's,
+// and served, the highest that a node reports. sign signs the active revision's release for the new epoch, so that
+// nodes follow whatever they serve.
 //
-// Restore keeps the tokens, authorities, gossip keys, keys of the store, operator contexts and their revocations, the audit trail, the set
-// of controls, the results of requests and the current entries; of the backup's, it adds those whose key is unknown. A node
-// that is enrolled now keeps its current key. The audit entry in the context's [audit.Note] is stored together with the restored state, or not at all.
+// Restore merges nodes, tokens, contexts, revocations, entries and the audit trail: it removes no audit entry, undoes
+// no revocation and lowers no token's use count. It keeps the current keys, controls and request results. The audit
+// entry in the context's audit.Note is stored together with the restored state, or not at all.
 //
 // It fails with [ErrNotLeader] unless this control is the leader, and with [ErrTooOld] if another control could not read the backup's
 // content. After another error, [Store.Active] shows whether the
@@ -230,21 +253,20 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	if err != nil {
 		return err
 	}
-	// The followers receive the restored state as a snapshot.
-	if err := s.checkVersion(r.state.capture().version()); err != nil {
-		return fmt.Errorf("restore the backup: %w", err)
-	}
 	// Writes between here and the end would be lost with the replaced state.
 	resume, err := s.pauseWrites(e)
 	if err != nil {
 		return fmt.Errorf("restore the backup: %w", err)
 	}
 	defer resume()
-	next := r.state
+	next := new(*r.state) // a failed restore leaves r unchanged
 	s.machine.mu.RLock()
 	next.epoch = EpochAfter(max(s.machine.state.epoch, next.epoch, served), s.now())
 	s.machine.state.carryOver(next)
 	s.machine.mu.RUnlock()
+	if r.UseAuthorities {
+		next.authorities = r.Authorities
+	}
 	markStored := next.appendAudit(ctx, s.now())
 	if v := next.active; v != nil {
 		again := *v
@@ -252,6 +274,10 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 		next.active = &again
 	}
 	c := next.capture()
+	// The followers receive the restored state as a snapshot.
+	if err := s.checkVersion(c.version()); err != nil {
+		return fmt.Errorf("restore the backup: %w", err)
+	}
 	c.seal = s.machine.seal
 	file, size, err := spool(s.options.Dir, c)
 	if err != nil {
@@ -269,18 +295,18 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 // restoreTimeout bounds the wait until a majority has the restored state.
 const restoreTimeout = 2 * time.Minute
 
-// carryOver copies to next what a backup does not restore.
+// carryOver merges s into next, the state of a backup.
 func (s *state) carryOver(next *state) {
-	for name, node := range s.nodes {
-		next.nodes[name] = node
-	}
-	next.tokens, next.servers = maps.Clone(s.tokens), maps.Clone(s.servers)
+	access, merge := mergeAccess(s, next)
+	next.nodes, next.tokens, next.trail = access.nodes, access.tokens, access.trail
+	next.contexts, next.revocations = access.contexts, access.revocations
+	next.servers = maps.Clone(s.servers)
 	next.results = results{order: s.results.order, known: maps.Clone(s.results.known)}
-	anchor, entries := s.trail.Entries()
-	next.trail = audit.Restore(anchor, slices.Clip(entries)) // so that appends to one slice do not change the other
 	next.used = max(next.used, s.used)
 	next.authorities, next.gossip, next.seal = s.authorities, s.gossip, s.seal
-	next.contexts, next.revocations = maps.Clone(s.contexts), maps.Clone(s.revocations)
+	if !merge.Lost {
+		next.kept = next.kept.without(outOfServicePrefixes)
+	}
 	s.addEntries(next)
 }
 

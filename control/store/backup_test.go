@@ -58,7 +58,7 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Info.Revision != 1 || r.Info.Nodes != 2 || !slices.Equal(r.Returning, []string{"n1"}) {
+	if r.Info.Revision != 1 || r.Info.Nodes != 2 || len(r.Returning) > 0 {
 		t.Errorf("the backup says %+v, returning %v", r.Info, r.Returning)
 	}
 	if s.Active().Number != 2 {
@@ -73,7 +73,7 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 		n1, ok1 := s.Node("n1")
 		n2, ok2 := s.Node("n2")
 		_, token := s.Token("t1")
-		if s.Active().Number != 1 || string(s.Active().Document) != "one" || !ok1 || n1.KeyHash != [32]byte{1} || !ok2 || n2.KeyHash != [32]byte{2} || !token || len(s.Servers()) != 3 {
+		if s.Active().Number != 1 || string(s.Active().Document) != "one" || ok1 || !ok2 || n2.KeyHash != [32]byte{2} || !token || len(s.Servers()) != 3 {
 			t.Errorf("%s is at %+v with %v %v %v and %v", name, s.Active(), n1, n2, token, s.Servers())
 		}
 	}
@@ -147,7 +147,7 @@ func TestForeignAndNewerBackupsAreRefused(t *testing.T) {
 		t.Errorf("of another cluster: %v", err)
 	}
 	var newer bytes.Buffer
-	if err := writeBackupHeader(&newer, &storev1.BackupHeader{Version: backupVersion + 1}); err != nil {
+	if err := writeBackupHeader(&newer, &storev1.BackupHeader{Version: BackupFormat + 1}); err != nil {
 		t.Fatal(err)
 	}
 	sum := sha256.Sum256(newer.Bytes())

@@ -135,6 +135,13 @@ func (s *Store) Contexts() []Context {
 	return sorted(s.machine.state.contexts)
 }
 
+// Revocations returns all revocations, ordered by name.
+func (s *Store) Revocations() []Revocation {
+	s.machine.mu.RLock()
+	defer s.machine.mu.RUnlock()
+	return sorted(s.machine.state.revocations)
+}
+
 // Revocation returns the revocation for a name, if there is one.
 func (s *Store) Revocation(name string) (Revocation, bool) {
 	s.machine.mu.RLock()

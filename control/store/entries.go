@@ -64,6 +64,10 @@ const (
 // content of a rollout.
 var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefix}
 
+// outOfServicePrefixes begin the keys of backend drains and maintenance. Only a lost store takes them from a backup:
+// otherwise an operator has ended them since.
+var outOfServicePrefixes = []string{"drained/", "maintenance/"}
+
 // rolloutPrefix begins the keys of entries about rollouts in waves.
 const rolloutPrefix = "rollout/"
 
@@ -94,10 +98,10 @@ func (all entries) with(next Entry) entries {
 	return slices.Concat(all[:i], entries{next}, all[end:])
 }
 
-// lasting returns the entries that are in backups.
-func (all entries) lasting() entries {
+// without returns the entries whose key has none of the prefixes.
+func (all entries) without(prefixes []string) entries {
 	return slices.DeleteFunc(slices.Clone(all), func(e Entry) bool {
-		return slices.ContainsFunc(omittedPrefixes, func(prefix string) bool { return strings.HasPrefix(e.Key, prefix) })
+		return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(e.Key, prefix) })
 	})
 }
 
@@ -118,6 +122,9 @@ func (s *state) setRemovals(kind string, now Removals) {
 
 // addEntries adds the entries of s to those of next, and replaces those with the same key.
 func (s *state) addEntries(next *state) {
+	if s.entryChanges == 0 && next.entryChanges == 0 {
+		return // a counted change would make the snapshot unreadable for 0.1.0
+	}
 	next.entryChanges = max(s.entryChanges, next.entryChanges) + 1
 	out := slices.Clone(s.kept)
 	for _, e := range next.kept {

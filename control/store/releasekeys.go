@@ -23,18 +23,23 @@ func (s *Store) ReleaseKeys() (*keyring.Ring, error) {
 
 func (s *Store) releaseKeys() (*keyring.Ring, []byte, error) {
 	value := s.Entry(releaseKeysEntry)
+	ring, err := parseReleaseKeys(value)
+	return ring, value, err
+}
+
+func parseReleaseKeys(value []byte) (*keyring.Ring, error) {
 	if value == nil {
-		return nil, nil, nil
+		return nil, nil
 	}
 	m := &storev1.GossipKeys{}
 	if err := proto.Unmarshal(value, m); err != nil {
-		return nil, nil, fmt.Errorf("read the stored release keys: %w", err)
+		return nil, fmt.Errorf("read the stored release keys: %w", err)
 	}
 	ring, err := ringFrom(m)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read the stored release keys: %w", err)
+		return nil, fmt.Errorf("read the stored release keys: %w", err)
 	}
-	return &ring, value, nil
+	return &ring, nil
 }
 
 // SetReleaseKeys replaces the keys that [Store.ReleaseKeys] returned. It fails with [ErrConflict] if they have changed since.

@@ -429,8 +429,12 @@ type RestorePlan struct {
 	// The names of the first nodes that would be registered again, and the number of all.
 	Returning      []string `protobuf:"bytes,6,rep,name=returning,proto3" json:"returning,omitempty"`
 	ReturningCount uint32   `protobuf:"varint,7,opt,name=returning_count,json=returningCount,proto3" json:"returning_count,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Unset: the control node is older than 0.3.0 and ignores the backup's contexts, revocations, tokens and audit trail.
+	Merge *RestoreMerge `protobuf:"bytes,8,opt,name=merge,proto3" json:"merge,omitempty"`
+	// What the restore cannot recover, and what to do about it.
+	Warnings      []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestorePlan) Reset() {
@@ -512,6 +516,107 @@ func (x *RestorePlan) GetReturningCount() uint32 {
 	return 0
 }
 
+func (x *RestorePlan) GetMerge() *RestoreMerge {
+	if x != nil {
+		return x.Merge
+	}
+	return nil
+}
+
+func (x *RestorePlan) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+// RestoreMerge counts the records that a restore would add to the cluster.
+type RestoreMerge struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Contexts uint32                 `protobuf:"varint,1,opt,name=contexts,proto3" json:"contexts,omitempty"`
+	// Revoked context names.
+	Revocations  uint32 `protobuf:"varint,2,opt,name=revocations,proto3" json:"revocations,omitempty"`
+	Tokens       uint32 `protobuf:"varint,3,opt,name=tokens,proto3" json:"tokens,omitempty"`
+	AuditEntries uint32 `protobuf:"varint,4,opt,name=audit_entries,json=auditEntries,proto3" json:"audit_entries,omitempty"`
+	// Nodes and tokens that only one of backup and cluster has revoked. They are revoked after the restore.
+	RevokedNodes  []string `protobuf:"bytes,5,rep,name=revoked_nodes,json=revokedNodes,proto3" json:"revoked_nodes,omitempty"`
+	RevokedTokens []string `protobuf:"bytes,6,rep,name=revoked_tokens,json=revokedTokens,proto3" json:"revoked_tokens,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreMerge) Reset() {
+	*x = RestoreMerge{}
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreMerge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreMerge) ProtoMessage() {}
+
+func (x *RestoreMerge) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreMerge.ProtoReflect.Descriptor instead.
+func (*RestoreMerge) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RestoreMerge) GetContexts() uint32 {
+	if x != nil {
+		return x.Contexts
+	}
+	return 0
+}
+
+func (x *RestoreMerge) GetRevocations() uint32 {
+	if x != nil {
+		return x.Revocations
+	}
+	return 0
+}
+
+func (x *RestoreMerge) GetTokens() uint32 {
+	if x != nil {
+		return x.Tokens
+	}
+	return 0
+}
+
+func (x *RestoreMerge) GetAuditEntries() uint32 {
+	if x != nil {
+		return x.AuditEntries
+	}
+	return 0
+}
+
+func (x *RestoreMerge) GetRevokedNodes() []string {
+	if x != nil {
+		return x.RevokedNodes
+	}
+	return nil
+}
+
+func (x *RestoreMerge) GetRevokedTokens() []string {
+	if x != nil {
+		return x.RevokedTokens
+	}
+	return nil
+}
+
 type RestoreResult struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -524,7 +629,7 @@ type RestoreResult struct {
 
 func (x *RestoreResult) Reset() {
 	*x = RestoreResult{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -536,7 +641,7 @@ func (x *RestoreResult) String() string {
 func (*RestoreResult) ProtoMessage() {}
 
 func (x *RestoreResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -549,7 +654,7 @@ func (x *RestoreResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResult.ProtoReflect.Descriptor instead.
 func (*RestoreResult) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RestoreResult) GetRevision() uint64 {
@@ -590,7 +695,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -602,7 +707,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -615,7 +720,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CreateTokenRequest) GetKind() TokenKind {
@@ -664,7 +769,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +781,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +794,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -714,7 +819,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -726,7 +831,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -739,7 +844,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 type ListTokensResponse struct {
@@ -751,7 +856,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +868,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +881,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenSummary {
@@ -809,7 +914,7 @@ type TokenSummary struct {
 
 func (x *TokenSummary) Reset() {
 	*x = TokenSummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -821,7 +926,7 @@ func (x *TokenSummary) String() string {
 func (*TokenSummary) ProtoMessage() {}
 
 func (x *TokenSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -834,7 +939,7 @@ func (x *TokenSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenSummary.ProtoReflect.Descriptor instead.
 func (*TokenSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TokenSummary) GetId() string {
@@ -916,7 +1021,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +1033,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +1046,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RevokeTokenRequest) GetId() string {
@@ -962,7 +1067,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1079,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1092,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RevokeTokenResponse) GetSummary() *TokenSummary {
@@ -1013,7 +1118,7 @@ type RevokeNodeRequest struct {
 
 func (x *RevokeNodeRequest) Reset() {
 	*x = RevokeNodeRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1130,7 @@ func (x *RevokeNodeRequest) String() string {
 func (*RevokeNodeRequest) ProtoMessage() {}
 
 func (x *RevokeNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1143,7 @@ func (x *RevokeNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeNodeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeNodeRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RevokeNodeRequest) GetName() string {
@@ -1058,7 +1163,7 @@ type RevokeNodeResponse struct {
 
 func (x *RevokeNodeResponse) Reset() {
 	*x = RevokeNodeResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1175,7 @@ func (x *RevokeNodeResponse) String() string {
 func (*RevokeNodeResponse) ProtoMessage() {}
 
 func (x *RevokeNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1188,7 @@ func (x *RevokeNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeNodeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeNodeResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RevokeNodeResponse) GetConnected() bool {
@@ -1109,7 +1214,7 @@ type CreateContextRequest struct {
 
 func (x *CreateContextRequest) Reset() {
 	*x = CreateContextRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1226,7 @@ func (x *CreateContextRequest) String() string {
 func (*CreateContextRequest) ProtoMessage() {}
 
 func (x *CreateContextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1239,7 @@ func (x *CreateContextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateContextRequest.ProtoReflect.Descriptor instead.
 func (*CreateContextRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CreateContextRequest) GetName() string {
@@ -1180,7 +1285,7 @@ type CreateContextResponse struct {
 
 func (x *CreateContextResponse) Reset() {
 	*x = CreateContextResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1192,7 +1297,7 @@ func (x *CreateContextResponse) String() string {
 func (*CreateContextResponse) ProtoMessage() {}
 
 func (x *CreateContextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1205,7 +1310,7 @@ func (x *CreateContextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateContextResponse.ProtoReflect.Descriptor instead.
 func (*CreateContextResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CreateContextResponse) GetCluster() string {
@@ -1251,7 +1356,7 @@ type ListContextsRequest struct {
 
 func (x *ListContextsRequest) Reset() {
 	*x = ListContextsRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1263,7 +1368,7 @@ func (x *ListContextsRequest) String() string {
 func (*ListContextsRequest) ProtoMessage() {}
 
 func (x *ListContextsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1276,20 +1381,22 @@ func (x *ListContextsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListContextsRequest.ProtoReflect.Descriptor instead.
 func (*ListContextsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{20}
 }
 
 type ListContextsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by name, the newest last.
-	Contexts      []*ContextSummary `protobuf:"bytes,1,rep,name=contexts,proto3" json:"contexts,omitempty"`
+	Contexts []*ContextSummary `protobuf:"bytes,1,rep,name=contexts,proto3" json:"contexts,omitempty"`
+	// Revoked names that have no entry in contexts, sorted.
+	RevokedNames  []string `protobuf:"bytes,2,rep,name=revoked_names,json=revokedNames,proto3" json:"revoked_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListContextsResponse) Reset() {
 	*x = ListContextsResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1408,7 @@ func (x *ListContextsResponse) String() string {
 func (*ListContextsResponse) ProtoMessage() {}
 
 func (x *ListContextsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,12 +1421,19 @@ func (x *ListContextsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListContextsResponse.ProtoReflect.Descriptor instead.
 func (*ListContextsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListContextsResponse) GetContexts() []*ContextSummary {
 	if x != nil {
 		return x.Contexts
+	}
+	return nil
+}
+
+func (x *ListContextsResponse) GetRevokedNames() []string {
+	if x != nil {
+		return x.RevokedNames
 	}
 	return nil
 }
@@ -1343,7 +1457,7 @@ type ContextSummary struct {
 
 func (x *ContextSummary) Reset() {
 	*x = ContextSummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1469,7 @@ func (x *ContextSummary) String() string {
 func (*ContextSummary) ProtoMessage() {}
 
 func (x *ContextSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1482,7 @@ func (x *ContextSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContextSummary.ProtoReflect.Descriptor instead.
 func (*ContextSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ContextSummary) GetName() string {
@@ -1436,7 +1550,7 @@ type RevokeContextRequest struct {
 
 func (x *RevokeContextRequest) Reset() {
 	*x = RevokeContextRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1562,7 @@ func (x *RevokeContextRequest) String() string {
 func (*RevokeContextRequest) ProtoMessage() {}
 
 func (x *RevokeContextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1575,7 @@ func (x *RevokeContextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeContextRequest.ProtoReflect.Descriptor instead.
 func (*RevokeContextRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RevokeContextRequest) GetName() string {
@@ -1474,14 +1588,16 @@ func (x *RevokeContextRequest) GetName() string {
 type RevokeContextResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The contexts that were revoked.
-	Revoked       []*ContextSummary `protobuf:"bytes,1,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	Revoked []*ContextSummary `protobuf:"bytes,1,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	// The cluster has no record of an unexpired context with this name. The name is revoked nevertheless.
+	Unknown       bool `protobuf:"varint,2,opt,name=unknown,proto3" json:"unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RevokeContextResponse) Reset() {
 	*x = RevokeContextResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1493,7 +1609,7 @@ func (x *RevokeContextResponse) String() string {
 func (*RevokeContextResponse) ProtoMessage() {}
 
 func (x *RevokeContextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1506,7 +1622,7 @@ func (x *RevokeContextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeContextResponse.ProtoReflect.Descriptor instead.
 func (*RevokeContextResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RevokeContextResponse) GetRevoked() []*ContextSummary {
@@ -1514,6 +1630,13 @@ func (x *RevokeContextResponse) GetRevoked() []*ContextSummary {
 		return x.Revoked
 	}
 	return nil
+}
+
+func (x *RevokeContextResponse) GetUnknown() bool {
+	if x != nil {
+		return x.Unknown
+	}
+	return false
 }
 
 type ListAuditRequest struct {
@@ -1524,7 +1647,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1659,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1672,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{25}
 }
 
 type ListAuditResponse struct {
@@ -1564,7 +1687,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1699,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1712,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListAuditResponse) GetAnchorSequence() uint64 {
@@ -1637,7 +1760,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1772,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1785,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AuditEntry) GetSequence() uint64 {
@@ -1743,7 +1866,7 @@ type RotateAuthorityRequest struct {
 
 func (x *RotateAuthorityRequest) Reset() {
 	*x = RotateAuthorityRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1878,7 @@ func (x *RotateAuthorityRequest) String() string {
 func (*RotateAuthorityRequest) ProtoMessage() {}
 
 func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1891,7 @@ func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RotateAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{28}
 }
 
 type RotateAuthorityResponse struct {
@@ -1780,7 +1903,7 @@ type RotateAuthorityResponse struct {
 
 func (x *RotateAuthorityResponse) Reset() {
 	*x = RotateAuthorityResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +1915,7 @@ func (x *RotateAuthorityResponse) String() string {
 func (*RotateAuthorityResponse) ProtoMessage() {}
 
 func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +1928,7 @@ func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RotateAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RotateAuthorityResponse) GetAuthority() *AuthoritySummary {
@@ -1823,7 +1946,7 @@ type FinishRotationRequest struct {
 
 func (x *FinishRotationRequest) Reset() {
 	*x = FinishRotationRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1958,7 @@ func (x *FinishRotationRequest) String() string {
 func (*FinishRotationRequest) ProtoMessage() {}
 
 func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +1971,7 @@ func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationRequest.ProtoReflect.Descriptor instead.
 func (*FinishRotationRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{30}
 }
 
 type FinishRotationResponse struct {
@@ -1860,7 +1983,7 @@ type FinishRotationResponse struct {
 
 func (x *FinishRotationResponse) Reset() {
 	*x = FinishRotationResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +1995,7 @@ func (x *FinishRotationResponse) String() string {
 func (*FinishRotationResponse) ProtoMessage() {}
 
 func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +2008,7 @@ func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationResponse.ProtoReflect.Descriptor instead.
 func (*FinishRotationResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FinishRotationResponse) GetAuthority() *AuthoritySummary {
@@ -1903,7 +2026,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2038,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2051,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{32}
 }
 
 type GetAuthorityResponse struct {
@@ -1940,7 +2063,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2075,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2088,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetAuthorityResponse) GetAuthority() *AuthoritySummary {
@@ -1992,7 +2115,7 @@ type AuthoritySummary struct {
 
 func (x *AuthoritySummary) Reset() {
 	*x = AuthoritySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2127,7 @@ func (x *AuthoritySummary) String() string {
 func (*AuthoritySummary) ProtoMessage() {}
 
 func (x *AuthoritySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2140,7 @@ func (x *AuthoritySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthoritySummary.ProtoReflect.Descriptor instead.
 func (*AuthoritySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *AuthoritySummary) GetSha256() string {
@@ -2063,7 +2186,7 @@ type RotateGossipKeyRequest struct {
 
 func (x *RotateGossipKeyRequest) Reset() {
 	*x = RotateGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2198,7 @@ func (x *RotateGossipKeyRequest) String() string {
 func (*RotateGossipKeyRequest) ProtoMessage() {}
 
 func (x *RotateGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2211,7 @@ func (x *RotateGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{35}
 }
 
 type RotateGossipKeyResponse struct {
@@ -2102,7 +2225,7 @@ type RotateGossipKeyResponse struct {
 
 func (x *RotateGossipKeyResponse) Reset() {
 	*x = RotateGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2114,7 +2237,7 @@ func (x *RotateGossipKeyResponse) String() string {
 func (*RotateGossipKeyResponse) ProtoMessage() {}
 
 func (x *RotateGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2127,7 +2250,7 @@ func (x *RotateGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RotateGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2152,7 +2275,7 @@ type CancelGossipKeyRequest struct {
 
 func (x *CancelGossipKeyRequest) Reset() {
 	*x = CancelGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +2287,7 @@ func (x *CancelGossipKeyRequest) String() string {
 func (*CancelGossipKeyRequest) ProtoMessage() {}
 
 func (x *CancelGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +2300,7 @@ func (x *CancelGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{37}
 }
 
 type CancelGossipKeyResponse struct {
@@ -2189,7 +2312,7 @@ type CancelGossipKeyResponse struct {
 
 func (x *CancelGossipKeyResponse) Reset() {
 	*x = CancelGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2324,7 @@ func (x *CancelGossipKeyResponse) String() string {
 func (*CancelGossipKeyResponse) ProtoMessage() {}
 
 func (x *CancelGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2337,7 @@ func (x *CancelGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CancelGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2232,7 +2355,7 @@ type GetGossipKeyRequest struct {
 
 func (x *GetGossipKeyRequest) Reset() {
 	*x = GetGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2244,7 +2367,7 @@ func (x *GetGossipKeyRequest) String() string {
 func (*GetGossipKeyRequest) ProtoMessage() {}
 
 func (x *GetGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2257,7 +2380,7 @@ func (x *GetGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{39}
 }
 
 type GetGossipKeyResponse struct {
@@ -2269,7 +2392,7 @@ type GetGossipKeyResponse struct {
 
 func (x *GetGossipKeyResponse) Reset() {
 	*x = GetGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2404,7 @@ func (x *GetGossipKeyResponse) String() string {
 func (*GetGossipKeyResponse) ProtoMessage() {}
 
 func (x *GetGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2417,7 @@ func (x *GetGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2327,7 +2450,7 @@ type GossipKeySummary struct {
 
 func (x *GossipKeySummary) Reset() {
 	*x = GossipKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2462,7 @@ func (x *GossipKeySummary) String() string {
 func (*GossipKeySummary) ProtoMessage() {}
 
 func (x *GossipKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2475,7 @@ func (x *GossipKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipKeySummary.ProtoReflect.Descriptor instead.
 func (*GossipKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GossipKeySummary) GetKey() string {
@@ -2419,7 +2542,7 @@ type RotateReleaseKeyRequest struct {
 
 func (x *RotateReleaseKeyRequest) Reset() {
 	*x = RotateReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2554,7 @@ func (x *RotateReleaseKeyRequest) String() string {
 func (*RotateReleaseKeyRequest) ProtoMessage() {}
 
 func (x *RotateReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2567,7 @@ func (x *RotateReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{42}
 }
 
 type RotateReleaseKeyResponse struct {
@@ -2458,7 +2581,7 @@ type RotateReleaseKeyResponse struct {
 
 func (x *RotateReleaseKeyResponse) Reset() {
 	*x = RotateReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2593,7 @@ func (x *RotateReleaseKeyResponse) String() string {
 func (*RotateReleaseKeyResponse) ProtoMessage() {}
 
 func (x *RotateReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2606,7 @@ func (x *RotateReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RotateReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2508,7 +2631,7 @@ type CancelReleaseKeyRequest struct {
 
 func (x *CancelReleaseKeyRequest) Reset() {
 	*x = CancelReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +2643,7 @@ func (x *CancelReleaseKeyRequest) String() string {
 func (*CancelReleaseKeyRequest) ProtoMessage() {}
 
 func (x *CancelReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +2656,7 @@ func (x *CancelReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{44}
 }
 
 type CancelReleaseKeyResponse struct {
@@ -2545,7 +2668,7 @@ type CancelReleaseKeyResponse struct {
 
 func (x *CancelReleaseKeyResponse) Reset() {
 	*x = CancelReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2557,7 +2680,7 @@ func (x *CancelReleaseKeyResponse) String() string {
 func (*CancelReleaseKeyResponse) ProtoMessage() {}
 
 func (x *CancelReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2570,7 +2693,7 @@ func (x *CancelReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CancelReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2588,7 +2711,7 @@ type GetReleaseKeyRequest struct {
 
 func (x *GetReleaseKeyRequest) Reset() {
 	*x = GetReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2600,7 +2723,7 @@ func (x *GetReleaseKeyRequest) String() string {
 func (*GetReleaseKeyRequest) ProtoMessage() {}
 
 func (x *GetReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2613,7 +2736,7 @@ func (x *GetReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{46}
 }
 
 type GetReleaseKeyResponse struct {
@@ -2625,7 +2748,7 @@ type GetReleaseKeyResponse struct {
 
 func (x *GetReleaseKeyResponse) Reset() {
 	*x = GetReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2637,7 +2760,7 @@ func (x *GetReleaseKeyResponse) String() string {
 func (*GetReleaseKeyResponse) ProtoMessage() {}
 
 func (x *GetReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2650,7 +2773,7 @@ func (x *GetReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2684,7 +2807,7 @@ type ReleaseKeySummary struct {
 
 func (x *ReleaseKeySummary) Reset() {
 	*x = ReleaseKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2819,7 @@ func (x *ReleaseKeySummary) String() string {
 func (*ReleaseKeySummary) ProtoMessage() {}
 
 func (x *ReleaseKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2832,7 @@ func (x *ReleaseKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeySummary.ProtoReflect.Descriptor instead.
 func (*ReleaseKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReleaseKeySummary) GetKey() string {
@@ -2776,7 +2899,7 @@ type RotateSealKeyRequest struct {
 
 func (x *RotateSealKeyRequest) Reset() {
 	*x = RotateSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2911,7 @@ func (x *RotateSealKeyRequest) String() string {
 func (*RotateSealKeyRequest) ProtoMessage() {}
 
 func (x *RotateSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2924,7 @@ func (x *RotateSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{49}
 }
 
 type RotateSealKeyResponse struct {
@@ -2815,7 +2938,7 @@ type RotateSealKeyResponse struct {
 
 func (x *RotateSealKeyResponse) Reset() {
 	*x = RotateSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +2950,7 @@ func (x *RotateSealKeyResponse) String() string {
 func (*RotateSealKeyResponse) ProtoMessage() {}
 
 func (x *RotateSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +2963,7 @@ func (x *RotateSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RotateSealKeyResponse) GetKey() *SealKeySummary {
@@ -2865,7 +2988,7 @@ type CancelSealKeyRequest struct {
 
 func (x *CancelSealKeyRequest) Reset() {
 	*x = CancelSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +3000,7 @@ func (x *CancelSealKeyRequest) String() string {
 func (*CancelSealKeyRequest) ProtoMessage() {}
 
 func (x *CancelSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +3013,7 @@ func (x *CancelSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{51}
 }
 
 type CancelSealKeyResponse struct {
@@ -2902,7 +3025,7 @@ type CancelSealKeyResponse struct {
 
 func (x *CancelSealKeyResponse) Reset() {
 	*x = CancelSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2914,7 +3037,7 @@ func (x *CancelSealKeyResponse) String() string {
 func (*CancelSealKeyResponse) ProtoMessage() {}
 
 func (x *CancelSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2927,7 +3050,7 @@ func (x *CancelSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CancelSealKeyResponse) GetKey() *SealKeySummary {
@@ -2945,7 +3068,7 @@ type GetSealKeyRequest struct {
 
 func (x *GetSealKeyRequest) Reset() {
 	*x = GetSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2957,7 +3080,7 @@ func (x *GetSealKeyRequest) String() string {
 func (*GetSealKeyRequest) ProtoMessage() {}
 
 func (x *GetSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2970,7 +3093,7 @@ func (x *GetSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{53}
 }
 
 type GetSealKeyResponse struct {
@@ -2982,7 +3105,7 @@ type GetSealKeyResponse struct {
 
 func (x *GetSealKeyResponse) Reset() {
 	*x = GetSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2994,7 +3117,7 @@ func (x *GetSealKeyResponse) String() string {
 func (*GetSealKeyResponse) ProtoMessage() {}
 
 func (x *GetSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3007,7 +3130,7 @@ func (x *GetSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetSealKeyResponse) GetKey() *SealKeySummary {
@@ -3039,7 +3162,7 @@ type SealKeySummary struct {
 
 func (x *SealKeySummary) Reset() {
 	*x = SealKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3051,7 +3174,7 @@ func (x *SealKeySummary) String() string {
 func (*SealKeySummary) ProtoMessage() {}
 
 func (x *SealKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3064,7 +3187,7 @@ func (x *SealKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealKeySummary.ProtoReflect.Descriptor instead.
 func (*SealKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SealKeySummary) GetKey() string {
@@ -3129,7 +3252,7 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x0fRestoreResponse\x126\n" +
 	"\x04plan\x18\x01 \x01(\v2 .pyserve.operator.v1.RestorePlanH\x00R\x04plan\x12<\n" +
 	"\x06result\x18\x02 \x01(\v2\".pyserve.operator.v1.RestoreResultH\x00R\x06resultB\t\n" +
-	"\amessage\"\x8c\x02\n" +
+	"\amessage\"\xe1\x02\n" +
 	"\vRestorePlan\x124\n" +
 	"\acreated\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x16\n" +
@@ -3137,7 +3260,16 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x0factive_revision\x18\x04 \x01(\x04R\x0eactiveRevision\x12#\n" +
 	"\ractive_digest\x18\x05 \x01(\tR\factiveDigest\x12\x1c\n" +
 	"\treturning\x18\x06 \x03(\tR\treturning\x12'\n" +
-	"\x0freturning_count\x18\a \x01(\rR\x0ereturningCount\"Y\n" +
+	"\x0freturning_count\x18\a \x01(\rR\x0ereturningCount\x127\n" +
+	"\x05merge\x18\b \x01(\v2!.pyserve.operator.v1.RestoreMergeR\x05merge\x12\x1a\n" +
+	"\bwarnings\x18\t \x03(\tR\bwarnings\"\xd5\x01\n" +
+	"\fRestoreMerge\x12\x1a\n" +
+	"\bcontexts\x18\x01 \x01(\rR\bcontexts\x12 \n" +
+	"\vrevocations\x18\x02 \x01(\rR\vrevocations\x12\x16\n" +
+	"\x06tokens\x18\x03 \x01(\rR\x06tokens\x12#\n" +
+	"\raudit_entries\x18\x04 \x01(\rR\fauditEntries\x12#\n" +
+	"\rrevoked_nodes\x18\x05 \x03(\tR\frevokedNodes\x12%\n" +
+	"\x0erevoked_tokens\x18\x06 \x03(\tR\rrevokedTokens\"Y\n" +
 	"\rRestoreResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
@@ -3185,9 +3317,10 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\vcertificate\x18\x03 \x01(\fR\vcertificate\x12'\n" +
 	"\x0fca_certificates\x18\x04 \x03(\fR\x0ecaCertificates\x124\n" +
 	"\aexpires\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\x15\n" +
-	"\x13ListContextsRequest\"W\n" +
+	"\x13ListContextsRequest\"|\n" +
 	"\x14ListContextsResponse\x12?\n" +
-	"\bcontexts\x18\x01 \x03(\v2#.pyserve.operator.v1.ContextSummaryR\bcontexts\"\x9c\x02\n" +
+	"\bcontexts\x18\x01 \x03(\v2#.pyserve.operator.v1.ContextSummaryR\bcontexts\x12#\n" +
+	"\rrevoked_names\x18\x02 \x03(\tR\frevokedNames\"\x9c\x02\n" +
 	"\x0eContextSummary\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x122\n" +
@@ -3198,9 +3331,10 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x12ends_with_rotation\x18P \x01(\bR\x10endsWithRotation\x12\x18\n" +
 	"\arefused\x18Q \x01(\bR\arefused\"*\n" +
 	"\x14RevokeContextRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"V\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"p\n" +
 	"\x15RevokeContextResponse\x12=\n" +
-	"\arevoked\x18\x01 \x03(\v2#.pyserve.operator.v1.ContextSummaryR\arevoked\"\x12\n" +
+	"\arevoked\x18\x01 \x03(\v2#.pyserve.operator.v1.ContextSummaryR\arevoked\x12\x18\n" +
+	"\aunknown\x18\x02 \x01(\bR\aunknown\"\x12\n" +
 	"\x10ListAuditRequest\"\x98\x01\n" +
 	"\x11ListAuditResponse\x12'\n" +
 	"\x0fanchor_sequence\x18\x01 \x01(\x04R\x0eanchorSequence\x12\x1f\n" +
@@ -3338,7 +3472,7 @@ func file_pyserve_operator_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_pyserve_operator_v1_access_proto_goTypes = []any{
 	(TokenKind)(0),                   // 0: pyserve.operator.v1.TokenKind
 	(*BackupRequest)(nil),            // 1: pyserve.operator.v1.BackupRequest
@@ -3348,144 +3482,146 @@ var file_pyserve_operator_v1_access_proto_goTypes = []any{
 	(*RestoreConfirmation)(nil),      // 5: pyserve.operator.v1.RestoreConfirmation
 	(*RestoreResponse)(nil),          // 6: pyserve.operator.v1.RestoreResponse
 	(*RestorePlan)(nil),              // 7: pyserve.operator.v1.RestorePlan
-	(*RestoreResult)(nil),            // 8: pyserve.operator.v1.RestoreResult
-	(*CreateTokenRequest)(nil),       // 9: pyserve.operator.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),      // 10: pyserve.operator.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),        // 11: pyserve.operator.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),       // 12: pyserve.operator.v1.ListTokensResponse
-	(*TokenSummary)(nil),             // 13: pyserve.operator.v1.TokenSummary
-	(*RevokeTokenRequest)(nil),       // 14: pyserve.operator.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),      // 15: pyserve.operator.v1.RevokeTokenResponse
-	(*RevokeNodeRequest)(nil),        // 16: pyserve.operator.v1.RevokeNodeRequest
-	(*RevokeNodeResponse)(nil),       // 17: pyserve.operator.v1.RevokeNodeResponse
-	(*CreateContextRequest)(nil),     // 18: pyserve.operator.v1.CreateContextRequest
-	(*CreateContextResponse)(nil),    // 19: pyserve.operator.v1.CreateContextResponse
-	(*ListContextsRequest)(nil),      // 20: pyserve.operator.v1.ListContextsRequest
-	(*ListContextsResponse)(nil),     // 21: pyserve.operator.v1.ListContextsResponse
-	(*ContextSummary)(nil),           // 22: pyserve.operator.v1.ContextSummary
-	(*RevokeContextRequest)(nil),     // 23: pyserve.operator.v1.RevokeContextRequest
-	(*RevokeContextResponse)(nil),    // 24: pyserve.operator.v1.RevokeContextResponse
-	(*ListAuditRequest)(nil),         // 25: pyserve.operator.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),        // 26: pyserve.operator.v1.ListAuditResponse
-	(*AuditEntry)(nil),               // 27: pyserve.operator.v1.AuditEntry
-	(*RotateAuthorityRequest)(nil),   // 28: pyserve.operator.v1.RotateAuthorityRequest
-	(*RotateAuthorityResponse)(nil),  // 29: pyserve.operator.v1.RotateAuthorityResponse
-	(*FinishRotationRequest)(nil),    // 30: pyserve.operator.v1.FinishRotationRequest
-	(*FinishRotationResponse)(nil),   // 31: pyserve.operator.v1.FinishRotationResponse
-	(*GetAuthorityRequest)(nil),      // 32: pyserve.operator.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),     // 33: pyserve.operator.v1.GetAuthorityResponse
-	(*AuthoritySummary)(nil),         // 34: pyserve.operator.v1.AuthoritySummary
-	(*RotateGossipKeyRequest)(nil),   // 35: pyserve.operator.v1.RotateGossipKeyRequest
-	(*RotateGossipKeyResponse)(nil),  // 36: pyserve.operator.v1.RotateGossipKeyResponse
-	(*CancelGossipKeyRequest)(nil),   // 37: pyserve.operator.v1.CancelGossipKeyRequest
-	(*CancelGossipKeyResponse)(nil),  // 38: pyserve.operator.v1.CancelGossipKeyResponse
-	(*GetGossipKeyRequest)(nil),      // 39: pyserve.operator.v1.GetGossipKeyRequest
-	(*GetGossipKeyResponse)(nil),     // 40: pyserve.operator.v1.GetGossipKeyResponse
-	(*GossipKeySummary)(nil),         // 41: pyserve.operator.v1.GossipKeySummary
-	(*RotateReleaseKeyRequest)(nil),  // 42: pyserve.operator.v1.RotateReleaseKeyRequest
-	(*RotateReleaseKeyResponse)(nil), // 43: pyserve.operator.v1.RotateReleaseKeyResponse
-	(*CancelReleaseKeyRequest)(nil),  // 44: pyserve.operator.v1.CancelReleaseKeyRequest
-	(*CancelReleaseKeyResponse)(nil), // 45: pyserve.operator.v1.CancelReleaseKeyResponse
-	(*GetReleaseKeyRequest)(nil),     // 46: pyserve.operator.v1.GetReleaseKeyRequest
-	(*GetReleaseKeyResponse)(nil),    // 47: pyserve.operator.v1.GetReleaseKeyResponse
-	(*ReleaseKeySummary)(nil),        // 48: pyserve.operator.v1.ReleaseKeySummary
-	(*RotateSealKeyRequest)(nil),     // 49: pyserve.operator.v1.RotateSealKeyRequest
-	(*RotateSealKeyResponse)(nil),    // 50: pyserve.operator.v1.RotateSealKeyResponse
-	(*CancelSealKeyRequest)(nil),     // 51: pyserve.operator.v1.CancelSealKeyRequest
-	(*CancelSealKeyResponse)(nil),    // 52: pyserve.operator.v1.CancelSealKeyResponse
-	(*GetSealKeyRequest)(nil),        // 53: pyserve.operator.v1.GetSealKeyRequest
-	(*GetSealKeyResponse)(nil),       // 54: pyserve.operator.v1.GetSealKeyResponse
-	(*SealKeySummary)(nil),           // 55: pyserve.operator.v1.SealKeySummary
-	(*timestamppb.Timestamp)(nil),    // 56: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),      // 57: google.protobuf.Duration
+	(*RestoreMerge)(nil),             // 8: pyserve.operator.v1.RestoreMerge
+	(*RestoreResult)(nil),            // 9: pyserve.operator.v1.RestoreResult
+	(*CreateTokenRequest)(nil),       // 10: pyserve.operator.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),      // 11: pyserve.operator.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),        // 12: pyserve.operator.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),       // 13: pyserve.operator.v1.ListTokensResponse
+	(*TokenSummary)(nil),             // 14: pyserve.operator.v1.TokenSummary
+	(*RevokeTokenRequest)(nil),       // 15: pyserve.operator.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),      // 16: pyserve.operator.v1.RevokeTokenResponse
+	(*RevokeNodeRequest)(nil),        // 17: pyserve.operator.v1.RevokeNodeRequest
+	(*RevokeNodeResponse)(nil),       // 18: pyserve.operator.v1.RevokeNodeResponse
+	(*CreateContextRequest)(nil),     // 19: pyserve.operator.v1.CreateContextRequest
+	(*CreateContextResponse)(nil),    // 20: pyserve.operator.v1.CreateContextResponse
+	(*ListContextsRequest)(nil),      // 21: pyserve.operator.v1.ListContextsRequest
+	(*ListContextsResponse)(nil),     // 22: pyserve.operator.v1.ListContextsResponse
+	(*ContextSummary)(nil),           // 23: pyserve.operator.v1.ContextSummary
+	(*RevokeContextRequest)(nil),     // 24: pyserve.operator.v1.RevokeContextRequest
+	(*RevokeContextResponse)(nil),    // 25: pyserve.operator.v1.RevokeContextResponse
+	(*ListAuditRequest)(nil),         // 26: pyserve.operator.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),        // 27: pyserve.operator.v1.ListAuditResponse
+	(*AuditEntry)(nil),               // 28: pyserve.operator.v1.AuditEntry
+	(*RotateAuthorityRequest)(nil),   // 29: pyserve.operator.v1.RotateAuthorityRequest
+	(*RotateAuthorityResponse)(nil),  // 30: pyserve.operator.v1.RotateAuthorityResponse
+	(*FinishRotationRequest)(nil),    // 31: pyserve.operator.v1.FinishRotationRequest
+	(*FinishRotationResponse)(nil),   // 32: pyserve.operator.v1.FinishRotationResponse
+	(*GetAuthorityRequest)(nil),      // 33: pyserve.operator.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),     // 34: pyserve.operator.v1.GetAuthorityResponse
+	(*AuthoritySummary)(nil),         // 35: pyserve.operator.v1.AuthoritySummary
+	(*RotateGossipKeyRequest)(nil),   // 36: pyserve.operator.v1.RotateGossipKeyRequest
+	(*RotateGossipKeyResponse)(nil),  // 37: pyserve.operator.v1.RotateGossipKeyResponse
+	(*CancelGossipKeyRequest)(nil),   // 38: pyserve.operator.v1.CancelGossipKeyRequest
+	(*CancelGossipKeyResponse)(nil),  // 39: pyserve.operator.v1.CancelGossipKeyResponse
+	(*GetGossipKeyRequest)(nil),      // 40: pyserve.operator.v1.GetGossipKeyRequest
+	(*GetGossipKeyResponse)(nil),     // 41: pyserve.operator.v1.GetGossipKeyResponse
+	(*GossipKeySummary)(nil),         // 42: pyserve.operator.v1.GossipKeySummary
+	(*RotateReleaseKeyRequest)(nil),  // 43: pyserve.operator.v1.RotateReleaseKeyRequest
+	(*RotateReleaseKeyResponse)(nil), // 44: pyserve.operator.v1.RotateReleaseKeyResponse
+	(*CancelReleaseKeyRequest)(nil),  // 45: pyserve.operator.v1.CancelReleaseKeyRequest
+	(*CancelReleaseKeyResponse)(nil), // 46: pyserve.operator.v1.CancelReleaseKeyResponse
+	(*GetReleaseKeyRequest)(nil),     // 47: pyserve.operator.v1.GetReleaseKeyRequest
+	(*GetReleaseKeyResponse)(nil),    // 48: pyserve.operator.v1.GetReleaseKeyResponse
+	(*ReleaseKeySummary)(nil),        // 49: pyserve.operator.v1.ReleaseKeySummary
+	(*RotateSealKeyRequest)(nil),     // 50: pyserve.operator.v1.RotateSealKeyRequest
+	(*RotateSealKeyResponse)(nil),    // 51: pyserve.operator.v1.RotateSealKeyResponse
+	(*CancelSealKeyRequest)(nil),     // 52: pyserve.operator.v1.CancelSealKeyRequest
+	(*CancelSealKeyResponse)(nil),    // 53: pyserve.operator.v1.CancelSealKeyResponse
+	(*GetSealKeyRequest)(nil),        // 54: pyserve.operator.v1.GetSealKeyRequest
+	(*GetSealKeyResponse)(nil),       // 55: pyserve.operator.v1.GetSealKeyResponse
+	(*SealKeySummary)(nil),           // 56: pyserve.operator.v1.SealKeySummary
+	(*timestamppb.Timestamp)(nil),    // 57: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),      // 58: google.protobuf.Duration
 }
 var file_pyserve_operator_v1_access_proto_depIdxs = []int32{
 	4,  // 0: pyserve.operator.v1.RestoreRequest.part:type_name -> pyserve.operator.v1.RestorePart
 	5,  // 1: pyserve.operator.v1.RestoreRequest.confirmation:type_name -> pyserve.operator.v1.RestoreConfirmation
 	7,  // 2: pyserve.operator.v1.RestoreResponse.plan:type_name -> pyserve.operator.v1.RestorePlan
-	8,  // 3: pyserve.operator.v1.RestoreResponse.result:type_name -> pyserve.operator.v1.RestoreResult
-	56, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
-	0,  // 5: pyserve.operator.v1.CreateTokenRequest.kind:type_name -> pyserve.operator.v1.TokenKind
-	57, // 6: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	13, // 7: pyserve.operator.v1.CreateTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
-	13, // 8: pyserve.operator.v1.ListTokensResponse.tokens:type_name -> pyserve.operator.v1.TokenSummary
-	0,  // 9: pyserve.operator.v1.TokenSummary.kind:type_name -> pyserve.operator.v1.TokenKind
-	56, // 10: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
-	56, // 11: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
-	13, // 12: pyserve.operator.v1.RevokeTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
-	57, // 13: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
-	56, // 14: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
-	22, // 15: pyserve.operator.v1.ListContextsResponse.contexts:type_name -> pyserve.operator.v1.ContextSummary
-	56, // 16: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
-	56, // 17: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
-	22, // 18: pyserve.operator.v1.RevokeContextResponse.revoked:type_name -> pyserve.operator.v1.ContextSummary
-	27, // 19: pyserve.operator.v1.ListAuditResponse.entries:type_name -> pyserve.operator.v1.AuditEntry
-	56, // 20: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	34, // 21: pyserve.operator.v1.RotateAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	34, // 22: pyserve.operator.v1.FinishRotationResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	34, // 23: pyserve.operator.v1.GetAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	56, // 24: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
-	41, // 25: pyserve.operator.v1.RotateGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	41, // 26: pyserve.operator.v1.CancelGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	41, // 27: pyserve.operator.v1.GetGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	56, // 28: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
-	48, // 29: pyserve.operator.v1.RotateReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	48, // 30: pyserve.operator.v1.CancelReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	48, // 31: pyserve.operator.v1.GetReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	56, // 32: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
-	55, // 33: pyserve.operator.v1.RotateSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	55, // 34: pyserve.operator.v1.CancelSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	55, // 35: pyserve.operator.v1.GetSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	56, // 36: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
-	9,  // 37: pyserve.operator.v1.Access.CreateToken:input_type -> pyserve.operator.v1.CreateTokenRequest
-	11, // 38: pyserve.operator.v1.Access.ListTokens:input_type -> pyserve.operator.v1.ListTokensRequest
-	14, // 39: pyserve.operator.v1.Access.RevokeToken:input_type -> pyserve.operator.v1.RevokeTokenRequest
-	16, // 40: pyserve.operator.v1.Access.RevokeNode:input_type -> pyserve.operator.v1.RevokeNodeRequest
-	18, // 41: pyserve.operator.v1.Access.CreateContext:input_type -> pyserve.operator.v1.CreateContextRequest
-	20, // 42: pyserve.operator.v1.Access.ListContexts:input_type -> pyserve.operator.v1.ListContextsRequest
-	23, // 43: pyserve.operator.v1.Access.RevokeContext:input_type -> pyserve.operator.v1.RevokeContextRequest
-	28, // 44: pyserve.operator.v1.Access.RotateAuthority:input_type -> pyserve.operator.v1.RotateAuthorityRequest
-	30, // 45: pyserve.operator.v1.Access.FinishRotation:input_type -> pyserve.operator.v1.FinishRotationRequest
-	35, // 46: pyserve.operator.v1.Access.RotateGossipKey:input_type -> pyserve.operator.v1.RotateGossipKeyRequest
-	37, // 47: pyserve.operator.v1.Access.CancelGossipKey:input_type -> pyserve.operator.v1.CancelGossipKeyRequest
-	39, // 48: pyserve.operator.v1.Access.GetGossipKey:input_type -> pyserve.operator.v1.GetGossipKeyRequest
-	49, // 49: pyserve.operator.v1.Access.RotateSealKey:input_type -> pyserve.operator.v1.RotateSealKeyRequest
-	51, // 50: pyserve.operator.v1.Access.CancelSealKey:input_type -> pyserve.operator.v1.CancelSealKeyRequest
-	53, // 51: pyserve.operator.v1.Access.GetSealKey:input_type -> pyserve.operator.v1.GetSealKeyRequest
-	42, // 52: pyserve.operator.v1.Access.RotateReleaseKey:input_type -> pyserve.operator.v1.RotateReleaseKeyRequest
-	44, // 53: pyserve.operator.v1.Access.CancelReleaseKey:input_type -> pyserve.operator.v1.CancelReleaseKeyRequest
-	46, // 54: pyserve.operator.v1.Access.GetReleaseKey:input_type -> pyserve.operator.v1.GetReleaseKeyRequest
-	32, // 55: pyserve.operator.v1.Access.GetAuthority:input_type -> pyserve.operator.v1.GetAuthorityRequest
-	25, // 56: pyserve.operator.v1.Access.ListAudit:input_type -> pyserve.operator.v1.ListAuditRequest
-	1,  // 57: pyserve.operator.v1.Access.Backup:input_type -> pyserve.operator.v1.BackupRequest
-	3,  // 58: pyserve.operator.v1.Access.Restore:input_type -> pyserve.operator.v1.RestoreRequest
-	10, // 59: pyserve.operator.v1.Access.CreateToken:output_type -> pyserve.operator.v1.CreateTokenResponse
-	12, // 60: pyserve.operator.v1.Access.ListTokens:output_type -> pyserve.operator.v1.ListTokensResponse
-	15, // 61: pyserve.operator.v1.Access.RevokeToken:output_type -> pyserve.operator.v1.RevokeTokenResponse
-	17, // 62: pyserve.operator.v1.Access.RevokeNode:output_type -> pyserve.operator.v1.RevokeNodeResponse
-	19, // 63: pyserve.operator.v1.Access.CreateContext:output_type -> pyserve.operator.v1.CreateContextResponse
-	21, // 64: pyserve.operator.v1.Access.ListContexts:output_type -> pyserve.operator.v1.ListContextsResponse
-	24, // 65: pyserve.operator.v1.Access.RevokeContext:output_type -> pyserve.operator.v1.RevokeContextResponse
-	29, // 66: pyserve.operator.v1.Access.RotateAuthority:output_type -> pyserve.operator.v1.RotateAuthorityResponse
-	31, // 67: pyserve.operator.v1.Access.FinishRotation:output_type -> pyserve.operator.v1.FinishRotationResponse
-	36, // 68: pyserve.operator.v1.Access.RotateGossipKey:output_type -> pyserve.operator.v1.RotateGossipKeyResponse
-	38, // 69: pyserve.operator.v1.Access.CancelGossipKey:output_type -> pyserve.operator.v1.CancelGossipKeyResponse
-	40, // 70: pyserve.operator.v1.Access.GetGossipKey:output_type -> pyserve.operator.v1.GetGossipKeyResponse
-	50, // 71: pyserve.operator.v1.Access.RotateSealKey:output_type -> pyserve.operator.v1.RotateSealKeyResponse
-	52, // 72: pyserve.operator.v1.Access.CancelSealKey:output_type -> pyserve.operator.v1.CancelSealKeyResponse
-	54, // 73: pyserve.operator.v1.Access.GetSealKey:output_type -> pyserve.operator.v1.GetSealKeyResponse
-	43, // 74: pyserve.operator.v1.Access.RotateReleaseKey:output_type -> pyserve.operator.v1.RotateReleaseKeyResponse
-	45, // 75: pyserve.operator.v1.Access.CancelReleaseKey:output_type -> pyserve.operator.v1.CancelReleaseKeyResponse
-	47, // 76: pyserve.operator.v1.Access.GetReleaseKey:output_type -> pyserve.operator.v1.GetReleaseKeyResponse
-	33, // 77: pyserve.operator.v1.Access.GetAuthority:output_type -> pyserve.operator.v1.GetAuthorityResponse
-	26, // 78: pyserve.operator.v1.Access.ListAudit:output_type -> pyserve.operator.v1.ListAuditResponse
-	2,  // 79: pyserve.operator.v1.Access.Backup:output_type -> pyserve.operator.v1.BackupResponse
-	6,  // 80: pyserve.operator.v1.Access.Restore:output_type -> pyserve.operator.v1.RestoreResponse
-	59, // [59:81] is the sub-list for method output_type
-	37, // [37:59] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	9,  // 3: pyserve.operator.v1.RestoreResponse.result:type_name -> pyserve.operator.v1.RestoreResult
+	57, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
+	8,  // 5: pyserve.operator.v1.RestorePlan.merge:type_name -> pyserve.operator.v1.RestoreMerge
+	0,  // 6: pyserve.operator.v1.CreateTokenRequest.kind:type_name -> pyserve.operator.v1.TokenKind
+	58, // 7: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	14, // 8: pyserve.operator.v1.CreateTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
+	14, // 9: pyserve.operator.v1.ListTokensResponse.tokens:type_name -> pyserve.operator.v1.TokenSummary
+	0,  // 10: pyserve.operator.v1.TokenSummary.kind:type_name -> pyserve.operator.v1.TokenKind
+	57, // 11: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
+	57, // 12: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
+	14, // 13: pyserve.operator.v1.RevokeTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
+	58, // 14: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
+	57, // 15: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
+	23, // 16: pyserve.operator.v1.ListContextsResponse.contexts:type_name -> pyserve.operator.v1.ContextSummary
+	57, // 17: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
+	57, // 18: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
+	23, // 19: pyserve.operator.v1.RevokeContextResponse.revoked:type_name -> pyserve.operator.v1.ContextSummary
+	28, // 20: pyserve.operator.v1.ListAuditResponse.entries:type_name -> pyserve.operator.v1.AuditEntry
+	57, // 21: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	35, // 22: pyserve.operator.v1.RotateAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
+	35, // 23: pyserve.operator.v1.FinishRotationResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
+	35, // 24: pyserve.operator.v1.GetAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
+	57, // 25: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
+	42, // 26: pyserve.operator.v1.RotateGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	42, // 27: pyserve.operator.v1.CancelGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	42, // 28: pyserve.operator.v1.GetGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	57, // 29: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
+	49, // 30: pyserve.operator.v1.RotateReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	49, // 31: pyserve.operator.v1.CancelReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	49, // 32: pyserve.operator.v1.GetReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	57, // 33: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
+	56, // 34: pyserve.operator.v1.RotateSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	56, // 35: pyserve.operator.v1.CancelSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	56, // 36: pyserve.operator.v1.GetSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	57, // 37: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
+	10, // 38: pyserve.operator.v1.Access.CreateToken:input_type -> pyserve.operator.v1.CreateTokenRequest
+	12, // 39: pyserve.operator.v1.Access.ListTokens:input_type -> pyserve.operator.v1.ListTokensRequest
+	15, // 40: pyserve.operator.v1.Access.RevokeToken:input_type -> pyserve.operator.v1.RevokeTokenRequest
+	17, // 41: pyserve.operator.v1.Access.RevokeNode:input_type -> pyserve.operator.v1.RevokeNodeRequest
+	19, // 42: pyserve.operator.v1.Access.CreateContext:input_type -> pyserve.operator.v1.CreateContextRequest
+	21, // 43: pyserve.operator.v1.Access.ListContexts:input_type -> pyserve.operator.v1.ListContextsRequest
+	24, // 44: pyserve.operator.v1.Access.RevokeContext:input_type -> pyserve.operator.v1.RevokeContextRequest
+	29, // 45: pyserve.operator.v1.Access.RotateAuthority:input_type -> pyserve.operator.v1.RotateAuthorityRequest
+	31, // 46: pyserve.operator.v1.Access.FinishRotation:input_type -> pyserve.operator.v1.FinishRotationRequest
+	36, // 47: pyserve.operator.v1.Access.RotateGossipKey:input_type -> pyserve.operator.v1.RotateGossipKeyRequest
+	38, // 48: pyserve.operator.v1.Access.CancelGossipKey:input_type -> pyserve.operator.v1.CancelGossipKeyRequest
+	40, // 49: pyserve.operator.v1.Access.GetGossipKey:input_type -> pyserve.operator.v1.GetGossipKeyRequest
+	50, // 50: pyserve.operator.v1.Access.RotateSealKey:input_type -> pyserve.operator.v1.RotateSealKeyRequest
+	52, // 51: pyserve.operator.v1.Access.CancelSealKey:input_type -> pyserve.operator.v1.CancelSealKeyRequest
+	54, // 52: pyserve.operator.v1.Access.GetSealKey:input_type -> pyserve.operator.v1.GetSealKeyRequest
+	43, // 53: pyserve.operator.v1.Access.RotateReleaseKey:input_type -> pyserve.operator.v1.RotateReleaseKeyRequest
+	45, // 54: pyserve.operator.v1.Access.CancelReleaseKey:input_type -> pyserve.operator.v1.CancelReleaseKeyRequest
+	47, // 55: pyserve.operator.v1.Access.GetReleaseKey:input_type -> pyserve.operator.v1.GetReleaseKeyRequest
+	33, // 56: pyserve.operator.v1.Access.GetAuthority:input_type -> pyserve.operator.v1.GetAuthorityRequest
+	26, // 57: pyserve.operator.v1.Access.ListAudit:input_type -> pyserve.operator.v1.ListAuditRequest
+	1,  // 58: pyserve.operator.v1.Access.Backup:input_type -> pyserve.operator.v1.BackupRequest
+	3,  // 59: pyserve.operator.v1.Access.Restore:input_type -> pyserve.operator.v1.RestoreRequest
+	11, // 60: pyserve.operator.v1.Access.CreateToken:output_type -> pyserve.operator.v1.CreateTokenResponse
+	13, // 61: pyserve.operator.v1.Access.ListTokens:output_type -> pyserve.operator.v1.ListTokensResponse
+	16, // 62: pyserve.operator.v1.Access.RevokeToken:output_type -> pyserve.operator.v1.RevokeTokenResponse
+	18, // 63: pyserve.operator.v1.Access.RevokeNode:output_type -> pyserve.operator.v1.RevokeNodeResponse
+	20, // 64: pyserve.operator.v1.Access.CreateContext:output_type -> pyserve.operator.v1.CreateContextResponse
+	22, // 65: pyserve.operator.v1.Access.ListContexts:output_type -> pyserve.operator.v1.ListContextsResponse
+	25, // 66: pyserve.operator.v1.Access.RevokeContext:output_type -> pyserve.operator.v1.RevokeContextResponse
+	30, // 67: pyserve.operator.v1.Access.RotateAuthority:output_type -> pyserve.operator.v1.RotateAuthorityResponse
+	32, // 68: pyserve.operator.v1.Access.FinishRotation:output_type -> pyserve.operator.v1.FinishRotationResponse
+	37, // 69: pyserve.operator.v1.Access.RotateGossipKey:output_type -> pyserve.operator.v1.RotateGossipKeyResponse
+	39, // 70: pyserve.operator.v1.Access.CancelGossipKey:output_type -> pyserve.operator.v1.CancelGossipKeyResponse
+	41, // 71: pyserve.operator.v1.Access.GetGossipKey:output_type -> pyserve.operator.v1.GetGossipKeyResponse
+	51, // 72: pyserve.operator.v1.Access.RotateSealKey:output_type -> pyserve.operator.v1.RotateSealKeyResponse
+	53, // 73: pyserve.operator.v1.Access.CancelSealKey:output_type -> pyserve.operator.v1.CancelSealKeyResponse
+	55, // 74: pyserve.operator.v1.Access.GetSealKey:output_type -> pyserve.operator.v1.GetSealKeyResponse
+	44, // 75: pyserve.operator.v1.Access.RotateReleaseKey:output_type -> pyserve.operator.v1.RotateReleaseKeyResponse
+	46, // 76: pyserve.operator.v1.Access.CancelReleaseKey:output_type -> pyserve.operator.v1.CancelReleaseKeyResponse
+	48, // 77: pyserve.operator.v1.Access.GetReleaseKey:output_type -> pyserve.operator.v1.GetReleaseKeyResponse
+	34, // 78: pyserve.operator.v1.Access.GetAuthority:output_type -> pyserve.operator.v1.GetAuthorityResponse
+	27, // 79: pyserve.operator.v1.Access.ListAudit:output_type -> pyserve.operator.v1.ListAuditResponse
+	2,  // 80: pyserve.operator.v1.Access.Backup:output_type -> pyserve.operator.v1.BackupResponse
+	6,  // 81: pyserve.operator.v1.Access.Restore:output_type -> pyserve.operator.v1.RestoreResponse
+	60, // [60:82] is the sub-list for method output_type
+	38, // [38:60] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_access_proto_init() }
@@ -3507,7 +3643,7 @@ func file_pyserve_operator_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_access_proto_rawDesc), len(file_pyserve_operator_v1_access_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   55,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -60,8 +60,8 @@ type AccessClient interface {
 	CreateContext(ctx context.Context, in *CreateContextRequest, opts ...grpc.CallOption) (*CreateContextResponse, error)
 	// ListContexts returns the contexts that have not expired, including revoked ones.
 	ListContexts(ctx context.Context, in *ListContextsRequest, opts ...grpc.CallOption) (*ListContextsResponse, error)
-	// RevokeContext revokes all existing contexts of a name and ends their running calls. NOT_FOUND: there is no context of that
-	// name.
+	// RevokeContext revokes all existing contexts of a name and ends their running calls. It also covers certificates that
+	// the cluster has no record of. Releases before 0.3.0 return NOT_FOUND for an unknown name.
 	RevokeContext(ctx context.Context, in *RevokeContextRequest, opts ...grpc.CallOption) (*RevokeContextResponse, error)
 	// RotateAuthority creates a new authority, which issues all certificates from then on. The old one stays valid. It does nothing
 	// if a rotation is running.
@@ -365,8 +365,8 @@ type AccessServer interface {
 	CreateContext(context.Context, *CreateContextRequest) (*CreateContextResponse, error)
 	// ListContexts returns the contexts that have not expired, including revoked ones.
 	ListContexts(context.Context, *ListContextsRequest) (*ListContextsResponse, error)
-	// RevokeContext revokes all existing contexts of a name and ends their running calls. NOT_FOUND: there is no context of that
-	// name.
+	// RevokeContext revokes all existing contexts of a name and ends their running calls. It also covers certificates that
+	// the cluster has no record of. Releases before 0.3.0 return NOT_FOUND for an unknown name.
 	RevokeContext(context.Context, *RevokeContextRequest) (*RevokeContextResponse, error)
 	// RotateAuthority creates a new authority, which issues all certificates from then on. The old one stays valid. It does nothing
 	// if a rotation is running.

@@ -2500,7 +2500,7 @@ func (x *Result) GetRevision() uint64 {
 // BackupHeader is the start of a backup. A snapshot follows.
 type BackupHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The first version is 1.
+	// The oldest format that a reader must support. The first version is 1.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// The cluster's id.
 	Cluster string                 `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
@@ -2510,7 +2510,11 @@ type BackupHeader struct {
 	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	Digest   []byte `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	// The number of registered nodes.
-	Nodes         uint32 `protobuf:"varint,7,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	Nodes uint32 `protobuf:"varint,7,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	// The format that the writer used; 0 means 1.
+	Format uint32 `protobuf:"varint,8,opt,name=format,proto3" json:"format,omitempty"`
+	// Since format 2: the ID of the release key's seed. Empty if the key was never rotated.
+	ReleaseKeyId  string `protobuf:"bytes,9,opt,name=release_key_id,json=releaseKeyId,proto3" json:"release_key_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2592,6 +2596,20 @@ func (x *BackupHeader) GetNodes() uint32 {
 		return x.Nodes
 	}
 	return 0
+}
+
+func (x *BackupHeader) GetFormat() uint32 {
+	if x != nil {
+		return x.Format
+	}
+	return 0
+}
+
+func (x *BackupHeader) GetReleaseKeyId() string {
+	if x != nil {
+		return x.ReleaseKeyId
+	}
+	return ""
 }
 
 // SnapshotRecord is a record of a snapshot. The order is: the header; every body once; the active bundle's resources and revision;
@@ -3537,7 +3555,7 @@ const file_pyserve_store_v1_store_proto_rawDesc = "" +
 	"\x06Result\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xd8\x01\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x96\x02\n" +
 	"\fBackupHeader\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x124\n" +
@@ -3545,7 +3563,9 @@ const file_pyserve_store_v1_store_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x06 \x01(\fR\x06digest\x12\x14\n" +
-	"\x05nodes\x18\a \x01(\rR\x05nodes\"\xf9\b\n" +
+	"\x05nodes\x18\a \x01(\rR\x05nodes\x12\x16\n" +
+	"\x06format\x18\b \x01(\rR\x06format\x12$\n" +
+	"\x0erelease_key_id\x18\t \x01(\tR\freleaseKeyId\"\xf9\b\n" +
 	"\x0eSnapshotRecord\x12:\n" +
 	"\x06header\x18\x01 \x01(\v2 .pyserve.store.v1.SnapshotHeaderH\x00R\x06header\x12\x14\n" +
 	"\x04body\x18\x02 \x01(\fH\x00R\x04body\x12A\n" +
