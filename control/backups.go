@@ -176,7 +176,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	}
 	b.logger.Warn("restored a backup", "created", r.Info.Created, "revision", result.Revision, "epoch", epoch)
 	for _, warning := range warnings { // older versions of pyservectl do not print them
-		b.logger.Warn(warning)
+		b.logger.Warn("the restore may be incomplete", "reason", warning)
 	}
 	// The backup may have invalidated admin.yaml, which the operator's next command needs.
 	if err := errors.Join(b.authorities.apply(), b.admin.ensure()); err != nil {

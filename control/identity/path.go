@@ -38,7 +38,7 @@ func DisplayPath(path string) string {
 	return path
 }
 
-// startsInDirectory reports whether the first element of path is an existing directory.
+// startsInDirectory reports whether a parent directory of path exists, other than "/" and ".".
 func startsInDirectory(path string) bool {
 	for dir := filepath.Dir(path); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		if _, err := os.Stat(dir); err == nil {
