@@ -107,6 +107,8 @@ type Node struct {
 	activated      []*net.TCPListener
 	replaced       atomic.Bool // see Replace
 
+	maintenance atomic.Pointer[map[string]forward.Maintenance] // by route name
+
 	registerer prometheus.Registerer
 	collector  *collector // nil: not registered
 	accessLog  *accesslog.Log
@@ -254,9 +256,6 @@ func (n *Node) SetChallenges(open []challenge.Challenge) error {
 
 // SetDrained replaces the backends that are out of rotation without a change of the configuration, by address.
 func (n *Node) SetDrained(backends map[string]upstream.Drain) { n.registry.SetDrained(backends) }
-
-// SetMaintenance replaces the routes in maintenance, by name.
-func (n *Node) SetMaintenance(routes map[string]forward.Maintenance) { n.proxy.SetMaintenance(routes) }
 
 // discardPrepared must be called with mu held, and only if a generation is prepared.
 func (n *Node) discardPrepared() {

@@ -241,6 +241,19 @@ func (s *Service) ListCertificates(_ *operatorv1.ListCertificatesRequest, stream
 	return nil
 }
 
+// ListMaintenance returns the routes that this node has closed.
+func (s *Service) ListMaintenance(context.Context, *operatorv1.ListMaintenanceRequest) (*operatorv1.ListMaintenanceResponse, error) {
+	m := &operatorv1.ListMaintenanceResponse{}
+	for route, closed := range s.options.Node.InMaintenance() {
+		row := &fleetv1.Maintenance{Route: route, Until: timestamppb.New(closed.Until)}
+		for _, network := range closed.Allow {
+			row.Allow = append(row.Allow, network.String())
+		}
+		m.Routes = append(m.Routes, row)
+	}
+	return m, nil
+}
+
 func stateName(s fleetv1.BackendState) string {
 	if s == fleetv1.BackendState_BACKEND_STATE_UNSPECIFIED {
 		return "unknown"
