@@ -278,7 +278,8 @@ func (c *Control) assemble(started time.Time) {
 		options:      o, store: c.store, fleet: c.fleet, leadership: c.Leadership, presence: c.presence, announcer: c.announcer,
 		revisions: c.Revisions, nodeRecords: c.nodeRecords, waves: c.Waves,
 	}
-	c.OutOfService = &OutOfService{store: c.store, fleet: c.fleet, status: c.Status, revisions: c.Revisions, journal: c.Journal, now: o.Now}
+	c.OutOfService = &OutOfService{store: c.store, fleet: c.fleet, status: c.Status, revisions: c.Revisions, waves: c.Waves, journal: c.Journal, now: o.Now}
+	c.Rollouts.outOfService = c.OutOfService
 }
 
 // retryInterval is how often followStore repeats what failed or needs a leader. A new leader is not always a change of

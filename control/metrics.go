@@ -70,9 +70,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for state, name := range rolloutStates {
 		gauge(c.rollout, asFloat(latest != nil && latest.GetState() == state), name)
 	}
-	wave := uint32(0)
+	wave := 0
 	if isOpen(latest) {
-		wave = latest.GetWave()
+		wave, _ = c.waves.progress(latest)
 	}
 	gauge(c.wave, float64(wave))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/control/fleet"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/store"
@@ -48,6 +50,7 @@ type OutOfService struct {
 	fleet     *fleet.Fleet
 	status    *Status
 	revisions *Revisions
+	waves     *Waves
 	journal   *journal.Journal
 	now       func() time.Time
 	draining  sync.Mutex // held from the check of a drain until it is stored, so that two drains together do not leave a route without a backend
@@ -145,12 +148,18 @@ func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.Begin
 		return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", m.GetRoute(), ErrNotInConfiguration)
 	}
 	o.removeEnded(ctx)
+	if err := o.removeCopies(ctx, m.GetRoute()); err != nil { // they have the previous end
+		return nil, err
+	}
 	now := o.now()
 	until := timestamppb.New(now.Add(lasts))
 	delivery, err := o.deliver(ctx, MaintenancePrefix+m.GetRoute(), &fleetv1.Maintenance{
 		Route: m.GetRoute(), Author: author, Since: timestamppb.New(now), Until: until, Allow: allow,
 	})
 	if err != nil {
+		return nil, err
+	}
+	if err := o.closeInRollout(ctx); err != nil {
 		return nil, err
 	}
 	o.journal.Add(journal.MaintenanceBegun, m.GetRoute(), fmt.Sprintf("by %s, until %s", author, until.AsTime().Format(time.RFC3339)))
@@ -184,6 +193,9 @@ func (o *OutOfService) EndMaintenance(ctx context.Context, route, author string)
 	if o.store.Entry(MaintenancePrefix+route) == nil {
 		return nil, fmt.Errorf("route %.300q is not in maintenance: %w", route, ErrInService)
 	}
+	if err := o.removeCopies(ctx, route); err != nil {
+		return nil, err
+	}
 	delivery, err := o.deliver(ctx, MaintenancePrefix+route, nil)
 	if err == nil {
 		o.journal.Add(journal.MaintenanceEnded, route, "by "+author)
@@ -191,8 +203,23 @@ func (o *OutOfService) EndMaintenance(ctx context.Context, route, author string)
 	return delivery, err
 }
 
-// InMaintenance returns the routes in maintenance, sorted by name.
-func (o *OutOfService) InMaintenance() (all []*fleetv1.Maintenance) {
+// InMaintenance returns the active routes that are in maintenance, sorted by name.
+func (o *OutOfService) InMaintenance() []*fleetv1.Maintenance {
+	all := o.storedMaintenance()
+	active := o.store.Active()
+	return slices.DeleteFunc(all, func(m *fleetv1.Maintenance) bool { return !hasRoute(active, m.GetRoute()) })
+}
+
+func hasRoute(revision *store.Snapshot, name string) bool {
+	if revision == nil {
+		return false
+	}
+	_, ok := revision.Bundle.Section(config.KindRoute).Find(name)
+	return ok
+}
+
+// storedMaintenance returns the unexpired entries, including those of routes that the active config does not have.
+func (o *OutOfService) storedMaintenance() (all []*fleetv1.Maintenance) {
 	for _, e := range o.store.Entries(MaintenancePrefix) {
 		m := &fleetv1.Maintenance{}
 		if err := proto.Unmarshal(e.Value, m); err == nil && o.now().Before(m.GetUntil().AsTime()) {

@@ -25,6 +25,9 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 	if err != nil {
 		return nil, err
 	}
+	if err := r.outOfService.warnOfRemovedRoutes(next.resources, emit); err != nil {
+		return nil, err
+	}
 	waves, err := r.wavesFor(ctx, next, o)
 	if err != nil {
 		return nil, err
@@ -61,7 +64,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		return result, nil
 	}
 	if o.GetDryRun() {
-		return r.endDryRun(ctx, plan, target, o, emit)
+		return r.endDryRun(ctx, plan, target, next.resources, o, emit)
 	}
 	if waves != nil {
 		if err := r.waves.start(ctx, target, next, waves, o.GetSkip()); err != nil {
@@ -106,9 +109,13 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 }
 
 // endDryRun withdraws a target that was prepared for a dry run, after the replay of recent requests if that was asked for.
-func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *config.Resources, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	if o.GetReplay() {
-		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Replay{Replay: r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))}})
+		result := r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))
+		if current, err := r.revisions.resources(r.store.Active()); err == nil { // emitChanges has reported the error
+			result.Shares, result.UnlistedShares = shareChanges(current, next)
+		}
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Replay{Replay: result}})
 	}
 	r.fleet.Withdraw(target)
 	if err := context.Cause(ctx); err != nil {
@@ -140,6 +147,10 @@ func (r *Rollouts) commitToStore(ctx context.Context, target *fleet.Target, next
 	if err := r.secrets.keep(ctx, next.resources.ControlSecrets); err != nil {
 		return false, fmt.Errorf("nothing was changed: %w", err)
 	}
+	renamed, err := r.outOfService.closeSuccessors(ctx, next.resources)
+	if err != nil {
+		return false, fmt.Errorf("nothing was changed: %w", err)
+	}
 	_, err = r.store.Commit(ctx, store.Proposal{
 		Release: target.Release, Parent: r.revisions.activeNumber(), Bundle: next.bundle, Document: next.document,
 		Author: next.author, Message: next.message, Request: next.request,
@@ -149,6 +160,9 @@ func (r *Rollouts) commitToStore(ctx context.Context, target *fleet.Target, next
 	}
 	if err != nil {
 		return false, fmt.Errorf("store revision %d (pyservectl status shows whether it was stored): %w", revision, err)
+	}
+	if err := r.outOfService.releaseNames(ctx, renamed); err != nil {
+		r.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
 	}
 	return false, nil
 }

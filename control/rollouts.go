@@ -35,6 +35,8 @@ type Rollouts struct {
 	progress   *applyProgress
 	waves      *Waves
 	logger     *slog.Logger
+
+	outOfService *OutOfService
 }
 
 // Progress returns what the running apply or rollback has reported, or the last one; nil: there was none since this control leads.
@@ -161,6 +163,9 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 	}
 	old, err := r.revisions.get(number)
 	if errors.Is(err, ErrNoRevision) {
+		if r.waves.wasRolledBack(number) {
+			return r.refused(fmt.Sprintf("revision %d was rolled back before it became active, and its config is not stored", number)), nil
+		}
 		return r.refused(err.Error()), nil
 	}
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pyserve/pyserve/control/audit"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -26,8 +27,9 @@ func (w *Waves) Status() *operatorv1.RolloutStatus {
 		return &operatorv1.RolloutStatus{}
 	}
 	release := r.GetRevision().GetRelease()
+	wave, total := w.progress(r)
 	m := &operatorv1.RolloutStatus{
-		Revision: release.GetRevision(), State: rolloutStates[r.GetState()], Wave: r.GetWave(), Waves: uint32(wavesOf(r.GetSettings()).Total()), Reason: r.GetReason(),
+		Revision: release.GetRevision(), State: rolloutStates[r.GetState()], Wave: uint32(wave), Waves: uint32(total), Reason: r.GetReason(),
 	}
 	if isOpen(r) {
 		m.Reason, _ = w.waiting.Load().(string)
@@ -42,6 +44,23 @@ func (w *Waves) Status() *operatorv1.RolloutStatus {
 		}
 	}
 	return m
+}
+
+// progress returns the number of the current wave, 0 before the first, and the number of waves.
+func (w *Waves) progress(r *storev1.Rollout) (wave, total int) {
+	nodes := int(r.GetNodes())
+	if nodes == 0 { // before the first wave, or stored by 0.2.0
+		for _, n := range w.fleet.Nodes() {
+			if n.Connected && !n.Status.GetDraining() && !slices.Contains(r.GetSkip(), n.Name) {
+				nodes++
+			}
+		}
+	}
+	if r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE {
+		_, total = wavesOf(r.GetSettings()).Progress(0, nodes)
+		return total, total
+	}
+	return wavesOf(r.GetSettings()).Progress(int(r.GetWave()), nodes)
 }
 
 // Change pauses, resumes, completes or ends the running rollout. It fails with [ErrNoRollout].
@@ -63,7 +82,8 @@ func (w *Waves) change(ctx context.Context, action operatorv1.RolloutAction) err
 		return ErrNoRollout
 	}
 	w.begin(r)
-	audit.Describe(ctx, "revision %d, wave %d", r.GetRevision().GetRelease().GetRevision(), r.GetWave())
+	wave, _ := w.progress(r)
+	audit.Describe(ctx, "revision %d, wave %d", r.GetRevision().GetRelease().GetRevision(), wave)
 	switch action {
 	case operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE:
 		w.waiting.Store("it is paused")
@@ -86,5 +106,10 @@ func (w *Waves) note() string {
 		return ""
 	}
 	s := w.Status()
-	return fmt.Sprintf("revision %d is being rolled out in waves: %d of %d nodes serve it, wave %d of %d: pyservectl rollout status", s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), s.GetWave(), s.GetWaves())
+	stage := fmt.Sprintf("wave %d of %d", s.GetWave(), s.GetWaves())
+	if s.GetWave() == 0 {
+		stage = "before the first wave"
+	}
+	return fmt.Sprintf("revision %d is being rolled out in waves: %d of %d nodes serve it, %s: pyservectl rollout status",
+		s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), stage)
 }

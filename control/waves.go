@@ -99,8 +99,7 @@ func (w *Waves) hasEpoch(before, epoch uint64) bool {
 		return false
 	}
 	own := r.GetRevision().GetRelease().GetEpoch()
-	returned := r.GetState() == storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK || r.GetState() == storev1.RolloutState_ROLLOUT_STATE_ABORTED
-	return epoch == own || returned && before <= own && own < epoch
+	return epoch == own || store.IsRolledBack(r) && before <= own && own < epoch
 }
 
 // followStore makes the fleet offer the stored rollout to its nodes. Every control calls it after each change of the store.
@@ -279,6 +278,8 @@ func (w *Waves) moment(r *storev1.Rollout) rollout.Moment {
 		m.Verdict = rollout.Worse
 	case result.Verdict == evidence.NotWorse && !w.served.IsZero() && w.compared.began.After(w.served):
 		m.Verdict = rollout.NotWorse
+	case result.Verdict == evidence.NotWorse:
+		m.Finding = "" // it describes the previous wave
 	}
 	return m
 }
@@ -293,15 +294,16 @@ func (w *Waves) widen(ctx context.Context, r *storev1.Rollout, m rollout.Moment,
 		}
 	}
 	next := withWave(r, d.Wave, all, chosen)
-	next.WaveBegan = timestamppb.New(w.now())
+	next.WaveBegan, next.Nodes = timestamppb.New(w.now()), uint32(m.Available())
 	if err := w.store.PutRollout(ctx, next, r); err != nil {
 		return err
 	}
 	w.served, w.lookNow = time.Time{}, false
 	w.followStore()
-	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", d.Wave, wavesOf(r.GetSettings()).Total(), len(chosen), len(all))
+	wave, total := w.progress(next)
+	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", wave, total, len(chosen), len(all))
 	w.journal.Add(journal.RolloutWave, revisionName(r.GetRevision().GetRelease().GetRevision()), text)
-	w.logger.Info("next wave of a rollout", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", d.Wave, "nodes", d.Nodes)
+	w.logger.Info("next wave of a rollout", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave, "nodes", d.Nodes)
 	return nil
 }
 
@@ -315,8 +317,7 @@ func (w *Waves) complete(ctx context.Context, r *storev1.Rollout, reason string)
 		return err
 	}
 	return w.put(ctx, r, func(next *storev1.Rollout) {
-		next.State, next.Wave = storev1.RolloutState_ROLLOUT_STATE_DONE, uint32(wavesOf(r.GetSettings()).Total())
-		next.Reason = reason
+		next.State, next.Reason = storev1.RolloutState_ROLLOUT_STATE_DONE, reason
 	})
 }
 
@@ -326,7 +327,8 @@ func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.Rollo
 	next.State, next.Reason = state, reason
 	if audit.FromContext(ctx) == nil {
 		ctx, _ = audit.Begin(ctx, w.name, identity.RoleControl.String(), "", "EndRollout")
-		audit.Describe(ctx, "revision %d, wave %d: nodes return to revision %d: %s", r.GetRevision().GetRelease().GetRevision(), r.GetWave(), w.store.Active().Number, reason)
+		wave, _ := w.progress(r)
+		audit.Describe(ctx, "revision %d, wave %d: nodes return to revision %d: %s", r.GetRevision().GetRelease().GetRevision(), wave, w.store.Active().Number, reason)
 	}
 	if err := w.store.PutRollout(ctx, next, r); err != nil {
 		return err
@@ -334,7 +336,13 @@ func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.Rollo
 	release := r.GetRevision().GetRelease()
 	w.journal.Add(journal.RolloutEnded, revisionName(release.GetRevision()), fmt.Sprintf("nodes return to revision %d: %s", w.store.Active().Number, reason))
 	w.logger.Warn("ended a rollout in waves; the nodes return to the active revision", "revision", release.GetRevision(), "reason", reason)
-	return w.returnNodes(ctx, next)
+	if err := w.returnNodes(ctx, next); err != nil {
+		return err
+	}
+	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil { // the start of the next rollout tries again
+		w.logger.Warn("backups do not include the rolled-back revision yet", "revision", release.GetRevision(), "error", err)
+	}
+	return nil
 }
 
 // returnNodes signs the active revision for an epoch after that of the rollout, so that every node follows it, also one that is away.

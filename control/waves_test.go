@@ -109,7 +109,7 @@ func TestWavesReachEveryNode(t *testing.T) {
 	result, s := apply(t, c, document(1, 2), inWaves)
 	checkOutcome(t, result, appliedOutcome, 2, "")
 	checkRevision(t, c, 2, nodes...)
-	if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{"wave 1 of 4: 1 of 4 nodes get it", "wave 3 of 4: 2 of 4 nodes get it"}) {
+	if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{"wave 1 of 3: 1 of 4 nodes get it", "wave 2 of 3: 2 of 4 nodes get it"}) {
 		t.Errorf("the events are %q", got)
 	}
 	if restored := eventsOf(c, journal.RevisionRestored); len(restored) > 0 {

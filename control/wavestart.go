@@ -69,6 +69,12 @@ func (w *Waves) start(ctx context.Context, target *fleet.Target, next nextRevisi
 	if err := w.rollouts.secrets.keep(stored, next.resources.ControlSecrets); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
+	if _, err := w.rollouts.outOfService.closeSuccessors(stored, next.resources); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	if err := w.store.ArchiveRollout(audit.WithoutNote(stored)); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
 	parent := w.store.Active().Number
 	staged, err := w.store.Stage(audit.WithoutNote(stored), store.Proposal{Parent: parent, Bundle: next.bundle, Document: next.document})
 	if err != nil {
@@ -81,7 +87,7 @@ func (w *Waves) start(ctx context.Context, target *fleet.Target, next nextRevisi
 	if err := w.store.PutRollout(stored, r, w.latest()); err != nil {
 		return fmt.Errorf("begin the rollout in waves (pyservectl rollout status shows whether it has begun): %w", err)
 	}
-	w.waiting.Store("measuring what is usual")
+	w.waiting.Store("measuring the baseline")
 	w.logger.Info("began a rollout in waves", "revision", target.Release.GetRevision(), "digest", next.bundle.Digest().Short(), "author", next.author)
 	return nil
 }

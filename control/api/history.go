@@ -10,8 +10,24 @@ import (
 )
 
 func (o *operator) ListRevisions(request *operatorv1.ListRevisionsRequest, stream grpc.ServerStreamingServer[operatorv1.ListRevisionsResponse]) error {
-	return sendRows(o.control.Revisions.List(int(request.GetLimit())), func(part []*operatorv1.RevisionSummary) error {
+	limit := int(request.GetLimit())
+	revisions := o.control.Revisions.List(limit)
+	var oldest uint64
+	if limit > 0 && len(revisions) == limit {
+		oldest = revisions[limit-1].GetRevision()
+	}
+	rolledBack, err := o.control.Waves.RolledBack(oldest)
+	if err != nil {
+		return err
+	}
+	err = sendRows(revisions, func(part []*operatorv1.RevisionSummary) error {
 		return stream.Send(&operatorv1.ListRevisionsResponse{Revisions: part})
+	})
+	if err != nil {
+		return err
+	}
+	return sendRows(rolledBack, func(part []*operatorv1.RolledBackRevision) error {
+		return stream.Send(&operatorv1.ListRevisionsResponse{RolledBack: part})
 	})
 }
 

@@ -9,8 +9,9 @@ import (
 // namedRoutes is how many routes a sentence lists.
 const namedRoutes = 3
 
-// coverage says which routes had enough requests on updated nodes to be compared.
-func (c *Comparison) coverage(limit float64) string {
+// coverage says which routes had enough requests on updated nodes to be compared. sufficient reports whether the
+// current wave has had enough traffic.
+func (c *Comparison) coverage(limit float64, sufficient bool) string {
 	compared, few := 0, []string(nil)
 	for name, r := range c.routes {
 		switch {
@@ -28,6 +29,8 @@ func (c *Comparison) coverage(limit float64) string {
 		return "no requests on nodes with the new revision, so nothing was compared"
 	case compared == 0:
 		return served + "; no route has had enough of them to be compared"
+	case len(few) == 0 && !sufficient:
+		return served + "; too few of them in this wave"
 	case len(few) == 0:
 		return fmt.Sprintf("%s; every route with traffic was compared", served)
 	}

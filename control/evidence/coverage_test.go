@@ -2,6 +2,7 @@ package evidence
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -22,6 +23,15 @@ func TestTheReasonSaysWhatWasCompared(t *testing.T) {
 		}
 		if o := w.rollOut(40); !regexp.MustCompile(test.want).MatchString(o.Reason) {
 			t.Errorf("%g requests per second: %s: %s", test.rate, o.Verdict, o.Reason)
+		}
+	}
+}
+
+func TestTooLittleTrafficNeverClaimsFullCoverage(t *testing.T) {
+	for seconds := 1; seconds <= 20; seconds++ {
+		o := newWorld(1, 4, 2, 100, noise{}).rollOut(seconds)
+		if o.Verdict == TooLittle && strings.Contains(o.Reason, "every route") {
+			t.Errorf("after %d s: the verdict is %s, but the reason is %q", seconds, o.Verdict, o.Reason)
 		}
 	}
 }

@@ -174,7 +174,7 @@ func (c *Comparison) sufficient(limit float64) Result {
 	if all == nil {
 		return Result{Reason: "no node has reported twice yet"}
 	}
-	result := Result{Verdict: NotWorse, Updated: all.updated.share(Errors), Others: all.others.share(Errors), Reason: c.coverage(limit)}
+	result := Result{Verdict: NotWorse, Updated: all.updated.share(Errors), Others: all.others.share(Errors)}
 	for name, r := range c.routes {
 		relevant := r.others.requests >= relevantShare*all.others.requests && r.others.requests > 0
 		if name != allRequests && (!relevant || r.abandoned()) {
@@ -184,6 +184,7 @@ func (c *Comparison) sufficient(limit float64) Result {
 			result.Verdict = TooLittle
 		}
 	}
+	result.Reason = c.coverage(limit, result.Verdict == NotWorse)
 	return result
 }
 

@@ -29,12 +29,24 @@ type Waves struct {
 	StopOnLittleTraffic bool
 }
 
-// Total is the number of waves, with the last one, in which all nodes commit the revision.
-func (w Waves) Total() int {
-	if n := len(w.Sizes); n > 0 && w.Sizes[n-1] == (Size{Number: 100, Percent: true}) {
-		return n
+// Progress converts a position in Sizes, starting at 1, to the number of its wave, and returns the number of waves for
+// this many nodes. Sizes that add no node are skipped. The last wave is the one in which all nodes commit the revision.
+func (w Waves) Progress(position, nodes int) (wave, total int) {
+	reached := 0
+	for i, s := range w.Sizes {
+		size := s.Of(nodes)
+		if i+1 != position && (size <= reached || size >= nodes) {
+			continue
+		}
+		reached = size
+		if total++; i < position {
+			wave = total
+		}
+		if size >= nodes {
+			return wave, total
+		}
 	}
-	return len(w.Sizes) + 1
+	return wave, total + 1
 }
 
 // Health is what is known about a node during a rollout in waves.
@@ -77,7 +89,7 @@ const (
 
 // Moment is the state of a rollout in waves.
 type Moment struct {
-	// Wave is the current wave, starting at 1; 0: no node has received the revision yet.
+	// Wave is the position of the current wave in Sizes, starting at 1; 0: no node has received the revision yet.
 	Wave int
 	// Members are all registered nodes, in the order in which they receive the revision.
 	Members []Member
@@ -106,7 +118,7 @@ const (
 // Decision is the next action of a rollout in waves.
 type Decision struct {
 	Action Action
-	// Wave and Nodes are for Widen: the number of the next wave, and the nodes that it adds.
+	// Wave and Nodes are for Widen: the position of the next wave in Sizes, and the nodes that it adds.
 	Wave  int
 	Nodes []string
 	// Reason says what Hold waits for, what was compared before Widen or Complete, or why the nodes return.
@@ -144,7 +156,7 @@ func (w Waves) Next(m Moment) Decision {
 		}
 	}
 	switch {
-	case m.count(true)+m.count(false) == 0:
+	case m.Available() == 0:
 		return Decision{Reason: "no node is connected"}
 	case m.count(true) == 0: // the first wave, or the nodes of this one were stopped: others take their place
 		return w.widen(m)
@@ -155,7 +167,7 @@ func (w Waves) Next(m Moment) Decision {
 		if w.StopOnLittleTraffic {
 			next = "the nodes return to the old revision"
 		}
-		return Decision{Reason: fmt.Sprintf("too little traffic yet to compare the nodes%s; %s if that lasts for %s", m.details(), next, w.MaxWait)}
+		return Decision{Reason: fmt.Sprintf("waiting up to %s for more traffic, then %s%s", w.MaxWait, next, m.details())}
 	case m.Verdict == TooLittle && w.StopOnLittleTraffic:
 		return Decision{Action: Return, Reason: fmt.Sprintf("there was too little traffic within %s to compare the nodes%s", w.MaxWait, m.details())}
 	}
@@ -164,18 +176,18 @@ func (w Waves) Next(m Moment) Decision {
 	return d
 }
 
-// details returns the finding as the end of a sentence.
+// details returns the finding as a further clause.
 func (m Moment) details() string {
 	if m.Finding == "" {
 		return ""
 	}
-	return ": " + m.Finding
+	return "; " + m.Finding
 }
 
 // widen begins the next wave that has more nodes than the current one.
 func (w Waves) widen(m Moment) Decision {
 	reached := m.count(true)
-	available := reached + m.count(false)
+	available := m.Available()
 	wave := m.Wave
 	if reached == 0 {
 		wave = max(wave-1, 0)
@@ -191,6 +203,9 @@ func (w Waves) widen(m Moment) Decision {
 	}
 	return Decision{Action: Complete}
 }
+
+// Available returns the number of nodes that the sizes of waves refer to.
+func (m Moment) Available() int { return m.count(true) + m.count(false) }
 
 // count returns how many nodes serve the new revision, or the old one.
 func (m Moment) count(new bool) (n int) {

@@ -511,7 +511,7 @@ type RolloutStatus struct {
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// running, paused, done, rolled_back or aborted.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// The current wave, starting at 1. 0: no node has the revision yet.
+	// The current wave, starting at 1. 0: no node has the revision yet. Configured waves that add no node are not counted.
 	Wave  uint32 `protobuf:"varint,3,opt,name=wave,proto3" json:"wave,omitempty"`
 	Waves uint32 `protobuf:"varint,4,opt,name=waves,proto3" json:"waves,omitempty"`
 	// How many connected nodes serve the revision, and how many do not.
@@ -1006,9 +1006,13 @@ type ReplayResult struct {
 	// The sum of all nodes.
 	Sum *v1.Replay `protobuf:"bytes,1,opt,name=sum,proto3" json:"sum,omitempty"`
 	// Each node that was to report, sorted by name.
-	Nodes         []*NodeReplay `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Nodes []*NodeReplay `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The routes whose traffic would be divided differently among backends, largest change first. At most 1,000.
+	Shares []*ShareChange `protobuf:"bytes,3,rep,name=shares,proto3" json:"shares,omitempty"`
+	// The number of such routes that are not listed.
+	UnlistedShares uint32 `protobuf:"varint,4,opt,name=unlisted_shares,json=unlistedShares,proto3" json:"unlisted_shares,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReplayResult) Reset() {
@@ -1055,6 +1059,143 @@ func (x *ReplayResult) GetNodes() []*NodeReplay {
 	return nil
 }
 
+func (x *ReplayResult) GetShares() []*ShareChange {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+func (x *ReplayResult) GetUnlistedShares() uint32 {
+	if x != nil {
+		return x.UnlistedShares
+	}
+	return 0
+}
+
+// ShareChange compares the configured traffic shares of a route's backends. Shares range from 0 to 1.
+type ShareChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Route string                 `protobuf:"bytes,1,opt,name=route,proto3" json:"route,omitempty"`
+	// The share of the route's requests that would go to another backend.
+	Moved float64 `protobuf:"fixed64,2,opt,name=moved,proto3" json:"moved,omitempty"`
+	// The backends whose share changes, largest change first. At most 100.
+	Backends      []*BackendShare `protobuf:"bytes,3,rep,name=backends,proto3" json:"backends,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareChange) Reset() {
+	*x = ShareChange{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareChange) ProtoMessage() {}
+
+func (x *ShareChange) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareChange.ProtoReflect.Descriptor instead.
+func (*ShareChange) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ShareChange) GetRoute() string {
+	if x != nil {
+		return x.Route
+	}
+	return ""
+}
+
+func (x *ShareChange) GetMoved() float64 {
+	if x != nil {
+		return x.Moved
+	}
+	return 0
+}
+
+func (x *ShareChange) GetBackends() []*BackendShare {
+	if x != nil {
+		return x.Backends
+	}
+	return nil
+}
+
+type BackendShare struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Before        float64                `protobuf:"fixed64,2,opt,name=before,proto3" json:"before,omitempty"`
+	After         float64                `protobuf:"fixed64,3,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackendShare) Reset() {
+	*x = BackendShare{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackendShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackendShare) ProtoMessage() {}
+
+func (x *BackendShare) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackendShare.ProtoReflect.Descriptor instead.
+func (*BackendShare) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *BackendShare) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *BackendShare) GetBefore() float64 {
+	if x != nil {
+		return x.Before
+	}
+	return 0
+}
+
+func (x *BackendShare) GetAfter() float64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
 type NodeReplay struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1069,7 +1210,7 @@ type NodeReplay struct {
 
 func (x *NodeReplay) Reset() {
 	*x = NodeReplay{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1222,7 @@ func (x *NodeReplay) String() string {
 func (*NodeReplay) ProtoMessage() {}
 
 func (x *NodeReplay) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1235,7 @@ func (x *NodeReplay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReplay.ProtoReflect.Descriptor instead.
 func (*NodeReplay) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NodeReplay) GetName() string {
@@ -1140,7 +1281,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1293,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1306,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Problem) GetLine() uint32 {
@@ -1211,7 +1352,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1364,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1377,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Change) GetAction() ChangeAction {
@@ -1279,7 +1420,7 @@ type NodeProgress struct {
 
 func (x *NodeProgress) Reset() {
 	*x = NodeProgress{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1432,7 @@ func (x *NodeProgress) String() string {
 func (*NodeProgress) ProtoMessage() {}
 
 func (x *NodeProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1445,7 @@ func (x *NodeProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProgress.ProtoReflect.Descriptor instead.
 func (*NodeProgress) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeProgress) GetName() string {
@@ -1342,7 +1483,7 @@ type ApplyResult struct {
 
 func (x *ApplyResult) Reset() {
 	*x = ApplyResult{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1495,7 @@ func (x *ApplyResult) String() string {
 func (*ApplyResult) ProtoMessage() {}
 
 func (x *ApplyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1508,7 @@ func (x *ApplyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResult.ProtoReflect.Descriptor instead.
 func (*ApplyResult) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ApplyResult) GetOutcome() ApplyOutcome {
@@ -1409,7 +1550,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1562,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1575,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DiffRequest) GetPart() *FilePart {
@@ -1463,7 +1604,7 @@ type DiffResponse struct {
 
 func (x *DiffResponse) Reset() {
 	*x = DiffResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1475,7 +1616,7 @@ func (x *DiffResponse) String() string {
 func (*DiffResponse) ProtoMessage() {}
 
 func (x *DiffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1488,7 +1629,7 @@ func (x *DiffResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffResponse.ProtoReflect.Descriptor instead.
 func (*DiffResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DiffResponse) GetProblems() []*Problem {
@@ -1523,7 +1664,7 @@ type DiffRevisionsRequest struct {
 
 func (x *DiffRevisionsRequest) Reset() {
 	*x = DiffRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1676,7 @@ func (x *DiffRevisionsRequest) String() string {
 func (*DiffRevisionsRequest) ProtoMessage() {}
 
 func (x *DiffRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1689,7 @@ func (x *DiffRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*DiffRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DiffRevisionsRequest) GetFrom() uint64 {
@@ -1574,7 +1715,7 @@ type DiffRevisionsResponse struct {
 
 func (x *DiffRevisionsResponse) Reset() {
 	*x = DiffRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1727,7 @@ func (x *DiffRevisionsResponse) String() string {
 func (*DiffRevisionsResponse) ProtoMessage() {}
 
 func (x *DiffRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1740,7 @@ func (x *DiffRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*DiffRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DiffRevisionsResponse) GetChanges() []*Change {
@@ -1617,7 +1758,7 @@ type GetApplyRequest struct {
 
 func (x *GetApplyRequest) Reset() {
 	*x = GetApplyRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1770,7 @@ func (x *GetApplyRequest) String() string {
 func (*GetApplyRequest) ProtoMessage() {}
 
 func (x *GetApplyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1783,7 @@ func (x *GetApplyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetApplyRequest.ProtoReflect.Descriptor instead.
 func (*GetApplyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{21}
 }
 
 type GetApplyResponse struct {
@@ -1655,7 +1796,7 @@ type GetApplyResponse struct {
 
 func (x *GetApplyResponse) Reset() {
 	*x = GetApplyResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +1808,7 @@ func (x *GetApplyResponse) String() string {
 func (*GetApplyResponse) ProtoMessage() {}
 
 func (x *GetApplyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +1821,7 @@ func (x *GetApplyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetApplyResponse.ProtoReflect.Descriptor instead.
 func (*GetApplyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetApplyResponse) GetApply() *ApplyProgress {
@@ -1711,7 +1852,7 @@ type ApplyProgress struct {
 
 func (x *ApplyProgress) Reset() {
 	*x = ApplyProgress{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1864,7 @@ func (x *ApplyProgress) String() string {
 func (*ApplyProgress) ProtoMessage() {}
 
 func (x *ApplyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1877,7 @@ func (x *ApplyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyProgress.ProtoReflect.Descriptor instead.
 func (*ApplyProgress) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ApplyProgress) GetRevision() uint64 {
@@ -1812,7 +1953,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1965,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1978,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetStatusRequest) GetAll() bool {
@@ -1864,7 +2005,7 @@ type GetStatusResponse struct {
 
 func (x *GetStatusResponse) Reset() {
 	*x = GetStatusResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1876,7 +2017,7 @@ func (x *GetStatusResponse) String() string {
 func (*GetStatusResponse) ProtoMessage() {}
 
 func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1889,7 +2030,7 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetStatusResponse) GetRevision() uint64 {
@@ -1956,7 +2097,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2109,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2122,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -2064,7 +2205,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2217,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2230,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetConfigRequest) GetRevision() uint64 {
@@ -2110,7 +2251,7 @@ type GetConfigResponse struct {
 
 func (x *GetConfigResponse) Reset() {
 	*x = GetConfigResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2263,7 @@ func (x *GetConfigResponse) String() string {
 func (*GetConfigResponse) ProtoMessage() {}
 
 func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2276,7 @@ func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetConfigResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetConfigResponse) GetRevision() uint64 {
@@ -2167,7 +2308,7 @@ type ListRoutesRequest struct {
 
 func (x *ListRoutesRequest) Reset() {
 	*x = ListRoutesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2179,7 +2320,7 @@ func (x *ListRoutesRequest) String() string {
 func (*ListRoutesRequest) ProtoMessage() {}
 
 func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2192,7 +2333,7 @@ func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 type ListRoutesResponse struct {
@@ -2204,7 +2345,7 @@ type ListRoutesResponse struct {
 
 func (x *ListRoutesResponse) Reset() {
 	*x = ListRoutesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2216,7 +2357,7 @@ func (x *ListRoutesResponse) String() string {
 func (*ListRoutesResponse) ProtoMessage() {}
 
 func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2229,7 +2370,7 @@ func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListRoutesResponse) GetRoutes() []*RouteSummary {
@@ -2259,7 +2400,7 @@ type RouteSummary struct {
 
 func (x *RouteSummary) Reset() {
 	*x = RouteSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2271,7 +2412,7 @@ func (x *RouteSummary) String() string {
 func (*RouteSummary) ProtoMessage() {}
 
 func (x *RouteSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2284,7 +2425,7 @@ func (x *RouteSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteSummary.ProtoReflect.Descriptor instead.
 func (*RouteSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RouteSummary) GetName() string {
@@ -2358,7 +2499,7 @@ type ListBackendsRequest struct {
 
 func (x *ListBackendsRequest) Reset() {
 	*x = ListBackendsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2370,7 +2511,7 @@ func (x *ListBackendsRequest) String() string {
 func (*ListBackendsRequest) ProtoMessage() {}
 
 func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2383,7 +2524,7 @@ func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackendsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 type ListBackendsResponse struct {
@@ -2395,7 +2536,7 @@ type ListBackendsResponse struct {
 
 func (x *ListBackendsResponse) Reset() {
 	*x = ListBackendsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2407,7 +2548,7 @@ func (x *ListBackendsResponse) String() string {
 func (*ListBackendsResponse) ProtoMessage() {}
 
 func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2420,7 +2561,7 @@ func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackendsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListBackendsResponse) GetBackends() []*BackendSummary {
@@ -2452,7 +2593,7 @@ type BackendSummary struct {
 
 func (x *BackendSummary) Reset() {
 	*x = BackendSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2464,7 +2605,7 @@ func (x *BackendSummary) String() string {
 func (*BackendSummary) ProtoMessage() {}
 
 func (x *BackendSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2477,7 +2618,7 @@ func (x *BackendSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendSummary.ProtoReflect.Descriptor instead.
 func (*BackendSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BackendSummary) GetRoute() string {
@@ -2551,7 +2692,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2704,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2717,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 type ListCertificatesResponse struct {
@@ -2588,7 +2729,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2600,7 +2741,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2613,7 +2754,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*CertificateSummary {
@@ -2645,7 +2786,7 @@ type CertificateSummary struct {
 
 func (x *CertificateSummary) Reset() {
 	*x = CertificateSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2798,7 @@ func (x *CertificateSummary) String() string {
 func (*CertificateSummary) ProtoMessage() {}
 
 func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2811,7 @@ func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateSummary.ProtoReflect.Descriptor instead.
 func (*CertificateSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CertificateSummary) GetNames() []string {
@@ -2739,7 +2880,7 @@ type ListControlsRequest struct {
 
 func (x *ListControlsRequest) Reset() {
 	*x = ListControlsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2751,7 +2892,7 @@ func (x *ListControlsRequest) String() string {
 func (*ListControlsRequest) ProtoMessage() {}
 
 func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2764,7 +2905,7 @@ func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsRequest.ProtoReflect.Descriptor instead.
 func (*ListControlsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListControlsRequest) GetLocal() bool {
@@ -2783,7 +2924,7 @@ type ListControlsResponse struct {
 
 func (x *ListControlsResponse) Reset() {
 	*x = ListControlsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2795,7 +2936,7 @@ func (x *ListControlsResponse) String() string {
 func (*ListControlsResponse) ProtoMessage() {}
 
 func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2808,7 +2949,7 @@ func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsResponse.ProtoReflect.Descriptor instead.
 func (*ListControlsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListControlsResponse) GetControls() []*ControlSummary {
@@ -2841,7 +2982,7 @@ type ControlSummary struct {
 
 func (x *ControlSummary) Reset() {
 	*x = ControlSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +2994,7 @@ func (x *ControlSummary) String() string {
 func (*ControlSummary) ProtoMessage() {}
 
 func (x *ControlSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +3007,7 @@ func (x *ControlSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlSummary.ProtoReflect.Descriptor instead.
 func (*ControlSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ControlSummary) GetName() string {
@@ -2941,7 +3082,7 @@ type RemoveControlRequest struct {
 
 func (x *RemoveControlRequest) Reset() {
 	*x = RemoveControlRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2953,7 +3094,7 @@ func (x *RemoveControlRequest) String() string {
 func (*RemoveControlRequest) ProtoMessage() {}
 
 func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2966,7 +3107,7 @@ func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlRequest.ProtoReflect.Descriptor instead.
 func (*RemoveControlRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RemoveControlRequest) GetName() string {
@@ -2986,7 +3127,7 @@ type RemoveControlResponse struct {
 
 func (x *RemoveControlResponse) Reset() {
 	*x = RemoveControlResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3139,7 @@ func (x *RemoveControlResponse) String() string {
 func (*RemoveControlResponse) ProtoMessage() {}
 
 func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3152,7 @@ func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlResponse.ProtoReflect.Descriptor instead.
 func (*RemoveControlResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RemoveControlResponse) GetTokens() []string {
@@ -3031,7 +3172,7 @@ type ListRevisionsRequest struct {
 
 func (x *ListRevisionsRequest) Reset() {
 	*x = ListRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3184,7 @@ func (x *ListRevisionsRequest) String() string {
 func (*ListRevisionsRequest) ProtoMessage() {}
 
 func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3197,7 @@ func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListRevisionsRequest) GetLimit() uint32 {
@@ -3067,15 +3208,17 @@ func (x *ListRevisionsRequest) GetLimit() uint32 {
 }
 
 type ListRevisionsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revisions     []*RevisionSummary     `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Revisions []*RevisionSummary     `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	// Revisions that never became active, newest first. They are separate because clients expect to be able to roll back to revisions.
+	RolledBack    []*RolledBackRevision `protobuf:"bytes,2,rep,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListRevisionsResponse) Reset() {
 	*x = ListRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3230,7 @@ func (x *ListRevisionsResponse) String() string {
 func (*ListRevisionsResponse) ProtoMessage() {}
 
 func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3243,7 @@ func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListRevisionsResponse) GetRevisions() []*RevisionSummary {
@@ -3108,6 +3251,75 @@ func (x *ListRevisionsResponse) GetRevisions() []*RevisionSummary {
 		return x.Revisions
 	}
 	return nil
+}
+
+func (x *ListRevisionsResponse) GetRolledBack() []*RolledBackRevision {
+	if x != nil {
+		return x.RolledBack
+	}
+	return nil
+}
+
+// RolledBackRevision is a revision whose rollout in waves was rolled back or aborted. Its config is not stored.
+type RolledBackRevision struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Revision *RevisionSummary       `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// rolled_back or aborted.
+	State         string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RolledBackRevision) Reset() {
+	*x = RolledBackRevision{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RolledBackRevision) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RolledBackRevision) ProtoMessage() {}
+
+func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RolledBackRevision.ProtoReflect.Descriptor instead.
+func (*RolledBackRevision) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *RolledBackRevision) GetRevision() *RevisionSummary {
+	if x != nil {
+		return x.Revision
+	}
+	return nil
+}
+
+func (x *RolledBackRevision) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *RolledBackRevision) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
 }
 
 type RevisionSummary struct {
@@ -3129,7 +3341,7 @@ type RevisionSummary struct {
 
 func (x *RevisionSummary) Reset() {
 	*x = RevisionSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3141,7 +3353,7 @@ func (x *RevisionSummary) String() string {
 func (*RevisionSummary) ProtoMessage() {}
 
 func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3154,7 +3366,7 @@ func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionSummary.ProtoReflect.Descriptor instead.
 func (*RevisionSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RevisionSummary) GetRevision() uint64 {
@@ -3224,7 +3436,7 @@ type RollbackRequest struct {
 
 func (x *RollbackRequest) Reset() {
 	*x = RollbackRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3236,7 +3448,7 @@ func (x *RollbackRequest) String() string {
 func (*RollbackRequest) ProtoMessage() {}
 
 func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3249,7 +3461,7 @@ func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
 func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RollbackRequest) GetRevision() uint64 {
@@ -3281,7 +3493,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3505,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3518,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ExplainRequest) GetMethod() string {
@@ -3363,7 +3575,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3375,7 +3587,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3388,7 +3600,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExplainResponse) GetRoute() string {
@@ -3475,7 +3687,7 @@ type ExplainedForward struct {
 
 func (x *ExplainedForward) Reset() {
 	*x = ExplainedForward{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3487,7 +3699,7 @@ func (x *ExplainedForward) String() string {
 func (*ExplainedForward) ProtoMessage() {}
 
 func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3500,7 +3712,7 @@ func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedForward.ProtoReflect.Descriptor instead.
 func (*ExplainedForward) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExplainedForward) GetMethod() string {
@@ -3543,7 +3755,7 @@ type ExplainedBackend struct {
 
 func (x *ExplainedBackend) Reset() {
 	*x = ExplainedBackend{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3555,7 +3767,7 @@ func (x *ExplainedBackend) String() string {
 func (*ExplainedBackend) ProtoMessage() {}
 
 func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3568,7 +3780,7 @@ func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedBackend.ProtoReflect.Descriptor instead.
 func (*ExplainedBackend) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExplainedBackend) GetAddress() string {
@@ -3602,7 +3814,7 @@ type ListFailuresRequest struct {
 
 func (x *ListFailuresRequest) Reset() {
 	*x = ListFailuresRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3614,7 +3826,7 @@ func (x *ListFailuresRequest) String() string {
 func (*ListFailuresRequest) ProtoMessage() {}
 
 func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3627,7 +3839,7 @@ func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresRequest.ProtoReflect.Descriptor instead.
 func (*ListFailuresRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListFailuresRequest) GetLimit() uint32 {
@@ -3650,7 +3862,7 @@ type ListFailuresResponse struct {
 
 func (x *ListFailuresResponse) Reset() {
 	*x = ListFailuresResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3662,7 +3874,7 @@ func (x *ListFailuresResponse) String() string {
 func (*ListFailuresResponse) ProtoMessage() {}
 
 func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3675,7 +3887,7 @@ func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresResponse.ProtoReflect.Descriptor instead.
 func (*ListFailuresResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListFailuresResponse) GetFailed() []*ListedFailure {
@@ -3703,7 +3915,7 @@ type ListedFailure struct {
 
 func (x *ListedFailure) Reset() {
 	*x = ListedFailure{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3715,7 +3927,7 @@ func (x *ListedFailure) String() string {
 func (*ListedFailure) ProtoMessage() {}
 
 func (x *ListedFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3728,7 +3940,7 @@ func (x *ListedFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedFailure.ProtoReflect.Descriptor instead.
 func (*ListedFailure) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListedFailure) GetNode() string {
@@ -3757,7 +3969,7 @@ type ListSamplesRequest struct {
 
 func (x *ListSamplesRequest) Reset() {
 	*x = ListSamplesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3769,7 +3981,7 @@ func (x *ListSamplesRequest) String() string {
 func (*ListSamplesRequest) ProtoMessage() {}
 
 func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3782,7 +3994,7 @@ func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesRequest.ProtoReflect.Descriptor instead.
 func (*ListSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListSamplesRequest) GetRoutes() uint32 {
@@ -3808,7 +4020,7 @@ type ListSamplesResponse struct {
 
 func (x *ListSamplesResponse) Reset() {
 	*x = ListSamplesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3820,7 +4032,7 @@ func (x *ListSamplesResponse) String() string {
 func (*ListSamplesResponse) ProtoMessage() {}
 
 func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3833,7 +4045,7 @@ func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesResponse.ProtoReflect.Descriptor instead.
 func (*ListSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListSamplesResponse) GetNodes() []*NodeSample {
@@ -3855,7 +4067,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3867,7 +4079,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3880,7 +4092,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *NodeSample) GetNode() string {
@@ -3921,7 +4133,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3933,7 +4145,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3946,7 +4158,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DrainRequest) GetNode() string {
@@ -4002,7 +4214,7 @@ type DrainEvent struct {
 
 func (x *DrainEvent) Reset() {
 	*x = DrainEvent{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4014,7 +4226,7 @@ func (x *DrainEvent) String() string {
 func (*DrainEvent) ProtoMessage() {}
 
 func (x *DrainEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4027,7 +4239,7 @@ func (x *DrainEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainEvent.ProtoReflect.Descriptor instead.
 func (*DrainEvent) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DrainEvent) GetWaitingFor() []string {
@@ -4074,7 +4286,7 @@ type UndrainRequest struct {
 
 func (x *UndrainRequest) Reset() {
 	*x = UndrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4298,7 @@ func (x *UndrainRequest) String() string {
 func (*UndrainRequest) ProtoMessage() {}
 
 func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4311,7 @@ func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainRequest.ProtoReflect.Descriptor instead.
 func (*UndrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UndrainRequest) GetNode() string {
@@ -4117,7 +4329,7 @@ type UndrainResponse struct {
 
 func (x *UndrainResponse) Reset() {
 	*x = UndrainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4341,7 @@ func (x *UndrainResponse) String() string {
 func (*UndrainResponse) ProtoMessage() {}
 
 func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4354,7 @@ func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainResponse.ProtoReflect.Descriptor instead.
 func (*UndrainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 type ExplainBackendRequest struct {
@@ -4157,7 +4369,7 @@ type ExplainBackendRequest struct {
 
 func (x *ExplainBackendRequest) Reset() {
 	*x = ExplainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4169,7 +4381,7 @@ func (x *ExplainBackendRequest) String() string {
 func (*ExplainBackendRequest) ProtoMessage() {}
 
 func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4182,7 +4394,7 @@ func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendRequest.ProtoReflect.Descriptor instead.
 func (*ExplainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ExplainBackendRequest) GetAddress() string {
@@ -4212,7 +4424,7 @@ type ExplainBackendResponse struct {
 
 func (x *ExplainBackendResponse) Reset() {
 	*x = ExplainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4436,7 @@ func (x *ExplainBackendResponse) String() string {
 func (*ExplainBackendResponse) ProtoMessage() {}
 
 func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4449,7 @@ func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendResponse.ProtoReflect.Descriptor instead.
 func (*ExplainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ExplainBackendResponse) GetNode() string {
@@ -4271,7 +4483,7 @@ type FindFilesRequest struct {
 
 func (x *FindFilesRequest) Reset() {
 	*x = FindFilesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4283,7 +4495,7 @@ func (x *FindFilesRequest) String() string {
 func (*FindFilesRequest) ProtoMessage() {}
 
 func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4296,7 +4508,7 @@ func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesRequest.ProtoReflect.Descriptor instead.
 func (*FindFilesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *FindFilesRequest) GetNames() []string {
@@ -4316,7 +4528,7 @@ type FindFilesResponse struct {
 
 func (x *FindFilesResponse) Reset() {
 	*x = FindFilesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4540,7 @@ func (x *FindFilesResponse) String() string {
 func (*FindFilesResponse) ProtoMessage() {}
 
 func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4553,7 @@ func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesResponse.ProtoReflect.Descriptor instead.
 func (*FindFilesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *FindFilesResponse) GetNames() []string {
@@ -4363,7 +4575,7 @@ type WatchEventsRequest struct {
 
 func (x *WatchEventsRequest) Reset() {
 	*x = WatchEventsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4375,7 +4587,7 @@ func (x *WatchEventsRequest) String() string {
 func (*WatchEventsRequest) ProtoMessage() {}
 
 func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4388,7 +4600,7 @@ func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsRequest.ProtoReflect.Descriptor instead.
 func (*WatchEventsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WatchEventsRequest) GetLimit() uint32 {
@@ -4417,7 +4629,7 @@ type WatchEventsResponse struct {
 
 func (x *WatchEventsResponse) Reset() {
 	*x = WatchEventsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4429,7 +4641,7 @@ func (x *WatchEventsResponse) String() string {
 func (*WatchEventsResponse) ProtoMessage() {}
 
 func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4442,7 +4654,7 @@ func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsResponse.ProtoReflect.Descriptor instead.
 func (*WatchEventsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WatchEventsResponse) GetEvents() []*Event {
@@ -4475,7 +4687,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4487,7 +4699,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4500,7 +4712,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Event) GetSequence() uint64 {
@@ -4552,7 +4764,7 @@ type DrainBackendRequest struct {
 
 func (x *DrainBackendRequest) Reset() {
 	*x = DrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4564,7 +4776,7 @@ func (x *DrainBackendRequest) String() string {
 func (*DrainBackendRequest) ProtoMessage() {}
 
 func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4577,7 +4789,7 @@ func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*DrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DrainBackendRequest) GetAddress() string {
@@ -4610,7 +4822,7 @@ type DrainBackendResponse struct {
 
 func (x *DrainBackendResponse) Reset() {
 	*x = DrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4622,7 +4834,7 @@ func (x *DrainBackendResponse) String() string {
 func (*DrainBackendResponse) ProtoMessage() {}
 
 func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4635,7 +4847,7 @@ func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*DrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DrainBackendResponse) GetDelivery() *Delivery {
@@ -4654,7 +4866,7 @@ type UndrainBackendRequest struct {
 
 func (x *UndrainBackendRequest) Reset() {
 	*x = UndrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +4878,7 @@ func (x *UndrainBackendRequest) String() string {
 func (*UndrainBackendRequest) ProtoMessage() {}
 
 func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +4891,7 @@ func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*UndrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *UndrainBackendRequest) GetAddress() string {
@@ -4698,7 +4910,7 @@ type UndrainBackendResponse struct {
 
 func (x *UndrainBackendResponse) Reset() {
 	*x = UndrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4710,7 +4922,7 @@ func (x *UndrainBackendResponse) String() string {
 func (*UndrainBackendResponse) ProtoMessage() {}
 
 func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4723,7 +4935,7 @@ func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*UndrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *UndrainBackendResponse) GetDelivery() *Delivery {
@@ -4748,7 +4960,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +4972,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +4985,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Delivery) GetNodes() uint32 {
@@ -4811,7 +5023,7 @@ type BeginMaintenanceRequest struct {
 
 func (x *BeginMaintenanceRequest) Reset() {
 	*x = BeginMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4823,7 +5035,7 @@ func (x *BeginMaintenanceRequest) String() string {
 func (*BeginMaintenanceRequest) ProtoMessage() {}
 
 func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4836,7 +5048,7 @@ func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *BeginMaintenanceRequest) GetRoute() string {
@@ -4870,7 +5082,7 @@ type BeginMaintenanceResponse struct {
 
 func (x *BeginMaintenanceResponse) Reset() {
 	*x = BeginMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +5094,7 @@ func (x *BeginMaintenanceResponse) String() string {
 func (*BeginMaintenanceResponse) ProtoMessage() {}
 
 func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +5107,7 @@ func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BeginMaintenanceResponse) GetDelivery() *Delivery {
@@ -4921,7 +5133,7 @@ type EndMaintenanceRequest struct {
 
 func (x *EndMaintenanceRequest) Reset() {
 	*x = EndMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4933,7 +5145,7 @@ func (x *EndMaintenanceRequest) String() string {
 func (*EndMaintenanceRequest) ProtoMessage() {}
 
 func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4946,7 +5158,7 @@ func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *EndMaintenanceRequest) GetRoute() string {
@@ -4965,7 +5177,7 @@ type EndMaintenanceResponse struct {
 
 func (x *EndMaintenanceResponse) Reset() {
 	*x = EndMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4977,7 +5189,7 @@ func (x *EndMaintenanceResponse) String() string {
 func (*EndMaintenanceResponse) ProtoMessage() {}
 
 func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4990,7 +5202,7 @@ func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *EndMaintenanceResponse) GetDelivery() *Delivery {
@@ -5008,7 +5220,7 @@ type ListMaintenanceRequest struct {
 
 func (x *ListMaintenanceRequest) Reset() {
 	*x = ListMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5020,7 +5232,7 @@ func (x *ListMaintenanceRequest) String() string {
 func (*ListMaintenanceRequest) ProtoMessage() {}
 
 func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5033,7 +5245,7 @@ func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 type ListMaintenanceResponse struct {
@@ -5046,7 +5258,7 @@ type ListMaintenanceResponse struct {
 
 func (x *ListMaintenanceResponse) Reset() {
 	*x = ListMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5058,7 +5270,7 @@ func (x *ListMaintenanceResponse) String() string {
 func (*ListMaintenanceResponse) ProtoMessage() {}
 
 func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5071,7 +5283,7 @@ func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListMaintenanceResponse) GetRoutes() []*v1.Maintenance {
@@ -5091,7 +5303,7 @@ type ExplainFailureRequest struct {
 
 func (x *ExplainFailureRequest) Reset() {
 	*x = ExplainFailureRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5315,7 @@ func (x *ExplainFailureRequest) String() string {
 func (*ExplainFailureRequest) ProtoMessage() {}
 
 func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5328,7 @@ func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureRequest.ProtoReflect.Descriptor instead.
 func (*ExplainFailureRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ExplainFailureRequest) GetRequestId() string {
@@ -5137,7 +5349,7 @@ type ExplainFailureResponse struct {
 
 func (x *ExplainFailureResponse) Reset() {
 	*x = ExplainFailureResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5149,7 +5361,7 @@ func (x *ExplainFailureResponse) String() string {
 func (*ExplainFailureResponse) ProtoMessage() {}
 
 func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5162,7 +5374,7 @@ func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureResponse.ProtoReflect.Descriptor instead.
 func (*ExplainFailureResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ExplainFailureResponse) GetNode() string {
@@ -5227,10 +5439,20 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x06result\x18\x04 \x01(\v2 .pyserve.operator.v1.ApplyResultH\x00R\x06result\x12?\n" +
 	"\arollout\x18\xfa\x01 \x01(\v2\".pyserve.operator.v1.RolloutStatusH\x00R\arollout\x12<\n" +
 	"\x06replay\x18\xf0\x01 \x01(\v2!.pyserve.operator.v1.ReplayResultH\x00R\x06replayB\a\n" +
-	"\x05event\"q\n" +
+	"\x05event\"\xd4\x01\n" +
 	"\fReplayResult\x12*\n" +
 	"\x03sum\x18\x01 \x01(\v2\x18.pyserve.fleet.v1.ReplayR\x03sum\x125\n" +
-	"\x05nodes\x18\x02 \x03(\v2\x1f.pyserve.operator.v1.NodeReplayR\x05nodes\"f\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x1f.pyserve.operator.v1.NodeReplayR\x05nodes\x128\n" +
+	"\x06shares\x18\x03 \x03(\v2 .pyserve.operator.v1.ShareChangeR\x06shares\x12'\n" +
+	"\x0funlisted_shares\x18\x04 \x01(\rR\x0eunlistedShares\"x\n" +
+	"\vShareChange\x12\x14\n" +
+	"\x05route\x18\x01 \x01(\tR\x05route\x12\x14\n" +
+	"\x05moved\x18\x02 \x01(\x01R\x05moved\x12=\n" +
+	"\bbackends\x18\x03 \x03(\v2!.pyserve.operator.v1.BackendShareR\bbackends\"V\n" +
+	"\fBackendShare\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06before\x18\x02 \x01(\x01R\x06before\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\x01R\x05after\"f\n" +
 	"\n" +
 	"NodeReplay\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -5372,9 +5594,15 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x15RemoveControlResponse\x12\x16\n" +
 	"\x06tokens\x18P \x03(\tR\x06tokens\",\n" +
 	"\x14ListRevisionsRequest\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"[\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xa5\x01\n" +
 	"\x15ListRevisionsResponse\x12B\n" +
-	"\trevisions\x18\x01 \x03(\v2$.pyserve.operator.v1.RevisionSummaryR\trevisions\"\xf3\x01\n" +
+	"\trevisions\x18\x01 \x03(\v2$.pyserve.operator.v1.RevisionSummaryR\trevisions\x12H\n" +
+	"\vrolled_back\x18\x02 \x03(\v2'.pyserve.operator.v1.RolledBackRevisionR\n" +
+	"rolledBack\"\x84\x01\n" +
+	"\x12RolledBackRevision\x12@\n" +
+	"\brevision\x18\x01 \x01(\v2$.pyserve.operator.v1.RevisionSummaryR\brevision\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xf3\x01\n" +
 	"\x0fRevisionSummary\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x16\n" +
@@ -5584,7 +5812,7 @@ func file_pyserve_operator_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
+var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(RolloutStrategy)(0),             // 0: pyserve.operator.v1.RolloutStrategy
 	(RolloutAction)(0),               // 1: pyserve.operator.v1.RolloutAction
@@ -5601,211 +5829,218 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*ApplyRequest)(nil),             // 12: pyserve.operator.v1.ApplyRequest
 	(*ApplyEvent)(nil),               // 13: pyserve.operator.v1.ApplyEvent
 	(*ReplayResult)(nil),             // 14: pyserve.operator.v1.ReplayResult
-	(*NodeReplay)(nil),               // 15: pyserve.operator.v1.NodeReplay
-	(*Problem)(nil),                  // 16: pyserve.operator.v1.Problem
-	(*Change)(nil),                   // 17: pyserve.operator.v1.Change
-	(*NodeProgress)(nil),             // 18: pyserve.operator.v1.NodeProgress
-	(*ApplyResult)(nil),              // 19: pyserve.operator.v1.ApplyResult
-	(*DiffRequest)(nil),              // 20: pyserve.operator.v1.DiffRequest
-	(*DiffResponse)(nil),             // 21: pyserve.operator.v1.DiffResponse
-	(*DiffRevisionsRequest)(nil),     // 22: pyserve.operator.v1.DiffRevisionsRequest
-	(*DiffRevisionsResponse)(nil),    // 23: pyserve.operator.v1.DiffRevisionsResponse
-	(*GetApplyRequest)(nil),          // 24: pyserve.operator.v1.GetApplyRequest
-	(*GetApplyResponse)(nil),         // 25: pyserve.operator.v1.GetApplyResponse
-	(*ApplyProgress)(nil),            // 26: pyserve.operator.v1.ApplyProgress
-	(*GetStatusRequest)(nil),         // 27: pyserve.operator.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),        // 28: pyserve.operator.v1.GetStatusResponse
-	(*NodeStatus)(nil),               // 29: pyserve.operator.v1.NodeStatus
-	(*GetConfigRequest)(nil),         // 30: pyserve.operator.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),        // 31: pyserve.operator.v1.GetConfigResponse
-	(*ListRoutesRequest)(nil),        // 32: pyserve.operator.v1.ListRoutesRequest
-	(*ListRoutesResponse)(nil),       // 33: pyserve.operator.v1.ListRoutesResponse
-	(*RouteSummary)(nil),             // 34: pyserve.operator.v1.RouteSummary
-	(*ListBackendsRequest)(nil),      // 35: pyserve.operator.v1.ListBackendsRequest
-	(*ListBackendsResponse)(nil),     // 36: pyserve.operator.v1.ListBackendsResponse
-	(*BackendSummary)(nil),           // 37: pyserve.operator.v1.BackendSummary
-	(*ListCertificatesRequest)(nil),  // 38: pyserve.operator.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil), // 39: pyserve.operator.v1.ListCertificatesResponse
-	(*CertificateSummary)(nil),       // 40: pyserve.operator.v1.CertificateSummary
-	(*ListControlsRequest)(nil),      // 41: pyserve.operator.v1.ListControlsRequest
-	(*ListControlsResponse)(nil),     // 42: pyserve.operator.v1.ListControlsResponse
-	(*ControlSummary)(nil),           // 43: pyserve.operator.v1.ControlSummary
-	(*RemoveControlRequest)(nil),     // 44: pyserve.operator.v1.RemoveControlRequest
-	(*RemoveControlResponse)(nil),    // 45: pyserve.operator.v1.RemoveControlResponse
-	(*ListRevisionsRequest)(nil),     // 46: pyserve.operator.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),    // 47: pyserve.operator.v1.ListRevisionsResponse
-	(*RevisionSummary)(nil),          // 48: pyserve.operator.v1.RevisionSummary
-	(*RollbackRequest)(nil),          // 49: pyserve.operator.v1.RollbackRequest
-	(*ExplainRequest)(nil),           // 50: pyserve.operator.v1.ExplainRequest
-	(*ExplainResponse)(nil),          // 51: pyserve.operator.v1.ExplainResponse
-	(*ExplainedForward)(nil),         // 52: pyserve.operator.v1.ExplainedForward
-	(*ExplainedBackend)(nil),         // 53: pyserve.operator.v1.ExplainedBackend
-	(*ListFailuresRequest)(nil),      // 54: pyserve.operator.v1.ListFailuresRequest
-	(*ListFailuresResponse)(nil),     // 55: pyserve.operator.v1.ListFailuresResponse
-	(*ListedFailure)(nil),            // 56: pyserve.operator.v1.ListedFailure
-	(*ListSamplesRequest)(nil),       // 57: pyserve.operator.v1.ListSamplesRequest
-	(*ListSamplesResponse)(nil),      // 58: pyserve.operator.v1.ListSamplesResponse
-	(*NodeSample)(nil),               // 59: pyserve.operator.v1.NodeSample
-	(*DrainRequest)(nil),             // 60: pyserve.operator.v1.DrainRequest
-	(*DrainEvent)(nil),               // 61: pyserve.operator.v1.DrainEvent
-	(*UndrainRequest)(nil),           // 62: pyserve.operator.v1.UndrainRequest
-	(*UndrainResponse)(nil),          // 63: pyserve.operator.v1.UndrainResponse
-	(*ExplainBackendRequest)(nil),    // 64: pyserve.operator.v1.ExplainBackendRequest
-	(*ExplainBackendResponse)(nil),   // 65: pyserve.operator.v1.ExplainBackendResponse
-	(*FindFilesRequest)(nil),         // 66: pyserve.operator.v1.FindFilesRequest
-	(*FindFilesResponse)(nil),        // 67: pyserve.operator.v1.FindFilesResponse
-	(*WatchEventsRequest)(nil),       // 68: pyserve.operator.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),      // 69: pyserve.operator.v1.WatchEventsResponse
-	(*Event)(nil),                    // 70: pyserve.operator.v1.Event
-	(*DrainBackendRequest)(nil),      // 71: pyserve.operator.v1.DrainBackendRequest
-	(*DrainBackendResponse)(nil),     // 72: pyserve.operator.v1.DrainBackendResponse
-	(*UndrainBackendRequest)(nil),    // 73: pyserve.operator.v1.UndrainBackendRequest
-	(*UndrainBackendResponse)(nil),   // 74: pyserve.operator.v1.UndrainBackendResponse
-	(*Delivery)(nil),                 // 75: pyserve.operator.v1.Delivery
-	(*BeginMaintenanceRequest)(nil),  // 76: pyserve.operator.v1.BeginMaintenanceRequest
-	(*BeginMaintenanceResponse)(nil), // 77: pyserve.operator.v1.BeginMaintenanceResponse
-	(*EndMaintenanceRequest)(nil),    // 78: pyserve.operator.v1.EndMaintenanceRequest
-	(*EndMaintenanceResponse)(nil),   // 79: pyserve.operator.v1.EndMaintenanceResponse
-	(*ListMaintenanceRequest)(nil),   // 80: pyserve.operator.v1.ListMaintenanceRequest
-	(*ListMaintenanceResponse)(nil),  // 81: pyserve.operator.v1.ListMaintenanceResponse
-	(*ExplainFailureRequest)(nil),    // 82: pyserve.operator.v1.ExplainFailureRequest
-	(*ExplainFailureResponse)(nil),   // 83: pyserve.operator.v1.ExplainFailureResponse
-	nil,                              // 84: pyserve.operator.v1.BackendSummary.NodesEntry
-	(*durationpb.Duration)(nil),      // 85: google.protobuf.Duration
-	(*v1.Replay)(nil),                // 86: pyserve.fleet.v1.Replay
-	(*timestamppb.Timestamp)(nil),    // 87: google.protobuf.Timestamp
-	(*v1.ListenerStatus)(nil),        // 88: pyserve.fleet.v1.ListenerStatus
-	(*v1.FailedRequest)(nil),         // 89: pyserve.fleet.v1.FailedRequest
-	(*v1.Sample)(nil),                // 90: pyserve.fleet.v1.Sample
-	(*v1.Evidence)(nil),              // 91: pyserve.fleet.v1.Evidence
-	(*v1.Maintenance)(nil),           // 92: pyserve.fleet.v1.Maintenance
+	(*ShareChange)(nil),              // 15: pyserve.operator.v1.ShareChange
+	(*BackendShare)(nil),             // 16: pyserve.operator.v1.BackendShare
+	(*NodeReplay)(nil),               // 17: pyserve.operator.v1.NodeReplay
+	(*Problem)(nil),                  // 18: pyserve.operator.v1.Problem
+	(*Change)(nil),                   // 19: pyserve.operator.v1.Change
+	(*NodeProgress)(nil),             // 20: pyserve.operator.v1.NodeProgress
+	(*ApplyResult)(nil),              // 21: pyserve.operator.v1.ApplyResult
+	(*DiffRequest)(nil),              // 22: pyserve.operator.v1.DiffRequest
+	(*DiffResponse)(nil),             // 23: pyserve.operator.v1.DiffResponse
+	(*DiffRevisionsRequest)(nil),     // 24: pyserve.operator.v1.DiffRevisionsRequest
+	(*DiffRevisionsResponse)(nil),    // 25: pyserve.operator.v1.DiffRevisionsResponse
+	(*GetApplyRequest)(nil),          // 26: pyserve.operator.v1.GetApplyRequest
+	(*GetApplyResponse)(nil),         // 27: pyserve.operator.v1.GetApplyResponse
+	(*ApplyProgress)(nil),            // 28: pyserve.operator.v1.ApplyProgress
+	(*GetStatusRequest)(nil),         // 29: pyserve.operator.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),        // 30: pyserve.operator.v1.GetStatusResponse
+	(*NodeStatus)(nil),               // 31: pyserve.operator.v1.NodeStatus
+	(*GetConfigRequest)(nil),         // 32: pyserve.operator.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),        // 33: pyserve.operator.v1.GetConfigResponse
+	(*ListRoutesRequest)(nil),        // 34: pyserve.operator.v1.ListRoutesRequest
+	(*ListRoutesResponse)(nil),       // 35: pyserve.operator.v1.ListRoutesResponse
+	(*RouteSummary)(nil),             // 36: pyserve.operator.v1.RouteSummary
+	(*ListBackendsRequest)(nil),      // 37: pyserve.operator.v1.ListBackendsRequest
+	(*ListBackendsResponse)(nil),     // 38: pyserve.operator.v1.ListBackendsResponse
+	(*BackendSummary)(nil),           // 39: pyserve.operator.v1.BackendSummary
+	(*ListCertificatesRequest)(nil),  // 40: pyserve.operator.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil), // 41: pyserve.operator.v1.ListCertificatesResponse
+	(*CertificateSummary)(nil),       // 42: pyserve.operator.v1.CertificateSummary
+	(*ListControlsRequest)(nil),      // 43: pyserve.operator.v1.ListControlsRequest
+	(*ListControlsResponse)(nil),     // 44: pyserve.operator.v1.ListControlsResponse
+	(*ControlSummary)(nil),           // 45: pyserve.operator.v1.ControlSummary
+	(*RemoveControlRequest)(nil),     // 46: pyserve.operator.v1.RemoveControlRequest
+	(*RemoveControlResponse)(nil),    // 47: pyserve.operator.v1.RemoveControlResponse
+	(*ListRevisionsRequest)(nil),     // 48: pyserve.operator.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),    // 49: pyserve.operator.v1.ListRevisionsResponse
+	(*RolledBackRevision)(nil),       // 50: pyserve.operator.v1.RolledBackRevision
+	(*RevisionSummary)(nil),          // 51: pyserve.operator.v1.RevisionSummary
+	(*RollbackRequest)(nil),          // 52: pyserve.operator.v1.RollbackRequest
+	(*ExplainRequest)(nil),           // 53: pyserve.operator.v1.ExplainRequest
+	(*ExplainResponse)(nil),          // 54: pyserve.operator.v1.ExplainResponse
+	(*ExplainedForward)(nil),         // 55: pyserve.operator.v1.ExplainedForward
+	(*ExplainedBackend)(nil),         // 56: pyserve.operator.v1.ExplainedBackend
+	(*ListFailuresRequest)(nil),      // 57: pyserve.operator.v1.ListFailuresRequest
+	(*ListFailuresResponse)(nil),     // 58: pyserve.operator.v1.ListFailuresResponse
+	(*ListedFailure)(nil),            // 59: pyserve.operator.v1.ListedFailure
+	(*ListSamplesRequest)(nil),       // 60: pyserve.operator.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil),      // 61: pyserve.operator.v1.ListSamplesResponse
+	(*NodeSample)(nil),               // 62: pyserve.operator.v1.NodeSample
+	(*DrainRequest)(nil),             // 63: pyserve.operator.v1.DrainRequest
+	(*DrainEvent)(nil),               // 64: pyserve.operator.v1.DrainEvent
+	(*UndrainRequest)(nil),           // 65: pyserve.operator.v1.UndrainRequest
+	(*UndrainResponse)(nil),          // 66: pyserve.operator.v1.UndrainResponse
+	(*ExplainBackendRequest)(nil),    // 67: pyserve.operator.v1.ExplainBackendRequest
+	(*ExplainBackendResponse)(nil),   // 68: pyserve.operator.v1.ExplainBackendResponse
+	(*FindFilesRequest)(nil),         // 69: pyserve.operator.v1.FindFilesRequest
+	(*FindFilesResponse)(nil),        // 70: pyserve.operator.v1.FindFilesResponse
+	(*WatchEventsRequest)(nil),       // 71: pyserve.operator.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),      // 72: pyserve.operator.v1.WatchEventsResponse
+	(*Event)(nil),                    // 73: pyserve.operator.v1.Event
+	(*DrainBackendRequest)(nil),      // 74: pyserve.operator.v1.DrainBackendRequest
+	(*DrainBackendResponse)(nil),     // 75: pyserve.operator.v1.DrainBackendResponse
+	(*UndrainBackendRequest)(nil),    // 76: pyserve.operator.v1.UndrainBackendRequest
+	(*UndrainBackendResponse)(nil),   // 77: pyserve.operator.v1.UndrainBackendResponse
+	(*Delivery)(nil),                 // 78: pyserve.operator.v1.Delivery
+	(*BeginMaintenanceRequest)(nil),  // 79: pyserve.operator.v1.BeginMaintenanceRequest
+	(*BeginMaintenanceResponse)(nil), // 80: pyserve.operator.v1.BeginMaintenanceResponse
+	(*EndMaintenanceRequest)(nil),    // 81: pyserve.operator.v1.EndMaintenanceRequest
+	(*EndMaintenanceResponse)(nil),   // 82: pyserve.operator.v1.EndMaintenanceResponse
+	(*ListMaintenanceRequest)(nil),   // 83: pyserve.operator.v1.ListMaintenanceRequest
+	(*ListMaintenanceResponse)(nil),  // 84: pyserve.operator.v1.ListMaintenanceResponse
+	(*ExplainFailureRequest)(nil),    // 85: pyserve.operator.v1.ExplainFailureRequest
+	(*ExplainFailureResponse)(nil),   // 86: pyserve.operator.v1.ExplainFailureResponse
+	nil,                              // 87: pyserve.operator.v1.BackendSummary.NodesEntry
+	(*durationpb.Duration)(nil),      // 88: google.protobuf.Duration
+	(*v1.Replay)(nil),                // 89: pyserve.fleet.v1.Replay
+	(*timestamppb.Timestamp)(nil),    // 90: google.protobuf.Timestamp
+	(*v1.ListenerStatus)(nil),        // 91: pyserve.fleet.v1.ListenerStatus
+	(*v1.FailedRequest)(nil),         // 92: pyserve.fleet.v1.FailedRequest
+	(*v1.Sample)(nil),                // 93: pyserve.fleet.v1.Sample
+	(*v1.Evidence)(nil),              // 94: pyserve.fleet.v1.Evidence
+	(*v1.Maintenance)(nil),           // 95: pyserve.fleet.v1.Maintenance
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
-	85, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
+	88, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
 	0,  // 1: pyserve.operator.v1.ApplyOptions.strategy:type_name -> pyserve.operator.v1.RolloutStrategy
 	7,  // 2: pyserve.operator.v1.GetRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	1,  // 3: pyserve.operator.v1.ChangeRolloutRequest.action:type_name -> pyserve.operator.v1.RolloutAction
 	7,  // 4: pyserve.operator.v1.ChangeRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	6,  // 5: pyserve.operator.v1.ApplyRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
 	5,  // 6: pyserve.operator.v1.ApplyRequest.part:type_name -> pyserve.operator.v1.FilePart
-	16, // 7: pyserve.operator.v1.ApplyEvent.problem:type_name -> pyserve.operator.v1.Problem
-	17, // 8: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
-	18, // 9: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
-	19, // 10: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
+	18, // 7: pyserve.operator.v1.ApplyEvent.problem:type_name -> pyserve.operator.v1.Problem
+	19, // 8: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
+	20, // 9: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
+	21, // 10: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
 	7,  // 11: pyserve.operator.v1.ApplyEvent.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	14, // 12: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
-	86, // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
-	15, // 14: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
-	2,  // 15: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
-	3,  // 16: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
-	4,  // 17: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
-	5,  // 18: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
-	16, // 19: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
-	17, // 20: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
-	17, // 21: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
-	26, // 22: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
-	87, // 23: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
-	87, // 24: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
-	18, // 25: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
-	19, // 26: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
-	29, // 27: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
-	87, // 28: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	88, // 29: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	34, // 30: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
-	37, // 31: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
-	87, // 32: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
-	84, // 33: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
-	40, // 34: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
-	87, // 35: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
-	43, // 36: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
-	48, // 37: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
-	87, // 38: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
-	6,  // 39: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	52, // 40: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
-	53, // 41: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
-	56, // 42: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
-	56, // 43: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
-	89, // 44: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
-	59, // 45: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
-	90, // 46: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
-	85, // 47: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
-	85, // 48: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
-	91, // 49: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
-	70, // 50: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
-	87, // 51: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
-	75, // 52: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	75, // 53: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	85, // 54: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
-	75, // 55: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	87, // 56: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
-	75, // 57: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	92, // 58: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
-	89, // 59: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
-	12, // 60: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
-	20, // 61: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
-	27, // 62: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	27, // 63: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	30, // 64: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
-	32, // 65: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
-	35, // 66: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
-	38, // 67: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	41, // 68: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	44, // 69: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	46, // 70: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	22, // 71: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	24, // 72: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	49, // 73: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	50, // 74: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	64, // 75: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	82, // 76: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	54, // 77: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	57, // 78: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	60, // 79: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	62, // 80: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	71, // 81: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	73, // 82: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	76, // 83: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	78, // 84: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	80, // 85: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	66, // 86: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	8,  // 87: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10, // 88: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	68, // 89: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13, // 90: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	21, // 91: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	28, // 92: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	28, // 93: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	31, // 94: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	33, // 95: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	36, // 96: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	39, // 97: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	42, // 98: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	45, // 99: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	47, // 100: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	23, // 101: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	25, // 102: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13, // 103: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	51, // 104: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	65, // 105: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	83, // 106: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	55, // 107: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	58, // 108: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	61, // 109: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	63, // 110: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	72, // 111: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	74, // 112: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	77, // 113: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	79, // 114: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	81, // 115: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	67, // 116: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	9,  // 117: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11, // 118: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	69, // 119: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	90, // [90:120] is the sub-list for method output_type
-	60, // [60:90] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	89, // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
+	17, // 14: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
+	15, // 15: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
+	16, // 16: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
+	2,  // 17: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
+	3,  // 18: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
+	4,  // 19: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
+	5,  // 20: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
+	18, // 21: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
+	19, // 22: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
+	19, // 23: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
+	28, // 24: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
+	90, // 25: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
+	90, // 26: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
+	20, // 27: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
+	21, // 28: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
+	31, // 29: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
+	90, // 30: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	91, // 31: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	36, // 32: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
+	39, // 33: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
+	90, // 34: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
+	87, // 35: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
+	42, // 36: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
+	90, // 37: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
+	45, // 38: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
+	51, // 39: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
+	50, // 40: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
+	51, // 41: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
+	90, // 42: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
+	6,  // 43: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
+	55, // 44: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
+	56, // 45: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
+	59, // 46: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
+	59, // 47: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
+	92, // 48: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
+	62, // 49: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
+	93, // 50: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
+	88, // 51: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
+	88, // 52: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
+	94, // 53: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
+	73, // 54: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
+	90, // 55: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
+	78, // 56: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	78, // 57: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	88, // 58: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
+	78, // 59: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	90, // 60: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
+	78, // 61: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	95, // 62: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
+	92, // 63: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
+	12, // 64: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
+	22, // 65: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
+	29, // 66: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	29, // 67: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	32, // 68: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
+	34, // 69: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
+	37, // 70: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
+	40, // 71: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
+	43, // 72: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	46, // 73: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	48, // 74: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	24, // 75: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	26, // 76: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	52, // 77: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	53, // 78: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	67, // 79: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	85, // 80: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	57, // 81: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	60, // 82: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	63, // 83: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	65, // 84: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	74, // 85: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	76, // 86: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	79, // 87: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	81, // 88: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	83, // 89: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	69, // 90: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	8,  // 91: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10, // 92: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	71, // 93: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13, // 94: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	23, // 95: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	30, // 96: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	30, // 97: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	33, // 98: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	35, // 99: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	38, // 100: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	41, // 101: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	44, // 102: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	47, // 103: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	49, // 104: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	25, // 105: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	27, // 106: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13, // 107: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	54, // 108: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	68, // 109: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	86, // 110: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	58, // 111: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	61, // 112: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	64, // 113: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	66, // 114: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	75, // 115: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	77, // 116: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	80, // 117: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	82, // 118: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	84, // 119: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	70, // 120: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	9,  // 121: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11, // 122: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	72, // 123: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	94, // [94:124] is the sub-list for method output_type
+	64, // [64:94] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_operator_proto_init() }
@@ -5831,7 +6066,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_operator_proto_rawDesc), len(file_pyserve_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   80,
+			NumMessages:   83,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -97,7 +97,7 @@ type Rollout struct {
 	State     RolloutState `protobuf:"varint,5,opt,name=state,proto3,enum=pyserve.store.v1.RolloutState" json:"state,omitempty"`
 	// Why the rollout has ended, or what was compared before all nodes received the revision.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Starts at 1; 0: no node has the revision yet.
+	// The position in settings.waves, starting at 1; 0: no node has the revision yet.
 	Wave      uint32                 `protobuf:"varint,7,opt,name=wave,proto3" json:"wave,omitempty"`
 	WaveBegan *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=wave_began,json=waveBegan,proto3" json:"wave_began,omitempty"`
 	// Nodes get the new revision unless they are listed, if new_by_default; otherwise only the listed ones do. Sorted.
@@ -106,7 +106,9 @@ type Rollout struct {
 	// The nodes that may refuse the revision.
 	Skip []string `protobuf:"bytes,11,rep,name=skip,proto3" json:"skip,omitempty"`
 	// The revision has the content of an earlier one.
-	Rollback      bool `protobuf:"varint,12,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	Rollback bool `protobuf:"varint,12,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	// The number of nodes from which the size of the current wave was computed. 0 if unknown.
+	Nodes         uint32 `protobuf:"varint,13,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,11 +227,18 @@ func (x *Rollout) GetRollback() bool {
 	return false
 }
 
+func (x *Rollout) GetNodes() uint32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
 var File_pyserve_store_v1_rollout_proto protoreflect.FileDescriptor
 
 const file_pyserve_store_v1_rollout_proto_rawDesc = "" +
 	"\n" +
-	"\x1epyserve/store/v1/rollout.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\"pyserve/resource/v1/resource.proto\x1a\x1cpyserve/store/v1/store.proto\"\xc5\x03\n" +
+	"\x1epyserve/store/v1/rollout.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\"pyserve/resource/v1/resource.proto\x1a\x1cpyserve/store/v1/store.proto\"\xdb\x03\n" +
 	"\aRollout\x126\n" +
 	"\brevision\x18\x01 \x01(\v2\x1a.pyserve.store.v1.RevisionR\brevision\x12\x16\n" +
 	"\x06staged\x18\x02 \x01(\fR\x06staged\x12\x1d\n" +
@@ -247,7 +256,8 @@ const file_pyserve_store_v1_rollout_proto_rawDesc = "" +
 	"\x0enew_by_default\x18\n" +
 	" \x01(\bR\fnewByDefault\x12\x12\n" +
 	"\x04skip\x18\v \x03(\tR\x04skip\x12\x1a\n" +
-	"\brollback\x18\f \x01(\bR\brollback*\xb4\x01\n" +
+	"\brollback\x18\f \x01(\bR\brollback\x12\x14\n" +
+	"\x05nodes\x18\r \x01(\rR\x05nodes*\xb4\x01\n" +
 	"\fRolloutState\x12\x1d\n" +
 	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ROLLOUT_STATE_RUNNING\x10\x01\x12\x18\n" +
