@@ -26,6 +26,7 @@ type applyView struct {
 	seen        map[string]bool // problems and changes shown before a retry; nil: no retry yet
 	started     bool
 	printed     time.Time // when the latest line about a rollout in waves was
+	waveLines   int       // how many lines that was
 	onWaves     func()    // called when the rollout turns out to be one in waves; may be nil
 }
 
@@ -103,7 +104,7 @@ func (v *applyView) handle(event *operatorv1.ApplyEvent) {
 // repeatWaves is how often a wave that lasts is printed again where lines cannot be updated in place.
 const repeatWaves = 20 * time.Second
 
-// rollout shows the progress of a rollout in waves: a line for each wave, which a terminal updates in place, and one with what was compared.
+// rollout shows the progress of a rollout in waves: a few lines for each wave, which a terminal updates in place.
 func (v *applyView) rollout(m *operatorv1.RolloutStatus) {
 	before, now := v.result.Rollout, rolloutOf(m)
 	v.result.Rollout = &now
@@ -112,18 +113,19 @@ func (v *applyView) rollout(m *operatorv1.RolloutStatus) {
 	}
 	v.drawn = 0 // the lines of nodes stay above
 	sameWave := before != nil && before.Wave == now.Wave && before.State == now.State
-	line := describeRollout(m)
-	switch {
-	case v.quiet || now.State == "rolled_back" || now.State == "aborted" || sameWave && !v.live && time.Since(v.printed) < repeatWaves:
+	if v.quiet || now.State == "rolled_back" || now.State == "aborted" || sameWave && !v.live && time.Since(v.printed) < repeatWaves {
 		return
-	case v.live && now.State != "done": // a line that wraps could not be updated, so the terminal cuts it
-		line = "\x1b[?7l" + line + "\x1b[?7h"
+	}
+	lines := rolloutLines(m)
+	text := strings.Join(lines, "\n")
+	if v.live && now.State != "done" { // a line that wraps could not be updated, so the terminal cuts it
+		text = "\x1b[?7l" + text + "\x1b[?7h"
 	}
 	if sameWave && v.live {
-		fmt.Fprint(v.out, "\x1b[1A\r\x1b[2K")
+		fmt.Fprint(v.out, strings.Repeat("\x1b[1A\r\x1b[2K", v.waveLines))
 	}
-	v.printed = time.Now()
-	fmt.Fprintln(v.out, line)
+	v.printed, v.waveLines = time.Now(), len(lines)
+	fmt.Fprintln(v.out, text)
 }
 
 // outcome returns the result as a word.

@@ -66,6 +66,7 @@ func (v *liveView) next(ctx context.Context) (*liveState, error) {
 	var failures *operatorv1.ListFailuresResponse
 	var failed error
 	var group sync.WaitGroup
+	group.Go(func() { state.Status.addProblems(ctx, c) })
 	group.Go(func() { // beside the samples: control waits seconds for a node that hangs
 		failures, failed = c.ListFailures(ctx, &operatorv1.ListFailuresRequest{Limit: liveFailures})
 	})
@@ -89,9 +90,11 @@ func (v *liveView) next(ctx context.Context) (*liveState, error) {
 	if state.Certificates, err = listCertificates(ctx, c); err != nil {
 		return nil, err
 	}
-	if state.Revisions, err = listRevisions(ctx, c, liveRevisions); err != nil {
+	history, err := listRevisions(ctx, c, liveRevisions)
+	if err != nil {
 		return nil, err
 	}
+	state.Revisions = history.Revisions
 	closed, err := c.ListMaintenance(ctx, &operatorv1.ListMaintenanceRequest{})
 	if err := ifSupported(err); err != nil {
 		return nil, err

@@ -48,14 +48,14 @@ func (s *settings) getRoutes(ctx context.Context, c *client, names []string) (vi
 	var rows [][]string
 	for _, r := range routes {
 		v.names = append(v.names, r.Name)
-		row := []string{r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), yesNo(r.StripPath), yesNo(r.PreserveHost), joinList(r.Backends, s.output == "wide")}
+		row := []string{r.Name, r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), yesNo(r.StripPath), yesNo(r.PreserveHost), joinList(r.Backends, s.output == "wide")}
 		if r.Response != "" {
 			row[len(row)-1] = r.Response
 		}
 		rows = append(rows, row)
 	}
 	v.text = func(out io.Writer) error {
-		return table(out, []string{"PATH", "MATCH", "HOSTS", "CONDITIONS", "STRIPS", "KEEPS-HOST", "BACKENDS"}, rows)
+		return table(out, []string{"NAME", "PATH", "MATCH", "HOSTS", "CONDITIONS", "STRIPS", "KEEPS-HOST", "BACKENDS"}, rows)
 	}
 	return v, nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,6 +25,20 @@ type revisionOutput struct {
 	Whole    bool   `json:"whole"`
 }
 
+// rolledBackOutput is the JSON form of a revision whose rollout in waves was rolled back or aborted.
+type rolledBackOutput struct {
+	revisionOutput
+	State  string `json:"state"`
+	Reason string `json:"reason"`
+}
+
+// historyOutput is the JSON output of history. Scripts expect Revisions to start with the active revision and to hold
+// only rollback targets, so rolled-back revisions have their own list.
+type historyOutput struct {
+	Revisions  []revisionOutput   `json:"revisions"`
+	RolledBack []rolledBackOutput `json:"rolled_back"`
+}
+
 func newHistoryCommand(s *settings) *cobra.Command {
 	limit := uint32(0)
 	cmd := &cobra.Command{
@@ -32,7 +47,10 @@ func newHistoryCommand(s *settings) *cobra.Command {
 		Long: `List revisions, newest first: when each was applied or rolled back to, by whom and why.
 
 Control keeps the configurations of the last 200 revisions, so you can roll back to them. Of older revisions it keeps
-only the entry in this list.`,
+only the entry in this list.
+
+A revision whose rollout in waves was rolled back or aborted is listed with the reason, in JSON under "rolled_back". It
+never became active, so you cannot roll back to it.`,
 		Example: `  pyservectl history
   pyservectl history --limit 10 -o json`,
 		Args: cobra.NoArgs,
@@ -44,49 +62,69 @@ only the entry in this list.`,
 	return cmd
 }
 
-func listRevisions(ctx context.Context, c *client, limit uint32) ([]revisionOutput, error) {
-	revisions := []revisionOutput{}
+func listRevisions(ctx context.Context, c *client, limit uint32) (historyOutput, error) {
+	h := historyOutput{[]revisionOutput{}, []rolledBackOutput{}}
 	stream, err := c.ListRevisions(ctx, &operatorv1.ListRevisionsRequest{Limit: limit})
 	err = receiveAll(stream, err, func(m *operatorv1.ListRevisionsResponse) {
 		for _, r := range m.GetRevisions() {
-			revisions = append(revisions, revisionOutput{
-				r.GetRevision(), r.GetDigest(), r.GetParent(), r.GetAuthor(), r.GetMessage(),
-				r.GetCreated().AsTime().Format(time.RFC3339), r.GetActive(), r.GetWhole(),
-			})
+			h.Revisions = append(h.Revisions, revisionOf(r))
+		}
+		for _, r := range m.GetRolledBack() {
+			h.RolledBack = append(h.RolledBack, rolledBackOutput{revisionOf(r.GetRevision()), r.GetState(), r.GetReason()})
 		}
 	})
-	return revisions, err
+	return h, err
+}
+
+func revisionOf(r *operatorv1.RevisionSummary) revisionOutput {
+	return revisionOutput{
+		r.GetRevision(), r.GetDigest(), r.GetParent(), r.GetAuthor(), r.GetMessage(),
+		r.GetCreated().AsTime().Format(time.RFC3339), r.GetActive(), r.GetWhole(),
+	}
 }
 
 func (s *settings) history(ctx context.Context, c *client, limit uint32, out io.Writer) error {
-	revisions, err := listRevisions(ctx, c, limit)
+	h, err := listRevisions(ctx, c, limit)
 	if err != nil {
 		return err
 	}
-	return s.printHistory(out, revisions)
+	return s.printHistory(out, h)
 }
 
-func (s *settings) printHistory(out io.Writer, revisions []revisionOutput) error {
+func (s *settings) printHistory(out io.Writer, h historyOutput) error {
 	return s.show(out, view{
-		value: map[string]any{"revisions": revisions},
-		names: namesOf(revisions, func(r revisionOutput) string { return strconv.FormatUint(r.Revision, 10) }),
-		text:  func(out io.Writer) error { return s.historyTable(out, revisions) },
+		value: h,
+		names: namesOf(h.Revisions, func(r revisionOutput) string { return strconv.FormatUint(r.Revision, 10) }),
+		text:  func(out io.Writer) error { return s.historyTable(out, h) },
 	})
 }
 
-func (s *settings) historyTable(out io.Writer, revisions []revisionOutput) error {
-	if len(revisions) == 0 {
+func (s *settings) historyTable(out io.Writer, h historyOutput) error {
+	if len(h.Revisions) == 0 {
 		_, err := fmt.Fprintln(out, "nothing was applied yet: pyservectl apply FILE")
 		return err
 	}
 	var rows [][]string
-	for _, r := range revisions {
+	add := func(r revisionOutput, label, message string) {
 		digest := short(r.Digest)
 		if s.output == "wide" {
 			digest = r.Digest
 		}
-		rows = append(rows, []string{r.label(), digest, r.Author, r.Created, r.Message})
+		rows = append(rows, []string{label, digest, r.Author, r.Created, message})
 	}
+	pending := h.RolledBack
+	addRolledBack := func(above uint64) {
+		for ; len(pending) > 0 && pending[0].Revision > above; pending = pending[1:] {
+			r := pending[0]
+			label := fmt.Sprintf("%d (%s)", r.Revision, rolloutEnds[r.State])
+			add(r.revisionOutput, label, strings.TrimPrefix(r.Message+" ("+r.Reason+")", " "))
+		}
+	}
+	for _, r := range h.Revisions {
+		addRolledBack(r.Revision)
+		add(r, r.label(), r.Message)
+	}
+	addRolledBack(0)
 	return table(out, []string{"REVISION", "DIGEST", "AUTHOR", "CREATED", "MESSAGE"}, rows)
 }
 

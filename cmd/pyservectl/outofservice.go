@@ -41,7 +41,7 @@ HOST:PORT is the backend as "get backends" shows it. Exit code 1 means that it w
 			request.Address = args[0]
 			return s.withClient(cmd, func(ctx context.Context, c *client) error {
 				m, err := c.DrainBackend(ctx, request)
-				return s.delivered(cmd, "drained", args[0], args[0]+": drained", m.GetDelivery(), err)
+				return s.delivered(cmd, map[string]any{"drained": args[0]}, []string{args[0] + ": drained"}, m.GetDelivery(), err)
 			})
 		},
 	}
@@ -59,7 +59,7 @@ func newBackendUndrainCommand(s *settings) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return s.withClient(cmd, func(ctx context.Context, c *client) error {
 				m, err := c.UndrainBackend(ctx, &operatorv1.UndrainBackendRequest{Address: args[0]})
-				return s.delivered(cmd, "undrained", args[0], args[0]+": gets requests again", m.GetDelivery(), err)
+				return s.delivered(cmd, map[string]any{"undrained": args[0]}, []string{args[0] + ": gets requests again"}, m.GetDelivery(), err)
 			})
 		},
 	}
@@ -74,9 +74,11 @@ func newMaintenanceCommand(s *settings) *cobra.Command {
 		Long: `Close a route on every node for a while. Its clients get 503 with a page that says until when, and Retry-After. The route opens by itself
 when the time is over. The configuration does not change. WebSockets that are open continue.
 
-ROUTE is the name that "get routes" shows. The same command again sets a new end. Without ROUTE, the command lists the routes in maintenance.
+ROUTE is a name that "get routes" shows, a host (all routes that list it), or a URL or path (the route that serves it). A closed route
+stays closed when an apply renames it. The same command again sets a new end. Without ROUTE, the command lists the routes in maintenance.
 Exit code 1 means that not every connected node has closed it yet.`,
 		Example: `  pyservectl maintenance /shop --for 30m --allow 10.1.2.3
+  pyservectl maintenance shop.example.com --for 1h
   pyservectl maintenance end /shop
   pyservectl maintenance`,
 		Args: cobra.MaximumNArgs(1),
@@ -89,10 +91,17 @@ Exit code 1 means that not every connected node has closed it yet.`,
 			case lasts <= 0:
 				return errors.New("say how long with --for, for example --for 30m")
 			}
-			request.Route, request.Lasts = args[0], durationpb.New(lasts)
+			request.Lasts = durationpb.New(lasts)
 			return s.withClient(cmd, func(ctx context.Context, c *client) error {
-				m, err := c.BeginMaintenance(ctx, request)
-				return s.delivered(cmd, "closed", args[0], args[0]+": closed until "+rfc3339(m.GetUntil()), m.GetDelivery(), err)
+				routes, err := selectRoutes(ctx, c, args[0])
+				if err != nil {
+					return s.delivered(cmd, nil, nil, nil, err)
+				}
+				return s.changeRoutes(cmd, "closed", args[0], routes, func(route string) (string, *operatorv1.Delivery, error) {
+					request.Route = route
+					m, err := c.BeginMaintenance(ctx, request)
+					return "closed until " + rfc3339(m.GetUntil()), m.GetDelivery(), err
+				})
 			})
 		},
 	}
@@ -105,16 +114,41 @@ Exit code 1 means that not every connected node has closed it yet.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return s.withClient(cmd, func(ctx context.Context, c *client) error {
-				m, err := c.EndMaintenance(ctx, &operatorv1.EndMaintenanceRequest{Route: args[0]})
-				return s.delivered(cmd, "opened", args[0], args[0]+": open", m.GetDelivery(), err)
+				routes, err := selectClosedRoutes(ctx, c, args[0])
+				if err != nil {
+					return s.delivered(cmd, nil, nil, nil, err)
+				}
+				return s.changeRoutes(cmd, "opened", args[0], routes, func(route string) (string, *operatorv1.Delivery, error) {
+					m, err := c.EndMaintenance(ctx, &operatorv1.EndMaintenanceRequest{Route: route})
+					return "open", m.GetDelivery(), err
+				})
 			})
 		},
 	})
 	return cmd
 }
 
-// delivered prints the outcome of a change that nodes follow: line, and the nodes that do not follow it yet.
-func (s *settings) delivered(cmd *cobra.Command, key, what, line string, d *operatorv1.Delivery, err error) error {
+// changeRoutes calls change for each route and prints the outcome. Nodes apply changes in order, so the last delivery
+// covers all of them.
+func (s *settings) changeRoutes(cmd *cobra.Command, key, target string, routes []string,
+	change func(route string) (outcome string, _ *operatorv1.Delivery, _ error)) error {
+	var lines []string
+	var last *operatorv1.Delivery
+	for i, route := range routes {
+		outcome, delivery, err := change(route)
+		if err != nil {
+			if i > 0 {
+				fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %s only %s\n", key, printable(strings.Join(routes[:i], ", ")))
+			}
+			return s.delivered(cmd, nil, nil, nil, err)
+		}
+		lines, last = append(lines, route+": "+outcome), delivery
+	}
+	return s.delivered(cmd, map[string]any{key: target, "routes": routes}, lines, last, nil)
+}
+
+// delivered prints the outcome of a change that nodes follow, as value or as lines, and the nodes that do not follow it yet.
+func (s *settings) delivered(cmd *cobra.Command, value map[string]any, lines []string, d *operatorv1.Delivery, err error) error {
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.NotFound {
 		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", rpcError(err))
 		return errNo
@@ -123,11 +157,12 @@ func (s *settings) delivered(cmd *cobra.Command, key, what, line string, d *oper
 		return rpcError(err)
 	}
 	if s.structured() {
-		err = s.print(cmd.OutOrStdout(), map[string]any{
-			key: what, "nodes": d.GetNodes(), "waiting": append([]string{}, d.GetWaiting()...), "unsupported": append([]string{}, d.GetUnsupported()...),
-		})
+		value["nodes"], value["waiting"], value["unsupported"] = d.GetNodes(), orEmpty(d.GetWaiting()), orEmpty(d.GetUnsupported())
+		err = s.print(cmd.OutOrStdout(), value)
 	} else {
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s, on %s\n", printable(line), count(int(d.GetNodes()), "node"))
+		for _, line := range lines {
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s, on %s\n", printable(line), count(int(d.GetNodes()), "node"))
+		}
 	}
 	if err != nil {
 		return err

@@ -21,7 +21,7 @@ func newPlanCommand(s *settings) *cobra.Command {
 The command lists the same changes as diff. Then every connected node prepares the configuration and drops it again, which
 shows whether it could serve it. Nodes also keep a sample of the last hour's requests in memory: the command counts those that
 would go to another route or to other backends, or would get an error. It shows shapes of paths, such as /users/*, and no
-single request.
+single request. It also lists the routes whose traffic would be divided differently among their backends.
 
 Exit code 0 means no difference, 1 means differences, or that a node cannot serve the configuration.`,
 		Example: `  pyservectl plan config.yaml

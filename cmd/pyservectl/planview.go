@@ -54,6 +54,9 @@ type planned struct {
 	Moved     []moved `json:"moved"`
 	// Unlisted is the number of moved requests that are not in Moved, because there are too many kinds of them.
 	Unlisted uint64 `json:"unlisted"`
+	// Shares are the routes whose traffic would be divided differently among backends. UnlistedShares counts further ones.
+	Shares         []shareChange `json:"shares"`
+	UnlistedShares uint32        `json:"unlisted_shares"`
 }
 
 type plannedNode struct {
@@ -91,6 +94,7 @@ func (v *planView) plan(r *operatorv1.ApplyResult) planned {
 		Outcome: outcomes[r.GetOutcome()], Revision: r.GetRevision(), Reason: r.GetReason(), Problems: v.result.Problems, Changes: v.result.Changes,
 		Sampled: sum.GetSampled(), Requests: sum.GetWeight(), Seconds: sum.GetSpan().AsDuration().Round(time.Second).Seconds(), Undecided: sum.GetUndecided(),
 		Nodes: []plannedNode{}, Moved: []moved{}, Unlisted: sum.GetRest().GetCount(),
+		Shares: sharesOf(v.replay), UnlistedShares: v.replay.GetUnlistedShares(),
 	}
 	for _, n := range v.result.Nodes {
 		one := plannedNode{nodeProgress: n}
@@ -123,6 +127,7 @@ func (v *planView) finish(r *operatorv1.ApplyResult, all bool) {
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN:
 		v.printNodes()
 		v.printTraffic(all)
+		v.printShares(all)
 	default:
 		fmt.Fprintf(v.errors, "an apply would be refused: %s\n", printable(r.GetReason()))
 		v.hintSkip()
@@ -170,9 +175,12 @@ func (v *planView) printTraffic(all bool) {
 		count, weight = count+l.count, weight+l.weight
 	}
 	of := fmt.Sprintf("of %s sampled requests of the last %s", grouped(sum.GetSampled()), period(sum.GetSpan().AsDuration()))
-	if count == 0 {
+	switch {
+	case count == 0 && len(v.replay.GetShares()) > 0:
+		fmt.Fprintf(v.out, "%s none would change its route\n", of)
+	case count == 0:
 		fmt.Fprintf(v.out, "%s none would go elsewhere\n", of)
-	} else {
+	default:
 		fmt.Fprintf(v.out, "%s %s would go elsewhere, %s of the traffic:\n", of, v.paint.paint(yellow, grouped(count)), percent(weight, sum.GetWeight()))
 	}
 	shown := len(lines)

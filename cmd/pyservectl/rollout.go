@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -79,10 +80,26 @@ func (s *settings) showRollout(out io.Writer, m *operatorv1.RolloutStatus) error
 		value: rolloutOf(m),
 		names: []string{fmt.Sprint(m.GetRevision())},
 		text: func(out io.Writer) error {
-			_, err := fmt.Fprintln(out, describeRollout(m))
+			_, err := fmt.Fprintln(out, strings.Join(rolloutLines(m), "\n"))
 			return err
 		},
 	})
+}
+
+// maxRolloutLine is the length up to which the state of a rollout and its reason share a line.
+const maxRolloutLine = 100
+
+// rolloutLines returns the state of a rollout. A long reason gets an indented line for each clause.
+func rolloutLines(m *operatorv1.RolloutStatus) []string {
+	text := describeRollout(m)
+	if len(text) <= maxRolloutLine {
+		return []string{text}
+	}
+	lines := strings.Split(text, "; ")
+	for i := 1; i < len(lines); i++ {
+		lines[i] = "  " + lines[i]
+	}
+	return lines
 }
 
 // describeRollout returns the state of a rollout as a sentence.
@@ -99,6 +116,9 @@ func describeRollout(m *operatorv1.RolloutStatus) string {
 		return fmt.Sprintf("done: revision %d has reached all waves%s", m.GetRevision(), reason)
 	case "rolled_back", "aborted":
 		return fmt.Sprintf("%s: revision %d%s", rolloutEnds[m.GetState()], m.GetRevision(), reason)
+	}
+	if m.GetWave() == 0 {
+		return fmt.Sprintf("%s: revision %d, before the first wave%s", m.GetState(), m.GetRevision(), reason)
 	}
 	return fmt.Sprintf("%s: wave %d of %d, %s%s", m.GetState(), m.GetWave(), m.GetWaves(), nodes, reason)
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 func TestALostConnectionLeavesTheRolloutToBeChecked(t *testing.T) {
@@ -19,5 +21,21 @@ func TestALostConnectionLeavesTheRolloutToBeChecked(t *testing.T) {
 func TestUnknownSubcommandsLeadToTheHelp(t *testing.T) {
 	if _, _, err := run(t, "", "rollout", "stop"); err == nil || !strings.Contains(err.Error(), `rollout has no subcommand "stop"; see `) {
 		t.Errorf("the error is %v", err)
+	}
+}
+
+func TestRolloutLines(t *testing.T) {
+	for _, tt := range []struct {
+		wave         uint32
+		reason, want string
+	}{
+		{0, "measuring the baseline", "running: revision 2, before the first wave; measuring the baseline"},
+		{1, "waiting up to 10m0s for more traffic, then the next wave begins; 9 requests",
+			"running: wave 1 of 3, 1 of 4 nodes serve revision 2\n  waiting up to 10m0s for more traffic, then the next wave begins\n  9 requests"},
+	} {
+		m := &operatorv1.RolloutStatus{Revision: 2, State: "running", Wave: tt.wave, Waves: 3, New: 1, Old: 3, Reason: tt.reason}
+		if got := strings.Join(rolloutLines(m), "\n"); got != tt.want {
+			t.Errorf("got %q, want %q", got, tt.want)
+		}
 	}
 }

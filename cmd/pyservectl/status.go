@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"reflect"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,6 +25,9 @@ type statusOutput struct {
 	Notes []string `json:"notes,omitempty"`
 	// ClusterVersion is the version of the store's commands that every control reads; 0: the response is from a node.
 	ClusterVersion uint32 `json:"cluster_version,omitempty"`
+	// Cluster is the cluster's name, or empty if it has none.
+	Cluster  string          `json:"cluster"`
+	Problems []statusProblem `json:"problems"`
 }
 
 type nodeOutput struct {
@@ -48,7 +53,10 @@ type listenerAddress struct {
 }
 
 func statusOf(m *operatorv1.GetStatusResponse) statusOutput {
-	out := statusOutput{m.GetRevision(), m.GetDigest(), m.GetConverged(), []nodeOutput{}, m.GetNotes(), m.GetClusterVersion()}
+	out := statusOutput{
+		Revision: m.GetRevision(), Digest: m.GetDigest(), Converged: m.GetConverged(), Nodes: []nodeOutput{},
+		Notes: slices.Clone(m.GetNotes()), ClusterVersion: m.GetClusterVersion(), Problems: []statusProblem{},
+	}
 	for _, n := range m.GetNodes() {
 		row := nodeOutput{
 			Name: n.GetName(), State: n.GetState(), Revision: n.GetRevision(), Digest: n.GetDigest(), Listen: n.GetListen(),
@@ -67,30 +75,32 @@ func statusOf(m *operatorv1.GetStatusResponse) statusOutput {
 }
 
 func newStatusCommand(s *settings) *cobra.Command {
-	watch, all := false, false
+	var watch, all, strict bool
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the state of each node",
-		Long: `Show the state of each node, as control and gossip report it.
+		Short: "Show the state of each node and the cluster's problems",
+		Long: `Show the state of each node, as the control node and gossip report it, and the cluster's problems: no leader,
+a failed or expiring certificate, a route without a healthy backend, or a route in maintenance.
 
 Exit code 0 means that the cluster has converged: every node serves the active revision. Exit code 1 means that it has
-not.
+not or, with --strict, that there are problems.
 
 A node that has been gone for longer than control's --forget-after, by default an hour, is shown only with --all. It can
 return at any time.`,
 		Example: `  pyservectl status
   pyservectl status -w
-  pyservectl status -o json`,
+  pyservectl status --strict -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if watch {
-				return s.watchStatus(cmd)
+				return s.watchStatus(cmd, strict)
 			}
-			return s.status(cmd, all)
+			return s.status(cmd, all, strict)
 		},
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep watching until interrupted")
 	cmd.Flags().BoolVar(&all, "all", false, "also show nodes that disconnected long ago")
+	cmd.Flags().BoolVar(&strict, "strict", false, "also exit with code 1 if there are problems")
 	cmd.MarkFlagsMutuallyExclusive("watch", "all")
 	return cmd
 }
@@ -99,59 +109,107 @@ func (s *settings) withTimeout(ctx context.Context) (context.Context, context.Ca
 	return context.WithTimeout(ctx, s.timeout)
 }
 
-func (s *settings) status(cmd *cobra.Command, all bool) error {
+func (s *settings) status(cmd *cobra.Command, all, strict bool) error {
 	return s.withClient(cmd, func(ctx context.Context, c *client) error {
 		m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{All: all})
 		if err != nil {
 			return rpcError(err)
 		}
 		status := statusOf(m)
+		status.addProblems(ctx, c)
 		if err := s.printStatus(cmd.OutOrStdout(), status); err != nil {
 			return err
 		}
-		if !status.Converged {
-			return errNo
-		}
-		return nil
+		return status.exitError(strict)
 	})
+}
+
+// exitError returns errNo if the status calls for exit code 1.
+func (o *statusOutput) exitError(strict bool) error {
+	if o == nil || !o.Converged || strict && len(o.Problems) > 0 {
+		return errNo
+	}
+	return nil
 }
 
 // watchStatus prints each new status until it is interrupted. The last status decides the exit code. --timeout bounds
-// only the connecting.
-func (s *settings) watchStatus(cmd *cobra.Command) error {
+// the connecting and each check for problems.
+func (s *settings) watchStatus(cmd *cobra.Command, strict bool) error {
 	defer endWithReader(cmd)()
-	converged, first := false, true
+	var last *statusOutput
+	out := cmd.OutOrStdout()
 	err := s.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
-		return s.followStatus(cmd, c, &converged, &first)
+		return s.followStatus(cmd.Context(), c, func(status statusOutput) error {
+			if !s.structured() {
+				s.startScreen(out, last == nil)
+			}
+			last = &status
+			return s.printStatus(out, status)
+		})
 	})
-	if err == nil && !converged {
-		return errNo
+	if err != nil {
+		return err
 	}
-	return err
+	return last.exitError(strict)
 }
 
-// followStatus prints each status that one control sends, until it is interrupted.
-func (s *settings) followStatus(cmd *cobra.Command, c *client, converged, first *bool) error {
-	stream, err := c.WatchStatus(cmd.Context(), &operatorv1.GetStatusRequest{})
+// problemInterval is how often status -w checks for problems, which the stream does not announce.
+const problemInterval = 2 * time.Second
+
+// followStatus calls show with the first status of one server and after each change, until ctx ends.
+func (s *settings) followStatus(ctx context.Context, c operatorv1.OperatorClient, show func(statusOutput) error) error {
+	var receiver sync.WaitGroup
+	defer receiver.Wait()
+	streaming, stop := context.WithCancel(ctx)
+	defer stop()
+	stream, err := c.WatchStatus(streaming, &operatorv1.GetStatusRequest{})
 	if err != nil {
 		return followError(err)
 	}
-	for ; ; *first = false {
-		m, err := stream.Recv()
-		if cmd.Context().Err() != nil {
-			return nil
+	// updates holds only the newest status, so that slow checks do not build up a backlog.
+	updates, failed := make(chan *operatorv1.GetStatusResponse, 1), make(chan error, 1)
+	receiver.Go(func() {
+		for {
+			m, err := stream.Recv()
+			if err != nil {
+				failed <- err
+				return
+			}
+			select {
+			case <-updates:
+			default:
+			}
+			updates <- m
 		}
-		if err != nil {
+	})
+	var (
+		latest  *operatorv1.GetStatusResponse
+		shown   statusOutput
+		recheck <-chan time.Time
+	)
+	for {
+		select {
+		case latest = <-updates:
+		case <-recheck:
+		case err := <-failed:
+			if ctx.Err() != nil {
+				return nil
+			}
 			return followError(err)
 		}
-		*converged = m.GetConverged()
-		out := cmd.OutOrStdout()
-		if !s.structured() {
-			s.startScreen(out, *first)
+		status := statusOf(latest)
+		checking, cancel := s.withTimeout(ctx)
+		status.addProblems(checking, c)
+		cancel()
+		if ctx.Err() != nil {
+			return nil
 		}
-		if err := s.printStatus(out, statusOf(m)); err != nil {
-			return err
+		if !reflect.DeepEqual(status, shown) {
+			if err := show(status); err != nil {
+				return err
+			}
 		}
+		shown, recheck = status, time.After(problemInterval)
 	}
 }
 
@@ -186,7 +244,16 @@ func (s *settings) statusTable(out io.Writer, status statusOutput) error {
 			return err
 		}
 	}
-	_, err := fmt.Fprintln(out, statusSummary(status, p))
+	for _, problem := range status.Problems {
+		if _, err := fmt.Fprintf(out, "%s %s\n", p.paint(red, "problem ("+problem.Kind+"):"), printable(problem.Message)); err != nil {
+			return err
+		}
+	}
+	summary := statusSummary(status, p)
+	if len(status.Problems) > 0 {
+		summary += "; " + p.paint(red, "see the problems above")
+	}
+	_, err := fmt.Fprintln(out, summary)
 	return err
 }
 

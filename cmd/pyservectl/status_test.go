@@ -65,7 +65,7 @@ func TestStatusJSONAndYAML(t *testing.T) {
 	if err := s.printStatus(&out, sampleStatus()); err != nil {
 		t.Fatal(err)
 	}
-	if keys := keysOf(t, out.Bytes()); !slices.Equal(keys, []string{"revision", "digest", "converged", "nodes", "name", "state", "revision", "digest", "listen", "gossip", "note", "since", "version", "listeners"}) {
+	if keys := keysOf(t, out.Bytes()); !slices.Equal(keys, []string{"revision", "digest", "converged", "nodes", "name", "state", "revision", "digest", "listen", "gossip", "note", "since", "version", "listeners", "cluster", "problems"}) {
 		t.Errorf("the keys are %v", keys)
 	}
 	var asJSON, asYAML any

@@ -78,8 +78,9 @@ function show(s) {
   const { status, top } = s;
   const serving = status.converged ? 'every node serves it' : 'not every node serves it';
   setText(find('state'), status.revision ? `Revision ${status.revision}: ${serving}` : 'Nothing was applied yet');
-  find('state').className = status.revision && status.converged ? 'good' : 'wait';
-  list(find('notes'), status.notes || [], note => note, note => [[note, '']]);
+  find('state').className = status.revision && status.converged && !status.problems.length ? 'good' : 'wait';
+  const notes = new Set([...status.problems.map(p => p.message), ...status.notes || []]);
+  list(find('notes'), [...notes], note => note, note => [[note, '']]);
 
   const sum = key => top.nodes.reduce((all, n) => all + n[key], 0);
   const p99 = Math.max(0, ...top.nodes.map(n => n.p99_ms));
