@@ -49,7 +49,7 @@ var floors = map[string]int{
 	"e2e/proc": 5, "e2e/results": 5, "e2e/pebble": 5, "e2e": 6, "e2e/peers": 6, "e2e/scale": 6, "e2e/rollouts": 6,
 
 	// Fakes, imported by tests alone.
-	"e2e/testenv": -1, "cmd/manual/manualtest": 0, "node/nodetest": 3, "node/proxytest": 4, "node/certtest": 0, "node/porttest": 0, "control/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/fleettest": 1,
+	"e2e/testenv": -1, "cmd/manual/manualtest": 0, "cmd/arguments/argumentstest": 1, "node/nodetest": 3, "node/proxytest": 4, "node/certtest": 0, "node/porttest": 0, "control/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/fleettest": 1,
 }
 
 // beside allows imports within a floor, each with its reason.
@@ -117,7 +117,7 @@ var onlyImporter = map[string][]string{
 	"github.com/hashicorp/memberlist": {"cluster/gossip", "cluster/gossiptest"},
 	"github.com/hashicorp/raft":       {"control/store"},
 	"gopkg.in/yaml.v3":                {"config", "config/yamltext", "config/convert", "control/identity", "cmd/pyservectl"},
-	"github.com/spf13/cobra":          {"cmd/pyserve", "cmd/pyservectl", "cmd/arguments", "cmd/manual", "cmd/manual/manualtest"},
+	"github.com/spf13/cobra":          {"cmd/pyserve", "cmd/pyservectl", "cmd/arguments", "cmd/arguments/argumentstest", "cmd/manual", "cmd/manual/manualtest"},
 }
 
 func TestFloors(t *testing.T) {

@@ -1,4 +1,5 @@
-// Package arguments checks the arguments of commands. It does not check their flags.
+// Package arguments checks the command lines of both programs: the number of arguments, repeated flags, and secrets
+// passed instead of paths. It leaves the meaning of values to the commands.
 package arguments
 
 import (
@@ -22,6 +23,8 @@ func Check(root *cobra.Command) {
 		}
 	}
 	explain(root)
+	root.SetFlagErrorFunc(hideContent)
+	countFlags(root)
 }
 
 // isCommand checks the arguments of "help", which are the path of a command.
@@ -55,7 +58,11 @@ func explain(cmd *cobra.Command) {
 		case cmd.HasSubCommands() && check(cmd, args[:1]) != nil:
 			return unknownSubcommand(cmd, args[0])
 		case cmd.Flags().Lookup("config") != nil && check(cmd, nil) == nil:
-			return fmt.Errorf("%s takes no arguments: write --config %s", cmd.CommandPath(), args[0])
+			file := args[0]
+			if mayBeSecret(file) {
+				file = "FILE"
+			}
+			return fmt.Errorf("%s takes no arguments: write --config %s", cmd.CommandPath(), file)
 		}
 		return fmt.Errorf("wrong number of arguments (%d); usage: %s", len(args), cmd.UseLine())
 	}
@@ -66,4 +73,13 @@ func unknownSubcommand(cmd *cobra.Command, name string) error {
 		return fmt.Errorf("%s has no subcommand %q; did you mean %s?", cmd.Name(), name, similar[0])
 	}
 	return fmt.Errorf("%s has no subcommand %q; see %s --help", cmd.Name(), name, cmd.CommandPath())
+}
+
+// hideContent replaces a flag error that quotes a file's content: PEM and YAML can begin with dashes, like a flag.
+func hideContent(cmd *cobra.Command, err error) error {
+	if content.MatchString(err.Error()) {
+		return fmt.Errorf("an argument looks like the content of a file, so it is not shown; pass the file's name instead; usage: %s",
+			cmd.UseLine())
+	}
+	return err
 }

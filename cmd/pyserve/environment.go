@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/pyserve/pyserve/cmd/arguments"
 	"github.com/pyserve/pyserve/cmd/variables"
 )
 
@@ -54,11 +55,14 @@ func unquote(value string) string {
 	return value
 }
 
-// loggerFor returns the logger of a command. It also logs variables with misspelled names, which do not set anything.
+// loggerFor returns the logger of a command. It also warns of settings without effect: repeated flags and misspelled variables.
 func (l *logOptions) loggerFor(cmd *cobra.Command) (*slog.Logger, error) {
 	logger, err := l.logger(cmd.ErrOrStderr())
 	if err != nil {
 		return nil, err
+	}
+	for _, name := range arguments.Repeated(cmd) {
+		logger.Warn("a flag is given more than once; the last value applies", "flag", name)
 	}
 	for _, v := range misspelledVariables(cmd.Root(), os.Environ()) {
 		logger.Warn("an environment variable has no effect: its name is unknown", "variable", v.Name, "similar", v.Similar)

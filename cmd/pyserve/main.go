@@ -73,6 +73,13 @@ func stoppedDuringStart(ctx context.Context, err error) bool {
 // logOptions are the flags for logging, which all commands have.
 type logOptions struct{ format, level string }
 
+// paths are the flags, with their variables, and the positional arguments that take a path.
+var paths = arguments.Paths{
+	"--config": arguments.Input, "--dns-hook": arguments.Input, "pyserve up": arguments.Input,
+	"--token-file": arguments.Input, "--join-token-file": arguments.Input, "--control-token-file": arguments.Input,
+	"--data-dir": arguments.Output, "--access-log": arguments.Output, "pyserve man": arguments.Output,
+}
+
 func newRoot() *cobra.Command {
 	logs := &logOptions{}
 	root := &cobra.Command{
@@ -101,6 +108,7 @@ For example, PYSERVE_DATA_DIR sets --data-dir.`,
 	root.PersistentFlags().StringVar(&logs.level, "log-level", "info", "lowest level to log: debug, info, warn or error")
 	root.AddCommand(newUpCommand(logs), newControlCommand(logs), newNodeCommand(logs), newVersionCommand(), manual.NewCommand())
 	arguments.Check(root)
+	paths.Guard(root)
 	return root
 }
 

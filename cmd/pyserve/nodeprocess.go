@@ -245,6 +245,7 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
+	p.undo.add(p.node.Stop) // if the start fails; otherwise the drain comes first
 	pages := adminPages{metrics: serveMetrics(registry, p.node.Tracing), ready: p.readiness, pprof: o.pprof}
 	p.admin = startAdmin(adminListener, pages, logger)
 	p.undo.add(p.admin.stop)

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cmd/arguments"
 	"github.com/pyserve/pyserve/cmd/variables"
 	"github.com/pyserve/pyserve/control/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -29,7 +31,7 @@ func (s *settings) contextFile(warnings io.Writer) (string, error) {
 		return s.context, nil
 	}
 	if named := os.Getenv("PYSERVE_CONTEXT"); named != "" {
-		return named, nil
+		return named, arguments.CheckInput("PYSERVE_CONTEXT", named)
 	}
 	for _, v := range variables.FindMisspelled(os.Environ(), []string{"CONTEXT"}) {
 		fmt.Fprintf(warnings, "warning: the environment variable %s has no effect; did you mean %s?\n", v.Name, v.Similar)
@@ -47,6 +49,17 @@ func (s *settings) contextFile(warnings io.Writer) (string, error) {
 	return "", fmt.Errorf("no context file found: pass control's admin.yaml, from its --data-dir, with --context FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
 }
 
+// loadContext reads a regular file for each connection, so that long-running commands notice a renewed context.
+func (s *settings) loadContext(file string) (*identity.Context, error) {
+	if s.pipedContext == nil {
+		if info, err := os.Stat(file); err != nil || info.Mode().IsRegular() {
+			return identity.LoadContext(file)
+		}
+		s.pipedContext = sync.OnceValues(func() (*identity.Context, error) { return identity.LoadContext(file) })
+	}
+	return s.pipedContext()
+}
+
 // connect loads the context and returns a client of the first control that responds. It sends nothing to a server that
 // does not prove that it belongs to the context's cluster. Commands that only read accept a node too, at its gossip
 // address.
@@ -55,7 +68,7 @@ func (s *settings) connect(ctx context.Context, warnings io.Writer) (*client, er
 	if err != nil {
 		return nil, err
 	}
-	operator, err := identity.LoadContext(file)
+	operator, err := s.loadContext(file)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +84,7 @@ func (s *settings) connect(ctx context.Context, warnings io.Writer) (*client, er
 	if err != nil {
 		return nil, err
 	}
-	if fresh := s.updatedEndpoints(operator.Endpoints, c.address); fresh != nil {
+	if fresh := s.updatedEndpoints(operator.Endpoints, c.address); fresh != nil && s.pipedContext == nil {
 		// Ignore the error: a read-only context, such as a mounted secret, still works.
 		_ = identity.SaveEndpoints(file, fresh)
 	}

@@ -2,25 +2,29 @@ package main
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/spf13/cobra"
 )
 
 // fileArgument is a command's configuration file: an argument or, as in kubectl, the value of -f.
-type fileArgument struct{ flag string }
+type fileArgument struct{ flags []string }
 
 func (f *fileArgument) register(cmd *cobra.Command) {
 	cmd.Args = cobra.MaximumNArgs(1)
-	cmd.Flags().StringVarP(&f.flag, "filename", "f", "", "configuration `FILE`, instead of the argument")
+	cmd.Flags().StringArrayVarP(&f.flags, "filename", "f", nil, "configuration `FILE`, instead of the argument")
 }
 
 // path returns the file's path, "-" for standard input.
 func (f *fileArgument) path(args []string) (string, error) {
+	files := slices.Compact(slices.DeleteFunc(slices.Clone(f.flags), func(name string) bool { return name == "" }))
 	switch {
-	case f.flag != "" && len(args) > 0:
+	case len(files) > 1:
+		return "", errors.New("-f is given more than once, but one file holds the whole configuration: merge the files")
+	case len(files) > 0 && len(args) > 0:
 		return "", errors.New("give the configuration as FILE or with -f FILE, not both")
-	case f.flag != "":
-		return f.flag, nil
+	case len(files) > 0:
+		return files[0], nil
 	case len(args) > 0:
 		return args[0], nil
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/manual"
 	"github.com/pyserve/pyserve/cmd/release"
 	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/proto/dialer"
 )
 
@@ -62,12 +63,22 @@ type settings struct {
 	usingNode     bool     // a node serves the command
 	knownControls []string // addresses that a control reported
 	lastFailed    string   // the control whose connection broke last
+
+	pipedContext func() (*identity.Context, error) // nil unless the context is a pipe, which can be read only once
 }
 
 // readOnlyCommands can be served by a node, from its own state and from gossip.
 var readOnlyCommands = map[string]bool{
 	"pyservectl status": true, "pyservectl get routes": true, "pyservectl get backends": true, "pyservectl get nodes": true,
 	"pyservectl get controls": true, "pyservectl get listeners": true, "pyservectl get certificates": true, "pyservectl why": true, "pyservectl top": true,
+}
+
+// paths are the flags and positional arguments that take a path. PYSERVE_CONTEXT is checked in contextFile.
+var paths = arguments.Paths{
+	"--context": arguments.Input, "--filename": arguments.Input, "--seal-key": arguments.Input,
+	"pyservectl validate": arguments.Input, "pyservectl diff": arguments.Input, "pyservectl plan": arguments.Input,
+	"pyservectl apply": arguments.Input, "pyservectl convert": arguments.Input, "pyservectl restore": arguments.Input,
+	"pyservectl backup": arguments.Output, "pyservectl man": arguments.Output,
 }
 
 func newRoot() *cobra.Command {
@@ -89,6 +100,9 @@ Exit codes:
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
+			for _, name := range arguments.Repeated(cmd) {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is given more than once; the last value applies\n", name)
+			}
 			s.readOnly = readOnlyCommands[cmd.CommandPath()]
 			return s.validate()
 		},
@@ -104,6 +118,7 @@ Exit codes:
 	root.AddCommand(newDrainCommand(s), newUndrainCommand(s), newBackendCommand(s), newMaintenanceCommand(s), newTopCommand(s), newDashboardCommand(s))
 	root.AddCommand(newTokenCommand(s), newNodeCommand(s), newContextCommand(s), newAuditCommand(s), newAuthorityCommand(s), newGossipCommand(s), newReleaseCommand(s), newSealCommand(s), manual.NewCommand())
 	arguments.Check(root)
+	paths.Guard(root)
 	return root
 }
 

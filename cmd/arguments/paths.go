@@ -1,0 +1,160 @@
+package arguments
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// Access is what a command does with a path.
+type Access int
+
+const (
+	// Input is a file that must exist when the command uses it.
+	Input Access = iota + 1
+	// Output is a file or directory that the command may create.
+	Output
+)
+
+// Paths lists where a program takes paths. A key is a flag ("--context"), or a command whose positional arguments are
+// paths ("pyservectl apply").
+type Paths map[string]Access
+
+// Guard keeps the commands below root from printing a secret that was passed instead of a path, as in
+// --token-file "$(cat join-token)". It checks values just before a command runs, so those from the environment too.
+//
+// A suspicious Input is replaced by a placeholder instead of being refused, because the command may not need the file:
+// an enrolled node ignores --token-file.
+func (p Paths) Guard(root *cobra.Command) {
+	for _, sub := range root.Commands() {
+		p.Guard(sub)
+	}
+	run := root.RunE
+	if run == nil {
+		return
+	}
+	root.RunE = func(cmd *cobra.Command, args []string) error {
+		var g guard
+		cmd.Flags().Visit(func(f *pflag.Flag) { g.flag(f, p["--"+f.Name]) })
+		g.values(cmd.CommandPath(), args, p[cmd.CommandPath()])
+		if g.err != nil {
+			return g.err
+		}
+		err := run(cmd, args)
+		for _, name := range g.hidden {
+			if err != nil && strings.Contains(err.Error(), placeholder(name)) {
+				return notAPath(name)
+			}
+		}
+		return err
+	}
+}
+
+// CheckInput returns an error if the value of the named variable or flag may be a secret instead of an Input.
+func CheckInput(name, value string) error {
+	if mayBeSecret(value) {
+		return notAPath(name)
+	}
+	return nil
+}
+
+// guard checks the paths of one run of a command.
+type guard struct {
+	hidden []string // flags and commands with a value that was replaced
+	err    error
+}
+
+func (g *guard) flag(f *pflag.Flag, access Access) {
+	if access == 0 {
+		return
+	}
+	// Setting a string cannot fail.
+	if list, ok := f.Value.(pflag.SliceValue); ok {
+		values := list.GetSlice()
+		g.values("--"+f.Name, values, access)
+		_ = list.Replace(values)
+		return
+	}
+	values := []string{f.Value.String()}
+	g.values("--"+f.Name, values, access)
+	_ = unwrap(f.Value).Set(values[0])
+}
+
+// values replaces suspicious inputs in place.
+func (g *guard) values(name string, values []string, access Access) {
+	for i, value := range values {
+		switch {
+		case access == Input && mayBeSecret(value):
+			values[i] = placeholder(name)
+			g.hidden = append(g.hidden, name)
+		case access == Output && isContent(value) && !exists(value):
+			g.err = notAPath(name)
+		}
+	}
+}
+
+func placeholder(name string) string { return "<hidden value of " + name + ">" }
+
+func notAPath(name string) error {
+	return fmt.Errorf("%s takes a path, but the value is not an existing file and may be a secret, so it is not shown; "+
+		"pass the file's name instead of its content", name)
+}
+
+const (
+	// minSecret is well below the length of the shortest token, 43 characters.
+	minSecret = 20
+	// maxName is NAME_MAX of the common file systems.
+	maxName = 255
+)
+
+var (
+	// content matches line breaks, PEM, a YAML or JSON mapping, and a token issued by a control node.
+	content   = regexp.MustCompile(`[\r\n]|-----BEGIN|^\s*\{.*:|^\s*ps[jc]1\.\S{20}`)
+	pathText  = regexp.MustCompile(`^[\pL\pN_.~@+()/ -]+$`)
+	extension = regexp.MustCompile(`\.[a-z][a-z0-9]{0,9}$`)
+	// base64Text requires an upper-case letter, which random text has and most paths lack.
+	base64Text = regexp.MustCompile(`^[a-z0-9+/]*[A-Z][A-Za-z0-9+/]*$`)
+)
+
+// isContent reports whether a value is certainly not meant as a path.
+func isContent(value string) bool {
+	for name := range strings.SplitSeq(value, "/") {
+		if len(name) > maxName {
+			return true
+		}
+	}
+	return content.MatchString(value)
+}
+
+// mayBeSecret reports whether a value neither exists nor looks like a mistyped path.
+func mayBeSecret(value string) bool {
+	first, _, hasSlash := strings.Cut(strings.TrimPrefix(value, "/"), "/")
+	if strings.HasPrefix(value, "/") {
+		first = "/" + first
+	}
+	switch {
+	case exists(value):
+		return false
+	case isContent(value):
+		return true
+	case len(value) < minSecret, extension.MatchString(value) && pathText.MatchString(value):
+		return false
+	case hasSlash && first != "/" && exists(first):
+		return false
+	}
+	return !strings.Contains(value, "/") || !pathText.MatchString(value) || base64Text.MatchString(value)
+}
+
+// exists also finds programs in $PATH, for hooks.
+func exists(path string) bool {
+	if _, err := os.Lstat(path); err == nil {
+		return true
+	}
+	_, err := exec.LookPath(path)
+	return err == nil
+}

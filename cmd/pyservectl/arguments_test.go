@@ -1,0 +1,73 @@
+package main
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/pyserve/pyserve/cmd/arguments/argumentstest"
+)
+
+func TestPathsAreGuarded(t *testing.T) {
+	argumentstest.CheckPaths(t, newRoot, paths,
+		"--control", "--output", "--message", "--strategy", "--skip", "--from", "--header", "--node", "--allow", "--role",
+		"--node-pattern",
+		"pyservectl backend drain", "pyservectl backend undrain", "pyservectl context create", "pyservectl context revoke",
+		"pyservectl control", "pyservectl control remove", "pyservectl drain", "pyservectl undrain", "pyservectl explain",
+		"pyservectl get", "pyservectl get backends", "pyservectl get certificates", "pyservectl get controls",
+		"pyservectl get listeners", "pyservectl get nodes", "pyservectl get routes", "pyservectl help", "pyservectl maintenance",
+		"pyservectl maintenance end", "pyservectl node revoke", "pyservectl rollback", "pyservectl token revoke", "pyservectl why",
+	)
+}
+
+func TestContextContentIsNotPrinted(t *testing.T) {
+	for _, secret := range argumentstest.Secrets {
+		got := argumentstest.Run(t, newRoot(), "status", "--context", secret)
+		if want := "--context takes a path"; !strings.HasPrefix(got, want) {
+			t.Errorf("--context %q: got %q, want %q", secret, got, want)
+		}
+		t.Setenv("PYSERVE_CONTEXT", secret)
+		got = argumentstest.Run(t, newRoot(), "status")
+		if want := "PYSERVE_CONTEXT takes a path"; !strings.HasPrefix(got, want) {
+			t.Errorf("PYSERVE_CONTEXT=%q: got %q, want %q", secret, got, want)
+		}
+	}
+}
+
+func TestSeveralConfigFilesAreRefused(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("PYSERVE_CONTEXT", "missing.yaml")
+	for _, name := range []string{"a", "b"} {
+		if err := os.WriteFile(name, []byte("server: {reverse_proxy: [{path: /a, port: 1}]}"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, command := range []string{"validate", "diff", "plan", "apply"} {
+		for args, want := range map[string]string{
+			"-f a -f b": "more than once", "--filename=a -fb": "more than once", "-f - -f b": "more than once",
+			"-f a -f b -f a": "more than once", "a -f b": "not both", "-f a b": "not both", "a b": "wrong number",
+		} {
+			_, _, err := run(t, "", strings.Fields(command+" "+args)...)
+			if err == nil || errors.Is(err, errNo) || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s %s: got %v, want an error with %q", command, args, err, want)
+			}
+		}
+	}
+	if _, _, err := run(t, "", "validate", "-f", "a", "-f", "a"); err != nil {
+		t.Errorf("the same file twice: got %v, want no error", err)
+	}
+}
+
+func TestRepeatedFlagWarns(t *testing.T) {
+	out, errs, err := run(t, "", "-o", "yaml", "version", "--output=json", "--control", "a:1", "--control", "b:1", "--timeout", "1s")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !strings.HasPrefix(out, "{") {
+		t.Errorf("got %q, want JSON", out)
+	}
+	if want := "warning: --output is given more than once; the last value applies\n"; errs != want {
+		t.Errorf("standard error is %q, want %q", errs, want)
+	}
+}
