@@ -287,9 +287,8 @@ func TestReplaceWithTLS(t *testing.T) {
 	old := r.pid
 	r.replace(t)
 	get(t, newClient(t, trust, true), "https://"+r.listen+"/x").received(t)
-	if _, _, err := socket.ReadMessage(); !websocket.IsCloseError(err, websocket.CloseGoingAway) {
-		t.Errorf("a WebSocket with TLS ended with %v, want Close 1001", err)
-	}
+	exchange(t, socket, websocket.TextMessage, []byte("still open"))
+	socket.Close()
 	close(b.release)
 	(<-held).received(t)
 	(<-held).received(t)

@@ -166,9 +166,10 @@ func (c *compiler) bind(s *service, address string) {
 			return
 		}
 	}
+	p.server = connserver.New(c.proxy, p)
 	bound, err := listener.Bind(ctx, address, listener.Options{
 		Socket: socket, Hold: hold,
-		ConnServer: connserver.New(c.proxy, p), TLS: p.tls, CloseAfterResponse: c.Draining, Limit: c.limit,
+		ConnServer: p.server, TLS: p.tls, CloseAfterResponse: c.Draining, Limit: c.limit,
 		TrustedProxies: &listener.TrustedProxies{Networks: p.proxyProtocolNetworks, Headers: &c.proxyHeaders},
 		Logger:         c.logger, SharePortWith: c.replacedSocket(address),
 	})

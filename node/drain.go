@@ -142,22 +142,36 @@ func (n *Node) Stop(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, live.clientTimeouts().Drain)
 	defer cancel()
+	return n.finishStop(ctx, live, n.startPortDrain(ctx, live))
+}
+
+// portDrain is the drain of all listeners, including removed ones.
+type portDrain struct {
+	done chan struct{} // closed when all connections have ended
+	err  error         // set before done is closed
+}
+
+// startPortDrain closes the ports. Connections that remain when ctx ends are closed. live may be nil.
+func (n *Node) startPortDrain(ctx context.Context, live *Generation) *portDrain {
+	d := &portDrain{done: make(chan struct{})}
+	go func() {
+		defer close(d.done)
+		if live != nil {
+			d.err = live.drainPorts(ctx)
+		}
+		n.oldListeners.Wait()
+	}()
+	return d
+}
+
+// finishStop closes the tunnels within ctx's deadline, waits for the ports, and releases everything.
+func (n *Node) finishStop(ctx context.Context, live *Generation, ports *portDrain) error {
 	stop := context.AfterFunc(ctx, n.endLifetime)
 	defer stop()
-	last := make(chan struct{}) // closed when no request is left that could be upgraded to a tunnel
-	var tunnels sync.WaitGroup
-	tunnels.Go(func() {
-		if ended := n.tunnels.CloseAfter(ctx, last); ended > 0 {
-			n.logger.Info("closed tunnels", "tunnels", ended)
-		}
-	})
-	var err error
-	if live != nil {
-		err = live.drainPorts(ctx)
+	if ended := n.tunnels.CloseAfter(ctx, ports.done); ended > 0 {
+		n.logger.Info("closed tunnels", "tunnels", ended)
 	}
-	n.oldListeners.Wait()
-	close(last)
-	tunnels.Wait()
+	<-ports.done
 	if live != nil {
 		n.live.Store(nil)
 		for _, s := range live.services {
@@ -168,7 +182,7 @@ func (n *Node) Stop(ctx context.Context) error {
 	n.generations.Wait()
 	n.close()
 	n.signal()
-	return err
+	return ports.err
 }
 
 // beginStop returns false if Stop was called before. Afterwards no generation can be prepared or applied.

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pyserve/pyserve/node/certificates"
+	"github.com/pyserve/pyserve/node/connserver"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/listener"
 	"github.com/pyserve/pyserve/node/recentrequests"
@@ -15,6 +16,7 @@ import (
 // port is a bound address with its connections. Generations share it as long as they have a listener with the same address.
 type port struct {
 	*listener.Listener
+	server  *connserver.Server
 	address string // as configured
 	// serving is what clients of the port get: one atomic store changes routes, certificate and everything else. Nil: nothing.
 	serving atomic.Pointer[service]

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -27,6 +28,7 @@ type nodeOptions struct {
 	accessLogMaxSize, accessLogKeep                         uint
 	publicAddresses                                         []string
 	ephemeral, pprof                                        bool
+	handoverTimeout                                         time.Duration
 	// ownPort returns the addresses of further listeners that --listen does not have. Only pyserve up sets it.
 	ownPort func(listener string) string
 	// token is the join token itself, which only the environment and pyserve up can give.
@@ -48,8 +50,8 @@ The first start needs control's join token: pass the file with --token-file, or 
 variable PYSERVE_JOIN_TOKEN. Later starts need neither the token nor a running control: the node serves its last
 configuration while it connects.
 
-SIGUSR2 starts the program that is now at the same path. It takes over the port and the WebSockets without TLS, and this
-process finishes its open requests.`,
+SIGUSR2 starts the program that is now at the same path. It takes over the port and the WebSockets without TLS. This
+process finishes its open requests, and keeps the other WebSockets until they end or --handover-timeout passes.`,
 		Example: `  pyserve node --token-file ./data/control/join-token
   pyserve node --control 10.0.0.1:7400 --token-file join-token --name edge-1 --gossip 10.0.0.11:7946
   pyserve node --control 10.0.0.1:7400 --token-file join-token --gossip 0.0.0.0:7946 \
@@ -61,6 +63,9 @@ process finishes its open requests.`,
 			logger, err := log.loggerFor(cmd)
 			if err != nil {
 				return err
+			}
+			if o.handoverTimeout < 0 {
+				return fmt.Errorf("--handover-timeout must be 0 or longer, not %s", o.handoverTimeout)
 			}
 			if o.predecessor, err = newPredecessor(logger); err != nil {
 				return err
@@ -93,6 +98,8 @@ process finishes its open requests.`,
 	f.StringSliceVar(&o.accessLogFields, "access-log-fields", nil, "fields of a line in the access log, comma separated, such as time,client,status,trace_id (default: all)")
 	f.UintVar(&o.accessLogMaxSize, "access-log-max-size", 0, "size of the access log in MiB at which it is renamed to FILE.full.1 (default: never)")
 	f.UintVar(&o.accessLogKeep, "access-log-keep", 5, "how many files of that size stay, with --access-log-max-size")
+	f.DurationVar(&o.handoverTimeout, "handover-timeout", time.Hour,
+		"after SIGUSR2, how long the old process keeps tunnels that cannot move, such as WebSockets over TLS; 0: it closes them")
 	f.StringVar(&o.config, "config", "", "run with this configuration file, without control and gossip")
 	return cmd
 }

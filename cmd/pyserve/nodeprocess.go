@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/accesslog"
 	"github.com/pyserve/pyserve/node/agent"
+	"github.com/pyserve/pyserve/node/handover"
 	"github.com/pyserve/pyserve/node/inspect"
 	"github.com/pyserve/pyserve/node/peer"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -42,11 +44,15 @@ func (p *nodeProcess) drain(logger *slog.Logger) func(context.Context) error {
 	return func(ctx context.Context) error {
 		err := p.node.Stop(ctx)
 		if errors.Is(err, context.DeadlineExceeded) {
-			logger.Warn("drain timeout: closed the requests that were still open; server.timeouts.drain sets the timeout", "reason", err)
+			logDrainTimeout(logger, err)
 			return nil
 		}
 		return err
 	}
+}
+
+func logDrainTimeout(logger *slog.Logger, reason error) {
+	logger.Warn("drain timeout: closed the requests that were still open; server.timeouts.drain sets the timeout", "reason", reason)
 }
 
 // nodeProcess is a running node with its servers.
@@ -59,12 +65,15 @@ type nodeProcess struct {
 	copied atomic.Bool
 
 	// For the process that replaces this one.
-	adminSocket *net.TCPListener
-	activated   []*net.TCPListener
-	admin       *admin
-	agent       *agent.Agent   // nil: no control, like the following fields
-	dataDir     *agent.DataDir // nil
-	membership  *membership
+	handoverTimeout time.Duration
+	stopSignal      *handover.StopSignal // nil until this process or an earlier one is replaced
+	unlockDataDir   func() error         // can be called twice; nil without a data directory
+	adminSocket     *net.TCPListener
+	activated       []*net.TCPListener
+	admin           *admin
+	agent           *agent.Agent   // nil: no control, like the following fields
+	dataDir         *agent.DataDir // nil
+	membership      *membership
 }
 
 // release closes the sockets that only one process can use, after another process has replaced this one.
@@ -79,6 +88,10 @@ func (p *nodeProcess) release(logger *slog.Logger) {
 		return
 	}
 	p.agent.Replace()
+	// The new process shares the lock. If this one kept it, the node could not be restarted while tunnels remain here.
+	if err := p.unlockDataDir(); err != nil {
+		logger.Warn("cannot release the data directory", "error", err)
+	}
 	if err := p.membership.abandon(); err != nil {
 		logger.Warn("cannot close gossip", "error", err)
 	}
@@ -102,7 +115,8 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 	if err != nil {
 		return nil, err
 	}
-	p.undo.add(func(context.Context) error { return dataDir.Close() })
+	p.unlockDataDir = sync.OnceValue(dataDir.Close)
+	p.undo.add(func(context.Context) error { return p.unlockDataDir() })
 	agent.RestrictSecrets(logger, o.dataDir)
 	if err := checkWritable(dataDir, o.dataDir, logger); err != nil {
 		return nil, err
@@ -229,7 +243,10 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
-	p.adminSocket, p.activated = tcpListener(adminListener), o.activated
+	p.adminSocket, p.activated, p.handoverTimeout = tcpListener(adminListener), o.activated, o.handoverTimeout
+	if o.predecessor != nil {
+		p.stopSignal = o.predecessor.stopSignal
+	}
 	if p.accessLog, err = p.openAccessLog(o, logger); err != nil {
 		return err
 	}

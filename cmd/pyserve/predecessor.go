@@ -21,13 +21,14 @@ import (
 
 // Messages between a node and the process that replaces it, in this order. Tunnels may also come after "released".
 const (
-	messageSocket   = "socket"   // to the new process: a handedSocket with its descriptor
-	messageHTTP3    = "http3"    // to the new process: a handedSocket of UDP, and where packets for the old process's connections go
-	messageStart    = "start"    // to the new process: a handedState
-	messageReady    = "ready"    // to the old process: the configuration is compiled
-	messageTake     = "take"     // to the new process: accept connections
-	messageTunnel   = "tunnel"   // to the new process: a forward.TunnelRecord with the client's and the backend's descriptor
-	messageReleased = "released" // to the new process: the gossip address and the connection to control are free
+	messageSocket     = "socket"      // to the new process: a handedSocket with its descriptor
+	messageHTTP3      = "http3"       // to the new process: a handedSocket of UDP, and where packets for the old process's connections go
+	messageStopSignal = "stop-signal" // to the new process: the descriptors of a handover.StopSignal
+	messageStart      = "start"       // to the new process: a handedState
+	messageReady      = "ready"       // to the old process: the configuration is compiled
+	messageTake       = "take"        // to the new process: accept connections
+	messageTunnel     = "tunnel"      // to the new process: a forward.TunnelRecord with the client's and the backend's descriptor
+	messageReleased   = "released"    // to the new process: the gossip address and the connection to control are free
 )
 
 // handedSocket names a descriptor.
@@ -69,17 +70,18 @@ const verdictTimeout = 3 * time.Second
 // predecessor is the process that this one replaces. Nil means that there is none: the methods then do what a normal start
 // does.
 type predecessor struct {
-	conn    *handover.Conn
-	logger  *slog.Logger
-	sockets map[string]*os.File // of the admin server and the data directory
-	clients []clientSocket
-	ofUnit  []*os.File
-	http3   []node.InheritedHTTP3
-	state   handedState
-	serving chan struct{} // closed when this process may accept connections
-	node    *node.Node    // continues tunnels; set by take
-	late    sync.WaitGroup
-	output  sync.Once
+	conn       *handover.Conn
+	logger     *slog.Logger
+	sockets    map[string]*os.File // of the admin server and the data directory
+	clients    []clientSocket
+	ofUnit     []*os.File
+	http3      []node.InheritedHTTP3
+	stopSignal *handover.StopSignal // nil if the old process is of 0.2.0
+	state      handedState
+	serving    chan struct{} // closed when this process may accept connections
+	node       *node.Node    // continues tunnels; set by take
+	late       sync.WaitGroup
+	output     sync.Once
 }
 
 // newPredecessor returns nil if this process replaces no other one. It returns when the old process has sent its sockets. If the old process
@@ -150,6 +152,12 @@ func (p *predecessor) handle(m handover.Message) error {
 		return nil
 	case messageHTTP3:
 		return p.inheritHTTP3(m)
+	case messageStopSignal:
+		if len(m.Files) == 2 {
+			var err error
+			p.stopSignal, err = handover.InheritStopSignal(m.Files[0], m.Files[1])
+			return err
+		}
 	case messageStart:
 		return m.Decode(&p.state)
 	case messageTunnel:

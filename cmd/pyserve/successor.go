@@ -141,7 +141,8 @@ func (u *upgrader) passOnReload() {
 	}
 }
 
-// wait returns when this process is asked to stop or was replaced, and no attempt is running.
+// wait returns when this process is asked to stop and no attempt is running, or when it was replaced and has no
+// connections left.
 func (u *upgrader) wait() {
 	select {
 	case <-u.ctx.Done():
@@ -150,10 +151,33 @@ func (u *upgrader) wait() {
 	}
 	select {
 	case <-u.replaced:
-		u.logger.Info("replaced: waiting for open requests; a second signal stops at once")
+		u.logger.Info("replaced: waiting for open requests and tunnels; SIGTERM closes the tunnels, a second one stops at once")
+		u.retire()
 	default:
 		u.logger.Info("stopping: waiting for open requests; a second signal stops at once")
 		notifyStopping(u.logger)
+		if s := u.process.stopSignal; s != nil {
+			if err := s.Raise(); err != nil {
+				u.logger.Warn("cannot tell replaced processes to close their tunnels", "error", err)
+			}
+		}
+	}
+}
+
+// retire serves the remaining connections of a replaced process. A stop of this process or of the node's current one
+// ends the wait for tunnels.
+func (u *upgrader) retire() {
+	p := u.process
+	ctx, cancel := context.WithCancel(u.ctx)
+	defer cancel()
+	defer runInBackground(func(watching context.Context) {
+		if p.stopSignal.Wait(watching) {
+			u.logger.Info("the node is stopping: closing the tunnels of this replaced process")
+			cancel()
+		}
+	})(ctx)
+	if err := p.node.Retire(ctx, p.handoverTimeout); err != nil {
+		logDrainTimeout(u.logger, err)
 	}
 }
 
@@ -248,7 +272,7 @@ func (u *upgrader) offer(next *handover.Successor) error {
 	for _, s := range p.activated {
 		err = errors.Join(err, send(socketOfUnit, handedSocket{}, s))
 	}
-	err = errors.Join(err, u.offerHTTP3(next))
+	err = errors.Join(err, u.offerHTTP3(next), u.offerStopSignal(next))
 	var state handedState
 	if p.agent != nil {
 		state = handedState{BootID: p.agent.BootID(), Gossip: p.membership.boundAddress()}
@@ -258,6 +282,16 @@ func (u *upgrader) offer(next *handover.Successor) error {
 		return err
 	}
 	return next.Send(messageStart, state)
+}
+
+func (u *upgrader) offerStopSignal(next *handover.Successor) (err error) {
+	p := u.process
+	if p.stopSignal == nil {
+		if p.stopSignal, err = handover.NewStopSignal(); err != nil {
+			return err
+		}
+	}
+	return p.stopSignal.Send(next.Conn, messageStopSignal)
 }
 
 // offerHTTP3 sends the UDP sockets. Each has a relay, since both processes have connections on it.

@@ -102,12 +102,13 @@ const StallTimeout = time.Minute
 // Watch is what the sweeper knows about a connection or an HTTP/2 stream. The owner sets the fields of the first group before
 // Sweeper.Watch.
 type Watch struct {
-	ClientConn Interruptible
-	Socket     syscall.RawConn // of the client, to notice its end; nil: the sweeper does not check
-	Counters   syscall.RawConn // of the TCP connection that carries the client's bodies; nil: unknown
-	Sleeper    *socket.Conn    // an idle connection that can wait without its goroutine; nil: it cannot
-	Stream     Ending          // an HTTP/2 stream; nil: no stream
-	Carrier    *Carrier        // of an HTTP/2 stream; nil: no stream
+	ClientConn  Interruptible
+	Socket      syscall.RawConn // of the client, to notice its end; nil: the sweeper does not check
+	Counters    syscall.RawConn // of the TCP connection that carries the client's bodies; nil: unknown
+	Sleeper     *socket.Conn    // an idle connection that can wait without its goroutine; nil: it cannot
+	Stream      Ending          // an HTTP/2 stream; nil: no stream
+	Carrier     *Carrier        // of an HTTP/2 stream; nil: no stream
+	Multiplexed bool            // an HTTP/2 connection, whose streams have their own watches
 
 	Timer, UploadTimer Timer
 	RequestEnd         atomic.Int64 // deadline of the whole request, or Never

@@ -71,7 +71,7 @@ type Sweeper struct {
 	shards [shardCount]shard
 	rounds int
 
-	endIdle, cutAll atomic.Bool
+	endIdle, cutRequests, cutAll atomic.Bool
 
 	closed closeDetector
 
@@ -109,6 +109,9 @@ func (s *Sweeper) After(d time.Duration) int64 {
 
 // EndIdle closes idle connections from now on.
 func (s *Sweeper) EndIdle() { s.endIdle.Store(true) }
+
+// CutRequests interrupts all requests from now on. HTTP/2 connections stay open for their tunnels.
+func (s *Sweeper) CutRequests() { s.cutRequests.Store(true) }
 
 // CutAll interrupts all requests and closes all connections from now on. Cutting reports whether it was called.
 func (s *Sweeper) CutAll()       { s.cutAll.Store(true) }
@@ -202,7 +205,7 @@ func (s *Sweeper) inspect(w *Watch) {
 	p := Phase(due & phaseMask)
 	switch {
 	case due < 0:
-	case s.cutAll.Load():
+	case s.cutAll.Load(), s.cutRequests.Load() && p != PhaseNone && !w.Multiplexed:
 		w.expire(&w.Timer, due, CauseDrain)
 	case (p == PhaseIdle || p == PhaseAsleep) && s.endIdle.Load():
 		w.expire(&w.Timer, due, CauseTimeout)

@@ -37,7 +37,7 @@ func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func(
 	c.common = forward.Connection{
 		Client: forwarded.Client{Peer: client, Secure: secure, Subject: forward.SubjectOf(nc)}, Logins: new(forward.Logins), Source: h.source, Clock: h.Sweeper,
 	}
-	c.socket.ClientConn = nc
+	c.socket.ClientConn, c.socket.Multiplexed = nc, true
 	if tcp, ok := c.socket.below().(syscall.Conn); ok {
 		c.socket.Counters, _ = tcp.SyscallConn() // the error is that of a closed connection
 	}

@@ -1,0 +1,59 @@
+package handover
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"time"
+)
+
+// StopSignal tells all replaced processes of a node that the node is stopping. It is a socket pair that each process
+// passes on to its successor, so it also works after the processes in between have ended. Since every process holds
+// both ends, only Raise ends the stream: a crash does not.
+type StopSignal struct{ read, write *net.UnixConn }
+
+// NewStopSignal returns the signal for a process that has not inherited one.
+func NewStopSignal() (*StopSignal, error) {
+	read, write, err := socketPair()
+	if err != nil {
+		return nil, err
+	}
+	return InheritStopSignal(read, write)
+}
+
+// InheritStopSignal returns the signal that another process has sent with Send. It closes the files.
+func InheritStopSignal(read, write *os.File) (*StopSignal, error) {
+	r, err := newConn(read)
+	if err != nil {
+		write.Close()
+		return nil, err
+	}
+	w, err := newConn(write)
+	if err != nil {
+		r.Close()
+		return nil, err
+	}
+	return &StopSignal{r.unix, w.unix}, nil
+}
+
+// Send sends the signal's two descriptors in a message of the given kind.
+func (s *StopSignal) Send(to *Conn, kind string) error {
+	read, readErr := Descriptor(s.read)
+	write, writeErr := Descriptor(s.write)
+	if err := errors.Join(readErr, writeErr); err != nil {
+		return err
+	}
+	return to.Send(kind, nil, read, write)
+}
+
+// Raise ends Wait in all processes.
+func (s *StopSignal) Raise() error { return s.write.CloseWrite() }
+
+// Wait reports whether the signal was raised before ctx ended. It can be called once.
+func (s *StopSignal) Wait(ctx context.Context) bool {
+	defer context.AfterFunc(ctx, func() { s.read.SetReadDeadline(time.Unix(1, 0)) })()
+	_, err := s.read.Read(make([]byte, 1))
+	return errors.Is(err, io.EOF)
+}

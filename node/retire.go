@@ -1,0 +1,88 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pyserve/pyserve/node/connserver"
+)
+
+// maxCloseInterval is the longest pause between two tunnels that Retire closes.
+const maxCloseInterval = 100 * time.Millisecond
+
+// Retire is Stop for a node that another process has replaced. It closes the ports at once, and requests may continue for
+// server.timeouts.drain. Tunnels, which are those that could not move, stay until they end or keep has passed. The rest
+// are then closed at equal intervals, within server.timeouts.drain. If ctx ends earlier, they are closed as by Stop.
+//
+// The error means that requests were interrupted.
+func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
+	if !n.beginStop() {
+		<-n.stopped
+		return nil
+	}
+	defer close(n.stopped)
+	live := n.live.Load()
+	drain := live.clientTimeouts().Drain
+	// The ports drain without a deadline, because HTTP/2 and HTTP/3 connections must outlive the tunnels in their streams.
+	ports := n.startPortDrain(n.lifetime, live)
+	idle := make(chan struct{}) // closed when no request is left that could be upgraded to a tunnel
+	var interrupted error
+	n.background.Go(func() {
+		defer close(idle)
+		timer := time.NewTimer(drain)
+		defer timer.Stop()
+		select {
+		case <-ports.done:
+		case <-timer.C:
+			if n.meter.RequestsInFlight() > 0 {
+				interrupted = context.DeadlineExceeded
+			}
+			live.cutRequests()
+		}
+		n.prober.Close() // no backend is selected any more
+	})
+	if kept := n.tunnels.Len(); kept > 0 {
+		n.logger.Info("keeping the tunnels that cannot move until they end", "tunnels", kept, "handover_timeout", keep)
+	}
+	n.awaitTunnels(ctx, keep, idle)
+	if left := n.tunnels.Len(); left > 0 && ctx.Err() == nil {
+		over := min(drain, time.Duration(left)*maxCloseInterval)
+		n.logger.Info("handover timeout: closing the remaining tunnels", "tunnels", left, "over", over)
+		n.tunnels.Drain(over, nil)
+		n.awaitTunnels(ctx, over, idle)
+	}
+	closing, cancel := context.WithTimeout(context.Background(), drain)
+	defer cancel()
+	err := n.finishStop(closing, live, ports)
+	<-idle
+	return errors.Join(interrupted, err)
+}
+
+// awaitTunnels waits until idle is closed and no tunnel is left, limit has passed, or ctx ends.
+func (n *Node) awaitTunnels(ctx context.Context, limit time.Duration, idle <-chan struct{}) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	select {
+	case <-idle:
+	case <-ctx.Done():
+	}
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for n.tunnels.Len() > 0 && ctx.Err() == nil {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// cutRequests interrupts the requests of all listeners. Tunnels continue.
+func (g *Generation) cutRequests() {
+	for _, s := range g.services {
+		s.port.server.CutRequests()
+		if s.http3 != nil {
+			s.http3.Server.(*connserver.Server).CutRequests()
+		}
+	}
+}
