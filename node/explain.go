@@ -25,6 +25,12 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	client, listener := &port{}, "" // serves nothing
 	if live := n.live.Load(); live != nil {
 		s := live.serviceFor(q.GetPort(), q.GetTls())
+		if s.tls != nil && !q.GetTls() && s.hasPort(q.GetPort()) {
+			return &fleetv1.NodeResult{
+				Id: q.GetId(), Listener: config.ShownListener(s.name), Status: http.StatusBadRequest, Revision: n.Applied().GetRevision(),
+				Reason: "the proxy responds itself with 400: the listener on this port expects TLS, so the URL must begin with https://",
+			}
+		}
 		client, listener = s.port, config.ShownListener(s.name)
 	}
 	e := n.proxy.Explain(client, q.GetHead(), q.GetTls())
@@ -65,7 +71,12 @@ func (g *Generation) serviceFor(port uint32, secure bool) *service {
 		return main
 	}
 	for _, s := range g.services {
-		if _, bound, _ := net.SplitHostPort(s.port.Address()); (s.tls != nil) == secure && (s.number == port || bound == strconv.Itoa(int(port))) {
+		if (s.tls != nil) == secure && s.hasPort(port) {
+			return s
+		}
+	}
+	for _, s := range g.services {
+		if !secure && s.hasPort(port) {
 			return s
 		}
 	}
@@ -73,6 +84,12 @@ func (g *Generation) serviceFor(port uint32, secure bool) *service {
 		return plain
 	}
 	return main
+}
+
+// hasPort reports whether the listener is configured with this port, or bound to it.
+func (s *service) hasPort(port uint32) bool {
+	_, bound, _ := net.SplitHostPort(s.port.Address())
+	return port != 0 && (s.number == port || bound == strconv.Itoa(int(port)))
 }
 
 // policiesOf returns the policies of a live route as text. If the route has a split, they are those of the given part, or of the first
@@ -102,7 +119,7 @@ func text(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 func reasonFor(e forward.Explanation) string {
 	switch {
 	case e.Route != nil && e.Status != 0:
-		return fmt.Sprintf("%s; %s", matchReason(e), ownResponse(e))
+		return strings.Join(append([]string{matchReason(e), ownResponse(e)}, e.Open...), "; ")
 	case e.Route != nil:
 		return strings.Join(append([]string{matchReason(e)}, e.Open...), "; ") + splitReason(e) + selectionReason(e) + failOpenNote(e) + webSocketHostNote(e)
 	case e.Status == http.StatusNotFound:

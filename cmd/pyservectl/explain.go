@@ -48,7 +48,8 @@ func newExplainCommand(s *settings) *cobra.Command {
 route's policies. A serving node evaluates this with its live configuration, and sends nothing to a backend.
 
 URL is the public one, http://host/path or https://host/path. Its scheme and port select the listener. A path alone means a request
-without a host, at the main listener. The header X-Forwarded-For stands for a client with that address.
+without a host, at the main listener. The header X-Forwarded-For stands for a client with that address, and
+Content-Length for a body of that size.
 
 Exit code 1 means that no route matches. The reason then names the closest one.`,
 		Example: `  pyservectl explain GET http://shop.example.com/api/users?x=1

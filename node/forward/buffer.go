@@ -43,8 +43,6 @@ func (x *Exchange) bufferBody(most int64) *Failure {
 	switch {
 	case x.Request.Framing == http1.None:
 		return nil
-	case x.Request.ContentLength > most:
-		return x.bodyTooLong()
 	case !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never):
 		return x.AttemptFailure(context.Canceled, false)
 	}

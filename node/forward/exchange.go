@@ -258,8 +258,10 @@ func (x *Exchange) serve() *Failure {
 	if x.route.rules.Fixed != nil {
 		return x.respondFixed()
 	}
-	if x.route.maxBody > 0 && x.Request.ContentLength > x.route.maxBody {
+	if f := x.checkHead(); f == errLengthOverLimit {
 		return x.bodyTooLong()
+	} else if f != nil {
+		return f
 	}
 	if d := x.route.timeouts.Request; d > 0 {
 		x.RequestEnd.Store(x.clock.After(d))
@@ -267,8 +269,8 @@ func (x *Exchange) serve() *Failure {
 	if d := x.grpcTimeout(); d > 0 {
 		x.RequestEnd.Store(min(x.RequestEnd.Load(), x.clock.After(d)))
 	}
-	if x.route.grpcWeb {
-		if f := x.checkWebCall(); f != nil {
+	if x.webCall != grpcweb.None {
+		if f := x.beginWebCall(); f != nil {
 			return f
 		}
 	}

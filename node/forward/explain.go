@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/route"
@@ -31,7 +32,7 @@ type Explanation struct {
 	// refuses this request or responds to it; empty: none does.
 	Admission []string
 	EndedBy   string
-	// Open has a sentence for each policy that could not be applied.
+	// Open has a sentence for each policy that could not be applied, and for other caveats.
 	Open []string
 	// The request that the backend would get. If the Host depends on the backend, it is that of Backend.
 	Method, Target, Authority string
@@ -56,7 +57,7 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	x := p.NewExchange()
 	client := &explained{x: x}
 	x.downstream = client
-	x.client.Secure = secure
+	x.client.Secure, x.result.begun = secure, time.Now()
 	table, unpin := source.Pin()
 	defer unpin()
 	x.table = table
@@ -93,9 +94,14 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	case x.route.rules.Fixed != nil:
 		f = e.fixed(x)
 	default:
-		f = e.aim(x)
+		if f = x.checkHead(); f == nil {
+			f = e.aim(x)
+		}
 	}
 	e.refused(f)
+	if f != nil && x.isCall() {
+		e.Open = append(e.Open, fmt.Sprintf("the client of this call receives it as the gRPC status %d", grpcStatusOf(f.Status)))
+	}
 	return e
 }
 
@@ -172,13 +178,13 @@ func (e *Explanation) aim(x *Exchange) *Failure {
 	if err := x.appendRequestHead(first); err != nil {
 		return HeadFailure(err)
 	}
-	var sent http1.Request
-	if _, err := sent.Parse(x.out); err != nil {
-		return internalError(fmt.Errorf("read what would be sent: %w", err))
-	}
-	e.Method, e.Target, e.Authority = string(sent.MethodName()), string(sent.RawTarget()), string(sent.Authority())
-	for i := range sent.Len() {
-		e.Fields = append(e.Fields, string(sent.Name(i))+": "+string(sent.Value(i)))
+	// Not the request parser: with the proxy's headers, a forwarded head may exceed its limits. Host is the first header.
+	lines := strings.Split(strings.TrimSuffix(string(x.out), "\r\n\r\n"), "\r\n")
+	requestLine := strings.Split(lines[0], " ")
+	e.Method, e.Target, e.Fields = requestLine[0], requestLine[1], lines[1:]
+	e.Authority = strings.TrimPrefix(e.Fields[0], "Host: ")
+	if limit := x.bodyLimit(); limit > 0 && x.Request.Framing == http1.Chunked {
+		e.Open = append(e.Open, fmt.Sprintf("a body of more than %d bytes gets 413", limit))
 	}
 	if !eligible {
 		return unavailable(selection.ErrNoBackend)

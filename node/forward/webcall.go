@@ -12,7 +12,7 @@ import (
 // length before the message. By default, gRPC servers accept no longer ones.
 const maxUnsizedCall = 4 << 20
 
-// checkWebCall rejects what a gRPC backend cannot get, on a route with grpc_web, and buffers a message whose length is unknown.
+// checkWebCall rejects what a gRPC backend cannot get, on a route with grpc_web.
 func (x *Exchange) checkWebCall() *Failure {
 	r := &x.Request
 	switch {
@@ -27,6 +27,12 @@ func (x *Exchange) checkWebCall() *Failure {
 	if sentence := grpcweb.Check(r, x.webCall); sentence != "" {
 		return refused(http.StatusBadRequest, sentence, nil)
 	}
+	return nil
+}
+
+// beginWebCall applies the call's timeout, and buffers a message whose length is unknown.
+func (x *Exchange) beginWebCall() *Failure {
+	r := &x.Request
 	if d, ok := grpcweb.Timeout(r, x.webCall); ok {
 		x.RequestEnd.Store(min(x.RequestEnd.Load(), x.clock.After(max(d, 1))))
 	}
