@@ -41,7 +41,7 @@ func (p Paths) Guard(root *cobra.Command) {
 	root.RunE = func(cmd *cobra.Command, args []string) error {
 		var g guard
 		cmd.Flags().Visit(func(f *pflag.Flag) { g.flag(f, p["--"+f.Name]) })
-		g.values(cmd.CommandPath(), args, p[cmd.CommandPath()])
+		g.values(cmd.Name(), args, p[cmd.CommandPath()])
 		if g.err != nil {
 			return g.err
 		}

@@ -133,8 +133,10 @@ func (s *settings) printExplain(out io.Writer, e explainOutput) error {
 			}
 		}
 	}
-	for i, state := range e.states {
-		line(strings.Repeat("backends", 1-min(i, 1)), state)
+	if e.Status == 0 || e.Status == http.StatusServiceUnavailable { // other responses do not involve a backend
+		for i, state := range e.states {
+			line(strings.Repeat("backends", 1-min(i, 1)), state)
+		}
 	}
 	for i, policy := range e.Policies {
 		line(strings.Repeat("policies", 1-min(i, 1)), policy)
