@@ -37,7 +37,9 @@ func (x *Exchange) AppendInterimFields(out []byte) (_ []byte, dated bool) {
 		case id == http1.SetCookie:
 			if len(x.target.prefix)+len(x.target.mount) > 0 && !x.route.keepURLs {
 				out = append(append(out, a.Name(i)...), ": "...)
-				out = append(x.publicURLs(x.attempt.conn.Backend()).AppendPublicCookie(out, a.Value(i)), "\r\n"...)
+				urls := x.publicURLs(x.attempt.conn.Backend())
+				urls.OtherRoute = x.isOtherRoute
+				out = append(urls.AppendPublicCookie(out, a.Value(i)), "\r\n"...)
 				continue
 			}
 		case id == http1.Other && http1.EqualFold(a.Name(i), "alt-svc"):
@@ -87,6 +89,11 @@ func (x *Exchange) appendReference(out []byte, i int) []byte {
 	out = append(out, ": "...)
 	out = x.publicURLs(x.attempt.conn.Backend()).AppendPublic(out, a.Value(i))
 	return append(out, "\r\n"...)
+}
+
+// isOtherRoute reports whether a path of the request's host belongs to another route with a backend.
+func (x *Exchange) isOtherRoute(path []byte) bool {
+	return x.table.Routes.Claims(x.target.host, path, &x.Request, func(r *Route) bool { return r != x.route && r.rules.Fixed == nil })
 }
 
 // publicURLs translates between the URLs of b and those of the client.
