@@ -20,6 +20,7 @@ import (
 	"github.com/pyserve/pyserve/control/fleettest"
 	"github.com/pyserve/pyserve/control/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 	"github.com/pyserve/pyserve/proto/voucher"
 )
 
@@ -205,7 +206,12 @@ func checkRevision(t *testing.T, c *Control, revision uint64, nodes ...*fleettes
 	if a := c.store.Active(); a != nil {
 		active = a.Number
 	}
-	if active != revision || len(c.store.Revisions()) != int(revision) {
+	rolledBack, err := c.store.RolledBack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	skipped := len(slices.DeleteFunc(rolledBack, func(r *storev1.Rollout) bool { return r.GetRevision().GetRelease().GetRevision() > revision }))
+	if active != revision || len(c.store.Revisions())+skipped != int(revision) {
 		t.Errorf("the store is at revision %d with %d in its history, want %d", active, len(c.store.Revisions()), revision)
 	}
 	for _, n := range nodes {

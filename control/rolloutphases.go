@@ -33,6 +33,9 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		return nil, err
 	}
 	epoch, revision := r.epochs.nextRelease()
+	if revision, err = r.store.SkipRolledBack(revision); err != nil {
+		return nil, err
+	}
 	emit, finish := r.progress.begin(&operatorv1.ApplyProgress{Revision: revision, Author: next.author, Message: next.message, DryRun: o.GetDryRun()}, emit)
 	defer func() {
 		if errors.Is(err, errInWaves) {

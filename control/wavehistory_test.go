@@ -26,7 +26,8 @@ func TestHistoryKeepsRolledBackRevisions(t *testing.T) {
 		t.Fatal(err)
 	}
 	verdict.Store(&evidence.Result{Verdict: evidence.NotWorse})
-	apply(t, c, document(1, 4), inWaves)
+	result, _ = apply(t, c, document(1, 4), inWaves)
+	checkOutcome(t, result, appliedOutcome, 4, "")
 
 	rows, err := c.Waves.RolledBack(0)
 	if err != nil {

@@ -157,7 +157,7 @@ func TestNodesReturnFromAWorseRevision(t *testing.T) {
 	}
 	verdict.Store(&evidence.Result{Verdict: evidence.NotWorse})
 	mustApply(t, c, document(3))
-	checkRevision(t, c, 2, nodes...)
+	checkRevision(t, c, 3, nodes...)
 }
 
 func TestApplyInWavesReportsTheReasonOfItsEnd(t *testing.T) {
@@ -302,7 +302,7 @@ func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 // After a rollout in waves, an older control would not find the revision that is being rolled out, and apply another one.
 func TestOnlyRolloutsInWavesExcludeOlderControls(t *testing.T) {
 	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
-	older := c.store.CommandVersion() - 1
+	older := uint32(7) // the last version without waves
 	mustApply(t, c, document(1, 3))
 	if err := c.store.CheckJoin("c2", older); err != nil {
 		t.Errorf("after an apply to all nodes at once: %v", err)

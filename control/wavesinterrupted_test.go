@@ -23,7 +23,7 @@ func checkAborted(t *testing.T, c *Control, nodes []*fleettest.Node) {
 		t.Errorf("the reason is %q", reason)
 	}
 	mustApply(t, c, document(3))
-	checkRevision(t, c, 2, nodes...)
+	checkRevision(t, c, 3, nodes...)
 }
 
 func TestRestoreEndsARolloutInWaves(t *testing.T) {

@@ -97,6 +97,9 @@ func (s *state) find(number uint64) (*version, []*version, error) {
 		if v.Number == number {
 			return v, steps, nil
 		}
+		if v.Number < number { // it was skipped
+			return nil, nil, fmt.Errorf("revision %d: %w", number, ErrNotFound)
+		}
 	}
 	return nil, nil, fmt.Errorf("revision %d: %w", number, ErrNotKept)
 }

@@ -23,7 +23,7 @@ import (
 // snapshotVersion is the highest version that this program reads. Snapshots that need nothing newer are written as
 // oldSnapshotVersion, as with commands.
 const (
-	snapshotVersion    = rolloutVersion
+	snapshotVersion    = CommandVersion
 	entriesVersion     = 6
 	sealKeysVersion    = 5
 	gossipKeysVersion  = 4
@@ -31,6 +31,9 @@ const (
 )
 
 func (c *capture) version() uint32 {
+	if c.hasGaps() {
+		return max(c.used, gapsVersion)
+	}
 	if c.used >= uploadVersion || c.upload.size > 0 {
 		return max(c.used, uploadVersion) // also after the upload: an earlier control may still receive its parts from the log
 	}

@@ -226,7 +226,7 @@ func (r *snapshotReader) past(m *storev1.PastRevision) error {
 	if n := len(r.state.past); n > 0 {
 		after = r.state.past[n-1]
 	}
-	if after == nil || revision.Number+1 != after.Number || len(r.state.past) >= MaxFullRevisions-1 {
+	if after == nil || !after.follows(revision) || len(r.state.past) >= MaxFullRevisions-1 {
 		return fmt.Errorf("it is damaged: revision %d is out of order", revision.Number)
 	}
 	restored, err := resolve(m.GetRestored(), r.lookup)
@@ -246,7 +246,7 @@ func (r *snapshotReader) summary(m *storev1.Revision) error {
 	if err != nil {
 		return err
 	}
-	if n := len(r.state.summaries); n >= maxSummaries || n > 0 && r.state.summaries[n-1].Number+1 != revision.Number {
+	if n := len(r.state.summaries); n >= maxSummaries || n > 0 && !revision.follows(r.state.summaries[n-1]) {
 		return fmt.Errorf("it is damaged: the summary of revision %d is out of order", revision.Number)
 	}
 	r.state.summaries = append(r.state.summaries, revision.summary())
@@ -341,7 +341,7 @@ func (s *state) checkSummaries() error {
 	if len(s.past) > 0 {
 		oldest = s.past[0]
 	}
-	if oldest == nil || s.summaries[len(s.summaries)-1].Number+1 != oldest.Number {
+	if oldest == nil || !oldest.follows(s.summaries[len(s.summaries)-1]) {
 		return errors.New("it is damaged: revisions are missing from the history")
 	}
 	return nil

@@ -234,7 +234,7 @@ func (s *state) checkNext(m *storev1.Revision) (Revision, error) {
 		return Revision{}, err
 	case revision.Parent != s.activeNumber():
 		return Revision{}, fmt.Errorf("%w: revision %d, not %d", ErrConflict, s.activeNumber(), revision.Parent)
-	case revision.Number != s.next():
+	case revision.Number < s.next():
 		return Revision{}, fmt.Errorf("the release is for revision %d, the next one is %d", revision.Number, s.next())
 	case m.GetRelease().GetEpoch() != s.epoch:
 		return Revision{}, fmt.Errorf("the release is of epoch %d, this is epoch %d", m.GetRelease().GetEpoch(), s.epoch)

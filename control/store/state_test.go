@@ -225,7 +225,7 @@ func TestRefusedCommandChangesNothing(t *testing.T) {
 	}
 	for name, c := range map[string]*storev1.Command{
 		"another parent":   bad(func(c *storev1.CommitRevision) { c.Revision.Parent = 0 }),
-		"another number":   bad(func(c *storev1.CommitRevision) { c.Revision.Release.Revision = 7 }),
+		"a used number":    bad(func(c *storev1.CommitRevision) { c.Revision.Release.Revision = 1 }),
 		"another epoch":    bad(func(c *storev1.CommitRevision) { c.Revision.Release.Epoch = 2 }),
 		"another digest":   bad(func(c *storev1.CommitRevision) { c.Revision.Release.Digest = make([]byte, 32) }),
 		"no digest":        bad(func(c *storev1.CommitRevision) { c.Revision.Release.Digest = nil }),

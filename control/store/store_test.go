@@ -180,7 +180,7 @@ func TestInconsistentProposalIsRefused(t *testing.T) {
 		"no release":     func(p *Proposal) { p.Release = nil },
 		"no bundle":      func(p *Proposal) { p.Bundle = nil },
 		"another bundle": func(p *Proposal) { p.Bundle = other },
-		"another number": func(p *Proposal) { p.Release.Revision = 2 },
+		"no number":      func(p *Proposal) { p.Release.Revision = 0 },
 		"long document":  func(p *Proposal) { p.Document = make([]byte, MaxDocumentBytes+1) },
 		"not UTF-8":      func(p *Proposal) { p.Message = "\xff" },
 	} {

@@ -11,7 +11,7 @@ import (
 )
 
 // CommandVersion is the highest version of commands that this program reads.
-const CommandVersion = 8
+const CommandVersion = 9
 
 // releasedVersion is what the controls of 0.1.0 read. They do not report a version.
 const releasedVersion = 4
@@ -54,6 +54,9 @@ func currentVersions() versions {
 func (v versions) of(c *storev1.Command) uint32 {
 	if strings.HasPrefix(c.GetPutEntry().GetEntry().GetKey(), rolloutPrefix) {
 		return rolloutVersion
+	}
+	if skipsNumbers(c) {
+		return gapsVersion
 	}
 	m := c.ProtoReflect()
 	field := m.WhichOneof(m.Descriptor().Oneofs().ByName("action"))

@@ -1,0 +1,42 @@
+package store
+
+import (
+	"slices"
+
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// gapsVersion is the first version in which revision numbers can have gaps. An older control node would refuse such a
+// commit, and its state would diverge.
+const gapsVersion = 9
+
+// SkipRolledBack returns the first number from next on that is above those of all rolled-back revisions. While a control
+// node requires consecutive numbers, it returns next.
+func (s *Store) SkipRolledBack(next uint64) (uint64, error) {
+	if s.ClusterVersion() < gapsVersion {
+		return next, nil
+	}
+	all, err := s.RolledBack()
+	if len(all) == 0 {
+		return next, err
+	}
+	return max(next, all[0].GetRevision().GetRelease().GetRevision()+1), nil
+}
+
+func (r Revision) follows(previous Revision) bool { return r.Parent == previous.Number }
+
+func (r Revision) hasGap() bool { return r.Number > r.Parent+1 }
+
+// skipsNumbers reports whether a command commits a revision after a gap.
+func skipsNumbers(c *storev1.Command) bool {
+	m := c.GetCommitRevision().GetRevision()
+	if m == nil {
+		m = c.GetCommitUpload().GetRevision()
+	}
+	return Revision{Number: m.GetRelease().GetRevision(), Parent: m.GetParent()}.hasGap()
+}
+
+func (c *capture) hasGaps() bool {
+	return c.active != nil && c.active.hasGap() || slices.ContainsFunc(c.past, (*version).hasGap) ||
+		slices.ContainsFunc(c.summaries, Revision.hasGap)
+}

@@ -1,0 +1,63 @@
+package store
+
+import (
+	"bytes"
+	"errors"
+	"testing"
+)
+
+func commitNumber(t *testing.T, s *Store, number uint64) error {
+	t.Helper()
+	p := proposal(s, routes(t, map[string]string{"a": "1"}), "")
+	p.Release.Revision, p.Parent = number, 0
+	if active := s.Active(); active != nil {
+		p.Parent = active.Number
+	}
+	_, err := s.Commit(t.Context(), p)
+	return err
+}
+
+func TestHistoryWithGapsIsRestored(t *testing.T) {
+	s := openIn(t, t.TempDir())
+	for _, number := range []uint64{1, 3, 4} {
+		if err := commitNumber(t, s, number); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := s.Get(2); !errors.Is(err, ErrNotFound) {
+		t.Errorf("Get(2): got %v, want %v", err, ErrNotFound)
+	}
+	var backup bytes.Buffer
+	if _, err := s.Backup("cluster", &backup); err != nil {
+		t.Fatal(err)
+	}
+	restored, err := s.ReadBackup("cluster", bytes.NewReader(backup.Bytes()), int64(backup.Len()), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := restored.state.used; got < gapsVersion {
+		t.Errorf("version of the backup: got %d, want at least %d", got, gapsVersion)
+	}
+}
+
+func TestNumbersStayConsecutiveWithAnOlderControl(t *testing.T) {
+	c := newTrio(t, "c1", "c2", "c3")
+	c.reportVersions("c1", "c2", "c3")
+	leader := c.leader()
+	putRolledBack(t, leader, 1)
+	if got, err := leader.SkipRolledBack(1); got != 2 {
+		t.Errorf("SkipRolledBack(1) = %d, %v; want 2", got, err)
+	}
+	for _, server := range leader.Servers() {
+		server.CommandVersion = gapsVersion - 1
+		if err := leader.PutServer(t.Context(), server); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := leader.SkipRolledBack(1); got != 1 {
+		t.Errorf("with older control nodes: SkipRolledBack(1) = %d, %v; want 1", got, err)
+	}
+	if err := commitNumber(t, leader, 2); !errors.Is(err, ErrTooOld) {
+		t.Errorf("commit after a gap: got %v, want %v", err, ErrTooOld)
+	}
+}
