@@ -85,7 +85,10 @@ func TestReplacedProcessReleasesDataDir(t *testing.T) {
 	c.connected("n1")
 	c.mustApply(route("/", b.port))
 	held := make(chan reply, 1)
-	go func() { held <- get(t, newClient(t, nil, false), "http://"+r.listen+"/held") }()
+	go func() {
+		defer close(held) // get ends the goroutine if the request fails
+		held <- get(t, newClient(t, nil, false), "http://"+r.listen+"/held")
+	}()
 	b.awaitHeld(t, 1)
 	r.replace(t)
 	r.signal(t, syscall.SIGKILL)
