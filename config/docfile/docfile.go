@@ -3,10 +3,8 @@
 package docfile
 
 import (
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -27,9 +25,6 @@ func Read(path string, stdin io.Reader) (text []byte, files config.Files, err er
 		text, err = io.ReadAll(io.LimitReader(stdin, maxDocument))
 	} else {
 		text, err = readAtMost(path, maxDocument)
-	}
-	if e, ok := errors.AsType[*fs.PathError](err); ok && !config.LooksLikePath(path) {
-		err = fmt.Errorf("%w (the path is not shown, because it may be a secret)", e.Err)
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot read the configuration: %w", err)

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -35,66 +36,68 @@ func signAgain(epoch uint64, active *Snapshot) *fleetv1.Release {
 
 func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 	t.Parallel()
-	c := newTrio(t, "c1", "c2", "c3")
-	s := c.leader()
-	c.commit(map[string]string{"a": "one"}, "one")
-	for _, name := range []string{"n1", "n2"} {
-		if err := s.PutNode(t.Context(), Node{Name: name, KeyHash: [32]byte{1}, Enrolled: someTime}); err != nil {
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		s := c.leader()
+		c.commit(map[string]string{"a": "one"}, "one")
+		for _, name := range []string{"n1", "n2"} {
+			if err := s.PutNode(t.Context(), Node{Name: name, KeyHash: [32]byte{1}, Enrolled: someTime}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		data := backup(t, s)
+		c.commit(map[string]string{"a": "two"}, "two")
+		if err := s.RemoveNode(t.Context(), "n1"); err != nil {
 			t.Fatal(err)
 		}
-	}
-	data := backup(t, s)
-	c.commit(map[string]string{"a": "two"}, "two")
-	if err := s.RemoveNode(t.Context(), "n1"); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.PutNode(t.Context(), Node{Name: "n2", KeyHash: [32]byte{2}, Enrolled: someTime}); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.PutToken(t.Context(), Token{ID: "t1", Kind: "join", Created: someTime}); err != nil {
-		t.Fatal(err)
-	}
-	r, err := readBackup(s, data)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if r.Info.Revision != 1 || r.Info.Nodes != 2 || len(r.Returning) > 0 {
-		t.Errorf("the backup says %+v, returning %v", r.Info, r.Returning)
-	}
-	if s.Active().Number != 2 {
-		t.Fatal("reading it changed something")
-	}
-	if err := s.Restore(t.Context(), r, 0, signAgain); err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range []string{"c1", "c2", "c3"} {
-		s := c.get(name)
-		eventually(t, name+" follows", func() bool { return s.Active().Release.GetEpoch() > 1 })
-		n1, ok1 := s.Node("n1")
-		n2, ok2 := s.Node("n2")
-		_, token := s.Token("t1")
-		if s.Active().Number != 1 || string(s.Active().Document) != "one" || ok1 || !ok2 || n2.KeyHash != [32]byte{2} || !token || len(s.Servers()) != 3 {
-			t.Errorf("%s is at %+v with %v %v %v and %v", name, s.Active(), n1, n2, token, s.Servers())
+		if err := s.PutNode(t.Context(), Node{Name: "n2", KeyHash: [32]byte{2}, Enrolled: someTime}); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if next := c.commit(map[string]string{"a": "three"}, "three"); next.Number != 2 || next.Release.GetEpoch() < 2 {
-		t.Errorf("the next revision is %+v", next)
-	}
-	// The restored state survives a restart.
-	for _, name := range []string{"c1", "c2", "c3"} {
-		c.stop(name)
-	}
-	opened := make(chan struct{})
-	for _, name := range []string{"c1", "c2", "c3"} {
-		go func() {
-			c.open(name, "")
-			opened <- struct{}{}
-		}()
-	}
-	for range 3 {
-		<-opened
-	}
-	eventually(t, "revision 2 is active again", func() bool { return c.leader().Active().Number == 2 })
+		if err := s.PutToken(t.Context(), Token{ID: "t1", Kind: "join", Created: someTime}); err != nil {
+			t.Fatal(err)
+		}
+		r, err := readBackup(s, data)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r.Info.Revision != 1 || r.Info.Nodes != 2 || len(r.Returning) > 0 {
+			t.Errorf("the backup says %+v, returning %v", r.Info, r.Returning)
+		}
+		if s.Active().Number != 2 {
+			t.Fatal("reading it changed something")
+		}
+		if err := s.Restore(t.Context(), r, 0, signAgain); err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range []string{"c1", "c2", "c3"} {
+			s := c.get(name)
+			eventually(t, name+" follows", func() bool { return s.Active().Release.GetEpoch() > 1 })
+			n1, ok1 := s.Node("n1")
+			n2, ok2 := s.Node("n2")
+			_, token := s.Token("t1")
+			if s.Active().Number != 1 || string(s.Active().Document) != "one" || ok1 || !ok2 || n2.KeyHash != [32]byte{2} || !token || len(s.Servers()) != 3 {
+				t.Errorf("%s is at %+v with %v %v %v and %v", name, s.Active(), n1, n2, token, s.Servers())
+			}
+		}
+		if next := c.commit(map[string]string{"a": "three"}, "three"); next.Number != 2 || next.Release.GetEpoch() < 2 {
+			t.Errorf("the next revision is %+v", next)
+		}
+		// The restored state survives a restart.
+		for _, name := range []string{"c1", "c2", "c3"} {
+			c.stop(name)
+		}
+		opened := make(chan struct{})
+		for _, name := range []string{"c1", "c2", "c3"} {
+			go func() {
+				c.open(name, "")
+				opened <- struct{}{}
+			}()
+		}
+		for range 3 {
+			<-opened
+		}
+		eventually(t, "revision 2 is active again", func() bool { return c.leader().Active().Number == 2 })
+	})
 }
 
 func TestRestoreIntoANewStore(t *testing.T) {

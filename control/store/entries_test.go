@@ -11,6 +11,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -175,40 +176,44 @@ func TestRestoreKeepsNewerEntriesAndStartsNoOldOrder(t *testing.T) {
 }
 
 func TestFollowerStoresEntriesThroughTheLeader(t *testing.T) {
-	c := newTrio(t, "c1", "c2", "c3")
-	follower := c.get("c2")
-	if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); !errors.Is(err, ErrTooOld) {
-		t.Errorf("while the others have not reported their version: %v", err)
-	}
-	c.reportVersions("c1", "c2", "c3")
-	eventually(t, "the follower knows the cluster version", func() bool { return follower.ClusterVersion() == CommandVersion })
-	if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := follower.PutEntry(t.Context(), "a", []byte("two"), nil); !errors.Is(err, ErrConflict) {
-		t.Errorf("got %v", err)
-	}
-	for _, name := range []string{"c1", "c2", "c3"} {
-		eventually(t, name+" has the entry", func() bool { return bytes.Equal(c.get(name).Entry("a"), []byte("one")) })
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		follower := c.get("c2")
+		if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); !errors.Is(err, ErrTooOld) {
+			t.Errorf("while the others have not reported their version: %v", err)
+		}
+		c.reportVersions("c1", "c2", "c3")
+		eventually(t, "the follower knows the cluster version", func() bool { return follower.ClusterVersion() == CommandVersion })
+		if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
+			t.Fatal(err)
+		}
+		if err := follower.PutEntry(t.Context(), "a", []byte("two"), nil); !errors.Is(err, ErrConflict) {
+			t.Errorf("got %v", err)
+		}
+		for _, name := range []string{"c1", "c2", "c3"} {
+			eventually(t, name+" has the entry", func() bool { return bytes.Equal(c.get(name).Entry("a"), []byte("one")) })
+		}
+	})
 }
 
 // The followers receive a restored state as a snapshot, which one of an older version could not read.
 func TestBackupWithEntriesNeedsUpgradedControls(t *testing.T) {
-	old := openIn(t, t.TempDir())
-	if err := old.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
-		t.Fatal(err)
-	}
-	c := newTrio(t, "c1", "c2")
-	r, err := readBackup(c.leader(), backup(t, old))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := c.leader().Restore(t.Context(), r, 0, signAgain); !errors.Is(err, ErrTooOld) {
-		t.Errorf("got %v", err)
-	}
-	c.reportVersions("c1", "c2")
-	if err := c.leader().Restore(t.Context(), r, 0, signAgain); err != nil {
-		t.Error(err)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		old := openIn(t, t.TempDir())
+		if err := old.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
+			t.Fatal(err)
+		}
+		c := newTrio(t, "c1", "c2")
+		r, err := readBackup(c.leader(), backup(t, old))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := c.leader().Restore(t.Context(), r, 0, signAgain); !errors.Is(err, ErrTooOld) {
+			t.Errorf("got %v", err)
+		}
+		c.reportVersions("c1", "c2")
+		if err := c.leader().Restore(t.Context(), r, 0, signAgain); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func commitNumber(t *testing.T, s *Store, number uint64) error {
@@ -41,23 +43,25 @@ func TestHistoryWithGapsIsRestored(t *testing.T) {
 }
 
 func TestNumbersStayConsecutiveWithAnOlderControl(t *testing.T) {
-	c := newTrio(t, "c1", "c2", "c3")
-	c.reportVersions("c1", "c2", "c3")
-	leader := c.leader()
-	putRolledBack(t, leader, 1)
-	if got, err := leader.SkipRolledBack(1); got != 2 {
-		t.Errorf("SkipRolledBack(1) = %d, %v; want 2", got, err)
-	}
-	for _, server := range leader.Servers() {
-		server.CommandVersion = gapsVersion - 1
-		if err := leader.PutServer(t.Context(), server); err != nil {
-			t.Fatal(err)
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		c.reportVersions("c1", "c2", "c3")
+		leader := c.leader()
+		putRolledBack(t, leader, 1)
+		if got, err := leader.SkipRolledBack(1); got != 2 {
+			t.Errorf("SkipRolledBack(1) = %d, %v; want 2", got, err)
 		}
-	}
-	if got, err := leader.SkipRolledBack(1); got != 1 {
-		t.Errorf("with older control nodes: SkipRolledBack(1) = %d, %v; want 1", got, err)
-	}
-	if err := commitNumber(t, leader, 2); !errors.Is(err, ErrTooOld) {
-		t.Errorf("commit after a gap: got %v, want %v", err, ErrTooOld)
-	}
+		for _, server := range leader.Servers() {
+			server.CommandVersion = gapsVersion - 1
+			if err := leader.PutServer(t.Context(), server); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got, err := leader.SkipRolledBack(1); got != 1 {
+			t.Errorf("with older control nodes: SkipRolledBack(1) = %d, %v; want 1", got, err)
+		}
+		if err := commitNumber(t, leader, 2); !errors.Is(err, ErrTooOld) {
+			t.Errorf("commit after a gap: got %v, want %v", err, ErrTooOld)
+		}
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/control/keyring"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func sealKeyOf(fill byte) []byte { return bytes.Repeat([]byte{fill}, SealKeyBytes) }
@@ -100,43 +101,45 @@ func TestResealedStoreOpensWithTheNewKeyOnly(t *testing.T) {
 
 func TestSealKeysAreReplacedOnEveryControlWhileOthersWrite(t *testing.T) {
 	t.Parallel()
-	c := newTrio(t, "c1", "c2", "c3")
-	c.commit(map[string]string{"a": "one"}, "one")
-	old, next, names := sealKeyOf(7), sealKeyOf(8), []string{"c1", "c2", "c3"}
-	c.reportVersions(names...)
-	for _, name := range names {
-		if err := c.get(name).UseSealKeys([][]byte{old, next}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	// One control after the other encrypts with the new key; every one can write, whichever leads.
-	for i, name := range names {
-		if err := c.get(name).UseSealKeys([][]byte{next, old}); err != nil {
-			t.Fatal(err)
-		}
-		for _, writer := range names {
-			if err := c.get(writer).PutToken(t.Context(), Token{ID: writer + name, Kind: "node", Created: someTime}); err != nil {
-				t.Fatalf("%s writes after %d controls: %v", writer, i+1, err)
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		c.commit(map[string]string{"a": "one"}, "one")
+		old, next, names := sealKeyOf(7), sealKeyOf(8), []string{"c1", "c2", "c3"}
+		c.reportVersions(names...)
+		for _, name := range names {
+			if err := c.get(name).UseSealKeys([][]byte{old, next}); err != nil {
+				t.Fatal(err)
 			}
 		}
-	}
-	leader := c.nameOf(c.leader())
-	reseal(t, c.get(leader), next, old)
-	for _, name := range names {
-		if name != leader {
-			reseal(t, c.get(name), next, old)
+		// One control after the other encrypts with the new key; every one can write, whichever leads.
+		for i, name := range names {
+			if err := c.get(name).UseSealKeys([][]byte{next, old}); err != nil {
+				t.Fatal(err)
+			}
+			for _, writer := range names {
+				if err := c.get(writer).PutToken(t.Context(), Token{ID: writer + name, Kind: "node", Created: someTime}); err != nil {
+					t.Fatalf("%s writes after %d controls: %v", writer, i+1, err)
+				}
+			}
 		}
-	}
-	c.sealKey = next
-	for _, name := range names {
-		checkNothingOld(t, c.dirs[name], old)
-		c.restart(name)
-	}
-	c.join("c4")
-	c.commit(map[string]string{"a": "two"}, "two")
-	if got := len(c.leader().Tokens()); got != 9 {
-		t.Errorf("%d tokens are stored", got)
-	}
+		leader := c.nameOf(c.leader())
+		reseal(t, c.get(leader), next, old)
+		for _, name := range names {
+			if name != leader {
+				reseal(t, c.get(name), next, old)
+			}
+		}
+		c.sealKey = next
+		for _, name := range names {
+			checkNothingOld(t, c.dirs[name], old)
+			c.restart(name)
+		}
+		c.join("c4")
+		c.commit(map[string]string{"a": "two"}, "two")
+		if got := len(c.leader().Tokens()); got != 9 {
+			t.Errorf("%d tokens are stored", got)
+		}
+	})
 }
 
 func TestStoredSealKeysSurviveARestartAndAreNotInBackups(t *testing.T) {
@@ -166,36 +169,38 @@ func TestStoredSealKeysSurviveARestartAndAreNotInBackups(t *testing.T) {
 // A control that was away gets a snapshot, which leaves a gap in its log.
 func TestControlThatWasAwayReplacesItsSealKey(t *testing.T) {
 	t.Parallel()
-	c := newTrio(t, "c1", "c2", "c3")
-	old, next := sealKeyOf(7), sealKeyOf(8)
-	for _, s := range c.stores {
-		if err := s.UseSealKeys([][]byte{next, old}); err != nil {
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		old, next := sealKeyOf(7), sealKeyOf(8)
+		for _, s := range c.stores {
+			if err := s.UseSealKeys([][]byte{next, old}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		away := "c1"
+		if c.nameOf(c.leader()) == away {
+			away = "c2"
+		}
+		c.stop(away)
+		leader := c.nameOf(c.leader())
+		for range 2 {
+			if err := c.get(leader).PadLog(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		reseal(t, c.get(leader), next, old)
+		for name, s := range c.stores {
+			if name != leader {
+				reseal(t, s, next, old)
+			}
+		}
+		c.sealKey = slices.Concat(next, old)
+		c.open(away, "")
+		c.commit(map[string]string{"a": "two"}, "two")
+		if err := c.leader().PadLog(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-	}
-	away := "c1"
-	if c.nameOf(c.leader()) == away {
-		away = "c2"
-	}
-	c.stop(away)
-	leader := c.nameOf(c.leader())
-	for range 2 {
-		if err := c.get(leader).PadLog(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	reseal(t, c.get(leader), next, old)
-	for name, s := range c.stores {
-		if name != leader {
-			reseal(t, s, next, old)
-		}
-	}
-	c.sealKey = slices.Concat(next, old)
-	c.open(away, "")
-	c.commit(map[string]string{"a": "two"}, "two")
-	if err := c.leader().PadLog(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	reseal(t, c.get(away), next, old)
-	checkNothingOld(t, c.dirs[away], old)
+		reseal(t, c.get(away), next, old)
+		checkNothingOld(t, c.dirs[away], old)
+	})
 }

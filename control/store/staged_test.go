@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -73,13 +74,15 @@ func TestRolloutIsReplacedOnlyByWhoeverReadIt(t *testing.T) {
 }
 
 func TestOlderControlsKeepTheClusterFromRolloutsInWaves(t *testing.T) {
-	c := newTrio(t, "c1", "c2", "c3")
-	c.reportVersions("c1", "c2") // c3 has an older version
-	leader := c.leader()
-	if _, err := leader.Stage(t.Context(), Proposal{Bundle: routes(t, nil)}); !errors.Is(err, ErrTooOld) {
-		t.Errorf("Stage returns %v", err)
-	}
-	if err := leader.PutRollout(t.Context(), &storev1.Rollout{Wave: 1}, nil); !errors.Is(err, ErrTooOld) {
-		t.Errorf("PutRollout returns %v", err)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		c.reportVersions("c1", "c2") // c3 has an older version
+		leader := c.leader()
+		if _, err := leader.Stage(t.Context(), Proposal{Bundle: routes(t, nil)}); !errors.Is(err, ErrTooOld) {
+			t.Errorf("Stage returns %v", err)
+		}
+		if err := leader.PutRollout(t.Context(), &storev1.Rollout{Wave: 1}, nil); !errors.Is(err, ErrTooOld) {
+			t.Errorf("PutRollout returns %v", err)
+		}
+	})
 }

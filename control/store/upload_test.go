@@ -198,159 +198,171 @@ func (s *Store) uploadedBytes() int {
 
 func TestNewLeaderContinuesAnUpload(t *testing.T) {
 	t.Parallel()
-	c := newUploadTrio(t)
-	c.commit(map[string]string{"a": "one"}, "one")
-	next, old := routes(t, map[string]string{"a": largeBody("two"), "b": "two"}), c.leader()
-	parts := beginUpload(t, old, proposal(old, next, "two"), 3)
-	c.crash(c.nameOf(old))
-	leader := c.leader()
-	p := proposal(leader, next, "two")
-	p.Author, p.Message = "another", "again"
-	r, err := leader.Commit(t.Context(), p)
-	if err != nil || r.Number != 2 || r.Author != "another" {
-		t.Fatalf("got %+v, %v", r, err)
-	}
-	if got := partsInLog(t, leader); got != parts {
-		t.Errorf("%d parts were stored for a revision of %d", got, parts)
-	}
-	if leader.uploadedBytes() != 0 {
-		t.Error("the parts are still in the state")
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newUploadTrio(t)
+		c.commit(map[string]string{"a": "one"}, "one")
+		next, old := routes(t, map[string]string{"a": largeBody("two"), "b": "two"}), c.leader()
+		parts := beginUpload(t, old, proposal(old, next, "two"), 3)
+		c.crash(c.nameOf(old))
+		leader := c.leader()
+		p := proposal(leader, next, "two")
+		p.Author, p.Message = "another", "again"
+		r, err := leader.Commit(t.Context(), p)
+		if err != nil || r.Number != 2 || r.Author != "another" {
+			t.Fatalf("got %+v, %v", r, err)
+		}
+		if got := partsInLog(t, leader); got != parts {
+			t.Errorf("%d parts were stored for a revision of %d", got, parts)
+		}
+		if leader.uploadedBytes() != 0 {
+			t.Error("the parts are still in the state")
+		}
+	})
 }
 
 // TestControlJoinsDuringAnUpload lets a control join by a snapshot with the first parts.
 func TestControlJoinsDuringAnUpload(t *testing.T) {
 	t.Parallel()
-	c := newUploadTrio(t)
-	leader := c.leader()
-	p := proposal(leader, routes(t, map[string]string{"a": largeBody("one")}), "one")
-	beginUpload(t, leader, p, 3)
-	if err := leader.PadLog(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if err := leader.engine.raft.Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
-	if got := partsInLog(t, leader); got != 0 {
-		t.Fatalf("the log still has %d parts", got)
-	}
-	fresh := c.join("c4")
-	if got := fresh.uploadedBytes(); got != 3*partBytes {
-		t.Errorf("the new control has %d bytes of the upload", got)
-	}
-	if _, err := leader.Commit(t.Context(), p); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the new control has the revision", func() bool { return fresh.Active() != nil })
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newUploadTrio(t)
+		leader := c.leader()
+		p := proposal(leader, routes(t, map[string]string{"a": largeBody("one")}), "one")
+		beginUpload(t, leader, p, 3)
+		if err := leader.PadLog(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if err := leader.engine.raft.Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		if got := partsInLog(t, leader); got != 0 {
+			t.Fatalf("the log still has %d parts", got)
+		}
+		fresh := c.join("c4")
+		if got := fresh.uploadedBytes(); got != 3*partBytes {
+			t.Errorf("the new control has %d bytes of the upload", got)
+		}
+		if _, err := leader.Commit(t.Context(), p); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "the new control has the revision", func() bool { return fresh.Active() != nil })
+	})
 }
 
 // TestUploadsWaitForTheLastUpgrade also checks that the cluster version does not fall after the first upload.
 func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 	t.Parallel()
-	c := newTrio(t, "c1", "c2", "c3")
-	c.reportVersions("c1", "c2") // c3 is of 0.1.0
-	c.commit(map[string]string{"a": largeBody("one")}, "one")
-	leader := c.leader()
-	if got := partsInLog(t, leader); got != 0 || leader.ClusterVersion() >= uploadVersion {
-		t.Errorf("%d parts were written in a cluster of version %d", got, leader.ClusterVersion())
-	}
-	if err := leader.CheckJoin("c4", 0); err != nil {
-		t.Errorf("before the first upload, an old control that joins gets %v", err)
-	}
-	c.reportVersions("c3")
-	c.commit(map[string]string{"a": largeBody("two")}, "two")
-	if got := partsInLog(t, leader); got == 0 {
-		t.Error("no parts were written after the upgrade")
-	}
-	for _, name := range []string{"c1", "c2", "c3"} {
-		s := c.get(name)
-		eventually(t, name+" has the revision", func() bool { return s.Active().Number == 2 })
-		if err := s.engine.raft.Snapshot().Error(); err != nil {
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		c.reportVersions("c1", "c2") // c3 is of 0.1.0
+		c.commit(map[string]string{"a": largeBody("one")}, "one")
+		leader := c.leader()
+		if got := partsInLog(t, leader); got != 0 || leader.ClusterVersion() >= uploadVersion {
+			t.Errorf("%d parts were written in a cluster of version %d", got, leader.ClusterVersion())
+		}
+		if err := leader.CheckJoin("c4", 0); err != nil {
+			t.Errorf("before the first upload, an old control that joins gets %v", err)
+		}
+		c.reportVersions("c3")
+		c.commit(map[string]string{"a": largeBody("two")}, "two")
+		if got := partsInLog(t, leader); got == 0 {
+			t.Error("no parts were written after the upgrade")
+		}
+		for _, name := range []string{"c1", "c2", "c3"} {
+			s := c.get(name)
+			eventually(t, name+" has the revision", func() bool { return s.Active().Number == 2 })
+			if err := s.engine.raft.Snapshot().Error(); err != nil {
+				t.Fatal(err)
+			}
+			c.restart(name)
+		}
+		leader = c.leader()
+		follower := "c3"
+		if c.get(follower) == leader {
+			follower = "c2"
+		}
+		if err := leader.PutServer(t.Context(), c.server(follower, c.get(follower).ID())); err != nil { // an old version
 			t.Fatal(err)
 		}
-		c.restart(name)
-	}
-	leader = c.leader()
-	follower := "c3"
-	if c.get(follower) == leader {
-		follower = "c2"
-	}
-	if err := leader.PutServer(t.Context(), c.server(follower, c.get(follower).ID())); err != nil { // an old version
-		t.Fatal(err)
-	}
-	if err := leader.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) || leader.ClusterVersion() != uploadVersion {
-		t.Errorf("after the first upload, an old control that joins gets %v; the cluster version is %d", err, leader.ClusterVersion())
-	}
+		if err := leader.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) || leader.ClusterVersion() != uploadVersion {
+			t.Errorf("after the first upload, an old control that joins gets %v; the cluster version is %d", err, leader.ClusterVersion())
+		}
+	})
 }
 
 func TestBackupOmitsAnUnfinishedUpload(t *testing.T) {
 	t.Parallel()
-	c := newUploadTrio(t)
-	c.commit(map[string]string{"a": "one"}, "one")
-	leader := c.leader()
-	p := proposal(leader, routes(t, map[string]string{"a": largeBody("two")}), "two")
-	beginUpload(t, leader, p, 3)
-	r, err := readBackup(leader, backup(t, leader))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if r.state.upload.size != 0 || r.state.used >= uploadVersion {
-		t.Errorf("the backup has %d bytes of the upload and version %d", r.state.upload.size, r.state.used)
-	}
-	if err := leader.Restore(t.Context(), r, 0, signAgain); err != nil {
-		t.Fatal(err)
-	}
-	if leader.uploadedBytes() != 0 || leader.ClusterVersion() < uploadVersion {
-		t.Errorf("after the restore, %d bytes are left of the upload, and the cluster version is %d", leader.uploadedBytes(), leader.ClusterVersion())
-	}
-	c.commit(map[string]string{"a": largeBody("two")}, "two")
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newUploadTrio(t)
+		c.commit(map[string]string{"a": "one"}, "one")
+		leader := c.leader()
+		p := proposal(leader, routes(t, map[string]string{"a": largeBody("two")}), "two")
+		beginUpload(t, leader, p, 3)
+		r, err := readBackup(leader, backup(t, leader))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r.state.upload.size != 0 || r.state.used >= uploadVersion {
+			t.Errorf("the backup has %d bytes of the upload and version %d", r.state.upload.size, r.state.used)
+		}
+		if err := leader.Restore(t.Context(), r, 0, signAgain); err != nil {
+			t.Fatal(err)
+		}
+		if leader.uploadedBytes() != 0 || leader.ClusterVersion() < uploadVersion {
+			t.Errorf("after the restore, %d bytes are left of the upload, and the cluster version is %d", leader.uploadedBytes(), leader.ClusterVersion())
+		}
+		c.commit(map[string]string{"a": largeBody("two")}, "two")
+	})
 }
 
 func TestUploadHasOneAuditEntry(t *testing.T) {
 	t.Parallel()
-	c := newUploadTrio(t)
-	leader := c.leader()
-	ctx, _ := audit.Begin(t.Context(), "alice", "admin", "", "Apply")
-	if _, err := leader.Commit(ctx, proposal(leader, routes(t, map[string]string{"a": largeBody("one")}), "one")); err != nil {
-		t.Fatal(err)
-	}
-	if _, entries := leader.Audit(); len(entries) != 1 || entries[0].Actor != "alice" {
-		t.Errorf("the entries are %+v", entries)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newUploadTrio(t)
+		leader := c.leader()
+		ctx, _ := audit.Begin(t.Context(), "alice", "admin", "", "Apply")
+		if _, err := leader.Commit(ctx, proposal(leader, routes(t, map[string]string{"a": largeBody("one")}), "one")); err != nil {
+			t.Fatal(err)
+		}
+		if _, entries := leader.Audit(); len(entries) != 1 || entries[0].Actor != "alice" {
+			t.Errorf("the entries are %+v", entries)
+		}
+	})
 }
 
 func TestOneOfConcurrentUploadsSucceeds(t *testing.T) {
 	t.Parallel()
-	c := newUploadTrio(t)
-	s := c.leader()
-	same := proposal(s, routes(t, map[string]string{"a": largeBody("same")}), "same")
-	same.Request = NewRequestID()
-	errs := make(chan error)
-	for i := range 6 {
-		p := same
-		if i%2 == 1 {
-			p = proposal(s, routes(t, map[string]string{"a": largeBody(fmt.Sprint(i))}), "")
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newUploadTrio(t)
+		s := c.leader()
+		same := proposal(s, routes(t, map[string]string{"a": largeBody("same")}), "same")
+		same.Request = NewRequestID()
+		errs := make(chan error)
+		for i := range 6 {
+			p := same
+			if i%2 == 1 {
+				p = proposal(s, routes(t, map[string]string{"a": largeBody(fmt.Sprint(i))}), "")
+			}
+			go func() {
+				_, err := s.Commit(t.Context(), p)
+				errs <- err
+			}()
 		}
-		go func() {
-			_, err := s.Commit(t.Context(), p)
-			errs <- err
-		}()
-	}
-	committed := 0
-	for range 6 {
-		if err := <-errs; err == nil {
-			committed++
-		} else if !errors.Is(err, ErrConflict) {
-			t.Error(err)
+		committed := 0
+		for range 6 {
+			if err := <-errs; err == nil {
+				committed++
+			} else if !errors.Is(err, ErrConflict) {
+				t.Error(err)
+			}
 		}
-	}
-	want := 1
-	if string(s.Active().Document) == "same" {
-		want = 3 // all attempts of this request
-	}
-	if committed != want || len(s.Revisions()) != 1 {
-		t.Errorf("%d commits returned success, and there are %d revisions", committed, len(s.Revisions()))
-	}
+		want := 1
+		if string(s.Active().Document) == "same" {
+			want = 3 // all attempts of this request
+		}
+		if committed != want || len(s.Revisions()) != 1 {
+			t.Errorf("%d commits returned success, and there are %d revisions", committed, len(s.Revisions()))
+		}
+	})
 }
 
 // TestOtherWritesPassALargeRevision uploads an entry of 17 MB, as of a document of 10 MB, over links of 1 MB/s. The time is

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -50,84 +51,88 @@ func (c *trio) restart(name string) {
 
 func TestNewCommandsWaitForTheLastUpgrade(t *testing.T) {
 	t.Parallel()
-	c := newTrio(t, "c1", "c2", "c3")
-	c.versions = nextVersions()
-	token := Token{ID: "t1", Kind: "node", Created: someTime}
-	for _, name := range []string{"c1", "c2"} {
-		c.restart(name)
-		c.reportVersions(name)
-		err := c.get(name).PutToken(t.Context(), token)
-		if !errors.Is(err, ErrTooOld) || !strings.Contains(err.Error(), "c3") {
-			t.Errorf("the upgraded %s returns %v", name, err)
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		c.versions = nextVersions()
+		token := Token{ID: "t1", Kind: "node", Created: someTime}
+		for _, name := range []string{"c1", "c2"} {
+			c.restart(name)
+			c.reportVersions(name)
+			err := c.get(name).PutToken(t.Context(), token)
+			if !errors.Is(err, ErrTooOld) || !strings.Contains(err.Error(), "c3") {
+				t.Errorf("the upgraded %s returns %v", name, err)
+			}
+			c.commit(map[string]string{"a": name}, name) // old commands are written
 		}
-		c.commit(map[string]string{"a": name}, name) // old commands are written
-	}
-	if got := c.get("c1").ClusterVersion(); got != releasedVersion {
-		t.Errorf("the cluster version is %d before the last upgrade", got)
-	}
-	c.restart("c3")
-	c.reportVersions("c3")
-	leader := c.leader()
-	if got := leader.ClusterVersion(); got != CommandVersion+1 {
-		t.Errorf("the cluster version is %d after the last upgrade", got)
-	}
-	if err := leader.CheckJoin("c4", 0); err != nil {
-		t.Errorf("before a new command, an old control that joins gets %v", err)
-	}
-	eventually(t, "a new command is written", func() bool { return leader.PutToken(t.Context(), token) == nil })
-	if err := leader.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) {
-		t.Errorf("after a new command, an old control that joins gets %v", err)
-	}
-	if err := leader.CheckJoin("c4", CommandVersion+1); err != nil {
-		t.Error(err)
-	}
+		if got := c.get("c1").ClusterVersion(); got != releasedVersion {
+			t.Errorf("the cluster version is %d before the last upgrade", got)
+		}
+		c.restart("c3")
+		c.reportVersions("c3")
+		leader := c.leader()
+		if got := leader.ClusterVersion(); got != CommandVersion+1 {
+			t.Errorf("the cluster version is %d after the last upgrade", got)
+		}
+		if err := leader.CheckJoin("c4", 0); err != nil {
+			t.Errorf("before a new command, an old control that joins gets %v", err)
+		}
+		eventually(t, "a new command is written", func() bool { return leader.PutToken(t.Context(), token) == nil })
+		if err := leader.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) {
+			t.Errorf("after a new command, an old control that joins gets %v", err)
+		}
+		if err := leader.CheckJoin("c4", CommandVersion+1); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestOldControlReturnsAfterANewCommand starts the old version on a control that was away when a new command was
 // written. It stops, the others go on, and it continues after the upgrade.
 func TestOldControlReturnsAfterANewCommand(t *testing.T) {
 	t.Parallel()
-	c := newTrio(t, "c1", "c2")
-	c.versions = nextVersions()
-	for _, name := range []string{"c1", "c2"} {
-		c.restart(name)
-	}
-	c.join("c3")
-	c.reportVersions("c1", "c2", "c3")
-	c.stop("c3")
-	if err := c.leader().PutToken(t.Context(), Token{ID: "t1", Kind: "node", Created: someTime}); err != nil {
-		t.Fatal(err)
-	}
-	c.versions = nil
-	broken := make(chan error, 1)
-	o := c.options("c3", "")
-	o.OnBroken = func(err error) { broken <- err }
-	for range 2 { // it receives the command at the first start, and finds it in its log at the second
-		s, err := Open(t.Context(), o)
-		if err == nil { // it serves what it has until the command arrives
-			err = <-broken
-			s.Close()
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2")
+		c.versions = nextVersions()
+		for _, name := range []string{"c1", "c2"} {
+			c.restart(name)
 		}
-		if !errors.Is(err, errTooNew) || !strings.Contains(err.Error(), "install that version") {
-			t.Fatalf("the old control ends with %v", err)
+		c.join("c3")
+		c.reportVersions("c1", "c2", "c3")
+		c.stop("c3")
+		if err := c.leader().PutToken(t.Context(), Token{ID: "t1", Kind: "node", Created: someTime}); err != nil {
+			t.Fatal(err)
 		}
-	}
-	// An old record does not stop the functions that are in use.
-	old := c.server("c3", "")
-	for _, server := range c.leader().Servers() {
-		if server.Name == "c3" {
-			old.ID = server.ID
+		c.versions = nil
+		broken := make(chan error, 1)
+		o := c.options("c3", "")
+		o.OnBroken = func(err error) { broken <- err }
+		for range 2 { // it receives the command at the first start, and finds it in its log at the second
+			s, err := Open(t.Context(), o)
+			if err == nil { // it serves what it has until the command arrives
+				err = <-broken
+				s.Close()
+			}
+			if !errors.Is(err, errTooNew) || !strings.Contains(err.Error(), "install that version") {
+				t.Fatalf("the old control ends with %v", err)
+			}
 		}
-	}
-	if err := c.leader().PutServer(t.Context(), old); err != nil {
-		t.Fatal(err)
-	}
-	if err := c.leader().PutToken(t.Context(), Token{ID: "t2", Kind: "node", Created: someTime}); err != nil {
-		t.Error(err)
-	}
-	c.versions = nextVersions()
-	back := c.open("c3", "")
-	eventually(t, "the upgraded control has both tokens", func() bool { return len(back.Tokens()) == 2 })
+		// An old record does not stop the functions that are in use.
+		old := c.server("c3", "")
+		for _, server := range c.leader().Servers() {
+			if server.Name == "c3" {
+				old.ID = server.ID
+			}
+		}
+		if err := c.leader().PutServer(t.Context(), old); err != nil {
+			t.Fatal(err)
+		}
+		if err := c.leader().PutToken(t.Context(), Token{ID: "t2", Kind: "node", Created: someTime}); err != nil {
+			t.Error(err)
+		}
+		c.versions = nextVersions()
+		back := c.open("c3", "")
+		eventually(t, "the upgraded control has both tokens", func() bool { return len(back.Tokens()) == 2 })
+	})
 }
 
 func TestControlWithoutAVersionIsTheReleasedOne(t *testing.T) {
