@@ -136,7 +136,10 @@ var documentSection = section[documentSettings]{
 	anchorPrefix: "x-",
 	keys: []key[documentSettings]{
 		{name: "server", form: "section", about: "where the nodes listen, and the routes",
-			read: func(r *reader, v value, d *documentSettings) { serverSection.read(r, v, &d.server) }},
+			read: func(r *reader, v value, d *documentSettings) {
+				r.defaultGuards = r.guardsOfDefaults(v) // the defaults may follow the routes
+				serverSection.read(r, v, &d.server)
+			}},
 		{name: "ssl", form: "section", about: "TLS between clients and nodes",
 			read: func(r *reader, v value, d *documentSettings) {
 				take(&d.ssl, v, func(v value) (s sslSettings, ok bool) { return s, sslSection.read(r, v, &s) })

@@ -2,9 +2,10 @@ package config
 
 import (
 	"fmt"
-	"gopkg.in/yaml.v3"
 	"slices"
 	"strings"
+
+	"gopkg.in/yaml.v3"
 
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -260,7 +261,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 		r.wrongValue(v, "write "+entrySection.form)
 		return nil, false
 	}
-	r.guarded = v.node.Kind == yaml.MappingNode && r.isGuarded(v)
+	r.guarded = r.guardsOf(v, r.defaultGuards) != guards{}
 	defer func() { r.guarded = false }()
 	if !entrySection.read(r, v, e) {
 		return nil, false

@@ -78,6 +78,8 @@ type reader struct {
 	suspected  map[spot]*suspicion
 	// guarded is set while a route with auth or ip is read.
 	guarded bool
+	// defaultGuards are the restrictions that routes inherit from server.defaults.
+	defaultGuards guards
 	// literals has the positions of values that are written as {literal: TEXT}.
 	literals map[spot]bool
 	// secrets are the texts that were read from files.

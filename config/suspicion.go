@@ -1,6 +1,10 @@
 package config
 
-import "fmt"
+import (
+	"fmt"
+
+	"gopkg.in/yaml.v3"
+)
 
 // suspicion is a likely cause of all problems with one value, such as an unfilled placeholder. It is a warning if the
 // value is valid, and replaces the error otherwise.
@@ -41,14 +45,36 @@ func (r *reader) unmatchedf(l located, format string, args ...any) {
 	r.problemf(!r.guarded || r.tolerates(AcceptedBefore), l, format, args...)
 }
 
-// isGuarded reports whether a route, as written, restricts access.
-func (r *reader) isGuarded(route value) bool {
-	for name, node := range pairs(route.node) {
-		if (name.Value == "auth" || name.Value == "ip") && r.isActive(route.at(name.Value, node)) {
-			return true
+// guards says which access restrictions a route has.
+type guards struct{ auth, ip bool }
+
+// guardsOf returns the restrictions of a route, or of server.defaults. Its own keys replace the inherited ones.
+func (r *reader) guardsOf(options value, inherited guards) guards {
+	if options.node.Kind != yaml.MappingNode {
+		return inherited
+	}
+	for name, node := range pairs(options.node) {
+		switch {
+		case isNull(node):
+		case name.Value == "auth":
+			inherited.auth = r.isActive(options.at(name.Value, node))
+		case name.Value == "ip":
+			inherited.ip = r.isActive(options.at(name.Value, node))
 		}
 	}
-	return false
+	return inherited
+}
+
+func (r *reader) guardsOfDefaults(server value) guards {
+	if server.node.Kind != yaml.MappingNode {
+		return guards{}
+	}
+	for name, node := range pairs(server.node) {
+		if name.Value == "defaults" {
+			return r.guardsOf(server.at(name.Value, node), guards{})
+		}
+	}
+	return guards{}
 }
 
 // decidesAccess reports whether a value is part of an access restriction, or selects the requests that one applies to.

@@ -57,6 +57,23 @@ func TestSuspectedMistakesInRestrictedRoutesAreErrors(t *testing.T) {
 	}
 }
 
+func TestSuspectedMistakesUnderInheritedRestrictions(t *testing.T) {
+	const defaults = "defaults: {ip: {allow: [10.0.0.1]}}"
+	const routes = "reverse_proxy: [{path: '/admin/:id'}, {path: /, ip: off}]"
+	for server, wantValid := range map[string]bool{
+		defaults + ", " + routes: false,
+		routes + ", " + defaults: false,
+		defaults + ", reverse_proxy: [{path: '/public/:id', ip: off}, {path: /}]":  true,
+		defaults + ", reverse_proxy: [{path: '/admin/:id', auth: off}, {path: /}]": false,
+		"defaults: {ip: off}, " + routes:                                           true,
+	} {
+		resources, problems := Parse([]byte("server: {"+server+"}"), nil)
+		if got := resources != nil; got != wantValid {
+			t.Errorf("%s: valid = %t, want %t; problems: %q", server, got, wantValid, problems)
+		}
+	}
+}
+
 func TestHostsWithoutBackend(t *testing.T) {
 	const warning = "the route has no backend, so its requests go to localhost:80"
 	for route, want := range map[string]string{
