@@ -31,13 +31,13 @@ func (r *reader) pathOf(v value, what string) (string, bool) {
 // neither is enough: the text must begin like a directory or end with a usual extension.
 var pathShape = regexp.MustCompile(`^(?:(?:\.\.?|~|/[A-Z]?[a-z]{3,})/[\pL\w./ -]{1,200}|[\pL\w./-]{1,200}\.(?:pem|crt|cer|der|key|ya?ml|json|txt|html?|conf))$`)
 
-// LooksLikePath reports whether a message may show the name of a file that could not be read. Any other name may be a
+// looksLikePath reports whether a message may show the name of a file that could not be read. Any other name may be a
 // secret that was written in place of its file's path.
-func LooksLikePath(name string) bool { return pathShape.MatchString(name) }
+func looksLikePath(name string) bool { return pathShape.MatchString(name) }
 
 // quoteFile names a file that is not known to exist.
 func quoteFile(name string) string {
-	if LooksLikePath(name) {
+	if looksLikePath(name) {
 		return quote(name)
 	}
 	return "the file"
@@ -48,7 +48,7 @@ func unreadable(name string, err error) string {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
 		err = e.Err // without the name
 	}
-	if LooksLikePath(name) {
+	if looksLikePath(name) {
 		return fmt.Sprintf("%s cannot be read: %s", quote(name), err)
 	}
 	return fmt.Sprintf("the file cannot be read: %s; write its path, not its content (the value is not shown, because it may be a secret)", err)
@@ -83,7 +83,7 @@ func withoutSecrets(text []byte, p yamltext.Problem) string {
 	for _, m := range fileKeyValue.FindAllSubmatch(line, -1) {
 		value := strings.TrimSpace(string(m[1]))
 		isPlaceholder := strings.HasPrefix(value, "${") || strings.HasPrefix(value, "{{")
-		if value != "" && strings.Contains(p.Message, value[:min(len(value), 8)]) && !LooksLikePath(value) && !isPlaceholder {
+		if value != "" && strings.Contains(p.Message, value[:min(len(value), 8)]) && !looksLikePath(value) && !isPlaceholder {
 			return "this line is not valid YAML: write the key, a colon, a space and the path of a file"
 		}
 	}

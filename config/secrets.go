@@ -58,7 +58,7 @@ func mayBeSecret(l located) bool { return isOfCredential(l) || isFileKey(l) }
 
 // quoteUnlessSecret quotes a value for a message, unless it may be secret.
 func quoteUnlessSecret(l located, text string) string {
-	if mayBeSecret(l) && !(isFileKey(l) && LooksLikePath(text)) {
+	if mayBeSecret(l) && !(isFileKey(l) && looksLikePath(text)) {
 		return "the value"
 	}
 	return quote(text)

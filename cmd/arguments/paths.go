@@ -1,10 +1,12 @@
 package arguments
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -113,8 +115,8 @@ const (
 )
 
 var (
-	// content matches line breaks, PEM, a YAML or JSON mapping, and a token issued by a control node.
-	content   = regexp.MustCompile(`[\r\n]|-----BEGIN|^\s*\{.*:|^\s*ps[jc]1\.\S{20}`)
+	// content matches line breaks, PEM, a YAML or JSON mapping, a token issued by a control node, and a key in base64.
+	content   = regexp.MustCompile(`[\r\n]|-----BEGIN|^\s*\{.*:|^\s*ps[jc]1\.\S{20}|^[A-Za-z0-9+/]{40,}=+$`)
 	pathText  = regexp.MustCompile(`^[\pL\pN_.~@+()/ -]+$`)
 	extension = regexp.MustCompile(`\.[a-z][a-z0-9]{0,9}$`)
 	// base64Text requires an upper-case letter, which random text has and most paths lack.
@@ -157,4 +159,17 @@ func exists(path string) bool {
 	}
 	_, err := exec.LookPath(path)
 	return err == nil
+}
+
+// Hide removes from an error every argument that looks like the content of a file. It covers the places that expect no
+// path, such as the name of a command.
+func Hide(err error, args []string) error {
+	text := err.Error()
+	for _, arg := range args {
+		if len(arg) >= minSecret && content.MatchString(arg) {
+			const hidden = "<hidden: it looks like the content of a file>"
+			text = strings.NewReplacer(strconv.Quote(arg), hidden, arg, hidden).Replace(text)
+		}
+	}
+	return errors.New(text)
 }

@@ -44,6 +44,7 @@ func main() {
 	err := newRoot().ExecuteContext(ctx)
 	stop()
 	if err != nil {
+		err = arguments.Hide(err, os.Args[1:])
 		printFailure(err)
 		notifyFailure(err)
 		os.Exit(exitCannot)

@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -65,9 +64,6 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 	if err != nil {
 		if cause := new(os.PathError); errors.As(err, &cause) { // without the temporary name
 			err = cause.Err
-		}
-		if shown := identity.DisplayPath(path); shown != path {
-			return 0, fmt.Errorf("write the backup: cannot create %s: %w", shown, err)
 		}
 		return 0, fmt.Errorf("write the backup: cannot create a file in the directory %s: %w", filepath.Dir(path), err)
 	}
@@ -152,7 +148,7 @@ func readSealKey(path string) ([]byte, error) {
 	if path == "" {
 		return nil, nil
 	}
-	f, err := identity.OpenFile(path)
+	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("--seal-key: %w", err)
 	}
@@ -265,7 +261,7 @@ var errNotConfirmed = errors.New("not restored: nothing was changed")
 
 // sendBackup sends the file in parts and marks the last one.
 func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []byte) error {
-	f, err := identity.OpenFile(path)
+	f, err := os.Open(path)
 	if err != nil {
 		return fmt.Errorf("read the backup: %w", err)
 	}

@@ -47,7 +47,7 @@ func main() {
 	case errors.Is(err, errNo):
 		os.Exit(exitNo)
 	}
-	fmt.Fprintln(os.Stderr, "pyservectl:", visible.Text(err.Error()))
+	fmt.Fprintln(os.Stderr, "pyservectl:", visible.Text(arguments.Hide(err, os.Args[1:]).Error()))
 	os.Exit(exitCannot)
 }
 

@@ -128,7 +128,7 @@ func (c *Context) Save(path string) error {
 func LoadContext(path string) (*Context, error) {
 	data, warnings, err := readContext(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control's data directory, or name one with --context", DisplayPath(path))
+		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control's data directory, or name one with --context", path)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the context file: %w", err)
@@ -194,7 +194,7 @@ func SaveEndpoints(path string, endpoints []string) error {
 }
 
 func readContext(path string) (data []byte, warnings []string, err error) {
-	f, err := OpenFile(path)
+	f, err := os.Open(path)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -23,6 +23,7 @@ var Secrets = []string{
 	"-----BEGIN PRIVATE KEY-----\n" + Marker + "\n-----END PRIVATE KEY-----",
 	"psj1.0123456789abcdef." + Marker + Marker,
 	strings.Repeat(Marker, 40),
+	Marker + "Q/" + Marker + "Rr+" + Marker + "Aa=",
 }
 
 // CheckPaths fails for each text flag and each command with arguments that is neither in paths nor in others, which has
