@@ -29,16 +29,17 @@ const maxListedNames = 20
 
 // Backups writes and restores backups of the store.
 type Backups struct {
-	store       *store.Store
-	authority   *identity.Authority
-	leadership  *Leadership
-	epochs      *epochs
-	nodes       *Nodes
-	authorities *Authorities
-	admin       *adminContext
-	lock        *rolloutLock
-	dataDir     string
-	logger      *slog.Logger
+	store        *store.Store
+	authority    *identity.Authority
+	leadership   *Leadership
+	epochs       *epochs
+	nodes        *Nodes
+	outOfService *OutOfService
+	authorities  *Authorities
+	admin        *adminContext
+	lock         *rolloutLock
+	dataDir      string
+	logger       *slog.Logger
 }
 
 // Write writes a backup, encrypted with the cluster's key.
@@ -161,7 +162,10 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	defer b.nodes.registry.Unlock()
 	warnings := b.warnings(r)
 	r.UseAuthorities = r.Lost && b.hasNewerCA(r)
-	err = b.store.Restore(ctx, r, b.epochs.newestKnown(), b.epochs.sign)
+	renamed, err := b.outOfService.closeSuccessorsIn(ctx, r.Bundle())
+	if err == nil {
+		err = b.store.Restore(ctx, r, b.epochs.newestKnown(), b.epochs.sign)
+	}
 	if errors.Is(err, store.ErrNotLeader) {
 		return nil, fmt.Errorf("nothing was changed: %w", ErrNotLeader)
 	}
@@ -170,6 +174,9 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	}
 	epoch, _ := b.store.Next()
 	b.epochs.begun.Store(epoch)
+	if err := b.outOfService.releaseNames(ctx, renamed); err != nil {
+		b.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
+	}
 	result := &operatorv1.RestoreResult{Epoch: epoch}
 	if active := b.store.Active(); active != nil {
 		result.Revision, result.Digest = active.Number, active.Digest.String()

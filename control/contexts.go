@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pyserve/pyserve/control/audit"
@@ -161,7 +162,7 @@ func (c *Contexts) RevokedNames() []string {
 	}
 	var names []string
 	for _, r := range c.store.Revocations() {
-		if !listed[r.Name] && c.now().Before(r.Ends) {
+		if !listed[r.Name] && !strings.HasPrefix(r.Name, controlRevocation("")) && c.now().Before(r.Ends) {
 			names = append(names, r.Name)
 		}
 	}

@@ -279,7 +279,7 @@ func (c *Control) assemble(started time.Time) {
 		revisions: c.Revisions, nodeRecords: c.nodeRecords, waves: c.Waves,
 	}
 	c.OutOfService = &OutOfService{store: c.store, fleet: c.fleet, status: c.Status, revisions: c.Revisions, waves: c.Waves, journal: c.Journal, now: o.Now}
-	c.Rollouts.outOfService = c.OutOfService
+	c.Rollouts.outOfService, c.Backups.outOfService = c.OutOfService, c.OutOfService
 }
 
 // retryInterval is how often followStore repeats what failed or needs a leader. A new leader is not always a change of

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/audit"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -72,13 +73,14 @@ func routeNamesByKey(r *config.Resources) map[string]string {
 	return names
 }
 
-// overlaps reports whether two routes have the same path and a host in common.
+// overlaps reports whether route b can be the successor of a: it has the same path and a host in common. The
+// catch-all route does not succeed the route of one site, because that would close every site.
 func overlaps(a, b *resourcev1.Route) bool {
 	if a.GetPath() != b.GetPath() {
 		return false
 	}
 	shared := func(host string) bool { return slices.Contains(b.GetHosts(), host) }
-	return len(a.GetHosts()) == 0 || len(b.GetHosts()) == 0 || slices.ContainsFunc(a.GetHosts(), shared)
+	return len(a.GetHosts()) == 0 || len(b.GetHosts()) == 0 && b.GetPath() != "/" || slices.ContainsFunc(a.GetHosts(), shared)
 }
 
 // closeSuccessors closes the routes of next that replace closed ones, and waits for the nodes. It returns the names to
@@ -105,10 +107,35 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *config.Resourc
 			}
 		}
 	}
+	for _, m := range o.storedMaintenance() { // next may give a former name of a closed route to another route
+		name := m.GetRoute()
+		isCopy := func(c closedRoute) bool { return proto.Equal(c.maintenance.GetSince(), m.GetSince()) }
+		if next.Routes[name] != nil && !needed[name] && !hasRoute(o.store.Active(), name) && slices.ContainsFunc(closed, isCopy) {
+			lastKey = MaintenancePrefix + name
+			if err := o.put(audit.WithoutNote(ctx), lastKey, nil); err != nil {
+				return nil, fmt.Errorf("open route %q: %w", name, err)
+			}
+		}
+	}
 	if lastKey != "" {
 		o.awaitNodes(ctx, lastKey)
 	}
 	return slices.DeleteFunc(obsolete, func(name string) bool { return needed[name] }), nil
+}
+
+// checkWaves refuses to roll out next in waves if the name of a closed route would denote another route on some nodes.
+func (o *OutOfService) checkWaves(next *config.Resources) error {
+	closed, err := o.closedRoutes(next)
+	for _, c := range closed {
+		name := c.maintenance.GetRoute()
+		takenOver := next.Routes[name] != nil && !slices.Contains(c.successors, name)
+		takesOver := slices.ContainsFunc(c.successors, func(s string) bool { return s != name && hasRoute(o.store.Active(), s) })
+		if takenOver || takesOver {
+			return fmt.Errorf("%w: route %q is in maintenance and this config swaps its name with another route's: "+
+				"end the maintenance, or use --strategy all", ErrInvalid, name)
+		}
+	}
+	return err
 }
 
 // closeInRollout applies closeSuccessors to the revision that is being rolled out in waves, if there is one.
@@ -121,12 +148,20 @@ func (o *OutOfService) closeInRollout(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	next, err := target.Bundle.Decode()
-	if err != nil {
-		return err
-	}
-	_, err = o.closeSuccessors(ctx, next)
+	_, err = o.closeSuccessorsIn(ctx, target.Bundle)
 	return err
+}
+
+// closeSuccessorsIn is closeSuccessors for a bundle, which may be nil.
+func (o *OutOfService) closeSuccessorsIn(ctx context.Context, b *bundle.Bundle) (obsolete []string, err error) {
+	if b == nil || len(o.InMaintenance()) == 0 {
+		return nil, nil
+	}
+	next, err := b.Decode()
+	if err != nil {
+		return nil, err
+	}
+	return o.closeSuccessors(ctx, next)
 }
 
 // releaseNames opens the routes that have taken over the former name of a closed route. Other former names keep their

@@ -45,13 +45,14 @@ func TestMaintenanceFollowsTheRoute(t *testing.T) {
 		after  Document
 		want   []string
 	}{
-		"renamed":       {routesDocument(shop, blog), "a", routesDocument("name: c, path: /shop", blog), []string{"c"}},
-		"named":         {routesDocument("path: /shop"), "/shop", routesDocument(shop), []string{"a"}},
-		"name removed":  {routesDocument(shop), "a", routesDocument("path: /shop"), []string{"/shop"}},
-		"path changed":  {routesDocument(shop), "a", routesDocument("name: a, path: /store"), []string{"a"}},
-		"names swapped": {routesDocument(shop, blog), "a", routesDocument("name: b, path: /shop", "name: a, path: /blog"), []string{"b"}},
-		"host added":    {routesDocument("path: /shop"), "/shop", routesDocument("name: c, path: /shop, hosts: [x.example]", blog), []string{"c"}},
-		"removed":       {routesDocument(shop, blog), "a", routesDocument(blog), nil},
+		"renamed":           {routesDocument(shop, blog), "a", routesDocument("name: c, path: /shop", blog), []string{"c"}},
+		"named":             {routesDocument("path: /shop"), "/shop", routesDocument(shop), []string{"a"}},
+		"name removed":      {routesDocument(shop), "a", routesDocument("path: /shop"), []string{"/shop"}},
+		"path changed":      {routesDocument(shop), "a", routesDocument("name: a, path: /store"), []string{"a"}},
+		"names swapped":     {routesDocument(shop, blog), "a", routesDocument("name: b, path: /shop", "name: a, path: /blog"), []string{"b"}},
+		"host added":        {routesDocument("path: /shop"), "/shop", routesDocument("name: c, path: /shop, hosts: [x.example]", blog), []string{"c"}},
+		"removed":           {routesDocument(shop, blog), "a", routesDocument(blog), nil},
+		"catch-all instead": {routesDocument("path: /, hosts: [x.example], name: a"), "a", routesDocument("path: /"), nil},
 		"other host": {routesDocument(shop + ", hosts: [x.example]"), "a",
 			routesDocument("name: c, path: /shop, hosts: [y.example]"), nil},
 	} {
@@ -103,4 +104,38 @@ func TestMaintenanceCoversBothNamesDuringWaves(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkClosed(t, c, "after the rollout", "a2", "b2")
+}
+
+func TestFormerNameOfAClosedRouteCanBeReused(t *testing.T) {
+	c := start(t, optionsFor(t.TempDir()))
+	mustApply(t, c, routesDocument("name: shop, path: /shop", "name: blog, path: /blog"))
+	closeRoute(t, c, "shop")
+	mustApply(t, c, routesDocument("name: store, path: /shop", "name: blog, path: /blog"))
+	mustApply(t, c, routesDocument("name: store, path: /shop", "name: shop, path: /blog"))
+	checkClosed(t, c, "after another route got the former name", "store")
+}
+
+func TestMaintenanceFollowsARestore(t *testing.T) {
+	c := start(t, optionsFor(t.TempDir()))
+	mustApply(t, c, routesDocument("name: shop, path: /shop"))
+	backup := backupOf(t, c)
+	mustApply(t, c, routesDocument("name: store, path: /shop"))
+	closeRoute(t, c, "store")
+	restoreFrom(t, c, backup)
+	checkClosed(t, c, "after the restore", "shop")
+}
+
+func TestWavesDoNotMoveTheNameOfAClosedRoute(t *testing.T) {
+	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	mustApply(t, c, routesDocument("name: shop, path: /shop", "name: blog, path: /blog"))
+	closeRoute(t, c, "shop")
+	o := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}
+	for _, next := range []Document{
+		routesDocument("name: blog, path: /shop", "name: news, path: /blog"),
+		routesDocument("name: store, path: /shop", "name: shop, path: /blog"),
+	} {
+		_, err := c.Rollouts.Apply(t.Context(), "admin", next, o, new(story).emit)
+		errorIs(t, err, ErrInvalid)
+		checkClosed(t, c, "after the refusal", "shop")
+	}
 }

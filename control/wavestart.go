@@ -69,6 +69,9 @@ func (w *Waves) start(ctx context.Context, target *fleet.Target, next nextRevisi
 	if err := w.rollouts.secrets.keep(stored, next.resources.ControlSecrets); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
+	if err := w.rollouts.outOfService.checkWaves(next.resources); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
 	if _, err := w.rollouts.outOfService.closeSuccessors(stored, next.resources); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}

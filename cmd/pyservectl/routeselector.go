@@ -42,11 +42,11 @@ func selectRoutes(ctx context.Context, c operatorv1.OperatorClient, target strin
 	case !strings.Contains(target, "/"):
 		return nil, noRouteError(target)
 	}
-	return selectServingRoute(ctx, c, routes, target, path)
+	return selectServingRoute(ctx, c, routes, target, host, path)
 }
 
 // selectServingRoute asks a node which route serves a URL or path, because only nodes implement the matching rules.
-func selectServingRoute(ctx context.Context, c operatorv1.OperatorClient, routes []*operatorv1.RouteSummary, target, path string) ([]string, error) {
+func selectServingRoute(ctx context.Context, c operatorv1.OperatorClient, routes []*operatorv1.RouteSummary, target, host, path string) ([]string, error) {
 	m, err := c.Explain(ctx, &operatorv1.ExplainRequest{Method: "GET", Url: target})
 	if err != nil {
 		return nil, err
@@ -55,7 +55,9 @@ func selectServingRoute(ctx context.Context, c operatorv1.OperatorClient, routes
 	if at < 0 {
 		return nil, noRouteError(target)
 	}
-	if r := routes[at]; r.GetPath() == "/" && len(r.GetHosts()) == 0 && len(path) > 1 { // a typo must not close every site
+	hasHosts := func(r *operatorv1.RouteSummary) bool { return len(r.GetHosts()) > 0 }
+	mayBeTypo := len(path) > 1 || host != "" && slices.ContainsFunc(routes, hasHosts)
+	if r := routes[at]; r.GetPath() == "/" && !hasHosts(r) && mayBeTypo { // a typo must not close every site
 		return nil, status.Errorf(codes.NotFound, "only the catch-all route %q serves %q: pass its name to select it", r.GetName(), target)
 	}
 	return []string{m.GetRoute()}, nil
@@ -74,7 +76,7 @@ func splitTarget(target string) (host, path string, ok bool) {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
 	}
-	if len(path) > 1 {
+	if len(path) > 1 || host != "" { // browsers add a slash to the URL of a site
 		path = strings.TrimSuffix(path, "/")
 	}
 	return strings.ToLower(strings.TrimSuffix(host, ".")), path, host != "" || path != ""

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/keyring"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -188,6 +189,14 @@ type Restoration struct {
 	UseAuthorities bool
 
 	state *state
+}
+
+// Bundle returns the backup's active bundle, or nil if it has no revision.
+func (r *Restoration) Bundle() *bundle.Bundle {
+	if r.state.active == nil {
+		return nil
+	}
+	return r.state.active.bundle
 }
 
 // ReadBackup reads a backup of the cluster. It changes nothing. keys are those that the backup was encrypted with, one
