@@ -125,16 +125,18 @@ func TestLeadershipTransferSkipsStoppedControls(t *testing.T) {
 	t.Parallel()
 	for _, gone := range []string{"c2", "c3"} {
 		t.Run(gone, func(t *testing.T) {
-			c := newTrio(t, "c1", "c2", "c3")
-			c.commit(map[string]string{"a": "one"}, "one")
-			old := c.get("c1")
-			c.stop(gone)
-			if err := old.TransferLeadership(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			if next := c.leader(); next == old {
-				t.Error("the same one leads")
-			}
+			testenv.Bubble(t, func(t *testing.T) {
+				c := newTrio(t, "c1", "c2", "c3")
+				c.commit(map[string]string{"a": "one"}, "one")
+				old := c.get("c1")
+				c.stop(gone)
+				if err := old.TransferLeadership(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				if next := c.leader(); next == old {
+					t.Error("the same one leads")
+				}
+			})
 		})
 	}
 }

@@ -50,6 +50,11 @@ func (b *RawBackend) accept(serve func(net.Conn)) {
 			return
 		}
 		b.mu.Lock()
+		if b.conns == nil { // accepted during Close
+			b.mu.Unlock()
+			c.Close()
+			return
+		}
 		b.conns[c] = struct{}{}
 		b.mu.Unlock()
 		b.running.Go(func() {
@@ -76,6 +81,7 @@ func (b *RawBackend) Close() {
 	for c := range b.conns {
 		c.Close()
 	}
+	b.conns = nil
 	b.mu.Unlock()
 	b.running.Wait()
 }
