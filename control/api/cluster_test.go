@@ -22,6 +22,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/fleettest"
 	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -324,32 +325,27 @@ func TestWithoutALeaderAnUnknownNodeIsNotRefusedAsRevoked(t *testing.T) {
 
 // Right after the election, the new leader has no connection with the other follower yet.
 func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
-	// The leader waits for the other control nodes until 1.5 s after its election. A clock that runs backwards extends
+	// The leader waits for the other control nodes until 1.5 s after its election. Setting the clock back then extends
 	// that wait, so the result does not depend on how fast they reconnect.
-	var elected atomic.Bool
 	var behind atomic.Int64
-	slowed := func(o *control.Options) {
-		o.Now = func() time.Time {
-			if elected.Load() {
-				return time.Now().Add(-time.Duration(behind.Add(int64(time.Minute))))
-			}
-			return time.Now()
-		}
-	}
-	c1, c2, c3 := newCluster(t, slowed)
+	log := &nodetest.Journal{}
+	c1, c2, c3 := newCluster(t, func(o *control.Options) {
+		o.Logger = log.Logger().With("control", o.Name)
+		o.Now = func() time.Time { return time.Now().Add(-time.Duration(behind.Load())) }
+	})
 	if err := c1.control.HandOver(deadline(t)); err != nil {
 		t.Fatal(err)
 	}
 	var leader *member
 	fleettest.Eventually(t, "another leads", func() bool {
 		for _, m := range []*member{c2, c3} {
-			if m.control.Leadership.IsLeader() {
+			if log.Has(`"this control leads" control=` + m.name) {
 				leader = m
 			}
 		}
 		return leader != nil
 	})
-	elected.Store(true)
+	behind.Store(int64(time.Minute))
 	for _, m := range []*member{c1, c2, c3} {
 		_, err := leader.control.Membership.Remove(deadline(t), m.name)
 		if !errors.Is(err, control.ErrControlRunning) {
