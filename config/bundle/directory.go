@@ -102,14 +102,25 @@ func (s *Staged) Commit(currentProven bool) error {
 	return nil
 }
 
-// Discard removes the temporary files that are left.
+// Discard removes the temporary files that are left. It does nothing if s is nil.
 func (s *Staged) Discard() {
+	if s == nil {
+		return
+	}
 	for _, file := range []string{s.bundle, s.mark} {
 		if file != "" {
 			s.directory.fs.remove(file) // the next start removes what is left
 		}
 	}
 	s.bundle, s.mark = "", ""
+}
+
+// Revert discards the current bundle and makes the previous one current. It needs no disk space.
+func (d *Directory) Revert() error {
+	if err := d.replace(filepath.Join(d.path, previousFile), currentFile); err != nil {
+		return fmt.Errorf("make the previous bundle current on disk: %w", err)
+	}
+	return nil
 }
 
 func (d *Directory) writeTemporary(data []byte) (name string, err error) {

@@ -26,6 +26,8 @@ import (
 type Target struct {
 	Release *fleetv1.Release
 	Bundle  *bundle.Bundle
+	// Rollback makes nodes serve the bundle even if they cannot save it.
+	Rollback bool
 }
 
 // Options configure a Fleet.

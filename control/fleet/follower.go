@@ -252,7 +252,7 @@ func (c *leaderClient) proposeIncoming() {
 		c.fleet.options.Logger.Error("cannot rebuild the bundle that the leader proposed", "revision", in.head.GetRelease().GetRevision(), "error", err)
 		return // the nodes do not respond in time, which ends the apply
 	}
-	t := &Target{Release: in.head.GetRelease(), Bundle: b}
+	t := &Target{Release: in.head.GetRelease(), Bundle: b, Rollback: in.head.GetRollback()}
 	if target := c.fleet.Target(); target != nil && !Newer(t.Release, target.Release) {
 		return // the proposal was committed in the meantime
 	}

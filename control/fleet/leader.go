@@ -278,7 +278,7 @@ func (f *Fleet) transmitTo(fl *follower, m *replicav1.FromLeader) error {
 }
 
 func (f *Fleet) proposeTo(fl *follower, t *Target, nonce uint64, base *bundle.Bundle) error {
-	head := &fleetv1.Offer{Nonce: nonce, Release: t.Release}
+	head := &fleetv1.Offer{Nonce: nonce, Release: t.Release, Rollback: t.Rollback}
 	delta := bundle.Between(base, t.Bundle)
 	if base != nil {
 		head.BaseDigest = delta.Base[:]

@@ -32,7 +32,7 @@ func (f *Fleet) sendOffer(s *session, o *offer, base *bundle.Bundle) error {
 	}
 	p := f.acquireDelta(base, o.target)
 	defer f.releaseDelta(p)
-	head := &fleetv1.Offer{Nonce: o.nonce, Release: o.target.Release}
+	head := &fleetv1.Offer{Nonce: o.nonce, Release: o.target.Release, Rollback: o.target.Rollback}
 	if base != nil {
 		digest := base.Digest()
 		head.BaseDigest = digest[:]

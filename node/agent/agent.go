@@ -141,7 +141,7 @@ func New(o Options) (*Agent, error) {
 	rand.Read(boot)
 	a := &Agent{options: o, bootID: cmp.Or(o.BootID, hex.EncodeToString(boot)), loggedErrors: map[string]string{}}
 	a.issued.version = &fleetv1.IssuedVersion{}
-	a.disk = diskState{directory: directory, trial: openTrial(directory, o.Now, o.Logger)}
+	a.disk = diskState{directory: directory, stage: directory.Stage, trial: openTrial(directory, o.Now, o.Logger)}
 	if mark := a.disk.trial.mark; mark != nil {
 		a.disk.epoch = mark.Release.GetEpoch() // it was served, or it would have no mark
 	}

@@ -13,8 +13,10 @@ type candidate struct {
 	release    *fleetv1.Release
 	bundle     *bundle.Bundle
 	generation *node.Generation
-	staged     *bundle.Staged
-	tries      uint64 // how often the release has been served, this time included
+	staged     *bundle.Staged // nil if a rollback could not be staged
+	stageErr   error          // why staged is nil
+	rollback   bool           // the served config is being rolled back
+	tries      uint64         // how often the release has been served, this time included
 }
 
 // isOlder reports whether a release is from the same epoch as the served one, and older. A rollback is a new revision, so an older one
@@ -23,8 +25,9 @@ func isOlder(offered, served *fleetv1.Release) bool {
 	return served != nil && offered.GetEpoch() == served.GetEpoch() && offered.GetRevision() < served.GetRevision()
 }
 
-// prepare compiles and stages a bundle whose signature was verified. The refusals are nil on success.
-func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle) (*candidate, []*fleetv1.Refusal) {
+// prepare compiles and stages a bundle whose signature was verified. The refusals are nil on success. rollback is
+// set if the control node has marked the offer as one.
+func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback bool) (*candidate, []*fleetv1.Refusal) {
 	switch served := a.applied(); {
 	case release.GetEpoch() < a.disk.epoch:
 		return nil, refusal("", fmt.Errorf("the bundle has epoch %d, but the node has already served epoch %d: control has lost its newer data; pyservectl restore begins a higher epoch", release.GetEpoch(), a.disk.epoch))
@@ -39,21 +42,25 @@ func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle) (*candidate,
 	if refusals != nil {
 		return nil, refusals
 	}
-	tries := a.disk.trial.tries(release)
-	staged, err := a.disk.directory.Stage(release, b, tries)
-	if err != nil {
+	c := &candidate{release: release, bundle: b, generation: generation, tries: a.disk.trial.tries(release)}
+	c.rollback = (rollback || endsRollout(release, a.applied())) && !sameContent(release, a.applied())
+	c.staged, c.stageErr = a.disk.stage(release, b, c.tries)
+	if c.stageErr != nil && !c.rollback && !a.hasContent(release) {
 		a.options.Node.Discard(generation)
-		return nil, refusal("--data-dir", withDiskAdvice(err))
+		return nil, refusal("--data-dir", withDiskAdvice(c.stageErr))
 	}
-	return &candidate{release, b, generation, staged, tries}, nil
+	return c, nil
 }
 
 // serve activates a candidate. It returns false if the node is draining. The trial mark is written before the activation, so that an
 // immediate crash counts. The bundle becomes current on disk afterwards: if the disk fails now, the node still serves the same revision as
 // the others, and reports the problem.
 func (a *Agent) serve(c *candidate) bool {
-	previousPassed := a.passedTrial()
-	a.disk.trial.begin(c.release, c.staged, c.tries)
+	replaced := a.applied()
+	previousPassed := a.passedTrial() && !c.rollback // a rolled-back bundle must not become the fallback
+	if c.staged != nil {
+		a.disk.trial.begin(c.release, c.staged, c.tries)
+	}
 	a.options.Node.Apply(c.generation)
 	if a.options.Node.Applied() != c.release {
 		a.disk.trial.withdraw(c.release)
@@ -62,7 +69,11 @@ func (a *Agent) serve(c *candidate) bool {
 	}
 	a.disk.epoch, a.bootPending, a.foreign = c.release.GetEpoch(), false, false
 	a.setServed(c.release, c.bundle)
-	a.save(c.staged, c.release, c.bundle, previousPassed)
+	if c.staged != nil {
+		a.save(c.staged, c.release, c.bundle, previousPassed)
+	} else {
+		a.saveRollback(c, replaced)
+	}
 	a.options.Logger.Info("serving a new revision", "revision", c.release.GetRevision(), "digest", c.bundle.Digest().Short())
 	return true
 }

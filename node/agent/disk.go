@@ -12,12 +12,14 @@ import (
 // diskState is what the agent knows of the bundles on its disk.
 type diskState struct {
 	directory *bundle.Directory
-	trial     *trial
-	stored    *fleetv1.Release // what the next start would serve; nil: nothing usable
-	current   bool             // stored is the current bundle, not the previous one
-	epoch     uint64           // the highest epoch seen; lower ones are rejected
-	skipped   error            // why the current bundle, or both, cannot be used; nil: it can
-	unsaved   *unsaved         // nil: the served release is on disk
+	// stage is directory.Stage, except in tests.
+	stage   func(*fleetv1.Release, *bundle.Bundle, uint64) (*bundle.Staged, error)
+	trial   *trial
+	stored  *fleetv1.Release // what the next start would serve; nil: nothing usable
+	current bool             // stored is the current bundle, not the previous one
+	epoch   uint64           // the highest epoch seen; lower ones are rejected
+	skipped error            // why the current bundle, or both, cannot be used; nil: it can
+	unsaved *unsaved         // nil: the served release is on disk
 }
 
 // unsaved is a served release that could not be saved.
@@ -130,8 +132,8 @@ func (a *Agent) save(staged *bundle.Staged, release *fleetv1.Release, b *bundle.
 
 func (a *Agent) reportUnsaved(release *fleetv1.Release, b *bundle.Bundle, err error) {
 	a.disk.unsaved = &unsaved{release, b, err, a.options.Now().Add(savePause)}
-	a.options.Logger.Error("cannot save the served revision: a restart without control would serve the previous one",
-		"revision", release.GetRevision(), "error", err)
+	a.options.Logger.Error("cannot save the served revision; retrying",
+		"revision", release.GetRevision(), "on_disk", a.disk.stored.GetRevision(), "error", err)
 }
 
 // retrySave tries again to save the served release.
@@ -140,7 +142,7 @@ func (a *Agent) retrySave() {
 	if u == nil || a.options.Now().Before(u.next) {
 		return
 	}
-	staged, err := a.disk.directory.Stage(u.release, u.bundle, 0)
+	staged, err := a.disk.stage(u.release, u.bundle, 0)
 	if err != nil {
 		a.reportUnsaved(u.release, u.bundle, err)
 		return
@@ -149,6 +151,17 @@ func (a *Agent) retrySave() {
 	if a.save(staged, u.release, u.bundle, false); a.disk.unsaved == nil {
 		a.options.Logger.Info("saved the served revision", "revision", u.release.GetRevision())
 	}
+}
+
+// describeStored names what the next start would serve instead of the served release.
+func (m *diskState) describeStored(served *fleetv1.Release) string {
+	switch {
+	case m.stored == nil:
+		return "nothing"
+	case sameContent(m.stored, served):
+		return "an earlier copy of the same config"
+	}
+	return fmt.Sprintf("revision %d", m.stored.GetRevision())
 }
 
 // notes returns the problems that status shows beside the node's state.
@@ -162,7 +175,8 @@ func (a *Agent) notes() []string {
 		notes = append(notes, fmt.Sprintf("the newest bundle on its disk is not usable, so it serves the previous one until control sends another: %v", m.skipped))
 	}
 	if u := m.unsaved; u != nil {
-		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, and a restart without control would serve the previous one: %v", u.release.GetRevision(), u.reason))
+		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, and a restart without control would serve %s: %v",
+			u.release.GetRevision(), m.describeStored(u.release), u.reason))
 	}
 	notes = append(notes, a.issuedNotes()...)
 	if a.foreign {

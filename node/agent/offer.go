@@ -96,7 +96,7 @@ func (s *session) prepare(o *offer) error {
 	case err != nil: // a full bundle would have the same problem
 		return s.refuse(nonce, release, refusal("", err))
 	}
-	ready, refusals := s.agent.prepare(release, b)
+	ready, refusals := s.agent.prepare(release, b, o.head.GetRollback())
 	if refusals != nil && s.agent.options.Node.Stopping() {
 		// The node refuses only because it is stopping, which Status reports first. Older controls know it from the refusal alone.
 		if err := s.sendStatus(false); err != nil {

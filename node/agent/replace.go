@@ -39,7 +39,7 @@ func (a *Agent) Freeze(ctx context.Context) error {
 			return fmt.Errorf("control is changing the configuration: %w", context.Cause(ctx))
 		}
 	}
-	if u := a.disk.unsaved; u != nil {
+	if u := a.disk.unsaved; u != nil && !sameContent(u.release, a.disk.stored) {
 		a.mu.Unlock()
 		return fmt.Errorf("revision %d is not saved on disk, and the new process would start with the previous one: %w", u.release.GetRevision(), u.reason)
 	}

@@ -2333,7 +2333,9 @@ type Offer struct {
 	Nonce   uint64                 `protobuf:"varint,1,opt,name=nonce,proto3" json:"nonce,omitempty"`
 	Release *Release               `protobuf:"bytes,2,opt,name=release,proto3" json:"release,omitempty"`
 	// The digest of the base bundle, if the parts are a delta; empty: the parts are the whole bundle.
-	BaseDigest    []byte `protobuf:"bytes,3,opt,name=base_digest,json=baseDigest,proto3" json:"base_digest,omitempty"`
+	BaseDigest []byte `protobuf:"bytes,3,opt,name=base_digest,json=baseDigest,proto3" json:"base_digest,omitempty"`
+	// An operator rolls back to this bundle. The node serves it even if it cannot save it.
+	Rollback      bool `protobuf:"varint,4,opt,name=rollback,proto3" json:"rollback,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2387,6 +2389,13 @@ func (x *Offer) GetBaseDigest() []byte {
 		return x.BaseDigest
 	}
 	return nil
+}
+
+func (x *Offer) GetRollback() bool {
+	if x != nil {
+		return x.Rollback
+	}
+	return false
 }
 
 // OfferPart is a piece of a bundle with up to about 1 MiB of bodies. A larger resource has its own part.
@@ -5041,12 +5050,13 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\fR\x06digest\x12\x1c\n" +
-	"\tsignature\x18\x04 \x01(\fR\tsignature\"s\n" +
+	"\tsignature\x18\x04 \x01(\fR\tsignature\"\x8f\x01\n" +
 	"\x05Offer\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x123\n" +
 	"\arelease\x18\x02 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\arelease\x12\x1f\n" +
 	"\vbase_digest\x18\x03 \x01(\fR\n" +
-	"baseDigest\"\xa6\x01\n" +
+	"baseDigest\x12\x1a\n" +
+	"\brollback\x18\x04 \x01(\bR\brollback\"\xa6\x01\n" +
 	"\tOfferPart\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x127\n" +
 	"\aremoved\x18\x02 \x03(\v2\x1d.pyserve.fleet.v1.ResourceKeyR\aremoved\x126\n" +

@@ -1,0 +1,70 @@
+package agent
+
+import (
+	"bytes"
+	"errors"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// A node refuses a new config that it cannot save. It does not refuse a rollback, since that would keep a broken config
+// in service. Control nodes before 0.3.0 do not mark rollbacks, so the node also recognizes them by their releases.
+
+// endsRollout reports whether offered is an earlier revision in a later epoch, which is how a rollout in waves is
+// rolled back and a backup is restored.
+func endsRollout(offered, served *fleetv1.Release) bool {
+	return offered.GetEpoch() > served.GetEpoch() && offered.GetRevision() < served.GetRevision()
+}
+
+func sameContent(a, b *fleetv1.Release) bool { return bytes.Equal(a.GetDigest(), b.GetDigest()) }
+
+// hasContent reports whether the node serves the bundle of release, or has it on disk.
+func (a *Agent) hasContent(release *fleetv1.Release) bool {
+	if sameContent(release, a.applied()) {
+		return true
+	}
+	stored, _ := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, release) })
+	return stored != nil
+}
+
+// findStored returns the newest usable release on disk that matches, or nil, and whether it is the previous one.
+func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.Release, previous bool) {
+	stored, _, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
+		if !match(release) {
+			return errors.New("another release")
+		}
+		if err := bundle.Verify(a.identity.Load().diskKeys(), release, b); err != nil {
+			return err
+		}
+		return b.CheckSupported()
+	})
+	if err != nil {
+		return nil, false
+	}
+	return stored, skipped != nil
+}
+
+// saveRollback updates the disk for a served candidate that could not be staged. Without writing a file, it makes the
+// next start serve the same content, or else anything but the replaced release. The only bundle on disk is never removed.
+func (a *Agent) saveRollback(c *candidate, replaced *fleetv1.Release) {
+	m := &a.disk
+	stored, previous := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, c.release) })
+	if stored == nil && c.rollback {
+		stored, previous = a.findStored(func(r *fleetv1.Release) bool { return !sameContent(r, replaced) })
+	}
+	if previous {
+		if err := m.directory.Revert(); err != nil {
+			a.reportUnsaved(c.release, c.bundle, errors.Join(c.stageErr, err))
+			return
+		}
+		m.stored, m.current, m.skipped = stored, true, nil
+		m.trial.withdraw(replaced)
+		// The discarded files may have freed enough space.
+		if staged, err := m.stage(c.release, c.bundle, 0); err == nil {
+			a.save(staged, c.release, c.bundle, false)
+			return
+		}
+	}
+	a.reportUnsaved(c.release, c.bundle, c.stageErr)
+}
