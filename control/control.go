@@ -71,6 +71,8 @@ type Options struct {
 	instance string // identifies this process to other controls; New sets it
 	// prepareWaves changes Waves before its loop starts. Only tests set it.
 	prepareWaves func(*Waves)
+	// beforeWrite is [store.Options.BeforeWrite]. Only tests set it.
+	beforeWrite func() error
 }
 
 func (o Options) validate() error {

@@ -53,7 +53,11 @@ func (e *epochs) newestKnown() uint64 {
 	if err != nil {
 		e.options.Logger.Error("cannot read the epoch of the latest rollout in waves", "error", err)
 	}
-	return max(e.newestServed().GetEpoch(), r.GetRevision().GetRelease().GetEpoch())
+	newest := max(e.newestServed().GetEpoch(), r.GetRevision().GetRelease().GetEpoch())
+	if target := e.fleet.Target(); target != nil { // ahead of the store during an unrecorded rollback
+		newest = max(newest, target.Release.GetEpoch())
+	}
+	return newest
 }
 
 // sign signs the release of a revision in an epoch.

@@ -42,6 +42,15 @@ func (l *Leadership) Changed() <-chan struct{} { return l.store.Changed() }
 // Replicated reports whether the cluster has other controls.
 func (l *Leadership) Replicated() bool { return len(otherControls(l.store)) > 0 }
 
+// Sole reports whether this is the cluster's only control node. No other can then make a conflicting decision, so it may
+// roll back nodes while its disk keeps it from being the leader.
+func (l *Leadership) Sole() bool {
+	return !l.Replicated() && slices.Equal(l.store.Voters(), []string{l.store.ID()})
+}
+
+// directsNodes reports whether this control node decides what the nodes serve. It may be unable to write.
+func (l *Leadership) directsNodes() bool { return l.store.IsLeader() || l.Sole() }
+
 // Partial reports whether this control is a follower: it knows the state of its own nodes only, the leader that of all.
 func (l *Leadership) Partial() bool { return l.Replicated() && !l.store.IsLeader() }
 

@@ -102,7 +102,7 @@ func (q *Queries) send(ctx context.Context, name string, command *fleetv1.NodeCo
 
 // servingNode returns the name of a node that serves, preferably the active revision; empty: there is none.
 func (q *Queries) servingNode() string {
-	active, name := q.store.Active(), ""
+	active, name := q.waves.active(), ""
 	for _, n := range q.fleet.Nodes() {
 		switch {
 		case !n.Connected || n.Status.GetDraining() || n.Applied == nil:

@@ -51,7 +51,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		epoch = r.epochs.next()
 	}
 	digest := next.bundle.Digest()
-	target := &fleet.Target{Release: bundle.Sign(r.authority.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle}
+	target := &fleet.Target{Release: bundle.Sign(r.authority.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle, Rollback: next.rollback}
 
 	audit.Describe(ctx, "revision %d, digest %s", revision, digest)
 	plan, err := r.prepare(ctx, target, o, emit)
@@ -255,8 +255,10 @@ func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions
 		result.Reason = alreadyActive(result.GetRevision())
 		return result, nil
 	}
-	if err := r.epochs.supersedeServed(ctx); err != nil {
-		return nil, err
+	if r.waves.unrecorded.Load() == nil { // otherwise the fleet's target is the newest release
+		if err := r.epochs.supersedeServed(ctx); err != nil {
+			return nil, err
+		}
 	}
 	r.followStore()        // which may hold a revision of a previous leader that the fleet does not have yet
 	r.fleet.RetryRefused() // the user may have removed the cause, such as a full disk
@@ -302,7 +304,7 @@ func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *f
 			return fleet.ErrClosed
 		default:
 		}
-		if !r.store.IsLeader() {
+		if !r.leadership.directsNodes() {
 			return r.leadership.notLeading()
 		}
 		if plan.Next() != rollout.Wait {

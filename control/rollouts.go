@@ -130,6 +130,12 @@ func (r *Rollouts) releasedControls() (names []string) {
 // It changes nothing if the number is that of the active revision. An earlier revision with the same content as the
 // active one does become a new revision, so that the history shows the rollback.
 func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	endsWaves := func() bool {
+		return r.waves.running() != nil && !o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
+	}
+	if r.waves.AbortsWithoutLeader() && endsWaves() && r.unmetExpectation(o) == "" { // the lock requires a leader
+		return r.returnFromWaves(ctx, o, emit)
+	}
 	ctx, release, err := r.lock.acquireFor(ctx, o.GetDryRun())
 	if err != nil {
 		return nil, err
@@ -140,7 +146,7 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 		return result, err
 	}
 	active := r.store.Active()
-	if r.waves.running() != nil && !o.GetDryRun() && (number == 0 || number == active.Number) {
+	if endsWaves() {
 		return r.returnFromWaves(ctx, o, emit)
 	}
 	if reason := r.waves.busy(); reason != "" {

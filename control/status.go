@@ -57,7 +57,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	if note := s.versionNote(); note != "" {
 		m.Notes = append(m.Notes, note)
 	}
-	active, candidate := s.store.Active(), s.waves.running()
+	active, candidate := s.waves.active(), s.waves.running()
 	if note := s.waves.note(); note != "" {
 		m.Notes = append(m.Notes, note)
 	}

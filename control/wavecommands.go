@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -31,10 +33,13 @@ func (w *Waves) Status() *operatorv1.RolloutStatus {
 	m := &operatorv1.RolloutStatus{
 		Revision: release.GetRevision(), State: rolloutStates[r.GetState()], Wave: uint32(wave), Waves: uint32(total), Reason: r.GetReason(),
 	}
+	nodes := w.presence.nodes()
 	if isOpen(r) {
-		m.Reason, _ = w.waiting.Load().(string)
+		m.Reason = w.waitingFor()
+	} else if store.IsRolledBack(r) {
+		m.Reason = strings.Join(slices.Concat([]string{m.Reason}, stuckNodes(nodes, release), w.unrecordedNote()), "; ")
 	}
-	for _, n := range w.presence.nodes() {
+	for _, n := range nodes {
 		switch {
 		case !n.Connected:
 		case n.Serves(release):
@@ -44,6 +49,21 @@ func (w *Waves) Status() *operatorv1.RolloutStatus {
 		}
 	}
 	return m
+}
+
+// waitingFor returns why the running rollout does not advance.
+func (w *Waves) waitingFor() string {
+	reason, _ := w.waiting.Load().(string)
+	diskErr := w.store.DiskError()
+	if !w.leadership.directsNodes() {
+		reason = "no leader can be reached, so the nodes are neither compared nor rolled back"
+	} else if diskErr != nil {
+		reason = joinNotes(reason, "no further wave can begin")
+	}
+	if diskErr != nil {
+		reason = joinNotes(reason, diskErr.Error())
+	}
+	return reason
 }
 
 // progress returns the number of the current wave, 0 before the first, and the number of waves.
@@ -65,8 +85,15 @@ func (w *Waves) progress(r *storev1.Rollout) (wave, total int) {
 
 // Change pauses, resumes, completes or ends the running rollout. It fails with [ErrNoRollout].
 func (w *Waves) Change(ctx context.Context, action operatorv1.RolloutAction) (*operatorv1.RolloutStatus, error) {
-	if err := w.leadership.confirm(ctx); err != nil {
-		return nil, err
+	if action != operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT || !w.AbortsWithoutLeader() {
+		if err := w.leadership.confirm(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if action == operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE && w.leadership.Sole() && w.running() != nil {
+		if err := w.presence.awaitNodes(ctx); err != nil { // see endedBeforeRestart
+			return nil, err
+		}
 	}
 	if err := w.change(ctx, action); err != nil {
 		return nil, err
@@ -78,7 +105,7 @@ func (w *Waves) change(ctx context.Context, action operatorv1.RolloutAction) err
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	r := w.running()
-	if r == nil {
+	if r == nil || action != operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT && w.endedBeforeRestart(r) {
 		return ErrNoRollout
 	}
 	w.begin(r)

@@ -14,10 +14,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/audit"
 	"github.com/pyserve/pyserve/control/evidence"
 	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/rollout"
 	"github.com/pyserve/pyserve/control/store"
@@ -57,6 +55,8 @@ type Waves struct {
 	// waiting is what the rollout waits for, a string. The status reads it while changing is held, which can take as long as a write.
 	waiting atomic.Value
 	staged  stagedTarget
+	// unrecorded is nil unless the store lacks the end of the rollout. It is written while changing is held.
+	unrecorded atomic.Pointer[unrecordedEnd]
 }
 
 // stagedTarget is the content of the rollout that the fleet has as its candidate.
@@ -69,6 +69,9 @@ type stagedTarget struct {
 
 // latest returns the latest rollout, or nil. One that cannot be read is reported and counts as none.
 func (w *Waves) latest() *storev1.Rollout {
+	if u := w.unrecorded.Load(); u != nil {
+		return u.rollout
+	}
 	r, err := w.store.Rollout()
 	if err != nil {
 		w.logger.Error("cannot read the state of the rollout in waves", "error", err)
@@ -151,7 +154,7 @@ func (w *Waves) run(ctx context.Context) {
 		stored := w.store.Changed()
 		var tick <-chan time.Time
 		changed := (<-chan struct{})(nil)
-		if r := w.latest(); r != nil && w.store.IsLeader() && !w.settled(r) {
+		if r := w.latest(); r != nil && w.leadership.directsNodes() && !w.settled(r) {
 			if w.step(ctx) {
 				schedule.hurry()
 			}
@@ -205,6 +208,9 @@ func (w *Waves) begin(r *storev1.Rollout) {
 
 // settled reports whether nothing is left to be done for a rollout.
 func (w *Waves) settled(r *storev1.Rollout) bool {
+	if w.unrecorded.Load() != nil {
+		return false
+	}
 	epoch, _ := w.store.Next()
 	return !isOpen(r) && (r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE || epoch > r.GetRevision().GetRelease().GetEpoch())
 }
@@ -230,12 +236,16 @@ func (w *Waves) step(ctx context.Context) (lookNow bool) {
 func (w *Waves) advance(ctx context.Context, r *storev1.Rollout) error {
 	release, active := r.GetRevision().GetRelease(), w.store.Active()
 	switch {
+	case w.unrecorded.Load() != nil:
+		return w.recordEnd()
 	case !isOpen(r):
 		return w.returnNodes(ctx, r)
 	case active.Number == release.GetRevision() && active.Release.GetEpoch() == release.GetEpoch():
 		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_DONE })
 	case w.superseded(r):
 		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ABORTED, "a backup was restored, or another epoch has begun for a different reason")
+	case w.endedBeforeRestart(r):
+		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK, lostReason)
 	}
 	nodes := w.fleet.Nodes()
 	w.processes.observe(nodes)
@@ -246,6 +256,9 @@ func (w *Waves) advance(ctx context.Context, r *storev1.Rollout) error {
 	settings := wavesOf(r.GetSettings())
 	decision := settings.Next(m)
 	w.waiting.Store(decision.Reason)
+	if decision.Action != rollout.Return && !w.store.IsLeader() {
+		return nil // only a rollback works without a write
+	}
 	switch decision.Action {
 	case rollout.Widen:
 		return w.widen(ctx, r, m, decision)
@@ -262,7 +275,7 @@ func (w *Waves) moment(r *storev1.Rollout) rollout.Moment {
 	now := w.now()
 	m := rollout.Moment{Wave: int(r.GetWave()), Members: w.members(r), Paused: r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED}
 	began := r.GetWaveBegan().AsTime()
-	if since := w.leadership.leaderSince(); since.After(began) {
+	if since := w.presence.observingSince(); since.After(began) {
 		began = since // the comparison began again
 	}
 	m.Lasted = now.Sub(began)
@@ -319,43 +332,6 @@ func (w *Waves) complete(ctx context.Context, r *storev1.Rollout, reason string)
 	return w.put(ctx, r, func(next *storev1.Rollout) {
 		next.State, next.Reason = storev1.RolloutState_ROLLOUT_STATE_DONE, reason
 	})
-}
-
-// end stores that the rollout has ended, and then returns the nodes to the active revision. Without a caller, the audit trail names this control.
-func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.RolloutState, reason string) error {
-	next := proto.CloneOf(r)
-	next.State, next.Reason = state, reason
-	if audit.FromContext(ctx) == nil {
-		ctx, _ = audit.Begin(ctx, w.name, identity.RoleControl.String(), "", "EndRollout")
-		wave, _ := w.progress(r)
-		audit.Describe(ctx, "revision %d, wave %d: nodes return to revision %d: %s", r.GetRevision().GetRelease().GetRevision(), wave, w.store.Active().Number, reason)
-	}
-	if err := w.store.PutRollout(ctx, next, r); err != nil {
-		return err
-	}
-	release := r.GetRevision().GetRelease()
-	w.journal.Add(journal.RolloutEnded, revisionName(release.GetRevision()), fmt.Sprintf("nodes return to revision %d: %s", w.store.Active().Number, reason))
-	w.logger.Warn("ended a rollout in waves; the nodes return to the active revision", "revision", release.GetRevision(), "reason", reason)
-	if err := w.returnNodes(ctx, next); err != nil {
-		return err
-	}
-	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil { // the start of the next rollout tries again
-		w.logger.Warn("backups do not include the rolled-back revision yet", "revision", release.GetRevision(), "error", err)
-	}
-	return nil
-}
-
-// returnNodes signs the active revision for an epoch after that of the rollout, so that every node follows it, also one that is away.
-func (w *Waves) returnNodes(ctx context.Context, r *storev1.Rollout) error {
-	if w.settled(r) {
-		return nil
-	}
-	if err := w.epochs.begin(context.WithoutCancel(ctx), w.epochs.next()); err != nil {
-		return fmt.Errorf("return the nodes to the active revision: %w", err)
-	}
-	w.followStore()
-	w.rollouts.followStore()
-	return nil
 }
 
 func (w *Waves) put(ctx context.Context, r *storev1.Rollout, change func(*storev1.Rollout)) error {

@@ -160,7 +160,7 @@ func (w *Waves) follow(ctx context.Context, o *operatorv1.ApplyOptions, emit fun
 			return w.rollouts.refused(now.GetReason()), nil
 		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED: // an older client would not wait for long enough
 			return w.rollouts.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
-		case !w.store.IsLeader():
+		case !w.leadership.directsNodes():
 			return nil, w.leadership.notLeading()
 		}
 		select {

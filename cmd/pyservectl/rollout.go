@@ -115,6 +115,9 @@ func describeRollout(m *operatorv1.RolloutStatus) string {
 	case "done":
 		return fmt.Sprintf("done: revision %d has reached all waves%s", m.GetRevision(), reason)
 	case "rolled_back", "aborted":
+		if m.GetNew() > 0 {
+			reason = fmt.Sprintf(", still served by %d of %s%s", m.GetNew(), count(int(m.GetNew()+m.GetOld()), "node"), reason)
+		}
 		return fmt.Sprintf("%s: revision %d%s", rolloutEnds[m.GetState()], m.GetRevision(), reason)
 	}
 	if m.GetWave() == 0 {

@@ -96,6 +96,9 @@ func (i interceptor) forwardTo(ctx context.Context, method string, request any) 
 	if i.peers == nil || by == local || i.control.Leadership.IsLeader() {
 		return nil, nil, nil
 	}
+	if mayAbort(method, request) && i.control.Waves.AbortsWithoutLeader() {
+		return nil, nil, nil
+	}
 	if r, ok := request.(interface{ GetLocal() bool }); ok && r.GetLocal() {
 		return nil, nil, nil
 	}

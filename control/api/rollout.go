@@ -10,6 +10,13 @@ func (o *operator) GetRollout(context.Context, *operatorv1.GetRolloutRequest) (*
 	return &operatorv1.GetRolloutResponse{Rollout: o.control.Waves.Status()}, nil
 }
 
+// mayAbort reports whether a call can abort a rollout in waves. request is nil for a stream.
+func mayAbort(method string, request any) bool {
+	change, _ := request.(*operatorv1.ChangeRolloutRequest)
+	return method == operatorv1.Operator_Rollback_FullMethodName ||
+		change.GetAction() == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
+}
+
 func (o *operator) ChangeRollout(ctx context.Context, m *operatorv1.ChangeRolloutRequest) (*operatorv1.ChangeRolloutResponse, error) {
 	status, err := o.control.Waves.Change(ctx, m.GetAction())
 	if err != nil {

@@ -12,6 +12,9 @@ type candidate struct {
 func (f *Fleet) SetCandidate(t *Target, includes func(node string) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.target != nil && Newer(f.target.Release, t.Release) {
+		return // it was rolled back meanwhile
+	}
 	if f.candidate != nil && sameRelease(f.candidate.Release, t.Release) {
 		t = f.candidate.Target // the value that offers refer to
 	}

@@ -38,6 +38,7 @@ type storage struct {
 	closing  chan struct{}
 	failure  atomic.Pointer[DiskError] // why entries cannot be written; nil if the last write succeeded
 	clock    func() time.Time          // time.Now, except in tests
+	before   func() error              // Options.BeforeWrite
 	opened   time.Time
 	started  [2]atomic.Int64 // start of the current write by operation, in nanoseconds after opened; 0 if there is none
 	watching sync.WaitGroup
@@ -52,7 +53,7 @@ type storage struct {
 }
 
 func newStorage(d disk, o Options) *storage {
-	s := &storage{disk: d, logger: o.Logger, closing: make(chan struct{}), clock: time.Now, opened: time.Now()}
+	s := &storage{disk: d, logger: o.Logger, closing: make(chan struct{}), clock: time.Now, before: o.BeforeWrite, opened: time.Now()}
 	if o.OnDiskHang != nil {
 		s.watching.Go(func() { s.watchHang(o.DiskHangTimeout, o.OnDiskHang) })
 	}
@@ -104,6 +105,11 @@ func (s *storage) age() time.Duration { return s.clock().Sub(s.opened) }
 
 // timed runs a write of so many bytes. A large one counts as started later.
 func (s *storage) timed(what, size int, write func() error) error {
+	if s.before != nil {
+		if err := s.before(); err != nil {
+			return err
+		}
+	}
 	s.started[what].Store(int64(max(s.age(), 1) + time.Duration(size)*time.Second/minDiskRate))
 	defer s.started[what].Store(0)
 	return write()

@@ -80,6 +80,8 @@ type Options struct {
 	OnBroken func(error)
 	// DiskHangTimeout is the longest time a write to disk may take. 0 means 10 s.
 	DiskHangTimeout time.Duration
+	// BeforeWrite is called before each write to the log, which fails if it returns an error. Only tests set it.
+	BeforeWrite func() error
 
 	versions *versions // of commands, for tests; nil: currentVersions
 }
