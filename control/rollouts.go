@@ -197,8 +197,11 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 
 // returnFromWaves ends the running rollout in waves, and waits until all nodes serve the active revision.
 func (r *Rollouts) returnFromWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
-	if _, err := r.waves.Change(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); err != nil {
+	if _, err := r.waves.changeFor(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
 		return nil, err
+	}
+	if !r.leadership.directsNodes() {
+		return nil, ErrNotLeader // the client repeats the call at the next leader
 	}
 	result, err := r.confirmActive(ctx, o, emit)
 	if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
@@ -216,6 +219,10 @@ func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions,
 	}
 	if number, done := r.store.Result(request); done && request != (store.RequestID{}) {
 		result, err := r.resume(ctx, number, o, emit)
+		return request, result, err
+	}
+	if latest := r.waves.latest(); request != (store.RequestID{}) && string(latest.GetAbortedBy()) == string(request[:]) {
+		result, err := r.resume(ctx, latest.GetRevision().GetParent(), o, emit)
 		return request, result, err
 	}
 	if r.waves.isRequest(request) {

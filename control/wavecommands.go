@@ -85,7 +85,14 @@ func (w *Waves) progress(r *storev1.Rollout) (wave, total int) {
 
 // Change pauses, resumes, completes or ends the running rollout. It fails with [ErrNoRollout].
 func (w *Waves) Change(ctx context.Context, action operatorv1.RolloutAction) (*operatorv1.RolloutStatus, error) {
-	if action != operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT || !w.AbortsWithoutLeader() {
+	return w.changeFor(ctx, action, nil)
+}
+
+// changeFor is Change for a call with a request ID.
+func (w *Waves) changeFor(ctx context.Context, action operatorv1.RolloutAction, request []byte) (*operatorv1.RolloutStatus, error) {
+	// confirm writes, which fails on a full disk. An abort does not need it: its write fails if the rollout has changed.
+	abort := action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
+	if !abort || !w.leadership.directsNodes() {
 		if err := w.leadership.confirm(ctx); err != nil {
 			return nil, err
 		}
@@ -95,13 +102,17 @@ func (w *Waves) Change(ctx context.Context, action operatorv1.RolloutAction) (*o
 			return nil, err
 		}
 	}
-	if err := w.change(ctx, action); err != nil {
+	if err := w.change(ctx, action, request); err != nil {
 		return nil, err
 	}
-	return w.Status(), nil
+	status := w.Status()
+	if abort && isOpen(w.latest()) { // the next leader has stored it, and this control node's disk has not
+		status.State, status.Reason = rolloutStates[storev1.RolloutState_ROLLOUT_STATE_ABORTED], abortReason
+	}
+	return status, nil
 }
 
-func (w *Waves) change(ctx context.Context, action operatorv1.RolloutAction) error {
+func (w *Waves) change(ctx context.Context, action operatorv1.RolloutAction, request []byte) error {
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	r := w.running()
@@ -121,7 +132,7 @@ func (w *Waves) change(ctx context.Context, action operatorv1.RolloutAction) err
 	case operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE:
 		return w.complete(ctx, r, "a user has promoted it")
 	case operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT:
-		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ABORTED, "a user has ended the rollout")
+		return w.abort(ctx, r, request)
 	}
 	return fmt.Errorf("%w: unknown action %d", ErrInvalid, action)
 }

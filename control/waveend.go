@@ -21,7 +21,21 @@ import (
 func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.RolloutState, reason string) error {
 	next := proto.CloneOf(r)
 	next.State, next.Reason = state, reason
-	number, active := r.GetRevision().GetRelease().GetRevision(), w.store.Active().Number
+	return w.endAs(ctx, r, next)
+}
+
+const abortReason = "a user has ended the rollout"
+
+// abort ends the rollout for an operator. request identifies a call that may be repeated, or is empty.
+func (w *Waves) abort(ctx context.Context, r *storev1.Rollout, request []byte) error {
+	next := proto.CloneOf(r)
+	next.State, next.Reason, next.AbortedBy = storev1.RolloutState_ROLLOUT_STATE_ABORTED, abortReason, request
+	return w.endAs(ctx, r, next)
+}
+
+// endAs is end with the final state of r in next.
+func (w *Waves) endAs(ctx context.Context, r, next *storev1.Rollout) error {
+	number, active, reason := r.GetRevision().GetRelease().GetRevision(), w.store.Active().Number, next.GetReason()
 	if audit.FromContext(ctx) == nil {
 		ctx, _ = audit.Begin(ctx, w.name, identity.RoleControl.String(), "", "EndRollout")
 		wave, _ := w.progress(r)
@@ -36,7 +50,7 @@ func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.Rollo
 	}
 	w.journal.Add(journal.RolloutEnded, revisionName(number), fmt.Sprintf("nodes return to revision %d: %s", active, reason))
 	w.logger.Warn("ended a rollout in waves; the nodes return to the active revision", "revision", number, "reason", reason)
-	if err != nil {
+	if err != nil || !w.leadership.directsNodes() { // recordEnd or the next leader does the rest
 		return nil
 	}
 	return w.returnNodes(ctx, next)
@@ -47,7 +61,7 @@ func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.Rollo
 func (w *Waves) returnNodes(ctx context.Context, r *storev1.Rollout) error {
 	if !w.settled(r) {
 		if err := w.epochs.begin(context.WithoutCancel(ctx), w.epochs.next()); err != nil {
-			if w.returnUnrecorded(ctx, r, err) {
+			if w.returnUnrecorded(ctx, r, err) || !w.leadership.directsNodes() {
 				return nil
 			}
 			return fmt.Errorf("return the nodes to the active revision: %w", err)

@@ -24,6 +24,15 @@ func TestUnknownSubcommandsLeadToTheHelp(t *testing.T) {
 	}
 }
 
+func TestRolledBackRolloutCountsTheNodesThatStillServeIt(t *testing.T) {
+	for serving, want := range []string{"rolled back: revision 2; it fails", "rolled back: revision 2, still served by 1 of 4 nodes; it fails"} {
+		m := &operatorv1.RolloutStatus{Revision: 2, State: "rolled_back", New: uint32(serving), Old: 3, Reason: "it fails"}
+		if got := describeRollout(m); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestRolloutLines(t *testing.T) {
 	for _, tt := range []struct {
 		wave         uint32

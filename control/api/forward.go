@@ -104,7 +104,11 @@ func (i interceptor) forwardTo(ctx context.Context, method string, request any) 
 	}
 	if isForwarded(ctx) {
 		if by == leaderOnly {
-			return nil, nil, status.Error(codes.Unavailable, "the control that led a moment ago no longer does")
+			reason := "the control that led a moment ago no longer does"
+			if err := i.control.Leadership.DiskError(); err != nil {
+				reason += ": " + err.Error()
+			}
+			return nil, nil, status.Error(codes.Unavailable, reason)
 		}
 		return nil, nil, nil
 	}

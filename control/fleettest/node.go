@@ -44,11 +44,12 @@ type Node struct {
 	conn *Conn
 	done chan struct{}
 
-	mu      sync.Mutex // guards the fields below
-	applied *fleetv1.Release
-	bundle  *bundle.Bundle
-	log     []string
-	issued  map[string]string // values by key
+	mu       sync.Mutex // guards the fields below
+	applied  *fleetv1.Release
+	rollback *fleetv1.Release
+	bundle   *bundle.Bundle
+	log      []string
+	issued   map[string]string // values by key
 	// incomingIssued is what issued becomes with the last part.
 	incomingIssued map[string]string
 	version        *fleetv1.IssuedVersion
@@ -92,6 +93,13 @@ func (n *Node) Applied() *fleetv1.Release {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.applied
+}
+
+// Rollback returns the last release that was offered as a rollback, or nil.
+func (n *Node) Rollback() *fleetv1.Release {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.rollback
 }
 
 // Log returns a word for each message from control: "whole", "delta", "commit" or "abort".
@@ -236,6 +244,11 @@ func (n *Node) startOffer(m *fleetv1.Offer) *incoming {
 		n.record("delta")
 	} else {
 		n.record("whole")
+	}
+	if m.GetRollback() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.rollback = m.GetRelease()
 	}
 	return in
 }

@@ -108,7 +108,9 @@ type Rollout struct {
 	// The revision has the content of an earlier one.
 	Rollback bool `protobuf:"varint,12,opt,name=rollback,proto3" json:"rollback,omitempty"`
 	// The number of nodes from which the size of the current wave was computed. 0 if unknown.
-	Nodes         uint32 `protobuf:"varint,13,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	Nodes uint32 `protobuf:"varint,13,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	// The request ID of the rollback that aborted the rollout, if any.
+	AbortedBy     []byte `protobuf:"bytes,14,opt,name=aborted_by,json=abortedBy,proto3" json:"aborted_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,11 +236,18 @@ func (x *Rollout) GetNodes() uint32 {
 	return 0
 }
 
+func (x *Rollout) GetAbortedBy() []byte {
+	if x != nil {
+		return x.AbortedBy
+	}
+	return nil
+}
+
 var File_pyserve_store_v1_rollout_proto protoreflect.FileDescriptor
 
 const file_pyserve_store_v1_rollout_proto_rawDesc = "" +
 	"\n" +
-	"\x1epyserve/store/v1/rollout.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\"pyserve/resource/v1/resource.proto\x1a\x1cpyserve/store/v1/store.proto\"\xdb\x03\n" +
+	"\x1epyserve/store/v1/rollout.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\"pyserve/resource/v1/resource.proto\x1a\x1cpyserve/store/v1/store.proto\"\xfa\x03\n" +
 	"\aRollout\x126\n" +
 	"\brevision\x18\x01 \x01(\v2\x1a.pyserve.store.v1.RevisionR\brevision\x12\x16\n" +
 	"\x06staged\x18\x02 \x01(\fR\x06staged\x12\x1d\n" +
@@ -257,7 +266,9 @@ const file_pyserve_store_v1_rollout_proto_rawDesc = "" +
 	" \x01(\bR\fnewByDefault\x12\x12\n" +
 	"\x04skip\x18\v \x03(\tR\x04skip\x12\x1a\n" +
 	"\brollback\x18\f \x01(\bR\brollback\x12\x14\n" +
-	"\x05nodes\x18\r \x01(\rR\x05nodes*\xb4\x01\n" +
+	"\x05nodes\x18\r \x01(\rR\x05nodes\x12\x1d\n" +
+	"\n" +
+	"aborted_by\x18\x0e \x01(\fR\tabortedBy*\xb4\x01\n" +
 	"\fRolloutState\x12\x1d\n" +
 	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ROLLOUT_STATE_RUNNING\x10\x01\x12\x18\n" +
