@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -25,6 +26,11 @@ func (r Rate) shareable() Rate {
 	return r
 }
 
+// maxDebt returns how far a key's theoretical arrival time may be ahead: the burst, and the headroom of all other nodes.
+func maxDebt(fill int64, nodes int) int64 {
+	return fill / 2 * int64(min(max(nodes, 3), 1000)+1) // the upper bound prevents an overflow
+}
+
 // QuotaRequest reports a key's usage on one node to the key's owner, and requests quota.
 type QuotaRequest struct {
 	Key uint64
@@ -35,7 +41,8 @@ type QuotaRequest struct {
 	// ResetAfter is the time until the key's full burst is available, by the last grant. A new owner continues from there.
 	ResetAfter time.Duration
 
-	at time.Duration // when it was made
+	at    time.Duration // when it was made
+	nodes int           // the size of the cluster then
 }
 
 // Grant is an owner's response to a QuotaRequest. It is valid for four sync intervals.
@@ -67,6 +74,7 @@ type quota struct {
 type Allocator struct {
 	emission, fill int64
 	maxKeys        int
+	nodes          atomic.Int32 // the size of the cluster
 
 	mu        sync.Mutex // guards the fields below
 	quotas    map[uint64]*quota
@@ -114,7 +122,7 @@ func (k *quota) use(a *Allocator, node uint64, r QuotaRequest, now int64) {
 	// Another node may have owned the key in the meantime.
 	k.tat = max(k.tat, now, now+min(max(int64(r.ResetAfter), 0), a.fill)+reserved*a.emission)
 	// Capped, so that a faulty report cannot block a key for long.
-	k.tat = min(k.tat+used*a.emission, max(k.tat, now+2*a.fill))
+	k.tat = min(k.tat+used*a.emission, max(k.tat, now+maxDebt(a.fill, int(a.nodes.Load()))))
 }
 
 // allow returns how many requests a node may allow, and reserves them.
@@ -128,6 +136,10 @@ func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int6
 	if demand <= available {
 		// The surplus is granted too, in equal parts: a burst can arrive at any node.
 		c.allowed = min(free, int64(c.demand+(available-demand)/float64(len(k.claims))))
+		if len(k.claims) < int(a.nodes.Load()) {
+			// Leave quota for the next node that the client visits: nodes of 0.2.0 allow nothing beyond their grant.
+			c.allowed = min(c.allowed, max(int64(c.demand), free-free/4))
+		}
 		c.credit = 0
 	} else {
 		// Each node gets a share of what the rate yields in an interval. Up to two intervals' worth may be unclaimed at any time, since

@@ -13,14 +13,21 @@ const (
 	// resetMargin is subtracted from the reset time that is reported to an owner. It covers the delay of the call: without it, each
 	// delayed call would make the owner believe that more was used.
 	resetMargin = SyncInterval
+	// busyPeriod is how long a node uses no headroom for a key after the owner reported that more than that is used.
+	busyPeriod = time.Second
+	// maxFailures is after how many failed or deferred quota requests in a row a node uses no headroom. It outlasts an owner change.
+	maxFailures = 10
 )
 
 // Quotas decide requests on one node for the keys that all nodes share. A request never waits for the network: it spends the quota that
-// the key's owner granted. Without a current grant, the node enforces its own share of the rate. Methods are safe for concurrent use.
+// the key's owner granted. Without a current grant, the node enforces its own share of the rate. Beyond both, it allows requests
+// while it knows of less than half of the burst in use (the headroom), and reports them to the owner like all others. Methods are safe for
+// concurrent use.
 type Quotas struct {
 	local          *Limiter // for keys beyond maxKeys
 	emission, fill int64
-	maxKeys        int // of each shard
+	headroom       int64 // the time in which half of the burst refills
+	maxKeys        int   // of each shard
 	seed           maphash.Seed
 	shards         [shards]quotaShard
 }
@@ -28,7 +35,7 @@ type Quotas struct {
 type quotaShard struct {
 	mu   sync.Mutex
 	keys map[uint64]localQuota
-	// Counts of requests: rejected; allowed by a grant; allowed by the node's share; and for keys beyond maxKeys.
+	// Counts of requests: rejected; allowed by a grant; allowed by share or headroom; and for keys beyond maxKeys.
 	limited, byQuota, byShare, overflow uint64
 	_                                   [16]byte // keeps the next shard off this cache line
 }
@@ -38,17 +45,23 @@ type localQuota struct {
 	// ownerTAT is the theoretical arrival time of the next request, as the owner last reported it. tat adds the requests allowed by
 	// share since then, and assumes that the other nodes allowed as many.
 	ownerTAT, tat int64
+	knownTAT      int64  // ownerTAT plus the requests that this node has allowed since
+	busyUntil     int64  // when the busyPeriod ends
 	expires       int64  // when the grant ends
 	allowed       uint32 // requests left of the grant
 	unreported    uint32 // allowed requests that the owner does not know of yet
 	seen          uint32 // requests since the last sync, allowed or not
 	demand        float32
+	failures      uint8 // of quota requests, in a row
 }
 
 // NewQuotas returns quotas for up to keys keys. Each key beyond that gets the node's share of the rate.
 func NewQuotas(r Rate, keys int) *Quotas {
 	r = r.shareable()
-	return &Quotas{local: New(r), emission: int64(r.Emission()), fill: int64(r.Fill()), maxKeys: max(1, keys/shards), seed: maphash.MakeSeed()}
+	return &Quotas{
+		local: New(r), emission: int64(r.Emission()), fill: int64(r.Fill()), headroom: int64(r.Emission()) * int64((r.Burst+1)/2),
+		maxKeys: max(1, keys/shards), seed: maphash.MakeSeed(),
+	}
 }
 
 // Allow reports whether a request is allowed, and counts it if so. key is the same on every node. nodes is the size of the cluster,
@@ -72,6 +85,13 @@ func (q *Quotas) Allow(key uint64, nodes int, now time.Duration) (Result, bool) 
 	} else {
 		state, passes = k.allowShare(q, int64(nodes), int64(now))
 	}
+	knownTAT := max(k.knownTAT, int64(now)) + q.emission
+	if ahead := knownTAT - int64(now); nodes > 1 && ahead <= q.headroom && int64(now) >= k.busyUntil && k.failures < maxFailures {
+		if spare := result(ahead, q.emission, q.headroom); !passes || spare.Remaining > state.Remaining {
+			state = spare
+		}
+		granted, passes = granted && passes, true
+	}
 	switch {
 	case !passes:
 		s.limited++
@@ -81,6 +101,7 @@ func (q *Quotas) Allow(key uint64, nodes int, now time.Duration) (Result, bool) 
 		s.byShare++
 	}
 	if passes {
+		k.knownTAT = knownTAT
 		k.unreported = min(k.unreported, math.MaxUint32-1) + 1
 	}
 	if s.keys == nil {
@@ -125,13 +146,14 @@ func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest)
 		s.mu.Lock()
 		for key, k := range s.keys {
 			if k.seen == 0 && k.unreported == 0 {
-				if max(k.tat, k.expires) <= int64(now) {
+				if max(k.tat, k.knownTAT, k.expires) <= int64(now) {
 					delete(s.keys, key)
 				}
 				continue
 			}
 			if k.expires <= int64(now) { // some of the unreported requests no longer count against the rate
-				k.unreported = uint32(min(int64(k.unreported), max(0, k.tat-int64(now)+emission-1)/emission))
+				byShare, known := (k.tat-int64(now)+emission-1)/emission, (k.knownTAT-int64(now)+q.emission-1)/q.emission
+				k.unreported = uint32(min(int64(k.unreported), max(0, byShare, known)))
 			}
 			// A moving average, but a rise counts at once: too little quota would reject requests that are within the limit.
 			if k.demand += (float32(k.seen) - k.demand) / 4; float32(k.seen) > k.demand {
@@ -139,7 +161,7 @@ func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest)
 			}
 			requests = append(requests, QuotaRequest{
 				Key: key, Want: uint32(min(k.demand*requestAhead+0.9, 1<<31)), Used: k.unreported,
-				ResetAfter: time.Duration(max(0, k.ownerTAT-int64(now+resetMargin))), at: now,
+				ResetAfter: time.Duration(max(0, k.ownerTAT-int64(now+resetMargin))), at: now, nodes: nodes,
 			})
 			k.seen, k.unreported = 0, 0
 			s.keys[key] = k
@@ -166,8 +188,12 @@ func (q *Quotas) update(key uint64, change func(*localQuota)) {
 // Granted stores an owner's grant. Values above what the rate can ever yield are capped.
 func (q *Quotas) Granted(r QuotaRequest, g Grant, now time.Duration) {
 	q.update(r.Key, func(k *localQuota) {
-		k.ownerTAT = int64(r.at) + min(max(int64(g.ResetAfter), 0), 2*q.fill)
+		k.ownerTAT = int64(r.at) + min(max(int64(g.ResetAfter), 0), maxDebt(q.fill, r.nodes))
 		k.tat = k.ownerTAT + min(int64(k.unreported), q.fill/q.emission)*q.emission
+		k.knownTAT, k.failures = k.tat, 0
+		if int64(g.ResetAfter) > q.headroom {
+			k.busyUntil = int64(now + busyPeriod)
+		}
 		k.expires = int64(now + grantIntervals*SyncInterval)
 		k.allowed = min(g.Allowed, uint32(q.fill/q.emission))
 		k.allowed -= min(k.allowed, k.unreported) // allowed while the request was under way
@@ -176,19 +202,23 @@ func (q *Quotas) Granted(r QuotaRequest, g Grant, now time.Duration) {
 
 // Failed ends a request that the owner did not grant, and the current grant with it. The next request reports the usage again.
 func (q *Quotas) Failed(r QuotaRequest) {
-	q.update(r.Key, func(k *localQuota) { k.restore(r); k.expires = 0 })
+	q.update(r.Key, func(k *localQuota) {
+		k.restore(r)
+		k.expires = 0
+	})
 }
 
 // Deferred puts back a request that was not sent. The next request reports the usage.
 func (q *Quotas) Deferred(r QuotaRequest) { q.update(r.Key, func(k *localQuota) { k.restore(r) }) }
 
 func (k *localQuota) restore(r QuotaRequest) {
+	k.failures = min(k.failures+1, maxFailures)
 	k.unreported += min(r.Used, math.MaxUint32-k.unreported)
 }
 
 // Passed counts the requests that Quotas allowed, by the reason.
 type Passed struct {
-	// ByQuota were covered by an owner's grant, ByShare by the node's own share of the rate.
+	// ByQuota were covered by an owner's grant, ByShare by the node's own share of the rate or by the headroom.
 	ByQuota, ByShare uint64
 }
 

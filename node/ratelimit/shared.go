@@ -1,7 +1,6 @@
 package ratelimit
 
 import (
-	"sync/atomic"
 	"time"
 )
 
@@ -13,8 +12,7 @@ const sharedKeys = 1 << 16
 type Shared struct {
 	*Quotas
 	*Allocator
-	id    uint64
-	nodes atomic.Int32
+	id uint64
 }
 
 // NewShared returns the state of a single node. id identifies the limit and is the same on every node.
