@@ -13,6 +13,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/pyserve/pyserve/node/http1"
@@ -36,7 +37,7 @@ func newServiceTransport() *http.Transport {
 		TLSClientConfig:     &tls.Config{MinVersion: tls.VersionTLS12},
 		TLSHandshakeTimeout: serviceConnectTimeout,
 		MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute,
-		MaxConnsPerHost:        1000, // a service that hangs must not take all of the node's sockets; further requests wait
+		MaxConnsPerHost:        1000, // further requests wait; Set.UseDialer can set a lower limit
 		MaxResponseHeaderBytes: maxServiceHead,
 		DisableCompression:     true, // the client gets the body as it comes
 		ForceAttemptHTTP2:      true,
@@ -89,7 +90,9 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 func serviceFailure(err error) *Refusal {
 	refusal := &Refusal{Status: http.StatusBadGateway, Sentence: "The authentication service has failed.", Err: fmt.Errorf("send a request to the authentication service: %w", err)}
 	var network net.Error
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &network) && network.Timeout() {
+	if errors.Is(err, syscall.EMFILE) {
+		refusal.Status, refusal.Sentence = http.StatusServiceUnavailable, "The proxy has no free connection to the authentication service."
+	} else if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &network) && network.Timeout() {
 		refusal.Status, refusal.Sentence = http.StatusGatewayTimeout, "The authentication service did not respond in time."
 	}
 	return refusal

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"time"
@@ -33,16 +34,20 @@ type Collector struct {
 	Service string
 }
 
-func (c *Collector) sender() sender {
+// DialFunc opens a connection, like net.Dialer.DialContext.
+type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
+
+func (c *Collector) sender(dial DialFunc) sender {
 	if c.HTTP {
-		transport := &http.Transport{TLSClientConfig: c.TLS, ForceAttemptHTTP2: true, MaxConnsPerHost: 1, IdleConnTimeout: time.Minute}
+		transport := &http.Transport{DialContext: dial, TLSClientConfig: c.TLS, ForceAttemptHTTP2: true, MaxConnsPerHost: 1, IdleConnTimeout: time.Minute}
 		return &httpSender{c, &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}}
 	}
 	security := insecure.NewCredentials()
 	if c.URL.Scheme == "https" {
 		security = credentials.NewTLS(c.TLS)
 	}
-	conn, err := grpc.NewClient("dns:///"+c.URL.Host, grpc.WithTransportCredentials(security), grpc.WithNoProxy(), grpc.WithDisableServiceConfig())
+	conn, err := grpc.NewClient("dns:///"+c.URL.Host, grpc.WithTransportCredentials(security), grpc.WithNoProxy(), grpc.WithDisableServiceConfig(),
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) }))
 	return &grpcSender{conn, err, metadata.New(c.Headers)}
 }
 

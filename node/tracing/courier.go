@@ -85,6 +85,6 @@ func (c *courier) change(to *destination) {
 		c.pause, c.pausedUntil, c.failing = 0, time.Time{}, false
 	}
 	if c.to = to; to != nil {
-		c.sender = to.Collector.sender()
+		c.sender = to.Collector.sender(c.exporter.dial)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"sync"
 	"time"
 )
@@ -39,6 +40,7 @@ var errRefused = errors.New("the collector refused the spans")
 // Exporter sends spans to a collector. Its methods may be called concurrently.
 type Exporter struct {
 	resource func(service string) []byte
+	dial     DialFunc
 	logger   *slog.Logger
 	wake     chan struct{}   // capacity 1
 	closing  context.Context // ended by Close
@@ -70,10 +72,14 @@ type batch struct {
 func NewExporter(instance string, logger *slog.Logger) *Exporter {
 	e := &Exporter{
 		resource: func(service string) []byte { return newResource(service, instance) }, logger: logger, wake: make(chan struct{}, 1),
+		dial: (&net.Dialer{}).DialContext,
 	}
 	e.closing, e.endQueue = context.WithCancel(context.Background())
 	return e
 }
+
+// UseDialer makes the exporter open its connections with dial, which may limit them. Call it before SetCollector.
+func (e *Exporter) UseDialer(dial DialFunc) { e.dial = dial }
 
 // SetCollector makes the exporter send all further spans, and those that wait, to another collector. The first call starts a goroutine, which Close
 // ends. It must not be called after Close.

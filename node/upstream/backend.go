@@ -34,7 +34,7 @@ type Backend struct {
 	shared sharedConns
 	open   atomic.Int64 // this backend's part of Registry.open
 
-	awaiting chan struct{} // holds a value while a request retries in awaitConn
+	awaiting chan struct{} // holds a value while a request retries in Registry.await
 
 	requests, failures, connectFailures atomic.Uint64
 	// Attempts has the attempts that have ended. The caller counts them, since it knows the response.
@@ -148,17 +148,19 @@ func (b *Backend) leave(p *Pool) {
 	delete(b.pools, p)
 }
 
-// Dial opens a connection that the caller owns and closes. With TLS, the handshake is done and the certificate verified. Dial
+// Dial opens a connection for a probe. The caller closes it. With TLS, the handshake is done and the certificate verified. Dial
 // ends with ctx; a deadline of ctx replaces Options.ConnectTimeout. The error is a *DialError.
 //
 // Dial does not look up a host name. It uses the addresses of the last lookup and tries them, beginning with a different one each
 // time, until one connects. It waits for a lookup only if none has ended yet.
-func (b *Backend) Dial(ctx context.Context) (net.Conn, error) { return b.dial(ctx, b.tls) }
+func (b *Backend) Dial(ctx context.Context) (net.Conn, error) {
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls) })
+}
 
 // DialHTTP2 is Dial for HTTP/2: with TLS, it offers only "h2" by ALPN. It does not check the selected protocol, since a server
 // without ALPN may still use HTTP/2.
 func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
-	return b.dial(ctx, offerHTTP2.in(b.tls))
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, offerHTTP2.in(b.tls)) })
 }
 
 // dialAs is Dial with another TLS server name. If the handshake fails, it is repeated with the backend's own name: clients choose

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"net"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -21,11 +22,9 @@ const (
 // of any backend, and waits up to the connect timeout for others to close. If there is still no room the error is EMFILE, for which
 // [IsLocal] returns true. The caller counts each returned connection out with connClosed.
 func (b *Backend) dialWithin(ctx context.Context, as Identity) (net.Conn, error) {
-	if !b.reserveConn() && !b.awaitConn(ctx) {
-		if err := ctx.Err(); errors.Is(err, context.Canceled) {
-			return nil, &DialError{Address: b.Address(), Err: err}
-		}
-		return nil, &DialError{Address: b.Address(), Err: syscall.EMFILE}
+	retry := func() bool { return b.reserveConn() || b.conns.closeOldest() && b.reserveConn() }
+	if !b.reserveConn() && !b.registry.await(ctx, b.awaiting, retry) {
+		return nil, limitError(ctx, b.Address())
 	}
 	conn, err := b.dialAs(ctx, as)
 	if errors.Is(err, syscall.EMFILE) && b.registry.closeIdle(true) {
@@ -37,17 +36,25 @@ func (b *Backend) dialWithin(ctx context.Context, as Identity) (net.Conn, error)
 	return conn, err
 }
 
-// reserveConn counts one more connection, unless the registry's limit or the backend's share of it is reached. Concurrent calls may
-// exceed the share by a few, but never the limit.
+// reserveConn counts one more connection, unless the registry's limit or the backend's share of it is reached.
 func (b *Backend) reserveConn() bool {
-	r := b.registry
+	r, share := b.registry, int64(0)
+	if r.several.Load() {
+		share = maxShare
+	}
+	return reserve(&r.open, &b.open, int64(r.options.MaxConns), share)
+}
+
+// reserve increments total and own, unless total has reached limit, or own has reached share times the free slots. A limit or share of 0
+// does not apply. Concurrent calls may exceed the share by a few, but never the limit.
+func reserve(total, own *atomic.Int64, limit, share int64) bool {
 	for {
-		n := r.open.Load()
-		if limit := int64(r.options.MaxConns); limit > 0 && (n >= limit || r.several.Load() && b.open.Load() >= maxShare*(limit-n)) {
+		n := total.Load()
+		if limit > 0 && (n >= limit || share > 0 && own.Load() >= share*(limit-n)) {
 			return false
 		}
-		if r.open.CompareAndSwap(n, n+1) {
-			b.open.Add(1)
+		if total.CompareAndSwap(n, n+1) {
+			own.Add(1)
 			return true
 		}
 	}
@@ -59,22 +66,22 @@ func (b *Backend) connClosed() {
 	b.registry.open.Add(-1)
 }
 
-// awaitConn retries reserveConn until it succeeds, ctx ends or the connect timeout has passed. Only one request for each backend
-// retries at a time, and the others wait in line: with hundreds of them, the timers alone would cost too much CPU.
-func (b *Backend) awaitConn(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, b.registry.options.ConnectTimeout)
+// await calls retry until it succeeds, ctx ends or the connect timeout has passed. Only the caller that holds the slot of awaiting
+// retries, and the others wait in line: with hundreds of them, the timers alone would cost too much CPU.
+func (r *Registry) await(ctx context.Context, awaiting chan struct{}, retry func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, r.options.ConnectTimeout)
 	defer cancel()
 	select {
-	case b.awaiting <- struct{}{}:
-		defer func() { <-b.awaiting }()
+	case awaiting <- struct{}{}:
+		defer func() { <-awaiting }()
 	case <-ctx.Done():
 		return false
 	}
 	tick := time.NewTicker(retryOpen)
 	defer tick.Stop()
 	for {
-		b.registry.makeRoom()
-		if b.reserveConn() || b.conns.closeOldest() && b.reserveConn() {
+		r.makeRoom()
+		if retry() {
 			return true
 		}
 		select {
@@ -91,6 +98,10 @@ func (r *Registry) makeRoom() {
 	now, next := r.sweeper.current(), r.nextLook.Load()
 	if now < next || !r.nextLook.CompareAndSwap(next, now+int64(retryOpen)) {
 		return
+	}
+	// Only once a second, or a hanging backend would cost a healthy service a new connection for each request.
+	if next := r.nextServiceLook.Load(); now >= next && r.nextServiceLook.CompareAndSwap(next, now+int64(time.Second)) {
+		r.options.CloseIdleServices()
 	}
 	if r.closeIdle(r.open.Load() >= int64(r.options.MaxConns)) {
 		r.nextLook.Store(0)

@@ -46,7 +46,10 @@ type Options struct {
 	MaxIdleConns int
 	// The limit for connections from Open, including idle ones, of all backends together. One of several backends gets 8/9 of them at
 	// most. At the limit, Open closes idle connections, and waits up to the connect timeout if there are none. 0: no limit.
+	// Connections from DialService and Backend.Dial count too, beyond a reserve of their own.
 	MaxConns int
+	// Called at the limit, at most once a second, to close idle connections from DialService. No lock is held. Nil: not called.
+	CloseIdleServices func()
 	// Looks up host names in the background. Nil: Go's own resolver with the system's name servers and hosts file.
 	Resolver Resolver
 	lenient  Resolver // used if Resolver keeps failing; nil: none
@@ -54,7 +57,7 @@ type Options struct {
 	// concurrently. Nil: math/rand/v2.
 	Random func(n int64) int64
 	// Opens the connection below TLS. network is "tcp", and address host:port with an IP address, or "unix" and a path. It must
-	// respect ctx. Nil: a net.Dialer does.
+	// respect ctx. DialService also passes host names. Nil: a net.Dialer does.
 	DialContext func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
@@ -69,6 +72,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Failed == nil {
 		o.Failed = func(*Backend, error) {}
+	}
+	if o.CloseIdleServices == nil {
+		o.CloseIdleServices = func() {}
 	}
 	if o.ConnectTimeout <= 0 {
 		o.ConnectTimeout = 5 * time.Second
@@ -100,11 +106,15 @@ type Registry struct {
 	open    atomic.Int64 // connections from Open, including those that are being opened
 	several atomic.Bool  // there is more than one backend; written with mu held
 
-	nextLook atomic.Int64 // when makeRoom may look for idle connections again, by the sweeper's clock
+	reserved atomic.Int64 // connections of services and probes that are in the reserve, and not in open
+	probes   service
+
+	nextLook, nextServiceLook atomic.Int64 // when makeRoom may look for idle connections again, by the sweeper's clock
 
 	// mu guards the fields below and the refs of every backend. No other lock is taken and no hook called under it.
 	mu          sync.Mutex
 	backends    map[identity]*Backend
+	services    map[string]*service // by address
 	tlsSettings map[digest]*tlsTemplate
 	drained     map[string]Drain // by address; see SetDrained
 	closed      bool
@@ -125,6 +135,7 @@ func NewRegistry(o Options) *Registry {
 		lookups:     make(chan struct{}, maxLookups),
 		sweeper:     newSweeper(o.IdleTimeout),
 		backends:    make(map[identity]*Backend),
+		services:    make(map[string]*service),
 		tlsSettings: make(map[digest]*tlsTemplate),
 	}
 }

@@ -1,0 +1,119 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+)
+
+// Connections to services and health probes count against Options.MaxConns like those to backends. They also have a reserve, so that they
+// work while a hanging backend holds all other connections.
+const (
+	// The reserve is a third of Options.MaxConns, up to maxReserve: half of the files that the node sets aside.
+	maxReserve = 512
+	// reserveShare is maxShare for the reserve: a service gets at most half of what the others leave.
+	reserveShare = 1
+)
+
+// service counts the connections to one address that is not a backend, or those of all probes.
+type service struct {
+	open, reserved atomic.Int64  // its parts of Registry.open and Registry.reserved
+	awaiting       chan struct{} // see Registry.await
+	refs           int           // connections and attempts; guarded by Registry.mu
+}
+
+// DialService opens a connection to a server that is not a backend, such as an authentication service. At the limit it waits like
+// Backend.Open, and then fails with EMFILE. The caller closes the connection.
+func (r *Registry) DialService(ctx context.Context, network, address string) (net.Conn, error) {
+	s := r.acquireService(address)
+	free := r.reserveFor(s)
+	if free == nil && !r.await(ctx, s.awaiting, func() bool { free = r.reserveFor(s); return free != nil }) {
+		r.releaseService(address, s)
+		return nil, limitError(ctx, address)
+	}
+	conn, err := r.options.DialContext(ctx, network, address)
+	return counted(conn, err, func() {
+		free()
+		r.releaseService(address, s)
+	})
+}
+
+// dialProbe calls dial within the share of probes. It does not wait for a slot: the wait would count against the probe's timeout, and make
+// a healthy backend look slow.
+func (b *Backend) dialProbe(dial func() (net.Conn, error)) (net.Conn, error) {
+	r := b.registry
+	free := r.reserveFor(&r.probes)
+	if free == nil {
+		r.makeRoom()
+		if free = r.reserveFor(&r.probes); free == nil {
+			return nil, &DialError{Address: b.address, Err: syscall.EMFILE}
+		}
+	}
+	conn, err := dial()
+	return counted(conn, err, free)
+}
+
+// reserveFor counts one more connection of s, and returns the function that counts it out. It returns nil at the limit.
+func (r *Registry) reserveFor(s *service) (free func()) {
+	limit := int64(r.options.MaxConns)
+	total, own := &r.reserved, &s.reserved
+	if !reserve(total, own, min((limit+2)/3, maxReserve), reserveShare) {
+		if total, own = &r.open, &s.open; !reserve(total, own, limit, maxShare) {
+			return nil
+		}
+	}
+	return func() {
+		own.Add(-1)
+		total.Add(-1)
+	}
+}
+
+func (r *Registry) acquireService(address string) *service {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.services[address]
+	if s == nil {
+		s = &service{awaiting: make(chan struct{}, 1)}
+		r.services[address] = s
+	}
+	s.refs++
+	return s
+}
+
+func (r *Registry) releaseService(address string, s *service) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if s.refs--; s.refs == 0 {
+		delete(r.services, address)
+	}
+}
+
+// limitError is the error of a dial that got no connection slot.
+func limitError(ctx context.Context, address string) error {
+	if err := ctx.Err(); errors.Is(err, context.Canceled) {
+		return &DialError{Address: address, Err: err}
+	}
+	return &DialError{Address: address, Err: syscall.EMFILE}
+}
+
+// counted returns the result of a dial, and calls free when it has failed or the connection is closed.
+func counted(conn net.Conn, err error, free func()) (net.Conn, error) {
+	if err != nil {
+		free()
+		return nil, err
+	}
+	return &serviceConn{conn, sync.OnceFunc(free)}, nil
+}
+
+type serviceConn struct {
+	net.Conn
+	free func()
+}
+
+func (c *serviceConn) Close() error {
+	defer c.free()
+	return c.Conn.Close()
+}
