@@ -165,6 +165,7 @@ func (p *controlProcess) readiness() (ok bool, note string) {
 // changes.
 func exitOnDiskHang(err error, logger *slog.Logger) {
 	logger.Error("the disk does not respond; exiting", "error", err)
+	stderr.flush("")
 	os.Exit(exitCannot)
 }
 

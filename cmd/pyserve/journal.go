@@ -61,14 +61,14 @@ func (h journalHandler) WithGroup(name string) slog.Handler {
 	return journalHandler{h.Handler.WithGroup(name), h.to}
 }
 
-// printFailure prints why the program ends. In the journal, each line has the priority of an error.
-func printFailure(reason error) {
+// failureText says why the program ends. In the journal, each line has the priority of an error.
+func failureText(reason error) string {
 	text := fmt.Sprintf("pyserve: %s", reason)
 	if isJournal(handover.StandardError()) {
 		priority := fmt.Sprintf("<%d>", journalPriority(slog.LevelError))
 		text = priority + strings.ReplaceAll(text, "\n", "\n"+priority)
 	}
-	fmt.Fprintln(os.Stderr, text)
+	return text + "\n"
 }
 
 // journalPriority returns the number that syslog(3) has for a level.

@@ -27,7 +27,7 @@ func TestJournalGetsPriorities(t *testing.T) {
 
 func TestJournalGetsTheReasonOfAFailure(t *testing.T) {
 	for journal, want := range map[bool]string{true: "<3>pyserve: a\n<3>b\n", false: "pyserve: a\nb\n"} {
-		if got := writtenTo(t, journal, func() { printFailure(errors.New("a\nb")) }); got != want {
+		if got := writtenTo(t, journal, func() { os.Stderr.WriteString(failureText(errors.New("a\nb"))) }); got != want {
 			t.Errorf("to the journal: %v: %q, want %q", journal, got, want)
 		}
 	}
@@ -37,7 +37,9 @@ func TestJournalGetsTheReasonOfAFailure(t *testing.T) {
 func logTo(t *testing.T, format string, journal bool) []string {
 	t.Helper()
 	text := writtenTo(t, journal, func() {
-		logger, err := (&logOptions{format: format, level: "debug"}).logger(os.Stderr)
+		queue := &logQueue{to: os.Stderr}
+		defer queue.flush("")
+		logger, err := (&logOptions{format: format, level: "debug"}).logger(queue)
 		if err != nil {
 			t.Fatal(err)
 		}

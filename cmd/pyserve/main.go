@@ -17,6 +17,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"google.golang.org/grpc/grpclog"
 
 	"github.com/pyserve/pyserve/cmd/arguments"
 	"github.com/pyserve/pyserve/cmd/manual"
@@ -40,19 +41,25 @@ func main() {
 	signal.Ignore(syscall.SIGPIPE)
 	holdSignals()
 	limitMemory(os.DirFS("/"))
-	ctx, stop := signalContext(os.Stderr)
-	err := newRoot().ExecuteContext(ctx)
+	if os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL") == "" {
+		grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, stderr)) // the default writes errors to os.Stderr
+	}
+	ctx, stop := signalContext()
+	root := newRoot()
+	root.SetErr(stderr)
+	err := root.ExecuteContext(ctx)
 	stop()
 	if err != nil {
 		err = arguments.Hide(err, os.Args[1:])
-		printFailure(err)
+		stderr.flush(failureText(err))
 		notifyFailure(err)
 		os.Exit(exitCannot)
 	}
+	stderr.flush("")
 }
 
 // signalContext returns a context that the first SIGINT or SIGTERM cancels. The second one ends the process.
-func signalContext(to io.Writer) (context.Context, context.CancelFunc) {
+func signalContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
@@ -60,7 +67,7 @@ func signalContext(to io.Writer) (context.Context, context.CancelFunc) {
 		<-signals
 		cancel()
 		<-signals
-		fmt.Fprintln(to, "pyserve: second signal, stopping at once")
+		stderr.flush("pyserve: second signal, stopping at once\n")
 		os.Exit(exitCannot)
 	}()
 	return ctx, cancel
@@ -147,7 +154,8 @@ func (l *logOptions) logger(to io.Writer) (*slog.Logger, error) {
 		return nil, fmt.Errorf("--log-level must be debug, info, warn or error, not %q", l.level)
 	}
 	var journal *journalWriter
-	if to == os.Stderr && isJournal(handover.StandardError()) {
+	queue, queued := to.(*logQueue)
+	if queued && queue.to == os.Stderr && isJournal(handover.StandardError()) {
 		journal = &journalWriter{to: to}
 		to = journal
 	}
@@ -167,7 +175,13 @@ func (l *logOptions) logger(to io.Writer) (*slog.Logger, error) {
 	// net/http's client logs some errors, with data from backends, only to the global logger.
 	log.SetFlags(0)
 	log.SetOutput(slog.NewLogLogger(handler, slog.LevelDebug).Writer())
-	return slog.New(handler), nil
+	logger := slog.New(handler)
+	if queued {
+		queue.onDropped(func(lines uint64) {
+			logger.Error("log lines were dropped: standard error was blocked or failed", "lines", lines)
+		})
+	}
+	return logger, nil
 }
 
 // visibleJSON escapes characters that control a terminal, which encoding/json does not.

@@ -57,7 +57,9 @@ and can be used again.`,
 				o.config = args[0]
 			}
 			o.dataDirNamed = cmd.Flags().Changed("data-dir")
-			return runUp(cmd.Context(), o, cmd.OutOrStdout(), logger)
+			out := &logQueue{to: cmd.OutOrStdout()} // it may be the same pipe as the log
+			defer out.flush("")
+			return runUp(cmd.Context(), o, out, logger)
 		},
 	}
 	f := cmd.Flags()

@@ -8,10 +8,17 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
+	"syscall"
+	"time"
 )
 
 // filePermissions hide client addresses from other users of the machine.
 const filePermissions = 0o640
+
+// readerPoll is how often a FIFO is checked for a reader.
+const readerPoll = 100 * time.Millisecond
+
+var errNoReader = errors.New("the access log is a FIFO without a reader")
 
 // File is a log file that is opened in append mode. A Log reopens the path after the file was renamed or removed. A File may be
 // used concurrently.
@@ -23,15 +30,17 @@ type File struct {
 	keep   int
 	target string
 
-	// mu guards file. It is not held during a write, so Close does not wait for a blocked one.
-	mu   sync.Mutex
-	file *os.File // nil after Close
+	// mu guards the fields below. It is not held during a write, so Close does not wait for a blocked one.
+	mu     sync.Mutex
+	file   *os.File // nil after Close, and until a FIFO has a reader
+	closed bool
 }
 
-// OpenFile opens the file at path, or creates it with mode 0640. The directory must exist.
+// OpenFile opens the file at path, or creates it with mode 0640. The directory must exist. If path is a FIFO without a
+// reader, the first Write waits for one.
 func OpenFile(path string) (*File, error) {
 	file, err := openAppend(path)
-	if err != nil {
+	if err != nil && !errors.Is(err, errNoReader) {
 		return nil, err
 	}
 	return &File{path: path, file: file}, nil
@@ -48,7 +57,12 @@ func (f *File) RotateAt(size int64, keep int) {
 }
 
 func openAppend(path string) (*os.File, error) {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, filePermissions)
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND|syscall.O_NONBLOCK, filePermissions)
+	if errors.Is(err, syscall.ENXIO) {
+		if info, err := os.Stat(path); err == nil && info.Mode()&fs.ModeNamedPipe != 0 {
+			return nil, errNoReader
+		}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open the access log: %w", err)
 	}
@@ -58,8 +72,11 @@ func openAppend(path string) (*os.File, error) {
 func (f *File) current() (*os.File, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.file == nil {
+	if f.closed {
 		return nil, fmt.Errorf("access log %s: %w", f.path, os.ErrClosed)
+	}
+	if f.file == nil {
+		return nil, errNoReader
 	}
 	return f.file, nil
 }
@@ -67,6 +84,16 @@ func (f *File) current() (*os.File, error) {
 // Write appends p to the file.
 func (f *File) Write(p []byte) (int, error) {
 	file, err := f.current()
+	for ; errors.Is(err, errNoReader); file, err = f.current() {
+		switch opened, err := openAppend(f.path); {
+		case errors.Is(err, errNoReader):
+			time.Sleep(readerPoll)
+		case err != nil:
+			return 0, err
+		case !f.swap(nil, opened):
+			opened.Close()
+		}
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -75,24 +102,22 @@ func (f *File) Write(p []byte) (int, error) {
 
 // Close closes the file; later writes fail. A second Close does nothing.
 func (f *File) Close() error {
-	old := f.replace(nil)
+	f.mu.Lock()
+	old := f.file
+	f.file, f.closed = nil, true
+	f.mu.Unlock()
 	if old == nil {
 		return nil
 	}
 	return old.Close()
 }
 
-func (f *File) replace(file *os.File) *os.File {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	old := f.file
-	f.file = file
-	return old
-}
-
 // reopenIfMoved reopens the path if it no longer leads to the open file, or if the file is full. After an error, the old file stays in use.
 func (f *File) reopenIfMoved() (reopened bool, err error) {
 	open, err := f.current()
+	if errors.Is(err, errNoReader) {
+		return false, nil
+	}
 	if err != nil {
 		return false, err
 	}
@@ -148,7 +173,7 @@ func (f *File) numbered(n int) string { return f.target + ".full." + strconv.Ito
 func (f *File) swap(old, next *os.File) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.file != old {
+	if f.closed || f.file != old {
 		return false
 	}
 	f.file = next

@@ -22,6 +22,8 @@ const (
 	// minEntries is how many entries of the maximum size must fit into the queue. The space of one may be skipped at the end of
 	// the ring.
 	minEntries = 4
+	// Close gives up when the writer has taken nothing for closeStall, or after closeTimeout.
+	closeStall, closeTimeout = 2 * time.Second, 10 * time.Second
 )
 
 // Options configures a Log.
@@ -91,6 +93,7 @@ func (o Options) validate() error {
 type Log struct {
 	queue      ring
 	maxValue   int
+	logger     *slog.Logger
 	halfFull   chan struct{} // signals that the queue is half full; capacity 1
 	reopen     chan struct{} // signals a call of Reopen; capacity 1
 	overflowed atomic.Uint64 // entries dropped because the queue was full or closed
@@ -109,7 +112,7 @@ func New(o Options) (*Log, error) {
 		return nil, err
 	}
 	l := &Log{
-		maxValue: o.MaxValue, halfFull: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
+		maxValue: o.MaxValue, logger: o.Logger, halfFull: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
 		closed: make(chan struct{}), done: make(chan struct{}),
 	}
 	l.queue.init(1 << bits.Len(uint(o.Queue/blockSize-1)))
@@ -152,17 +155,27 @@ func (l *Log) Dropped() uint64 { return l.overflowed.Load() + l.failed.Load() }
 // Written returns the number of entries that were written.
 func (l *Log) Written() uint64 { return l.written.Load() }
 
-// Close stops accepting entries and waits until the queued ones are written or dropped. If ctx ends first, Close returns its
-// error. The goroutine then ends after the write that blocks it, and Close may be called again to wait for that.
+// Close stops accepting entries and waits until the queued ones are written or dropped. If the writer is blocked, Close logs a warning
+// and returns nil. If ctx ends first, Close returns its error.
+// In both cases the goroutine ends after the write that blocks it, and Close may be called again to wait for that.
 func (l *Log) Close(ctx context.Context) error {
 	l.closing.Do(func() {
 		l.queue.close()
 		close(l.closed)
 	})
-	select {
-	case <-l.done:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("write the remaining access log entries: %w", ctx.Err())
+	for range closeTimeout / closeStall {
+		before := l.Written()
+		select {
+		case <-l.done:
+			return nil
+		case <-ctx.Done():
+			return fmt.Errorf("write the remaining access log entries: %w", ctx.Err())
+		case <-time.After(closeStall):
+		}
+		if l.Written() == before {
+			break
+		}
 	}
+	l.logger.Warn("the access log is blocked; dropping its remaining entries")
+	return nil
 }

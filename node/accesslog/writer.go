@@ -2,6 +2,7 @@ package accesslog
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"log/slog"
 	"runtime"
@@ -45,6 +46,11 @@ func newWriter(l *Log, o Options) *writer {
 		formatter: newFormatter(o.Format, o.Fields), lines: make([]byte, 0, batchSize+batchSize/4),
 	}
 	w.file, _ = o.Writer.(*File)
+	if w.file != nil {
+		if _, err := w.file.current(); errors.Is(err, errNoReader) {
+			w.logger.Warn("the access log is a FIFO without a reader; entries are queued until it has one", "path", w.file.path)
+		}
+	}
 	return w
 }
 
