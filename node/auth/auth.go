@@ -8,13 +8,10 @@
 package auth
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
-	"time"
 
 	"github.com/pyserve/pyserve/node/forwarded"
 	"github.com/pyserve/pyserve/node/http1"
@@ -115,25 +112,6 @@ type Set struct {
 // NewSet returns a Set. Close it when no request uses its policies any more.
 func NewSet(logger *slog.Logger) *Set {
 	return &Set{hashes: newHashLimit(), fetcher: newFetcher(logger), service: newServiceTransport()}
-}
-
-// UseDialer makes the Set open its connections with dial, which may limit them. Call it before New.
-func (s *Set) UseDialer(dial func(ctx context.Context, network, address string) (net.Conn, error)) {
-	use := func(t *http.Transport, timeout time.Duration) {
-		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			ctx, cancel := context.WithTimeout(ctx, timeout) // a Transport detaches the dial from the request's deadline
-			defer cancel()
-			return dial(ctx, network, address)
-		}
-	}
-	use(s.service, serviceConnectTimeout)
-	use(s.fetcher.client.Transport.(*http.Transport), fetchTimeout)
-}
-
-// CloseIdle closes the idle connections to authentication services and issuers.
-func (s *Set) CloseIdle() {
-	s.service.CloseIdleConnections()
-	s.fetcher.client.CloseIdleConnections()
 }
 
 // Close ends what runs in the background. Policies refuse clients afterwards if they need more than they have.
