@@ -216,7 +216,7 @@ func (u *upgrader) replace() error {
 
 // startNext returns the new process when it is ready to serve.
 func (u *upgrader) startNext(ctx context.Context) (*handover.Successor, error) {
-	next, err := handover.Start(ctx, u.program, os.Args[1:], parentOfSuccessor())
+	next, err := handover.Start(ctx, u.program, os.Args[1:], parentOfSuccessor(), stderr)
 	if err != nil {
 		return nil, err
 	}

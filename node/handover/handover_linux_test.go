@@ -68,7 +68,7 @@ func start(t *testing.T, mode string) *Successor {
 
 func startWith(t *testing.T, mode string, parent Parent) *Successor {
 	t.Helper()
-	s, err := Start(t.Context(), os.Args[0], []string{mode}, parent)
+	s, err := Start(t.Context(), os.Args[0], []string{mode}, parent, os.Stderr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -166,7 +166,7 @@ func TestStopDoesNotWaitForChildren(t *testing.T) {
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() {
-		_, err := Start(ctx, "/bin/sh", []string{"-c", "sleep 60 2>/dev/null & echo $! >" + started + "; wait"}, ParentOfThis)
+		_, err := Start(ctx, "/bin/sh", []string{"-c", "sleep 60 2>/dev/null & echo $! >" + started + "; wait"}, ParentOfThis, os.Stderr)
 		ended <- err
 	}()
 	text, err := os.ReadFile(started)

@@ -42,6 +42,7 @@ type Successor struct {
 	// Program is the version of the new program.
 	Program  string
 	command  *exec.Cmd
+	stderr   io.Writer              // receives the output
 	output   *os.File               // its standard error, until it calls ReleaseOutput
 	lastLine atomic.Pointer[string] // of its standard error
 	ended    chan struct{}          // closed when the process has ended and its output is read
@@ -59,9 +60,9 @@ const (
 )
 
 // Start starts a program with arguments and the environment of this process. Until the new process calls ReleaseOutput, its standard error
-// goes through this one, so that Stop knows the last line. Start returns when the new process has sent its version. If ctx ends before that, it
+// goes to stderr, so that Stop knows the last line. Start returns when the new process has sent its version. If ctx ends before that, it
 // kills the process.
-func Start(ctx context.Context, program string, arguments []string, parent Parent) (*Successor, error) {
+func Start(ctx context.Context, program string, arguments []string, parent Parent, stderr io.Writer) (*Successor, error) {
 	ours, theirs, err := socketPair()
 	if err != nil {
 		return nil, err
@@ -75,7 +76,7 @@ func Start(ctx context.Context, program string, arguments []string, parent Paren
 		conn.Close()
 		return nil, err
 	}
-	s := &Successor{Conn: conn, command: exec.Command(program, arguments...), ended: make(chan struct{})}
+	s := &Successor{Conn: conn, command: exec.Command(program, arguments...), stderr: stderr, ended: make(chan struct{})}
 	s.command.Env = append(withoutHandover(os.Environ()), fmt.Sprintf("%s=%d", environment, connection))
 	s.command.Stdin, s.command.Stdout = os.Stdin, os.Stdout
 	s.command.ExtraFiles = []*os.File{theirs, os.Stderr}
@@ -133,7 +134,7 @@ func (s *Successor) copyOutput() {
 	lines := bufio.NewReaderSize(s.output, maxLine)
 	for {
 		line, err := lines.ReadSlice('\n')
-		os.Stderr.Write(line)
+		s.stderr.Write(line)
 		if text := strings.TrimSpace(priority.ReplaceAllString(string(line), "")); text != "" {
 			s.lastLine.Store(&text)
 		}
