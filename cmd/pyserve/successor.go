@@ -338,6 +338,8 @@ func (u *upgrader) keepHTTP3() {
 // After an error, this process keeps the remaining tunnels.
 func (u *upgrader) passOnTunnels(next *handover.Successor) error {
 	n := u.process.node
+	// Before the new process reads the UDP sockets: this one would reset the connections of the new one, which it does not know.
+	u.passOnHTTP3()
 	if err := next.Send(messageTake, nil); err != nil {
 		return next.Stop(err)
 	}
@@ -345,7 +347,6 @@ func (u *upgrader) passOnTunnels(next *handover.Successor) error {
 		next.SetDeadline(time.Now().Add(tunnelTimeout))
 		return next.Send(messageTunnel, forward.NewTunnelRecord(t), t.Client, t.Backend)
 	}
-	u.passOnHTTP3()
 	n.Replace(func(t tunnel.Suspended) bool { return send(t) == nil })
 	began, passed := time.Now(), 0
 	for t := range n.SuspendTunnels() {

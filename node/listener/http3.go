@@ -129,8 +129,9 @@ func (h *HTTP3) Close() error { return h.socket.release() }
 // StopAccepting refuses new connections from now on. Their clients use TCP.
 func (h *HTTP3) StopAccepting() { h.socket.stop(h) }
 
-// Drain ends the connections, as Listener.Drain, and closes the socket.
+// Drain ends the connections, as Listener.Drain, and closes the socket. After ReadFrom, it first completes the handshakes in progress.
 func (h *HTTP3) Drain(ctx context.Context) error {
+	h.socket.awaitHandshakes(ctx)
 	h.StopAccepting()
 	ended := make(chan struct{})
 	go func() {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/quic-go/quic-go"
 )
@@ -19,6 +20,8 @@ const (
 	maxUnproven = 200
 	// wantedBuffer is the size that quic-go wants for the kernel's buffers for packets, in bytes.
 	wantedBuffer = 7 << 20
+	// handshakePoll and maxHandshakeWait are for awaitHandshakes. The latter is quic-go's handshake timeout.
+	handshakePoll, maxHandshakeWait = 250 * time.Millisecond, 10 * time.Second
 )
 
 // Error codes (RFC 9114 section 8.1).
@@ -34,10 +37,11 @@ var (
 
 // quicSocket is a UDP socket with its QUIC connections. Several HTTP3 can share it, of which the latest accepts connections.
 type quicSocket struct {
-	packets   *packetConn
-	transport *quic.Transport
-	unproven  atomic.Int64 // handshakes in progress with clients whose addresses are not proven
-	accepting sync.WaitGroup
+	packets    *packetConn
+	transport  *quic.Transport
+	unproven   atomic.Int64 // handshakes in progress with clients whose addresses are not proven
+	handshakes atomic.Int64 // all handshakes in progress
+	accepting  sync.WaitGroup
 
 	// life guards the fields below. It is held while the socket closes. That waits for the functions which quic-go calls for new clients, so
 	// they must not lock it.
@@ -184,15 +188,40 @@ func (s *quicSocket) begin(ctx context.Context, client *quic.ClientInfo) (contex
 	begun := &handshake{counted: !client.AddrVerified}
 	if begun.counted {
 		s.unproven.Add(1)
-		context.AfterFunc(ctx, func() { s.end(begun) })
 	}
+	s.handshakes.Add(1)
+	context.AfterFunc(ctx, func() { s.end(begun) })
 	return context.WithValue(ctx, handshakeKey{}, begun), nil
 }
 
 // end counts the end of a handshake, once.
 func (s *quicSocket) end(of *handshake) {
-	if of.counted {
-		of.ended.Do(func() { s.unproven.Add(-1) })
+	of.ended.Do(func() {
+		s.handshakes.Add(-1)
+		if of.counted {
+			s.unproven.Add(-1)
+		}
+	})
+}
+
+// awaitHandshakes waits for the handshakes that began here before another process took over the socket. Their clients cannot move to that
+// process. It returns after two checks in a row have found none, because packets that were read may not have begun theirs yet.
+func (s *quicSocket) awaitHandshakes(ctx context.Context) {
+	if s.packets.source.Load() == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxHandshakeWait)
+	defer cancel()
+	for {
+		before := s.handshakes.Load()
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(handshakePoll):
+		}
+		if before == 0 && s.handshakes.Load() == 0 {
+			return
+		}
 	}
 }
 
