@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pyserve/pyserve/node/accesslog"
 )
 
 const (
@@ -18,8 +20,6 @@ const (
 	logWait = 10 * time.Millisecond
 	// A flush ends when the log has taken nothing for flushStall, or after flushTimeout.
 	flushStall, flushTimeout = 2 * time.Second, 10 * time.Second
-	// atomicWrite is PIPE_BUF: a pipe does not interleave a write of this size with those of the access log or of another process.
-	atomicWrite = 4096
 )
 
 // stderr is used instead of os.Stderr, whose reader may have stopped.
@@ -108,12 +108,7 @@ func (q *logQueue) drain() {
 // write reports whether it has written all lines.
 func (q *logQueue) write(lines []byte) bool {
 	for len(lines) > 0 {
-		end := bytes.LastIndexByte(lines[:min(len(lines), atomicWrite)], '\n') + 1
-		if end == 0 {
-			if end = bytes.IndexByte(lines, '\n') + 1; end == 0 {
-				end = len(lines)
-			}
-		}
+		end := accesslog.AtomicLen(lines)
 		n, err := q.to.Write(lines[:end])
 		q.writes.Add(1)
 		if err != nil {

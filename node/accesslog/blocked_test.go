@@ -101,3 +101,43 @@ func TestCloseEndsTheWaitForAReader(t *testing.T) {
 		}
 	})
 }
+
+// pipeRecorder is a pipe that records the calls of Write.
+type pipeRecorder struct {
+	*os.File
+	writes []string
+}
+
+func (r *pipeRecorder) Write(p []byte) (int, error) {
+	r.writes = append(r.writes, string(p))
+	return len(p), nil
+}
+
+func TestWritesToAPipeAreAtomicLines(t *testing.T) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	defer w.Close()
+	pipe := &pipeRecorder{File: w}
+	l, err := New(Options{Writer: pipe, FlushInterval: time.Hour})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 100 {
+		l.Log(&Entry{})
+	}
+	l.Close(t.Context())
+	if got := strings.Count(strings.Join(pipe.writes, ""), "\n"); got != 100 {
+		t.Errorf("got %d lines, want 100", got)
+	}
+	for _, text := range pipe.writes {
+		if len(text) > 4096 {
+			t.Errorf("got a write of %d bytes, want at most 4096", len(text))
+		}
+		if !strings.HasSuffix(text, "\n") {
+			t.Errorf("got the write %q, want whole lines", text)
+		}
+	}
+}

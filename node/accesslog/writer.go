@@ -21,6 +21,7 @@ type writer struct {
 	log            *Log
 	to             io.Writer
 	file           *File // the same as to, if that is a File
+	pipe           bool
 	logger         *slog.Logger
 	flushInterval  time.Duration
 	reportInterval time.Duration
@@ -42,7 +43,7 @@ type writer struct {
 
 func newWriter(l *Log, o Options) *writer {
 	w := &writer{
-		log: l, to: o.Writer, logger: o.Logger, flushInterval: o.FlushInterval, reportInterval: o.ReportInterval,
+		log: l, to: o.Writer, pipe: isPipe(o.Writer), logger: o.Logger, flushInterval: o.FlushInterval, reportInterval: o.ReportInterval,
 		formatter: newFormatter(o.Format, o.Fields), lines: make([]byte, 0, batchSize+batchSize/4),
 	}
 	w.file, _ = o.Writer.(*File)
@@ -112,20 +113,23 @@ func (w *writer) drain() {
 // write writes the formatted lines. Lines that cannot be written are dropped: keeping them would only cause later entries to be
 // dropped instead.
 func (w *writer) write() {
-	if len(w.lines) == 0 {
-		return
+	for done := 0; done < len(w.lines); {
+		part := w.lines[done:]
+		if w.pipe {
+			part = part[:AtomicLen(part)]
+		}
+		n, err := w.to.Write(part)
+		if n < len(part) && err == nil {
+			err = io.ErrShortWrite
+		}
+		w.log.written.Add(uint64(countLines(part[:n])))
+		if done += n; err != nil {
+			w.writeErr = err
+			w.keepPartialLine(done)
+			return
+		}
 	}
-	n, err := w.to.Write(w.lines)
-	if n < len(w.lines) && err == nil {
-		err = io.ErrShortWrite
-	}
-	w.log.written.Add(uint64(countLines(w.lines[:n])))
-	if err == nil {
-		w.lines, w.partial = w.lines[:0], false
-		return
-	}
-	w.writeErr = err
-	w.keepPartialLine(n)
+	w.lines, w.partial = w.lines[:0], false
 }
 
 // keepPartialLine drops all lines after a failed write that wrote n bytes, except the rest of a partially written line.

@@ -1,0 +1,35 @@
+package accesslog
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"io/fs"
+)
+
+// pipeBuf is PIPE_BUF: a pipe does not interleave a write of this size with other writes.
+const pipeBuf = 4096
+
+// AtomicLen returns how many bytes of lines to write at once to a pipe that other logs may share: the whole lines that fit into PIPE_BUF, or
+// else the first line.
+func AtomicLen(lines []byte) int {
+	if end := bytes.LastIndexByte(lines[:min(len(lines), pipeBuf)], '\n'); end >= 0 {
+		return end + 1
+	}
+	if end := bytes.IndexByte(lines, '\n'); end >= 0 {
+		return end + 1
+	}
+	return len(lines)
+}
+
+func isPipe(w io.Writer) bool {
+	switch w := w.(type) {
+	case *File:
+		file, err := w.current()
+		return errors.Is(err, errNoReader) || err == nil && isPipe(file)
+	case interface{ Stat() (fs.FileInfo, error) }:
+		info, err := w.Stat()
+		return err == nil && info.Mode()&fs.ModeNamedPipe != 0
+	}
+	return false
+}
