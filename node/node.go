@@ -170,7 +170,10 @@ func New(o Options) (*Node, error) {
 	n.registry = upstream.NewRegistry(upstream.Options{
 		Logger: logger, Added: n.prober.Watch, Removed: n.prober.Unwatch, Failed: n.prober.Failed, Served: n.prober.Served,
 		Changed: n.verdictChanged, MaxConns: listener.DefaultMaxConnections(listener.MaxOpenFiles()),
+		CloseIdleServices: n.auth.CloseIdle,
 	})
+	n.auth.UseDialer(n.registry.DialService)
+	n.traces.UseDialer(n.registry.DialService)
 	n.proxy, err = forward.New(forward.Options{
 		Tunnels: n.tunnels, Meter: counts, Challenges: &n.certificates.Challenges, AccessLog: o.AccessLog, Logger: logger,
 		Mirrors: n.mirrors, Sample: n.recent,
