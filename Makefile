@@ -48,6 +48,8 @@ up: build ## the main job: a control, three nodes, demo backends, all on this ma
 test test-long test-race stress: export RAPID_SEED = 1
 # Most tests wait more than they compute, so more run at once than two cores suggest. ./e2e takes longest and starts first.
 PARALLEL := -p 4 -parallel 6
+# For the race detector: all packages but the two large parsers, which have no goroutines, and those that test binaries.
+CONCURRENT = $(shell go list ./... | grep -vE '/config$$|/node/http1$$|/e2e')
 
 .PHONY: test
 test: ## every package and the main end-to-end scenarios; needs only Go
@@ -61,8 +63,8 @@ test-long: ## also old releases, network namespaces, the browser, external tools
 	$(GOTEST) $(PARALLEL) -timeout 30m ./e2e ./...
 
 .PHONY: test-race
-test-race: ## the short tests with the race detector, except ./e2e; needs a C compiler
-	$(GOTEST) $(PARALLEL) -timeout 30m -short -race $$(go list ./... | grep -v '/e2e$$')
+test-race: ## the short tests with the race detector; needs a C compiler
+	$(GOTEST) $(PARALLEL) -timeout 30m -short -race $(CONCURRENT)
 
 .PHONY: stress
 stress: ## the short tests COUNT (6) times in random order, to find flaky tests

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/gossiptest"
 	"github.com/pyserve/pyserve/cluster/state"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // memberlist does not wait for its last probe at shutdown. The probe ends within a few probe intervals.
@@ -345,6 +346,7 @@ func TestStartWithoutSeedsFindsRememberedPeers(t *testing.T) {
 }
 
 func TestMembersConvergeDespiteLoss(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		w.network.SetLoss(0.05)
 		w.network.SetLatency(5 * time.Millisecond)

@@ -183,6 +183,7 @@ func TestLargeClusterIdleTraffic(t *testing.T) {
 }
 
 func TestLargeClusterHealsAfterPartition(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	size := clusterSize(t, 32, 12)
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		w.network.SetLatency(time.Millisecond)
@@ -206,6 +207,7 @@ func TestLargeClusterHealsAfterPartition(t *testing.T) {
 
 // With 128 members this takes minutes, so only `make bench-cluster` uses that many.
 func TestLossCausesNoFalseDeaths(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	size, long := clusterSize(t, 12, 6), time.Hour
 	if testing.Short() {
 		long = 5 * time.Minute

@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/gossip"
 	"github.com/pyserve/pyserve/cluster/gossiptest"
 	"github.com/pyserve/pyserve/cluster/state"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/proto/skew"
 	"github.com/pyserve/pyserve/proto/voucher"
 )
@@ -213,6 +214,7 @@ func TestIssuerOfVouchersIsReplaced(t *testing.T) {
 }
 
 func TestMemberWithExpiredVoucherIsRemoved(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		a := w.start(1)
 		w.start(2, seeds(1), func(o *Options) {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // takePackets returns the messages of the next packets, each of which has room for one message of three bytes.
@@ -100,6 +102,7 @@ func TestOutboxRejectsOversizeMessage(t *testing.T) {
 }
 
 func TestOutboxIsLimitedAndSendsNewestFirst(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	o := newOutbox()
 	for i := range 2 * maxOutbox {
 		queueMessage(t, o.broadcast, fmt.Sprintf("%04d", i), 2)

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // model predicts the content of a directory after a power failure. Names are durable once the directory was synced,
@@ -104,6 +106,7 @@ func (m *model) cuts() []map[string][]byte {
 // TestPowerCutLeavesTheOldOrTheNewBundle simulates a power failure after every step, for every combination of unsynced
 // changes that are kept, lost or damaged.
 func TestPowerCutLeavesTheOldOrTheNewBundle(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	for _, p := range pasts() {
 		t.Run(p.name, func(t *testing.T) {
 			f := &faultyDisk{at: -1}

@@ -17,6 +17,7 @@ import (
 // TestOneClusterUnderEveryOrder starts, kills and separates three or five controls at random, some with the loss of their
 // disks. No cluster may be created while another one exists, and in the end all controls must be in one.
 func TestOneClusterUnderEveryOrder(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	for seed := range uint64(200) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) { newWorld(t, seed).run() })

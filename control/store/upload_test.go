@@ -368,6 +368,7 @@ func TestOneOfConcurrentUploadsSucceeds(t *testing.T) {
 // TestOtherWritesPassALargeRevision uploads an entry of 17 MB, as of a document of 10 MB, over links of 1 MB/s. The time is
 // simulated.
 func TestOtherWritesPassALargeRevision(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newUploadTrio(t)
 		leader := c.get("c1")
