@@ -29,6 +29,7 @@ var floors = map[string]int{
 	"control/acme": 2,
 
 	"node/http1": 1, "node/http2": 1, "node/grpcweb": 1, "node/upstream": 1, "node/balance": 1, "node/route": 1, "node/splice": 1, "node/socket": 1, "node/vote": 1, "node/outlier": 1, "node/ratelimit": 1, "node/proxyproto": 1, "node/recentrequests": 1, "node/pathshape": 0,
+	"node/budget":    0,
 	"node/forwarded": 1, "node/publicurl": 1, "node/handover": 1, "node/certificates": 1, "node/challenge": 0,
 	// Where requests leave their facts. accesslog and tracing own goroutines, as the engines of floor 2 do, but stand below them: they
 	// import nothing of the house, and the engines write to them.

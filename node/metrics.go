@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/meter"
 	"github.com/pyserve/pyserve/node/upstream"
 )
@@ -41,6 +42,19 @@ var metrics = []metric{
 		func(s *snapshot, add addSeries) { add(float64(s.node.limit.Max())) }},
 	{"client_connections_free", gauge, nil, "Client connections that can still be opened before the limit is reached.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.limit.Free())) }},
+
+	{"memory_budget_bytes", gauge, nil, "Memory that traffic may use: --max-memory, or its default.",
+		func(s *snapshot, add addSeries) {
+			if b := s.node.proxy.Memory(); b != nil {
+				add(float64(b.Limit()))
+			}
+		}},
+	{"memory_used_bytes", gauge, []string{"use"}, "Memory that traffic has claimed from the budget.",
+		forUses(func(used int64, _ uint64) float64 { return float64(used) })},
+	{"memory_denied_total", counter, []string{"use"},
+		"Claims that the memory budget denied. windows: a transfer was slowed down. encoders: a response was sent uncompressed. " +
+			"copies: a request was not mirrored or not kept for a retry. bodies: a buffered body had to wait. requests: a request got 503.",
+		forUses(func(_ int64, denied uint64) float64 { return float64(denied) })},
 
 	{"tunnels", gauge, nil, "Open upgraded connections, mostly WebSockets.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.tunnels.Len())) }},
@@ -199,7 +213,7 @@ var metrics = []metric{
 		}},
 
 	{"mirrored_requests_total", counter, []string{"route", "result"},
-		"Copies of requests for the route's mirror. sent: the mirror has responded. dropped: the copy was not sent, because of its length or because the mirror is slow. failed: there was no response.",
+		"Copies of requests for the route's mirror. sent: the mirror has responded. dropped: the copy was not sent, because of its length, a slow mirror or the memory budget. failed: there was no response.",
 		func(s *snapshot, add addSeries) {
 			for _, r := range s.mirrored {
 				c := r.Mirror().Counts()
@@ -225,6 +239,18 @@ var metrics = []metric{
 				add(float64(b.Expired), b.route, "timeout")
 			}
 		}},
+}
+
+// forUses returns the function that adds one value for each use of the memory budget.
+func forUses(value func(used int64, denied uint64) float64) func(*snapshot, addSeries) {
+	return func(s *snapshot, add addSeries) {
+		if b := s.node.proxy.Memory(); b != nil {
+			used, denied := b.Usage()
+			for use := range budget.NumUses {
+				add(value(used[use], denied[use]), use.String())
+			}
+		}
+	}
 }
 
 // forBackends returns the function that adds one value for each backend.

@@ -21,6 +21,7 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/node/accesslog"
 	"github.com/pyserve/pyserve/node/auth"
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/certificates"
 	"github.com/pyserve/pyserve/node/challenge"
 	"github.com/pyserve/pyserve/node/forward"
@@ -49,6 +50,8 @@ type Options struct {
 	ListenAt map[string]string
 	// OwnPort returns the host:port of any other further listener, for several nodes on one machine. Nil: that of its resource.
 	OwnPort func(listener string) string
+	// Memory is the budget for traffic. Nil: there is no limit.
+	Memory *budget.Budget
 	// Logger may be nil: nothing is logged.
 	Logger *slog.Logger
 	// Registerer has the node's metrics until Stop returns. Nil: there are none.
@@ -176,7 +179,7 @@ func New(o Options) (*Node, error) {
 	n.traces.UseDialer(n.registry.DialService)
 	n.proxy, err = forward.New(forward.Options{
 		Tunnels: n.tunnels, Meter: counts, Challenges: &n.certificates.Challenges, AccessLog: o.AccessLog, Logger: logger,
-		Mirrors: n.mirrors, Sample: n.recent,
+		Mirrors: n.mirrors, Sample: n.recent, Memory: o.Memory,
 	})
 	if err == nil {
 		err = n.registerMetrics()

@@ -19,6 +19,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node"
+	"github.com/pyserve/pyserve/node/budget"
 )
 
 const (
@@ -37,7 +38,7 @@ type describedMetric struct {
 // nodeMetrics and controlMetrics return the metrics of a program by name, also those without a series yet.
 func nodeMetrics(t *testing.T) map[string]describedMetric {
 	registry := newRegistry()
-	n, err := node.New(node.Options{Registerer: registry})
+	n, err := node.New(node.Options{Registerer: registry, Memory: budget.New(1<<30, budget.DefaultCap)})
 	if err != nil {
 		t.Fatal(err)
 	}

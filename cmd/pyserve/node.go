@@ -26,6 +26,7 @@ type nodeOptions struct {
 	accessLog, accessLogFormat, advertiseGossip             string
 	accessLogFields                                         []string
 	accessLogMaxSize, accessLogKeep                         uint
+	maxMemory                                               string
 	publicAddresses                                         []string
 	ephemeral, pprof                                        bool
 	handoverTimeout                                         time.Duration
@@ -100,6 +101,8 @@ process finishes its open requests, and keeps the other WebSockets until they en
 	f.UintVar(&o.accessLogKeep, "access-log-keep", 5, "how many files of that size stay, with --access-log-max-size")
 	f.DurationVar(&o.handoverTimeout, "handover-timeout", time.Hour,
 		"after SIGUSR2, how long the old process keeps tunnels that cannot move, such as WebSockets over TLS; 0: it closes them")
+	f.StringVar(&o.maxMemory, "max-memory", "",
+		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
 	f.StringVar(&o.config, "config", "", "run with this configuration file, without control and gossip")
 	return cmd
 }

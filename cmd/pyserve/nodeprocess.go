@@ -232,6 +232,11 @@ func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, log
 
 // openNode creates the node, its access log and its admin server.
 func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *membership, logger *slog.Logger) (err error) {
+	memory, err := newBudget(o.maxMemory, os.DirFS("/"), logger)
+	if err != nil {
+		return err
+	}
+	p.undo.add(runInBackground(func(ctx context.Context) { tuneCollector(ctx, memory) }))
 	p.stopWatchdog = startWatchdog(o.predecessor != nil, registry, logger)
 	p.undo.add(p.stopWatchdog)
 	adminListener, err := o.predecessor.listenAdmin(o.admin)
@@ -257,7 +262,7 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	p.node, err = node.New(node.Options{
 		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry, AccessLog: p.accessLog,
 		PublishVotes: m.publishVotes, PeerCapacity: m.peerRoom, RequestQuota: m.requestQuota, Inherited: inherited, InheritedHTTP3: o.predecessor.listenHTTP3(),
-		Activated: o.activated,
+		Activated: o.activated, Memory: memory,
 	})
 	if err != nil {
 		return err

@@ -16,14 +16,13 @@ type apiKey struct {
 	challenge     string
 }
 
-func newAPIKey(m *resourcev1.ApiKeyAuth, file func(string) ([]byte, error)) (*apiKey, error) {
-	text, err := file(m.GetKeysFile())
+func (s *Set) newAPIKey(m *resourcev1.ApiKeyAuth, file func(string) ([]byte, error)) (*apiKey, error) {
+	keys, err := s.apiKeys.load(m.GetKeysFile(), file, func(text []byte) (*credentials.APIKeys, error) {
+		keys, problems := credentials.ParseAPIKeys(text)
+		return keys, errors.Join(problems...)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("keys_file: %w", err)
-	}
-	keys, problems := credentials.ParseAPIKeys(text)
-	if problems != nil {
-		return nil, fmt.Errorf("keys_file: %w", errors.Join(problems...))
 	}
 	// RFC 9110 section 11.6.1 requires a challenge, although no scheme is registered for such keys.
 	challenge := fmt.Sprintf("ApiKey header=%q", m.GetHeader())

@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"net/http"
 
+	"github.com/pyserve/pyserve/config/credentials"
 	"github.com/pyserve/pyserve/node/forwarded"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/tracing"
@@ -104,6 +105,10 @@ func (p *Policy) UsesService() bool {
 
 // Set makes policies. They share its limit on password checks and its connections. Its methods may be called concurrently.
 type Set struct {
+	users     parsedFiles[userFile]
+	apiKeys   parsedFiles[credentials.APIKeys]
+	tokenKeys parsedFiles[[]credentials.TokenKey]
+
 	hashes  *hashLimit
 	fetcher *fetcher
 	service *http.Transport
@@ -126,13 +131,13 @@ func (s *Set) New(settings *resourcev1.Auth, file func(name string) ([]byte, err
 	var err error
 	switch m := settings.GetMethod().(type) {
 	case *resourcev1.Auth_Basic:
-		made.method, err = newBasic(m.Basic, file, s.hashes)
+		made.method, err = s.newBasic(m.Basic, file)
 	case *resourcev1.Auth_Forward:
 		made.method, err = newForwardAuth(m.Forward, s.service)
 	case *resourcev1.Auth_Jwt:
-		made.method, err = newJWT(m.Jwt, file, s.fetcher)
+		made.method, err = s.newJWT(m.Jwt, file)
 	case *resourcev1.Auth_ApiKey:
-		made.method, err = newAPIKey(m.ApiKey, file)
+		made.method, err = s.newAPIKey(m.ApiKey, file)
 		made.queryKey = m.ApiKey.GetQuery()
 	default:
 		err = errors.New("no method is set")

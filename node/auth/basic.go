@@ -13,22 +13,26 @@ import (
 
 // basic checks names and passwords (RFC 7617).
 type basic struct {
-	users     *credentials.Users
+	*userFile
 	challenge string
-	valid     *cache[string] // the names of valid credentials
 	hashes    *hashLimit
 }
 
-func newBasic(m *resourcev1.BasicAuth, file func(string) ([]byte, error), hashes *hashLimit) (*basic, error) {
-	text, err := file(m.GetUsersFile())
+// userFile is a users_file. The routes that name it share it, whatever their realms.
+type userFile struct {
+	users *credentials.Users
+	valid *cache[string] // the names of valid credentials
+}
+
+func (s *Set) newBasic(m *resourcev1.BasicAuth, file func(string) ([]byte, error)) (*basic, error) {
+	users, err := s.users.load(m.GetUsersFile(), file, func(text []byte) (*userFile, error) {
+		users, _, problems := credentials.ParseUsers(text)
+		return &userFile{users, newCache[string]()}, errors.Join(problems...)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("users_file: %w", err)
 	}
-	users, _, problems := credentials.ParseUsers(text)
-	if problems != nil {
-		return nil, fmt.Errorf("users_file: %w", errors.Join(problems...))
-	}
-	return &basic{users, fmt.Sprintf(`Basic realm=%q, charset="UTF-8"`, m.GetRealm()), newCache[string](), hashes}, nil
+	return &basic{users, fmt.Sprintf(`Basic realm=%q, charset="UTF-8"`, m.GetRealm()), s.hashes}, nil
 }
 
 func (b *basic) authenticate(r *Request) (Identity, *Refusal) {

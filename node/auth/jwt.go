@@ -24,6 +24,7 @@ const leeway = 90 * time.Second
 type jwt struct {
 	settings *resourcev1.JwtAuth
 	keys     *keySet
+	file     *[]credentials.TokenKey // keeps the keys of jwks_file available to other policies
 }
 
 // validToken is what a token that was checked says. It is valid until a time.
@@ -32,19 +33,18 @@ type validToken struct {
 	until    time.Time
 }
 
-func newJWT(m *resourcev1.JwtAuth, file func(string) ([]byte, error), f *fetcher) (*jwt, error) {
+func (s *Set) newJWT(m *resourcev1.JwtAuth, file func(string) ([]byte, error)) (*jwt, error) {
 	if m.GetJwksUrl() != "" {
-		return &jwt{m, f.keySet(m.GetJwksUrl())}, nil
+		return &jwt{settings: m, keys: s.fetcher.keySet(m.GetJwksUrl())}, nil
 	}
-	text, err := file(m.GetJwksFile())
+	keys, err := s.tokenKeys.load(m.GetJwksFile(), file, func(text []byte) (*[]credentials.TokenKey, error) {
+		keys, _, err := credentials.ParseTokenKeys(text, false)
+		return &keys, err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("jwks_file: %w", err)
 	}
-	keys, _, err := credentials.ParseTokenKeys(text, false)
-	if err != nil {
-		return nil, fmt.Errorf("jwks_file: %w", err)
-	}
-	return &jwt{m, fixedKeySet(keys)}, nil
+	return &jwt{m, fixedKeySet(*keys), keys}, nil
 }
 
 func (j *jwt) authenticate(r *Request) (Identity, *Refusal) {

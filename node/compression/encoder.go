@@ -52,6 +52,14 @@ func (e Encoder) Release() {
 // windowBits is the logarithm of how far zstd and Brotli look back, in bytes. It determines their memory.
 const windowBits = 17
 
+// Memory returns the size of an encoder in bytes.
+func Memory(c Coding) int {
+	if c == resourcev1.Coding_CODING_ZSTD {
+		return 1 << 20
+	}
+	return 832 << 10
+}
+
 // newCodec returns an encoder with the fastest settings. Better ones take two to four times as long, to save a tenth.
 func newCodec(c Coding) codec {
 	switch c {

@@ -183,6 +183,9 @@ func (x *Exchange) connect(b *upstream.Backend, kept bool) *Failure {
 			return x.use(c)
 		}
 	}
+	if f := x.claimRequest(protocol == upstream.HTTP2); f != nil {
+		return f
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), connectTimeout(x.route))
 	defer cancel()
 	x.Dialing.Store(&cancel)
@@ -206,6 +209,15 @@ func (x *Exchange) connect(b *upstream.Backend, kept bool) *Failure {
 
 // use makes c the connection of the attempt.
 func (x *Exchange) use(c *upstream.Conn) *Failure {
+	if s, ok := c.Conn.(*http2.Conn); ok {
+		s.ChargeTo(x.owner())
+		if s.Concurrency() > freeStreams {
+			if f := x.claimRequest(true); f != nil {
+				c.Close()
+				return f
+			}
+		}
+	}
 	if x.webCall != grpcweb.None && c.IsStream() {
 		x.attempt.web = grpcweb.NewConn(c.Conn, x.webCall)
 		c.Conn = x.attempt.web

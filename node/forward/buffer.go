@@ -3,40 +3,25 @@ package forward
 import (
 	"context"
 	"errors"
-	"net/http"
-	"sync/atomic"
+	"time"
 
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/socket"
 )
 
 const (
-	// maxBuffered is how many bytes of request bodies a node buffers at the same time. Further requests get 503.
+	// maxBuffered is the longest body that is buffered, whatever the route allows.
 	maxBuffered = 256 << 20
-	// leastBuffer is the memory that a buffered body takes at first, in bytes.
-	leastBuffer = 4 << 10
+	// memoryTimeout is how long a buffered body waits for memory, and memoryInterval how often it tries to claim it.
+	memoryTimeout, memoryInterval = 10 * time.Second, 50 * time.Millisecond
 	// heldPiece is how much of a buffered body is written at once.
 	heldPiece = 64 << 10
 )
 
-var errNoMemory = errors.New("the node buffers 256 MiB of request bodies")
-
 // errTooLong means that a body is longer than what is to be buffered. The caller decides about the response.
 var errTooLong = &Failure{Class: ClassClient, Err: errors.New("the body is too long to be buffered")}
-
-// bodyMemory is the memory of the bodies that a node buffers.
-type bodyMemory struct{ used atomic.Int64 }
-
-func (m *bodyMemory) take(n int) bool {
-	if m.used.Add(int64(n)) <= maxBuffered {
-		return true
-	}
-	m.release(n)
-	return false
-}
-
-func (m *bodyMemory) release(n int) { m.used.Add(int64(-n)) }
 
 // bufferBody reads the whole body of the request, up to most bytes, before a backend is selected. Trailers are dropped.
 func (x *Exchange) bufferBody(most int64) *Failure {
@@ -67,6 +52,11 @@ func (x *Exchange) readWholeBody(most int64) *Failure {
 	x.upload.read.Store(false)
 	x.upload.responded.Store(false)
 	x.upload.kept.wire = x.upload.kept.wire[:0]
+	if n := x.Request.ContentLength; n > shortBody && n <= most { // at once, or partial bodies would wait for each other
+		if f := x.growBody(int(n)); f != nil {
+			return f
+		}
+	}
 	for done := false; !done; {
 		if !x.upload.arm() {
 			return x.AttemptFailure(context.Canceled, false)
@@ -97,24 +87,27 @@ func (x *Exchange) hold(data []byte, most int64) *Failure {
 	if int64(size) > most {
 		return errTooLong
 	}
-	if size > cap(wire) {
-		grown := max(size, min(max(2*cap(wire), leastBuffer), int(most)))
-		if !x.bodies.take(grown - x.upload.taken) {
-			return &Failure{Class: ClassOurs, Status: http.StatusServiceUnavailable, Message: "Too many requests are in progress.", Err: errNoMemory}
+	if size > max(cap(wire), shortBody) {
+		if f := x.growBody(max(size, min(2*max(cap(wire), shortBody), int(most)))); f != nil {
+			return f
 		}
-		x.upload.taken = grown
-		wire = append(make([]byte, 0, grown), wire...)
 	}
-	x.upload.kept.wire = append(wire, data...)
+	x.upload.kept.wire = append(x.upload.kept.wire, data...)
 	return nil
 }
 
-// releaseBody frees the memory of a buffered body.
-func (x *Exchange) releaseBody() {
-	if x.upload.taken > 0 {
-		x.bodies.release(x.upload.taken)
-		x.upload.taken, x.upload.kept.wire = 0, nil
+// growBody enlarges the buffer of the body to size bytes. While it waits for memory nothing is read, so the client is slowed down.
+func (x *Exchange) growBody(size int) *Failure {
+	for due := x.clock.After(memoryTimeout); !x.claims.body.Grow(x.owner(), budget.Bodies, size); time.Sleep(memoryInterval) {
+		if !x.upload.disarm() || x.Interrupted() != deadline.CauseNone { // the wait is not the client's fault
+			return x.AttemptFailure(context.Canceled, false)
+		}
+		if x.clock.Now() >= due || int64(size) > x.memory.Limit() {
+			return x.noMemory()
+		}
 	}
+	x.upload.kept.wire = append(make([]byte, 0, size), x.upload.kept.wire...)
+	return nil
 }
 
 // heldBody sends a buffered body.

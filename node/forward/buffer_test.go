@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -73,7 +72,7 @@ func TestLongBufferedBodies(t *testing.T) {
 			t.Errorf("%.30q: %v %q %v", request, res, body, err)
 		}
 	}
-	nodetest.Eventually(t, "the memory is free", func() bool { return p.Proxy.Buffered() == 0 })
+	proxytest.AwaitReleased(t, p)
 }
 
 // A retry needs no part of the body from the client.
@@ -88,18 +87,4 @@ func TestALongBufferedBodyIsRetried(t *testing.T) {
 		go fmt.Fprintf(c, "PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 		c.Want("PUT", 200, "PUT / "+body)
 	}
-}
-
-func TestANodeBuffersALimitedAmount(t *testing.T) {
-	p := proxytest.Start(t, buffered(1<<20, proxytest.Mirror(t).Port()))
-	release := p.Proxy.UseBuffers()
-	c := proxytest.Connect(t, p)
-	c.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 50000\r\n\r\n" + strings.Repeat("x", 50_000))
-	if res, _, err := c.ReadResponse("POST"); err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" {
-		t.Errorf("without memory: %v %v", res, err)
-	}
-	release()
-	c = proxytest.Connect(t, p)
-	c.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
-	c.Want("POST", 200, "POST / x")
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net"
 
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/grpcweb"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/mirror"
@@ -22,11 +23,12 @@ func isMirrorField(name []byte) bool {
 func (x *Exchange) sendCopy() {
 	m := x.route.mirror
 	b := m.Backend()
-	if !x.appendCopy(b) {
+	var memory budget.Claim
+	if !x.appendCopy(b) || !memory.Grow(x.owner(), budget.Copies, len(x.out)+mirror.Overhead) {
 		m.Drop()
 		return
 	}
-	c := mirror.Copy{Request: bytes.Clone(x.out), Method: x.Request.Method, HTTP2: x.protocol(b) == upstream.HTTP2}
+	c := mirror.Copy{Request: bytes.Clone(x.out), Method: x.Request.Method, HTTP2: x.protocol(b) == upstream.HTTP2, Memory: memory}
 	if call := x.webCall; call != grpcweb.None {
 		c.Translate = func(conn net.Conn) net.Conn { return grpcweb.NewConn(conn, call) }
 	}

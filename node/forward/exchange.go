@@ -97,6 +97,7 @@ type Exchange struct {
 	login      requestLogin
 	attempt    attempt
 	upload     upload
+	claims     claims
 	trace      *tracing.Request // nil: requests are not traced
 
 	FromBackend BackendInput
@@ -154,7 +155,6 @@ func (x *Exchange) Attach(c *Connection, w *deadline.Watch, by Downstream, shard
 // Detach forgets the last request and its client. It reports false if the exchange must not be used again, since its buffers have grown
 // too large.
 func (x *Exchange) Detach() bool {
-	x.releaseBody()
 	if max(cap(x.FromBackend.buf), cap(x.out), cap(x.target.rewritten), cap(x.subjectHead)) > MaxPooledSize {
 		return false
 	}
@@ -170,7 +170,6 @@ func (x *Exchange) reset() {
 	x.table, x.route, x.trace, x.webCall, x.mirrored = nil, nil, nil, grpcweb.None, false
 	x.target.reset()
 	x.variables.Reset()
-	x.releaseBody()
 	x.upload.reset()
 	a, r := &x.attempt, &x.result
 	a.conn, a.web, a.number, a.interims, a.backend, a.succeeding, a.needsHTTP1 = nil, nil, 0, 0, nil, nil, false
@@ -210,6 +209,7 @@ func (x *Exchange) Handle() *Failure {
 	x.table = table
 	x.Meter.AddInFlight(x.shard, 1)
 	defer x.Meter.AddInFlight(x.shard, -1)
+	defer x.releaseMemory()
 	defer x.selection.End() // after the connection was closed or returned
 	defer x.closeBackend()  // unless endBackend has returned it to the pool
 	f := x.serveRecovered()
@@ -269,6 +269,9 @@ func (x *Exchange) serve() *Failure {
 	if d := x.grpcTimeout(); d > 0 {
 		x.RequestEnd.Store(min(x.RequestEnd.Load(), x.clock.After(d)))
 	}
+	if f := x.claimUpload(); f != nil {
+		return f
+	}
 	if x.webCall != grpcweb.None {
 		if f := x.beginWebCall(); f != nil {
 			return f
@@ -291,5 +294,6 @@ func (x *Exchange) serve() *Failure {
 		}
 		return x.downstream.StartTunnel()
 	}
+	x.claimResponse()
 	return x.sendResponse()
 }

@@ -30,12 +30,3 @@ func (r *Route) LoseCounters() { r.counted.Do(func() {}) }
 
 // Cookies returns the keys of sticky cookies.
 func (p *Proxy) Cookies() *selection.Cookies { return p.cookies }
-
-// Buffered returns the memory of all buffered bodies, in bytes.
-func (p *Proxy) Buffered() int64 { return p.bodies.used.Load() }
-
-// UseBuffers takes all the memory for buffered bodies until release is called.
-func (p *Proxy) UseBuffers() (release func()) {
-	p.bodies.take(maxBuffered)
-	return func() { p.bodies.release(maxBuffered) }
-}

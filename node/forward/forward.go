@@ -15,6 +15,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/node/accesslog"
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/challenge"
 	"github.com/pyserve/pyserve/node/compression"
 	"github.com/pyserve/pyserve/node/cors"
@@ -224,6 +225,8 @@ type Options struct {
 	Logger *slog.Logger
 	// Sends copies to the mirrors of routes. Nil: there are none.
 	Mirrors *mirror.Sender
+	// Limits the memory of requests. Nil: there is no limit.
+	Memory *budget.Budget
 	// Gets keys of requests, as [Table] says. Nil: none are kept.
 	Sample *recentrequests.Sample
 	// How long a client may take to send the head of a request. 0: 10 s.
@@ -249,7 +252,7 @@ type Proxy struct {
 	cookies         *selection.Cookies
 	challenges      *challenge.Set
 	maintenance     atomic.Pointer[map[string]Maintenance] // by route; nil: there is none
-	bodies          bodyMemory
+	memory          *budget.Budget
 	mirrors         *mirror.Sender
 	encoders        compression.Encoders
 	compressors     sync.Pool // of *compressor
@@ -272,6 +275,7 @@ func New(o Options) (*Proxy, error) {
 	p := &Proxy{
 		tunnels: o.Tunnels, Meter: o.Meter, accessLog: o.AccessLog, Logger: o.Logger,
 		unrouted: o.Meter.Route(noRoute), cookies: selection.NewCookies(), challenges: o.Challenges, mirrors: o.Mirrors, sample: o.Sample,
+		memory: o.Memory,
 	}
 	if p.challenges == nil {
 		p.challenges = &challenge.Set{}

@@ -3,6 +3,8 @@ package forward
 import (
 	"bytes"
 
+	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/compression"
 	"github.com/pyserve/pyserve/node/cors"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/rewrite"
@@ -17,7 +19,11 @@ func (x *Exchange) sendResponse() *Failure {
 	}
 	if x.route.compression != nil {
 		if coding := x.selectCoding(); coding != 0 {
-			return x.sendCompressed(coding)
+			var encoder budget.Claim
+			defer encoder.Release()
+			if encoder.Grow(x.owner(), budget.Encoders, compression.Memory(coding)+backendBufferSize) {
+				return x.sendCompressed(coding)
+			}
 		}
 	}
 	return x.downstream.SendResponse()

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/retry"
@@ -79,7 +80,7 @@ func (x *Exchange) canRepeat(f *Failure) bool {
 	case !x.upload.running || f == nil && x.Request.Framing != http1.Length: // closing the connection loses the response
 		return x.upload.kept.whole.Load()
 	}
-	return x.Request.ContentLength <= maxKept // -1 for chunks
+	return !x.upload.kept.denied && x.Request.ContentLength <= maxKept // -1 for chunks
 }
 
 // maxKept is how much of a request's body is kept for a retry, in bytes as sent.
@@ -87,9 +88,10 @@ const maxKept = 64 << 10
 
 // replayBody holds a request's body for a retry. The upload's goroutine owns it while it runs.
 type replayBody struct {
-	on    bool // the body is being kept
-	wire  []byte
-	whole atomic.Bool // wire is the whole body
+	on     bool // the body is being kept
+	denied bool // there was no memory to keep it
+	wire   []byte
+	whole  atomic.Bool // wire is the whole body
 }
 
 // buffered reports whether the whole body was read before the first attempt, see bufferBody.
@@ -112,7 +114,7 @@ func (k *replayBody) reset() {
 	if cap(k.wire) > ClientBufferSize {
 		k.wire = nil
 	}
-	k.on, k.wire = false, k.wire[:0]
+	k.on, k.denied, k.wire = false, false, k.wire[:0]
 	k.whole.Store(false)
 }
 
@@ -123,6 +125,10 @@ func (x *Exchange) keepForRetry(wire []byte) {
 		return
 	}
 	if p := x.route.retries; !p.Forbids() && (p != nil && idempotent(x.Request.Method) || x.attempt.conn.IsStream()) || x.mirrored {
+		if n := x.Request.ContentLength; (n < 0 || n > shortBody) && !x.claims.kept.Grow(x.owner(), budget.Copies, maxKept) {
+			x.upload.kept.denied = true
+			return
+		}
 		x.upload.kept.on = true
 		x.upload.kept.keep(wire, false)
 	}

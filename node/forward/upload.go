@@ -35,7 +35,6 @@ type upload struct {
 	outcome uploadOutcome
 	done    chan uploadOutcome // capacity 1
 	kept    replayBody
-	taken   int // bytes of Proxy.bodies that kept has
 	to      destination
 
 	received int64         // bytes of the body that were read, as sent to the backend

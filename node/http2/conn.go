@@ -9,13 +9,15 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/http1"
 )
 
 // Conn is a connection for one request. Its user writes the request and reads the response as in HTTP/1.1, and the server gets a stream. So one set of
 // rules decides what is forwarded, whatever the backend speaks. One goroutine may write while another one reads.
 type Conn struct {
-	stream *Stream
+	stream      *Stream
+	concurrency int
 
 	// For writing.
 	request  http1.Request
@@ -48,10 +50,17 @@ func NewConn() *Conn { return &Conn{stream: newStream()} }
 // reset prepares the connection for a request on a new stream. It keeps the memory of an earlier one.
 func (c *Conn) reset(client *Client) {
 	c.stream.renew(&client.endpoint)
+	c.concurrency = client.reserved
 	c.request.Reset()
 	c.head, c.rest, c.section, c.out = c.head[:0], c.rest[:0], c.section[:0], c.out[:0]
 	c.headSent, c.size, c.at, c.state, c.chunked, c.failed = false, 0, 0, beforeHead, false, nil
 }
+
+// ChargeTo makes the stream claim its receive window from the budget of o. Call it before the first Write.
+func (c *Conn) ChargeTo(o budget.Owner) { c.stream.window.owner = o }
+
+// Concurrency returns how many streams the shared connection had when this one was opened, including it.
+func (c *Conn) Concurrency() int { return c.concurrency }
 
 // Write sends a part of the request.
 func (c *Conn) Write(p []byte) (int, error) {

@@ -85,10 +85,7 @@ func (s *Stream) receiveData(data []byte, length int, end bool) {
 		s.transferred()
 		s.window.begin()
 	}
-	if s.unread > len(s.data)/2 { // a reader that never catches up must not make the buffer grow
-		s.data, s.unread = s.data[:copy(s.data, s.data[s.unread:])], 0
-	}
-	s.data = append(s.data, data...)
+	s.store(data)
 	if end {
 		s.end()
 	} else if length > len(data) {
@@ -99,6 +96,9 @@ func (s *Stream) receiveData(data []byte, length int, end bool) {
 
 // consume returns n bytes of the window to the server, soon or at once.
 func (s *Stream) consume(n int) {
+	if s.closed {
+		return
+	}
 	roundTrip := s.conn.roundTrip
 	if roundTrip == 0 && s.conn.server != nil { // data may come before it is measured: it is longer than the connection is old
 		roundTrip = time.Since(s.conn.opened)

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
 )
 
 const (
@@ -33,6 +35,9 @@ const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 // Server is a connection to a client.
 type Server struct {
 	endpoint
+	// Owner is charged for the frames that wait for the client. Set it before Serve.
+	Owner budget.Owner
+
 	pool     *sync.Pool
 	workers  *Workers
 	handle   func(*Stream)
@@ -104,6 +109,7 @@ func (c *Server) Serve(handle func(*Stream)) {
 	if c.err == nil {
 		c.err = ErrClosed // nothing is written any more
 	}
+	c.writer.memory.Release()
 	c.mu.Unlock()
 	c.writes.Wait()
 }
@@ -326,6 +332,7 @@ func (c *Server) closeStream(s *Stream) {
 
 // release returns the memory of a stream.
 func (c *Server) release(s *Stream) {
+	s.window.memory.Release()
 	c.spareWindow += s.window.size - firstWindow
 	if cap(s.data) > maxSpare {
 		s.data = nil

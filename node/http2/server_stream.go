@@ -3,6 +3,8 @@ package http2
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
 )
 
 // The methods below are for the streams of a Server.
@@ -24,6 +26,14 @@ func (s *Stream) Track(moved *atomic.Bool) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	s.moved = moved
+}
+
+// ChargeTo makes the stream claim its receive window from the budget of o.
+func (s *Stream) ChargeTo(o budget.Owner) {
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	s.window.owner = o
+	s.claimBacklog()
 }
 
 // Err returns why the stream has ended before request and response were complete, or nil.

@@ -5,6 +5,8 @@ import (
 	"os"
 	"sync/atomic"
 	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
 )
 
 // Stream is a request and its response. One goroutine may send while another one receives.
@@ -183,6 +185,9 @@ func (s *Stream) awaitWritable(n int) error {
 		}
 		if !mayQueue {
 			c.writer.await(s)
+		}
+		if len(c.writer.out) >= maxQueued && c.server != nil {
+			c.writer.memory.Set(c.server.Owner, budget.Windows, queueMemory)
 		}
 		c.flush()
 		s.wait(s.writable, s.sendBy)
@@ -364,6 +369,7 @@ func (s *Stream) Close() (free bool) {
 		return false
 	}
 	s.closed = true
+	s.window.memory.Release()
 	if cap(s.data) > maxSpare {
 		s.data, s.unread = nil, 0
 	}

@@ -1,6 +1,10 @@
 package http2
 
-import "time"
+import (
+	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
+)
 
 const (
 	// defaultWindow is the window of connections and streams before any setting (RFC 9113 section 6.9.2).
@@ -18,12 +22,38 @@ type receiveWindow struct {
 	open     int // what it may still send
 	consumed int // what was read since the last update
 	updated  time.Time
+
+	owner  budget.Owner
+	memory budget.Claim // empty while the window has not grown and little data waits
 }
 
 // begin is called when data arrives.
 func (w *receiveWindow) begin() {
 	if w.updated.IsZero() {
 		w.updated = time.Now()
+	}
+}
+
+// smallBacklog is how much data may wait in a stream without a claim.
+const smallBacklog = 2 * maxFrameSize
+
+// store appends received data. The buffer never grows beyond the window. The caller holds mu.
+func (s *Stream) store(data []byte) {
+	if len(s.data)+len(data) > cap(s.data) {
+		rest := s.data[s.unread:]
+		if need := len(rest) + len(data); need > cap(s.data) || len(rest) > s.unread && cap(s.data) < s.window.size {
+			s.data = make([]byte, 0, max(need, min(2*cap(s.data), s.window.size)))
+		}
+		s.data, s.unread = append(s.data[:0], rest...), 0
+	}
+	s.data = append(s.data, data...)
+	s.claimBacklog()
+}
+
+// claimBacklog claims the initial window once the peer makes use of it. The caller holds mu.
+func (s *Stream) claimBacklog() {
+	if w := &s.window; len(s.data) > smallBacklog && !s.closed {
+		w.memory.Set(w.owner, budget.Windows, w.size)
 	}
 }
 
@@ -34,7 +64,9 @@ func (w *receiveWindow) consume(n int, roundTrip time.Duration, spare *int) uint
 		return 0
 	}
 	now := time.Now()
-	if more := 3 * w.size; w.size < mostWindow && more <= *spare && !w.updated.IsZero() && now.Sub(w.updated) < 2*roundTrip { // half of the window lasts for less than two round trips
+	if more := 3 * w.size; w.size < mostWindow && more <= *spare && !w.updated.IsZero() &&
+		now.Sub(w.updated) < 2*roundTrip && // half of the window lasts for less than two round trips
+		w.memory.Grow(w.owner, budget.Windows, w.size+more) {
 		*spare -= more
 		w.consumed += more
 		w.size += more

@@ -4,25 +4,31 @@ import (
 	"runtime"
 	"slices"
 	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
 )
 
 // writer collects frames, so that those of several streams leave in one write. endpoint.mu guards it.
 type writer struct {
 	out, spare []byte
 	flushing   bool
-	waiting    []*Stream // they wait for the connection's window, or for room in out
-	turns      int       // calls of wakeUrgent
+	waiting    []*Stream    // they wait for the connection's window, or for room in out
+	turns      int          // calls of wakeUrgent
+	memory     budget.Claim // of a server whose queue has been full
 }
 
 const (
 	// maxQueued is how many bytes may wait for a write before streams stop adding data.
 	maxQueued = 128 << 10
+	// queueMemory is the size of both buffers after the queue has been full.
+	queueMemory = 3 * maxQueued
 	// maxSpare is the maximum size of a buffer that a connection without streams keeps.
 	maxSpare = 64 << 10
 )
 
 // trim returns the memory of large buffers. There must be no write.
 func (w *writer) trim() {
+	w.memory.Release()
 	if cap(w.out) > maxSpare {
 		w.out = nil
 	}

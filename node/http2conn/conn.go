@@ -42,6 +42,7 @@ func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func(
 		c.socket.Counters, _ = tcp.SyscallConn() // the error is that of a closed connection
 	}
 	c.Server = http2.NewServer(&c.socket, &h.memory, &h.workers, idle)
+	c.Owner = h.proxy.Memory().Owner("", client)
 	c.since.Store(h.Now())
 	return c
 }

@@ -255,6 +255,7 @@ func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 	if err := t.checkSize(); err != nil {
 		return nil, false, err
 	}
+	t.limitWindow(n)
 	if t.isRaw() {
 		if !t.ended && t.received == t.length {
 			t.awaitEnd()

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/upstream"
 )
@@ -16,6 +17,8 @@ type Copy struct {
 	// Request is the whole request in HTTP/1.1. It is not changed afterwards.
 	Request []byte
 	Method  http1.Method
+	// Memory is released when the copy has ended or is dropped.
+	Memory budget.Claim
 	// HTTP2 sends it over HTTP/2.
 	HTTP2 bool
 	// Translate changes a new connection to the mirror, for calls of browsers; nil: it stays as it is.

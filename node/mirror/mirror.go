@@ -21,6 +21,8 @@ import (
 const (
 	// MaxBody is the longest request body that is copied, in bytes.
 	MaxBody = 64 << 10
+	// Overhead is the memory of a copy in addition to its request: its goroutine, connection and response buffer.
+	Overhead = 16 << 10
 	// maxActive is how many copies a target has at the same time. With their heads, they take at most 8 MiB.
 	maxActive = 64
 	// timeout is for a copy and its whole response.
@@ -105,12 +107,14 @@ func (s *Sender) Send(t *Target, c Copy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.lifetime.Err() != nil || t.active.Load() >= maxActive {
+		c.Memory.Release()
 		t.Drop()
 		return
 	}
 	t.active.Add(1)
 	s.running.Go(func() {
 		defer t.active.Add(-1)
+		defer c.Memory.Release()
 		switch err := t.exchange(s.lifetime, c); {
 		case err == nil:
 			t.counts.sent.Add(1)

@@ -22,6 +22,7 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/ipset"
 	"github.com/pyserve/pyserve/node/auth"
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/connserver"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/meter"
@@ -131,6 +132,9 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 	}
 	o := s.Options
 	o.Tunnels, o.Meter = p.Tunnels, metrics
+	if o.Memory == nil {
+		o.Memory = budget.New(4<<30, budget.DefaultCap)
+	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
@@ -151,6 +155,9 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 		l.Close()
 		p.Server.Drain(ctx)
 		serving.Wait()
+		if used, _ := o.Memory.Usage(); used.Total() != 0 {
+			t.Errorf("memory claimed after the last connection: %v, want none", used)
+		}
 	})
 	p.Address = l.Addr().String()
 	return p
@@ -317,6 +324,15 @@ func Once(response string) func(net.Conn) {
 }
 
 func Itoa(port uint32) string { return strconv.Itoa(int(port)) }
+
+// AwaitReleased waits until no memory is claimed from the proxy's budget.
+func AwaitReleased(t testing.TB, p *Proxy) {
+	t.Helper()
+	nodetest.Eventually(t, "the memory is released", func() bool {
+		used, _ := p.Proxy.Memory().Usage()
+		return used.Total() == 0
+	})
+}
 
 // Occupancy returns the occupancy of the only route's pool.
 func (p *Proxy) Occupancy() upstream.Occupancy {

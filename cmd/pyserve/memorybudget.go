@@ -1,0 +1,117 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"math"
+	"os"
+	"regexp"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
+)
+
+const (
+	// minBudget is the lowest --max-memory.
+	minBudget = 16 << 20
+	// assumedMemory is for systems without /proc/meminfo.
+	assumedMemory = 8 << 30
+)
+
+// newBudget returns the memory budget for a value of --max-memory, which is empty for the default.
+func newBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, error) {
+	available := min(memoryLimit(system), machineMemory(system))
+	if flag == "" {
+		if os.Getenv("GOMEMLIMIT") != "" {
+			available = min(available, debug.SetMemoryLimit(-1))
+		}
+		// The rest is for the config, idle connections, garbage and the kernel's socket buffers.
+		return budget.New(max(available/8*5, minBudget), budget.DefaultCap), nil
+	}
+	limit, ok := parseSize(flag)
+	switch {
+	case !ok:
+		return nil, fmt.Errorf("--max-memory %q is invalid: write a whole number with the unit MiB or GiB, such as 512MiB", flag)
+	case limit < minBudget:
+		return nil, fmt.Errorf("--max-memory must be at least %dMiB, not %s", minBudget>>20, flag)
+	case limit > available/4*3:
+		logger.Warn("--max-memory leaves little for the rest of the process, which may be killed under load",
+			"max_memory_mib", limit>>20, "available_mib", available>>20)
+	}
+	return budget.New(limit, max(budget.DefaultCap, limit/4)), nil
+}
+
+var sizePattern = regexp.MustCompile(`(?i)^([0-9]+) *(?:b|([kmgt])ib?)?$`)
+
+// parseSize parses a number of bytes. Like the config file, it rejects the ambiguous units MB and GB.
+func parseSize(text string) (int64, bool) {
+	m := sizePattern.FindStringSubmatch(text)
+	if m == nil {
+		return 0, false
+	}
+	shift := 0
+	if m[2] != "" {
+		shift = 10 * (1 + strings.Index("kmgt", strings.ToLower(m[2])))
+	}
+	n, err := strconv.ParseInt(m[1], 10, 64)
+	return n << shift, err == nil && n <= math.MaxInt64>>8>>shift // leaves room for the budget's arithmetic
+}
+
+// machineMemory returns the physical memory in bytes.
+func machineMemory(system fs.FS) int64 {
+	info, _ := fs.ReadFile(system, "proc/meminfo") // only Linux has it
+	var kib int64
+	if _, err := fmt.Sscanf(string(info), "MemTotal: %d kB", &kib); err != nil {
+		return assumedMemory
+	}
+	return kib << 10
+}
+
+// tuneCollector keeps the memory of the process close to what the budget accounts for, until ctx ends. By default, Go
+// lets garbage grow to the size of the live heap, and an idle process keeps it for minutes.
+func tuneCollector(ctx context.Context, b *budget.Budget) {
+	const interval, trimAbove = 250 * time.Millisecond, 32 << 20
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	percent, tunes := 100, os.Getenv("GOGC") == ""
+	var peak int64
+	var busy time.Time // when the use was last near its peak
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		used, _ := b.Usage()
+		metrics.Read(live)
+		if p := gcPercent(used, int64(live[0].Value.Uint64())); tunes && p != percent {
+			percent = p
+			debug.SetGCPercent(p)
+		}
+		if peak = max(peak, used.Total()); used.Total() > peak/4 {
+			busy = time.Now()
+		} else if peak > trimAbove && time.Since(busy) > 5*time.Second {
+			peak = 0
+			runtime.GC() // pools keep their buffers for two collections
+			debug.FreeOSMemory()
+		}
+	}
+}
+
+// gcPercent lowers GOGC from 100 to 25 as large buffers take over the heap. They have no pointers, so the additional
+// collections are cheap.
+func gcPercent(used budget.Amounts, live int64) int {
+	buffers := used.Total() - used[budget.Requests]
+	if buffers < 32<<20 {
+		return 100
+	}
+	return 100 - 25*int(min(3, 4*buffers/max(live, 1)))
+}

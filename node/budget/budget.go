@@ -1,0 +1,190 @@
+// Package budget accounts for the memory that a node's traffic uses, and decides who may use more. It allocates nothing
+// itself: callers claim memory before they allocate it, and degrade in their own way if a claim is denied.
+//
+// Every claim takes one lock, so short requests on open connections make none. docs/capacity.md describes the policy.
+package budget
+
+import (
+	"net/netip"
+	"sync"
+)
+
+// Use is what memory is claimed for. As the budget fills, claims are denied in the order of the constants.
+type Use uint8
+
+const (
+	Windows  Use = iota // flow control windows of HTTP/2 and HTTP/3, and frames that wait for a slow client
+	Encoders            // compression
+	Copies              // request bodies for mirrors and retries
+	Bodies              // buffered request bodies
+	Requests            // the buffers that every request in progress has
+	NumUses
+)
+
+// String returns the metric label of the use.
+func (u Use) String() string {
+	return [NumUses]string{"windows", "encoders", "copies", "bodies", "requests"}[u]
+}
+
+// ceilings are the percentages of the budget above which each use is denied.
+var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85, Requests: 100}
+
+const (
+	// DefaultCap is the default limit of each use except Requests, in bytes.
+	DefaultCap = 256 << 20
+	// A route may hold routeFactor times what remains free, and one client of a route clientFactor times. Alone, they get
+	// 7/8 and 3/4. Unlike a fixed share, this leaves memory for a newcomer however many others are greedy.
+	routeFactor, clientFactor = 7, 3
+)
+
+// Budget is the memory for the traffic of a node. Its methods may be called concurrently.
+type Budget struct {
+	limit, useCap int64
+
+	mu      sync.Mutex // guards the fields below
+	used    Amounts
+	denied  [NumUses]uint64
+	routes  map[string]Amounts
+	clients map[client]Amounts
+}
+
+// Amounts are bytes for each use.
+type Amounts [NumUses]int64
+
+// Total returns the sum of all uses.
+func (a Amounts) Total() (sum int64) {
+	for _, n := range a {
+		sum += n
+	}
+	return sum
+}
+
+// client includes the route, because behind NAT or an untrusted load balancer all users have one address.
+type client struct {
+	route   string
+	address netip.Addr
+}
+
+// New returns a budget of limit bytes, of which each use except Requests gets at most useCap.
+func New(limit, useCap int64) *Budget {
+	return &Budget{limit: limit, useCap: useCap, routes: map[string]Amounts{}, clients: map[client]Amounts{}}
+}
+
+// Limit returns the size of the budget in bytes.
+func (b *Budget) Limit() int64 { return b.limit }
+
+// Usage returns the claimed bytes, and the number of claims that were denied so far.
+func (b *Budget) Usage() (used Amounts, denied [NumUses]uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used, b.denied
+}
+
+// Owner is a client of a route. The zero Owner has no budget, and all its claims succeed.
+type Owner struct {
+	budget *Budget
+	client
+}
+
+// Owner returns the owner of a request's claims. It takes no lock. b may be nil.
+func (b *Budget) Owner(route string, address netip.Addr) Owner {
+	return Owner{b, client{route, address}}
+}
+
+// network returns the client's key. An IPv6 client usually controls a whole /64.
+func (c client) network() client {
+	if c.address.Is6() {
+		c.address = netip.PrefixFrom(c.address, 64).Masked().Addr()
+	}
+	return c
+}
+
+// allows reports whether c may claim n more bytes. The caller holds mu.
+func (b *Budget) allows(c client, use Use, n int64) bool {
+	total := b.used.Total() + n
+	free := b.limit/100*ceilings[use] - total
+	route, own := b.routes[c.route], b.clients[c]
+	fair := func(free, route, own int64) bool { return route+n <= routeFactor*free && own+n <= clientFactor*free }
+	switch use {
+	case Requests:
+		return fair(free, route.Total(), own.Total())
+	case Bodies:
+		if b.used[use] == 0 && total <= b.limit {
+			return true // otherwise a body that is large for this budget would wait in vain
+		}
+		// Releases up to 0.2.0 let one client buffer the whole cap, so the share for others is on top of it.
+		left := b.useCap - b.used[use] - n
+		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/8, route[use], own[use]))
+	}
+	return fair(min(free, b.useCap-b.used[use]-n), route[use], own[use])
+}
+
+// add records n bytes, which may be negative. The caller holds mu.
+func (b *Budget) add(c client, use Use, n int64) {
+	b.used[use] += n
+	addTo(b.routes, c.route, use, n)
+	addTo(b.clients, c, use, n)
+}
+
+func addTo[K comparable](holders map[K]Amounts, key K, use Use, n int64) {
+	held := holders[key]
+	if held[use] += n; held == (Amounts{}) {
+		delete(holders, key)
+	} else {
+		holders[key] = held
+	}
+}
+
+// Claim is memory that an owner holds for one use. The zero value holds nothing. Until it is released, a claim keeps the
+// owner and use with which it first got memory. It is not safe for concurrent use.
+type Claim struct {
+	owner  Owner
+	size   int64
+	use    Use
+	denied bool // repeated attempts count as one denial
+}
+
+// Size returns the bytes that the claim holds.
+func (c *Claim) Size() int { return int(c.size) }
+
+// Grow raises the claim to size bytes if the budget allows it, and reports whether the claim has at least that size.
+func (c *Claim) Grow(o Owner, use Use, size int) bool {
+	return int64(size) <= c.size || c.resize(o, use, int64(size), false)
+}
+
+// Set changes the claim to size bytes even if that exceeds the budget. It is for memory that cannot be declined.
+func (c *Claim) Set(o Owner, use Use, size int) {
+	if int64(size) != c.size {
+		c.resize(o, use, int64(size), true)
+	}
+}
+
+// Release returns the memory. It takes no lock if the claim is empty.
+func (c *Claim) Release() {
+	if c.size > 0 || c.denied {
+		c.Set(c.owner, c.use, 0)
+		*c = Claim{}
+	}
+}
+
+func (c *Claim) resize(o Owner, use Use, size int64, force bool) bool {
+	if c.size == 0 {
+		c.owner, c.use = Owner{o.budget, o.network()}, use
+	}
+	b := c.owner.budget
+	if b == nil {
+		return true
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !force && !b.allows(c.owner.client, c.use, size-c.size) {
+		if !c.denied {
+			c.denied = true
+			b.denied[c.use]++
+		}
+		return false
+	}
+	b.add(c.owner.client, c.use, size-c.size)
+	c.size = size
+	return true
+}
