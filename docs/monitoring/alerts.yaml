@@ -91,3 +91,11 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} can take only {{ $value }} more client connections.
           runbook: Raise the node's limit of open files (LimitNOFILE, ulimit -n), or add nodes.
+
+      - alert: PyServeMemoryBudget
+        expr: rate(pyserve_memory_denied_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} lacks memory for {{ $labels.use }}.
+          runbook: Look for stalled backends or clients with `pyservectl top`. Raise the node's memory limit or --max-memory, or add nodes.

@@ -118,3 +118,14 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="PyServeControlDisk", alertstate="firing", instance="c1", severity="critical"}', value: 1}
           - {labels: 'ALERTS{alertname="PyServeNodeFull", alertstate="firing", instance="n1", severity="warning"}', value: 1}
+
+  - name: a lasting lack of memory, and a short one
+    interval: 1m
+    input_series:
+      - {series: 'pyserve_memory_denied_total{instance="n1", use="encoders"}', values: "0+5x60"}
+      - {series: 'pyserve_memory_denied_total{instance="n1", use="windows"}', values: "0x15 900x45"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="PyServeMemoryBudget", alertstate="firing", instance="n1", severity="warning", use="encoders"}', value: 1}

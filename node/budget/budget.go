@@ -27,13 +27,16 @@ func (u Use) String() string {
 }
 
 // ceilings are the percentages of the budget above which each use is denied.
-var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85, Requests: 100}
+var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85, Requests: 100 - reservePercent}
 
 const (
 	// DefaultCap is the default limit of each use except Requests, in bytes.
 	DefaultCap = 256 << 20
+	// reservePercent of the budget is for the requests of routes that hold at most a quarter of that. It stays available
+	// when memory that could not be declined has pushed the other routes beyond their shares.
+	reservePercent = 4
 	// A route may hold routeFactor times what remains free, and one client of a route clientFactor times. Alone, they get
-	// 7/8 and 3/4. Unlike a fixed share, this leaves memory for a newcomer however many others are greedy.
+	// 7/8 and 3/4 of a use. Unlike a fixed share, this leaves memory for a newcomer however many others are greedy.
 	routeFactor, clientFactor = 7, 3
 )
 
@@ -41,11 +44,12 @@ const (
 type Budget struct {
 	limit, useCap int64
 
-	mu      sync.Mutex // guards the fields below
-	used    Amounts
-	denied  [NumUses]uint64
-	routes  map[string]Amounts
-	clients map[client]Amounts
+	mu       sync.Mutex // guards the fields below
+	used     Amounts
+	reserved int64 // the part of used that is from the reserve
+	denied   [NumUses]uint64
+	routes   map[string]Amounts
+	clients  map[client]Amounts
 }
 
 // Amounts are bytes for each use.
@@ -65,7 +69,7 @@ type client struct {
 	address netip.Addr
 }
 
-// New returns a budget of limit bytes, of which each use except Requests gets at most useCap.
+// New returns a budget of limit bytes, of which each use except Requests gets at most useCap, and Bodies a quarter more.
 func New(limit, useCap int64) *Budget {
 	return &Budget{limit: limit, useCap: useCap, routes: map[string]Amounts{}, clients: map[client]Amounts{}}
 }
@@ -114,9 +118,15 @@ func (b *Budget) allows(c client, use Use, n int64) bool {
 		}
 		// Releases up to 0.2.0 let one client buffer the whole cap, so the share for others is on top of it.
 		left := b.useCap - b.used[use] - n
-		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/8, route[use], own[use]))
+		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/4, route[use], own[use]))
 	}
 	return fair(min(free, b.useCap-b.used[use]-n), route[use], own[use])
+}
+
+// reserveAllows reports whether c may claim n bytes from the reserve. The caller holds mu.
+func (b *Budget) reserveAllows(c client, use Use, n int64) bool {
+	reserve := b.limit / 100 * reservePercent
+	return use == Requests && b.reserved+n <= reserve && b.routes[c.route].Total()+n <= reserve/4
 }
 
 // add records n bytes, which may be negative. The caller holds mu.
@@ -138,10 +148,11 @@ func addTo[K comparable](holders map[K]Amounts, key K, use Use, n int64) {
 // Claim is memory that an owner holds for one use. The zero value holds nothing. Until it is released, a claim keeps the
 // owner and use with which it first got memory. It is not safe for concurrent use.
 type Claim struct {
-	owner  Owner
-	size   int64
-	use    Use
-	denied bool // repeated attempts count as one denial
+	owner    Owner
+	size     int64
+	reserved int64 // the part of size that is from the reserve
+	use      Use
+	denied   bool // repeated attempts count as one denial
 }
 
 // Size returns the bytes that the claim holds.
@@ -177,7 +188,14 @@ func (c *Claim) resize(o Owner, use Use, size int64, force bool) bool {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !force && !b.allows(c.owner.client, c.use, size-c.size) {
+	switch n := size - c.size; {
+	case force:
+		kept := min(c.reserved, size)
+		b.reserved, c.reserved = b.reserved-c.reserved+kept, kept
+	case b.allows(c.owner.client, c.use, n):
+	case b.reserveAllows(c.owner.client, c.use, n):
+		b.reserved, c.reserved = b.reserved+n, c.reserved+n
+	default:
 		if !c.denied {
 			c.denied = true
 			b.denied[c.use]++

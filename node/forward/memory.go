@@ -15,9 +15,9 @@ import (
 const (
 	// requestMemory is the size of the buffers and stacks of a request.
 	requestMemory = 96 << 10
-	// streamMemory is claimed for each side that uses HTTP/2 or HTTP/3, until the response begins. Streams claim their
-	// buffers only once data has arrived, so without it a burst would be admitted before its cost is known.
-	streamMemory = 128 << 10
+	// clientStreamMemory and backendStreamMemory are claimed for a side that uses HTTP/2 or HTTP/3, until the response
+	// begins. Streams claim their buffers only once data has arrived, so a burst would otherwise be admitted too cheaply.
+	clientStreamMemory, backendStreamMemory = 128 << 10, 256 << 10
 	// shortBody is the longest request body that needs no claim.
 	shortBody = 16 << 10
 	// freeStreams is how many requests share a backend's HTTP/2 connection without a claim.
@@ -38,10 +38,10 @@ func (x *Exchange) owner() budget.Owner { return x.memory.Owner(x.route.name, x.
 func (x *Exchange) claimRequest(toStream bool) *Failure {
 	size := requestMemory
 	if toStream {
-		size += streamMemory
+		size += backendStreamMemory
 	}
 	if x.Stream != nil {
-		size += streamMemory
+		size += clientStreamMemory
 	}
 	if !x.claims.request.Grow(x.owner(), budget.Requests, size) {
 		return x.noMemory()

@@ -12,6 +12,7 @@ import (
 	"github.com/quic-go/quic-go/testutils/simnet"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/connserver"
 	"github.com/pyserve/pyserve/node/http3conn"
 	. "github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -35,7 +36,11 @@ func (n *network) SendPacket(p simnet.Packet) error {
 // bodies. It is for tests in a synctest bubble.
 func simulate(t *testing.T, lost int64, config *quic.Config, keepAlive, idle time.Duration, step Step) *raw {
 	t.Helper()
-	f := NewPipedFront(t, step, &resourcev1.Timeouts{Idle: Seconds(idle)})
+	return simulateFront(t, NewPipedFront(t, step, &resourcev1.Timeouts{Idle: Seconds(idle)}), lost, config, keepAlive)
+}
+
+func simulateFront(t *testing.T, f *connserver.Server, lost int64, config *quic.Config, keepAlive time.Duration) *raw {
+	t.Helper()
 	server, client := Secure(t)
 	server.NextProtos, client.NextProtos = []string{"h3"}, []string{"h3"}
 	simulated := &simnet.Simnet{Router: &network{lost: lost}}

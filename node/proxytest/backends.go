@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/connserver"
 	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/meter"
@@ -142,12 +143,17 @@ func NewPipedFront(t *testing.T, backend Step, limits *resourcev1.Timeouts) *con
 
 // NewDialingFront returns a Server with one route. dial opens the connections to its backends.
 func NewDialingFront(t *testing.T, dial func() net.Conn, site Site) *connserver.Server {
+	return NewBudgetedFront(t, nil, dial, site)
+}
+
+// NewBudgetedFront is NewDialingFront with a memory budget.
+func NewBudgetedFront(t *testing.T, memory *budget.Budget, dial func() net.Conn, site Site) *connserver.Server {
 	table, _ := newTable(t, Settings{Dial: func(context.Context, string, string) (net.Conn, error) { return dial(), nil }}, []Site{site})
 	metrics, err := meter.NewSet(meter.Options{Classes: forward.Classes(), RejectReasons: forward.RejectReasons()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := forward.New(forward.Options{Tunnels: tunnel.NewSet(tunnel.Options{}), Meter: metrics})
+	p, err := forward.New(forward.Options{Tunnels: tunnel.NewSet(tunnel.Options{}), Meter: metrics, Memory: memory})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,56 @@
+package main
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	"github.com/pyserve/pyserve/node/budget"
+)
+
+func TestMemoryBudget(t *testing.T) {
+	t.Setenv("GOMEMLIMIT", "")
+	machine := fstest.MapFS{"proc/meminfo": {Data: []byte("MemTotal:       16777216 kB\nMemFree: 1 kB\n")}}
+	container := fstest.MapFS{
+		"proc/meminfo": machine["proc/meminfo"], "proc/self/cgroup": {Data: []byte("0::/\n")},
+		"sys/fs/cgroup/memory.max": {Data: []byte("536870912\n")},
+	}
+	for _, test := range []struct {
+		flag   string
+		system fstest.MapFS
+		want   int64
+		warns  bool
+	}{
+		{"", machine, 10 << 30, false}, {"", container, 320 << 20, false}, {"", nil, 5 << 30, false},
+		{"1GiB", machine, 1 << 30, false}, {"64 mi", machine, 64 << 20, false}, {"20000000", machine, 20_000_000, false},
+		{"1GiB", container, 1 << 30, true},
+	} {
+		var log strings.Builder
+		b, err := newBudget(test.flag, test.system, slog.New(slog.NewTextHandler(&log, nil)))
+		if err != nil {
+			t.Fatalf("%q: %v", test.flag, err)
+		}
+		if b.Limit() != test.want {
+			t.Errorf("%q: got %d, want %d", test.flag, b.Limit(), test.want)
+		}
+		if got := log.Len() > 0; got != test.warns {
+			t.Errorf("%q: warning = %t, want %t", test.flag, got, test.warns)
+		}
+	}
+	for _, flag := range []string{"0", "512", "-1GiB", "1GB", "1G", "1.5GiB", "much", "99999999999TiB", "99999999999999999999"} {
+		if _, err := newBudget(flag, machine, slog.New(slog.DiscardHandler)); err == nil {
+			t.Errorf("%q was accepted, want an error", flag)
+		}
+	}
+}
+
+func TestGCPercentFallsOnlyForLargeBuffers(t *testing.T) {
+	for used, want := range map[budget.Amounts]int{
+		{}: 100, {budget.Requests: 290 << 20}: 100, {budget.Windows: 160 << 20}: 50, {budget.Bodies: 400 << 20}: 25,
+	} {
+		if got := gcPercent(used, 300<<20); got != want {
+			t.Errorf("%v of 300 MiB: got %d, want %d", used, got, want)
+		}
+	}
+}
