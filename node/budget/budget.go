@@ -120,7 +120,8 @@ func (b *Budget) allows(c client, use Use, n int64) bool {
 		left := b.useCap - b.used[use] - n
 		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/4, route[use], own[use]))
 	}
-	return fair(min(free, b.useCap-b.used[use]-n), route[use], own[use])
+	// These uses are optional but cannot be revoked, so they leave most of a small budget to requests.
+	return fair(min(free, min(b.useCap, b.limit/4)-b.used[use]-n), route[use], own[use])
 }
 
 // reserveAllows reports whether c may claim n bytes from the reserve. The caller holds mu.

@@ -109,3 +109,11 @@ func TestReleaseForgetsTheOwner(t *testing.T) {
 		t.Errorf("got %d denials for one claim, want 1", denied[Windows])
 	}
 }
+
+func TestOptionalUsesLeaveMostOfASmallBudgetToRequests(t *testing.T) {
+	for _, use := range []Use{Windows, Encoders, Copies} {
+		if got := fill(New(320*mib, DefaultCap).Owner("a", alice), use).Size(); got > 80*mib {
+			t.Errorf("%v: got %d MiB, want at most 80", use, got/mib)
+		}
+	}
+}
