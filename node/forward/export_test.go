@@ -8,6 +8,7 @@ import (
 // What the tests in package forward_test need.
 const (
 	BackendBufferSize = backendBufferSize
+	FreeStreams       = freeStreams
 	Headroom          = headroom
 	MaxInterims       = maxInterims
 	MaxKept           = maxKept

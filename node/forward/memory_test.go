@@ -44,7 +44,18 @@ func awaitDenials(t *testing.T, p *Proxy, use budget.Use, want uint64) {
 	})
 }
 
-func postOf(size int) string {
+func http2Site(t *testing.T, handle http.HandlerFunc) Site {
+	backend := httptest.NewUnstartedServer(handle)
+	backend.Config.Protocols = new(http.Protocols)
+	backend.Config.Protocols.SetUnencryptedHTTP2(true)
+	backend.Start()
+	t.Cleanup(backend.Close)
+	site := Whole(PortOf(backend))
+	site.Backends[0].HTTP2 = resourcev1.Http2_HTTP2_TRUE
+	return site
+}
+
+func putOf(size int) string {
 	return fmt.Sprintf("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size))
 }
 
@@ -71,7 +82,7 @@ func TestResponsesAreUncompressedWithoutMemory(t *testing.T) {
 func TestBufferedBodyWaitsForMemory(t *testing.T) {
 	p := Start(t, buffered(1<<20, Mirror(t).Port()))
 	release, w := occupy(t, p, "other", 90), Connect(t, p)
-	w.Say(postOf(50_000))
+	w.Say(putOf(50_000))
 	awaitDenials(t, p, budget.Bodies, 1)
 	release()
 	w.Want("PUT", 200, "PUT / "+strings.Repeat("x", 50_000))
@@ -81,7 +92,7 @@ func TestBufferedBodyIsRejectedAfterWaiting(t *testing.T) {
 	p := Start(t, buffered(1<<20, Mirror(t).Port()))
 	occupy(t, p, "other", 90)
 	w := Connect(t, p)
-	w.Say(postOf(50_000))
+	w.Say(putOf(50_000))
 	awaitDenials(t, p, budget.Bodies, 1)
 	p.Advance(10 * time.Second)
 	w.Head("HTTP/1.1 503 ")
@@ -98,7 +109,7 @@ func TestBodyIsNotKeptForARetryWithoutMemory(t *testing.T) {
 	p := Start(t, again(upTo(2), Whole(backend.Port())))
 	occupy(t, p, "other", 75)
 	w := Connect(t, p)
-	w.Say(postOf(50_000)[:1000])
+	w.Say(putOf(50_000)[:1000])
 	w.Want("PUT", 503, "busy")
 }
 
@@ -120,27 +131,21 @@ func TestOnlyTheOverloadedRouteIsRejected(t *testing.T) {
 func TestPlainRequestsMakeNoClaim(t *testing.T) {
 	p := Start(t, Whole(Mirror(t).Port()))
 	w := Connect(t, p)
-	w.Say(postOf(3))
+	w.Say(putOf(3))
 	w.Want("PUT", 200, "PUT / xxx")
 	AwaitReleased(t, p)
 	occupy(t, p, "/", 110)
-	w.Say(postOf(3))
+	w.Say(putOf(3))
 	w.Want("PUT", 200, "PUT / xxx")
 }
 
 func TestStalledHTTP2TransfersClaimTheirWindows(t *testing.T) {
-	backend := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	site := http2Site(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
 			io.Copy(w, &Zeros{Left: 1 << 40})
 		}
 		<-r.Context().Done()
-	}))
-	backend.Config.Protocols = new(http.Protocols)
-	backend.Config.Protocols.SetUnencryptedHTTP2(true)
-	backend.Start()
-	t.Cleanup(backend.Close)
-	site := Whole(PortOf(backend))
-	site.Backends[0].HTTP2 = resourcev1.Http2_HTTP2_TRUE
+	})
 	t.Run("download", func(t *testing.T) {
 		p := StartWith(t, Settings{Options: forward.Options{Memory: budget.New(1<<30, 0)}}, site)
 		Connect(t, p).Say(Ask("/"))
@@ -157,4 +162,22 @@ func TestStalledHTTP2TransfersClaimTheirWindows(t *testing.T) {
 		}()
 		awaitClaim(t, p, budget.Windows, 64<<10)
 	})
+}
+
+// Requests to an HTTP/2 backend need no new connection, so the number of streams triggers their claims.
+func TestCrowdedHTTP2BackendIsLimited(t *testing.T) {
+	arrived := make(chan struct{}, forward.FreeStreams+1)
+	site := http2Site(t, func(_ http.ResponseWriter, r *http.Request) {
+		arrived <- struct{}{}
+		<-r.Context().Done()
+	})
+	p := Start(t, site)
+	for range forward.FreeStreams {
+		Connect(t, p).Say(Ask("/"))
+		Wait(t, "the backend gets the request", arrived)
+	}
+	occupy(t, p, "/", 110)
+	w := Connect(t, p)
+	w.Say(Ask("/"))
+	w.Head("HTTP/1.1 503 ")
 }
