@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/node/accesslog"
+	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/nodetest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -21,7 +22,7 @@ func TestEveryMetricIsReported(t *testing.T) {
 	}
 	t.Cleanup(func() { log.Close(t.Context()) })
 	registry := prometheus.NewPedanticRegistry()
-	n := newNode(t, Options{Registerer: registry, AccessLog: log})
+	n := newNode(t, Options{Registerer: registry, AccessLog: log, Memory: budget.New(1<<30, budget.DefaultCap)})
 	a, b := newStatusBackend(t, http.StatusOK), newStatusBackend(t, http.StatusOK)
 	build := splitBuild(a.port, b.port).Route("/pool", a.port, b.port)
 	build.Pools["/pool"].CircuitBreaker = &resourcev1.CircuitBreaker{MaxRequests: 1}
