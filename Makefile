@@ -75,8 +75,8 @@ e2e: ## all tests of the built binaries, without the test cache
 	$(GOTEST) $(PARALLEL) -timeout 30m -count=1 ./e2e
 
 .PHONY: soak
-soak: ## SOAK (5m) of everything at once: all traffic, clients that break off, dying backends, an apply a second
-	SOAK=$(SOAK) go test -count=1 -v -timeout 0 -run '^TestSoak$$' ./e2e
+soak: ## SOAK (5m) of everything at once: all traffic, clients that break off, dying backends, an apply a second; then overload within 512 MiB
+	SOAK=$(SOAK) go test -count=1 -v -timeout 0 -run '^TestSoak' ./e2e
 
 .PHONY: h2spec
 h2spec: ## HTTP/2 by the book, over TLS and with prior knowledge; part of `make test-long`

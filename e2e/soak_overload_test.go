@@ -29,10 +29,7 @@ const (
 // all at once. Its 2,000 routes with one users_file are there throughout. The node must survive, serve a client of
 // another route without a failure, and return to its baseline.
 func TestSoakOverload(t *testing.T) {
-	if os.Getenv(soakVariable) == "" {
-		t.Log("runs in make soak")
-		return
-	}
+	testenv.Soak(t)
 	if _, err := os.Stat("/proc/self/status"); err != nil {
 		testenv.Unavailable(t, "needs /proc")
 	}

@@ -19,6 +19,14 @@ func Long(t testing.TB, reason string) {
 	}
 }
 
+// Soak skips a test unless "make soak" runs it.
+func Soak(t testing.TB) {
+	t.Helper()
+	if os.Getenv("SOAK") == "" {
+		t.Skip("in make soak")
+	}
+}
+
 // SkipIfRace skips a test that the race detector would distort. Both tiers also run without the detector.
 func SkipIfRace(t testing.TB, reason string) {
 	t.Helper()
