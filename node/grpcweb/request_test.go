@@ -178,3 +178,11 @@ func TestCheck(t *testing.T) {
 		}
 	}
 }
+
+func TestForwardedTimeoutDoesNotEndEarly(t *testing.T) {
+	for left, want := range map[time.Duration]string{18300 * time.Microsecond: ": 19m", 20 * time.Millisecond: ": 20m", 0: ": 1m"} {
+		if got := string(AppendTimeout(nil, Web, left)); !strings.Contains(got, want) {
+			t.Errorf("AppendTimeout(%v) = %q, want %q in it", left, got, want)
+		}
+	}
+}

@@ -41,7 +41,8 @@ func TimeoutField(p Protocol) string {
 
 // AppendTimeout appends the line of that field for the time that is left, at least a millisecond.
 func AppendTimeout(out []byte, p Protocol, left time.Duration) []byte {
-	ms := strconv.AppendInt(make([]byte, 0, 20), max(left.Milliseconds(), 1), 10)
+	// Rounded up: if the backend gave up before the node's deadline, the client would get UNAVAILABLE.
+	ms := strconv.AppendInt(make([]byte, 0, 20), max((left+time.Millisecond-1).Milliseconds(), 1), 10)
 	if p == Web || p == WebText {
 		return appendTimeout(out, ms)
 	}
