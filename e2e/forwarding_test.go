@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -211,13 +212,6 @@ func checkWebSocket(t *testing.T, url string, b *backend) {
 	}
 
 	leaving := dialWebSocket(t, url, nil)
-	for drained := false; !drained; {
-		select {
-		case <-b.closes:
-		default:
-			drained = true
-		}
-	}
 	message := websocket.FormatCloseMessage(4002, "bye")
 	if err := leaving.WriteControl(websocket.CloseMessage, message, time.Now().Add(patience)); err != nil {
 		t.Fatal(err)
@@ -225,13 +219,19 @@ func checkWebSocket(t *testing.T, url string, b *backend) {
 	if _, _, err := leaving.ReadMessage(); !websocket.IsCloseError(err, 4002) {
 		t.Errorf("the response to a close frame: %v", err)
 	}
-	select {
-	case code := <-b.closes:
-		if code != 4002 {
-			t.Errorf("the backend read close code %d, want 4002", code)
+	wantClose(t, b, 4002)
+}
+
+// wantClose waits until the backend has read a close frame with the code. It skips those of earlier connections.
+func wantClose(t *testing.T, b *backend, want int) {
+	t.Helper()
+	for got := []int{}; !slices.Contains(got, want); {
+		select {
+		case code := <-b.closes:
+			got = append(got, code)
+		case <-time.After(patience):
+			t.Fatalf("the backend read the close codes %v, want %d", got, want)
 		}
-	case <-time.After(patience):
-		t.Error("the backend received no close frame")
 	}
 }
 

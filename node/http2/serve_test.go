@@ -230,7 +230,11 @@ func TestClientThatIgnoresGoAway(t *testing.T) {
 	s, conn := serve(t, echo)
 	p := newPeer(t, conn)
 	p.request(1, false)
-	p.await(func(f library.Frame) bool { return f.Header().StreamID == 1 }) // the server has accepted the request
+	nodetest.Eventually(t, "the server has accepted the request", func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.last == 1
+	})
 	s.GoAway()
 	p.await(func(f library.Frame) bool { return f.Header().Type == library.FrameGoAway })
 	s.mu.Lock()
