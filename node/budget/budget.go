@@ -77,6 +77,9 @@ func New(limit, useCap int64) *Budget {
 // Limit returns the size of the budget in bytes.
 func (b *Budget) Limit() int64 { return b.limit }
 
+// MaxBody returns the size of the largest body that can be buffered, in bytes.
+func (b *Budget) MaxBody() int { return int(b.limit / 5 * 4) }
+
 // Usage returns the claimed bytes, and the number of claims that were denied so far.
 func (b *Budget) Usage() (used Amounts, denied [NumUses]uint64) {
 	b.mu.Lock()
@@ -113,8 +116,8 @@ func (b *Budget) allows(c client, use Use, n int64) bool {
 	case Requests:
 		return fair(free, route.Total(), own.Total())
 	case Bodies:
-		if b.used[use] == 0 && total <= b.limit {
-			return true // otherwise a body that is large for this budget would wait in vain
+		if b.used[use] == own[use] && own[use]+n <= min(int64(b.MaxBody()), b.useCap) && total <= b.limit {
+			return true // for the only client that buffers; otherwise a body that is large for this budget would wait in vain
 		}
 		// Releases up to 0.2.0 let one client buffer the whole cap, so the share for others is on top of it.
 		left := b.useCap - b.used[use] - n

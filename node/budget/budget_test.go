@@ -117,3 +117,18 @@ func TestOptionalUsesLeaveMostOfASmallBudgetToRequests(t *testing.T) {
 		}
 	}
 }
+
+func TestOneLargeBodyLeavesMemoryForItsRoute(t *testing.T) {
+	b := New(64<<20, DefaultCap)
+	var body, request Claim
+	uploader := b.Owner("a", netip.MustParseAddr("192.0.2.1"))
+	if body.Grow(uploader, Bodies, 60<<20) {
+		t.Error("a body of 60 MiB was granted, want it denied")
+	}
+	if !body.Grow(uploader, Bodies, b.MaxBody()) {
+		t.Errorf("a body of %d bytes was denied, want it granted", b.MaxBody())
+	}
+	if !request.Grow(b.Owner("a", netip.MustParseAddr("192.0.2.2")), Requests, 96<<10) {
+		t.Error("another client's request was denied, want it granted")
+	}
+}

@@ -52,11 +52,6 @@ func (x *Exchange) readWholeBody(most int64) *Failure {
 	x.upload.read.Store(false)
 	x.upload.responded.Store(false)
 	x.upload.kept.wire = x.upload.kept.wire[:0]
-	if n := x.Request.ContentLength; n > shortBody && n <= most { // at once, or partial bodies would wait for each other
-		if f := x.growBody(int(n)); f != nil {
-			return f
-		}
-	}
 	for done := false; !done; {
 		if !x.upload.arm() {
 			return x.AttemptFailure(context.Canceled, false)
@@ -88,7 +83,13 @@ func (x *Exchange) hold(data []byte, most int64) *Failure {
 		return errTooLong
 	}
 	if size > max(cap(wire), shortBody) {
-		if f := x.growBody(max(size, min(2*max(cap(wire), shortBody), int(most)))); f != nil {
+		next := max(size, min(2*max(cap(wire), shortBody), int(most)))
+		// The whole length is claimed early, so that partial bodies do not wait for each other, but not before the client
+		// has sent a part of it.
+		if n := x.Request.ContentLength; n > 0 && n <= most && 8*int64(size) >= n {
+			next = int(n)
+		}
+		if f := x.growBody(next); f != nil {
 			return f
 		}
 	}
@@ -102,7 +103,7 @@ func (x *Exchange) growBody(size int) *Failure {
 		if !x.upload.disarm() || x.Interrupted() != deadline.CauseNone { // the wait is not the client's fault
 			return x.AttemptFailure(context.Canceled, false)
 		}
-		if x.clock.Now() >= due || int64(size) > x.memory.Limit() {
+		if x.clock.Now() >= due || size > x.memory.MaxBody() {
 			return x.noMemory()
 		}
 	}

@@ -17,6 +17,7 @@ const (
 	requestMemory = 96 << 10
 	// clientStreamMemory and backendStreamMemory are claimed for a side that uses HTTP/2 or HTTP/3, until the response
 	// begins. Streams claim their buffers only once data has arrived, so a burst would otherwise be admitted too cheaply.
+	// gRPC calls are exempt: most are small, and a thousand of them may wait at once.
 	clientStreamMemory, backendStreamMemory = 128 << 10, 256 << 10
 	// shortBody is the longest request body that needs no claim.
 	shortBody = 16 << 10
@@ -37,10 +38,10 @@ func (x *Exchange) owner() budget.Owner { return x.memory.Owner(x.route.name, x.
 // claimRequest claims the request's buffers, or rejects it. toStream is whether the backend may use HTTP/2.
 func (x *Exchange) claimRequest(toStream bool) *Failure {
 	size := requestMemory
-	if toStream {
+	if toStream && !x.isCall() {
 		size += backendStreamMemory
 	}
-	if x.Stream != nil {
+	if x.Stream != nil && !x.isCall() && x.Request.Framing != http1.None {
 		size += clientStreamMemory
 	}
 	if !x.claims.request.Grow(x.owner(), budget.Requests, size) {

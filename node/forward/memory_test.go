@@ -181,3 +181,27 @@ func TestCrowdedHTTP2BackendIsLimited(t *testing.T) {
 	w.Say(Ask("/"))
 	w.Head("HTTP/1.1 503 ")
 }
+
+func TestBufferedBodyClaimsWhatItSends(t *testing.T) {
+	const declared, sent = 10 << 20, 100_000
+	p := Start(t, buffered(declared, Mirror(t).Port()))
+	Connect(t, p).Say(fmt.Sprintf("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", declared, strings.Repeat("x", sent)))
+	awaitClaim(t, p, budget.Bodies, sent)
+	if used, _ := p.Proxy.Memory().Usage(); used[budget.Bodies] > 2*sent {
+		t.Errorf("%d bytes are claimed for %d received, want at most twice that", used[budget.Bodies], sent)
+	}
+}
+
+func TestWaitingGRPCCallClaimsOnlyItsBuffers(t *testing.T) {
+	arrived := make(chan struct{})
+	p := Start(t, http2Site(t, func(_ http.ResponseWriter, r *http.Request) {
+		close(arrived)
+		<-r.Context().Done()
+	}))
+	ConnectFrames(t, p).Open(1, false, append(Ordinary("POST", "/a.B/C"), "content-type", "application/grpc", "te", "trailers")...)
+	Wait(t, "the backend gets the call", arrived)
+	const want = 96 << 10
+	if used, _ := p.Proxy.Memory().Usage(); used[budget.Requests] != want {
+		t.Errorf("the call claims %d bytes, want %d", used[budget.Requests], want)
+	}
+}
