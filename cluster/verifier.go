@@ -52,6 +52,14 @@ type verifiedMember struct {
 	// metadata and address are the latest signed ones.
 	metadata []byte
 	address  netip.AddrPort
+	sequence uint64 // of metadata
+}
+
+// outdates reports whether m has replaced the voucher of other, which a member that is behind may still relay. Going back
+// to it would drop the member when the previous issuer is removed.
+func (m *verifiedMember) outdates(other *verifiedMember) bool {
+	return m.sequence > other.sequence && m.voucher.Key == other.voucher.Key && !bytes.Equal(m.raw, other.raw) &&
+		!other.voucher.Expires.After(m.voucher.Expires)
 }
 
 func newVerifier(issuers [][]byte, cluster string) *verifier {
@@ -107,6 +115,9 @@ func (v *verifier) verifyMetadata(o Origin, address netip.AddrPort, metadata []b
 	if err != nil {
 		return err
 	}
+	if known != nil && known.outdates(next) {
+		return nil
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.issuers != issuers { // setIssuers may have removed this voucher's issuer
@@ -124,7 +135,7 @@ func (v *verifier) verifyNewMetadata(known *verifiedMember, issuers [][]byte, o 
 	if len(m.Voucher) == 0 {
 		return nil, reject(unvouched, "the member has no voucher: it has an older version, or is not part of the cluster")
 	}
-	next := &verifiedMember{raw: m.Voucher, metadata: metadata, address: address}
+	next := &verifiedMember{raw: m.Voucher, metadata: metadata, address: address, sequence: m.Sequence}
 	if known != nil && bytes.Equal(known.raw, m.Voucher) {
 		next.voucher = known.voucher
 	} else if next.voucher, err = openVoucher(issuers, v.cluster, o, m.Voucher); err != nil {
