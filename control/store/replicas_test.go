@@ -151,7 +151,7 @@ func TestWithoutAMajorityReadsWorkAndWritesFail(t *testing.T) {
 		c.stop("c3")
 		left := c.get("c2")
 		eventually(t, "c2 sees no leader", func() bool { _, ok := left.Leader(); return !ok })
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond+time.Microsecond) // between two attempts
 		defer cancel()
 		err := left.PutNode(ctx, Node{Name: "n1", Enrolled: someTime})
 		if err == nil || !strings.Contains(err.Error(), "there is no leader, so nothing was changed") {
