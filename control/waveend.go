@@ -60,7 +60,9 @@ func (w *Waves) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 // that is away.
 func (w *Waves) returnNodes(ctx context.Context, r *storev1.Rollout) error {
 	if !w.settled(r) {
-		if err := w.epochs.begin(context.WithoutCancel(ctx), w.epochs.next()); err != nil {
+		epoch := w.epochs.next()
+		w.returnEpoch.Store(epoch)
+		if err := w.epochs.begin(context.WithoutCancel(ctx), epoch); err != nil {
 			if w.returnUnrecorded(ctx, r, err) || !w.leadership.directsNodes() {
 				return nil
 			}

@@ -57,6 +57,9 @@ type Waves struct {
 	staged  stagedTarget
 	// unrecorded is nil unless the store lacks the end of the rollout. It is written while changing is held.
 	unrecorded atomic.Pointer[unrecordedEnd]
+	// returnEpoch is the epoch of the last attempt to return the nodes. An attempt that seemed to fail may have been
+	// stored, so it is not always the first epoch after the rollout's.
+	returnEpoch atomic.Uint64
 }
 
 // stagedTarget is the content of the rollout that the fleet has as its candidate.
@@ -97,6 +100,9 @@ func (w *Waves) superseded(r *storev1.Rollout) bool {
 // hasEpoch reports whether an epoch was begun for the latest rollout: to activate its revision, or, as the first one after that, to return the
 // nodes. before is the epoch before it.
 func (w *Waves) hasEpoch(before, epoch uint64) bool {
+	if epoch == w.returnEpoch.Load() {
+		return true
+	}
 	r := w.latest()
 	if r == nil {
 		return false
