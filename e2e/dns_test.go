@@ -10,12 +10,13 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/pyserve/pyserve/control/dnsrecords/bindtest"
+	"github.com/pyserve/pyserve/node/porttest"
 )
 
 // TestDNSRecordsFollowTheNodes uses a real DNS server. `go test -v` prints how long each change takes.
 func TestDNSRecordsFollowTheNodes(t *testing.T) {
 	t.Parallel()
-	server := bindtest.Start(t, "www IN A 192.0.2.99\n")
+	server := bindtest.Start(t, porttest.Free(t), "www IN A 192.0.2.99\n")
 	c := newCluster(t)
 	backend := newBackend(t, "b1")
 	for i := 1; i <= 3; i++ {

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -95,6 +96,8 @@ func (b *browser) call(method string, params map[string]any, result any) {
 		switch {
 		case m.ID != b.calls:
 			continue
+		case method == "Runtime.evaluate" && bytes.Contains(m.Error, []byte("navigated")):
+			// The login page has just sent the browser on. The result is empty, and the caller polls again.
 		case m.Error != nil:
 			b.t.Fatalf("%s: %s", method, m.Error)
 		case result != nil:

@@ -24,14 +24,15 @@ type bench struct {
 	self        string // the path of this program, which is also the backend and the load
 	certificate certificate
 	backend     *proc.Process
-	address     string // of the backend
-	idle        int    // number of connections in the scenarios with idle ones
-	measured    int    // numbers the folders of the proxies
+	address     string        // of the backend
+	idle        int           // number of connections in the scenarios with idle ones
+	grace       time.Duration // see job.Grace
+	measured    int           // numbers the folders of the proxies
 }
 
 // newBench starts the backend.
 func newBench(ctx context.Context, dir string) (*bench, error) {
-	b := &bench{dir: dir, idle: idleConnections}
+	b := &bench{dir: dir, idle: idleConnections, grace: stalled}
 	var err error
 	if b.self, err = os.Executable(); err != nil {
 		return nil, err
@@ -105,7 +106,7 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 		return result{}, fmt.Errorf("wrong responses: %w", err)
 	}
 	return b.load(ctx, job{
-		Scenario: s.name, Address: listen, PID: proxy.PID(), Root: os.Getpid(), Seconds: length.Seconds(), Idle: b.idle, Grace: stalled,
+		Scenario: s.name, Address: listen, PID: proxy.PID(), Root: os.Getpid(), Seconds: length.Seconds(), Idle: b.idle, Grace: b.grace,
 	})
 }
 

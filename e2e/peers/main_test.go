@@ -66,7 +66,7 @@ func TestMeasurement(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.close()
-	b.idle = 50
+	b.idle, b.grace = 50, time.Minute
 	names := workloads()
 	for seconds := 0.2; len(names) > 0; seconds *= 8 {
 		o, err := parseFlags([]string{"-rounds", "1", "-seconds", fmt.Sprint(seconds), "-proxy", "reverseproxy", "-scenario", "^(" + strings.Join(names, "|") + ")$"})

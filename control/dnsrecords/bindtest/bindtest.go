@@ -3,7 +3,6 @@ package bindtest
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,12 +18,12 @@ import (
 // Secret is that of the keys "edge", which may change the zone, and "guest", which may not.
 const Secret = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LTEyMzQ="
 
-// Start serves the zone example.org with these records until the end of the test, and returns the server's address. Without BIND, it skips the
+// Start serves the zone example.org with these records on a port from porttest.Free until the end of the test, and returns the server's address. Without BIND, it skips the
 // test.
-func Start(t testing.TB, records string) (server string) {
+func Start(t testing.TB, port int, records string) (server string) {
 	t.Helper()
 	program := testenv.Tool(t, "named")
-	dir, port := t.TempDir(), freePort(t)
+	dir := t.TempDir()
 	write := func(name, text string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -64,15 +63,6 @@ zone "example.org" { type primary; file "zone"; update-policy { grant edge zones
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-}
-
-func freePort(t testing.TB) int {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
-	return listener.Addr().(*net.TCPAddr).Port
 }
 
 // Lookup returns the data of a name's records of one type, in the order of the response.
