@@ -37,7 +37,11 @@ func newWaveOnDisk(t *testing.T) *waveOnDisk {
 	})
 	join(t, w.Control, w.nodes...)
 	mustApply(t, w.Control, document(1))
-	begin(t, w.Control, w.nodes)
+	first, _ := begin(t, w.Control, w.nodes)
+	fleettest.Eventually(t, "the control node knows that "+first.Name+" serves revision 2", func() bool {
+		n, _ := w.fleet.Node(first.Name)
+		return n.Serves(w.Waves.latest().GetRevision().GetRelease())
+	})
 	return w
 }
 
