@@ -50,7 +50,7 @@ var floors = map[string]int{
 	"e2e/proc": 5, "e2e/results": 5, "e2e/pebble": 5, "e2e": 6, "e2e/peers": 6, "e2e/scale": 6, "e2e/rollouts": 6,
 
 	// Fakes, imported by tests alone.
-	"e2e/testenv": -1, "cmd/manual/manualtest": 0, "cmd/arguments/argumentstest": 1, "node/nodetest": 3, "node/proxytest": 4, "node/certtest": 0, "node/porttest": 0, "control/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/fleettest": 1,
+	"e2e/testenv": -1, "e2e/jitter": -1, "cmd/manual/manualtest": 0, "cmd/arguments/argumentstest": 1, "node/nodetest": 3, "node/proxytest": 4, "node/certtest": 0, "node/porttest": 0, "control/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/fleettest": 1,
 }
 
 // beside allows imports within a floor, each with its reason.
