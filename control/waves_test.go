@@ -285,6 +285,7 @@ func TestServerRolloutOfTheActiveOrTheNextConfiguration(t *testing.T) {
 func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
 	begin(t, c, nodes)
+	fleettest.Eventually(t, "the status has a reason", func() bool { return c.Waves.Status().GetReason() != "" })
 	c.Waves.changing.Lock() // as during a write without a majority of the controls
 	defer c.Waves.changing.Unlock()
 	done := make(chan string, 1)

@@ -45,7 +45,13 @@ func TestSampleCountsFailures(t *testing.T) {
 	if _, err := callService(t, n.ListenAddress()).UnaryCall(t.Context(), &grpc_testing.SimpleRequest{}); err == nil {
 		t.Fatal("the call has succeeded")
 	}
-	nodetest.Eventually(t, "all requests are counted", func() bool { return n.Sample(0).GetAll().GetRequests() == 6 })
+	nodetest.Eventually(t, "all attempts are counted", func() bool { // after the requests of the routes
+		var attempts uint64
+		for _, b := range n.Sample(10).GetBackends() {
+			attempts += b.GetCounts().GetRequests()
+		}
+		return attempts == 6
+	})
 	checkBackends(t, n.Sample(10), map[string][3]uint64{ // attempts, refused, errors
 		fmt.Sprintf("127.0.0.1:%d", port): {4, 1, 2}, fmt.Sprintf("127.0.0.1:%d", closed): {1, 0, 1}, fmt.Sprintf("127.0.0.1:%d", calls): {1, 0, 1},
 	})

@@ -419,6 +419,7 @@ func (x *Exchange) decideReuse() {
 	}
 	if x.Request.Has(http1.Authorization) || x.Response.Has(http1.WWWAuthenticate) || x.Response.Has(http1.ProxyAuthenticate) {
 		x.attempt.private = x.attempt.private || isLogin(&x.Request, &x.Response)
+		x.reserveLogin()
 	}
 }
 

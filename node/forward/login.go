@@ -190,15 +190,34 @@ func (x *Exchange) fits(one *login) bool {
 	return one.name == string(as.Name) && one.accepted == as.Accepted
 }
 
+func (x *Exchange) newLogin() login {
+	b := x.attempt.conn.Backend()
+	as := x.tlsIdentity(b)
+	return login{backend: b, client: x.client.RealIP, name: string(as.Name), accepted: as.Accepted}
+}
+
+// reserveLogin registers a new login as in use before its first response is sent. An HTTP/2 or HTTP/3 client can send the
+// next step before this request has ended, and that step has to wait for this connection.
+func (x *Exchange) reserveLogin() {
+	if !x.attempt.private || x.Stream == nil || x.login.used != nil || x.attempt.conn.IsStream() {
+		return
+	}
+	one, l := x.newLogin(), x.login.all
+	one.since, x.login.used = time.Now(), &one
+	l.some.Store(true)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.list = append(l.list, &one)
+}
+
 // keepLoginConn reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0: a login takes
 // several requests on one connection.
 func (x *Exchange) keepLoginConn() {
 	if !x.attempt.conn.Hold() {
 		return
 	}
-	b := x.attempt.conn.Backend()
-	as := x.tlsIdentity(b)
-	one := login{backend: b, client: x.client.RealIP, name: string(as.Name), accepted: as.Accepted, conn: x.attempt.conn}
+	one := x.newLogin()
+	one.conn = x.attempt.conn
 	if x.attempt.keepAlive > 0 {
 		one.until = time.Now().Add(x.attempt.keepAlive)
 	}
