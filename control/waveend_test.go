@@ -172,9 +172,7 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 		return u != nil && others[0].Applied().GetEpoch() == u.release.GetEpoch()
 	})
 	want := "node " + with[0].Name + " is disconnected and may still serve it"
-	if got := w.Waves.Status().GetReason(); !strings.Contains(got, want) {
-		t.Errorf("reason: got %q, want %q in it", got, want)
-	}
+	fleettest.Eventually(t, "the reason has: "+want, func() bool { return strings.Contains(w.Waves.Status().GetReason(), want) })
 	if err := w.Stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -200,14 +198,8 @@ func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 	with, _ := withNew(w.nodes, 2)
 	with[0].SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal { return []*fleetv1.Refusal{{Reason: "no space"}} })
 	w.breakWave()
-	fleettest.Eventually(t, "the node refuses", func() bool {
-		n, _ := w.fleet.Node(with[0].Name)
-		return n.Rejected
-	})
 	want := "route /p2 fails; node " + with[0].Name + " refuses the rollback and still serves it: no space"
-	if got := w.Waves.Status().GetReason(); got != want {
-		t.Errorf("reason: got %q, want %q", got, want)
-	}
+	fleettest.Eventually(t, "the reason is: "+want, func() bool { return w.Waves.Status().GetReason() == want })
 }
 
 // pyservectl repeats a rollback if the leader changes during the call, as it does when the leader's disk fills up.

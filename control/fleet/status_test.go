@@ -122,13 +122,12 @@ func TestWatchersAreSignalledOnlyOnChanges(t *testing.T) {
 		if signalled() {
 			t.Error("a signal though nothing changed")
 		}
-		status("x:2")
 		stop()
-		if c.Break(); c.Wait() != nil && signalled() {
-			<-changed // the signal for x:2 may be pending; no other may follow
-			if signalled() {
-				t.Error("a signal after stop")
-			}
+		status("x:2")
+		c.Break()
+		c.Wait()
+		if signalled() {
+			t.Error("a signal after stop")
 		}
 	})
 }

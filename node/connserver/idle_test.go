@@ -99,7 +99,8 @@ func TestSetClientTimeoutsAppliesToNextIdlePeriod(t *testing.T) {
 	w := Connect(t, p)
 	w.Say(Ask("/"))
 	w.Want("GET", 200, "GET /")
-	p.Proxy.SetClientTimeouts(1, 1) // the current idle period keeps its timeout
+	p.AwaitPhase(t, deadline.PhaseIdle)
+	p.Proxy.SetClientTimeouts(time.Hour, 1) // the current idle period keeps its timeout
 	w.Say(Ask("/"))
 	w.Want("GET", 200, "GET /")
 	w.Ended()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/node/accesslog"
+	"github.com/pyserve/pyserve/node/deadline"
 	"github.com/pyserve/pyserve/node/failurelog"
 	"github.com/pyserve/pyserve/node/http1"
 	"github.com/pyserve/pyserve/node/meter"
@@ -48,6 +49,7 @@ func (x *Exchange) fail(f *Failure) {
 		f.Status = 0
 	}
 	x.recordFailure(f)
+	x.RequestEnd.Store(deadline.Never) // or the next sweep would interrupt the error response too
 	if f.Status != 0 {
 		if err := x.respondError(f.Status, f.Message); err != nil {
 			f.Err = errors.Join(f.Err, err)

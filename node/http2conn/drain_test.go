@@ -93,14 +93,18 @@ func TestHTTP2DrainClosesIdleConnections(t *testing.T) {
 }
 
 func TestHTTP2DrainClosesConnectionsWhenCanceled(t *testing.T) {
-	ended := make(chan struct{})
-	b, _ := Scripted(t, Silence(ended))
+	arrived, ended := make(chan struct{}), make(chan struct{})
+	b, _ := Scripted(t, func(w *Wire) {
+		w.Request()
+		close(arrived)
+		Silence(ended)(w)
+	})
 	front, config := Secure(t)
 	front.NextProtos, config.NextProtos = []string{"h2"}, []string{"h2"}
 	p := StartWith(t, Settings{TLS: front}, Whole(b.Port()))
 	c := NewFramed(t, tls.Client(nodetest.Dial(t, p.Address), config))
 	c.Open(1, true, Ordinary("GET", "/")...)
-	nodetest.Eventually(t, "the request is in progress", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 1 })
+	Wait(t, "the request is at the backend", arrived)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := p.Server.Drain(ctx); !errors.Is(err, context.Canceled) {

@@ -25,6 +25,18 @@ func (p *Proxy) Advance(d time.Duration) {
 	}
 }
 
+// AwaitPhase waits until a connection or stream is in the given phase.
+func (p *Proxy) AwaitPhase(t testing.TB, phase deadline.Phase) {
+	t.Helper()
+	nodetest.Eventually(t, fmt.Sprint("a connection is in phase ", phase), func() (found bool) {
+		p.Server.Each(func(w *deadline.Watch) {
+			current, _ := w.Timer.State()
+			found = found || current == phase && !w.Timer.Expired()
+		})
+		return found
+	})
+}
+
 // Expire arranges for one [Timeout] to expire. It waits in the background until a request or connection is in the given
 // phase with such a timeout running, and then moves the clock to the deadline. A request that waits for a response must
 // also have its backend connection. The test must not be parallel.
