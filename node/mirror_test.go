@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -131,11 +132,10 @@ func TestAMirrorThatHangs(t *testing.T) {
 
 func TestAMirrorThatIsDown(t *testing.T) {
 	port, _ := recording(t)
-	gone := nodetest.NewRawBackend(t, nil)
-	gone.Close()
+	gone := proxytest.ClosedPort(t)
 	registry := prometheus.NewRegistry()
 	n := newNode(t, Options{Listen: "127.0.0.1:0", Registerer: registry})
-	apply(t, n, 1, mirrored(port, gone.Port()))
+	apply(t, n, 1, mirrored(port, gone))
 	response, err := client(t, nil).Get("http://" + n.ListenAddress() + "/a")
 	if err != nil || response.StatusCode != 200 {
 		t.Fatalf("%v %v", response, err)

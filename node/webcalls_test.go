@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -158,9 +159,8 @@ func decoded(t *testing.T, text string) string {
 
 // Errors of the node have the form that the client reads.
 func TestFailedCallsOfBrowsers(t *testing.T) {
-	gone := nodetest.NewRawBackend(t, nil)
-	gone.Close()
-	n := newWebNode(t, Options{}, gone.Port(), nil)
+	gone := proxytest.ClosedPort(t)
+	n := newWebNode(t, Options{}, gone, nil)
 	for _, c := range []struct {
 		method, kind string
 		fields       []string

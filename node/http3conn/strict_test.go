@@ -1,8 +1,13 @@
 package http3conn_test
 
 import (
+	"bufio"
 	"bytes"
+	"io"
+	"net"
+	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/pyserve/pyserve/node/nodetest"

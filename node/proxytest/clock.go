@@ -1,12 +1,14 @@
 package proxytest
 
 import (
+	"fmt"
 	"runtime/metrics"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/pyserve/pyserve/node/deadline"
+	"github.com/pyserve/pyserve/node/nodetest"
 )
 
 // Timeout is the value for a timeout under test. It is shorter than every default, and too long to expire on a busy

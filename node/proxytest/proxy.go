@@ -155,9 +155,10 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 		l.Close()
 		p.Server.Drain(ctx)
 		serving.Wait()
-		if used, _ := o.Memory.Usage(); used.Total() != 0 {
-			t.Errorf("memory claimed after the last connection: %v, want none", used)
-		}
+		nodetest.Eventually(t, "all claimed memory is released", func() bool { // tunnels release theirs after Close
+			used, _ := o.Memory.Usage()
+			return used.Total() == 0
+		})
 	})
 	p.Address = l.Addr().String()
 	return p
