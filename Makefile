@@ -12,6 +12,7 @@ FUZZTIME ?= 30s
 SOAK    ?= 5m
 BENCH   ?= .
 COUNT   ?= 6
+TESTS   ?= ./node/... ./control/... ./cluster/...
 PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
 CHAOS   ?= 8m
 RUNS    ?= 2000
@@ -45,7 +46,7 @@ up: build ## the main job: a control, three nodes, demo backends, all on this ma
 	@exec bin/pyserve up
 
 # Property tests try the same examples in every run, so a failure comes from the change. A plain `go test` tries new ones.
-test test-long test-race stress: export RAPID_SEED = 1
+test test-long test-race stress jitter: export RAPID_SEED = 1
 # Most tests wait more than they compute, so more run at once than two cores suggest. ./e2e takes longest and starts first.
 PARALLEL := -p 4 -parallel 6
 # For the race detector: all packages but the two large parsers, which have no goroutines, and those that test binaries.
@@ -69,6 +70,12 @@ test-race: ## the short tests with the race detector; needs a C compiler
 .PHONY: stress
 stress: ## the short tests COUNT (6) times in random order, to find flaky tests
 	$(GOTEST) $(PARALLEL) -timeout 2h -short -shuffle=on -count=$(COUNT) ./e2e ./...
+
+.PHONY: jitter
+jitter: ## the short tests of TESTS="-run RE ./node" COUNT times, with random delays between goroutines; Linux only
+	go run e2e/jitter/run.go -out bin/jitter
+	GOFLAGS="$$(go env GOFLAGS) -overlay=$(CURDIR)/bin/jitter/overlay.json" \
+		$(GOTEST) -p 16 -parallel 6 -timeout 2h -vet=off -short -count=$(COUNT) $(TESTS)
 
 .PHONY: e2e
 e2e: ## all tests of the built binaries, without the test cache

@@ -318,6 +318,7 @@ func TestDrainCommands(t *testing.T) {
 	apply(t, n, 1, nodetest.NewBuild().Route("/ws", port))
 	socket := dialWebSocket(t, n, "/ws")
 	wantEcho(t, socket)
+	nodetest.Eventually(t, "the upgrade is counted", func() bool { return n.Sample(0).GetAll().GetRequests() == 1 })
 	execute := func(what fleetv1.Drain_What) *fleetv1.Load {
 		t.Helper()
 		result := n.Execute(&fleetv1.NodeCommand{Id: 1, Drain: &fleetv1.Drain{What: what, Over: durationpb.New(0)}})

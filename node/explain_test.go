@@ -106,9 +106,7 @@ func TestExplainDescribesTheProxysOwnResponse(t *testing.T) {
 	}
 	b.Pools["/"].LoadBalancing = &resourcev1.LoadBalancing{PanicPercent: new(uint32(0))}
 	apply(t, n, 1, b)
-	nodetest.Eventually(t, "the backend is unhealthy", func() bool {
-		return n.Backends()[0].GetState() == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY
-	})
+	nodetest.Eventually(t, "the pool has no healthy backend", func() bool { return explain(n, "x", "/y").GetStatus() == 503 })
 	a := explain(n, "x", "/y")
 	if a.GetStatus() != 503 || a.GetForward().GetPath() != "/y" || !strings.HasSuffix(a.GetReason(), "; the proxy responds itself with 503: No backend is healthy for this request") {
 		t.Errorf("got %v", a)

@@ -144,6 +144,35 @@ func TestHTTP2RequestWaitsForLoginConnection(t *testing.T) {
 	}
 }
 
+func TestHTTP2LoginContinuesBeforeItsChallengeHasEnded(t *testing.T) {
+	release := make(chan struct{})
+	b, _ := Scripted(t, func(w *Wire) {
+		w.Request()
+		io.WriteString(w, "HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: NTLM challenge\r\nContent-Length: 2\r\n\r\nn")
+		<-release
+		io.WriteString(w, "o")
+		Serve(Sized("same connection"))(w)
+	}, Serve(Sized("other connection")))
+	p, c, url := StartHTTP2(t, Whole(b.Port()))
+	challenge, err := c.Get(url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer challenge.Body.Close()
+	done := make(chan string, 1)
+	go func() {
+		_, body := Get(t, c, url, "Authorization", "NTLM alice")
+		done <- body
+	}()
+	nodetest.Eventually(t, "the next step arrives", func() bool {
+		return len(done) > 0 || Metric(t, p, "pyserve_requests_in_flight") == 2
+	})
+	close(release)
+	if got, want := <-done, "same connection"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestRequestWithBasicCredentialsNeedsNoLogin(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {

@@ -135,8 +135,11 @@ func (x *Exchange) account(f *Failure) {
 	status := statusToCount(x.result.status, grpcStatus)
 	x.selection.Count(status)
 	if x.attempt.number > len(x.result.attempts) { // recordAttempt has counted the others
-		if x.result.class == ClassUpstreamAfter {
+		switch {
+		case x.result.class == ClassUpstreamAfter:
 			status = 0
+		case status == 0: // the client left, or a drain ended, between the backend's header and ours
+			status = x.Response.Status
 		}
 		x.attempt.backend.Attempts.Ended(x.shard, status, x.attemptTook(took))
 	}

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"sync"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/http1conn"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/proxytest"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // Without a write timeout, a client that does not read a 1xx response would block its connection and a drain forever.
@@ -39,5 +41,19 @@ func TestClientThatDoesNotReadInterimResponseIsDisconnected(t *testing.T) {
 		if took := time.Since(begun); took < http1conn.WriteTimeout || took > 2*http1conn.WriteTimeout {
 			t.Errorf("closed after %v, want %v", took, http1conn.WriteTimeout)
 		}
+	})
+}
+
+func TestRequestTimeoutDoesNotInterruptItsErrorResponse(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		f := NewPipedFront(t, func(w *Wire) { io.Copy(io.Discard, w) }, &resourcev1.Timeouts{Request: Seconds(time.Second)})
+		ours, theirs := net.Pipe()
+		var serving sync.WaitGroup
+		serving.Go(func() { f.Serve(theirs, nil, netip.Addr{}, nil) })
+		defer serving.Wait()
+		defer ours.Close()
+		io.WriteString(ours, Ask("/"))
+		time.Sleep(3 * time.Second) // virtual time: many sweeps pass while the write of the 504 blocks
+		NewWire(t, ours).Head("HTTP/1.1 504 ")
 	})
 }

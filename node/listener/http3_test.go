@@ -116,6 +116,7 @@ func TestHTTP3ConnectionsStayWithTheirProcess(t *testing.T) {
 	}
 	close(hold)
 	before.ReadFrom(packets)
+	servedBy(t, first) // a read of the socket that was in progress has ended
 	third := dial()
 	for i, want := range map[*quic.Conn]string{first: "before", second: "before", third: "after"} {
 		if name := servedBy(t, i); name != want {
