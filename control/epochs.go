@@ -130,6 +130,9 @@ func (e *epochs) servedTooNew() bool {
 	if !fleet.Newer(served, active.Release) {
 		return false
 	}
+	if target := e.fleet.Target(); target != nil && !fleet.Newer(served, target.Release) {
+		return false // our own unrecorded rollback, whose epoch is about to be stored
+	}
 	later := store.BeganLater(served.GetEpoch(), active.Release.GetEpoch())
 	return !later || served.GetEpoch() >= store.EpochAt(e.options.Now())
 }
