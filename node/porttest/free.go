@@ -4,8 +4,10 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
+	"runtime"
 	"strconv"
 	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -79,6 +81,12 @@ func Listen(t testing.TB) net.Listener {
 
 // IsFree reports whether a port is free for TCP and UDP.
 func IsFree(port int) bool {
+	// A child that is forked during the probe would keep the sockets open until its exec. On other systems, package net
+	// takes this lock itself, and it is not reentrant.
+	if runtime.GOOS == "linux" {
+		syscall.ForkLock.RLock()
+		defer syscall.ForkLock.RUnlock()
+	}
 	l, err := net.Listen("tcp", local(port))
 	if err != nil {
 		return false
