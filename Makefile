@@ -50,7 +50,7 @@ test test-long test-race stress jitter: export RAPID_SEED = 1
 # Most tests wait more than they compute, so more run at once than two cores suggest. ./e2e takes longest and starts first.
 PARALLEL := -p 4 -parallel 6
 # For the race detector: all packages but the two large parsers, which have no goroutines, and those that test binaries.
-CONCURRENT = $(shell go list ./... | grep -vE '/config$$|/node/http1$$|/e2e')
+CONCURRENT = $(shell go list ./... | grep -vE '/config$$|/node/wire/http1$$|/e2e')
 
 .PHONY: test
 test: ## every package and the main end-to-end scenarios; needs only Go
@@ -87,7 +87,7 @@ soak: ## SOAK (5m) of everything at once: all traffic, clients that break off, d
 
 .PHONY: h2spec
 h2spec: ## HTTP/2 by the book, over TLS and with prior knowledge; part of `make test-long`
-	go test -count=1 -v -run TestSpecification ./node/http2conn
+	go test -count=1 -v -run TestSpecification ./node/downstream/http2conn
 
 .PHONY: lint
 lint: ## gofmt, vet, staticcheck, buf, actionlint and the words of .ci/words
@@ -103,7 +103,7 @@ generate: ## make the Go code of the .proto files, the tables of docs/config.md 
 	$(TOOL) buf generate
 	go test -count=1 -run 'TestReference|TestSchemaFile' ./config -update
 	go test -count=1 -run TestReferenceOfMetrics ./cmd/pyserve -update
-	go test -count=1 -run TestReferenceHasEveryField ./node/accesslog -update
+	go test -count=1 -run TestReferenceHasEveryField ./node/telemetry/accesslog -update
 
 .PHONY: verify
 verify: docs ## generated code is current, messages are compatible with the releases, go.mod is tidy, links work
@@ -150,7 +150,7 @@ churn: ## 50 nodes come and go for ten minutes, while revisions are applied; tab
 .PHONY: bench-cluster
 bench-cluster: ## members, health checks and drains of many nodes, in virtual time and real; tables to bin/cluster.md; CLUSTER="-rounds 3" are flags
 	@mkdir -p bin
-	@go test -count=1 -v -run '$(VIRTUAL)' ./cluster ./node/health >bin/virtual.out || { cat bin/virtual.out; exit 1; }
+	@go test -count=1 -v -run '$(VIRTUAL)' ./cluster ./node/upstream/health >bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@BURST=10x100/0,10x1000/0,10x5000/0,10x5000/5 go test -count=1 -v -timeout 30m -run BackendFailuresReach ./cmd/pyserve >>bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@CLUSTER_SIZE=128 go test -count=1 -v -timeout 30m -run LossCauses ./cluster >>bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@sed -n 's/^ *[a-z_]*_test\.go:[0-9]*: //p' bin/virtual.out

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/gossip"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	"github.com/pyserve/pyserve/proto/voucher"
 )
 

@@ -15,7 +15,7 @@ import (
 var balancingPolicies = enumWords(resourcev1.BalancingPolicy(0).Descriptor())
 
 // hashPolicies select a backend by a hash of the request. They accept the key hash, and ignore slow_start. A test
-// compares them with the declarations in node/balance.
+// compares them with the declarations in node/upstream/balance.
 var hashPolicies = []resourcev1.BalancingPolicy{
 	resourcev1.BalancingPolicy_BALANCING_POLICY_RING_HASH,
 	resourcev1.BalancingPolicy_BALANCING_POLICY_MAGLEV,

@@ -13,7 +13,7 @@ import (
 // maxReachSteps limits the comparisons between routes, because a document may have 100,000 of them.
 const maxReachSteps = 5_000_000
 
-// reach finds routes that never get a request because another route always takes precedence. Package node/route defines
+// reach finds routes that never get a request because another route always takes precedence. Package node/proxy/route defines
 // the precedence.
 type reach struct {
 	*routeSet

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 // tlsVisitor is a client that keeps its connection and its TLS session.

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // beginBrokenWave starts a rollout of a config whose backend is down, and returns the node of the first wave. The rollout

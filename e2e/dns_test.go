@@ -10,7 +10,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/pyserve/pyserve/control/dnsrecords/bindtest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // TestDNSRecordsFollowTheNodes uses a real DNS server. `go test -v` prints how long each change takes.

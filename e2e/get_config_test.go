@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 // TestOutputOfGetConfigCanBeApplied applies it from a folder without the certificate and key files that it names.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 // startWithTLS starts a replaceable node with TLS. The returned function opens a WebSocket.

@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/certtest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 var freePort, isFree = porttest.Free, porttest.IsFree

@@ -25,7 +25,7 @@ import (
 	"github.com/quic-go/quic-go/http3"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 // replaceable is a node whose process is replaced during a test. Its program is a copy, which tests can replace too.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 // Environment variables of TestSoak: its duration ("5m"), and the seed of an earlier run. The same seed repeats the

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // A client that connects while a node restarts is served by the next process, since systemd keeps the socket open.

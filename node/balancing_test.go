@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/node/balance"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/upstream/balance"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -58,7 +58,7 @@ func TestBackendAddedByAnApplyHasASlowStart(t *testing.T) {
 	}
 }
 
-// Config cannot import node/balance, so this compares what both declare for each policy.
+// Config cannot import node/upstream/balance, so this compares what both declare for each policy.
 func TestConfigKnowsEveryBalancingPolicy(t *testing.T) {
 	for number, name := range resourcev1.BalancingPolicy_name {
 		if number == 0 {

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/certtest"
-	"github.com/pyserve/pyserve/node/challenge"
+	"github.com/pyserve/pyserve/node/downstream/challenge"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 func TestHTTPChallengePrecedesRoutes(t *testing.T) {

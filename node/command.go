@@ -1,7 +1,7 @@
 package node
 
 import (
-	"github.com/pyserve/pyserve/node/meter"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

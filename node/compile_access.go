@@ -8,7 +8,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/ipset"
-	"github.com/pyserve/pyserve/node/auth"
+	"github.com/pyserve/pyserve/node/filter/auth"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

@@ -11,10 +11,10 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/connserver"
-	"github.com/pyserve/pyserve/node/errorpage"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/listener"
+	"github.com/pyserve/pyserve/node/downstream/connserver"
+	"github.com/pyserve/pyserve/node/downstream/listener"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/source/errorpage"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -79,7 +79,7 @@ func (c *compiler) trustedProxies() (trusted []netip.Prefix) {
 func (c *compiler) buildServices() {
 	trusted, pages := c.trustedProxies(), c.pagesWithoutRoute()
 	for i, s := range c.g.services {
-		s.table = &forward.Table{Listener: s.name, Trusted: trusted, ErrorPages: pages}
+		s.table = &proxy.Table{Listener: s.name, Trusted: trusted, ErrorPages: pages}
 		if c.g.tracer != nil {
 			s.table.Tracing = c.g.tracer.policy
 		}
@@ -125,13 +125,13 @@ func (c *compiler) bindPorts() {
 }
 
 // httpsRedirect returns the redirect to the main listener.
-func (c *compiler) httpsRedirect(l *resourcev1.Listener) *forward.HTTPSRedirect {
+func (c *compiler) httpsRedirect(l *resourcev1.Listener) *proxy.HTTPSRedirect {
 	main := c.g.main()
 	port := int(l.GetHttpsPort())
 	if port == 0 {
 		port = main.port.Socket().Addr().(*net.TCPAddr).Port
 	}
-	return &forward.HTTPSRedirect{Port: port, Covers: func(host []byte) bool { return main.tls != nil && main.tls.Covers(string(host)) }}
+	return &proxy.HTTPSRedirect{Port: port, Covers: func(host []byte) bool { return main.tls != nil && main.tls.Covers(string(host)) }}
 }
 
 // addressOf returns the host:port of a listener: that of Options, or of the resource.

@@ -9,10 +9,10 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/errorpage"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/mirror"
-	"github.com/pyserve/pyserve/node/route"
+	"github.com/pyserve/pyserve/node/filter/mirror"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/source/errorpage"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -155,15 +155,15 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 }
 
 type (
-	rule   = route.Rule[*forward.Route]
-	change = route.Change[*forward.Route]
+	rule   = route.Rule[*proxy.Route]
+	change = route.Change[*proxy.Route]
 )
 
 // buildRoutes reuses the routes of the live generation whose resources and pools are unchanged, and builds the others. Then it builds
 // the routing table: from the live one if few routes are new.
 func (c *compiler) buildRoutes(removed removedPools) {
 	section, old := c.g.section(config.KindRoute), c.previous.section(config.KindRoute)
-	c.g.routes = make([]*forward.Route, section.Len())
+	c.g.routes = make([]*proxy.Route, section.Len())
 	var changed []int // indexes of new and changed routes
 	kept := make([]bool, old.Len())
 	for i, at := range section.Unchanged(old) {
@@ -200,7 +200,7 @@ func (c *compiler) buildRoutes(removed removedPools) {
 }
 
 // usedBy reports whether the route uses a removed pool.
-func (removed removedPools) usedBy(r *forward.Route) bool {
+func (removed removedPools) usedBy(r *proxy.Route) bool {
 	for _, p := range r.EachPool {
 		if _, is := removed[p]; is {
 			return true
@@ -220,12 +220,12 @@ func (c *compiler) buildRoute(resource bundle.Resource) (built rule, ok bool) {
 	if !ok {
 		return rule{}, false
 	}
-	access, err := forward.NewAccess(r, c.policy, c.addressList)
+	access, err := proxy.NewAccess(r, c.policy, c.addressList)
 	if err != nil {
 		c.refusals.addf(fieldRoutes, "route %s: %v", resource.Name, err)
 		return rule{}, false
 	}
-	value, err := forward.NewRoute(resource.Name, r, pools[0], access)
+	value, err := proxy.NewRoute(resource.Name, r, pools[0], access)
 	if err != nil {
 		c.refusals.addf(fieldRoutes, "route %s: %v", resource.Name, err)
 		return rule{}, false
@@ -291,12 +291,12 @@ func (c *compiler) poolsOf(route string, r *resourcev1.Route) ([]*upstream.Pool,
 	return pools, true
 }
 
-func ruleOf(r *resourcev1.Route, value *forward.Route) rule {
+func ruleOf(r *resourcev1.Route, value *proxy.Route) rule {
 	return rule{Path: r.GetPath(), Match: r.GetMatch(), Hosts: r.GetHosts(), Order: r.GetOrder(), Conditions: config.ConditionsOf(r), Value: value}
 }
 
 // decodeRule reads the rule of an unchanged or removed route from its resource.
-func (c *compiler) decodeRule(resource bundle.Resource, value *forward.Route) (rule, error) {
+func (c *compiler) decodeRule(resource bundle.Resource, value *proxy.Route) (rule, error) {
 	r := &c.scratch.route
 	if err := resource.Decode(r); err != nil {
 		return rule{}, err

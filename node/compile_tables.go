@@ -4,16 +4,16 @@ import (
 	"errors"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/recentrequests"
-	"github.com/pyserve/pyserve/node/route"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
 // buildTables gives each listener the routing table for its routes. rules has those of new and changed routes, in the order of the bundle.
 // kept marks the live routes that are unchanged.
 func (c *compiler) buildTables(rules []rule, kept []bool) {
 	named := make(map[string]bool) // the listeners that routes name
-	var restrictions forward.Restrictions
+	var restrictions proxy.Restrictions
 	for _, r := range c.g.routes {
 		c.pace.Step()
 		if r != nil {
@@ -24,7 +24,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 		}
 	}
 	c.namesListeners = len(named) > 0
-	c.g.tables = make(map[routeSet]*route.Table[*forward.Route], 1)
+	c.g.tables = make(map[routeSet]*route.Table[*proxy.Route], 1)
 	asked := make(map[routeSet]*recentrequests.Asked, 1)
 	for _, s := range c.g.services {
 		if named[s.name] {
@@ -48,7 +48,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 }
 
 // buildTable builds a table from the live one if few routes are new, and otherwise from all routes.
-func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Table[*forward.Route] {
+func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Table[*proxy.Route] {
 	if c.previous != nil && c.previous.tables[of] != nil && len(c.refusals) == 0 && len(rules) <= len(c.g.routes)/4 {
 		if table, ok := c.changeTable(of, rules, kept); ok {
 			return table
@@ -59,7 +59,7 @@ func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Tab
 
 // changeTable builds a table from the live one: it adds the rules of new and changed routes, and removes the rules of live routes that
 // are not in kept. It returns false if compileTable has to build it.
-func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route.Table[*forward.Route], ok bool) {
+func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route.Table[*proxy.Route], ok bool) {
 	live, old := c.previous.tables[of], c.previous.section(config.KindRoute)
 	changes := make([]change, 0, len(rules))
 	changeOf := make(map[int]int, len(rules)) // index of a live route → index of its change
@@ -97,7 +97,7 @@ func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route
 }
 
 // compileTable builds a table from all its routes. changed has the rules of new and changed routes, in the order of the bundle.
-func (c *compiler) compileTable(of routeSet, changed []rule) *route.Table[*forward.Route] {
+func (c *compiler) compileTable(of routeSet, changed []rule) *route.Table[*proxy.Route] {
 	rules := changed
 	if len(changed) < len(c.g.routes) || c.namesListeners || !of.others {
 		rules = c.rulesOf(of, changed)

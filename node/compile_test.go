@@ -9,9 +9,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/certtest"
-	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -103,7 +103,7 @@ func someBuild(t *rapid.T) *nodetest.Build {
 // describe returns everything that two equal generations must have in common.
 func describe(g *Generation) string {
 	var out strings.Builder
-	write := func(what string, r *forward.Route) {
+	write := func(what string, r *proxy.Route) {
 		fmt.Fprintf(&out, "%s: ", what)
 		if r != nil {
 			fmt.Fprint(&out, r.Name())
@@ -215,7 +215,7 @@ func TestMalformedBundleIsRefused(t *testing.T) {
 }
 
 // poolOf returns the only pool of a route.
-func poolOf(r *forward.Route) (only *upstream.Pool) {
+func poolOf(r *proxy.Route) (only *upstream.Pool) {
 	for _, p := range r.EachPool {
 		only = p
 	}

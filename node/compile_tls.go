@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/node/certificates"
-	"github.com/pyserve/pyserve/node/forward"
+	"github.com/pyserve/pyserve/node/downstream/certificates"
+	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // secure adds the header fields about TLS to the table of a listener, and returns what selects its certificates. Nil: plain HTTP.
-func (c *compiler) secure(l *resourcev1.Listener, table *forward.Table) *certificates.Selector {
+func (c *compiler) secure(l *resourcev1.Listener, table *proxy.Table) *certificates.Selector {
 	table.SubjectHeader = c.listeners[0].GetClientAuth().GetSubjectHeader() // no listener may let clients send it
 	if age := l.GetHsts().AsDuration(); age > 0 {
 		table.HSTS = fmt.Sprintf("Strict-Transport-Security: max-age=%d\r\n", int64(age/time.Second))

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/node/tracing"
+	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

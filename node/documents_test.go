@@ -11,9 +11,9 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/ipset"
-	"github.com/pyserve/pyserve/node/auth"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/route"
+	"github.com/pyserve/pyserve/node/filter/auth"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -67,7 +67,7 @@ func FuzzAcceptedDocumentsCompile(f *testing.F) {
 			for _, p := range resources.PoolsOf(r) {
 				pools = append(pools, upstream.NewPool(nil, upstream.PoolOptions{Balancing: p.GetLoadBalancing()}))
 			}
-			access, err := forward.NewAccess(r, func(settings *resourcev1.Auth) (*auth.Policy, error) {
+			access, err := proxy.NewAccess(r, func(settings *resourcev1.Auth) (*auth.Policy, error) {
 				return policies.New(settings, func(name string) ([]byte, error) { return resources.Files[name], nil })
 			}, func(file string) (*ipset.Set, error) {
 				set, problems := ipset.Parse(resources.Files[file])
@@ -76,7 +76,7 @@ func FuzzAcceptedDocumentsCompile(f *testing.F) {
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			made, err := forward.NewRoute(name, r, pools[0], access)
+			made, err := proxy.NewRoute(name, r, pools[0], access)
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}

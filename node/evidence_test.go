@@ -11,10 +11,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/node/health"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/upstream"
-	"github.com/pyserve/pyserve/node/vote"
+	"github.com/pyserve/pyserve/node/upstream/health"
+	"github.com/pyserve/pyserve/node/upstream/vote"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/http1"
-	"github.com/pyserve/pyserve/node/route"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/wire/http1"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -116,7 +116,7 @@ func (n *Node) policiesOf(name string, part int) []string {
 func text(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 
 // reasonFor describes in one or two sentences what happens to a request, and why.
-func reasonFor(e forward.Explanation) string {
+func reasonFor(e proxy.Explanation) string {
 	switch {
 	case e.Route != nil && e.Status != 0:
 		return strings.Join(append([]string{matchReason(e), ownResponse(e)}, e.Open...), "; ")
@@ -129,7 +129,7 @@ func reasonFor(e forward.Explanation) string {
 }
 
 // ownResponse describes a response that the proxy creates itself.
-func ownResponse(e forward.Explanation) string {
+func ownResponse(e proxy.Explanation) string {
 	sentence := strings.TrimSuffix(e.Sentence, ".")
 	var malformed http1.Reason // already part of the sentence
 	if e.Err != nil && e.Status == http.StatusBadRequest && !errors.As(e.Err, &malformed) {
@@ -143,7 +143,7 @@ func ownResponse(e forward.Explanation) string {
 }
 
 // matchReason describes why the route matches the request.
-func matchReason(e forward.Explanation) string {
+func matchReason(e proxy.Explanation) string {
 	path, match := e.Route.Rule()
 	var why string
 	switch match {
@@ -172,7 +172,7 @@ func matchReason(e forward.Explanation) string {
 }
 
 // splitReason describes the part of a split that is selected for the request.
-func splitReason(e forward.Explanation) string {
+func splitReason(e proxy.Explanation) string {
 	if e.Part == 0 {
 		return ""
 	}
@@ -205,10 +205,10 @@ func missed(steps []step, verb string) (out []string) {
 	return out
 }
 
-type step = route.Step[*forward.Route]
+type step = route.Step[*proxy.Route]
 
 // selectionReason describes how the backend is selected. It is empty for plain round robin.
-func selectionReason(e forward.Explanation) string {
+func selectionReason(e proxy.Explanation) string {
 	l, cookie := e.Route.Balancing(), e.Route.StickyCookie()
 	if e.Stuck {
 		return fmt.Sprintf("; the cookie %s selects %s", cookie, e.Backend)
@@ -234,7 +234,7 @@ func selectionReason(e forward.Explanation) string {
 }
 
 // failOpenNote states that the selected pool fails open.
-func failOpenNote(e forward.Explanation) string {
+func failOpenNote(e proxy.Explanation) string {
 	for part, p := range e.Route.EachPool {
 		if part == e.Part && p.FailsOpen() {
 			return "; too few of its backends are healthy, so all are used"
@@ -244,7 +244,7 @@ func failOpenNote(e forward.Explanation) string {
 }
 
 // webSocketHostNote explains why a backend may reject a WebSocket.
-func webSocketHostNote(e forward.Explanation) string {
+func webSocketHostNote(e proxy.Explanation) string {
 	if e.StrangeHost == "" {
 		return ""
 	}
@@ -263,7 +263,7 @@ func hashInput(l *resourcev1.LoadBalancing) string {
 }
 
 // mismatchReason describes why no route matches, and which routes nearly do.
-func mismatchReason(e forward.Explanation) string {
+func mismatchReason(e proxy.Explanation) string {
 	var why string
 	near := missed(e.Steps, "matches the path")
 	switch {

@@ -13,9 +13,9 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/certtest"
-	"github.com/pyserve/pyserve/node/forward"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/upstream"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -64,7 +64,7 @@ func startExplainedNode(t *testing.T) *Node {
 		t.Fatal(err)
 	}
 	n.Apply(g)
-	n.SetMaintenance(map[string]forward.Maintenance{"/closed": {Until: time.Now().Add(time.Hour)}})
+	n.SetMaintenance(map[string]proxy.Maintenance{"/closed": {Until: time.Now().Add(time.Hour)}})
 	n.SetDrained(map[string]upstream.Drain{"127.0.0.1:1": {}})
 	return n
 }

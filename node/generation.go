@@ -12,9 +12,9 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/certificates"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/route"
+	"github.com/pyserve/pyserve/node/downstream/certificates"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/upstream"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -28,12 +28,12 @@ type Generation struct {
 	// services are the listeners, the main one first.
 	services []*service
 	// tables are the routing tables of the listeners.
-	tables map[routeSet]*route.Table[*forward.Route]
+	tables map[routeSet]*route.Table[*proxy.Route]
 	// pools and routes are in the order of the bundle. Unchanged ones are shared with the previous generation.
 	pools  []*pool
-	routes []*forward.Route
+	routes []*proxy.Route
 	// rateLimited, withBreaker and mirrored are the routes that have a rate limit, a circuit breaker or a mirror.
-	rateLimited, withBreaker, mirrored []*forward.Route
+	rateLimited, withBreaker, mirrored []*proxy.Route
 	// outlierPools are the pools with outlier detection, by name. Nil: there are none.
 	outlierPools map[string]*pool
 	// certificates are in the order of the bundle, and byName is their index. Unchanged ones are shared with the previous generation.
@@ -48,7 +48,7 @@ type Generation struct {
 
 	// byKey is built by routeFor when it first needs it.
 	byKeyOnce sync.Once
-	byKey     map[string][]*forward.Route
+	byKey     map[string][]*proxy.Route
 }
 
 // clientTimeouts returns the defaults for a nil generation.
@@ -170,7 +170,7 @@ func (g *Generation) decode(kind config.Kind, name string, into proto.Message) b
 }
 
 // route returns the route with a name, or nil.
-func (g *Generation) route(name string) *forward.Route {
+func (g *Generation) route(name string) *proxy.Route {
 	if at, ok := g.section(config.KindRoute).Find(name); ok {
 		return g.routes[at]
 	}
@@ -196,17 +196,17 @@ func (n *Node) forgetRoutes(g *Generation) {
 
 // routeFor returns the route that matches the same requests at the same listener as the tunnel's route did, even if it has another name or
 // further listeners, or nil.
-func (g *Generation) routeFor(owner forward.TunnelOwner) *forward.Route {
+func (g *Generation) routeFor(owner proxy.TunnelOwner) *proxy.Route {
 	client := g.service(cmp.Or(owner.Listener, config.ListenerName))
 	if client == nil {
 		return nil
 	}
-	matches := func(r *forward.Route) bool { return r.Key() == owner.Key && client.routes.has(r.Listeners()) }
+	matches := func(r *proxy.Route) bool { return r.Key() == owner.Key && client.routes.has(r.Listeners()) }
 	if r := g.route(owner.Route); r != nil && matches(r) {
 		return r
 	}
 	g.byKeyOnce.Do(func() {
-		g.byKey = make(map[string][]*forward.Route, len(g.routes))
+		g.byKey = make(map[string][]*proxy.Route, len(g.routes))
 		for _, r := range g.routes {
 			g.byKey[r.Key()] = append(g.byKey[r.Key()], r)
 		}
@@ -218,11 +218,11 @@ func (g *Generation) routeFor(owner forward.TunnelOwner) *forward.Route {
 	return nil
 }
 
-// keepsTunnel reports whether a tunnel may continue. owner is its forward.TunnelOwner. The generation must have a route for the same
+// keepsTunnel reports whether a tunnel may continue. owner is its proxy.TunnelOwner. The generation must have a route for the same
 // hosts, path and conditions, with a backend that has the same address and TLS settings; its weight may be 0. Other changes do
 // not affect an open tunnel: paths and Host matter only for the request that opened it, and health checks only for the selection.
 func (g *Generation) keepsTunnel(owner any) bool {
-	t, ok := owner.(forward.TunnelOwner)
+	t, ok := owner.(proxy.TunnelOwner)
 	if !ok {
 		return true // not opened by this package's proxy
 	}

@@ -21,9 +21,9 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

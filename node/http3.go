@@ -12,9 +12,9 @@ import (
 	"github.com/quic-go/quic-go"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/node/connserver"
-	"github.com/pyserve/pyserve/node/http3conn"
-	"github.com/pyserve/pyserve/node/listener"
+	"github.com/pyserve/pyserve/node/downstream/connserver"
+	"github.com/pyserve/pyserve/node/downstream/http3conn"
+	"github.com/pyserve/pyserve/node/downstream/listener"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

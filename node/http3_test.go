@@ -17,9 +17,9 @@ import (
 	"github.com/quic-go/quic-go/http3"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 func TestRequestsOnTheOldPortFinishAfterAChangeOfPort(t *testing.T) {

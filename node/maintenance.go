@@ -4,18 +4,18 @@ import (
 	"iter"
 	"time"
 
-	"github.com/pyserve/pyserve/node/forward"
+	"github.com/pyserve/pyserve/node/proxy"
 )
 
 // SetMaintenance replaces the routes in maintenance, by name. The caller must not modify the map afterwards.
-func (n *Node) SetMaintenance(routes map[string]forward.Maintenance) {
+func (n *Node) SetMaintenance(routes map[string]proxy.Maintenance) {
 	n.proxy.SetMaintenance(routes)
 	n.maintenance.Store(&routes)
 }
 
 // InMaintenance yields the live routes that are in maintenance, sorted by name.
-func (n *Node) InMaintenance() iter.Seq2[string, forward.Maintenance] {
-	return func(yield func(string, forward.Maintenance) bool) {
+func (n *Node) InMaintenance() iter.Seq2[string, proxy.Maintenance] {
+	return func(yield func(string, proxy.Maintenance) bool) {
 		g, closed, now := n.live.Load(), n.maintenance.Load(), time.Now()
 		if g == nil || closed == nil {
 			return

@@ -7,7 +7,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/node/budget"
-	"github.com/pyserve/pyserve/node/meter"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
 )
 

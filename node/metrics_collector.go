@@ -6,12 +6,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/health"
-	"github.com/pyserve/pyserve/node/outlier"
-	"github.com/pyserve/pyserve/node/ratelimit"
-	"github.com/pyserve/pyserve/node/tunnel"
+	"github.com/pyserve/pyserve/node/filter/ratelimit"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/health"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -20,8 +20,8 @@ type snapshot struct {
 	node      *Node
 	serving   bool // whether there is a live generation; otherwise the slices and the map are empty
 	traced    bool
-	routes    []*forward.Route
-	mirrored  []*forward.Route
+	routes    []*proxy.Route
+	mirrored  []*proxy.Route
 	backends  map[string]upstream.Counters // by address
 	limits    []limitUsage
 	breakers  []breakerUsage
@@ -51,7 +51,7 @@ func (n *Node) snapshot() *snapshot {
 	}
 	s.serving, s.routes, s.mirrored, s.backends = true, live.routes, live.mirrored, live.countersByAddress()
 	s.traced = live.tracer != nil
-	now := forward.Clock(time.Now())
+	now := proxy.Clock(time.Now())
 	for _, r := range live.rateLimited {
 		l := limitUsage{route: r.Name(), Usage: r.LimitUsage(now)}
 		if shared := r.Shared(); shared != nil {
@@ -67,7 +67,7 @@ func (n *Node) snapshot() *snapshot {
 }
 
 // occupancy returns the sum over the circuit breakers of a route's pools.
-func occupancy(r *forward.Route) (sum upstream.Occupancy) {
+func occupancy(r *proxy.Route) (sum upstream.Occupancy) {
 	for _, p := range r.EachPool {
 		if !p.HasCircuitBreaker() {
 			continue
@@ -116,7 +116,7 @@ func backendUp(s *snapshot, add addSeries) {
 }
 
 // failsOpen reports whether a pool of the route fails open, and whether one can: that takes two backends.
-func failsOpen(r *forward.Route) (open, possible bool) {
+func failsOpen(r *proxy.Route) (open, possible bool) {
 	for _, p := range r.EachPool {
 		open = open || p.FailsOpen()
 		possible = possible || len(p.Members()) > 1

@@ -19,21 +19,21 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/accesslog"
-	"github.com/pyserve/pyserve/node/auth"
 	"github.com/pyserve/pyserve/node/budget"
-	"github.com/pyserve/pyserve/node/certificates"
-	"github.com/pyserve/pyserve/node/challenge"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/health"
-	"github.com/pyserve/pyserve/node/listener"
-	"github.com/pyserve/pyserve/node/meter"
-	"github.com/pyserve/pyserve/node/mirror"
-	"github.com/pyserve/pyserve/node/recentrequests"
-	"github.com/pyserve/pyserve/node/splice"
-	"github.com/pyserve/pyserve/node/tracing"
-	"github.com/pyserve/pyserve/node/tunnel"
+	"github.com/pyserve/pyserve/node/downstream/certificates"
+	"github.com/pyserve/pyserve/node/downstream/challenge"
+	"github.com/pyserve/pyserve/node/downstream/listener"
+	"github.com/pyserve/pyserve/node/filter/auth"
+	"github.com/pyserve/pyserve/node/filter/mirror"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
+	"github.com/pyserve/pyserve/node/telemetry/accesslog"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
+	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/health"
+	"github.com/pyserve/pyserve/node/wire/splice"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -89,7 +89,7 @@ type Node struct {
 	outliers     *outliers
 	quotas       *quotaSync
 	tunnels      *tunnel.Set
-	proxy        *forward.Proxy
+	proxy        *proxy.Proxy
 	mirrors      *mirror.Sender
 	traces       *tracing.Exporter
 	recent       *recentrequests.Sample
@@ -110,7 +110,7 @@ type Node struct {
 	activated      []*net.TCPListener
 	replaced       atomic.Bool // see Replace
 
-	maintenance atomic.Pointer[map[string]forward.Maintenance] // by route name
+	maintenance atomic.Pointer[map[string]proxy.Maintenance] // by route name
 
 	registerer prometheus.Registerer
 	collector  *collector // nil: not registered
@@ -149,7 +149,7 @@ func New(o Options) (*Node, error) {
 	if o.Name != "" {
 		logger = logger.With("node", o.Name)
 	}
-	counts, err := meter.NewSet(meter.Options{Classes: forward.Classes(), RejectReasons: forward.RejectReasons()})
+	counts, err := meter.NewSet(meter.Options{Classes: proxy.Classes(), RejectReasons: proxy.RejectReasons()})
 	if err != nil {
 		return nil, err
 	}
@@ -177,7 +177,7 @@ func New(o Options) (*Node, error) {
 	})
 	n.auth.UseDialer(n.registry.DialService)
 	n.traces.UseDialer(n.registry.DialService)
-	n.proxy, err = forward.New(forward.Options{
+	n.proxy, err = proxy.New(proxy.Options{
 		Tunnels: n.tunnels, Meter: counts, Challenges: &n.certificates.Challenges, AccessLog: o.AccessLog, Logger: logger,
 		Mirrors: n.mirrors, Sample: n.recent, Memory: o.Memory,
 	})

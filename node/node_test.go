@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )

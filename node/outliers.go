@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pyserve/pyserve/node/health"
-	"github.com/pyserve/pyserve/node/outlier"
 	"github.com/pyserve/pyserve/node/upstream"
-	"github.com/pyserve/pyserve/node/vote"
+	"github.com/pyserve/pyserve/node/upstream/health"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
+	"github.com/pyserve/pyserve/node/upstream/vote"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

@@ -3,7 +3,7 @@ package node
 import (
 	"time"
 
-	"github.com/pyserve/pyserve/node/forward"
+	"github.com/pyserve/pyserve/node/proxy"
 )
 
 // cleanInterval is the time between two removals.
@@ -22,7 +22,7 @@ func (n *Node) clean() {
 			n.retryHTTP3()
 			if g := n.live.Load(); g != nil {
 				for _, r := range g.rateLimited {
-					r.TidyLimit(forward.Clock(now))
+					r.TidyLimit(proxy.Clock(now))
 				}
 			}
 		}

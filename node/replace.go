@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/listener"
-	"github.com/pyserve/pyserve/node/tunnel"
+	"github.com/pyserve/pyserve/node/downstream/listener"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -129,11 +129,11 @@ func (n *Node) Replace(successor func(tunnel.Suspended) bool) {
 	n.traces.Flush()
 }
 
-// Adopt continues a tunnel of another process, see [forward.Proxy.Adopt].
-func (n *Node) Adopt(r forward.TunnelRecord, client, backend *net.TCPConn) error {
-	var route *forward.Route
+// Adopt continues a tunnel of another process, see [proxy.Proxy.Adopt].
+func (n *Node) Adopt(r proxy.TunnelRecord, client, backend *net.TCPConn) error {
+	var route *proxy.Route
 	if live := n.live.Load(); live != nil {
-		route = live.routeFor(forward.TunnelOwner{Route: r.Route, Key: r.Key, Listener: r.Listener})
+		route = live.routeFor(proxy.TunnelOwner{Route: r.Route, Key: r.Key, Listener: r.Listener})
 	}
 	return n.proxy.Adopt(r, route, client, backend)
 }

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/pathshape"
-	"github.com/pyserve/pyserve/node/recentrequests"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/telemetry/pathshape"
+	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -63,7 +63,7 @@ func (n *Node) tidySample(now time.Time) {
 // replay is the state of one Replay.
 type replay struct {
 	live, next *Generation
-	comparison forward.Comparison
+	comparison proxy.Comparison
 	key        recentrequests.Key
 	moved      []movedRequest
 	paths      []pathshape.Path // of the requests in moved, in their order
@@ -78,14 +78,14 @@ type movedRequest struct {
 	weight       uint64
 }
 
-var replayEffects = map[forward.Effect]fleetv1.ReplayEffect{
-	forward.Rerouted:   fleetv1.ReplayEffect_REPLAY_EFFECT_REROUTED,
-	forward.Retargeted: fleetv1.ReplayEffect_REPLAY_EFFECT_RETARGETED,
-	forward.Unrouted:   fleetv1.ReplayEffect_REPLAY_EFFECT_UNROUTED,
-	forward.Routed:     fleetv1.ReplayEffect_REPLAY_EFFECT_ROUTED,
-	forward.Redirected: fleetv1.ReplayEffect_REPLAY_EFFECT_REDIRECTED,
-	forward.Responded:  fleetv1.ReplayEffect_REPLAY_EFFECT_RESPONDED,
-	forward.Refused:    fleetv1.ReplayEffect_REPLAY_EFFECT_REFUSED,
+var replayEffects = map[proxy.Effect]fleetv1.ReplayEffect{
+	proxy.Rerouted:   fleetv1.ReplayEffect_REPLAY_EFFECT_REROUTED,
+	proxy.Retargeted: fleetv1.ReplayEffect_REPLAY_EFFECT_RETARGETED,
+	proxy.Unrouted:   fleetv1.ReplayEffect_REPLAY_EFFECT_UNROUTED,
+	proxy.Routed:     fleetv1.ReplayEffect_REPLAY_EFFECT_ROUTED,
+	proxy.Redirected: fleetv1.ReplayEffect_REPLAY_EFFECT_REDIRECTED,
+	proxy.Responded:  fleetv1.ReplayEffect_REPLAY_EFFECT_RESPONDED,
+	proxy.Refused:    fleetv1.ReplayEffect_REPLAY_EFFECT_REFUSED,
 }
 
 // add compares one request. It leaves out a request whose listener is gone.
@@ -101,14 +101,14 @@ func (r *replay) add(weight uint64, encoded []byte) {
 	old := before.destination(k)
 	after := r.next.successor(before)
 	if after == nil {
-		r.move(weight, old, forward.Destination{}, fleetv1.ReplayEffect_REPLAY_EFFECT_UNREACHABLE, before, before)
+		r.move(weight, old, proxy.Destination{}, fleetv1.ReplayEffect_REPLAY_EFFECT_UNREACHABLE, before, before)
 		return
 	}
 	new := after.destination(k)
 	switch effect := r.comparison.Effect(k, old, new); effect {
-	case forward.Unchanged:
+	case proxy.Unchanged:
 		r.others = append(r.others, pathshape.Path{Path: k.Path})
-	case forward.Undecided:
+	case proxy.Undecided:
 		r.counts.Undecided++
 		r.counts.UndecidedWeight += weight
 		r.others = append(r.others, pathshape.Path{Path: k.Path})
@@ -118,7 +118,7 @@ func (r *replay) add(weight uint64, encoded []byte) {
 }
 
 // destination returns where a listener sends a request.
-func (s *service) destination(k *recentrequests.Key) forward.Destination {
+func (s *service) destination(k *recentrequests.Key) proxy.Destination {
 	k.Compare(s.asked.Parameters)
 	return s.table.Destination(k)
 }
@@ -139,12 +139,12 @@ func (g *Generation) successor(of *service) *service {
 // number returns the TCP port that is bound.
 func (p *port) number() int { return p.Socket().Addr().(*net.TCPAddr).Port }
 
-func (r *replay) move(weight uint64, old, new forward.Destination, effect fleetv1.ReplayEffect, before, after *service) {
+func (r *replay) move(weight uint64, old, new proxy.Destination, effect fleetv1.ReplayEffect, before, after *service) {
 	k := &r.key
 	one := movedRequest{method: shownMethod(k.Method), host: cmp.Or(after.table.Routes.HostPattern(k.Host), before.table.Routes.HostPattern(k.Host)), effect: effect, weight: weight}
 	known := 0
 	for _, side := range []struct {
-		route *forward.Route
+		route *proxy.Route
 		name  *string
 	}{{old.Route, &one.from}, {new.Route, &one.to}} {
 		if side.route != nil {
@@ -157,7 +157,7 @@ func (r *replay) move(weight uint64, old, new forward.Destination, effect fleetv
 }
 
 // knownPart returns the length of the beginning of a path that the route's rule has.
-func knownPart(route *forward.Route, path []byte) int {
+func knownPart(route *proxy.Route, path []byte) int {
 	rule, match := route.Rule()
 	if match == resourcev1.PathMatch_PATH_MATCH_REGEX || !bytes.HasPrefix(path, []byte(rule)) {
 		return 0

@@ -11,7 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/forward"
+	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/upstream"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -116,7 +116,7 @@ func (n *Node) Backends() []*fleetv1.BackendStatus {
 }
 
 // eachStatus yields the statuses of one route. It returns false if yield did. A backend that is listed twice in a pool has one status.
-func eachStatus(r *forward.Route, yield func(BackendStatus) bool) bool {
+func eachStatus(r *proxy.Route, yield func(BackendStatus) bool) bool {
 	var split []BackendStatus
 	for part, p := range r.EachPool {
 		members := p.Members()
@@ -141,7 +141,7 @@ func eachStatus(r *forward.Route, yield func(BackendStatus) bool) bool {
 	return true
 }
 
-func statusOf(r *forward.Route, p *upstream.Pool, m upstream.Member) BackendStatus {
+func statusOf(r *proxy.Route, p *upstream.Pool, m upstream.Member) BackendStatus {
 	v := m.Backend.Verdict()
 	s := BackendStatus{Route: r.Name(), Address: m.Backend.Address(), State: stateOf(v.State), Reason: v.Reason, Since: v.Since}
 	if e, stands := p.Ejection(m.Backend); stands && v.State != upstream.Unhealthy {

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pyserve/pyserve/node/connserver"
+	"github.com/pyserve/pyserve/node/downstream/connserver"
 )
 
 // maxCloseInterval is the longest pause between two tunnels that Retire closes.

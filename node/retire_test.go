@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/proxytest"
+	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

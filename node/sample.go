@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/meter"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -66,7 +66,7 @@ func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts
 func counts(c *meter.Counts) *fleetv1.Counts {
 	failures := c.Errors - c.NoResponse + c.Failures[brokenOff]
 	for status, n := range c.GRPC {
-		if forward.FailedGRPC(status) {
+		if proxy.FailedGRPC(status) {
 			failures += n
 		}
 	}
@@ -78,7 +78,7 @@ func counts(c *meter.Counts) *fleetv1.Counts {
 
 // The indexes of failure classes in counters.
 var (
-	notReached = slices.Index(forward.Classes(), string(forward.ClassUpstreamBefore))
-	brokenOff  = slices.Index(forward.Classes(), string(forward.ClassUpstreamAfter))
-	internal   = slices.Index(forward.Classes(), string(forward.ClassOurs))
+	notReached = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamBefore))
+	brokenOff  = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamAfter))
+	internal   = slices.Index(proxy.Classes(), string(proxy.ClassOurs))
 )

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/interop/grpc_testing"
 
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/proxytest"
+	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/pyserve/pyserve/node/certificates"
-	"github.com/pyserve/pyserve/node/connserver"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/listener"
-	"github.com/pyserve/pyserve/node/recentrequests"
+	"github.com/pyserve/pyserve/node/downstream/certificates"
+	"github.com/pyserve/pyserve/node/downstream/connserver"
+	"github.com/pyserve/pyserve/node/downstream/listener"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
 // port is a bound address with its connections. Generations share it as long as they have a listener with the same address.
@@ -27,7 +27,7 @@ type service struct {
 	generation *Generation
 	name       string // of the resource
 	number     uint32 // the port in the resource
-	table      *forward.Table
+	table      *proxy.Table
 	routes     routeSet
 	asked      *recentrequests.Asked  // what the routes compare
 	tls        *certificates.Selector // nil: plain HTTP
@@ -49,8 +49,8 @@ func (s *service) connections() int {
 	return s.port.Connections() + s.http3.Connections()
 }
 
-// Pin implements [forward.Source]. The port of a removed listener keeps a pin until it is drained, so its last service stays valid.
-func (p *port) Pin() (table *forward.Table, unpin func()) {
+// Pin implements [proxy.Source]. The port of a removed listener keeps a pin until it is drained, so its last service stays valid.
+func (p *port) Pin() (table *proxy.Table, unpin func()) {
 	for {
 		s := p.serving.Load()
 		if s == nil {

@@ -14,9 +14,9 @@ import (
 	tracev1 "go.opentelemetry.io/proto/slim/otlp/trace/v1"
 	"google.golang.org/grpc/interop/grpc_testing"
 
-	"github.com/pyserve/pyserve/node/certtest"
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

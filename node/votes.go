@@ -4,7 +4,7 @@ import (
 	"iter"
 	"time"
 
-	"github.com/pyserve/pyserve/node/health"
+	"github.com/pyserve/pyserve/node/upstream/health"
 )
 
 // SetMembers sets the names of the nodes that share health checks and rate limits with this one. Its own name may be missing.

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
-	"github.com/pyserve/pyserve/node/listener"
+	"github.com/pyserve/pyserve/node/downstream/listener"
 )
 
 // newRegistry returns a registry with the process's metrics. It is not the global one, so that several daemons can run in

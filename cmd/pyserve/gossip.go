@@ -5,7 +5,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster"
 	"github.com/pyserve/pyserve/node/agent"
-	"github.com/pyserve/pyserve/node/peer"
+	"github.com/pyserve/pyserve/node/agent/peer"
 )
 
 // gossipMetrics exports the counters of gossip.

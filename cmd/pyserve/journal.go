@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pyserve/pyserve/node/handover"
+	"github.com/pyserve/pyserve/node/agent/handover"
 )
 
 // isJournal reports whether a descriptor leads to systemd's journal, whose device and inode systemd names in JOURNAL_STREAM. Other

@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pyserve/pyserve/node/accesslog"
+	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 )
 
 const (

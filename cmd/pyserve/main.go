@@ -23,7 +23,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/manual"
 	"github.com/pyserve/pyserve/cmd/release"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/node/handover"
+	"github.com/pyserve/pyserve/node/agent/handover"
 )
 
 // version is set by the linker. If it is empty, main fills it in.

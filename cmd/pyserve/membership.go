@@ -15,8 +15,8 @@ import (
 	"github.com/pyserve/pyserve/cluster"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
-	"github.com/pyserve/pyserve/node/inspect"
-	"github.com/pyserve/pyserve/node/peer"
+	"github.com/pyserve/pyserve/node/agent/inspect"
+	"github.com/pyserve/pyserve/node/agent/peer"
 )
 
 // membership joins the node to gossip once it has the keys, and publishes the node's state.

@@ -15,11 +15,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/node"
-	"github.com/pyserve/pyserve/node/accesslog"
 	"github.com/pyserve/pyserve/node/agent"
-	"github.com/pyserve/pyserve/node/handover"
-	"github.com/pyserve/pyserve/node/inspect"
-	"github.com/pyserve/pyserve/node/peer"
+	"github.com/pyserve/pyserve/node/agent/handover"
+	"github.com/pyserve/pyserve/node/agent/inspect"
+	"github.com/pyserve/pyserve/node/agent/peer"
+	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

@@ -20,8 +20,8 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/handover"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/agent/handover"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // packageFile returns a file of the packages.

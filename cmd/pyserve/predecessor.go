@@ -14,9 +14,9 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/handover"
-	"github.com/pyserve/pyserve/node/listener"
+	"github.com/pyserve/pyserve/node/agent/handover"
+	"github.com/pyserve/pyserve/node/downstream/listener"
+	"github.com/pyserve/pyserve/node/proxy"
 )
 
 // Messages between a node and the process that replaces it, in this order. Tunnels may also come after "released".
@@ -27,7 +27,7 @@ const (
 	messageStart      = "start"       // to the new process: a handedState
 	messageReady      = "ready"       // to the old process: the configuration is compiled
 	messageTake       = "take"        // to the new process: accept connections
-	messageTunnel     = "tunnel"      // to the new process: a forward.TunnelRecord with the client's and the backend's descriptor
+	messageTunnel     = "tunnel"      // to the new process: a proxy.TunnelRecord with the client's and the backend's descriptor
 	messageReleased   = "released"    // to the new process: the gossip address and the connection to control are free
 )
 
@@ -197,7 +197,7 @@ func (p *predecessor) inheritHTTP3(m handover.Message) error {
 
 // adopt continues a tunnel.
 func (p *predecessor) adopt(m handover.Message) error {
-	var record forward.TunnelRecord
+	var record proxy.TunnelRecord
 	if err := m.Decode(&record); err != nil {
 		return err
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/pyserve/pyserve/cluster"
-	"github.com/pyserve/pyserve/node/peer"
+	"github.com/pyserve/pyserve/node/agent/peer"
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 

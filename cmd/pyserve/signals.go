@@ -7,7 +7,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/pyserve/pyserve/node/accesslog"
+	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 )
 
 // holdSignals keeps SIGHUP, SIGUSR1 and SIGUSR2 from ending the process before a daemon handles them. It leaves an ignored

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node"
-	"github.com/pyserve/pyserve/node/forward"
-	"github.com/pyserve/pyserve/node/handover"
-	"github.com/pyserve/pyserve/node/tunnel"
+	"github.com/pyserve/pyserve/node/agent/handover"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
 )
 
 const (
@@ -345,7 +345,7 @@ func (u *upgrader) passOnTunnels(next *handover.Successor) error {
 	}
 	send := func(t tunnel.Suspended) error {
 		next.SetDeadline(time.Now().Add(tunnelTimeout))
-		return next.Send(messageTunnel, forward.NewTunnelRecord(t), t.Client, t.Backend)
+		return next.Send(messageTunnel, proxy.NewTunnelRecord(t), t.Client, t.Backend)
 	}
 	n.Replace(func(t tunnel.Suspended) bool { return send(t) == nil })
 	began, passed := time.Now(), 0

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
-	"github.com/pyserve/pyserve/node/handover"
+	"github.com/pyserve/pyserve/node/agent/handover"
 )
 
 // notifySystemd sends a state such as READY=1 to systemd. It does nothing if systemd does not wait for one.

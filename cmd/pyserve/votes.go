@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/pyserve/pyserve/cluster"
-	"github.com/pyserve/pyserve/node/health"
+	"github.com/pyserve/pyserve/node/upstream/health"
 )
 
 // Nodes share the results of their health probes as votes, over gossip.

@@ -23,8 +23,8 @@ import (
 	"github.com/pyserve/pyserve/cluster"
 	"github.com/pyserve/pyserve/cluster/gossiptest"
 	"github.com/pyserve/pyserve/cluster/state"
-	"github.com/pyserve/pyserve/node/health"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/health"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"github.com/pyserve/pyserve/proto/voucher"
 )

@@ -11,7 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/pyserve/pyserve/control/dnsrecords/bindtest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 const otherSecret = "d3Jvbmctd3Jvbmctd3Jvbmctd3Jvbmctd3JvbmctMTIzNA=="

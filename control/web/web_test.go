@@ -21,7 +21,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/fleettest"
 	"github.com/pyserve/pyserve/control/identity"
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

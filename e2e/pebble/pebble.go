@@ -23,8 +23,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/proc"
-	"github.com/pyserve/pyserve/node/certtest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // Options configure an [Authority]. The zero value is an authority with the profiles "default", of 90 days, and "shortlived", of 6.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/proc"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // bench is the environment of all measurements. The caller must call close.

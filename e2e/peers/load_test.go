@@ -14,7 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/proc"
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 func TestPercentile(t *testing.T) {

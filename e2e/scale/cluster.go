@@ -14,7 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/e2e/proc"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // cluster consists of a control process, light nodes in this process, and an operator's client.

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // backend is an HTTP server in this process.

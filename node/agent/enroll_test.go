@@ -19,7 +19,7 @@ import (
 	"github.com/pyserve/pyserve/control/api"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 

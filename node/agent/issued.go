@@ -12,9 +12,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/node/certificates"
-	"github.com/pyserve/pyserve/node/challenge"
-	"github.com/pyserve/pyserve/node/forward"
+	"github.com/pyserve/pyserve/node/downstream/certificates"
+	"github.com/pyserve/pyserve/node/downstream/challenge"
+	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/upstream"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -173,10 +173,10 @@ func takenBy(what, author, message string) string {
 }
 
 func (a *Agent) useMaintenance() error {
-	all := map[string]forward.Maintenance{}
+	all := map[string]proxy.Maintenance{}
 	var problems []error
 	err := decodeIssued(a.issued.entries, maintenancePrefix, func(m *fleetv1.Maintenance) {
-		closed := forward.Maintenance{Until: m.GetUntil().AsTime()}
+		closed := proxy.Maintenance{Until: m.GetUntil().AsTime()}
 		for _, allowed := range m.GetAllow() {
 			network, err := netip.ParsePrefix(allowed)
 			if err != nil {

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/peer"
+	"github.com/pyserve/pyserve/node/agent/peer"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/node/agent/peer"
 	"github.com/pyserve/pyserve/node/nodetest"
-	"github.com/pyserve/pyserve/node/peer"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

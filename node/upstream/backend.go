@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/node/balance"
-	"github.com/pyserve/pyserve/node/meter"
-	"github.com/pyserve/pyserve/node/socket"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/upstream/balance"
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // Backend is one server with its verdict, its counters and the connections to it. Its methods may be called concurrently.

@@ -16,8 +16,8 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/certtest"
-	"github.com/pyserve/pyserve/node/porttest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pyserve/pyserve/node/http2"
-	"github.com/pyserve/pyserve/node/socket"
+	"github.com/pyserve/pyserve/node/wire/http2"
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // Conn is a connection to a backend. One request at a time uses it: the caller of Open or Take ends its use with Keep or Close.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

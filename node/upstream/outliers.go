@@ -3,7 +3,7 @@ package upstream
 import (
 	"time"
 
-	"github.com/pyserve/pyserve/node/outlier"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
 )
 
 // outliers is the outlier detection of a pool.

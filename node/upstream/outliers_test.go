@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/node/outlier"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
 )
 
 func TestClientsStayWithEjectedBackendsThatAreStillUsed(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/node/balance"
+	"github.com/pyserve/pyserve/node/upstream/balance"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/node/balance"
+	"github.com/pyserve/pyserve/node/upstream/balance"
 )
 
 // eligible is the set of members that get requests, with the state of the policy.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/balance"
+	"github.com/pyserve/pyserve/node/upstream/balance"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

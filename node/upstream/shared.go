@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/node/http2"
+	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
 // sharedConns are the HTTP/2 connections of a backend. Each carries many requests.

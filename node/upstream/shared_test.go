@@ -16,8 +16,8 @@ import (
 
 	library "golang.org/x/net/http2"
 
-	"github.com/pyserve/pyserve/node/http2"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
 // streamBackend returns a backend whose server allows some concurrent streams, and how many connections it has accepted.

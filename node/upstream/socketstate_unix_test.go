@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pyserve/pyserve/node/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

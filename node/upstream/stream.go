@@ -3,7 +3,7 @@ package upstream
 import (
 	"time"
 
-	"github.com/pyserve/pyserve/node/http2"
+	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
 // spareStream returns a connection for a request over HTTP/2. Most have the buffers of an earlier request, so that nothing is allocated. They stay with

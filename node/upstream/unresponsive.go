@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/node/outlier"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/outlier"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

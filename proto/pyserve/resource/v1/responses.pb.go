@@ -173,7 +173,7 @@ type Compression struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In the order of preference, for clients that accept several equally. At least one.
 	Algorithms []Coding `protobuf:"varint,1,rep,packed,name=algorithms,proto3,enum=pyserve.resource.v1.Coding" json:"algorithms,omitempty"`
-	// Media types in lower case, sorted. "text/*" is every type of text. Empty: the types that node/compression lists.
+	// Media types in lower case, sorted. "text/*" is every type of text. Empty: the types that node/filter/compression lists.
 	Types []string `protobuf:"bytes,2,rep,name=types,proto3" json:"types,omitempty"`
 	// Bodies that are known to be shorter are not compressed.
 	MinBytes      uint64 `protobuf:"varint,3,opt,name=min_bytes,json=minBytes,proto3" json:"min_bytes,omitempty"`

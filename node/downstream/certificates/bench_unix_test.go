@@ -1,0 +1,100 @@
+//go:build unix
+
+package certificates
+
+import (
+	"crypto/tls"
+	"fmt"
+	"runtime"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+)
+
+// BenchmarkHandshake runs full handshakes and resumed ones with one certificate and with 2,000, each time for another name. cpu-µs/op is the
+// CPU time of the process, including the client. heap-KB/certificate is what a certificate takes after its first handshake.
+func BenchmarkHandshake(b *testing.B) {
+	authority := certtest.New(b)
+	for _, n := range []int{1, 2000} {
+		pairs := make([]certtest.Pair, n)
+		for i := range pairs {
+			pairs[i] = authority.Issue(b, host(i))
+			pairs[i].TLS = tls.Certificate{} // or the parsed certificate would count as there before
+		}
+		before := heap()
+		all := make([]*Certificate, n)
+		for i, p := range pairs {
+			all[i] = parse(b, p)
+		}
+		s := NewStore().Selector(NewIndex(all), all[0], Settings{})
+		for i := range all {
+			s.serve(all[i], time.Now())
+		}
+		perCertificate := float64(heap()-before) / float64(n) / 1024
+		sessions := make([]tls.ClientSessionCache, n)
+		for i := range sessions {
+			sessions[i] = tls.NewLRUClientSessionCache(1)
+		}
+		for _, resumed := range []bool{false, true} {
+			b.Run(fmt.Sprintf("certificates=%d/resumed=%t", n, resumed), func(b *testing.B) {
+				visit := func(i int, wantResumed bool) {
+					config := &tls.Config{ServerName: host(i % n)}
+					if resumed {
+						config.ClientSessionCache = sessions[i%n]
+					}
+					if state, err := connect(b, s, config); err != nil || state.DidResume != wantResumed {
+						b.Fatalf("resumed %t, %v", state.DidResume, err)
+					}
+				}
+				if resumed {
+					for i := range n {
+						visit(i, false)
+					}
+				}
+				i, before := 0, processorTime(b)
+				for b.Loop() {
+					visit(i, resumed)
+					i++
+				}
+				b.ReportMetric(float64((processorTime(b)-before).Microseconds())/float64(i), "cpu-µs/op")
+				if !resumed && n > 1 {
+					b.ReportMetric(perCertificate, "heap-KB/certificate")
+				}
+			})
+		}
+		runtime.KeepAlive(all)
+		runtime.KeepAlive(pairs)
+	}
+}
+
+func processorTime(b *testing.B) time.Duration {
+	var used syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &used); err != nil {
+		b.Fatal(err)
+	}
+	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
+}
+
+func host(i int) string { return fmt.Sprintf("site-%d.example.com", i) }
+
+func heap() int64 {
+	runtime.GC()
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+// BenchmarkParse reads certificates as a node does when a bundle has new ones.
+func BenchmarkParse(b *testing.B) {
+	authority := certtest.New(b)
+	for kind, pair := range map[string]certtest.Pair{"ECDSA": authority.Issue(b, "a.example"), "RSA": authority.IssueRSA(b, "a.example")} {
+		b.Run(kind, func(b *testing.B) {
+			for b.Loop() {
+				parse(b, pair)
+			}
+		})
+	}
+}

@@ -1,0 +1,159 @@
+// Package challenge responds to the challenges by which a certificate authority checks that the nodes serve a name: http-01 (RFC 8555) and
+// tls-alpn-01 (RFC 8737).
+//
+// It opens no connections: package proxy passes it the paths of requests, and package certificates the handshakes. Control opens and
+// closes the challenges.
+package challenge
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"errors"
+	"fmt"
+	"math/big"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// The types of challenges that nodes respond to.
+const (
+	HTTP01    = "http-01"
+	TLSALPN01 = "tls-alpn-01"
+)
+
+// Protocol is the only protocol that an authority offers for tls-alpn-01. Such a connection ends with the handshake.
+const Protocol = "acme-tls/1"
+
+// path precedes the token of an http-01 challenge.
+const path = "/.well-known/acme-challenge/"
+
+// Challenge is an open challenge.
+type Challenge struct {
+	Host             string
+	Type             string
+	Token            string // of http-01
+	KeyAuthorization string
+}
+
+// Set has the open challenges of a node. The zero value is empty. It is safe for concurrent use.
+type Set struct {
+	open atomic.Pointer[open] // nil: there are none, so that requests and handshakes only load it
+}
+
+// open is immutable.
+type open struct {
+	responses map[string][]byte // key authorizations by token
+	handshake map[string]certificate
+}
+
+// certificate is the response to a handshake for one host.
+type certificate struct {
+	keyAuthorization string
+	config           *tls.Config
+}
+
+// Replace replaces all challenges. The error names those that are invalid; the others are used.
+func (s *Set) Replace(all []Challenge) error {
+	next, before := open{map[string][]byte{}, map[string]certificate{}}, s.open.Load()
+	var problems []error
+	for _, c := range all {
+		if err := next.add(c, before); err != nil {
+			problems = append(problems, fmt.Errorf("the challenge for %.80q: %w", c.Host, err))
+		}
+	}
+	if len(next.responses)+len(next.handshake) == 0 {
+		s.open.Store(nil)
+	} else {
+		s.open.Store(&next)
+	}
+	return errors.Join(problems...)
+}
+
+func (o *open) add(c Challenge, before *open) error {
+	switch {
+	case c.KeyAuthorization == "":
+		return errors.New("it has no key authorization")
+	case c.Type == HTTP01 && c.Token == "":
+		return errors.New("it has no token")
+	case c.Type == HTTP01:
+		o.responses[c.Token] = []byte(c.KeyAuthorization)
+		return nil
+	case c.Type != TLSALPN01:
+		return fmt.Errorf("this version does not know its type %.80q", c.Type)
+	}
+	host := strings.ToLower(c.Host)
+	if before != nil && before.handshake[host].keyAuthorization == c.KeyAuthorization {
+		o.handshake[host] = before.handshake[host]
+		return nil
+	}
+	config, err := newConfig(host, c.KeyAuthorization)
+	if err == nil {
+		o.handshake[host] = certificate{c.KeyAuthorization, config}
+	}
+	return err
+}
+
+// Response returns the body for a request, or nil if its path belongs to no open http-01 challenge. Do not modify it.
+func (s *Set) Response(requested []byte) []byte {
+	o := s.open.Load()
+	if o == nil {
+		return nil
+	}
+	token, ok := bytes.CutPrefix(requested, []byte(path))
+	if !ok {
+		return nil
+	}
+	return o.responses[string(token)]
+}
+
+// Config returns the configuration for the handshake of a tls-alpn-01 challenge, or nil if it is another one.
+func (s *Set) Config(hello *tls.ClientHelloInfo) *tls.Config {
+	o := s.open.Load()
+	if o == nil || len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != Protocol {
+		return nil
+	}
+	return o.handshake[strings.ToLower(hello.ServerName)].config
+}
+
+// identifier marks the extension with the key authorization (RFC 8737 section 6.1).
+var identifier = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 31}
+
+// The dates of the certificate have no meaning. They are constant, because the clock of the node may be wrong.
+var (
+	notBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+	notAfter  = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
+)
+
+// newConfig returns a configuration with the self-signed certificate for a host (RFC 8737 section 3).
+func newConfig(host, keyAuthorization string) (*tls.Config, error) {
+	digest := sha256.Sum256([]byte(keyAuthorization))
+	value, err := asn1.Marshal(digest[:])
+	if err != nil {
+		return nil, err
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "ACME challenge"}, DNSNames: []string{host},
+		NotBefore: notBefore, NotAfter: notAfter,
+		ExtraExtensions: []pkix.Extension{{Id: identifier, Critical: true, Value: value}},
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		return nil, err
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12, NextProtos: []string{Protocol}, SessionTicketsDisabled: true,
+		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+	}, nil
+}

@@ -1,0 +1,25 @@
+package connserver
+
+import "github.com/pyserve/pyserve/node/proxy/deadline"
+
+// OpenConnections returns the number of connections.
+func (f *Server) OpenConnections() int { return f.connections() }
+
+// IsLeaving reports whether responses close their connection.
+func (f *Server) IsLeaving() bool { return f.leaving.Load() }
+
+// WatchedConnections returns the number of connections that the sweeper checks.
+func (f *Server) WatchedConnections() (n int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.Each(func(*deadline.Watch) { n++ })
+	return n
+}
+
+// IdleHTTP2Connections returns the number of HTTP/2 connections without a request.
+func (f *Server) IdleHTTP2Connections() int { return len(f.http2.IdleConns(deadline.Never)) }
+
+const (
+	LastRequests = lastRequests
+	MinIdle      = minIdle
+)

@@ -1,0 +1,205 @@
+package connserver_test
+
+import (
+	"context"
+	"io"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/downstream/connserver"
+	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// untilReadable blocks until tcp is readable. Outside tests, the listener waits for sleeping connections.
+func untilReadable(tcp *socket.Conn) {
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return
+	}
+	raw.Read(func(fd uintptr) bool {
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN | unix.POLLRDHUP}}, 0)
+		return n > 0 || err != nil
+	})
+}
+
+var sleepy = Settings{Asleep: untilReadable}
+
+// inPhase returns the number of p's connections in a phase.
+func inPhase(p *Proxy, want deadline.Phase) (n int) {
+	p.Server.Each(func(w *deadline.Watch) {
+		if got, _ := w.Timer.State(); got == want {
+			n++
+		}
+	})
+	return n
+}
+
+// used returns a client connection that has received one response.
+func used(t *testing.T, p *Proxy) *Wire {
+	t.Helper()
+	w := Connect(t, p)
+	w.Say(Ask("/"))
+	w.Want("GET", 200, "GET /")
+	return w
+}
+
+// lulled puts idle connections to sleep until n connections are asleep.
+func lulled(t *testing.T, p *Proxy, n int) {
+	t.Helper()
+	nodetest.Eventually(t, "the connections are asleep", func() bool {
+		p.Server.LullAll()
+		return inPhase(p, deadline.PhaseAsleep) == n
+	})
+}
+
+func TestSleepingConnectionIsServedAgain(t *testing.T) {
+	t.Parallel()
+	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	w := used(t, p)
+	for range 2 {
+		nodetest.Eventually(t, "the connection is asleep", func() bool { return inPhase(p, deadline.PhaseAsleep) == 1 })
+		w.Say(Ask("/"))
+		w.Want("GET", 200, "GET /")
+	}
+	if n := Metric(t, p, "pyserve_client_connections"); n != 1 {
+		t.Errorf("%v open connections counted, want 1", n)
+	}
+	if n := Metric(t, p, "pyserve_client_connections_total"); n != 1 {
+		t.Errorf("%v connections counted in total, want 1", n)
+	}
+}
+
+func TestSleepDoesNotExtendIdleTimeout(t *testing.T) {
+	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	used(t, p)
+	var before, after int64
+	nodetest.Eventually(t, "the connection is idle", func() bool {
+		phase := deadline.PhaseNone
+		p.Server.Each(func(w *deadline.Watch) { phase, before = w.Timer.State() })
+		return phase == deadline.PhaseIdle
+	})
+	lulled(t, p, 1)
+	p.Server.Each(func(w *deadline.Watch) { _, after = w.Timer.State() })
+	if before != after {
+		t.Errorf("deadline %v before sleep, %v after", before, after)
+	}
+}
+
+func TestSleepingConnectionIsClosedAfterIdleTimeout(t *testing.T) {
+	t.Parallel()
+	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	w := used(t, p)
+	lulled(t, p, 1)
+	p.Server.Each(func(w *deadline.Watch) { w.Timer.Set(deadline.PhaseAsleep, 1) }) // a deadline in the past
+	w.Ended()
+	nodetest.Eventually(t, "the connection is no longer counted", func() bool { return Metric(t, p, "pyserve_client_connections") == 0 })
+}
+
+func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
+	for name, end := range map[string]func(*net.TCPConn){
+		"closed": func(c *net.TCPConn) { c.Close() },
+		"reset":  func(c *net.TCPConn) { c.SetLinger(0); c.Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+			w := used(t, p)
+			lulled(t, p, 1)
+			end(w.Conn.(*net.TCPConn))
+			nodetest.Eventually(t, "the connection is no longer counted", func() bool { return p.Server.OpenConnections() == 0 })
+		})
+	}
+}
+
+func TestDrainServesLastRequestOfSleepingConnection(t *testing.T) {
+	t.Parallel()
+	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	comes, sleeps := used(t, p), used(t, p)
+	lulled(t, p, 2)
+	end := drained(p, time.Minute)
+	nodetest.Eventually(t, "the drain begins", p.Server.IsLeaving)
+	comes.Say(Ask("/"))
+	if res := comes.Want("GET", 200, "GET /"); !res.Close {
+		t.Error("the response does not contain Connection: close")
+	}
+	comes.Ended()
+	sleeps.Ended()
+	if got := <-end; got.err != nil || got.took < connserver.LastRequests {
+		t.Errorf("Drain returned %v after %v, want nil after at least %v", got.err, got.took, connserver.LastRequests)
+	}
+}
+
+func TestEndOfDrainClosesSleepingConnections(t *testing.T) {
+	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	w := used(t, p)
+	lulled(t, p, 1)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := p.Server.Drain(ctx); err == nil {
+		t.Error("Drain returned no error")
+	}
+	w.Ended()
+}
+
+func TestTLSConnectionsDoNotSleep(t *testing.T) {
+	front, client := Secure(t)
+	s := sleepy
+	s.TLS = front
+	p := StartWith(t, s, Whole(Mirror(t).Port()))
+	w := ConnectTLS(t, p, client)
+	w.Say(Ask("/"))
+	w.Want("GET", 200, "GET /")
+	nodetest.Eventually(t, "the connection is idle", func() bool {
+		p.Server.LullAll()
+		return inPhase(p, deadline.PhaseIdle) == 1
+	})
+	w.Say(Ask("/"))
+	w.Want("GET", 200, "GET /")
+}
+
+// A request that arrives while its connection is put to sleep must not be lost.
+func TestRequestDuringTransitionToSleep(t *testing.T) {
+	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	over := make(chan struct{})
+	var lulling, clients sync.WaitGroup
+	lulling.Go(func() {
+		tick := time.NewTicker(20 * time.Microsecond) // a busy loop would starve the server on a single processor
+		defer tick.Stop()
+		for {
+			select {
+			case <-over:
+				return
+			case <-tick.C:
+				p.Server.LullAll()
+			}
+		}
+	})
+	for range 4 {
+		w := Connect(t, p)
+		clients.Go(func() {
+			for i := range 300 {
+				two := Ask("/") + Ask("/")
+				if cut := i % len(two); i%2 == 0 { // in two writes, or in one
+					io.WriteString(w, two[:cut])
+					two = two[cut:]
+				}
+				io.WriteString(w, two)
+				for range 2 {
+					if res, body, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 200 || body != "GET /" {
+						t.Errorf("round %d: %v %q %v", i, res, body, err)
+						return
+					}
+				}
+			}
+		})
+	}
+	clients.Wait()
+	close(over)
+	lulling.Wait()
+}

@@ -1,0 +1,213 @@
+package http1conn
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// delivery is the framing of a body for an HTTP/1 client.
+type delivery uint8
+
+const (
+	deliverNothing delivery = iota
+	deliverData             // as it is: with a length, or until the connection closes
+	deliverRaw              // with the backend's chunks
+	deliverChunks           // with our chunks
+)
+
+// deliveryOf selects the framing. endless is whether only the end of the connection ends the body.
+func deliveryOf(r *http1.Request, a *http1.Response) (how delivery, endless bool) {
+	switch a.Framing {
+	case http1.Length:
+		return deliverData, false
+	case http1.Chunked:
+		if r.Minor > 0 {
+			return deliverRaw, false
+		}
+		return deliverData, true
+	case http1.UntilClose:
+		// Chunks let the client tell a complete body from a broken one.
+		if r.Minor > 0 {
+			return deliverChunks, false
+		}
+		return deliverData, true
+	}
+	return deliverNothing, false
+}
+
+func (c *conn) SendResponse() *proxy.Failure {
+	x := c.x
+	how, endless := deliveryOf(&x.Request, &x.Response)
+	c.delivers = x.ContinuesUpload()
+	// A client that reads "Connection: close" may stop sending, and consider its body delivered.
+	c.closing = endless || !x.Request.KeepAlive || !(c.delivers && !c.bodyConsumed() && x.Response.KeepAlive) && c.mustClose()
+	if f := c.appendHead(how == deliverRaw || how == deliverChunks); f != nil {
+		return f
+	}
+	if f := x.ArmBody(); f != nil {
+		return f
+	}
+	whole := false
+	defer func() { // also after a panic: the client would take a partial body for a complete one
+		c.broken = endless && !whole && x.Responded()
+	}()
+	f := c.sendFirst(how)
+	for f == nil && !x.FromBackend.Body.Done() {
+		f = c.sendMore(how)
+	}
+	if f == nil {
+		f = c.sendEnd(how)
+	}
+	whole = f == nil
+	return f
+}
+
+// appendHead writes the head of the final response to c.in.out. chunked is whether the body has chunks.
+func (c *conn) appendHead(chunked bool) *proxy.Failure {
+	x := c.x
+	out, err := http1.AppendStatusLine(c.in.out[:0], x.Response.Status, x.Response.ReasonPhrase())
+	if err != nil {
+		return proxy.HeadFailure(err)
+	}
+	out, dated, err := x.AppendFields(out)
+	if err != nil {
+		return proxy.HeadFailure(err)
+	}
+	if chunked {
+		out = append(out, "Transfer-Encoding: chunked\r\n"...)
+	}
+	out = appendResponseOptions(&x.Request, &x.Response, out, c.closing)
+	if !dated { // RFC 9110 section 6.6.1
+		out = append(out, c.server.Date()...)
+	}
+	c.in.out = http1.AppendHeadEnd(out)
+	return nil
+}
+
+// appendResponseOptions appends Connection. A 426 lists Upgrade in it, and an HTTP/1.0 client needs to know that the connection
+// stays open.
+func appendResponseOptions(r *http1.Request, a *http1.Response, out []byte, closing bool) []byte {
+	option := ""
+	switch {
+	case closing:
+		option = "close"
+	case r.Minor == 0:
+		option = "keep-alive"
+	}
+	if a.Status == 426 {
+		if option != "" {
+			option += ", "
+		}
+		option += "Upgrade"
+	}
+	if option == "" {
+		return out
+	}
+	out = append(out, "Connection: "...)
+	out = append(out, option...)
+	return append(out, "\r\n"...)
+}
+
+// ContinueUpload closes the client's connection for writing if the response said that it closes: some clients wait for that end.
+func (c *conn) ContinueUpload() (timeout time.Duration, ok bool) {
+	if !c.delivers {
+		return 0, false
+	}
+	if half, ok := c.nc.(interface{ CloseWrite() error }); ok && c.closing {
+		half.CloseWrite() // the error means that the client has gone, which ends the body
+	}
+	return cmp.Or(c.x.BodyTimeout(), deadline.StallTimeout), true
+}
+
+func (c *conn) FlushHeld(bool) {} // an HTTP/1 response is never held back
+
+func (c *conn) write(b []byte) *proxy.Failure {
+	if _, err := c.nc.Write(b); err != nil {
+		return c.x.WriteFailure(err)
+	}
+	return nil
+}
+
+// sendFirst sends the head and the first bytes of the body in one write.
+func (c *conn) sendFirst(how delivery) *proxy.Failure {
+	x, out := c.x, c.in.out
+	if how == deliverNothing {
+		x.BeginResponse(x.Response.Status)
+		return c.write(out)
+	}
+	wire, _, err := x.FromBackend.Take(how == deliverRaw)
+	if err != nil {
+		return x.AttemptFailure(err, true)
+	}
+	x.BeginResponse(x.Response.Status)
+	x.CountSent(len(wire))
+	if how != deliverChunks {
+		if whole := x.FromBackend.Prepend(out, wire); whole != nil {
+			return c.write(whole)
+		}
+	}
+	switch {
+	case len(wire) == 0:
+	case how == deliverChunks:
+		out = http1.AppendChunkHeader(out, int64(len(wire)))
+		out = append(append(out, wire...), "\r\n"...)
+	default:
+		out = append(out, wire...)
+	}
+	c.in.out = out
+	return c.write(out)
+}
+
+// sendMore sends a piece of the body, or reads more. It sends every piece at once, so that event streams and long polls need no
+// special case.
+func (c *conn) sendMore(how delivery) *proxy.Failure {
+	x := c.x
+	wire, n, err := x.FromBackend.Take(how == deliverRaw)
+	if f := x.ArmBody(); f != nil {
+		return f
+	}
+	switch {
+	case err != nil:
+		return x.InvalidResponse(err)
+	case len(wire) > 0:
+		x.CountSent(len(wire))
+		if how == deliverChunks {
+			wire = x.FromBackend.Chunk(wire)
+		}
+		return c.write(wire)
+	case n > 0 || x.FromBackend.Body.Done():
+		return nil
+	}
+	if moved, f := c.splice(how); moved || f != nil {
+		return f
+	}
+	return x.ReadMore()
+}
+
+var lastChunk = []byte("0\r\n\r\n")
+
+// sendEnd sends the end of a chunked body: our own last chunk, or one with trailers.
+func (c *conn) sendEnd(how delivery) *proxy.Failure {
+	x := c.x
+	switch {
+	case how == deliverChunks:
+		return c.write(lastChunk)
+	case how == deliverRaw && x.FromBackend.Body.Trailer().Len() > 0:
+		c.in.out = http1.AppendTrailers(c.in.out[:0], x.FromBackend.Body.Trailer())
+		return c.write(c.in.out)
+	}
+	return nil
+}
+
+// reset closes the connection with a TCP reset, and over TLS without close_notify, so that the client notices the broken response.
+// Errors mean that the connection is closed.
+func (c *conn) reset() {
+	if c.socket != nil {
+		c.socket.SetLinger(0)
+		c.socket.Close()
+	}
+}

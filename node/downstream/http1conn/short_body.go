@@ -1,0 +1,51 @@
+package http1conn
+
+import (
+	"io"
+	"time"
+
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+const (
+	// maxShortBody is the longest body, in bytes, that is read before the request is handled.
+	maxShortBody = 64 << 10
+	// shortHead is the room for the head in a buffer that has to grow for the body.
+	shortHead = 8 << 10
+	// shortBodyWait is how long a request waits for the rest of a short body. The sweeper ends the wait up to two intervals later.
+	shortBodyWait = 10 * time.Millisecond
+)
+
+// awaitShortBody reads the rest of a short body, which usually follows right behind the head. The request then goes to the backend in one
+// write, without a second goroutine for its body. If the client pauses, the request is handled with what has come: the backend may have
+// to respond first.
+func (c *conn) awaitShortBody() {
+	r := &c.x.Request
+	if r.Framing != http1.Length || r.ContentLength > maxShortBody || r.ExpectContinue {
+		return
+	}
+	end := c.in.headEnd + int(r.ContentLength)
+	if c.in.filled >= end || !c.Arm(&c.Timer, deadline.PhaseHead, c.server.After(shortBodyWait)) {
+		return
+	}
+	if end > len(c.in.buf) {
+		c.in.reserve(max(end, maxShortBody+shortHead))
+	}
+	n, _ := c.readAtLeast(c.in.buf[c.in.filled:], end-c.in.filled) // the next read returns the error again
+	c.in.filled += n
+	head := c.server.After(c.server.headTimeout())
+	if !c.Arm(&c.Timer, deadline.PhaseHead, head) && c.Interrupted() == deadline.CauseTimeout {
+		c.nc.SetReadDeadline(time.Time{})
+		c.Forgive()
+		c.Timer.Set(deadline.PhaseHead, head)
+	}
+}
+
+func (c *conn) readAtLeast(b []byte, least int) (int, error) {
+	if plain, ok := c.nc.(*socket.Conn); ok {
+		return plain.ReadAtLeast(b, least)
+	}
+	return io.ReadAtLeast(c.nc, b, least)
+}

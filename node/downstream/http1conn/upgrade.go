@@ -1,0 +1,38 @@
+package http1conn
+
+import (
+	"context"
+
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// StartTunnel sends the 101 and hands both connections to a tunnel.
+func (c *conn) StartTunnel() *proxy.Failure {
+	x := c.x
+	out, err := http1.AppendStatusLine(c.in.out[:0], x.Response.Status, x.Response.ReasonPhrase())
+	if err != nil {
+		return proxy.HeadFailure(err)
+	}
+	out, _, err = x.AppendFields(out)
+	if err != nil {
+		return proxy.HeadFailure(err)
+	}
+	for i := x.Response.Find(http1.Upgrade, 0); i >= 0; i = x.Response.Find(http1.Upgrade, i+1) {
+		out = x.Response.AppendLine(out, i)
+	}
+	c.in.out = http1.AppendHeadEnd(append(out, "Connection: Upgrade\r\n"...))
+	if !c.Arm(&c.Timer, deadline.PhaseBody, c.server.After(writeTimeout)) {
+		return x.ResponseFailure(context.Canceled)
+	}
+	x.BeginResponse(x.Response.Status)
+	if f := c.write(c.in.out); f != nil {
+		return f
+	}
+	if !c.Arm(&c.Timer, deadline.PhaseNone, 0) {
+		return x.ResponseFailure(context.Canceled)
+	}
+	c.tunneled = true
+	return x.HandOver(c.nc, c.in.buf[c.in.next:c.in.filled], nil)
+}

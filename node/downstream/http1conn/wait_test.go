@@ -1,0 +1,211 @@
+package http1conn_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/wire/socket"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// A connection's first request ends the wait for it, a later one does not if nothing else has to be read. Any other request must end it, or its reads
+// would wait forever.
+func TestRequestsAfterTheFirst(t *testing.T) {
+	p := Start(t, Whole(Mirror(t).Port()))
+	for name, c := range map[string]struct {
+		pieces []string
+		want   []string
+	}{
+		"without a body":        {[]string{Ask("/a")}, []string{"GET /a"}},
+		"head in pieces":        {[]string{"GET /a HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a"}},
+		"with its body":         {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"}, []string{"POST /a abc"}},
+		"body in pieces":        {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\na", "bc"}, []string{"POST /a abc"}},
+		"chunks in pieces":      {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n", "abc\r\n0\r\n\r\n"}, []string{"POST /a abc"}},
+		"two at once":           {[]string{Ask("/a") + Ask("/b")}, []string{"GET /a", "GET /b"}},
+		"one and a half":        {[]string{Ask("/a") + "GET /b HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a", "GET /b"}},
+		"with leading new line": {[]string{"\r\n" + Ask("/a")}, []string{"GET /a"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := Connect(t, p)
+			for range 2 { // the second time after a request that has ended the wait
+				w.Say(Ask("/first"))
+				w.Want("GET", 200, "GET /first")
+				for i, piece := range c.pieces {
+					if i > 0 {
+						Served(t, p) // the proxy has most likely read the piece before
+					}
+					w.Say(piece)
+				}
+				for _, body := range c.want {
+					w.Want("GET", 200, body)
+				}
+			}
+		})
+	}
+}
+
+func TestUpgradeAfterTheFirstRequest(t *testing.T) {
+	b, _ := Scripted(t, func(w *Wire) {
+		w.Request()
+		io.WriteString(w, EmptyAnswer)
+		w.Request()
+		io.WriteString(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+		io.Copy(w, w.In)
+	})
+	w := Connect(t, Start(t, Whole(b.Port())))
+	w.Say(Ask("/"))
+	w.Want("GET", 200, "")
+	w.Say("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+	w.Head("HTTP/1.1 101")
+	w.Say("hello")
+	if got := w.ReadString(5); got != "hello" {
+		t.Errorf("the tunnel returned %q", got)
+	}
+}
+
+// The end of the connection is the end of the body for this client.
+func TestTruncatedResponseAfterTheFirstRequestEndsWithReset(t *testing.T) {
+	received := make(chan struct{})
+	b, _ := Scripted(t, func(w *Wire) {
+		w.Request()
+		io.WriteString(w, EmptyAnswer)
+		w.Request()
+		io.WriteString(w, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
+		<-received
+	})
+	w := Connect(t, Start(t, Whole(b.Port())))
+	w.Say(Ask("/"))
+	w.Want("GET", 200, "")
+	w.Say("GET / HTTP/1.0\r\n\r\n")
+	if _, err := nodetest.ReadHead(w.In); err != nil {
+		t.Error(err)
+	}
+	close(received)
+	if body, err := io.ReadAll(w.In); string(body) != "abc" || !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("%q, %v, want a reset after abc", body, err)
+	}
+}
+
+// The end of the client's stream often arrives together with its last request. If that were served as others are, nothing would report the end until the
+// connection has been idle for a second.
+func TestClientThatSendsNothingMoreIsNoticed(t *testing.T) {
+	p := Start(t, Whole(Mirror(t).Port()))
+	begun := time.Now()
+	for range 100 {
+		w := Connect(t, p)
+		w.Say(Ask("/first"))
+		w.Want("GET", 200, "GET /first")
+		w.Say(Ask("/last"))
+		w.Conn.(*net.TCPConn).CloseWrite()
+		w.Want("GET", 200, "GET /last")
+		w.Ended()
+		if time.Since(begun) > 30*time.Second {
+			t.Fatal("the proxy does not close connections without further requests at once")
+		}
+	}
+}
+
+// The connection continues after each of these failures, and so does the wait.
+func TestFailuresAfterTheFirstRequest(t *testing.T) {
+	silent := nodetest.NewRawBackend(t, func(c net.Conn) { io.Copy(io.Discard, c) })
+	switching := Answering(t, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+	p := Start(t, Whole(Mirror(t).Port()), To("/refused", ClosedPort(t)), To("/switching", switching.Port()),
+		Within(&resourcev1.Timeouts{Request: Seconds(Timeout)}, To("/silent", silent.Port())))
+	w := Connect(t, p)
+	w.Say(Ask("/first"))
+	w.Want("GET", 200, "GET /first")
+	for path, status := range map[string]int{"/refused": 502, "/switching": 502, "/silent": 504, "/silent/again": 504} {
+		w.Say(Ask(path))
+		if status == 504 {
+			p.Expire(t, deadline.PhaseResponse)
+		}
+		if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != status || res.Close {
+			t.Fatalf("%s: %v %v, want %d on a connection that stays open", path, res, err, status)
+		}
+		w.Say(Ask("/next"))
+		w.Want("GET", 200, "GET /next")
+	}
+}
+
+func TestInterruptedRequestAfterTheFirst(t *testing.T) {
+	for name, interrupt := range map[string]func(*Proxy, *Wire){
+		"the client leaves": func(_ *Proxy, w *Wire) { w.Close() },
+		"a drain ends": func(p *Proxy, w *Wire) {
+			ctx, cancel := context.WithCancel(context.Background())
+			cancel()
+			p.Server.Drain(ctx) // the error is that of ctx
+			w.Ended()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			arrived, ended := make(chan struct{}), make(chan struct{})
+			b, _ := Scripted(t, func(w *Wire) {
+				w.Request()
+				close(arrived)
+				Silence(ended)(w)
+			})
+			p := Start(t, Whole(Mirror(t).Port()), To("/silent", b.Port()))
+			w := Connect(t, p)
+			w.Say(Ask("/first"))
+			w.Want("GET", 200, "GET /first")
+			w.Say(Ask("/silent"))
+			Wait(t, "the backend receives the request", arrived)
+			interrupt(p, w)
+			Wait(t, "the backend's connection ends", ended)
+			nodetest.Eventually(t, "the client's connection has ended", func() bool { return Metric(t, p, "pyserve_client_connections") == 0 })
+		})
+	}
+}
+
+// panicsLater panics for the second request, outside the code that turns a panic into an error response.
+type panicsLater struct {
+	table    *proxy.Table
+	requests int
+}
+
+func (s *panicsLater) Pin() (*proxy.Table, func()) {
+	if s.requests++; s.requests > 1 {
+		panic("out of cheese")
+	}
+	return s.table, func() {}
+}
+
+// A panic has to leave the wait before the connection is closed.
+func TestPanicAfterTheFirstRequest(t *testing.T) {
+	p := Start(t, Whole(Mirror(t).Port()))
+	p.Source = &panicsLater{table: p.Table}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	w := NewWire(t, nodetest.Dial(t, l.Addr().String()))
+	accepted, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	panicked := make(chan any)
+	go func() {
+		defer func() { panicked <- recover() }()
+		tcp := socket.New(accepted.(*net.TCPConn))
+		for wake := p.Server.Serve(tcp, tcp, netip.Addr{}, nil); wake != nil && wake(); {
+		}
+	}()
+	w.Say(Ask("/first"))
+	w.Want("GET", 200, "GET /first")
+	w.Say(Ask("/second"))
+	w.Ended()
+	if <-panicked == nil {
+		t.Error("serving the connection did not panic")
+	}
+}

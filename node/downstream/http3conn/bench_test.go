@@ -1,0 +1,47 @@
+package http3conn_test
+
+import (
+	"bufio"
+	"io"
+	"log/slog"
+	"net"
+	"testing"
+
+	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/node/proxy"
+)
+
+// BenchmarkHTTP3SmallGet is the counterpart of BenchmarkHTTP2SmallGet in package http2conn: sequential requests over one connection, whose
+// client and backend do as little as possible. The client's QUIC counts, too.
+func BenchmarkHTTP3SmallGet(b *testing.B) {
+	response := []byte(Sized("hello"))
+	backend := nodetest.NewRawBackend(b, func(c net.Conn) {
+		in := bufio.NewReader(c)
+		for {
+			line, err := in.ReadSlice('\n')
+			if err != nil {
+				return
+			}
+			if len(line) == 2 {
+				if _, err := c.Write(response); err != nil {
+					return
+				}
+			}
+		}
+	})
+	c := startWith(b, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, Whole(backend.Port())).connect(b)
+	request := ordinary("GET", "/index.html", "accept", "*/*", "accept-encoding", "gzip", "user-agent", "bench/1")
+	b.ReportAllocs()
+	for b.Loop() {
+		s, err := c.OpenStreamSync(b.Context())
+		if err != nil {
+			b.Fatal(err)
+		}
+		s.Write(request)
+		s.Close()
+		if n, err := io.Copy(io.Discard, s); n < 10 || err != nil {
+			b.Fatal(n, err)
+		}
+	}
+}

@@ -1,0 +1,129 @@
+package http3conn
+
+import (
+	"errors"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/quic-go/quic-go"
+
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+)
+
+// A WebSocket over HTTP/3 begins with CONNECT and :protocol (RFC 9220). The backend gets an HTTP/1.1 GET with Upgrade and a new key, and
+// its 101 becomes a 200.
+
+var errNotSwitched = errors.New("the backend did not change to WebSocket")
+
+// notSwitched is the failure of a backend that does not accept a handshake. Its 2xx response must not be forwarded: for the client, a 2xx
+// would open the WebSocket.
+func (t *stream) notSwitched() *proxy.Failure {
+	return &proxy.Failure{
+		Class: proxy.ClassUpstreamBefore, Status: http.StatusBadGateway, Message: "The backend does not speak WebSocket here.", Err: errNotSwitched,
+	}
+}
+
+// StartTunnel responds with 200 and makes the stream one side of a tunnel.
+func (t *stream) StartTunnel() *proxy.Failure {
+	x := t.x
+	if !t.handshake.Accepted(&x.Response) {
+		return t.notSwitched()
+	}
+	if f := t.fillHead(http.StatusOK); f != nil {
+		return f
+	}
+	t.sayClosing()
+	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(writeTimeout)) {
+		return x.ResponseFailure(errNotSwitched)
+	}
+	x.BeginResponse(http.StatusOK)
+	if _, err := t.quic.Write(t.in.wire); err != nil {
+		return x.WriteFailure(err)
+	}
+	if !t.Arm(&t.Timer, deadline.PhaseNone, 0) {
+		return x.ResponseFailure(errNotSwitched)
+	}
+	t.tunneled = true
+	t.conn.enterTunnel()
+	client := &tunnelConn{conn: t.conn, quic: t.quic, frames: t.r.frames}
+	return x.HandOver(client, nil, client.ended)
+}
+
+// tunnelConn is a stream as a net.Conn. Its data is in DATA frames (RFC 9114 section 4.4).
+type tunnelConn struct {
+	conn   *conn
+	quic   *quic.Stream
+	frames frames
+	out    []byte // for frames of up to maxKeptFrame
+
+	// writing guards that the stream is not ended during a write.
+	writing sync.Mutex
+}
+
+// maxKeptFrame is the largest buffer that an idle tunnel keeps, in bytes.
+const maxKeptFrame = 1 << 10
+
+func (c *tunnelConn) ended(error) { c.conn.leave() }
+
+func (c *tunnelConn) Read(p []byte) (int, error) {
+	for c.frames.left == 0 || c.frames.kind != frameData {
+		if err := c.frames.skip(); err != nil {
+			return 0, err
+		}
+		if err := c.frames.next(); err != nil {
+			return 0, err
+		}
+		if c.frames.kind == frameHeaders {
+			err := &connError{codeFrameUnexpected, "HEADERS in a tunnel"}
+			c.conn.fail(err)
+			return 0, err
+		}
+		if c.frames.left > 0 {
+			continue
+		}
+		if err := c.conn.countIdle(); err != nil {
+			c.conn.fail(err)
+			return 0, err
+		}
+	}
+	return c.frames.Read(p)
+}
+
+func (c *tunnelConn) Write(p []byte) (int, error) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	c.out = append(appendFrameHeader(c.out[:0], frameData, len(p)), p...)
+	header := len(c.out) - len(p)
+	n, err := c.quic.Write(c.out)
+	if cap(c.out) > maxKeptFrame {
+		c.out = nil
+	}
+	return max(0, n-header), err
+}
+
+// CloseWrite ends the data for the client.
+func (c *tunnelConn) CloseWrite() error { return c.quic.Close() }
+
+// Close interrupts reads and writes. The client gets what was written, unless a write is waiting for it.
+func (c *tunnelConn) Close() error {
+	c.quic.CancelRead(codeNoError)
+	if !c.writing.TryLock() {
+		c.quic.CancelWrite(codeRequestCancelled)
+		return nil
+	}
+	defer c.writing.Unlock()
+	return c.quic.Close()
+}
+
+func (c *tunnelConn) LocalAddr() net.Addr { return c.conn.quic.LocalAddr() }
+
+func (c *tunnelConn) RemoteAddr() net.Addr { return c.conn.quic.RemoteAddr() }
+
+func (c *tunnelConn) SetDeadline(t time.Time) error { return c.quic.SetDeadline(t) }
+
+func (c *tunnelConn) SetReadDeadline(t time.Time) error { return c.quic.SetReadDeadline(t) }
+
+func (c *tunnelConn) SetWriteDeadline(t time.Time) error { return c.quic.SetWriteDeadline(t) }

@@ -1,0 +1,104 @@
+package listener
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/pyserve/pyserve/node/wire/proxyproto"
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// TrustedProxies are the proxies whose connections must begin with a PROXY protocol header.
+type TrustedProxies struct {
+	// Networks returns the addresses of the proxies, in IPv4 form where possible. If it returns none, no connection begins with a
+	// header. It is called concurrently, for each connection. Required.
+	Networks func() []netip.Prefix
+	// Headers counts the headers. Several listeners can share it. Required.
+	Headers *HeaderCounter
+}
+
+// HeaderCounter counts PROXY protocol headers. The zero value is ready to use.
+type HeaderCounter struct {
+	read, refused atomic.Uint64
+}
+
+// Counts returns the number of headers that were read, and of connections that were closed because the header was missing or
+// malformed.
+func (c *HeaderCounter) Counts() (read, refused uint64) { return c.read.Load(), c.refused.Load() }
+
+// clientAddr returns the client's address from the PROXY protocol header, or an invalid address if the connection's own address
+// applies. ok is false if the connection must not be served: a trusted proxy that sends no valid header could be forwarding any
+// client.
+func (l *Listener) clientAddr(tcp *socket.Conn) (client netip.Addr, ok bool) {
+	if l.proxies == nil {
+		return netip.Addr{}, true
+	}
+	networks := l.proxies.Networks()
+	if len(networks) == 0 {
+		return netip.Addr{}, true
+	}
+	peer := remoteAddr(tcp)
+	if !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(peer) }) {
+		return netip.Addr{}, true
+	}
+	header, err := l.readHeader(tcp)
+	if err == nil {
+		l.proxies.Headers.read.Add(1)
+		return header.Source.Addr(), true
+	}
+	defer tcp.Close() // after counting, so that tests can rely on the count
+	switch {
+	case errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
+		return netip.Addr{}, false // a health check of the proxy, which only connects
+	case errors.Is(err, net.ErrClosed):
+		return netip.Addr{}, false // closed by Drain
+	}
+	l.proxies.Headers.refused.Add(1)
+	if times, due := l.headerLog.allow(time.Now()); due {
+		l.logger.Warn("closed a connection from a trusted proxy: it must begin with a PROXY protocol header",
+			"listen", l.Address(), "proxy", peer, "error", err, "times", times)
+	}
+	return netip.Addr{}, false
+}
+
+// readHeader reads the header within the handshake timeout.
+func (l *Listener) readHeader(tcp *socket.Conn) (proxyproto.Header, error) {
+	if !l.pendingHandshakes.add(tcp) {
+		return proxyproto.Header{}, net.ErrClosed
+	}
+	defer l.pendingHandshakes.drainOnce(tcp)
+	if err := tcp.SetReadDeadline(time.Now().Add(l.handshakeTimeout)); err != nil {
+		return proxyproto.Header{}, err
+	}
+	header, err := proxyproto.Read(tcp)
+	if err == nil {
+		err = tcp.SetReadDeadline(time.Time{})
+	}
+	return header, err
+}
+
+func remoteAddr(tcp *socket.Conn) netip.Addr {
+	if at, ok := tcp.RemoteAddr().(*net.TCPAddr); ok {
+		return at.AddrPort().Addr().Unmap().WithZone("")
+	}
+	return netip.Addr{}
+}
+
+// sharedLogLimiter is a logLimiter for concurrent use.
+type sharedLogLimiter struct {
+	mu sync.Mutex // guards the logLimiter
+	logLimiter
+}
+
+func (n *sharedLogLimiter) allow(now time.Time) (times int, due bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.logLimiter.allow(now)
+}

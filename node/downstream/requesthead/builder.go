@@ -1,0 +1,232 @@
+package requesthead
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// ErrMalformed is the error of a request that must end its stream (RFC 9113 section 8.1.1, RFC 9114 section 4.1.2). Other errors are an
+// [http1.Reason], and the client gets a response.
+var ErrMalformed = errors.New("malformed request")
+
+const (
+	// MaxSize is the maximum size of a header section as HTTP/2 and HTTP/3 count it, which is more than its bytes in HTTP/1.1.
+	MaxSize = http1.MaxHead
+	// fieldOverhead is what each field counts in addition to its text (RFC 9113 section 6.5.2, RFC 9114 section 4.2.2).
+	fieldOverhead = 32
+	// ownLines is the number of lines that do not count as the client's: Host, Cookie, Trailer, Transfer-Encoding.
+	ownLines = 4
+	// keptAccept is how much of Accept is kept for the error response to a header section that is too long.
+	keptAccept = 1 << 10
+)
+
+// The pseudo-header fields of requests.
+const (
+	method = iota
+	scheme
+	authority
+	path
+	protocol
+	pseudoCount
+)
+
+var pseudoNames = [pseudoCount]string{":method", ":scheme", ":authority", ":path", ":protocol"}
+
+// Builder collects the fields of a request. The zero value is ready.
+type Builder struct {
+	malformed bool
+	refused   http1.Reason // 0: none
+	full      bool         // the section is too long, and its lines are not kept
+
+	size, count int
+	regular     bool // a regular field has come
+	given       [pseudoCount]bool
+	pseudo      [pseudoCount][]byte
+
+	hosts, lengths           int
+	host, length             []byte
+	expects                  bool
+	accept, cookie, announce []byte // lists with the values of several fields
+	lines                    []byte
+}
+
+// Reset forgets the request. The memory is used again.
+func (b *Builder) Reset() {
+	kept := *b
+	*b = Builder{
+		host: kept.host[:0], length: kept.length[:0], accept: kept.accept[:0], cookie: kept.cookie[:0], announce: kept.announce[:0], lines: kept.lines[:0],
+	}
+	for i := range kept.pseudo {
+		b.pseudo[i] = kept.pseudo[i][:0]
+	}
+}
+
+// Memory returns the size of the builder's buffers, in bytes.
+func (b *Builder) Memory() int { return cap(b.lines) + cap(b.cookie) + cap(b.pseudo[path]) }
+
+// refuse marks the request as rejected. The first reason counts.
+func (b *Builder) refuse(why error) {
+	if reason, ok := why.(http1.Reason); ok && b.refused == 0 {
+		b.refused = reason
+	}
+}
+
+// TooLong rejects a request whose fields were not read, because they are too long.
+func (b *Builder) TooLong() { b.overflow(http1.HeadTooLong) }
+
+// overflow is refuse, and keeps no more lines.
+func (b *Builder) overflow(why http1.Reason) {
+	b.refuse(why)
+	b.full, b.lines, b.cookie, b.announce = true, b.lines[:0], b.cookie[:0], b.announce[:0]
+}
+
+// Add adds a field.
+func Add[T http1.Text](b *Builder, name, value T) {
+	if b.size += len(name) + len(value) + fieldOverhead; b.size > MaxSize && !b.full {
+		b.overflow(http1.HeadTooLong)
+	}
+	switch {
+	case b.malformed:
+	case len(name) > 0 && name[0] == ':':
+		addPseudo(b, name, value)
+	case !isFieldName(name):
+		b.malformed = true
+	default:
+		b.regular = true
+		addField(b, name, value)
+	}
+}
+
+// isFieldName reports whether HTTP/2 and HTTP/3 allow a name. Upper case is invalid (RFC 9113 section 8.2.1, RFC 9114 section 4.2).
+func isFieldName[T http1.Text](name T) bool {
+	for i := range len(name) {
+		if 'A' <= name[i] && name[i] <= 'Z' {
+			return false
+		}
+	}
+	return http1.CheckName(name) == nil
+}
+
+// hasControls reports whether a value has characters that make the request malformed (RFC 9110 section 5.5).
+func hasControls[T http1.Text](value T) bool {
+	for i := range len(value) {
+		if c := value[i]; c < ' ' && c != '\t' || c == 0x7F {
+			return true
+		}
+	}
+	return false
+}
+
+// addPseudo checks a pseudo-header field (RFC 9113 section 8.3). Its value is checked later, in the request line.
+func addPseudo[T http1.Text](b *Builder, name, value T) {
+	i := slices.IndexFunc(pseudoNames[:], func(known string) bool { return string(name) == known })
+	if i < 0 || b.regular || b.given[i] || hasControls(value) {
+		b.malformed = true
+		return
+	}
+	b.given[i] = true
+	switch {
+	case i == path && len(value) > http1.MaxTarget:
+		b.refuse(http1.TargetTooLong)
+		b.pseudo[i] = append(b.pseudo[i], '/')
+	case !b.full:
+		b.pseudo[i] = append(b.pseudo[i], value...)
+	}
+}
+
+// addField handles the fields that HTTP/1.1 expresses differently.
+func addField[T http1.Text](b *Builder, name, value T) {
+	switch string(name) {
+	case "connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade":
+		b.malformed = true // fields of the connection (RFC 9113 section 8.2.2)
+		return
+	case "te":
+		b.malformed = string(value) != "trailers" // the same
+	case "host":
+		if b.hosts++; !b.full {
+			b.host = append(b.host[:0], value...)
+		}
+		return
+	case "content-length":
+		if b.lengths++; b.lengths > 1 && string(value) != string(b.length) {
+			b.refuse(http1.DifferingContentLengths)
+		}
+		b.length = append(b.length[:0], value[:min(len(value), maxDigits)]...)
+		return
+	case "cookie":
+		b.cookie = gather(b, b.cookie, value, "; ") // RFC 9113 section 8.2.3
+		return
+	case "trailer":
+		b.announce = gather(b, b.announce, value, ", ")
+		return
+	case "expect":
+		if b.expects = true; b.given[protocol] {
+			return
+		}
+	case "sec-websocket-key":
+		if b.given[protocol] {
+			return // not part of the handshake (RFC 8441 section 5)
+		}
+	case "accept":
+		if len(b.accept)+len(value) < keptAccept {
+			b.accept = appendElement(b.accept, value, ", ")
+		}
+	}
+	addLine(b, name, value)
+}
+
+// gather adds an element to a list that becomes one line.
+func gather[T http1.Text](b *Builder, list []byte, value T, separator string) []byte {
+	if http1.CheckValue(value) != nil {
+		invalid(b, value)
+	} else if !b.full {
+		list = appendElement(list, value, separator)
+	}
+	return list
+}
+
+func appendElement[T http1.Text](list []byte, value T, separator string) []byte {
+	if len(list) > 0 && len(value) > 0 {
+		list = append(list, separator...)
+	}
+	return append(list, value...)
+}
+
+// invalid handles a value that HTTP/1.1 does not accept. Whitespace around it gets a response.
+func invalid[T http1.Text](b *Builder, value T) {
+	if hasControls(value) {
+		b.malformed = true
+	} else {
+		b.refuse(http1.ControlInValue)
+	}
+}
+
+func addLine[T http1.Text](b *Builder, name, value T) {
+	if b.full {
+		return
+	}
+	begin := len(b.lines)
+	lines, err := http1.AppendField(b.lines, name, value)
+	if err != nil {
+		invalid(b, value)
+		return
+	}
+	capitalize(lines[begin:][:len(name)])
+	b.lines = lines
+	if b.count++; b.count > http1.MaxFields-ownLines {
+		b.overflow(http1.TooManyFields)
+	}
+}
+
+// capitalize writes a name as HTTP/1 servers usually expect it.
+func capitalize(name []byte) {
+	first := true
+	for i, c := range name {
+		if first && 'a' <= c && c <= 'z' {
+			name[i] = c - 'a' + 'A'
+		}
+		first = c == '-'
+	}
+}

@@ -1,0 +1,39 @@
+package requesthead
+
+import (
+	"crypto/rand"
+	"crypto/sha1"
+	"encoding/base64"
+	"errors"
+	"fmt"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// ErrProtocol means that a CONNECT is for a protocol other than WebSocket.
+var ErrProtocol = errors.New("a protocol other than websocket")
+
+// Handshake is that of a WebSocket which a client opens by CONNECT and :protocol (RFC 8441, RFC 9220). The backend gets an HTTP/1.1 GET with Upgrade
+// and a new key. The zero value is none.
+type Handshake struct{ key string }
+
+// Begun reports whether Append has begun a handshake.
+func (h *Handshake) Begun() bool { return h.key != "" }
+
+// Append appends the fields that HTTP/1.1 needs in addition to the client's (RFC 6455 section 4.1). It fails with [ErrProtocol].
+func (h *Handshake) Append(out, protocol []byte) ([]byte, error) {
+	if string(protocol) != "websocket" {
+		return out, fmt.Errorf("%w: %q", ErrProtocol, protocol)
+	}
+	var nonce [16]byte
+	rand.Read(nonce[:]) // never fails
+	h.key = base64.StdEncoding.EncodeToString(nonce[:])
+	out = append(out, "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: "...)
+	return append(append(out, h.key...), "\r\n"...), nil
+}
+
+// Accepted reports whether the backend's 101 matches the key (RFC 6455 section 4.2.2).
+func (h *Handshake) Accepted(r *http1.Response) bool {
+	sum := sha1.Sum([]byte(h.key + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
+	return h.Begun() && r.WebSocket && string(r.Get(http1.SecWebSocketAccept)) == base64.StdEncoding.EncodeToString(sum[:])
+}

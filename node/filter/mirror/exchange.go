@@ -1,0 +1,131 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+
+	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Copy is a copy of a request.
+type Copy struct {
+	// Request is the whole request in HTTP/1.1. It is not changed afterwards.
+	Request []byte
+	Method  http1.Method
+	// Memory is released when the copy has ended or is dropped.
+	Memory budget.Claim
+	// HTTP2 sends it over HTTP/2.
+	HTTP2 bool
+	// Translate changes a new connection to the mirror, for calls of browsers; nil: it stays as it is.
+	Translate func(net.Conn) net.Conn
+}
+
+const (
+	// responseBuffer is for reading responses, in bytes. It grows for a long head.
+	responseBuffer = 4 << 10
+	// maxDropped is how much of a response's body is read so that the connection can be reused.
+	maxDropped = 1 << 20
+)
+
+// exchange sends a copy and reads the response.
+func (t *Target) exchange(lifetime context.Context, c Copy) error {
+	ctx, cancel := context.WithTimeout(lifetime, timeout)
+	defer cancel()
+	conn, err := t.connect(ctx, c)
+	if err != nil {
+		return err
+	}
+	t.backend.CountRequest()
+	interrupted := context.AfterFunc(ctx, func() { conn.Close() })
+	reusable, err := drop(conn, c)
+	if !interrupted() || !reusable {
+		conn.Close()
+	} else {
+		conn.Keep(0)
+	}
+	if err != nil {
+		t.backend.CountFailure()
+	}
+	return err
+}
+
+// connect takes an idle connection or opens one.
+func (t *Target) connect(ctx context.Context, c Copy) (*upstream.Conn, error) {
+	if c.HTTP2 {
+		conn, err := t.backend.OpenStream(ctx, upstream.Identity{})
+		if err == nil && c.Translate != nil {
+			conn.Conn = c.Translate(conn.Conn)
+		}
+		return conn, err
+	}
+	for conn := t.backend.Take(0); conn != nil; conn = t.backend.Take(0) {
+		if conn.Alive() {
+			return conn, nil
+		}
+		conn.Close()
+	}
+	return t.backend.Open(ctx)
+}
+
+// drop sends a copy, and reads the response without using it. It reports whether the connection can be reused. The error means that there was no
+// complete response head.
+func drop(conn io.ReadWriter, c Copy) (reusable bool, err error) {
+	if _, err := conn.Write(c.Request); err != nil {
+		return false, fmt.Errorf("send the copy: %w", err)
+	}
+	var response http1.Response
+	var body http1.Body
+	buf, filled := make([]byte, responseBuffer), 0
+	for {
+		n, err := response.Parse(buf[:filled], c.Method)
+		if err != nil {
+			return false, fmt.Errorf("read the response to the copy: %w", err)
+		}
+		if n > 0 {
+			final := !response.Interim()
+			if final {
+				body.Reset(&response.Head)
+			}
+			filled = copy(buf, buf[n:filled])
+			if final {
+				break
+			}
+			response.Reset()
+			continue
+		}
+		if filled == len(buf) {
+			buf = append(buf, make([]byte, len(buf))...)
+		}
+		n, err = conn.Read(buf[filled:])
+		if filled += n; n == 0 {
+			return false, fmt.Errorf("read the response to the copy: %w", errors.Join(err, io.ErrUnexpectedEOF))
+		}
+	}
+	return response.KeepAlive && dropBody(conn, &body, buf, filled), nil
+}
+
+// dropBody reads the body, whose first bytes are in buf. It reports whether the connection can be reused.
+func dropBody(conn io.Reader, body *http1.Body, buf []byte, filled int) bool {
+	for total := 0; !body.Done() && total < maxDropped; {
+		_, n, err := body.Next(buf[:filled])
+		if err != nil {
+			return false
+		}
+		if filled = copy(buf, buf[n:filled]); n > 0 {
+			continue
+		}
+		if filled == len(buf) {
+			buf = append(buf, make([]byte, len(buf))...)
+		}
+		n, err = conn.Read(buf[filled:])
+		if filled, total = filled+n, total+n; n == 0 || err != nil {
+			return false
+		}
+	}
+	return body.Done() && filled == 0
+}

@@ -1,0 +1,274 @@
+// Package publicurl translates URLs in header fields between the names that clients use and those that a backend uses:
+// Location, Content-Location and the Path of cookies on their way to the client, Destination on its way to the backend.
+//
+// It works on the text: only scheme, authority and path prefix change, and what is not the backend's passes unchanged. It does
+// not look into bodies.
+package publicurl
+
+import (
+	"bytes"
+	"strings"
+
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Mapping holds the names of one backend for one request, and those that the client used.
+type Mapping struct {
+	// The backend's authority, and the Host that it was sent.
+	BackendAddress, BackendHost []byte
+	// The scheme of the connection to the backend. A URL with the other scheme is another server, and often on purpose: a
+	// redirect to https.
+	BackendScheme string
+	// The scheme and authority that the client used. PublicHost may be empty; then translated URLs have neither.
+	PublicScheme, PublicHost []byte
+	// The prefix that the route removes from the path.
+	Prefix string
+	// Prefix, behind the prefixes that proxies in front have removed, as in X-Forwarded-Prefix. Empty: there are none.
+	OuterPrefix string
+
+	// The next two are for routes that rewrite paths. BackendPrefix is what the backend's paths have in place of Prefix.
+	BackendPrefix string
+	// Forward returns the path that the backend gets for a public path, or false if the route does not forward it. Nil: the path without Prefix.
+	Forward func(path []byte) ([]byte, bool)
+
+	// OtherRoute reports whether a normalized public path belongs to another route. Nil if there are no other routes.
+	OtherRoute func(path []byte) bool
+}
+
+// AppendPublic appends a Location or Content-Location (RFC 9110 sections 10.2.2 and 8.7) for the client. Relative references and
+// URLs of other hosts pass unchanged.
+func (m *Mapping) AppendPublic(out, ref []byte) []byte {
+	if len(ref) > 0 && ref[0] == '/' && !(len(ref) > 1 && ref[1] == '/') {
+		return m.appendPath(out, ref)
+	}
+	scheme, rest, ok := bytes.Cut(ref, []byte("//"))
+	if !ok {
+		return append(out, ref...)
+	}
+	authority, rest := splitAuthority(rest)
+	if !m.isBackend(scheme, authority) {
+		return append(out, ref...)
+	}
+	if len(m.PublicHost) > 0 {
+		if len(scheme) > 0 {
+			out = append(append(out, m.PublicScheme...), ':')
+		}
+		out = append(append(out, "//"...), m.PublicHost...)
+	}
+	return m.appendPath(out, rest)
+}
+
+// appendPath appends rest, which begins with a path that may be empty, and puts Prefix before it unless the backend has done so.
+func (m *Mapping) appendPath(out, rest []byte) []byte {
+	if m.Forward != nil {
+		return m.appendRewritten(out, rest)
+	}
+	if len(m.PublicHost) == 0 && m.Prefix == "" && (len(rest) == 0 || rest[0] != '/') {
+		out = append(out, '/')
+	}
+	if !m.hasPrefix(rest) {
+		out = append(out, m.Prefix...)
+	}
+	return append(out, rest...)
+}
+
+// appendRewritten is appendPath for a route that rewrites paths. Not every path of the backend has a public one, and it is only known for a path that
+// begins like that of the request. So the public path counts only if the route forwards it as the path in rest; otherwise that stays.
+func (m *Mapping) appendRewritten(out, rest []byte) []byte {
+	path, err := normalPath(rest)
+	if err == nil && !m.hasPrefix(rest) && isBelow(path, m.BackendPrefix) {
+		public := append([]byte(m.Prefix), path[len(m.BackendPrefix):]...)
+		isRoot := len(public) == 0 // "/app" is forwarded for no path, but "/app/" is for "/"
+		if isRoot {
+			public = []byte("/")
+		}
+		if forwarded, ok := m.Forward(public); ok && (bytes.Equal(forwarded, path) || isRoot && bytes.Equal(forwarded, append(path, '/'))) {
+			return append(append(out, public...), behindPath(rest)...)
+		}
+	}
+	if len(m.PublicHost) == 0 && (len(rest) == 0 || rest[0] != '/') {
+		out = append(out, '/')
+	}
+	return append(out, rest...)
+}
+
+// AppendPublicCookie appends a Set-Cookie value with its Path (RFC 6265 section 4.1.2.4) for the client. "/" stays: such a cookie
+// is for the whole host on purpose. So does the path of another route, for which a login service may set cookies.
+func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
+	pair, cookie, more := bytes.Cut(cookie, []byte(";"))
+	if out = append(out, pair...); more {
+		out = append(out, ';')
+	}
+	for more {
+		var attribute []byte
+		attribute, cookie, more = bytes.Cut(cookie, []byte(";"))
+		name, value, _ := bytes.Cut(attribute, []byte("="))
+		path := bytes.Trim(value, " \t")
+		if http1.EqualFold(bytes.Trim(name, " \t"), "path") && len(path) > 1 && path[0] == '/' && !m.hasPrefix(path) && !m.isOtherRoute(path) {
+			out = append(append(out, name...), '=')
+			attribute = m.appendPath(nil, path)
+		}
+		if out = append(out, attribute...); more {
+			out = append(out, ';')
+		}
+	}
+	return out
+}
+
+// isOtherRoute reports whether a cookie's path is that of another route, with or without the prefixes of proxies in front.
+func (m *Mapping) isOtherRoute(cookiePath []byte) bool {
+	if m.OtherRoute == nil {
+		return false
+	}
+	path, err := normalPath(cookiePath)
+	if err != nil {
+		return false
+	}
+	if outer := strings.TrimSuffix(m.OuterPrefix, m.Prefix); len(path) > len(outer) && isBelow(path, outer) {
+		path = path[len(outer):]
+	}
+	return m.OtherRoute(path)
+}
+
+// AppendBackend appends a Destination (RFC 4918 section 10.3) for the backend. A URL that is not below the route passes unchanged.
+func (m *Mapping) AppendBackend(out, ref []byte) []byte {
+	rest := ref
+	if scheme, behind, absolute := bytes.Cut(ref, []byte("://")); absolute {
+		var authority []byte
+		if authority, rest = splitAuthority(behind); !m.isPublic(string(scheme), authority) {
+			return append(out, ref...)
+		}
+	}
+	path, err := normalPath(rest)
+	if err != nil {
+		return append(out, ref...)
+	}
+	path, ok := m.forward(path)
+	if !ok {
+		return append(out, ref...)
+	}
+	if len(rest) != len(ref) {
+		out = append(append(append(out, m.BackendScheme...), "://"...), m.BackendHost...)
+	}
+	return append(append(out, path...), behindPath(rest)...)
+}
+
+// forward returns the backend's path for a public one, or false if it is not below the route.
+func (m *Mapping) forward(path []byte) ([]byte, bool) {
+	prefix := m.Prefix
+	if m.OuterPrefix != "" && isBelow(path, m.OuterPrefix) { // the proxy in front does not translate Destination
+		prefix = m.OuterPrefix
+	}
+	if m.Forward != nil {
+		return m.Forward(path[len(prefix)-len(m.Prefix):])
+	}
+	if !isBelow(path, prefix) {
+		return nil, false
+	}
+	if path = path[len(prefix):]; len(path) == 0 {
+		path = []byte("/")
+	}
+	return path, true
+}
+
+// behindPath returns the query and fragment at the end of rest, which begins with a path.
+func behindPath(rest []byte) []byte {
+	if end := bytes.IndexAny(rest, "?#"); end >= 0 {
+		return rest[end:]
+	}
+	return nil
+}
+
+// hasPrefix reports whether the path at the beginning of rest is below Prefix or OuterPrefix, however it is encoded.
+func (m *Mapping) hasPrefix(rest []byte) bool {
+	if m.Prefix == "" {
+		return false
+	}
+	path, err := normalPath(rest)
+	return err == nil && (isBelow(path, m.Prefix) || m.OuterPrefix != "" && isBelow(path, m.OuterPrefix))
+}
+
+// isPublic reports whether scheme and authority are the client's. The authority alone suffices if it is the same text: a proxy in
+// front may have ended TLS without saying so.
+func (m *Mapping) isPublic(scheme string, authority []byte) bool {
+	return len(authority) > 0 && (bytes.EqualFold(authority, m.PublicHost) ||
+		strings.EqualFold(withPort(authority, scheme), withPort(m.PublicHost, string(m.PublicScheme))))
+}
+
+// isBackend reports whether scheme, with its colon or empty, and authority are the backend's.
+func (m *Mapping) isBackend(scheme, authority []byte) bool {
+	if len(authority) == 0 {
+		return false
+	}
+	if m.hasBackendPort(scheme, authority) || m.isPreservedHost(scheme, authority) {
+		return true
+	}
+	// One port has one scheme: servers that join their Host and X-Forwarded-Proto write https with the port of plain HTTP.
+	joined := hasPort(authority) && isScheme(scheme, "https") && http1.EqualFold(m.PublicScheme, "https")
+	if len(scheme) > 0 && !isScheme(scheme, m.BackendScheme) && !joined {
+		return false
+	}
+	name := withPort(authority, m.BackendScheme)
+	return strings.EqualFold(withPort(m.BackendAddress, m.BackendScheme), name) ||
+		len(m.BackendHost) > 0 && strings.EqualFold(withPort(m.BackendHost, m.BackendScheme), name)
+}
+
+// hasBackendPort reports whether a URL has the client's host with the backend's port: servers write that which join Host and their
+// own port. The scheme may be the backend's or, if the server reads X-Forwarded-Proto, the client's.
+func (m *Mapping) hasBackendPort(scheme, authority []byte) bool {
+	name, own := http1.WithoutPort(authority), http1.WithoutPort(m.BackendAddress)
+	return len(name) > 0 && bytes.EqualFold(name, http1.WithoutPort(m.BackendHost)) && !bytes.EqualFold(name, own) &&
+		bytes.Equal(authority[len(name):], m.BackendAddress[len(own):]) &&
+		(len(scheme) == 0 || isScheme(scheme, m.BackendScheme) || isScheme(scheme, string(m.PublicScheme)))
+}
+
+// isPreservedHost reports whether a URL has the client's scheme and host, if the backend was sent that host: servers write that which
+// read X-Forwarded-Proto.
+func (m *Mapping) isPreservedHost(scheme, authority []byte) bool {
+	return isScheme(scheme, string(m.PublicScheme)) && bytes.EqualFold(m.BackendHost, m.PublicHost) &&
+		strings.EqualFold(withPort(authority, string(m.PublicScheme)), withPort(m.BackendHost, string(m.PublicScheme)))
+}
+
+// isScheme reports whether scheme, which ends in a colon, is name.
+func isScheme(scheme []byte, name string) bool {
+	return len(scheme) == len(name)+1 && scheme[len(name)] == ':' && strings.EqualFold(string(scheme[:len(name)]), name)
+}
+
+func hasPort(authority []byte) bool {
+	return len(http1.WithoutPort(authority)) < len(authority) && authority[len(authority)-1] != ':'
+}
+
+// withPort returns authority with the port of scheme if it has none.
+func withPort(authority []byte, scheme string) string {
+	host := string(http1.WithoutPort(authority))
+	port := strings.TrimPrefix(string(authority[len(host):]), ":")
+	if port == "" {
+		port = "80"
+		if strings.EqualFold(scheme, "https") {
+			port = "443"
+		}
+	}
+	return host + ":" + port
+}
+
+// splitAuthority splits the text behind "//" where the path, query or fragment begins.
+func splitAuthority(s []byte) (authority, rest []byte) {
+	if end := bytes.IndexAny(s, "/?#\\"); end >= 0 {
+		return s[:end], s[end:]
+	}
+	return s, nil
+}
+
+// normalPath returns the path at the beginning of rest in the form in which routes are matched.
+func normalPath(rest []byte) ([]byte, error) {
+	if end := bytes.IndexAny(rest, "?#"); end >= 0 {
+		rest = rest[:end]
+	}
+	return route.NormalizePath(nil, rest)
+}
+
+// isBelow reports whether path is prefix, or continues it with another segment.
+func isBelow(path []byte, prefix string) bool {
+	return len(path) >= len(prefix) && string(path[:len(prefix)]) == prefix && (len(path) == len(prefix) || path[len(prefix)] == '/')
+}

@@ -1,0 +1,125 @@
+package rewrite
+
+import (
+	"bytes"
+	"errors"
+	"strings"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/node/wire/forwarded"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Edits replace parts of header fields, then remove, set and add fields, in this order.
+type Edits struct {
+	replaced []replacement
+	removed  []string // names in lower case, of the fields that are set as well
+	lengths  uint64   // a bit for each length of these names; the last bit stands for all from 63 on
+	fields   []editedField
+}
+
+type editedField struct {
+	name  string
+	value Template
+}
+
+// newEdits compiles edits; nil: there are none. A Host that they set is returned by itself, since it is no line like others.
+func newEdits(key string, m *resourcev1.FieldEdits, c *compiler) (edits *Edits, host Template, err error) {
+	e := &Edits{}
+	for _, name := range m.GetRemove() {
+		e.remove(name)
+	}
+	for i, list := range [][]*resourcev1.Field{m.GetSet(), m.GetAdd()} {
+		for _, f := range list {
+			value, err := c.compile(f.GetValue())
+			switch {
+			case err != nil:
+				return nil, nil, keyError(key+"."+f.GetName(), err)
+			case http1.CheckName(f.GetName()) != nil:
+				return nil, nil, keyError(key+"."+f.GetName(), http1.BadName)
+			case strings.EqualFold(f.GetName(), "host"):
+				host = value
+				continue
+			case i == 0, strings.EqualFold(f.GetName(), forwarded.PrefixField): // two of the latter would count as one path
+				e.remove(f.GetName())
+			}
+			e.fields = append(e.fields, editedField{f.GetName(), value})
+		}
+	}
+	if e.replaced, err = newReplacements(key, m.GetReplace()); err != nil {
+		return nil, nil, err
+	}
+	if len(e.removed)+len(e.fields)+len(e.replaced) == 0 {
+		return nil, host, nil
+	}
+	return e, host, nil
+}
+
+func (e *Edits) remove(name string) {
+	e.removed = append(e.removed, strings.ToLower(name))
+	e.lengths |= lengthBit(len(name))
+}
+
+func lengthBit(n int) uint64 { return 1 << min(n, 63) }
+
+func (e *Edits) removes(name []byte) bool {
+	if e.lengths&lengthBit(len(name)) == 0 {
+		return false
+	}
+	for _, removed := range e.removed {
+		if http1.EqualFold(name, removed) {
+			return true
+		}
+	}
+	return false
+}
+
+// ErrTooLong means that the templates make a head too long.
+var ErrTooLong = errors.New("the head is too long with what the route adds to it")
+
+// Apply edits the lines of out from start on, each of which is "Name: value CRLF". The error is ErrTooLong or about an invalid value.
+func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
+	if len(e.replaced) > 0 {
+		var err error
+		if out, err = e.replace(out, start, v); err != nil {
+			return nil, err
+		}
+	}
+	if len(e.removed) > 0 {
+		out = RemoveLines(out, start, e.removes)
+	}
+	for i := range e.fields {
+		f := &e.fields[i]
+		out = append(append(out, f.name...), ": "...)
+		at := len(out)
+		out = f.value.Append(out, v)
+		if last := len(f.value) - 1; last > 0 && f.value[last].variable == config.VariableQuery {
+			if _, present := v.Request.Query(); !present {
+				out = out[:at+len(bytes.TrimSuffix(out[at:], questionMark))]
+			}
+		}
+		// An empty variable may have left a space at an end.
+		out = out[:at+copy(out[at:], bytes.Trim(out[at:], " \t"))]
+		if err := http1.CheckValue(out[at:]); err != nil {
+			return nil, err
+		}
+		if out = append(out, "\r\n"...); len(out)-start > 2*http1.MaxHead {
+			return nil, ErrTooLong
+		}
+	}
+	return out, nil
+}
+
+// RemoveLines removes the lines from start on whose names removes reports.
+func RemoveLines(out []byte, start int, removes func(name []byte) bool) []byte {
+	kept := start
+	for at := start; at < len(out); {
+		end := at + bytes.IndexByte(out[at:], '\n') + 1
+		if colon := bytes.IndexByte(out[at:end], ':'); !removes(out[at : at+colon]) {
+			kept += copy(out[kept:], out[at:end])
+		}
+		at = end
+	}
+	return out[:kept]
+}

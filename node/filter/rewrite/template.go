@@ -1,0 +1,178 @@
+// Package rewrite applies what a route changes in the text of requests and responses: header fields that are removed, set or added, the
+// Host and path to forward, and redirects. Values are templates with variables of the request.
+//
+// It works on header lines that are already written, those of the proxy included. A route without edits therefore costs nothing. It does
+// not decide which route a request takes, and writes no heads.
+package rewrite
+
+import (
+	"regexp"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/node/wire/forwarded"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Variables are the values of a request's variables.
+type Variables struct {
+	Request  *http1.Request
+	Client   *forwarded.Client
+	Path     []byte // in normal form
+	Compared []byte // with the routes: Path, or Path without its parameters
+	groups   []int  // of the route's expression in Compared; nil: it was not matched yet
+
+	// The text that the last expression of a rewrite or replacement was compared with, and its groups there; nil: it did not match.
+	matched []byte
+	matches []int
+}
+
+// Reset is called between two requests.
+func (v *Variables) Reset() {
+	v.Path, v.Compared, v.groups, v.matched, v.matches = nil, nil, nil, nil, nil
+}
+
+// For returns the variables of a request that has another path, and is otherwise the same.
+func (v *Variables) For(path []byte) *Variables {
+	return &Variables{Request: v.Request, Client: v.Client, Path: path, Compared: path}
+}
+
+// group returns what a group of the route's expression matched. The expression is matched once for a request.
+func (v *Variables) group(e *regexp.Regexp, i int) []byte {
+	if v.groups == nil {
+		v.groups = e.FindSubmatchIndex(v.Compared)
+	}
+	if 2*i+1 >= len(v.groups) || v.groups[2*i] < 0 {
+		return nil
+	}
+	return v.Compared[v.groups[2*i]:v.groups[2*i+1]]
+}
+
+// adjacent returns what a group of the expression next to the template matched.
+func (v *Variables) adjacent(i int) []byte {
+	if 2*i+1 >= len(v.matches) || v.matches[2*i] < 0 {
+		return nil
+	}
+	return v.matched[v.matches[2*i]:v.matches[2*i+1]]
+}
+
+// scheme returns http or https. A trusted proxy may have sent anything as X-Forwarded-Proto.
+func (v *Variables) scheme() string {
+	if http1.EqualFold(v.Client.Scheme, "https") {
+		return "https"
+	}
+	return "http"
+}
+
+// Template is a compiled config.Template.
+type Template []templatePart
+
+type templatePart struct {
+	literal    string
+	variable   config.Variable
+	expression *regexp.Regexp // of VariableGroup
+	group      int
+	adjacent   bool // the group is one of an expression next to the template, not of the route's
+}
+
+// Literal returns the text of a template without variables.
+func (t Template) Literal() (text string, ok bool) {
+	if len(t) != 1 || t[0].variable != config.NoVariable {
+		return "", false
+	}
+	return t[0].literal, true
+}
+
+// Append appends the template with the values of v. No value can end a line: path, groups and query were parsed as parts of a request
+// target, and the host is checked.
+func (t Template) Append(out []byte, v *Variables) []byte {
+	for i := range t {
+		switch p := &t[i]; p.variable {
+		case config.NoVariable:
+			out = append(out, p.literal...)
+		case config.VariablePath:
+			out = append(out, v.Path...)
+		case config.VariableHost:
+			out = append(out, v.Client.Hostname(v.Request)...)
+		case config.VariableQuery:
+			query, _ := v.Request.Query()
+			out = append(out, query...)
+		case config.VariableClientIP:
+			out = v.Client.RealIP.AppendTo(out)
+		case config.VariableScheme:
+			out = append(out, v.scheme()...)
+		case config.VariableMethod:
+			out = append(out, v.Request.MethodName()...)
+		case config.VariableRequestID:
+			out = append(out, v.Client.RequestID...)
+		case config.VariableGroup:
+			if p.adjacent {
+				out = append(out, v.adjacent(p.group)...)
+			} else {
+				out = append(out, v.group(p.expression, p.group)...)
+			}
+		}
+	}
+	return out
+}
+
+// compiler compiles the templates of one route, and its expression if a template needs it.
+type compiler struct {
+	path       string
+	regex      bool // path is a regular expression
+	expression *regexp.Regexp
+	names      []string
+}
+
+func (c *compiler) compile(text string) (Template, error) {
+	return c.compileWith(config.ParseTemplate, text)
+}
+
+// compileBody compiles the body of a response.
+func (c *compiler) compileBody(text string) (Template, error) {
+	return c.compileWith(config.ParseBody, text)
+}
+
+func (c *compiler) compileWith(parser parser, text string) (Template, error) {
+	if c.regex && c.names == nil {
+		expression, err := regexp.Compile(c.path)
+		if err != nil {
+			return nil, err
+		}
+		c.names, c.expression = expression.SubexpNames(), expression
+	}
+	out, groups, err := parse(parser, text, c.names)
+	for i, name := range groups {
+		out[i].expression, out[i].group = c.expression, c.expression.SubexpIndex(name)
+	}
+	return out, err
+}
+
+// compileNextTo compiles a template with the groups of the expression next to it.
+func compileNextTo(expression *regexp.Regexp, text string) (Template, error) {
+	out, groups, err := parse(config.ParseTemplate, text, config.GroupsOf(expression.SubexpNames()))
+	for i, name := range groups {
+		out[i].adjacent, out[i].group = true, config.GroupIndex(expression, name)
+	}
+	return out, err
+}
+
+type parser func(text string, groups []string) (config.Template, error)
+
+// parse returns a template, and the name of the group for each part that is one.
+func parse(parser parser, text string, names []string) (out Template, groups map[int]string, err error) {
+	parsed, err := parser(text, names)
+	if err != nil {
+		return nil, nil, err
+	}
+	out = make(Template, len(parsed))
+	for i, p := range parsed {
+		out[i] = templatePart{literal: p.Literal, variable: p.Variable}
+		if p.Variable == config.VariableGroup {
+			if groups == nil {
+				groups = make(map[int]string)
+			}
+			groups[i] = p.Group
+		}
+	}
+	return out, groups, nil
+}

@@ -1,8 +1,0 @@
-//go:build !linux
-
-package listener
-
-import "github.com/pyserve/pyserve/node/socket"
-
-// acknowledge does nothing: only Linux has TCP_QUICKACK.
-func acknowledge(*socket.Conn) {}

@@ -1,0 +1,68 @@
+package proxy_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// allowing returns s with CORS for an origin.
+func allowing(origin string, s Site) Site {
+	s.Route.Cors = &resourcev1.Cors{Origins: []string{origin}, Methods: []string{"*"}, Headers: []string{"*"}, Credentials: origin != "*"}
+	return s
+}
+
+func TestThePreflightIsForTheRouteOfTheAnnouncedMethod(t *testing.T) {
+	own, b := nodetest.NewRecorder(t, EmptyAnswer), nodetest.NewRecorder(t, EmptyAnswer)
+	reads, writes := allowing("https://a", Whole(own.Port())), allowing("https://b", Whole(b.Port()))
+	reads.Route.Methods, writes.Route.Methods = []string{"GET"}, []string{"PUT"}
+	writes.Route.RateLimit = &resourcev1.RateLimit{Requests: 1, Burst: 1, Per: Seconds(time.Hour), Key: resourcev1.RateKey_RATE_KEY_ROUTE}
+	p := Start(t, reads, writes, Whole(own.Port()))
+	preflight := func(method, origin string) string {
+		return p.RoundTrip(t, "OPTIONS /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\nAccess-Control-Request-Method: "+method+"\r\n\r\n")
+	}
+	for range 3 { // the rate limit is for the requests themselves
+		if head := preflight("PUT", "https://b"); !strings.HasPrefix(head, "HTTP/1.1 204 ") || !slices.Equal(Fields(head, "Access-Control-Allow-Origin"), []string{"https://b"}) {
+			t.Errorf("the preflight for PUT got %q", head)
+		}
+	}
+	if head := preflight("PUT", "https://a"); !strings.HasPrefix(head, "HTTP/1.1 403 ") || len(Fields(head, "Access-Control-Allow-Origin")) > 0 {
+		t.Errorf("the preflight for PUT from another origin got %q", head)
+	}
+	if own.Requests()+b.Requests() > 0 {
+		t.Error("a backend received a preflight")
+	}
+	if head := preflight("DELETE", "https://a"); !strings.HasPrefix(head, "HTTP/1.1 200 ") || own.Requests() != 1 {
+		t.Errorf("the preflight for a route without cors got %q", head)
+	}
+	if head := p.RoundTrip(t, "OPTIONS /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: https://a\r\n\r\n"); own.Requests() != 2 {
+		t.Errorf("OPTIONS without a method to ask for got %q", head)
+	}
+}
+
+func TestTheBackendsCORSFieldsAreReplaced(t *testing.T) {
+	b := nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\naccess-control-expose-headers: x\r\nVary: Accept\r\nContent-Length: 0\r\n\r\n")
+	p := Start(t, allowing("https://a", Whole(b.Port())))
+	for origin, want := range map[string][]string{"https://a": {"https://a"}, "https://b": nil, "": nil} {
+		head := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\n\r\n")
+		if got := Fields(head, "Access-Control-Allow-Origin"); !slices.Equal(got, want) || strings.Contains(head, "expose") {
+			t.Errorf("%q: %q", origin, head)
+		}
+		if got := Fields(head, "Vary"); !slices.Equal(got, []string{"Accept", "Origin"}) {
+			t.Errorf("%q: Vary is %q", origin, got)
+		}
+	}
+}
+
+func TestPagesCanReadTheProxysOwnErrors(t *testing.T) {
+	p := Start(t, allowing("https://a", Whole(ClosedPort(t))))
+	head := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: https://a\r\n\r\n")
+	if !strings.HasPrefix(head, "HTTP/1.1 502 ") || !slices.Equal(Fields(head, "Access-Control-Allow-Credentials"), []string{"true"}) {
+		t.Errorf("%q", head)
+	}
+}

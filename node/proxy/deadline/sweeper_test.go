@@ -1,0 +1,127 @@
+package deadline
+
+import (
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// unhurried is a connection whose deadlines wake no goroutine.
+type unhurried struct{}
+
+func (unhurried) SetReadDeadline(time.Time) error  { return nil }
+func (unhurried) SetWriteDeadline(time.Time) error { return nil }
+
+// watched is n idle connections of one shard that had a request each, and their sweeper, which stands still.
+func watched(n int) (*Sweeper, *shard) {
+	s := new(Sweeper)
+	s.Start()
+	for range n {
+		w := &Watch{ClientConn: unhurried{}, Sleeper: new(socket.Conn)}
+		s.Watch(w, 0)
+		w.Begin()
+		w.Timer.Set(PhaseIdle, Never)
+	}
+	return s, &s.shards[0]
+}
+
+func TestIdleConnectionSleepsAfterASecond(t *testing.T) {
+	s, shard := watched(1)
+	for range sleepLooks*idleSweeps - 1 {
+		s.sweep()
+	}
+	if len(shard.lists[idle]) != 1 {
+		t.Error("the connection sleeps too early")
+	}
+	s.sweep()
+	if len(shard.lists[asleep]) != 1 {
+		t.Error("the connection does not sleep")
+	}
+}
+
+// Each connection that is awake needs a stack.
+func TestLimitOfIdleConnectionsThatStayAwake(t *testing.T) {
+	s, shard := watched(maxAwake + 8)
+	for range 2 { // the first sees their requests
+		s.sweep()
+	}
+	if awake, sleep := len(shard.lists[idle]), len(shard.lists[asleep]); awake != maxAwake || sleep != 8 {
+		t.Errorf("%d awake, %d asleep", awake, sleep)
+	}
+}
+
+func TestConnectionWithAFrequentClientStaysAwake(t *testing.T) {
+	s, shard := watched(maxAwake + 2)
+	for range 2 {
+		s.sweep()
+	}
+	soon, late := shard.lists[asleep][0], shard.lists[asleep][1]
+	request := func(w *Watch) {
+		w.unpark()
+		w.Begin()
+		w.Timer.Set(PhaseIdle, Never)
+	}
+	request(soon)
+	for range 2 {
+		s.sweep()
+	}
+	if soon.list != idle {
+		t.Errorf("the connection with a frequent client is in list %d", soon.list)
+	}
+	for range sleepLooks * idleSweeps {
+		s.sweep()
+	}
+	_, crowd := watched(maxAwake) // all of the others sleep by now
+	for _, w := range crowd.lists[hot] {
+		shard.add(w, idle)
+	}
+	request(late)
+	for range 2 {
+		s.sweep()
+	}
+	if late.list != asleep {
+		t.Errorf("the connection with a rare client is in list %d", late.list)
+	}
+}
+
+func TestRequestsThatWaitForLongAreReported(t *testing.T) {
+	r := upstream.NewRegistry(upstream.Options{})
+	t.Cleanup(r.Close)
+	var members []upstream.Member
+	for range 2 {
+		b, err := r.Acquire(upstream.Spec{Host: "127.0.0.1", Port: nodetest.NewRawBackend(t, func(c net.Conn) { io.Copy(io.Discard, c) }).Port()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		members = append(members, upstream.Member{Backend: b, Weight: 1})
+	}
+	pool := upstream.NewPool(members, upstream.PoolOptions{})
+	t.Cleanup(pool.Close)
+	b := members[0].Backend
+	conn, err := b.Open(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	members[1].Backend.Responded()
+	s, shard := watched(3)
+	for _, w := range shard.lists[hot] {
+		w.BackendConn.Store(conn)
+		w.Timer.Set(PhaseResponse, Never)
+	}
+	for at := range int((upstream.LongWait + time.Second) / Interval) {
+		s.tick(s.base.Add(time.Duration(at) * Interval))
+		s.sweep()
+		if _, ejected := pool.Ejection(b); ejected && time.Duration(at)*Interval < upstream.LongWait {
+			t.Fatalf("ejected after %v", time.Duration(at)*Interval)
+		}
+	}
+	if _, ejected := pool.Ejection(b); !ejected {
+		t.Error("three requests wait, and their backend is not ejected")
+	}
+}

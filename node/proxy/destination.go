@@ -1,0 +1,153 @@
+package proxy
+
+import (
+	"reflect"
+
+	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
+)
+
+// Effect is what a new configuration does to a request of the sample.
+type Effect uint8
+
+const (
+	// Unchanged: the request goes to the same backends, or to some of them.
+	Unchanged Effect = iota
+	// Rerouted: another route serves it.
+	Rerouted
+	// Retargeted: the same route sends it to other backends.
+	Retargeted
+	// Unrouted: it gets 404.
+	Unrouted
+	// Routed: a route serves it, which had none before.
+	Routed
+	// Redirected: the client is redirected.
+	Redirected
+	// Responded: the route itself responds.
+	Responded
+	// Refused: it gets 401, because it has no credentials, or 400, because its path is ambiguous.
+	Refused
+	// Undecided: the result depends on something that the sample does not have.
+	Undecided
+)
+
+// Destination is what a table does with a request of the sample.
+type Destination struct {
+	Route *Route // nil: none matches, or the listener redirects
+	// redirected is to https.
+	redirected, ambiguous, unsure bool
+}
+
+// Destination returns what the table does with a request. Compare must have been called with the parameters in t.Asked.
+func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
+	method := k.Announced
+	if len(method) == 0 {
+		method = nil
+	}
+	found, _, ok, err := t.findByPath(k.Host, k.Path, k, method)
+	switch {
+	case err != nil || k.Unsure():
+		d.unsure = true
+	case t.redirectsToHTTPS(found) && !k.Encrypted:
+		d.redirected = t.isOurs(k.Host)
+	case ok:
+		d.Route = found
+	}
+	if d.Route != nil && t.Restrictions.restricted {
+		other, err := t.otherReading(found, k.Host, k.Path, k, method)
+		d.ambiguous, d.unsure = other != nil, err != nil || k.Unsure()
+	}
+	return d
+}
+
+// Comparison compares the destinations of requests before and after a change. It is for one goroutine.
+type Comparison struct {
+	effects map[[2]*Route]Effect // apart from access
+}
+
+// Effect returns what the change does to the request.
+func (c *Comparison) Effect(k *recentrequests.Key, old, new Destination) Effect {
+	switch {
+	case old.unsure || new.unsure:
+		return Undecided
+	case old == new:
+		return Unchanged
+	case new.redirected:
+		return Redirected
+	case new.Route == nil:
+		return Unrouted
+	case new.ambiguous:
+		return Refused
+	}
+	if old.ambiguous {
+		old.Route = nil
+	}
+	if e := new.Route.admits(k, old.Route); e != Unchanged {
+		return e
+	}
+	pair := [2]*Route{old.Route, new.Route}
+	effect, known := c.effects[pair]
+	if !known {
+		if c.effects == nil {
+			c.effects = make(map[[2]*Route]Effect)
+		}
+		effect = new.Route.effectAfter(old.Route)
+		c.effects[pair] = effect
+	}
+	return effect
+}
+
+// admits returns Unchanged if the route accepts the request as the old one does. old may be nil.
+func (r *Route) admits(k *recentrequests.Key, old *Route) Effect {
+	if r.access == (Access{}) || old != nil && r.access.equal(&old.access) {
+		return Unchanged
+	}
+	before := Access{}
+	if old != nil {
+		before = old.access
+	}
+	if r.access.Auth != nil && r.access.Auth != before.Auth && len(k.Announced) == 0 {
+		has := func(name string) bool { return !k.Lacks(name) }
+		if r.access.Auth.Lacks(has, func(name string) bool { return !k.LacksParameter(name) }) {
+			return Refused
+		}
+	}
+	return Undecided // the sample has no credentials and no addresses
+}
+
+// effectAfter returns the effect for requests that had the old route, which may be nil.
+func (r *Route) effectAfter(old *Route) Effect {
+	fixed := r.rules.Fixed
+	switch {
+	case fixed != nil && old != nil && reflect.DeepEqual(fixed, old.rules.Fixed):
+		return Unchanged
+	case fixed != nil && fixed.IsRedirect():
+		return Redirected
+	case fixed != nil:
+		return Responded
+	case old == nil:
+		return Routed
+	case r.key != old.key:
+		return Rerouted
+	case r.sharesBackend(old):
+		return Unchanged
+	}
+	return Retargeted
+}
+
+// sharesBackend reports whether the routes have a backend in common, or both have none.
+func (r *Route) sharesBackend(old *Route) bool {
+	before, any := make(map[string]bool), false
+	for _, p := range old.EachPool {
+		for _, m := range p.Members() {
+			before[m.Backend.Address()] = true
+		}
+	}
+	for _, p := range r.EachPool {
+		for _, m := range p.Members() {
+			if any = true; before[m.Backend.Address()] {
+				return true
+			}
+		}
+	}
+	return !any && len(before) == 0
+}

@@ -1,0 +1,142 @@
+package proxy_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/node/source/errorpage"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// usePages gives the only route of p a page for all server errors.
+func usePages(t testing.TB, p *Proxy, backend bool) {
+	t.Helper()
+	pages, err := errorpage.New(&resourcev1.ErrorPages{Backend: backend, Pages: []*resourcev1.ErrorPage{{First: 500, Last: 599, Type: "text/html"}}},
+		func(string) errorpage.Text { return errorpage.Parse("<p>own {status} {request_id}</p>") })
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.OnlyRoute().UsePages(pages)
+}
+
+func TestOwnPageForTheProxysErrors(t *testing.T) {
+	p := Start(t, Whole(ClosedPort(t)))
+	usePages(t, p, false)
+	for fields, want := range map[string]string{
+		"":                             "text/html",
+		"Accept: */*\r\n":              "text/html",
+		"Accept: text/html;q=0.9\r\n":  "text/html",
+		"Accept: application/json\r\n": "application/json",
+		"Accept: text/plain\r\n":       "text/plain",
+	} {
+		w := Connect(t, p)
+		w.Say("GET / HTTP/1.1\r\nHost: x\r\n" + fields + "\r\n")
+		res, body, err := w.ReadResponse("GET")
+		if err != nil {
+			t.Fatal(err)
+		}
+		kind, _, _ := strings.Cut(res.Header.Get("Content-Type"), ";")
+		own := "<p>own 502 " + res.Header.Get("X-Request-ID") + "</p>"
+		if res.StatusCode != 502 || kind != want || (body == own) != (want == "text/html") {
+			t.Errorf("%q: %v %q", fields, res, body)
+		}
+	}
+	w := Connect(t, p)
+	w.Say("HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
+	if res, body, err := w.ReadResponse("HEAD"); err != nil || body != "" || res.ContentLength < int64(len("<p>own 502 </p>")) {
+		t.Errorf("%v %q %v", res, body, err)
+	}
+	w.Say("POST /a/b HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n")
+	if res, _, err := w.ReadResponse("POST"); err != nil || res.Header.Get("Grpc-Status") != "14" {
+		t.Errorf("a gRPC call got %v %v", res, err)
+	}
+}
+
+// A last route with respond gives requests that no other route matches a page.
+func TestOwnPageForAFixedErrorWithoutABody(t *testing.T) {
+	for _, c := range []struct {
+		respond *resourcev1.Respond
+		want    string
+	}{
+		{&resourcev1.Respond{Status: 503}, "<p>own 503 "},
+		{&resourcev1.Respond{Status: 503, Body: "closed"}, "closed"},
+		{&resourcev1.Respond{Status: 404}, ""}, // the pages are for server errors
+		{&resourcev1.Respond{Status: 200}, ""},
+	} {
+		p := Start(t, answersItself("/", &resourcev1.Route{Respond: c.respond}))
+		usePages(t, p, false)
+		w := Connect(t, p)
+		w.Say("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+		res, body, err := w.ReadResponse("GET")
+		isPage := strings.HasPrefix(c.want, "<p>")
+		if err != nil || !strings.HasPrefix(body, c.want) || (body == "") != (c.want == "") || (res.Header.Get("Content-Type") == "text/html; charset=utf-8") != isPage {
+			t.Errorf("%v: %v %q %v", c.respond, res, body, err)
+		}
+		if e := p.Proxy.Explain(p, []byte(Ask("/")), false); strings.Contains(e.Sentence, "error page") != isPage {
+			t.Errorf("%v is explained as %q", c.respond, e.Sentence)
+		}
+	}
+}
+
+func TestOwnPageForTheBackendsErrors(t *testing.T) {
+	for kind, replaced := range map[string]bool{"": true, "text/html; charset=utf-8": true, "application/problem+json": false} {
+		for _, size := range []int{5, LargeSize} {
+			body := strings.Repeat("x", size)
+			b, connections := Scripted(t, func(w *Wire) {
+				for {
+					if _, _, ok := w.Request(); !ok {
+						return
+					}
+					fmt.Fprintf(w, "HTTP/1.1 503 Busy\r\nRetry-After: 7\r\nETag: \"a\"\r\nContent-Length: %d\r\n", size)
+					if kind != "" {
+						io.WriteString(w, "Content-Type: "+kind+"\r\n")
+					}
+					io.WriteString(w, "\r\n"+body)
+				}
+			})
+			p := Start(t, Whole(b.Port()))
+			usePages(t, p, true)
+			w := Connect(t, p)
+			for range 2 {
+				w.Say(Ask("/"))
+				res, got, err := w.ReadResponse("GET")
+				if err != nil {
+					t.Fatal(err)
+				}
+				if (got == body) == replaced || strings.HasPrefix(got, "<p>own 503 ") != replaced || (res.Header.Get("ETag") == "") != replaced {
+					t.Errorf("%q, %d bytes: %v %.50q", kind, size, res, got)
+				}
+				if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get("Retry-After") != "7" || len(res.Header.Values("Date")) != 1 {
+					t.Errorf("%q, %d bytes: %v", kind, size, res)
+				}
+			}
+			if size == 5 && connections() != 1 {
+				t.Errorf("%q: %d connections to the backend, want 1", kind, connections())
+			}
+		}
+	}
+}
+
+func TestSecurityFieldsDoNotReplaceTheBackends(t *testing.T) {
+	for fields, want := range map[string]map[string]string{
+		"": {"X-Content-Type-Options": "nosniff", "X-Frame-Options": "SAMEORIGIN", "Referrer-Policy": "strict-origin-when-cross-origin"},
+		"x-frame-options: DENY\r\nReferrer-Policy: origin\r\n":   {"X-Content-Type-Options": "nosniff", "X-Frame-Options": "DENY", "Referrer-Policy": "origin"},
+		"Content-Security-Policy: frame-ancestors https://a\r\n": {"X-Frame-Options": ""},
+	} {
+		b, _ := Scripted(t, Serve("HTTP/1.1 200 OK\r\n"+fields+"Content-Length: 0\r\n\r\n"))
+		s := Whole(b.Port())
+		s.Route.SecurityHeaders = true
+		w := Connect(t, Start(t, s))
+		w.Say(Ask("/"))
+		header := w.Want("GET", 200, "").Header
+		for name, value := range want {
+			if got := strings.Join(header.Values(name), "|"); got != value {
+				t.Errorf("%q: %s is %q, want %q", fields, name, got, value)
+			}
+		}
+	}
+}

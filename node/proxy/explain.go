@@ -1,0 +1,193 @@
+package proxy
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/upstream/selection"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Explanation describes how the proxy would handle a request.
+type Explanation struct {
+	// Status is that of the proxy's own response, with its Sentence and, for operators, the error. 0: the request is forwarded.
+	Status   int
+	Sentence string
+	Err      error
+	// Host and Path are compared with the routes. They are empty if the request is rejected before.
+	Host, Path string
+	// Steps is the search for the route. Near is the route for the path in lower case, if no route matches the path as it is; nil:
+	// there is none.
+	Steps []route.Step[*Route]
+	Near  *Route
+	// Route is nil if no route matches, or if the proxy itself responds.
+	Route *Route
+	// Admission has the keys of the route's policies that can end a request, in the order in which they are applied. EndedBy is the one that
+	// refuses this request or responds to it; empty: none does.
+	Admission []string
+	EndedBy   string
+	// Open has a sentence for each policy that could not be applied, and for other caveats.
+	Open []string
+	// The request that the backend would get. If the Host depends on the backend, it is that of Backend.
+	Method, Target, Authority string
+	// StrangeHost is Authority if it differs from a WebSocket's Origin, although the client connects to its own site.
+	StrangeHost string
+	// Part is the number of the split's part that the next such request goes to. 0: none.
+	Part int
+	// Fields are the header fields for the backend, "Name: value", in their order.
+	Fields []string
+	// Own: the route has a response of its own, described by Status and Sentence.
+	Own bool
+	// Backend is the address of the backend that is selected next; with some policies, it is one of several. Stuck: a sticky cookie
+	// selects it.
+	Backend string
+	Stuck   bool
+}
+
+// Explain describes how the proxy would handle a request, with the code and the table that serve requests, and sends nothing. source
+// is that of the client's listener. head is an HTTP/1.1 request head. secure is whether the client uses TLS. A panic becomes a
+// status of 500, as for a request.
+func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation) {
+	x := p.NewExchange()
+	client := &explained{x: x}
+	x.downstream = client
+	x.client.Secure, x.result.begun = secure, time.Now()
+	table, unpin := source.Pin()
+	defer unpin()
+	x.table = table
+	defer func() {
+		if defect := recover(); defect != nil {
+			e.refused(internalError(panicked(defect)))
+		}
+	}()
+	if f := parseExplained(&x.Request, head); f != nil {
+		e.refused(f)
+		return e
+	}
+	if secure && table != nil && table.SubjectHeader != "" { // the field stands for a certificate with that subject
+		x.client.Subject = bytes.Clone(x.Request.EndToEnd(table.SubjectHeader))
+	}
+	if sent := x.Request.EndToEnd("x-forwarded-for"); sent != nil { // the field stands for a client with that address
+		if address, err := netip.ParseAddr(string(sent)); err == nil {
+			x.client.Peer = address.Unmap()
+		}
+	}
+	f := x.findRoute()
+	if f == nil && x.route != nil {
+		f = x.checkMaintenance()
+	}
+	e.decided(x)
+	if _, location, ok := strings.Cut(client.fields, "Location: "); ok {
+		e.Sentence = "The listener redirects to " + strings.TrimSpace(location)
+	}
+	if f == nil && x.route != nil {
+		f = e.admitted(x)
+	}
+	switch {
+	case f != nil || x.route == nil || e.EndedBy != "":
+	case x.route.rules.Fixed != nil:
+		f = e.fixed(x)
+	default:
+		if f = x.checkHead(); f == nil {
+			f = e.aim(x)
+		}
+	}
+	e.refused(f)
+	if f != nil && x.isCall() {
+		e.Open = append(e.Open, fmt.Sprintf("the client of this call receives it as the gRPC status %d", grpcStatusOf(f.Status)))
+	}
+	return e
+}
+
+// explained is the client's side of a request that is only explained.
+type explained struct {
+	Downstream // nil: its other methods are called only after a backend was selected
+	x          *Exchange
+	fields     string // the header lines of the proxy's own response
+}
+
+func (q *explained) Version() string { return "1.1" }
+
+func (q *explained) SendOwn(status int, fields, _ []byte) error {
+	q.fields = string(fields)
+	q.x.BeginResponse(status)
+	return nil
+}
+
+func parseExplained(r *http1.Request, head []byte) *Failure {
+	n, err := r.Parse(head)
+	var reason http1.Reason
+	switch {
+	case errors.As(err, &reason):
+		return refused(reason.Status(), "The request is invalid: "+reason.String()+".", err)
+	case n == 0:
+		return refused(http.StatusBadRequest, "The request's head does not end.", nil)
+	case n < len(head):
+		return refused(http.StatusBadRequest, "The request's head ends before its fields do.", nil)
+	}
+	return nil
+}
+
+// refused adds a failure; nil: there is none.
+func (e *Explanation) refused(f *Failure) {
+	if f != nil {
+		e.Status, e.Sentence, e.Err = f.Status, f.Message, f.Err
+	}
+}
+
+// decided adds the route and how it was found.
+func (e *Explanation) decided(x *Exchange) {
+	if x.result.headSent {
+		e.Status, e.Sentence = x.result.status, "The proxy itself responds."
+	}
+	e.Path, e.Route = string(x.target.path), x.route
+	if x.target.path == nil {
+		return
+	}
+	host := route.CanonicalHost(nil, x.Request.Authority())
+	e.Host = string(host)
+	e.Steps = x.table.Routes.Trace(host, x.target.matched, x.compared())
+	if e.Route == nil {
+		e.Near, _, _ = x.table.Routes.Lookup(host, bytes.ToLower(x.target.path), &x.Request)
+	}
+}
+
+// fixed adds the response of a route without backends.
+func (e *Explanation) fixed(x *Exchange) *Failure {
+	if _, f := x.fixedFields(x.route.rules.Fixed, x.route.rules.Fixed.Body(&x.variables)); f != nil {
+		return f
+	}
+	e.Status, e.Sentence, e.Own = x.route.rules.Fixed.Status, x.describeFixed(x.route.rules.Fixed), true
+	return nil
+}
+
+// aim adds the backend and the head that it would get.
+func (e *Explanation) aim(x *Exchange) *Failure {
+	first, eligible, stuck := x.selection.Preview(x.cookies)
+	if first == nil {
+		return unavailable(selection.ErrNoBackend)
+	}
+	e.Backend, e.Part, e.Stuck = first.Address(), x.selection.Part(), stuck
+	e.StrangeHost = x.foreignHost(first)
+	if err := x.appendRequestHead(first); err != nil {
+		return HeadFailure(err)
+	}
+	// Not the request parser: with the proxy's headers, a forwarded head may exceed its limits. Host is the first header.
+	lines := strings.Split(strings.TrimSuffix(string(x.out), "\r\n\r\n"), "\r\n")
+	requestLine := strings.Split(lines[0], " ")
+	e.Method, e.Target, e.Fields = requestLine[0], requestLine[1], lines[1:]
+	e.Authority = strings.TrimPrefix(e.Fields[0], "Host: ")
+	if limit := x.bodyLimit(); limit > 0 && x.Request.Framing == http1.Chunked {
+		e.Open = append(e.Open, fmt.Sprintf("a body of more than %d bytes gets 413", limit))
+	}
+	if !eligible {
+		return unavailable(selection.ErrNoBackend)
+	}
+	return nil
+}

@@ -1,0 +1,25 @@
+package proxy
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
+)
+
+func TestExplainedLoginsAreCountedByMinute(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		var l explainedLogins
+		for range 2 {
+			for range maxExplainedLogins {
+				if !l.allow() {
+					t.Fatal("too few are allowed")
+				}
+			}
+			if l.allow() {
+				t.Error("too many are allowed")
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}

@@ -1,0 +1,33 @@
+package proxy
+
+import (
+	"github.com/pyserve/pyserve/node/proxy/retry"
+	"github.com/pyserve/pyserve/node/upstream/selection"
+)
+
+// What the tests in package forward_test need.
+const (
+	BackendBufferSize = backendBufferSize
+	FreeStreams       = freeStreams
+	Headroom          = headroom
+	MaxInterims       = maxInterims
+	MaxKept           = maxKept
+	MaxLaps           = maxLaps
+	MaxMeasured       = maxMeasured
+	NoRoute           = noRoute
+	NotKept           = notKept
+)
+
+var BindsConnection = bindsConnection
+
+// Retries returns the retry policy.
+func (r *Route) Retries() *retry.Policy { return r.retries }
+
+// SetRetries replaces the retry policy.
+func (r *Route) SetRetries(p *retry.Policy) { r.retries = p }
+
+// LoseCounters leaves the route without counters, so that counting a request panics.
+func (r *Route) LoseCounters() { r.counted.Do(func() {}) }
+
+// Cookies returns the keys of sticky cookies.
+func (p *Proxy) Cookies() *selection.Cookies { return p.cookies }

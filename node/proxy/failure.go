@@ -1,0 +1,219 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"runtime/debug"
+
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	"github.com/pyserve/pyserve/node/wire/http2"
+)
+
+// Class is the cause of a failed request, for logs and metrics.
+type Class string
+
+const (
+	// ClassClient: the request was invalid, or the client closed the connection.
+	ClassClient Class = "client"
+	// ClassUpstreamBefore: the backend failed before any byte of a response was sent to the client.
+	ClassUpstreamBefore Class = "upstream_before_bytes"
+	// ClassUpstreamAfter: the backend failed during its response, and the client's connection was closed.
+	ClassUpstreamAfter Class = "upstream_after_bytes"
+	// ClassOurs: an internal error or a limit of the proxy itself.
+	ClassOurs Class = "ours"
+)
+
+// Classes returns all classes, in the order in which a meter counts them.
+func Classes() []string {
+	return []string{string(ClassClient), string(ClassUpstreamBefore), string(ClassUpstreamAfter), string(ClassOurs)}
+}
+
+func (c Class) index() int {
+	switch c {
+	case ClassClient:
+		return 0
+	case ClassUpstreamBefore:
+		return 1
+	case ClassUpstreamAfter:
+		return 2
+	}
+	return 3
+}
+
+// Failure is why a request failed. The client gets status and message, never err.
+type Failure struct {
+	Class Class
+	// 0: no response is possible any more, and the connection closes
+	Status  int
+	Message string
+	Err     error
+
+	// setting is the key of the configuration that would change the failure. Set it only where settingFor cannot tell it from the rest.
+	setting string
+
+	// The retry policy depends on these.
+	unsent    bool // there was no connection to the backend, or refused
+	refused   bool // the backend has certainly not processed the request, and may accept it later
+	responded bool // the backend has sent some of a response
+	timeout   bool
+}
+
+func refused(status int, sentence string, err error) *Failure {
+	return &Failure{Class: ClassClient, Status: status, Message: sentence, Err: err}
+}
+
+const tooLong = "The body of the request is too long."
+
+// bodyTooLong is the failure of a body whose announced length exceeds the limit.
+func (x *Exchange) bodyTooLong() *Failure {
+	x.Meter.Rejected(meter.Client, int(http1.BodyTooLong))
+	return refused(http.StatusRequestEntityTooLarge, tooLong, http1.BodyTooLong)
+}
+
+func internalError(err error) *Failure {
+	return &Failure{Class: ClassOurs, Status: http.StatusInternalServerError, Message: "Internal proxy error.", Err: err}
+}
+
+var errPanic = errors.New("panic")
+
+// panicked returns an error with the cause of a panic and the stack. Call it from the deferred function that recovers.
+func panicked(cause any) error { return fmt.Errorf("%w: %v\n%s", errPanic, cause, debug.Stack()) }
+
+var errClientGone = errors.New("the client has closed the connection")
+
+// interruption returns the failure that made the sweeper interrupt the request; nil: the sweeper did not.
+func (x *Exchange) interruption(err error) *Failure {
+	switch x.Interrupted() {
+	case deadline.CauseClientGone:
+		return &Failure{Class: ClassClient, Err: errClientGone}
+	case deadline.CauseDrain:
+		return &Failure{Class: ClassOurs, Err: errors.New("cut at the end of a drain")}
+	case deadline.CauseRequest:
+		return &Failure{Class: ClassUpstreamBefore, Status: http.StatusGatewayTimeout, timeout: true,
+			Message: "The request timed out.", Err: err}
+	case deadline.CauseTimeout:
+		return &Failure{Class: ClassUpstreamBefore, Status: http.StatusGatewayTimeout, timeout: true,
+			Message: "The backend did not respond in time.", Err: err}
+	case deadline.CauseUpload:
+		return x.uploadTimeout(err)
+	}
+	return nil
+}
+
+// uploadTimeout is the failure of a body that made no progress: the client did not send it, or the backend did not read it.
+func (x *Exchange) uploadTimeout(err error) *Failure {
+	if x.upload.running { // it was interrupted, and ends soon
+		x.upload.wait()
+	}
+	if x.upload.outcome.client != nil {
+		return &Failure{Class: ClassClient, Status: http.StatusRequestTimeout, timeout: true,
+			Message: "The request body timed out.", Err: x.upload.outcome.client}
+	}
+	return &Failure{Class: ClassUpstreamBefore, Status: http.StatusGatewayTimeout, timeout: true,
+		Message: "The backend did not read the request in time.", Err: err}
+}
+
+// AttemptFailure classifies an error of an attempt. responded is whether the backend has sent some of a response.
+func (x *Exchange) AttemptFailure(err error, responded bool) *Failure {
+	if f := x.interruption(err); f != nil {
+		f.responded = responded
+		return f
+	}
+	if f := x.uploadFailure(); f != nil {
+		f.responded = responded
+		return f
+	}
+	if errors.Is(err, http2.ErrHeaderTooLarge) {
+		return refused(http.StatusRequestHeaderFieldsTooLarge, "The header of the request is larger than the backend accepts.", err)
+	}
+	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusBadGateway, Err: err, responded: responded}
+	f.refused = !responded && errors.Is(err, http2.ErrUnprocessed)
+	f.unsent = f.refused
+	var reason http1.Reason
+	switch {
+	case errors.As(err, &reason) && reason != http1.Truncated:
+		x.Meter.Rejected(meter.Backend, int(reason))
+		f.responded, f.Message = true, "The backend's response is invalid."
+	case responded:
+		f.Message = "The backend's response is incomplete."
+	default:
+		f.Message = "The backend closed the connection without a response."
+	}
+	return f
+}
+
+// dialFailure classifies an error of connecting to a backend.
+func (x *Exchange) dialFailure(err error) *Failure {
+	if f := x.interruption(err); f != nil {
+		return f
+	}
+	if upstream.IsLocal(err) {
+		return &Failure{Class: ClassOurs, Status: http.StatusServiceUnavailable, Message: "This node cannot open another connection.", Err: err, unsent: true}
+	}
+	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusBadGateway, Message: "The backend could not be reached.", Err: err, unsent: true}
+	switch {
+	case isTimeout(err):
+		f.timeout, f.Status, f.Message = true, http.StatusGatewayTimeout, "The backend did not respond in time."
+	case errors.Is(err, http2.ErrNotHTTP2):
+		f.Message = "The backend does not speak HTTP/2."
+	}
+	return f
+}
+
+func isTimeout(err error) bool {
+	var timeout net.Error
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) ||
+		errors.As(err, &timeout) && timeout.Timeout()
+}
+
+// clientError is an error of reading a request's body from the client.
+type clientError struct{ err error }
+
+func (e *clientError) Error() string { return "read the request's body: " + e.err.Error() }
+
+func (e *clientError) Unwrap() error { return e.err }
+
+// uploadFailure returns the client's failure to send the body; nil: the client has sent it, is still sending it, or has stopped because of
+// an error response, or the backend failed.
+func (x *Exchange) uploadFailure() *Failure {
+	if x.rejected() || x.upload.running && !x.upload.poll() {
+		return nil
+	}
+	err := x.upload.outcome.client
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, errPanic):
+		return internalError(err)
+	}
+	f := &Failure{Class: ClassClient, Status: http.StatusBadRequest, Message: "The body of the request could not be read.", Err: err}
+	var reason http1.Reason
+	switch {
+	case errors.As(err, &reason):
+		x.Meter.Rejected(meter.Client, int(reason))
+		f.Status = reason.Status()
+		if reason == http1.BodyTooLong {
+			f.Message = tooLong
+		}
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+		f.Status = 0
+	}
+	return f
+}
+
+// RejectReasons returns the reasons for which messages are rejected, in the order in which a meter counts them.
+func RejectReasons() []string {
+	reasons := make([]string, http1.NumReasons)
+	for i := range reasons {
+		reasons[i] = http1.Reason(i).String()
+	}
+	return reasons
+}

@@ -1,0 +1,101 @@
+package proxy
+
+import (
+	"errors"
+	"net/http"
+	"strconv"
+
+	"github.com/pyserve/pyserve/node/filter/rewrite"
+	"github.com/pyserve/pyserve/node/source/errorpage"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// respondFixed sends the response of a route without backends.
+func (x *Exchange) respondFixed() *Failure {
+	fixed := x.route.rules.Fixed
+	if fixed.Status/100 == 2 && x.target.upgrade && x.downstream.Version() >= "2.0" {
+		// A 2xx response to CONNECT would open a WebSocket (RFC 8441 section 5, RFC 9220).
+		return refused(http.StatusBadRequest, "No WebSocket can be opened here.", nil)
+	}
+	body, page := x.fixedBody(fixed)
+	if page != nil {
+		untyped := *fixed
+		untyped.ContentType = ""
+		fixed = &untyped
+	}
+	fields, f := x.fixedFields(fixed, body)
+	if f != nil {
+		return f
+	}
+	if page != nil {
+		fields = appendContentType(fields, page.Type)
+	}
+	x.out = fields
+	if err := x.downstream.SendOwn(fixed.Status, fields, body); err != nil {
+		return &Failure{Class: ClassClient, Err: err}
+	}
+	return nil
+}
+
+// fixedBody returns the body of a fixed response. An error without one gets the route's error page. page is nil if it has none, or if the response has a body.
+func (x *Exchange) fixedBody(fixed *rewrite.Response) (body []byte, page *errorpage.Page) {
+	if body = fixed.Body(&x.variables); len(body) == 0 && fixed.Status >= 400 {
+		page = x.ownPage(fixed.Status)
+	}
+	if page != nil {
+		body = page.Append(nil, fixed.Status, string(x.client.RequestID))
+	}
+	return body, page
+}
+
+// fixedFields returns the header lines of a fixed response. They are in the buffer of x.out.
+func (x *Exchange) fixedFields(fixed *rewrite.Response, body []byte) ([]byte, *Failure) {
+	out := x.out[:0]
+	if fixed.Status != http.StatusNoContent && fixed.Status != http.StatusNotModified {
+		out = http1.AppendContentLength(out, int64(len(body)))
+	}
+	if fixed.ContentType != "" {
+		out = append(append(append(out, "Content-Type: "...), fixed.ContentType...), "\r\n"...)
+	}
+	if fixed.IsRedirect() {
+		if fixed.LacksHost(&x.variables) {
+			return nil, refused(http.StatusBadRequest, "The redirect needs a host, and the request names none.", nil)
+		}
+		out = append(fixed.AppendLocation(append(out, "Location: "...), &x.variables), "\r\n"...)
+	}
+	if len(out) > 2*http1.MaxHead {
+		return nil, HeadFailure(rewrite.ErrTooLong)
+	}
+	out = x.appendPolicies(x.appendAccessFields(x.appendAltSvc(x.appendHSTS(out)), fixed.Status), 0)
+	if x.route.rate != nil {
+		out = x.appendRateFields(out)
+	}
+	if e := x.route.rules.ResponseFields; e != nil {
+		edited, err := e.Apply(out, 0, &x.variables)
+		if err != nil {
+			return nil, HeadFailure(err)
+		}
+		out = edited
+	}
+	return out, nil
+}
+
+// describeFixed describes the fixed response to operators.
+func (x *Exchange) describeFixed(fixed *rewrite.Response) string {
+	if fixed.IsRedirect() {
+		return "The route redirects to " + string(fixed.AppendLocation(nil, &x.variables))
+	}
+	body, page := x.fixedBody(fixed)
+	if page != nil {
+		return "The route itself responds, with its error page."
+	}
+	return "The route itself responds, with a body of " + strconv.Itoa(len(body)) + " bytes."
+}
+
+// HeadFailure is the failure of a head that cannot be written.
+func HeadFailure(err error) *Failure {
+	if errors.Is(err, rewrite.ErrTooLong) {
+		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long with what the route adds to it.", err)
+	}
+	return internalError(err)
+}

@@ -1,0 +1,163 @@
+package proxy
+
+import (
+	"bytes"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/grpcweb"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+const grpcType = "application/grpc"
+
+// isGRPC reports whether a request is a gRPC call. gRPC-Web, whose type begins in the same way, is not.
+func isGRPC(r *http1.Request) bool {
+	kind := r.Get(http1.ContentType)
+	if len(kind) < len(grpcType) || !http1.EqualFold(kind[:len(grpcType)], grpcType) {
+		return false
+	}
+	rest := kind[len(grpcType):]
+	return len(rest) == 0 || bytes.IndexByte([]byte("+; "), rest[0]) >= 0
+}
+
+// namesMethod reports whether the rest of a gRPC call's path is only the method or empty. A route for a service must not remove the service's name: a
+// call has the path /SERVICE/METHOD.
+func namesMethod(rest []byte) bool { return bytes.Count(rest, []byte("/")) < 2 }
+
+// isCall reports whether the backend gets a gRPC call.
+func (x *Exchange) isCall() bool { return x.webCall != grpcweb.None || isGRPC(&x.Request) }
+
+// protocol returns how the request can be sent to the backend. gRPC servers speak nothing but HTTP/2. Upgrades, and logins that belong to a connection, exist
+// only in HTTP/1.1.
+func (x *Exchange) protocol(b *upstream.Backend) upstream.Protocol {
+	s := b.Spec()
+	switch {
+	case x.webCall != grpcweb.None && !x.target.upgrade:
+		return upstream.HTTP2
+	case x.target.upgrade, x.attempt.needsHTTP1, s.HTTP2 == resourcev1.Http2_HTTP2_FALSE:
+		return upstream.HTTP1
+	case s.HTTP2 == resourcev1.Http2_HTTP2_TRUE, isGRPC(&x.Request):
+		return upstream.HTTP2
+	case s.TLS == nil, bindsConnection(&x.Request.Fields, http1.Authorization):
+		return upstream.HTTP1
+	}
+	return upstream.Negotiated
+}
+
+// grpcTimeout returns the time that the client gives a gRPC call; 0: it names none.
+func (x *Exchange) grpcTimeout() time.Duration {
+	if x.Request.Lookup("grpc-timeout", 0) < 0 || !isGRPC(&x.Request) {
+		return 0
+	}
+	d, _ := grpcweb.Timeout(&x.Request, grpcweb.Web) // the field has the same form
+	return d
+}
+
+// appendTimeLeft appends the timeout of a gRPC call without the time that has passed, as after an earlier attempt. It reports false for other fields, and if
+// the field can be forwarded as it is.
+func (x *Exchange) appendTimeLeft(out, name []byte) ([]byte, bool) {
+	p := x.webCall
+	if p == grpcweb.None {
+		p = grpcweb.Web // the field has the same form
+	}
+	if !http1.EqualFold(name, grpcweb.TimeoutField(p)) || !x.isCall() {
+		return out, false
+	}
+	passed := time.Since(x.result.begun)
+	timeout, ok := grpcweb.Timeout(&x.Request, p)
+	if !ok || passed < time.Millisecond {
+		return out, false
+	}
+	return grpcweb.AppendTimeout(out, p, timeout-passed), true
+}
+
+// respondGRPC sends an error in the form that gRPC clients read: a status in the header, and no body.
+func (x *Exchange) respondGRPC(status int, sentence string) error {
+	x.out = x.appendErrorFields(x.out[:0], status, grpcType, 0)
+	x.result.grpcStatus = grpcStatusOf(status)
+	if x.callExpired() {
+		x.result.grpcStatus = statusDeadlineExceeded // as the client will say itself
+	}
+	x.out = strconv.AppendInt(append(x.out, "Grpc-Status: "...), int64(x.result.grpcStatus), 10)
+	x.out = append(append(x.out, "\r\nGrpc-Message: "...), sentence...)
+	x.out = append(append(x.out, " (request "...), x.client.RequestID...)
+	x.out = append(x.out, ")\r\n"...)
+	err := x.downstream.SendOwn(http.StatusOK, x.out, nil)
+	x.result.status = status // for logs and metrics, where it is a failure
+	return err
+}
+
+const grpcStatusField = "grpc-status"
+
+// Statuses of gRPC.
+const statusDeadlineExceeded, statusUnavailable = 4, 14
+
+// callExpired reports whether the time that the client gave a gRPC call is over.
+func (x *Exchange) callExpired() bool {
+	d := x.grpcTimeout()
+	return d > 0 && time.Since(x.result.begun) >= d
+}
+
+// AppendLateStatus appends the trailers that end a gRPC call whose response has begun before it failed. It appends nothing for other requests.
+func (x *Exchange) AppendLateStatus(out []byte) []byte {
+	if !isGRPC(&x.Request) {
+		return out
+	}
+	status, sentence := statusUnavailable, "The call was interrupted."
+	if x.callExpired() {
+		status, sentence = statusDeadlineExceeded, "The time for the call is over."
+	}
+	out = strconv.AppendInt(append(out, "Grpc-Status: "...), int64(status), 10)
+	out = append(append(out, "\r\nGrpc-Message: "...), sentence...)
+	return append(append(append(out, " (request "...), x.client.RequestID...), ")\r\n"...)
+}
+
+// grpcStatus returns the status of a gRPC call: that of the proxy's own response, or the backend's, which is in the trailers, or in the header of a
+// response without a message. -1: the request is no gRPC call, or its status is not there yet.
+func (x *Exchange) grpcStatus() int {
+	switch {
+	case !x.isCall():
+		return -1
+	case x.result.grpcStatus > 0:
+		return x.result.grpcStatus
+	case x.attempt.web != nil:
+		return x.attempt.web.Status()
+	}
+	fields := &x.Response.Fields
+	i := fields.Lookup(grpcStatusField, 0)
+	if i < 0 && x.FromBackend.Body.Done() {
+		fields = x.FromBackend.Body.Trailer()
+		i = fields.Lookup(grpcStatusField, 0)
+	}
+	if i < 0 {
+		return -1
+	}
+	status, err := strconv.Atoi(string(fields.Value(i)))
+	if err != nil || status < 0 || status >= len(config.GRPCStatuses) {
+		return 2 // UNKNOWN, as for clients
+	}
+	return status
+}
+
+// grpcStatusOf returns the status that gRPC clients derive from an HTTP status
+// (https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md).
+func grpcStatusOf(status int) int {
+	switch status {
+	case http.StatusBadRequest:
+		return 13 // INTERNAL
+	case http.StatusUnauthorized:
+		return 16 // UNAUTHENTICATED
+	case http.StatusForbidden:
+		return 7 // PERMISSION_DENIED
+	case http.StatusNotFound:
+		return 12 // UNIMPLEMENTED
+	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+		return statusUnavailable
+	}
+	return 2 // UNKNOWN
+}

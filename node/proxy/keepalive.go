@@ -1,0 +1,56 @@
+package proxy
+
+import (
+	"bytes"
+	"strconv"
+	"time"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// notKept is the keep-alive time of a route that does not reuse connections to backends.
+const notKept = time.Duration(-1)
+
+// newKeepAlive returns how long a connection to a backend of the route may be idle before it is reused. 0: the default of package
+// upstream.
+func newKeepAlive(t *resourcev1.Timeouts) time.Duration {
+	d := t.GetKeepAlive()
+	switch {
+	case d == nil:
+		return 0
+	case d.AsDuration() <= 0:
+		return notKept
+	}
+	return d.AsDuration()
+}
+
+// backendKeepAlive parses the backend's Keep-Alive field (RFC 2068 section 19.7.1): "timeout=5, max=100". idle is how long the
+// connection may be idle; 0: the backend does not say. more is whether it may be reused at all.
+//
+// idle is up to a second shorter than the backend's timeout. A request that crosses the backend's FIN is lost, and a POST must not
+// be repeated.
+func (x *Exchange) backendKeepAlive() (idle time.Duration, more bool) {
+	a := &x.Response
+	more = true
+	for i := a.Find(http1.KeepAlive, 0); i >= 0; i = a.Find(http1.KeepAlive, i+1) {
+		for element, rest := http1.NextElement(a.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
+			name, value, _ := bytes.Cut(element, equals)
+			n, err := strconv.ParseUint(string(bytes.TrimSpace(value)), 10, 31)
+			if err != nil {
+				continue
+			}
+			switch name = bytes.TrimSpace(name); {
+			case bytes.EqualFold(name, keepAliveTimeout):
+				idle = time.Duration(n) * time.Second
+				idle -= min(idle/2, time.Second)
+				more = more && n > 0
+			case bytes.EqualFold(name, keepAliveMax):
+				more = x.attempt.conn.LimitRequests(int(n)) && more
+			}
+		}
+	}
+	return idle, more
+}
+
+var equals, keepAliveTimeout, keepAliveMax = []byte("="), []byte("timeout"), []byte("max")

@@ -1,0 +1,260 @@
+package proxy
+
+import (
+	"bytes"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+const (
+	// loginTimeout is how long an HTTP/2 request waits for the connection that its client is logged in on. After it, the request
+	// uses another one: an event stream must not block the rest of a page.
+	loginTimeout = 5 * time.Second
+	// maxLogins limits the idle connections to backends that one client's connection holds.
+	maxLogins = 8
+)
+
+// Logins are the connections to backends that belong to one client's connection. NTLM and Negotiate authenticate a connection, not
+// a request: on a shared connection, other clients would act in the user's name. They close with the client's connection.
+type Logins struct {
+	some atomic.Bool // there is or was one; most clients never have any
+
+	// mu guards what follows.
+	mu    sync.Mutex
+	list  []*login      // the most recently used one is last
+	freed chan struct{} // closed when a request releases a login; nil: no request waits
+}
+
+// requestLogin is a request's use of a login.
+type requestLogin struct {
+	all  *Logins        // of the client's connection
+	used *login         // nil: none
+	conn *upstream.Conn // of used, until the first attempt takes it
+}
+
+type login struct {
+	backend        *upstream.Backend
+	client         netip.Addr     // a trusted proxy sends requests of many clients over one connection
+	name, accepted string         // the upstream.Identity of conn
+	conn           *upstream.Conn // nil: in use by a request
+	since          time.Time      // when the request began to use it
+	until          time.Time      // when the backend closes conn; zero: unknown
+}
+
+// take returns a login that fits, and its connection. Nil: there is none, or it is in use for too long.
+func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *upstream.Conn) {
+	var timeout <-chan time.Time
+	for {
+		one, conn, freed := l.idle(fits)
+		if freed == nil {
+			return one, conn
+		}
+		if timeout == nil {
+			// Counted from the start of the other request, so that an event stream delays a page once and not each of its requests.
+			timer := time.NewTimer(loginTimeout - time.Since(one.since))
+			defer timer.Stop()
+			timeout = timer.C
+		}
+		select {
+		case <-freed:
+		case <-timeout:
+			return nil, nil
+		case <-gone:
+			return nil, nil
+		}
+	}
+}
+
+// idle is take without the wait. If all that fit are in use, freed is not nil, and one is a copy of the one that was taken last.
+func (l *Logins) idle(fits func(*login) bool) (one *login, conn *upstream.Conn, freed <-chan struct{}) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var busy *login
+	for _, one := range slices.Backward(l.list) {
+		if !fits(one) {
+			continue
+		}
+		if conn := one.conn; conn != nil {
+			if !conn.Resume() { // its backend was removed or has other addresses: the client has to log in again
+				l.list = slices.DeleteFunc(l.list, func(other *login) bool { return other == one })
+				continue
+			}
+			one.conn, one.since = nil, time.Now()
+			return one, conn, nil
+		}
+		if busy == nil || one.since.After(busy.since) {
+			busy = one
+		}
+	}
+	if busy == nil {
+		return nil, nil, nil
+	}
+	if l.freed == nil {
+		l.freed = make(chan struct{})
+	}
+	last := *busy
+	return &last, nil, l.freed
+}
+
+// keep reserves a connection for the client's next request. used is the login that take returned for this one, or nil.
+func (l *Logins) keep(used *login, one login) {
+	l.some.Store(true)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.drop(used)
+	l.list = append(l.list, &one)
+	if len(l.list) > maxLogins {
+		i := slices.IndexFunc(l.list, func(l *login) bool { return l.conn != nil })
+		l.list[i].conn.Close()
+		l.list = slices.Delete(l.list, i, i+1)
+	}
+}
+
+// leave ends a request's use of a login whose connection is not kept.
+func (l *Logins) leave(one *login) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.drop(one)
+}
+
+// drop removes a login and wakes the waiting requests. mu is held.
+func (l *Logins) drop(one *login) {
+	l.list = slices.DeleteFunc(l.list, func(other *login) bool { return other == one })
+	if l.freed != nil {
+		close(l.freed)
+		l.freed = nil
+	}
+}
+
+// Close is called after the client's connection and its requests have ended.
+func (l *Logins) Close() {
+	if !l.some.Load() {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, one := range l.list {
+		if one.conn != nil {
+			one.conn.Close()
+		}
+	}
+	l.list = nil
+}
+
+// loginBackend selects the backend that the client is logged in to, for the first attempt; nil: there is none on this route.
+func (x *Exchange) loginBackend() *upstream.Backend {
+	if !x.login.all.some.Load() || x.Request.Has(http1.Authorization) && !bindsConnection(&x.Request.Fields, http1.Authorization) {
+		return nil // Basic and Bearer identify the client in each request
+	}
+	var gone <-chan struct{}
+	if x.Stream != nil {
+		gone = x.Stream.Done()
+	}
+	one, conn := x.login.all.take(x.fits, gone)
+	if one == nil {
+		return nil
+	}
+	x.login.used, x.login.conn = one, conn
+	pool := x.route.PoolOf(one.backend)
+	switch {
+	case pool == nil, !one.until.IsZero() && time.Now().After(one.until):
+		x.login.release()
+		return nil
+	case !x.selection.Choose(pool, one.backend, x.cookies): // the backend is full: the request waits or uses another one, and the login stays
+		if !conn.Hold() {
+			x.login.release()
+			return nil
+		}
+		kept := *one
+		kept.conn = conn
+		x.login.all.keep(one, kept)
+		x.login.used, x.login.conn = nil, nil
+		return nil
+	}
+	return one.backend
+}
+
+// fits reports whether the request can use the connection of a login: the client is the same, and the backend belongs to the route
+// under the same TLS name.
+func (x *Exchange) fits(one *login) bool {
+	if one.client != x.client.RealIP || x.route.PoolOf(one.backend) == nil {
+		return false
+	}
+	as := x.tlsIdentity(one.backend)
+	return one.name == string(as.Name) && one.accepted == as.Accepted
+}
+
+func (x *Exchange) newLogin() login {
+	b := x.attempt.conn.Backend()
+	as := x.tlsIdentity(b)
+	return login{backend: b, client: x.client.RealIP, name: string(as.Name), accepted: as.Accepted}
+}
+
+// reserveLogin registers a new login as in use before its first response is sent. An HTTP/2 or HTTP/3 client can send the
+// next step before this request has ended, and that step has to wait for this connection.
+func (x *Exchange) reserveLogin() {
+	if !x.attempt.private || x.Stream == nil || x.login.used != nil || x.attempt.conn.IsStream() {
+		return
+	}
+	one, l := x.newLogin(), x.login.all
+	one.since, x.login.used = time.Now(), &one
+	l.some.Store(true)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.list = append(l.list, &one)
+}
+
+// keepLoginConn reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0: a login takes
+// several requests on one connection.
+func (x *Exchange) keepLoginConn() {
+	if !x.attempt.conn.Hold() {
+		return
+	}
+	one := x.newLogin()
+	one.conn = x.attempt.conn
+	if x.attempt.keepAlive > 0 {
+		one.until = time.Now().Add(x.attempt.keepAlive)
+	}
+	x.login.all.keep(x.login.used, one)
+	x.login.used = nil
+}
+
+// release ends the request's use of the login that loginBackend found.
+func (l *requestLogin) release() {
+	if l.used == nil {
+		return
+	}
+	if l.conn != nil {
+		l.conn.Close()
+		l.conn = nil
+	}
+	l.all.leave(l.used)
+	l.used = nil
+}
+
+// isLogin reports whether the exchange is a step of a login that the backend ties to the connection.
+func isLogin(r *http1.Request, a *http1.Response) bool {
+	return bindsConnection(&r.Fields, http1.Authorization) || bindsConnection(&a.Fields, http1.WWWAuthenticate) ||
+		bindsConnection(&a.Fields, http1.ProxyAuthenticate)
+}
+
+// bindsConnection reports whether a field names NTLM or Negotiate, which Microsoft's servers also call Nego2. It does not parse
+// quoted strings: at worst, a connection is not shared without need.
+func bindsConnection(f *http1.Fields, id http1.ID) bool {
+	for i := f.Find(id, 0); i >= 0; i = f.Find(id, i+1) {
+		for element, rest := http1.NextElement(f.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
+			if len(element) >= 4 && (bytes.EqualFold(element[:4], ntlm) || bytes.EqualFold(element[:4], nego)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+var ntlm, nego = []byte("ntlm"), []byte("nego")

@@ -1,0 +1,44 @@
+package proxy
+
+import (
+	"net/http"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Maintenance closes a route for a while: clients get 503 with the time at which it ends.
+type Maintenance struct {
+	Until time.Time
+	// Allow are the networks whose clients are served. IPv4 networks are not mapped into IPv6.
+	Allow []netip.Prefix
+}
+
+// SetMaintenance replaces the routes in maintenance, by name. It needs no apply, and holds for later generations too.
+func (p *Proxy) SetMaintenance(routes map[string]Maintenance) {
+	if len(routes) == 0 {
+		p.maintenance.Store(nil)
+		return
+	}
+	p.maintenance.Store(&routes)
+}
+
+// checkMaintenance refuses the request if its route is in maintenance.
+func (x *Exchange) checkMaintenance() *Failure {
+	routes := x.maintenance.Load()
+	if routes == nil {
+		return nil
+	}
+	m, closed := (*routes)[x.route.name]
+	if !closed {
+		return nil
+	}
+	now := time.Now()
+	if !now.Before(m.Until) || slices.ContainsFunc(m.Allow, func(n netip.Prefix) bool { return n.Contains(x.client.RealIP.Unmap()) }) {
+		return nil
+	}
+	x.retryAfter = m.Until.Sub(now)
+	f := refused(http.StatusServiceUnavailable, "This site is in maintenance until "+m.Until.UTC().Format("15:04 MST on 2 January 2006")+".", nil)
+	f.setting = "none: pyservectl maintenance end " + x.route.name + " opens the route"
+	return f
+}

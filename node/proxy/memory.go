@@ -1,0 +1,110 @@
+package proxy
+
+import (
+	"bytes"
+	"errors"
+	"net/http"
+
+	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	"github.com/pyserve/pyserve/node/wire/http2"
+)
+
+// A request claims its buffers from the node's budget only at the points through which the number of requests in
+// progress can grow: a new backend connection, a crowded HTTP/2 connection, and a long request or response body.
+const (
+	// requestMemory is the size of the buffers and stacks of a request.
+	requestMemory = 96 << 10
+	// clientStreamMemory and backendStreamMemory are claimed for a side that uses HTTP/2 or HTTP/3, until the response
+	// begins. Streams claim their buffers only once data has arrived, so a burst would otherwise be admitted too cheaply.
+	// gRPC calls are exempt: most are small, and a thousand of them may wait at once.
+	clientStreamMemory, backendStreamMemory = 128 << 10, 256 << 10
+	// shortBody is the longest request body that needs no claim.
+	shortBody = 16 << 10
+	// freeStreams is how many requests share a backend's HTTP/2 connection without a claim.
+	freeStreams = 16
+)
+
+// claims are the memory that a request holds. The upload's goroutine owns window while it runs.
+type claims struct{ request, kept, body, window budget.Claim }
+
+var errNoMemory = errors.New("the route or the client has used its share of the node's memory budget")
+
+// Memory returns the node's memory budget, or nil if there is none.
+func (p *Proxy) Memory() *budget.Budget { return p.memory }
+
+func (x *Exchange) owner() budget.Owner { return x.memory.Owner(x.route.name, x.client.RealIP) }
+
+// claimRequest claims the request's buffers, or rejects it. toStream is whether the backend may use HTTP/2.
+func (x *Exchange) claimRequest(toStream bool) *Failure {
+	size := requestMemory
+	if toStream && !x.isCall() {
+		size += backendStreamMemory
+	}
+	if x.Stream != nil && !x.isCall() && x.Request.Framing != http1.None {
+		size += clientStreamMemory
+	}
+	if !x.claims.request.Grow(x.owner(), budget.Requests, size) {
+		return x.noMemory()
+	}
+	return nil
+}
+
+// claimUpload prepares for a request body that does not arrive with the head, or for a tunnel.
+func (x *Exchange) claimUpload() *Failure {
+	if x.Request.ContentLength <= shortBody && x.Request.Framing != http1.Chunked && !x.target.upgrade {
+		return nil
+	}
+	if s, ok := x.Stream.(*http2.Stream); ok {
+		s.ChargeTo(x.owner())
+	}
+	return x.claimRequest(false)
+}
+
+// claimResponse adjusts the claim when the response begins. The backend has processed the request, so it is not rejected.
+func (x *Exchange) claimResponse() {
+	if x.claims.request.Size() > 0 || x.isLongResponse() {
+		x.claims.request.Set(x.owner(), budget.Requests, requestMemory)
+	}
+}
+
+// isLongResponse reports whether the response is large or may be a stream.
+func (x *Exchange) isLongResponse() bool {
+	switch x.Response.Framing {
+	case http1.None:
+		return false
+	case http1.Length:
+		return x.Response.ContentLength > backendBufferSize
+	}
+	// The body of a short gRPC response often arrives just after its head. freeStreams bounds what is missed.
+	return !x.attempt.conn.IsStream() && !bytes.HasSuffix(x.FromBackend.unread(), []byte("0\r\n\r\n"))
+}
+
+// GrowWindow claims a flow control window of size bytes for the request's body, and reports whether it was granted.
+// The first initial bytes cannot be declined. It is for the reader of the body.
+func (x *Exchange) GrowWindow(initial, size int) bool {
+	if x.claims.window.Size() < initial {
+		x.claims.window.Set(x.owner(), budget.Windows, initial)
+	}
+	return x.claims.window.Grow(x.owner(), budget.Windows, size)
+}
+
+func (x *Exchange) noMemory() *Failure {
+	x.Request.KeepAlive = false // an idle connection needs memory too
+	return &Failure{
+		Class: ClassOurs, Status: http.StatusServiceUnavailable, Message: "Too many requests are in progress.",
+		Err: errNoMemory, setting: "pyserve node --max-memory",
+	}
+}
+
+// releaseMemory releases all claims. The upload must have ended.
+func (x *Exchange) releaseMemory() {
+	c := &x.claims
+	if c.body.Size() > 0 || c.kept.Size() > 0 {
+		x.upload.kept.wire = nil
+	}
+	c.request.Release()
+	c.kept.Release()
+	c.body.Release()
+	c.window.Release()
+}

@@ -1,0 +1,101 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/upstream"
+)
+
+// destination is where an upload writes. If a backend refuses the request while the client still sends its body, as with a gRPC stream, the upload goes on
+// at the connection of the next attempt. So the client need not end its body first, which it may do only after a response.
+type destination struct {
+	leaving bool // the last attempt was refused, and the upload waits for the next one; only for the goroutine of the exchange
+
+	mu     sync.Mutex // guards the fields below and upload.kept, and is held during each write
+	conn   *upstream.Conn
+	unsent error // the error of a write to conn
+	ended  bool  // the goroutine of the upload writes no more
+}
+
+var errNotKept = errors.New("the body was too long to be kept for another attempt")
+
+// write keeps a piece of the body, and sends it. After an error, the pieces are only kept.
+func (u *upload) write(wire []byte, done bool) error {
+	u.to.mu.Lock()
+	defer u.to.mu.Unlock()
+	u.kept.keep(wire, done)
+	if len(wire) > 0 && u.to.unsent == nil {
+		if _, err := u.to.conn.Write(wire); err != nil {
+			u.to.unsent = fmt.Errorf("send the request's body: %w", err)
+		}
+	}
+	u.to.ended = done || u.to.unsent != nil && !u.kept.on // see send
+	return u.to.unsent
+}
+
+// end records that the upload writes no more, and returns its last connection.
+func (d *destination) end() *upstream.Conn {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.ended = true
+	return d.conn
+}
+
+// canLeave reports whether the upload can go on at another connection: all of the body until now is kept.
+func (u *upload) canLeave() bool {
+	if !u.running {
+		return false
+	}
+	u.to.mu.Lock()
+	defer u.to.mu.Unlock()
+	return u.kept.on && !u.to.ended
+}
+
+// canMoveUpload reports whether the upload can go on at the connection of the next attempt. f is the failure of the last one, or nil. Its backend has
+// refused the request, or could not be reached by an attempt for which the upload already waited.
+func (x *Exchange) canMoveUpload(f *Failure) bool {
+	return f != nil && (f.refused || f.unsent && x.upload.to.leaving) && x.upload.canLeave()
+}
+
+// moveUpload continues the upload at the attempt's connection, which has got the request's head.
+func (x *Exchange) moveUpload() *Failure {
+	u := &x.upload
+	u.to.leaving = false
+	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.attempt.end) {
+		return x.AttemptFailure(context.Canceled, false)
+	}
+	if u.continueAt(x.attempt.conn) {
+		return nil
+	}
+	u.wait() // it has ended meanwhile
+	if f := x.uploadFailure(); f != nil {
+		return f
+	}
+	if !u.kept.whole.Load() {
+		return x.AttemptFailure(errNotKept, false)
+	}
+	_, err := x.attempt.conn.Write(u.kept.wire)
+	u.outcome = uploadOutcome{complete: err == nil, backend: err}
+	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.route.timeouts.ResponseHeader)) {
+		return x.AttemptFailure(context.Canceled, false)
+	}
+	return nil
+}
+
+// continueAt sends what is kept to another connection, and makes it the destination of the rest. It reports false if the upload has ended.
+func (u *upload) continueAt(conn *upstream.Conn) bool {
+	u.to.mu.Lock()
+	defer u.to.mu.Unlock()
+	if u.to.ended || !u.kept.on {
+		return false
+	}
+	u.to.conn, u.to.unsent = conn, nil
+	if _, err := conn.Write(u.kept.wire); err != nil {
+		u.to.unsent = fmt.Errorf("send the request's body: %w", err)
+	}
+	return true
+}

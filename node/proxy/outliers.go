@@ -1,0 +1,68 @@
+package proxy
+
+import (
+	"net/http"
+	"time"
+
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
+)
+
+// observe reports the result of an attempt at b to its pool. An error that the client caused, or a lack of resources on this machine,
+// says nothing about the backend. The result of a response that began well is reported at its end, by concluded.
+func (x *Exchange) reportAttempt(b *upstream.Backend, f *Failure) {
+	switch {
+	case f == nil || f.responded:
+		b.Responded()
+	case f.Class == ClassUpstreamBefore && !upstream.IsLocal(f.Err):
+		b.NoResponse(time.Since(x.result.begun), true)
+	}
+	switch {
+	case f == nil && x.outcome() == outlier.Success:
+		x.attempt.succeeding = b
+	case f == nil:
+		x.selection.Pool.Observe(b, outlier.ErrorResponse)
+	case f.Class == ClassUpstreamBefore && !upstream.IsLocal(f.Err):
+		x.selection.Pool.Observe(b, outlier.NoResponse)
+	}
+}
+
+// concluded reports the end of a response that began well. f is why it did not come to its end; nil: it did.
+func (x *Exchange) reportEnd(f *Failure) {
+	b := x.attempt.succeeding
+	if b == nil {
+		return
+	}
+	x.attempt.succeeding = nil
+	outcome := outlier.Success
+	switch {
+	case f == nil:
+		outcome = x.outcome() // gRPC has its status at the end
+	case f.Class == ClassUpstreamAfter:
+		outcome = outlier.NoResponse
+	}
+	x.selection.Pool.Observe(b, outcome)
+}
+
+// outcome returns what the response says about the backend.
+func (x *Exchange) outcome() outlier.Outcome {
+	if status := x.grpcStatus(); status >= 0 && FailedGRPC(status) {
+		return outlier.ErrorResponse
+	}
+	return outcomeOf(x.Response.Status)
+}
+
+// grpcFailures has a bit for each gRPC status that counts against the backend: those that correspond to a 5xx status, except UNIMPLEMENTED
+// (https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto).
+const grpcFailures = 1<<2 | 1<<4 | 1<<13 | 1<<14 | 1<<15 // UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE, DATA_LOSS
+
+// FailedGRPC reports whether a gRPC status counts against the backend.
+func FailedGRPC(status int) bool { return grpcFailures>>status&1 != 0 }
+
+// outcomeOf counts the 5xx statuses against the backend, except 501 and 505, which are about the request.
+func outcomeOf(status int) outlier.Outcome {
+	if status >= http.StatusInternalServerError && status != http.StatusNotImplemented && status != http.StatusHTTPVersionNotSupported {
+		return outlier.ErrorResponse
+	}
+	return outlier.Success
+}

@@ -1,0 +1,162 @@
+package proxy
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+func TestPreferredMediaType(t *testing.T) {
+	for accept, want := range map[string]string{
+		"":                                  "text/plain",
+		"*/*":                               "text/plain",
+		"application/json":                  "application/json",
+		"application/json, text/plain, */*": "application/json",
+		"text/plain, application/json":      "text/plain",
+		"text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8": "text/html",
+		"application/json;q=0.5, text/html;q=0.4":                                    "application/json",
+		"text/html;q=0.4, application/json;q=0.5, */*;q=0.1":                         "application/json",
+		"text/*":                                      "text/plain",
+		"text/*;q=0.5, text/html":                     "text/html",
+		"*/*, text/plain;q=0":                         "application/json",
+		"application/*":                               "application/json",
+		"APPLICATION/JSON ; Q=0.9":                    "application/json",
+		"application/json;q=0":                        "text/plain",
+		"image/png":                                   "text/plain",
+		"application/json;q=nonsense":                 "text/plain",
+		"application/json;v=1;q=0.2, text/html;q=0.1": "application/json",
+		",, ;": "text/plain",
+	} {
+		if got := preferred(accept, refusalTypes[0]); got != want {
+			t.Errorf("%q: %s, want %s", accept, got, want)
+		}
+	}
+}
+
+func FuzzPreferredMediaType(f *testing.F) {
+	f.Add("text/html;q=0.5, */*;q=0.1")
+	f.Fuzz(func(t *testing.T, accept string) {
+		switch got := preferred(accept, refusalTypes[0]); got {
+		case "text/plain", "application/json", "text/html":
+		default:
+			t.Errorf("%q: %q", accept, got)
+		}
+	})
+}
+
+// exchangeOf returns an exchange whose request has the given header fields.
+func exchangeOf(t testing.TB, fields string) *Exchange {
+	t.Helper()
+	x := new(Proxy).NewExchange()
+	head := "GET / HTTP/1.1\r\nHost: x\r\n" + fields + "\r\n"
+	if n, err := x.Request.Parse([]byte(head)); err != nil || n != len(head) {
+		t.Fatalf("%q: %d %v", fields, n, err)
+	}
+	return x
+}
+
+func TestCountLaps(t *testing.T) {
+	x := exchangeOf(t, "Via: 1.1 pyserve, 1.0 fred\r\nVia: 2.0 pyserve (comment)\r\nVia: 1.1 pyserver\r\nvia: pyserve\r\nVia: 1.1 \t pyserve\tx\r\n")
+	if n := countLaps(&x.Request); n != 3 {
+		t.Errorf("%d laps, want 3", n)
+	}
+	if n := countLaps(&exchangeOf(t, "").Request); n != 0 {
+		t.Errorf("%d laps for a request without Via", n)
+	}
+}
+
+func TestIsOurs(t *testing.T) {
+	for element, want := range map[string]bool{
+		"1.1 pyserve": true, "HTTP/1.1 pyserve": true, "1.1  pyserve": true, "1.1 pyserve (x)": true, "1.1 pyserve\t(x)": true,
+		"pyserve": false, "1.1 pyserver": false, "1.1 PyServe": false, "1.1 fred (pyserve)": false, "1.1": false, "": false, "1.1 ": false,
+	} {
+		if got := isOurs([]byte(element)); got != want {
+			t.Errorf("%q: %t", element, got)
+		}
+	}
+}
+
+func TestUpgradeDropsH2C(t *testing.T) {
+	for value, want := range map[string]string{
+		"websocket": "Upgrade: websocket\r\n\r\n", "h2c, chat/1.0": "Upgrade: chat/1.0\r\n\r\n", "a, H2C, b": "Upgrade: a, b\r\n\r\n", "h2c": "", "h2c,h2c": "",
+	} {
+		x := exchangeOf(t, "Connection: Upgrade\r\nUpgrade: "+value+"\r\n")
+		if got := offersUpgrade(&x.Request); got != (want != "") {
+			t.Errorf("%q: %t", value, got)
+		}
+		if want != "" {
+			if got := string(appendUpgrade(&x.Request, nil)); got+"\r\n" != want {
+				t.Errorf("%q: %q", value, got)
+			}
+		}
+	}
+}
+
+func TestAppendLessForwards(t *testing.T) {
+	for value, want := range map[string]string{"3": "Max-Forwards: 2\r\n", "1": "Max-Forwards: 0\r\n", "0": "", "x": "", "99999999999": ""} {
+		if got := string(appendLessForwards(nil, []byte(value))); got != want {
+			t.Errorf("%q: %q", value, got)
+		}
+	}
+}
+
+func TestIdempotentMethods(t *testing.T) {
+	for method, want := range map[http1.Method]bool{
+		http1.GET: true, http1.HEAD: true, http1.PUT: true, http1.DELETE: true, http1.OPTIONS: true, http1.TRACE: true,
+		http1.POST: false, http1.PATCH: false, http1.CONNECT: false, http1.OtherMethod: false,
+	} {
+		if got := idempotent(method); got != want {
+			t.Errorf("%d: %t", method, got)
+		}
+	}
+}
+
+func TestNewReportsMissingOptions(t *testing.T) {
+	counts, err := meter.NewSet(meter.Options{Classes: Classes(), RejectReasons: RejectReasons()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		o    Options
+		want string
+	}{
+		{Options{Meter: counts}, "Tunnels"},
+		{Options{Tunnels: tunnel.NewSet(tunnel.Options{})}, "Meter"},
+	} {
+		if _, err := New(c.o); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%v, want %s", err, c.want)
+		}
+	}
+}
+
+func TestChunkIsFramedInPlace(t *testing.T) {
+	x := new(Proxy).NewExchange()
+	for _, size := range []int{1, 15, 16, 4095, len(x.FromBackend.buf) - headroom - chunkRoom} {
+		data := bytes.Repeat([]byte("x"), size)
+		in := &x.FromBackend
+		in.start, in.end = headroom, headroom+copy(in.buf[headroom:], data)
+		var unframed http1.Response
+		if _, err := unframed.Parse([]byte("HTTP/1.1 200 OK\r\n\r\n"), http1.GET); err != nil {
+			t.Fatal(err)
+		}
+		in.Body.Reset(&unframed.Head)
+		taken, _, err := in.Take(false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var body http1.Body
+		var head http1.Response
+		if _, err := head.Parse([]byte("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"), http1.GET); err != nil {
+			t.Fatal(err)
+		}
+		body.Reset(&head.Head)
+		chunk := in.Chunk(taken)
+		if got, n, err := body.Next(chunk); err != nil || !bytes.Equal(got, data) || len(chunk)-n != chunkRoom {
+			t.Errorf("%d bytes: got %d, used %d of %d, %v", size, len(got), n, len(chunk), err)
+		}
+	}
+}

@@ -1,0 +1,131 @@
+package proxy
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/upstream"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// slowRate allows a burst of two requests, then one request an hour.
+func slowRate(key resourcev1.RateKey, header string) *resourcev1.RateLimit {
+	return &resourcev1.RateLimit{Requests: 1, Per: durationpb.New(time.Hour), Burst: 2, Key: key, Header: header}
+}
+
+func TestRateKeys(t *testing.T) {
+	key := func(address string, by resourcev1.RateKey) uint64 {
+		x := &Exchange{}
+		x.client.RealIP = netip.MustParseAddr(address)
+		return rateKey(&x.Request, x.client.RealIP, &resourcev1.RateLimit{Key: by})
+	}
+	const ip, route = resourcev1.RateKey_RATE_KEY_CLIENT_IP, resourcev1.RateKey_RATE_KEY_ROUTE
+	for _, c := range []struct {
+		a, b string
+		by   resourcev1.RateKey
+		same bool
+	}{
+		{"10.0.0.1", "10.0.0.1", ip, true}, {"10.0.0.1", "10.0.0.2", ip, false}, {"10.0.0.1", "::ffff:10.0.0.1", ip, true},
+		{"2001:db8::1", "2001:db8::2", ip, true}, {"2001:db8::1", "2001:db8:0:1::1", ip, false},
+		{"10.0.0.1", "2001:db8::1", route, true},
+	} {
+		if same := key(c.a, c.by) == key(c.b, c.by); same != c.same {
+			t.Errorf("%s and %s, %v: same key %v, want %v", c.a, c.b, c.by, same, c.same)
+		}
+	}
+}
+
+// All nodes derive the same key for a client. The key differs between rate limits.
+func TestSharedRateKeys(t *testing.T) {
+	key := func(route, address string, by resourcev1.RateKey) uint64 {
+		r := slowRate(by, "x-key")
+		r.Scope = resourcev1.RateScope_RATE_SCOPE_CLUSTER
+		made, err := newRate(route, r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		x := &Exchange{}
+		x.client.RealIP = netip.MustParseAddr(address)
+		return sharedKey(&x.Request, x.client.RealIP, made.shared.ID(), r)
+	}
+	const ip, route = resourcev1.RateKey_RATE_KEY_CLIENT_IP, resourcev1.RateKey_RATE_KEY_ROUTE
+	if got := key("/a", "10.0.0.1", ip); got != 0xa43ddededfeee7a0 {
+		t.Errorf("client key %#x differs from the key of other node versions", got)
+	}
+	if got := key("/a", "10.0.0.1", route); got != 0x38e8ee78a2be88b6 {
+		t.Errorf("route key %#x differs from the key of other node versions", got)
+	}
+	for _, c := range []struct {
+		a, b string
+		same bool
+	}{
+		{"10.0.0.1", "10.0.0.2", false}, {"10.0.0.1", "::ffff:10.0.0.1", true}, {"2001:db8::1", "2001:db8::2", true}, {"2001:db8::1", "2001:db8:0:1::1", false},
+	} {
+		if same := key("/a", c.a, ip) == key("/a", c.b, ip); same != c.same {
+			t.Errorf("%s and %s: same key %v, want %v", c.a, c.b, same, c.same)
+		}
+	}
+	if key("/a", "10.0.0.1", ip) == key("/b", "10.0.0.1", ip) {
+		t.Error("a client has the same key for two routes")
+	}
+}
+
+func TestRouteInheritsLimiterOfEqualRateLimit(t *testing.T) {
+	made := func(burst uint32) *Route {
+		rate := slowRate(resourcev1.RateKey_RATE_KEY_ROUTE, "")
+		rate.Burst = burst
+		r, err := NewRoute("/", &resourcev1.Route{Path: "/", Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, RateLimit: rate}, upstream.NewPool(nil, upstream.PoolOptions{}), Access{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
+	before, same, other := made(2), made(2), made(3)
+	same.Inherit(before)
+	other.Inherit(before)
+	if same.rate != before.rate || other.rate == before.rate || !same.IsLimited() {
+		t.Error("an equal rate limit must inherit the limiter, a different one must not")
+	}
+	same.Inherit(nil)
+	(&Route{}).Inherit(before)
+}
+
+func TestInvalidRateLimitIsRejected(t *testing.T) {
+	for _, change := range []func(*resourcev1.RateLimit){
+		func(r *resourcev1.RateLimit) { r.Scope = resourcev1.RateScope_RATE_SCOPE_CLUSTER + 1 },
+		func(r *resourcev1.RateLimit) { r.Requests = 0 },
+		func(r *resourcev1.RateLimit) { r.Burst = 0 },
+		func(r *resourcev1.RateLimit) { r.Per = nil },
+	} {
+		rate := slowRate(resourcev1.RateKey_RATE_KEY_ROUTE, "")
+		change(rate)
+		if made, err := newRate("/", rate); err == nil || !strings.HasPrefix(err.Error(), "rate_limit: ") {
+			t.Errorf("%v: %v %v", rate, made, err)
+		}
+	}
+}
+
+func TestClusterRateLimitDoesNotAllocate(t *testing.T) {
+	testenv.SkipIfRace(t, "it allocates")
+	r := slowRate(resourcev1.RateKey_RATE_KEY_CLIENT_IP, "")
+	r.Scope, r.Burst = resourcev1.RateScope_RATE_SCOPE_CLUSTER, 100_000
+	made, err := newRate("/", r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	made.shared.SetNodes(3)
+	x := &Exchange{route: &Route{rate: made}, result: result{begun: time.Now()}}
+	x.client.RealIP = netip.MustParseAddr("2001:db8::1")
+	if n := testing.AllocsPerRun(1000, func() {
+		if x.checkRate() != nil {
+			t.Fatal("the request was rejected")
+		}
+	}); n != 0 {
+		t.Errorf("%v allocations", n)
+	}
+}

@@ -1,0 +1,247 @@
+package proxy
+
+import (
+	"bytes"
+	"strconv"
+
+	"github.com/pyserve/pyserve/node/filter/compression"
+	"github.com/pyserve/pyserve/node/filter/rewrite"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/forwarded"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// pseudonym is this proxy's name in Via, by which it recognizes its own entries.
+const pseudonym = "pyserve"
+
+// authVia is the element of Via in requests to authentication services, which are HTTP/1.1 by themselves.
+const authVia = "1.1 " + pseudonym
+
+// maxLaps is how often a request may pass through PyServe. A route that leads back to its own listener would otherwise repeat the
+// request until its head is too long, with a connection for each lap.
+const maxLaps = 16
+
+// appendRequestHead writes the head for b to x.out. Errors: something cannot be expressed in HTTP/1, or the head is too long.
+func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
+	r := &x.Request
+	query, hasQuery := r.Query()
+	if t := x.route.rules.Target; t != nil && t.ChangesQuery() {
+		query, hasQuery = x.target.query, len(x.target.query) > 0
+	}
+	out, err := http1.AppendRequestLine(x.out[:0], r.MethodName(), x.forwardedPath(), query, hasQuery)
+	if err != nil {
+		return err
+	}
+	out = append(x.appendHost(append(out, "Host: "...), b), "\r\n"...)
+	start := len(out)
+	out = x.appendFields(out, b)
+	if x.route.mirror != nil {
+		out = rewrite.RemoveLines(out, start, isMirrorField)
+	}
+	out = x.client.Append(out, r, x.target.sentPrefix)
+	if x.trace != nil {
+		out = append(x.trace.AppendParent(append(out, parentField+": "...)), "\r\n"...)
+	}
+	out = append(out, "Via: "...)
+	out = append(out, x.downstream.Version()...)
+	out = append(out, " "+pseudonym+"\r\n"...)
+	if e := x.route.rules.RequestFields; e != nil {
+		if out, err = e.Apply(out, start, &x.variables); err != nil {
+			return err
+		}
+	}
+	x.out = http1.AppendHeadEnd(appendConnection(&x.Request, x.target.upgrade, out))
+	return nil
+}
+
+// forwardedPath returns the path that backends get.
+func (x *Exchange) forwardedPath() []byte {
+	path := x.target.routed[x.target.stripped:]
+	if x.target.forward != nil {
+		path = x.target.forward
+	}
+	if len(path) == 0 {
+		return rootPath
+	}
+	return path
+}
+
+// appendHost appends the Host for b.
+func (x *Exchange) appendHost(out []byte, b *upstream.Backend) []byte {
+	switch {
+	case x.route.rules.Host != nil:
+		return x.route.rules.Host.Append(out, &x.variables)
+	case x.route.preserveHost:
+		return append(out, x.Request.Authority()...)
+	}
+	return append(out, b.Authority()...)
+}
+
+// tlsIdentity returns the TLS server name for b: that of Host, since servers reject a request for another name with 421 (RFC 9110
+// section 15.5.20).
+func (x *Exchange) tlsIdentity(b *upstream.Backend) upstream.Identity {
+	if !x.route.preserveHost && x.route.rules.Host == nil {
+		return upstream.Identity{}
+	}
+	s := b.Spec()
+	if s.TLS == nil || s.TLS.GetServerName() != "" {
+		return upstream.Identity{}
+	}
+	host, accepted := x.Request.Authority(), x.route.hosts
+	if t := x.route.rules.Host; t != nil {
+		host = t.Append(nil, &x.variables)
+		if text, ok := t.Literal(); ok {
+			accepted = text
+		}
+	}
+	name := route.CanonicalHost(x.target.hostBuffer, host)
+	if len(name) == 0 || string(name) == s.Host {
+		return upstream.Identity{}
+	}
+	return upstream.Identity{Name: name, Accepted: accepted}
+}
+
+// appendFields copies the end-to-end fields, except those that are written anew.
+func (x *Exchange) appendFields(out []byte, b *upstream.Backend) []byte {
+	r := &x.Request
+	list := r.List()
+	for i := range list {
+		if list[i].Hop {
+			continue
+		}
+		switch list[i].ID {
+		case http1.Host, http1.ContentLength, http1.XForwardedFor, http1.XForwardedHost, http1.XForwardedProto,
+			http1.XRealIP, http1.XRequestID:
+			continue
+		case http1.XForwardedPort:
+			if !x.client.Trusted {
+				continue
+			}
+		case http1.XForwardedOther:
+			if !x.client.Trusted || len(x.target.sentPrefix) > 0 && http1.EqualFold(r.Name(i), forwarded.PrefixField) {
+				continue
+			}
+		case http1.Forwarded:
+			if !x.client.SentForwarded() {
+				continue // servers that read it would prefer it to the fields below
+			}
+		case http1.Other:
+			if x.trace != nil && x.replacesTrace(r.Name(i)) {
+				continue
+			}
+			if x.route.compression != nil && compression.IsCondition(r.Name(i)) {
+				out = append(append(out, r.Name(i)...), ": "...)
+				out = append(compression.AppendOriginals(out, r.Value(i)), "\r\n"...)
+				continue
+			}
+			if r.Method == http1.OtherMethod && !x.route.keepURLs && http1.EqualFold(r.Name(i), "destination") {
+				out = append(append(out, r.Name(i)...), ": "...)
+				out = append(x.publicURLs(b).AppendBackend(out, r.Value(i)), "\r\n"...)
+				continue
+			}
+			if left, ok := x.appendTimeLeft(out, r.Name(i)); ok {
+				out = left
+				continue
+			}
+		case http1.Lookalike:
+			// Applications that get header fields as environment variables cannot tell X_Forwarded_For from ours.
+			continue
+		case http1.MaxForwards:
+			if r.Method == http1.TRACE || r.Method == http1.OPTIONS {
+				out = appendLessForwards(out, r.Value(i))
+				continue
+			}
+		case http1.Expect:
+			if r.Framing == http1.None {
+				continue // there is no body to wait for
+			}
+		}
+		out = r.AppendLine(out, i)
+	}
+	return out
+}
+
+// appendLessForwards appends Max-Forwards, decremented. checkMaxForwards has checked it.
+func appendLessForwards(out, value []byte) []byte {
+	n, err := strconv.ParseUint(string(value), 10, 31)
+	if err != nil || n == 0 {
+		return out
+	}
+	out = append(out, "Max-Forwards: "...)
+	return append(strconv.AppendUint(out, n-1, 10), "\r\n"...)
+}
+
+// appendConnection appends the fields about the connection to the backend and the framing of the body.
+func appendConnection(r *http1.Request, upgrade bool, out []byte) []byte {
+	switch {
+	case r.Framing == http1.Chunked:
+		out = append(out, "Transfer-Encoding: chunked\r\n"...)
+	case r.ContentLength >= 0:
+		out = http1.AppendContentLength(out, r.ContentLength)
+	}
+	if r.TakesTrailers {
+		out = append(out, "TE: trailers\r\n"...)
+	}
+	switch {
+	case upgrade:
+		out = appendUpgrade(r, out)
+		if r.TakesTrailers { // RFC 9110 section 10.1.4: TE must be listed in Connection
+			return append(out, "Connection: Upgrade, TE\r\n"...)
+		}
+		return append(out, "Connection: Upgrade\r\n"...)
+	case r.TakesTrailers:
+		return append(out, "Connection: TE\r\n"...)
+	}
+	return out
+}
+
+// appendUpgrade appends the protocols that the client offers, see mayUpgradeTo.
+func appendUpgrade(r *http1.Request, out []byte) []byte {
+	separator := "Upgrade: "
+	for i := r.Find(http1.Upgrade, 0); i >= 0; i = r.Find(http1.Upgrade, i+1) {
+		for element, rest := http1.NextElement(r.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
+			if mayUpgradeTo(element) {
+				out = append(out, separator...)
+				out = append(out, element...)
+				separator = ", "
+			}
+		}
+	}
+	return append(out, "\r\n"...)
+}
+
+// offersUpgrade reports whether the client offers a protocol that the backend may get.
+func offersUpgrade(r *http1.Request) bool {
+	for i := r.Find(http1.Upgrade, 0); i >= 0; i = r.Find(http1.Upgrade, i+1) {
+		for element, rest := http1.NextElement(r.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
+			if mayUpgradeTo(element) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// countLaps returns how often the request has passed through PyServe.
+func countLaps(r *http1.Request) int {
+	n := 0
+	for i := r.Find(http1.Via, 0); i >= 0; i = r.Find(http1.Via, i+1) {
+		for element, rest := http1.NextElement(r.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
+			if isOurs(element) {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// isOurs parses an element of Via: protocol, name, comment.
+func isOurs(element []byte) bool {
+	_, name, ok := bytes.Cut(element, []byte(" "))
+	name = bytes.TrimLeft(name, " \t")
+	if end := bytes.IndexAny(name, " \t"); end >= 0 {
+		name = name[:end]
+	}
+	return ok && string(name) == pseudonym
+}

@@ -1,0 +1,115 @@
+package proxy
+
+import (
+	"net/http"
+
+	"github.com/pyserve/pyserve/node/filter/publicurl"
+	"github.com/pyserve/pyserve/node/filter/rewrite"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// AppendInterimFields copies the end-to-end fields of a final response, a 1xx or a 101.
+func (x *Exchange) AppendInterimFields(out []byte) (_ []byte, dated bool) {
+	a := &x.Response
+	list := a.List()
+	sized := a.Status < 200 || a.Status == 204 // these have no Content-Length (RFC 9110 section 8.6)
+	for i := range list {
+		switch id := list[i].ID; {
+		case id == http1.Upgrade && a.Status == 426:
+			// A 426 must have Upgrade (RFC 9110 section 15.5.22).
+		case list[i].Hop:
+			continue
+		case id == http1.ContentLength:
+			if sized {
+				continue
+			}
+			sized = true
+			if value := a.Value(i); value[0] == '0' { // leading zeros are valid, but some clients read them as octal
+				out = http1.AppendContentLength(out, a.ContentLength)
+				continue
+			}
+		case id == http1.Location, id == http1.ContentLocation:
+			if !x.route.keepURLs {
+				out = x.appendReference(out, i)
+				continue
+			}
+		case id == http1.SetCookie:
+			if len(x.target.prefix)+len(x.target.mount) > 0 && !x.route.keepURLs {
+				out = append(append(out, a.Name(i)...), ": "...)
+				urls := x.publicURLs(x.attempt.conn.Backend())
+				urls.OtherRoute = x.isOtherRoute
+				out = append(urls.AppendPublicCookie(out, a.Value(i)), "\r\n"...)
+				continue
+			}
+		case id == http1.Other && http1.EqualFold(a.Name(i), "alt-svc"):
+			continue // it names ports of the backend (RFC 7838)
+		case id == http1.Date:
+			dated = true
+		}
+		out = a.AppendLine(out, i)
+	}
+	return out, dated
+}
+
+// AppendFields is AppendInterimFields for a final response or a 101, with the route's edits and the sticky cookie.
+func (x *Exchange) AppendFields(out []byte) (_ []byte, dated bool, err error) {
+	start := len(out)
+	out, dated = x.AppendInterimFields(out)
+	if x.recoding.varies {
+		out = append(appendVary(out, start, "Accept-Encoding"), x.recoding.fields...)
+	}
+	if x.Response.Status != http.StatusSwitchingProtocols {
+		out = x.appendPolicies(out, start)
+	}
+	if x.route.rate != nil && x.Response.Status != http.StatusTooManyRequests { // that is the backend's own rate limit
+		out = x.appendRateFields(rewrite.RemoveLines(out, start, isRateField))
+	}
+	if x.table.HSTS != "" && x.Response.Lookup(hstsField, 0) < 0 {
+		out = x.appendHSTS(out)
+	}
+	out = x.appendAltSvc(out)
+	if x.identity.Cookies != nil {
+		out = x.appendAccessFields(out, x.Response.Status)
+	}
+	if e := x.route.rules.ResponseFields; e != nil {
+		out, err = e.Apply(out, start, &x.variables)
+	}
+	if x.target.upgrade && x.Response.Status == http.StatusForbidden {
+		x.logForeignOrigin(x.Response.Status)
+	}
+	https := http1.EqualFold(x.client.Scheme, "https")                                                 // a trusted proxy may send any case
+	return x.selection.AppendCookie(out, out[start:], x.attempt.backend, https, x.cookies), dated, err // last, since edits apply to the backend's fields
+}
+
+// appendReference appends a Location or Content-Location for the client.
+func (x *Exchange) appendReference(out []byte, i int) []byte {
+	a := &x.Response
+	out = append(out, a.Name(i)...)
+	out = append(out, ": "...)
+	out = x.publicURLs(x.attempt.conn.Backend()).AppendPublic(out, a.Value(i))
+	return append(out, "\r\n"...)
+}
+
+// isOtherRoute reports whether a path of the request's host belongs to another route with a backend.
+func (x *Exchange) isOtherRoute(path []byte) bool {
+	return x.table.Routes.Claims(x.target.host, path, &x.Request, func(r *Route) bool { return r != x.route && r.rules.Fixed == nil })
+}
+
+// publicURLs translates between the URLs of b and those of the client.
+func (x *Exchange) publicURLs(b *upstream.Backend) *publicurl.Mapping {
+	m := &publicurl.Mapping{
+		BackendAddress: []byte(b.Address()), BackendHost: x.appendHost(nil, b), BackendScheme: "http",
+		PublicScheme: x.client.Scheme, PublicHost: x.client.Host, Prefix: string(x.target.prefix), BackendPrefix: string(x.target.mount),
+	}
+	if x.route.rules.ChangesPath() {
+		m.Forward = x.forwardedFor
+	}
+	if b.Spec().TLS != nil {
+		m.BackendScheme = "https"
+	}
+	if x.client.Trusted && x.Request.Has(http1.XForwardedOther) {
+		m.OuterPrefix = string(x.client.AppendPrefix(nil, &x.Request, x.target.prefix))
+	}
+	return m
+}

@@ -1,0 +1,132 @@
+package proxy
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/pyserve/pyserve/config/ipset"
+	"github.com/pyserve/pyserve/node/filter/cors"
+	"github.com/pyserve/pyserve/node/proxy/route"
+)
+
+// Restrictions is what the requests of all routes need to know about the access to each of them. The zero value is for routes that serve all clients.
+type Restrictions struct {
+	restricted bool
+	parameters []string // of queries, that can have an API key
+}
+
+// Add adds those of a route.
+func (s *Restrictions) Add(r *Route) {
+	if !r.restricts() {
+		return
+	}
+	s.restricted = true
+	if a := r.access.Auth; a != nil && a.QueryKey() != "" && !slices.Contains(s.parameters, a.QueryKey()) {
+		s.parameters = append(s.parameters, a.QueryKey())
+	}
+}
+
+// restricts reports whether the route does not serve all clients.
+func (r *Route) restricts() bool { return r.access != (Access{}) || r.refuses() }
+
+// refuses reports whether the route protects its paths by responding to all requests with an error.
+func (r *Route) refuses() bool {
+	fixed := r.rules.Fixed
+	return fixed != nil && (fixed.Status == http.StatusUnauthorized || fixed.Status == http.StatusForbidden || fixed.Status == http.StatusNotFound)
+}
+
+// loggable returns a request target or URL without API keys. The key can be that of another route: browsers send it in Referer, a client may have
+// misspelled the path, and a request that is redirected to HTTPS or rejected has no route.
+func (x *Exchange) loggable(target []byte) []byte {
+	table := x.table
+	if table == nil { // the request was rejected before it needed one
+		var unpin func()
+		table, unpin = x.source.Pin()
+		defer unpin()
+	}
+	if table == nil {
+		return target
+	}
+	for _, name := range table.Restrictions.parameters {
+		target = route.HideParameter(target, name)
+	}
+	return target
+}
+
+// checkSpelling refuses a path that the backend may read as one of another route with other restrictions. Otherwise //admin or /a%2F..%2Fadmin would get
+// from a public route to what /admin protects.
+func (x *Exchange) checkSpelling(host, path []byte) *Failure {
+	other, err := x.table.otherReading(x.route, host, path, &x.Request, cors.Announced(&x.Request))
+	switch {
+	case err != nil:
+		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long to be compared with the routes.", err)
+	case other == nil:
+		return nil
+	}
+	f := refused(http.StatusBadRequest, "The path of the request is ambiguous.", fmt.Errorf("%w %s, which has other restrictions", errAmbiguous, other.name))
+	f.setting = "auth and ip, which differ in the two routes"
+	return f
+}
+
+// otherReading returns the route with other restrictions that a backend may read the path as, or nil. method is the one that a preflight announces.
+func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, method []byte) (*Route, error) {
+	if !isAmbiguous(path) {
+		return nil, nil
+	}
+	for _, reading := range [...][]byte{withoutParameters(path), plainPath(path, false), plainPath(path, true)} {
+		if reading == nil {
+			continue
+		}
+		other, ok, err := t.find(host, reading, r, method)
+		if err != nil {
+			return nil, err
+		}
+		if ok && other != found && other.restricts() && (other.refuses() != found.refuses() || !other.access.equal(&found.access)) {
+			return other, nil
+		}
+	}
+	return nil, nil
+}
+
+var errAmbiguous = errors.New("a backend could read the path as that of the route")
+
+// isAmbiguous reports whether backends may read a path in different ways.
+func isAmbiguous(path []byte) bool {
+	return bytes.Contains(path, []byte("//")) || bytes.Contains(path, []byte("%2F")) || bytes.Contains(path, []byte("%5C")) ||
+		bytes.Contains(path, []byte("%3B")) || bytes.IndexByte(path, ';') >= 0
+}
+
+// plainPath returns a path as the most lenient backends read it: with %2F, %5C and backslashes as slashes, without empty segments and parameters such as ";v=1" or "%3Bv=1",
+// and with dot segments resolved. Most backends remove empty segments before that, so that /a//../b is /b. countsEmpty is for those that do so later, as RFC 3986
+// section 5.2.4 describes it: /a/b.
+func plainPath(path []byte, countsEmpty bool) []byte {
+	path = bytes.ReplaceAll(bytes.ReplaceAll(path, []byte("%2F"), rootPath), []byte("%5C"), rootPath)
+	path = bytes.ReplaceAll(path, []byte("%3B"), []byte(";"))
+	out := make([]byte, 0, len(path)+1)
+	for segment := range bytes.SplitSeq(path[1:], rootPath) {
+		segment, _, _ = bytes.Cut(segment, []byte(";"))
+		switch name := string(segment); {
+		case name == ".", name == "" && !countsEmpty:
+		case name == "..":
+			out = out[:max(0, bytes.LastIndexByte(out, '/'))]
+		default:
+			out = append(append(out, '/'), segment...)
+		}
+	}
+	if len(out) == 0 || path[len(path)-1] == '/' {
+		out = append(out, '/')
+	}
+	return slices.CompactFunc(out, func(a, b byte) bool { return a == '/' && b == '/' })
+}
+
+// equal reports whether both serve the same clients.
+func (a *Access) equal(b *Access) bool {
+	if a.Auth != b.Auth || (a.Addresses == nil) != (b.Addresses == nil) { // routes with equal settings share the policy
+		return false
+	}
+	return a.Addresses == b.Addresses ||
+		slices.EqualFunc(a.Addresses.allow, b.Addresses.allow, (*ipset.Set).Equal) && slices.EqualFunc(a.Addresses.deny, b.Addresses.deny, (*ipset.Set).Equal)
+}

@@ -1,0 +1,202 @@
+package proxy
+
+import (
+	"bytes"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/proxy/retry"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// idempotent reports whether a request may be repeated when its result is unknown (RFC 9110 section 9.2.2).
+func idempotent(m http1.Method) bool {
+	switch m {
+	case http1.GET, http1.HEAD, http1.OPTIONS, http1.TRACE, http1.PUT, http1.DELETE:
+		return true
+	}
+	return false
+}
+
+// nextBackend selects the backend of another attempt; nil: there must be none, and the result of the last one stands. f is the
+// failure of that attempt. If it is nil, the response is in x.Response, and nothing of it was sent to the client.
+func (x *Exchange) nextBackend(f *Failure) *upstream.Backend {
+	p := x.route.retries
+	if f == nil && p == nil || f != nil && f.Class != ClassUpstreamBefore || !p.Allows(x.attemptResult(f)) || !x.canRepeat(f) {
+		return nil
+	}
+	next := x.selection.Retry(f == nil || !f.unsent || f.refused) // the same backend if there is no other: it may have restarted
+	if next == nil || p == nil {
+		x.upload.to.leaving = next != nil && x.canMoveUpload(f)
+		return next
+	}
+	if !p.Acquire() {
+		x.counts().RetryDenied(x.shard)
+		return nil
+	}
+	if !x.prepareRetry(f) {
+		return nil
+	}
+	return next
+}
+
+// attemptResult describes the last attempt for the retry policy.
+func (x *Exchange) attemptResult(f *Failure) retry.Result {
+	r := retry.Result{Attempt: x.attempt.number, Status: x.Response.Status, Idempotent: idempotent(x.Request.Method)}
+	if f == nil {
+		x.endWithoutMessage()
+		r.GRPCStatus = max(x.grpcStatus(), 0)
+	} else {
+		r.Status, r.Failed, r.Unsent, r.Responded, r.TimedOut = f.Status, true, f.unsent, f.responded, f.timeout
+	}
+	return r
+}
+
+// endWithoutMessage reads the trailers of a gRPC response without a message if they have come with its header, as some servers send them.
+func (x *Exchange) endWithoutMessage() {
+	if x.route.retries != nil && isGRPC(&x.Request) && x.downstream.Version() >= "2" && bytes.HasPrefix(x.FromBackend.unread(), []byte("0\r\n")) {
+		x.FromBackend.Take(false) // an error comes again with the next call
+	}
+}
+
+// canRepeat reports whether the request can be sent again: its time is not up, and its body is complete or can be kept until it is (see
+// prepareRetry). Without a retry policy, the body must have come with the head, unless the backend has refused the request.
+func (x *Exchange) canRepeat(f *Failure) bool {
+	cause := x.Interrupted()
+	switch {
+	case x.attempt.interims > 0:
+		return false
+	case cause == deadline.CauseNone && x.canMoveUpload(f):
+		return true
+	case x.route.retries == nil:
+		return cause == deadline.CauseNone && (!x.upload.started || x.upload.kept.buffered() || f != nil && f.refused && x.upload.kept.whole.Load())
+	case cause != deadline.CauseNone && cause != deadline.CauseTimeout, x.UploadTimer.Expired(), x.clock.Now() >= x.RequestEnd.Load():
+		return false
+	case !x.upload.started, x.upload.kept.buffered():
+		return true
+	case !x.upload.running || f == nil && x.Request.Framing != http1.Length: // closing the connection loses the response
+		return x.upload.kept.whole.Load()
+	}
+	return !x.upload.kept.denied && x.Request.ContentLength <= maxKept // -1 for chunks
+}
+
+// maxKept is how much of a request's body is kept for a retry, in bytes as sent.
+const maxKept = 64 << 10
+
+// replayBody holds a request's body for a retry. The upload's goroutine owns it while it runs.
+type replayBody struct {
+	on     bool // the body is being kept
+	denied bool // there was no memory to keep it
+	wire   []byte
+	whole  atomic.Bool // wire is the whole body
+}
+
+// buffered reports whether the whole body was read before the first attempt, see bufferBody.
+func (k *replayBody) buffered() bool { return k.whole.Load() && !k.on }
+
+// keep appends a piece, and gives up if the body is too long.
+func (k *replayBody) keep(wire []byte, done bool) {
+	if !k.on {
+		return
+	}
+	if len(k.wire)+len(wire) > maxKept {
+		k.on, k.wire = false, nil
+		return
+	}
+	k.wire = append(k.wire, wire...)
+	k.whole.Store(done)
+}
+
+func (k *replayBody) reset() {
+	if cap(k.wire) > ClientBufferSize {
+		k.wire = nil
+	}
+	k.on, k.denied, k.wire = false, false, k.wire[:0]
+	k.whole.Store(false)
+}
+
+// keepForRetry starts to keep the body, which begins with wire, if the request may be retried or is copied to a mirror. Over HTTP/2, that is possible for all methods: the
+// backend may refuse a request without processing it.
+func (x *Exchange) keepForRetry(wire []byte) {
+	if x.upload.kept.whole.Load() {
+		return
+	}
+	if p := x.route.retries; !p.Forbids() && (p != nil && idempotent(x.Request.Method) || x.attempt.conn.IsStream()) || x.mirrored {
+		if n := x.Request.ContentLength; (n < 0 || n > shortBody) && !x.claims.kept.Grow(x.owner(), budget.Copies, maxKept) {
+			x.upload.kept.denied = true
+			return
+		}
+		x.upload.kept.on = true
+		x.upload.kept.keep(wire, false)
+	}
+}
+
+// prepareRetry ends the attempt, and waits until the whole body is kept. It reports false if that fails.
+//
+// It does not interrupt the upload, since the client sends its body only once. The wait has the timeout of an upload, and that of
+// the request.
+func (x *Exchange) prepareRetry(f *Failure) bool {
+	if x.Interrupted() == deadline.CauseTimeout { // of the attempt, which is over
+		x.Forgive()
+		x.Timer.Set(deadline.PhaseResponse, deadline.Never)
+	}
+	if x.upload.to.leaving = x.canMoveUpload(f); x.upload.to.leaving {
+		x.closeBackend()
+		return true
+	}
+	if x.upload.running {
+		if !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never) {
+			return false
+		}
+		if x.attempt.conn != nil { // nil: the upload waited for this attempt, which got no connection
+			x.attempt.conn.Close()
+		}
+		x.upload.wait()
+	}
+	if x.Interrupted() != deadline.CauseNone || x.upload.started && !x.upload.kept.whole.Load() {
+		return false
+	}
+	if f == nil {
+		x.discardResponse()
+	}
+	x.closeBackend()
+	return true
+}
+
+// changeToHTTP1 prepares to repeat a request that the backend has refused over HTTP/2 because it serves it only over HTTP/1.1. There are no gRPC calls over
+// HTTP/1.1.
+func (x *Exchange) changeToHTTP1(f *Failure) bool {
+	if !f.refused || x.isCall() || !x.canRepeat(f) || x.upload.started && !x.prepareRetry(f) {
+		return false
+	}
+	x.closeBackend()
+	x.attempt.needsHTTP1 = true
+	return true
+}
+
+// discardResponse drops the response of an attempt. The connection is reused if the whole response was read.
+func (x *Exchange) discardResponse() {
+	x.FromBackend.discard()
+	x.endBackend(true)
+}
+
+// within returns the deadline that is d from now, or that of the attempt if it is earlier. 0: only the latter.
+func (x *Exchange) within(d time.Duration) int64 {
+	return min(x.clock.After(d), x.attempt.end)
+}
+
+// beginAttempt sets the deadline of the attempt as a whole.
+func (x *Exchange) beginAttempt() {
+	x.attempt.end = x.clock.After(x.route.retries.Timeout())
+}
+
+// connectTimeout returns how long it may take to open a connection.
+func connectTimeout(r *Route) time.Duration {
+	if d := r.retries.Timeout(); d > 0 {
+		return min(d, r.timeouts.Connect)
+	}
+	return r.timeouts.Connect
+}

@@ -1,0 +1,74 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/selection"
+)
+
+// selectFirst selects the backend of the first attempt. The request may have to wait for a permit.
+func (x *Exchange) selectFirst() (*upstream.Backend, *Failure) {
+	b, err := x.selection.First(x.cookies)
+	if err == selection.ErrBusy {
+		return x.waitForPermit()
+	}
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	return b, nil
+}
+
+// waitForPermit waits until a backend of the pool has room, the request's time is up, or the client goes away.
+func (x *Exchange) waitForPermit() (*upstream.Backend, *Failure) {
+	w, err := x.selection.Queue()
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	x.Dialing.Store(&cancel)
+	defer x.Dialing.Store(nil)
+	if !x.Arm(&x.Timer, deadline.PhaseResponse, deadline.Never) {
+		cancel()
+	}
+	b, err := x.selection.Wait(ctx, w)
+	switch {
+	case err == nil:
+		return b, nil
+	case errors.Is(err, upstream.ErrPendingTimeout), err == selection.ErrNoBackend:
+		return nil, unavailable(err)
+	}
+	return nil, x.dialFailure(err)
+}
+
+// unavailable is the failure of a request that no backend can take at the moment.
+func unavailable(err error) *Failure {
+	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusServiceUnavailable, Err: err}
+	switch {
+	case errors.Is(err, selection.ErrNoBackend):
+		f.Message, f.Err = "No backend is healthy for this request.", nil
+	case errors.Is(err, upstream.ErrPendingTimeout):
+		f.Message = "Too many requests are in progress. This one timed out in the queue."
+	default:
+		f.Message = "Too many requests are in progress."
+	}
+	return f
+}
+
+// releasing makes the end of a tunnel release the request's permit.
+func releasing(permit upstream.Permit, ended func(tunnel.Summary)) func(tunnel.Summary) {
+	if permit.Backend() == nil {
+		return ended
+	}
+	return func(sum tunnel.Summary) {
+		permit.Release(upstream.Permit{})
+		if ended != nil {
+			ended(sum)
+		}
+	}
+}

@@ -1,0 +1,166 @@
+package proxy
+
+import (
+	"errors"
+	"net/http"
+	"net/netip"
+	"strconv"
+
+	"github.com/pyserve/pyserve/node/filter/cors"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/wire/grpcweb"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// target is what a request asks for, and what is forwarded for it.
+type target struct {
+	path     []byte // in normal form
+	matched  []byte // path as it was compared with the routes, see findByPath
+	routed   []byte // path, with the prefix that the route removes at its beginning, see movedParameters
+	stripped int    // length of that prefix
+	forward  []byte // the path to forward, if the route rewrites it; it is in rewritten
+	query    []byte // the query to forward, if the route changes it
+	upgrade  bool   // the backend is offered the protocols of Upgrade
+	host     []byte // in the form in which routes compare it
+	compared bool   // the request was compared with the routes
+
+	// The path begins with prefix for clients and with mount for the backend, and is the same behind it.
+	prefix, mount []byte
+	// sentPrefix is what the backend gets as X-Forwarded-Prefix.
+	sentPrefix []byte
+
+	pathBuffer, hostBuffer, rewritten []byte
+}
+
+func (t *target) reset() {
+	t.path, t.matched, t.routed, t.stripped, t.forward, t.query, t.upgrade, t.host, t.compared = nil, nil, nil, 0, nil, nil, false, nil, false
+	t.prefix, t.mount, t.sentPrefix = nil, nil, nil
+}
+
+// findRoute finds the client's address and the route. It may respond to a request that is about the server itself.
+func (x *Exchange) findRoute() *Failure {
+	if x.table != nil && x.table.SubjectHeader != "" {
+		x.subjectHead = x.Request.Reserve(x.table.SubjectHeader, x.client.Subject, x.subjectHead)
+	}
+	x.readClient()
+	if x.table == nil {
+		return &Failure{Class: ClassOurs, Status: http.StatusServiceUnavailable, Message: "This node has no configuration."}
+	}
+	if x.table.Tracing != nil {
+		x.beginTrace()
+	}
+	return x.lookUp()
+}
+
+// readClient describes the client. Without a table no proxy is trusted.
+func (x *Exchange) readClient() {
+	var trusted []netip.Prefix
+	if x.table != nil {
+		trusted = x.table.Trusted
+	}
+	x.client.Read(&x.Request, trusted)
+}
+
+// lookUp reads the request target and looks up the route.
+func (x *Exchange) lookUp() *Failure {
+	if f := x.checkConnection(); f != nil {
+		return f
+	}
+	r := &x.Request
+	switch r.Form {
+	case http1.AuthorityForm:
+		return refused(http.StatusNotImplemented, "This server is not a forward proxy: CONNECT is not supported.", nil)
+	case http1.AsteriskForm:
+		return x.respondOptions()
+	}
+	raw := r.Path()
+	if len(raw) == 0 && r.Method == http1.OPTIONS {
+		if _, present := r.Query(); !present {
+			return x.respondOptions() // RFC 9112 section 3.2.4
+		}
+	}
+	if len(raw) == 0 {
+		raw = rootPath // RFC 3986 section 6.2.3
+	}
+	path, err := route.NormalizePath(x.target.pathBuffer, raw)
+	if err != nil {
+		return refused(http.StatusBadRequest, "The path of the request is not valid.", err)
+	}
+	x.target.path, x.variables.Path = path, path
+	if body := x.challenges.Response(path); body != nil && (r.Method == http1.GET || r.Method == http1.HEAD) {
+		return x.respondToChallenge(body)
+	}
+	if r.Has(http1.Via) && countLaps(&x.Request) >= maxLaps {
+		return refused(http.StatusLoopDetected, "Proxy loop detected.", errors.New("loop"))
+	}
+	host := route.CanonicalHost(x.target.hostBuffer, r.Authority())
+	found, compared, ok, err := x.table.findByPath(host, path, &x.Request, cors.Announced(&x.Request))
+	x.target.matched, x.variables.Compared = compared, compared
+	x.target.host, x.target.compared = host, err == nil
+	switch {
+	case err != nil:
+		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long to be compared with the routes.", err)
+	case x.redirectsToHTTPS(found):
+		return x.redirectToHTTPS(host)
+	case !ok:
+		return refused(http.StatusNotFound, "No route matches this request.", nil)
+	}
+	x.route = found
+	routed := path
+	if found.stripPath && len(compared) < len(path) {
+		routed = movedParameters(path, found.prefix)
+	}
+	x.target.routed = routed
+	x.selection.Begin(&found.Policy, &x.Request, path, x.client.RealIP)
+	if found.grpcWeb {
+		x.webCall = grpcweb.Of(r)
+	}
+	if found.stripPath && !(x.isCall() && namesMethod(routed[len(found.prefix):])) {
+		x.target.stripped = len(found.prefix)
+		x.target.prefix = routed[:x.target.stripped]
+		x.target.sentPrefix = x.target.prefix
+	}
+	x.target.upgrade = r.Upgrade && offersUpgrade(&x.Request)
+	if x.table.Restrictions.restricted {
+		if f := x.checkSpelling(host, path); f != nil {
+			return f
+		}
+	}
+	return checkMaxForwards(&x.Request)
+}
+
+var rootPath = []byte("/")
+
+// respondOptions responds to OPTIONS *, which is about the server as a whole (RFC 9110 section 9.3.7).
+func (x *Exchange) respondOptions() *Failure {
+	x.out = http1.AppendContentLength(x.out[:0], 0)
+	if err := x.downstream.SendOwn(http.StatusOK, x.out, nil); err != nil {
+		return &Failure{Class: ClassClient, Err: err}
+	}
+	return nil
+}
+
+// respondToChallenge responds to an authority that is about to issue a certificate (RFC 8555 section 8.3).
+func (x *Exchange) respondToChallenge(body []byte) *Failure {
+	x.out = append(http1.AppendContentLength(x.out[:0], int64(len(body))), "Content-Type: application/octet-stream\r\n"...)
+	if err := x.downstream.SendOwn(http.StatusOK, x.out, body); err != nil {
+		return &Failure{Class: ClassClient, Err: err}
+	}
+	return nil
+}
+
+// checkMaxForwards checks Max-Forwards, which only TRACE and OPTIONS have (RFC 9110 section 7.6.2). It is decremented when the head
+// is written.
+func checkMaxForwards(r *http1.Request) *Failure {
+	if r.Method != http1.TRACE && r.Method != http1.OPTIONS || !r.Has(http1.MaxForwards) {
+		return nil
+	}
+	n, err := strconv.ParseUint(string(r.Get(http1.MaxForwards)), 10, 31)
+	switch {
+	case err != nil:
+		return refused(http.StatusBadRequest, "Max-Forwards is not a number.", err)
+	case n == 0:
+		return refused(http.StatusNotImplemented, "This proxy does not respond to TRACE or OPTIONS itself.", nil)
+	}
+	return nil
+}

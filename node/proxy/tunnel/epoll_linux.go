@@ -1,0 +1,338 @@
+package tunnel
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// direction is an index of epollTunnel.halves.
+type direction uint8
+
+const (
+	toBackend direction = iota
+	toClient
+)
+
+// from and to return the names of the sides between which the direction transfers data.
+func (d direction) from() string { return [...]string{"client", "backend"}[d] }
+func (d direction) to() string   { return d.opposite().from() }
+
+func (d direction) opposite() direction { return d ^ 1 }
+
+// epollTunnel is a tunnel between two plain TCP sockets, served by a reactor. It has no goroutine and no timer, and holds a
+// buffer only while a side accepts no data. The reactor's mu guards all fields except the traffic counters. Callers of all
+// methods hold it, unless stated otherwise.
+//
+// An epollTunnel behaves like a goroutineTunnel, but reacts to events instead of blocking. copier.closeGracefully explains the
+// graceful close.
+type epollTunnel struct {
+	tunnelInfo
+	set             *Set
+	reactor         *reactor
+	backendSlot     io.Closer // keeps the backend's connection counted; nil: not counted
+	halves          [2]half   // by direction
+	err             error     // set with ended
+	idle            time.Duration
+	lastActive      time.Duration // time of the last transfer on the reactor's clock, at most one tick late
+	closeStartedAt  time.Duration // on the reactor's clock
+	slot            uint32
+	activeSinceTick bool // data was transferred since the last tick
+	closing         bool
+	ended           bool
+	suspended       bool
+	deferred        func() // how the Set ended the tunnel while it was suspended; nil: it did not
+}
+
+// half is one direction. fd is the socket that it reads from; it writes to the fd of the opposite half.
+type half struct {
+	bytes, messages          atomic.Uint64 // may be read without the lock
+	frames                   frameTracker
+	pending                  *[]byte // data that the destination has not accepted yet; nil: none. Nothing is read while there is any
+	pendingStart, pendingEnd uint32  // bounds of the data in pending
+	fd                       int32
+	step                     step
+	readable                 bool // fd may have data
+	readToEnd                bool // read until EAGAIN, because an end, error or urgent data may follow a short read
+	queued                   bool // in the reactor's queue for another read
+	hasError                 bool // the kernel has reported an error; data from before can still be read
+	closeForwarded           bool // the Close frame of the source was forwarded
+	endedWithoutClose        bool // the destination will receive no Close frame from the proxy, because this direction has ended
+}
+
+// step is the state of a half.
+type step uint8
+
+const (
+	stepCopy        step = iota // forwards data
+	stepFinishFrame             // forwards the rest of the current frame before the proxy's Close frame
+	stepSendClose               // sends the Close frame, whose rest is in pending
+	stepAwaitClose              // discards data until the Close frame of the source
+	stepDone
+)
+
+func (e *epollTunnel) info() *tunnelInfo { return &e.tunnelInfo }
+
+// totals may be called without the lock.
+func (e *epollTunnel) totals() Totals {
+	return Totals{
+		ToBackend: Traffic{Bytes: e.halves[toBackend].bytes.Load(), Messages: e.halves[toBackend].messages.Load()},
+		ToClient:  Traffic{Bytes: e.halves[toClient].bytes.Load(), Messages: e.halves[toClient].messages.Load()},
+	}
+}
+
+// abort must be called without the lock.
+func (e *epollTunnel) abort(err error) {
+	e.reactor.mu.Lock()
+	defer e.reactor.unlock()
+	e.unlessSuspended(func() { e.close(err) })
+}
+
+// closeGracefully must be called without the lock. It need not wake the reactor: if this leads to more data to read, then because
+// a side accepts data again, which causes an event.
+func (e *epollTunnel) closeGracefully() {
+	e.reactor.mu.Lock()
+	defer e.reactor.unlock()
+	e.unlessSuspended(e.startClosing)
+}
+
+// unlessSuspended runs end now, or after resume.
+func (e *epollTunnel) unlessSuspended(end func()) {
+	if e.suspended {
+		e.deferred = end
+		return
+	}
+	end()
+}
+
+// event returns the identifier under which the source socket of d is registered with the kernel.
+func (e *epollTunnel) event(d direction) event {
+	return event{int32(e.slot)<<1 | int32(d), e.reactor.slots[e.slot].generation}
+}
+
+func (e *epollTunnel) handleEvent(d direction, events uint32) {
+	h, o := &e.halves[d], &e.halves[d.opposite()]
+	if events&readEvents != 0 {
+		h.readable = true
+		h.readToEnd = h.readToEnd || events&endEvents != 0
+		h.hasError = h.hasError || events&unix.EPOLLERR != 0
+	}
+	if o.pending != nil && events&writeEvents != 0 {
+		e.advance(d.opposite())
+	}
+	switch {
+	case e.ended:
+	case h.step == stepDone && events&unix.EPOLLERR != 0:
+		e.handleWriteError(d) // reads do not report the error any more, and the next write may be an hour away
+	case h.readable && !h.queued: // queued halves wait for their turn
+		e.advance(d)
+	}
+}
+
+// handleWriteError ends the tunnel after an error of a socket that has already ended its own direction and no longer accepts
+// data.
+func (e *epollTunnel) handleWriteError(d direction) {
+	if e.closing {
+		return // the close timeouts apply
+	}
+	if fault := e.socketError(d); fault != 0 {
+		e.close(fmt.Errorf("write to the %s: %w", d.from(), fault))
+	}
+}
+
+// socketError returns and clears the pending error of the source socket of d; 0: none.
+func (e *epollTunnel) socketError(d direction) syscall.Errno {
+	n, err := unix.GetsockoptInt(int(e.halves[d].fd), unix.SOL_SOCKET, unix.SO_ERROR)
+	if err != nil {
+		return 0
+	}
+	return syscall.Errno(n)
+}
+
+// advance writes the pending data of a direction, and then reads and forwards once.
+func (e *epollTunnel) advance(d direction) {
+	h := &e.halves[d]
+	if h.pending != nil && !e.flushPending(d) || e.ended || h.step == stepDone || !h.readable {
+		return
+	}
+	r := e.reactor
+	n, errno := socket.Read(uintptr(h.fd), r.buffer)
+	switch {
+	case errno == syscall.EAGAIN:
+		h.readable, h.readToEnd = false, false
+		return
+	case errno != 0:
+		e.failDirection(d, fmt.Errorf("read from the %s: %w", d.from(), os.NewSyscallError("read", errno)))
+		return
+	case n == 0:
+		e.handleEOF(d)
+		return
+	}
+	h.readable = h.readToEnd || n == len(r.buffer)
+	e.receive(d, r.buffer[:n])
+	if h.readable && h.pending == nil && h.step != stepDone && !h.queued && !e.ended {
+		h.queued = true
+		r.queue = append(r.queue, e.event(d))
+	}
+}
+
+// receive processes new data and keeps what the destination does not accept.
+func (e *epollTunnel) receive(d direction, b []byte) {
+	if rest := e.process(d, b); len(rest) > 0 {
+		e.keepPending(d, rest)
+	}
+}
+
+// keepPending stores b until the destination accepts it. Nothing more is read meanwhile, which limits the memory for a slow peer.
+func (e *epollTunnel) keepPending(d direction, b []byte) {
+	h, set := &e.halves[d], e.set
+	switch {
+	case len(b) <= smallBufferSize:
+		h.pending = set.smallBuffers.Get().(*[]byte)
+	case len(b) <= largeBufferSize:
+		h.pending = set.largeBuffers.Get().(*[]byte)
+	default: // initial data can exceed the pooled buffers
+		dup := make([]byte, len(b))
+		h.pending = &dup
+	}
+	h.pendingStart, h.pendingEnd = 0, uint32(copy(*h.pending, b))
+}
+
+func (e *epollTunnel) putBuffer(held *[]byte) {
+	switch len(*held) {
+	case smallBufferSize:
+		e.set.smallBuffers.Put(held)
+	case largeBufferSize:
+		e.set.largeBuffers.Put(held)
+	}
+}
+
+// flushPending processes the pending data again and reports whether none is left.
+func (e *epollTunnel) flushPending(d direction) bool {
+	h := &e.halves[d]
+	held := h.pending
+	h.pending = nil
+	rest := e.process(d, (*held)[h.pendingStart:h.pendingEnd])
+	if len(rest) == 0 {
+		e.putBuffer(held)
+		return h.pending == nil // a Close frame of the proxy may be pending now
+	}
+	h.pending, h.pendingStart = held, h.pendingEnd-uint32(len(rest))
+	return false
+}
+
+// process handles b according to the step, and returns what the destination does not accept now.
+func (e *epollTunnel) process(d direction, b []byte) (rest []byte) {
+	h := &e.halves[d]
+	switch h.step {
+	case stepCopy:
+		return e.forward(d, b)
+	case stepFinishFrame:
+		return e.finishFrame(d, b)
+	case stepSendClose:
+		return e.sendClose(d, b)
+	case stepAwaitClose:
+		if h.frames.scan(b); h.frames.done() {
+			e.endDirection(d)
+		}
+	}
+	return nil
+}
+
+func (e *epollTunnel) forward(d direction, b []byte) (rest []byte) {
+	h := &e.halves[d]
+	n, errno := e.write(d, b)
+	if n > 0 {
+		e.activeSinceTick = true
+		h.bytes.Add(uint64(n))
+		if e.webSocket {
+			h.trackFrames(b[:n])
+		}
+	}
+	if errno != 0 {
+		e.failDirection(d, e.writeFailure(d, errno))
+		return nil
+	}
+	return b[n:]
+}
+
+func (h *half) trackFrames(b []byte) {
+	h.frames.scan(b)
+	if h.frames.messages != h.messages.Load() {
+		h.messages.Store(h.frames.messages)
+	}
+	h.closeForwarded = h.frames.closed()
+}
+
+// write writes as much of b as the destination accepts. It must try until EAGAIN, because the kernel reports new buffer space
+// only after that.
+func (e *epollTunnel) write(d direction, b []byte) (n int, errno syscall.Errno) {
+	fd := uintptr(e.halves[d.opposite()].fd)
+	for n < len(b) {
+		m, errno := socket.Write(fd, b[n:])
+		n += m
+		if errno == syscall.EAGAIN {
+			return n, 0
+		}
+		if errno != 0 {
+			return n, errno
+		}
+	}
+	return n, 0
+}
+
+func (e *epollTunnel) writeFailure(d direction, errno syscall.Errno) error {
+	return fmt.Errorf("write to the %s: %w", d.to(), os.NewSyscallError("write", errno))
+}
+
+// handleEOF forwards the end of the source.
+func (e *epollTunnel) handleEOF(d direction) {
+	h := &e.halves[d]
+	if h.step != stepCopy {
+		e.failDirection(d, nil)
+		return
+	}
+	h.endedWithoutClose = true
+	if err := unix.Shutdown(int(e.halves[d.opposite()].fd), unix.SHUT_WR); err != nil {
+		e.close(fmt.Errorf("close the write side to the %s: %w", d.to(), os.NewSyscallError("shutdown", err)))
+		return
+	}
+	e.endDirection(d)
+}
+
+// failDirection ends the tunnel after an error. During a graceful close, it ends only this direction, because the other one still
+// has to send its Close frame. A side that received no Close frame will not respond with one, so the opposite direction does not
+// wait for it.
+func (e *epollTunnel) failDirection(d direction, err error) {
+	if !e.closing {
+		e.close(err)
+		return
+	}
+	h, o := &e.halves[d], &e.halves[d.opposite()]
+	if h.step != stepAwaitClose && !h.closeForwarded {
+		h.endedWithoutClose = true
+		if o.step == stepAwaitClose {
+			o.step = stepDone
+		}
+	}
+	e.endDirection(d)
+}
+
+// endDirection ends one direction, and the tunnel if the other one has ended as well.
+func (e *epollTunnel) endDirection(d direction) {
+	e.halves[d].step = stepDone
+	switch {
+	case e.halves[d.opposite()].step != stepDone:
+	case e.closing:
+		e.close(ErrEnded)
+	default:
+		e.close(nil)
+	}
+}

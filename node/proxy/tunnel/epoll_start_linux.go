@@ -1,0 +1,133 @@
+package tunnel
+
+import (
+	"cmp"
+	"io"
+	"net"
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// startOnReactor starts t as an epollTunnel. If that is not possible, it returns false and leaves the connections unchanged.
+func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
+	client, backend := kernelSocket(t.Client), kernelSocket(t.Backend)
+	if client == nil || backend == nil {
+		return false, nil
+	}
+	r := s.reactors.forNewTunnel()
+	if r == nil {
+		return false, nil
+	}
+	e := &epollTunnel{
+		tunnelInfo: tunnelInfo{owner: t.Owner, onEnded: t.Ended, webSocket: t.WebSocket}, set: s, reactor: r,
+		idle: cmp.Or(t.Idle, s.idle), lastActive: time.Since(r.began),
+	}
+	e.halves[toBackend].frames.masked = true
+	if t.State != nil {
+		e.restore(t.State)
+	}
+	if !e.duplicateSockets(client, backend) {
+		return false, nil
+	}
+	s.starts.RLock()
+	if successor := s.successor; successor != nil {
+		s.starts.RUnlock() // it may take seconds
+		if passOn(successor, e, t) {
+			return true, nil
+		}
+		s.starts.RLock()
+	}
+	defer s.starts.RUnlock()
+	r.mu.Lock()
+	defer r.unlock()
+	if r.register(e) != nil {
+		return false, nil
+	}
+	retained, err := s.add(e)
+	if err != nil {
+		r.remove(e)
+		t.Client.Close()
+		t.Backend.Close()
+		return true, err
+	}
+	detach(t.Client)
+	e.backendSlot = detach(t.Backend)
+	e.start(t, retained)
+	return true, nil
+}
+
+// kernelSocket returns the TCP connection of c, or nil if c cannot become part of an epollTunnel: its data is not that of the
+// socket, or package upstream counts it and does not support replacing the connection while the count continues (Detach).
+func kernelSocket(c net.Conn) syscall.Conn {
+	if _, isCounted := c.(interface{ Plain() *socket.Conn }); isCounted {
+		if _, canDetach := c.(interface{ Detach() io.Closer }); !canDetach {
+			return nil
+		}
+	}
+	return tcpConn(c)
+}
+
+// duplicateSockets duplicates the descriptors of both sockets, so that the connections of package net can be closed. This frees
+// their memory, and Go's poller no longer wakes up for each message in addition to the reactor.
+func (e *epollTunnel) duplicateSockets(client, backend syscall.Conn) bool {
+	var err error
+	if e.halves[toBackend].fd, err = duplicateSocket(client); err != nil {
+		return false
+	}
+	if e.halves[toClient].fd, err = duplicateSocket(backend); err != nil {
+		unix.Close(int(e.halves[toBackend].fd))
+		return false
+	}
+	return true
+}
+
+func (e *epollTunnel) closeSockets() {
+	for d := range e.halves {
+		unix.Close(int(e.halves[d].fd))
+	}
+}
+
+func duplicateSocket(tcp syscall.Conn) (int32, error) {
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	dup := 0
+	if controlErr := raw.Control(func(fd uintptr) {
+		dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
+	}); controlErr != nil {
+		return 0, controlErr
+	}
+	return int32(dup), os.NewSyscallError("fcntl", err)
+}
+
+// detach closes c. The connection remains open through the duplicate. If c is a counted backend connection, it remains counted
+// until the returned slot is closed.
+func detach(c net.Conn) (backendSlot io.Closer) {
+	if c, ok := c.(interface{ Detach() io.Closer }); ok {
+		return c.Detach()
+	}
+	c.Close()
+	return nil
+}
+
+// start forwards the data that was already read, and ends the tunnel if it must not be retained.
+func (e *epollTunnel) start(t Tunnel, retained bool) {
+	for d, early := range [...][]byte{t.FromClient, t.FromBackend} {
+		if !e.ended && len(early) > 0 {
+			e.receive(direction(d), early)
+		}
+	}
+	switch {
+	case e.ended || retained:
+	case e.webSocket:
+		e.startClosing()
+	default:
+		e.close(ErrEnded)
+	}
+}

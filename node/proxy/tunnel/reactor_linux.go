@@ -1,0 +1,277 @@
+package tunnel
+
+import (
+	"errors"
+	"os"
+	"runtime"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+const (
+	// maxReactors limits the reactors on machines with many cores. Each transfers several hundred thousand messages per second.
+	maxReactors = 8
+	// maxEvents is the number of events that a round takes from the kernel, and the number of queued reads. maxRounds is the
+	// number of rounds before other goroutines run.
+	maxEvents, maxRounds = 64, 8
+	// tickInterval is how often timeouts are checked. Activity is recorded per tick, so a timeout can be up to two ticks late.
+	tickInterval = 500 * time.Millisecond
+	// checkBatch is how many tunnels are checked for timeouts before data is transferred again.
+	checkBatch = 4096
+
+	// watchedEvents are registered once (edge-triggered), and not changed while the tunnel lives.
+	watchedEvents = unix.EPOLLIN | unix.EPOLLOUT | unix.EPOLLPRI | unix.EPOLLRDHUP | unix.EPOLLET
+	// readEvents mean that a read makes sense, at least to find the end. endEvents mean that something may follow the data: an
+	// end, an error, or urgent data, at which a read stops. Without them, a short read is the last one.
+	readEvents  = unix.EPOLLIN | endEvents
+	endEvents   = unix.EPOLLPRI | unix.EPOLLRDHUP | unix.EPOLLHUP | unix.EPOLLERR
+	writeEvents = unix.EPOLLOUT | unix.EPOLLHUP | unix.EPOLLERR
+)
+
+// reactors are the reactors of a Set. They are created on demand, and tunnels are assigned to them in turn.
+type reactors struct {
+	// mu guards the fields below.
+	mu    sync.Mutex
+	all   []*reactor
+	limit int // 0: none, all tunnels use goroutines
+	next  int
+}
+
+func (rs *reactors) enable() { rs.limit = min(runtime.GOMAXPROCS(0), maxReactors) }
+
+// forNewTunnel returns a reactor, or nil if there is none: the process is out of file descriptors, or stop was called.
+func (rs *reactors) forNewTunnel() *reactor {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if rs.limit == 0 {
+		return nil
+	}
+	turn := rs.next % rs.limit
+	if turn == len(rs.all) {
+		r, err := newReactor()
+		if err != nil {
+			return nil
+		}
+		rs.all = append(rs.all, r)
+	}
+	rs.next = turn + 1
+	return rs.all[turn]
+}
+
+// stop stops all reactors and waits for them. They must have no tunnels.
+func (rs *reactors) stop() {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	rs.limit = 0
+	for _, r := range rs.all {
+		r.stop()
+	}
+	rs.all = nil
+}
+
+// reactor transfers the data of many tunnels with one goroutine, one epoll descriptor and one buffer. See [socket.Poller] for how
+// it waits.
+type reactor struct {
+	poll  *socket.Poller
+	began time.Time
+	done  chan struct{}
+
+	// mu guards the fields below, the tunnels, their descriptors and their registration with the kernel. It is held for one
+	// round, which does not block. Lock order: reactor.mu before Set.mu.
+	mu      sync.Mutex
+	slots   []slot
+	free    []uint32
+	queue   []event        // sockets with more data to read, each at most once
+	current []event        // the previous queue, which is being served
+	served  int            // elements of current that were served
+	ended   []*epollTunnel // to be cleaned up after unlocking
+	buffer  []byte
+	events  [maxEvents]unix.EpollEvent
+}
+
+// slot maps an event to its tunnel. Events contain the slot number and its generation. An event of an earlier tunnel in the same
+// slot has another generation.
+type slot struct {
+	tunnel     *epollTunnel // nil: free
+	generation uint32
+}
+
+// event identifies a socket of a tunnel.
+type event struct {
+	side       int32 // slot*2 + direction
+	generation uint32
+}
+
+func newReactor() (*reactor, error) {
+	r, err := openReactor()
+	if err != nil {
+		return nil, err
+	}
+	go r.run()
+	return r, nil
+}
+
+// openReactor creates a reactor without starting its goroutine.
+func openReactor() (*reactor, error) {
+	poll, err := socket.NewPoller("tunnels")
+	if err != nil {
+		return nil, err
+	}
+	if err := poll.SetDeadline(time.Now().Add(tickInterval)); err != nil {
+		poll.Close()
+		return nil, err
+	}
+	r := &reactor{poll: poll, began: time.Now(), done: make(chan struct{}), buffer: make([]byte, largeBufferSize)}
+	return r, nil
+}
+
+// stop stops the reactor and waits for its goroutine. Registering a tunnel fails afterwards.
+func (r *reactor) stop() {
+	r.poll.Close()
+	<-r.done
+}
+
+func (r *reactor) run() {
+	defer close(r.done)
+	turn := r.onWakeup
+	for {
+		err := r.poll.Wait(turn)
+		switch {
+		case err == nil:
+			runtime.Gosched()
+		case !errors.Is(err, os.ErrDeadlineExceeded):
+			return
+		default:
+			if r.poll.SetDeadline(time.Now().Add(tickInterval)) != nil {
+				return
+			}
+			r.checkTimeouts(time.Since(r.began))
+		}
+	}
+}
+
+// onWakeup returns true to be called again immediately, and false to wait for the next event.
+func (r *reactor) onWakeup(uintptr) bool {
+	for range maxRounds {
+		if !r.round() {
+			return false
+		}
+	}
+	return true
+}
+
+// round processes some events and queued reads, and reports whether there may be more. Its length is limited, so that new events
+// and other users of the lock do not wait long, however many tunnels are busy.
+func (r *reactor) round() bool {
+	r.mu.Lock()
+	n := r.poll.Poll(r.events[:])
+	for i := range n {
+		e := &r.events[i]
+		if t, d := r.lookup(event{e.Fd, uint32(e.Pad)}); t != nil {
+			t.handleEvent(d, e.Events)
+		}
+	}
+	r.serveQueue()
+	more := n == maxEvents || r.served < len(r.current) || len(r.queue) > 0
+	r.unlock()
+	return more
+}
+
+// serveQueue performs one read for up to maxEvents queued sockets.
+func (r *reactor) serveQueue() {
+	if r.served == len(r.current) {
+		r.current, r.queue, r.served = r.queue, r.current[:0], 0
+	}
+	from := r.served
+	r.served = min(from+maxEvents, len(r.current))
+	for _, e := range r.current[from:r.served] {
+		if t, d := r.lookup(e); t != nil {
+			t.halves[d].queued = false
+			t.advance(d)
+		}
+	}
+}
+
+// unlock releases mu and cleans up the tunnels that have ended.
+func (r *reactor) unlock() {
+	over := r.ended
+	r.ended = nil
+	r.mu.Unlock()
+	for _, t := range over {
+		t.cleanUp()
+	}
+}
+
+// checkTimeouts checks all tunnels. now is the time since the reactor began.
+func (r *reactor) checkTimeouts(now time.Duration) {
+	for from, more := 0, true; more; from += checkBatch {
+		r.mu.Lock()
+		end := min(from+checkBatch, len(r.slots))
+		for i := from; i < end; i++ {
+			if t := r.slots[i].tunnel; t != nil {
+				t.checkTimeouts(now)
+			}
+		}
+		more = end < len(r.slots)
+		r.unlock()
+		if more {
+			r.round()
+		}
+	}
+}
+
+// lookup returns the tunnel of an event, or nil if it has ended, usually earlier in the same round.
+func (r *reactor) lookup(e event) (*epollTunnel, direction) {
+	s := &r.slots[e.side>>1]
+	if s.generation != e.generation {
+		return nil, 0
+	}
+	return s.tunnel, direction(e.side & 1)
+}
+
+// register assigns a slot and registers both sockets with the kernel.
+func (r *reactor) register(t *epollTunnel) error {
+	if n := len(r.free); n > 0 {
+		t.slot, r.free = r.free[n-1], r.free[:n-1]
+	} else {
+		t.slot = uint32(len(r.slots))
+		r.slots = append(r.slots, slot{})
+	}
+	r.slots[t.slot].tunnel = t
+	for d := range t.halves {
+		name := t.event(direction(d))
+		e := unix.EpollEvent{Events: watchedEvents, Fd: name.side, Pad: int32(name.generation)}
+		if err := r.poll.Add(int(t.halves[d].fd), e); err != nil {
+			r.unregister(t, direction(d))
+			return err
+		}
+	}
+	return nil
+}
+
+// unregister undoes a partial register; end is the first direction that was not registered. It removes the sockets from epoll
+// explicitly: closing the duplicates does not, because the original connections remain open.
+func (r *reactor) unregister(t *epollTunnel, end direction) {
+	for d := range end {
+		r.poll.Remove(int(t.halves[d].fd)) // cannot fail for a registered socket
+	}
+	r.remove(t)
+}
+
+// remove closes the descriptors, which also unregisters them, and frees the slot. If another process is being started at this
+// moment, it briefly holds copies of the descriptors, and events can still arrive. Their generation is outdated then.
+func (r *reactor) remove(t *epollTunnel) {
+	t.closeSockets()
+	r.freeSlot(t)
+}
+
+func (r *reactor) freeSlot(t *epollTunnel) {
+	s := &r.slots[t.slot]
+	s.tunnel = nil
+	s.generation++
+	r.free = append(r.free, t.slot)
+}

@@ -1,0 +1,113 @@
+package proxy
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"time"
+
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
+)
+
+// mayUpgradeTo reports whether the backend is offered an upgrade to protocol. Requests in a tunnel of h2c would bypass the routes,
+// and an upgrade to TLS concerns the connection to the proxy (RFC 2817). A server may always decline (RFC 9110 section 7.8).
+func mayUpgradeTo(protocol []byte) bool {
+	name, _, _ := bytes.Cut(protocol, []byte("/"))
+	return !bytes.EqualFold(name, []byte("h2c")) && !bytes.EqualFold(name, []byte("tls"))
+}
+
+// HandOver releases both connections from the sweeper and starts a tunnel between them (RFC 9110 section 7.8). read is what was already read from
+// client. ended is called with the reason when the tunnel ends or could not start; it may be nil. The request's goroutine, buffers and generation
+// are released while the tunnel is open, so that the tunnel must not refer to the exchange.
+func (x *Exchange) HandOver(client net.Conn, read []byte, ended func(error)) *Failure {
+	backend := x.attempt.conn
+	x.BackendConn.Store(nil)
+	x.attempt.conn = nil
+	x.clock.Forget(x.Watch)
+	if x.Interrupted() != deadline.CauseNone { // just before the sweeper forgot the connection
+		client.Close()
+		backend.Close()
+		if ended != nil {
+			ended(errClientGone)
+		}
+		return &Failure{Class: ClassClient, Err: errClientGone}
+	}
+	origin := x.tunnelOrigin()
+	log := tunnelLog(x.Logger, x.route.name, origin)
+	t := tunnel.Tunnel{
+		Client: client, Backend: backend, FromClient: bytes.Clone(read), FromBackend: bytes.Clone(x.FromBackend.unread()),
+		WebSocket: x.Response.WebSocket, Idle: tunnelIdle(x.route.timeouts.WebSocketIdle),
+		Owner: TunnelOwner{Route: x.route.name, Key: x.route.key, Listener: x.table.Listener, Backend: backend.Backend(), Origin: origin},
+		Ended: releasing(x.selection.Permit(), reporting(log, ended)),
+	}
+	if err := x.tunnels.Start(t); err != nil { // it has closed both connections
+		x.Logger.Debug("tunnel not started", "route", x.route.name, "request_id", string(x.client.RequestID), "error", err)
+		if ended != nil {
+			ended(err)
+		}
+		return nil
+	}
+	x.selection.HandOver()
+	return nil
+}
+
+// reporting adds ended to what is called at the end of a tunnel. Both may be nil.
+func reporting(log func(tunnel.Summary), ended func(error)) func(tunnel.Summary) {
+	if ended == nil {
+		return log
+	}
+	return func(sum tunnel.Summary) {
+		if log != nil {
+			log(sum)
+		}
+		ended(sum.Err)
+	}
+}
+
+// tunnelIdle converts a timeout: for a tunnel, 0 means its default.
+func tunnelIdle(d time.Duration) time.Duration {
+	if d <= 0 {
+		return -1
+	}
+	return d
+}
+
+// finishUpload waits for the end of the request's body: the protocol changes only after it.
+func (x *Exchange) finishUpload() *Failure {
+	if x.upload.running {
+		x.upload.wait()
+	}
+	switch {
+	case x.upload.outcome.complete:
+		return nil
+	case x.upload.outcome.client != nil:
+		return x.uploadFailure()
+	}
+	return x.AttemptFailure(errors.Join(errors.New("send the body before the change of protocol"), x.upload.outcome.backend), true)
+}
+
+// tunnelOrigin returns nil if the log level is too high for the end of the tunnel. It must not refer to the exchange, which would
+// live as long as the tunnel.
+func (x *Exchange) tunnelOrigin() *TunnelOrigin {
+	if !x.Logger.Enabled(context.Background(), slog.LevelDebug) {
+		return nil
+	}
+	return &TunnelOrigin{RequestID: string(x.client.RequestID), Client: x.client.RealIP, Began: x.result.begun}
+}
+
+// tunnelLog logs the end of a tunnel; nil: it is not logged.
+func tunnelLog(logger *slog.Logger, route string, o *TunnelOrigin) func(tunnel.Summary) {
+	if o == nil {
+		return nil
+	}
+	return func(sum tunnel.Summary) {
+		in, out := o.Before.ToBackend, o.Before.ToClient
+		logger.Debug("tunnel ended", "route", route, "request_id", o.RequestID, "client", o.Client, "age", time.Since(o.Began),
+			"from_client", in.Bytes+sum.ToBackend.Bytes, "from_backend", out.Bytes+sum.ToClient.Bytes,
+			"messages_from_client", in.Messages+sum.ToBackend.Messages, "messages_from_backend", out.Messages+sum.ToClient.Messages,
+			"error", sum.Err)
+	}
+}

@@ -1,0 +1,292 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/upstream"
+)
+
+var errUploadTimeout = errors.New("the request's body stood still for too long")
+
+const (
+	// arrivalTimeout is how long a response waits for the first bytes of its request's body, if it comes before them.
+	arrivalTimeout = 200 * time.Millisecond
+	// RestInterval is how often a body that continues after the response is checked.
+	RestInterval = 200 * time.Millisecond
+)
+
+// uploadOutcome is the result of sending a request's body.
+type uploadOutcome struct {
+	complete bool  // the whole body was sent
+	client   error // the error of reading it from the client
+	backend  error // the error of writing it to the backend
+}
+
+// upload sends the part of a request's body that did not come with the head. It has a goroutine of its own, since the backend may respond
+// before the body ends.
+type upload struct {
+	source  uploadSource
+	running bool // the goroutine runs, or its outcome was not received yet
+	started bool // the goroutine has read some of the body
+	outcome uploadOutcome
+	done    chan uploadOutcome // capacity 1
+	kept    replayBody
+	to      destination
+
+	received int64         // bytes of the body that were read, as sent to the backend
+	read     atomic.Bool   // the goroutine has read all of the body, and may still write the last of it
+	arrived  atomic.Bool   // the client has sent some of the body
+	arrival  chan struct{} // receives when it does, unless that came with the head; capacity 1
+
+	rejected atomic.Bool // see Exchange.rejected
+
+	// responded is set by the end of the goroutine or by deliverRest, which reads from the backend then. Whichever is second finds it set.
+	responded   atomic.Bool
+	restTimeout time.Duration // for each piece of the body after the response; set before responded
+}
+
+// uploadSource is the client's side of an upload, with its time limits.
+type uploadSource struct {
+	watch  *deadline.Watch
+	clock  *deadline.Sweeper
+	client RequestBody
+
+	timeout         time.Duration // for each piece of the body
+	responseTimeout time.Duration // for the head of the response after the whole body
+	attemptEnd      int64         // deadline of the attempt
+}
+
+func (u *upload) reset() {
+	u.running, u.started, u.outcome, u.received, u.to.leaving = false, false, uploadOutcome{}, 0, false
+	u.kept.reset()
+}
+
+// wait receives the outcome of the goroutine.
+func (u *upload) wait() { u.outcome, u.running = <-u.done, false }
+
+// poll receives the outcome if it is there, and reports whether it was.
+func (u *upload) poll() bool {
+	if len(u.done) == 0 {
+		return false
+	}
+	u.wait()
+	return true
+}
+
+// uploadFrom returns the source of the request's body.
+func (x *Exchange) uploadFrom() uploadSource {
+	t, client := &x.route.timeouts, RequestBody(x.downstream)
+	if x.upload.kept.whole.Load() {
+		client = &heldBody{client, x.upload.kept.wire}
+	}
+	return uploadSource{
+		watch: x.Watch, clock: x.clock, client: client,
+		timeout: t.Idle, responseTimeout: t.ResponseHeader, attemptEnd: x.attempt.end,
+	}
+}
+
+// startUpload starts the goroutine that sends the rest of the body. upload.end ends it.
+func (x *Exchange) startUpload() *Failure {
+	x.upload.outcome = uploadOutcome{}
+	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.attempt.end) {
+		return x.AttemptFailure(context.Canceled, false)
+	}
+	x.upload.start(x.uploadFrom(), x.attempt.conn)
+	return nil
+}
+
+func (u *upload) start(from uploadSource, to *upstream.Conn) {
+	u.source, u.running, u.started = from, true, true
+	u.to.conn, u.to.unsent, u.to.ended = to, nil, false
+	u.read.Store(false)
+	u.arrived.Store(u.received > 0)
+	select {
+	case <-u.arrival: // of an earlier upload
+	default:
+	}
+	u.responded.Store(false)
+	u.rejected.Store(false)
+	go u.run(to)
+}
+
+// run is the goroutine. If the body cannot be read from the client, no useful response will come, and the exchange's wait is ended. If it
+// cannot be written to the backend, or the client stops because of an error response, a response may still come.
+func (u *upload) run(to *upstream.Conn) {
+	out := u.sendRecovered(to)
+	to = u.to.end()
+	if out.complete {
+		u.startResponseTimeout()
+	}
+	wake := u.responded.Swap(true) || out.client != nil && !u.rejected.Load() // deliverRest waits for the backend
+	u.done <- out                                                             // from here on, u may serve another request
+	if wake {
+		to.SetDeadline(deadline.Past)
+	}
+}
+
+// arm starts the timeout for the next piece of the body.
+func (u *upload) arm() bool {
+	w := u.source.watch
+	for {
+		met, timeout := u.responded.Load(), u.source.timeout
+		if met {
+			timeout = u.restTimeout
+		}
+		if !w.Arm(&w.UploadTimer, deadline.PhaseUpload, u.source.clock.After(timeout)) {
+			return false
+		}
+		if met == u.responded.Load() {
+			return true
+		}
+	}
+}
+
+// disarm ends the timeout. It reports false if it was reached.
+func (u *upload) disarm() bool {
+	w := u.source.watch
+	return w.Arm(&w.UploadTimer, deadline.PhaseNone, 0)
+}
+
+// waitForArrival reports whether the client is sending its body. Most clients send it right after the head, but a response may be
+// faster.
+func (x *Exchange) waitForArrival() bool {
+	if x.upload.arrived.Load() || !x.Response.KeepAlive || x.Request.ExpectContinue && x.attempt.interims == 0 {
+		return x.upload.arrived.Load()
+	}
+	if !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never) {
+		return false
+	}
+	timer := time.NewTimer(arrivalTimeout)
+	defer timer.Stop()
+	select {
+	case <-x.upload.arrival:
+		return true
+	case <-timer.C:
+		return false
+	}
+}
+
+// deliverRest continues to send the body after the whole response, as long as the backend keeps its connection open: after a
+// success, the client relies on that. After an error response the rest is dropped.
+func (x *Exchange) deliverRest() {
+	if x.attempt.conn == nil || x.Response.Status >= 400 || !x.FromBackend.Empty() {
+		return
+	}
+	timeout, ok := x.downstream.ContinueUpload()
+	if !ok || x.upload.read.Load() && x.upload.endsSoon() || !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never) {
+		return
+	}
+	x.Response.KeepAlive = false // a backend that ignores the body would read it as the next request
+	x.upload.restTimeout = timeout
+	if !x.upload.responded.Swap(true) {
+		x.UploadTimer.Change(deadline.PhaseUpload, deadline.PhaseUpload, x.clock.After(timeout))
+		for len(x.upload.done) == 0 && x.Interrupted() == deadline.CauseNone {
+			x.attempt.conn.SetReadDeadline(time.Now().Add(RestInterval)) // the error is that of a closed connection
+			if _, err := x.attempt.conn.Read(x.FromBackend.buf[:1]); !isTimeout(err) {
+				x.downstream.FlushHeld(true)
+				return // the backend has closed the connection, or sent more than its response
+			}
+			x.downstream.FlushHeld(false)
+		}
+	}
+	x.upload.wait()
+}
+
+// endsSoon reports whether the last of the body is written within RestInterval. Usually it was when the backend responded.
+func (u *upload) endsSoon() bool {
+	if u.poll() {
+		return true
+	}
+	timer := time.NewTimer(RestInterval)
+	defer timer.Stop()
+	select {
+	case u.outcome = <-u.done:
+		u.running = false
+		return true
+	case <-timer.C:
+		return false
+	}
+}
+
+// sendRecovered turns a panic into a failure of the request, as serveRecovered does in the other goroutine.
+func (u *upload) sendRecovered(to *upstream.Conn) (out uploadOutcome) {
+	defer func() {
+		if p := recover(); p != nil {
+			u.disarm()
+			out = uploadOutcome{client: &clientError{panicked(p)}}
+		}
+	}()
+	return u.send(to)
+}
+
+// startResponseTimeout starts the timeout for the response's head, unless that was read already.
+func (u *upload) startResponseTimeout() {
+	s, p := &u.source, deadline.PhaseAccepted
+	if s.attemptEnd != deadline.Never { // nothing may extend the deadline of an attempt
+		p = deadline.PhaseResponse
+	}
+	s.watch.Timer.Change(deadline.PhaseResponse, p, min(s.clock.After(s.responseTimeout), s.attemptEnd))
+}
+
+func (u *upload) send(to *upstream.Conn) uploadOutcome {
+	for {
+		if out, ended := u.splice(to); ended {
+			return out
+		}
+		if !u.arm() {
+			return uploadOutcome{client: &clientError{errUploadTimeout}}
+		}
+		wire, done, err := u.source.client.ReadMore()
+		if err != nil {
+			u.disarm()
+			return uploadOutcome{client: &clientError{err}}
+		}
+		if len(wire) == 0 && !done {
+			continue
+		}
+		if !u.arm() { // the backend has as long to read the piece as the client had to send it
+			return uploadOutcome{client: &clientError{errUploadTimeout}}
+		}
+		u.noteProgress(int64(len(wire)), done)
+		unsent := u.write(wire, done)
+		if unsent != nil && (done || !u.kept.on) { // a retry may need the rest, so that it is read all the same
+			u.disarm()
+			return uploadOutcome{backend: unsent}
+		}
+		if done {
+			return uploadOutcome{complete: u.disarm()}
+		}
+	}
+}
+
+// noteProgress is called with each piece of the body.
+func (u *upload) noteProgress(n int64, done bool) {
+	u.read.Store(done)
+	u.received += n
+	if !u.arrived.Load() {
+		u.arrived.Store(true)
+		u.arrival <- struct{}{}
+	}
+}
+
+// end waits for the goroutine, and interrupts it if it is still sending. to is the backend's connection, which can then be reused only if
+// the whole body was sent; nil: it was closed.
+func (u *upload) end(to *upstream.Conn) {
+	if !u.running || u.poll() {
+		return
+	}
+	u.source.watch.ClientConn.SetReadDeadline(deadline.Past)
+	if to != nil {
+		to.SetWriteDeadline(deadline.Past)
+	}
+	u.wait()
+	u.source.watch.ClientConn.SetReadDeadline(time.Time{})
+	u.outcome.client = nil // the error is that of our own interruption
+	if u.outcome.complete && to != nil {
+		to.SetWriteDeadline(time.Time{}) // the upload was complete at that moment, and the connection may be reused
+	}
+}

@@ -1,0 +1,191 @@
+package health
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/vote"
+)
+
+const (
+	// After a publication, a change waits up to publishPause for others to share its message. In a burst the wait grows to
+	// maxPublishPause. Repetitions always wait that long.
+	publishPause    = 100 * time.Millisecond
+	maxPublishPause = time.Second
+	// votesInMessage is about how many votes with equal content fit into a message.
+	votesInMessage = 27
+	// maxScanned bounds the search for votes to repeat in a message that has room.
+	maxScanned = 64
+	// A vote is repeated after repeatIntervals. Gossip carries about 3 KB of new data a second for all nodes together. If the
+	// votes of all probers on all backends, voteSize bytes each, would take more than gossipBudget a second, they are repeated
+	// less often.
+	repeatIntervals = 2
+	voteSize        = 25 // bytes, including a share of the message's head and signature
+	gossipBudget    = 2 << 10
+)
+
+// message is an encoded message with its votes.
+type message struct {
+	votes []vote.Vote
+	bytes []byte
+}
+
+// send publishes messages and stores their signed form, so that other nodes can pass them on.
+func (p *Prober) send(messages []message) {
+	for _, m := range messages {
+		signed := p.publish(m.bytes)
+		p.mu.Lock()
+		p.table.Sign(m.votes, signed)
+		p.mu.Unlock()
+	}
+}
+
+// record stores the current verdict for Evidence and returns the messages to publish. It is called after each probe and each
+// change. own is Unknown if this node does not vote. later is when to call record again for votes that are still pending; zero:
+// there are none.
+func (p *Prober) record(w *watch, s *probeState, own upstream.Verdict, now time.Time) (messages []message, later time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	w.verdict, w.source, w.role, w.ownVerdict = s.verdict, s.source, p.roleOf(w, s), own
+	if own.State == upstream.Unknown || p.votersOn(w) < 2 {
+		return nil, time.Time{}
+	}
+	p.updateDistrust(now)
+	switch {
+	case p.voteChanged(w) && w.ownVerdict.State == upstream.Unhealthy && now.Before(p.mayReportUnhealthyAt()):
+		later = p.mayReportUnhealthyAt()
+	case p.voteChanged(w):
+		p.enqueue(w, p.urgentBy(now))
+	case now.Sub(w.published.at) > p.repeatInterval(w)-w.interval/2 && w.probed.After(w.published.at):
+		p.enqueue(w, now.Add(min(maxPublishPause, p.repeatInterval(w)/8)))
+	}
+	switch {
+	case len(p.pending) == 0:
+		return nil, later
+	case !now.Before(p.publishBy):
+		return p.encodePending(now), later
+	case later.IsZero() || p.publishBy.Before(later):
+		later = p.publishBy
+	}
+	return nil, later
+}
+
+// mayReportUnhealthyAt is when a node that has just joined others may publish unhealthy votes. It has to receive their votes
+// first: two nodes that start without a network would be a majority before they could distrust themselves. The caller holds mu.
+func (p *Prober) mayReportUnhealthyAt() time.Time { return p.quorumSince.Add(vote.Slack) }
+
+// urgentBy returns when to publish an urgent change: at once, unless there was one a moment ago. In a burst the pause grows up to
+// maxPublishPause, so that many votes share a message. The caller holds mu.
+func (p *Prober) urgentBy(now time.Time) time.Time {
+	if now.Sub(p.lastUrgent) >= 2*maxPublishPause {
+		p.urgentPause = publishPause
+	}
+	p.urgent = true
+	return p.lastPublished.Add(p.urgentPause)
+}
+
+// repeatInterval is the time between two publications of an unchanged vote on w. The caller holds mu.
+func (p *Prober) repeatInterval(w *watch) time.Duration {
+	all := time.Duration(len(p.watches)) * vote.Probers * voteSize * time.Second / gossipBudget
+	return max(repeatIntervals*w.interval, all.Truncate(time.Millisecond))
+}
+
+// enqueue adds w to the pending votes, to be published at the given time or before. It is published earlier if the votes fill a
+// message. The caller holds mu.
+func (p *Prober) enqueue(w *watch, by time.Time) {
+	if len(p.pending) == 0 {
+		p.publishBy = by
+	}
+	if !w.pending {
+		w.pending = true
+		p.pending = append(p.pending, w)
+	}
+	if full := p.lastPublished.Add(publishPause); len(p.pending) >= votesInMessage && full.Before(by) {
+		by = full
+	}
+	if by.Before(p.publishBy) {
+		p.publishBy = by
+	}
+}
+
+// encodePending returns the messages for all pending votes. It fills the last one with old votes that are due to be repeated. The
+// caller holds mu.
+func (p *Prober) encodePending(now time.Time) []message {
+	p.lastPublished = now
+	if p.urgent {
+		p.lastUrgent, p.urgent = now, false
+		p.urgentPause = min(2*p.urgentPause, maxPublishPause)
+	}
+	p.sequence = max(p.sequence+1, uint64(now.UnixMicro()))
+	var votes []vote.Vote
+	for _, w := range p.pending {
+		if w.pending && w.ownVerdict.State != upstream.Unknown {
+			votes = append(votes, p.newVote(w, now))
+		}
+		w.pending = false
+	}
+	p.pending = nil
+	if over := len(votes) % votesInMessage; over > 0 {
+		votes = p.appendRepeats(votes, votesInMessage-over, now)
+	}
+	p.addVotes(votes, now)
+	slices.SortStableFunc(votes, func(a, b vote.Vote) int {
+		return cmp.Or(cmp.Compare(b.State, a.State), cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Repeat, b.Repeat))
+	})
+	var messages []message
+	for len(votes) > 0 {
+		bytes, n := vote.Encode(votes, MaxMessage)
+		messages = append(messages, message{votes: votes[:n], bytes: bytes})
+		votes = votes[n:]
+	}
+	return messages
+}
+
+// appendRepeats adds up to most votes that are due to be repeated, the oldest first. The caller holds mu.
+func (p *Prober) appendRepeats(votes []vote.Vote, most int, now time.Time) []vote.Vote {
+	for e, scanned := p.published.Front(), 0; e != nil && most > 0 && scanned < maxScanned; scanned++ {
+		w := e.Value.(*watch)
+		e = e.Next()
+		if now.Sub(w.published.at) >= p.repeatInterval(w)/2 && w.probed.After(w.published.at) {
+			votes = append(votes, p.newVote(w, now))
+			most--
+		}
+	}
+	return votes
+}
+
+// voteState returns the vote that follows from this node's own verdict. A node that distrusts itself votes Unsure instead of
+// Unhealthy. The caller holds mu.
+func (p *Prober) voteState(v upstream.Verdict) (vote.State, string) {
+	switch {
+	case v.State == upstream.Healthy:
+		return vote.Healthy, ""
+	case p.distrust:
+		return vote.Unsure, "all probes of this node fail: " + v.Reason
+	}
+	return vote.Unhealthy, v.Reason
+}
+
+// voteChanged reports whether the current vote on w differs from the published one. The caller holds mu.
+func (p *Prober) voteChanged(w *watch) bool {
+	state, reason := p.voteState(w.ownVerdict)
+	return w.published.vote.State != state || w.published.vote.Reason != shorten(reason, vote.MaxReason)
+}
+
+// newVote creates the current vote on w and marks it as published. The caller holds mu.
+func (p *Prober) newVote(w *watch, now time.Time) vote.Vote {
+	state, reason := p.voteState(w.ownVerdict)
+	w.published.at = now
+	w.published.vote = vote.Vote{
+		Key: w.key, Origin: p.self, Sequence: p.sequence, State: state, Reason: shorten(reason, vote.MaxReason),
+		Since: w.ownVerdict.Since.Truncate(time.Millisecond), Repeat: p.repeatInterval(w).Truncate(time.Millisecond), CastAt: now,
+	}
+	if w.element == nil {
+		w.element = p.published.PushBack(w)
+	} else {
+		p.published.MoveToBack(w.element)
+	}
+	return w.published.vote
+}

@@ -1,0 +1,269 @@
+package selection
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+var (
+	// ErrNoBackend means that no pool of the route has an eligible backend.
+	ErrNoBackend = errors.New("no backend is eligible")
+	// ErrBusy means that all eligible backends are at the limits of their circuit breaker. The request may Wait.
+	ErrBusy = errors.New("all backends are busy")
+)
+
+// Selection selects the backends of one request. It is for one goroutine.
+type Selection struct {
+	policy  *Policy
+	request *http1.Request
+	path    []byte
+	client  netip.Addr
+
+	Target
+	permit, next upstream.Permit     // of the attempt under way, and of the one after it; zero: none is needed
+	full         bool                // the last choice found eligible backends, but no permit
+	tried        []*upstream.Backend // by each attempt
+
+	// named is the backend that the client's cookie stands for from now on. Its response sets no new cookie.
+	named *upstream.Backend
+	// returns is that the client has a backend that is full: it keeps its cookie, whichever backend responds.
+	returns bool
+}
+
+// Target is where a backend was selected from.
+type Target struct {
+	Pool *upstream.Pool
+	part *part // of the route's split; nil: the route has none, or no part was selected yet
+}
+
+// Begin prepares s for a request with a path in normal form. client is the address to hash.
+func (s *Selection) Begin(p *Policy, r *http1.Request, path []byte, client netip.Addr) {
+	s.policy, s.request, s.path, s.client = p, r, path, client
+}
+
+// First selects the backend of the first attempt: the one of the client's cookie, or one of the pool's choice. A client whose own
+// backend is full gets another and returns to its own with the next request. Errors: ErrNoBackend, ErrBusy, or upstream.ErrFull if
+// only the client's own backend is eligible, and full.
+func (s *Selection) First(c *Cookies) (*upstream.Backend, error) {
+	own, sticky := s.home(c)
+	if sticky {
+		s.use(own.pool)
+		if s.admit(own.pool, own.backend) {
+			if !own.outdated {
+				s.named = own.backend
+			}
+			return own.backend, nil
+		}
+		s.returns = true
+	}
+	b := s.choose(nil)
+	switch {
+	case b == nil && s.full:
+		return nil, ErrBusy
+	case b == nil && sticky:
+		own.pool.CountRefused()
+		return nil, upstream.ErrFull
+	case b == nil:
+		return nil, ErrNoBackend
+	}
+	s.settle(b)
+	return b, nil
+}
+
+func (s *Selection) settle(b *upstream.Backend) {
+	if s.returns {
+		s.named = b
+	}
+}
+
+// Queue enters the queue of the pool that was full. The error is upstream.ErrFull if the queue is full, too.
+func (s *Selection) Queue() (*upstream.Waiter, error) { return s.Pool.Queue(s.hash()) }
+
+// Wait waits for a permit until ctx ends. Errors: ErrNoBackend, upstream.ErrPendingTimeout, or that of ctx.
+func (s *Selection) Wait(ctx context.Context, w *upstream.Waiter) (b *upstream.Backend, err error) {
+	if s.next, err = w.Wait(ctx); err != nil {
+		return nil, err
+	}
+	if b = s.next.Backend(); b == nil {
+		return nil, ErrNoBackend
+	}
+	s.settle(b)
+	return b, nil
+}
+
+// Choose selects b, a member of the pool, for a client that has to return to it. It reports false if b is full.
+func (s *Selection) Choose(p *upstream.Pool, b *upstream.Backend, c *Cookies) bool {
+	if !s.admit(p, b) {
+		return false
+	}
+	s.use(p)
+	if own, sticky := s.home(c); sticky && own.backend == b && !own.outdated {
+		s.named = b
+	}
+	return true
+}
+
+// Attempt begins an attempt at b, which was selected last. The permit of the attempt before is released, unless b needs none of its
+// own: it is the same backend, or no pool is bounded.
+func (s *Selection) Attempt(b *upstream.Backend) {
+	if s.next.Backend() != nil {
+		s.permit.Release(s.next)
+		s.permit, s.next = s.next, upstream.Permit{}
+	}
+	s.tried = append(s.tried, b)
+}
+
+// Retry selects a backend that was not tried yet. If there is none and repeat is true, it selects one that was tried, the last one only
+// if it is the only one.
+func (s *Selection) Retry(repeat bool) *upstream.Backend {
+	if b := s.choose(s.tried); b != nil || !repeat {
+		return b
+	}
+	last := s.tried[len(s.tried)-1:]
+	if b := s.choose(last); b != nil {
+		return b
+	}
+	return last[0]
+}
+
+// Cancel undoes a Retry whose attempt is not made. before is the target of the attempt before.
+func (s *Selection) Cancel(before Target) {
+	s.releaseNext()
+	s.Target = before
+}
+
+func (s *Selection) releaseNext() {
+	s.next.Release(s.permit)
+	s.next = upstream.Permit{}
+}
+
+// Permit returns the permit of the attempt under way. A tunnel that outlives the request releases it; HandOver says so.
+func (s *Selection) Permit() upstream.Permit { return s.permit }
+
+// HandOver leaves the release of the permit to its new owner.
+func (s *Selection) HandOver() { s.permit = upstream.Permit{} }
+
+// End releases all permits and forgets the request. It may be called without Begin.
+func (s *Selection) End() {
+	if s.permit.Backend() != nil || s.next.Backend() != nil {
+		s.releaseNext()
+		s.permit.Release(upstream.Permit{})
+	}
+	clear(s.tried)
+	s.tried = s.tried[:0]
+	s.policy, s.request, s.path, s.Target, s.named, s.returns = nil, nil, nil, Target{}, nil, false
+	s.permit, s.next, s.full = upstream.Permit{}, upstream.Permit{}, false
+}
+
+// Preview returns the backend that First would select, without selecting it. eligible is false if no backend is and the pool would have
+// to use an ineligible one; sticky is true if the client's cookie decides. b is nil if there is no backend at all.
+func (s *Selection) Preview(c *Cookies) (b *upstream.Backend, eligible, sticky bool) {
+	if own, sticky := s.home(c); sticky {
+		s.use(own.pool)
+		return own.backend, true, true
+	}
+	b, eligible = s.preview()
+	return b, eligible, false
+}
+
+func (s *Selection) preview() (b *upstream.Backend, eligible bool) {
+	split := s.policy.split
+	if split == nil {
+		return s.policy.pool.Preview(s.hash())
+	}
+	hash := s.hash()
+	if s.part = split.partAt(s.policy.point(hash, split.selections.Load()+1)); s.part == nil {
+		return nil, false
+	}
+	return s.part.pool.Preview(hash)
+}
+
+// Part returns the number of the request's part of a split, from 1; 0: it has none.
+func (s *Selection) Part() int {
+	if s.part == nil {
+		return 0
+	}
+	for i := range s.policy.split.parts {
+		if &s.policy.split.parts[i] == s.part {
+			return i + 1
+		}
+	}
+	return 0
+}
+
+// Count counts the request by its status in the part of a split that it went to.
+func (s *Selection) Count(status int) {
+	if s.part != nil {
+		s.part.count(status)
+	}
+}
+
+func (s *Selection) hash() uint64 { return s.policy.hash.of(s.request, s.path, s.client) }
+
+// choose selects a backend that is not in excluded; nil: there is none, or no permit. A request stays in its part of a split as long as
+// that has a backend for it.
+func (s *Selection) choose(excluded []*upstream.Backend) *upstream.Backend {
+	hash, split := s.hash(), s.policy.split
+	if split == nil {
+		s.Pool = s.policy.pool
+		return s.chooseFrom(s.Pool, hash, excluded)
+	}
+	if s.part == nil {
+		if s.part = split.partAt(s.policy.point(hash, split.selections.Add(1))); s.part == nil {
+			return nil
+		}
+	}
+	s.Pool = s.part.pool
+	if b := s.chooseFrom(s.Pool, hash, excluded); b != nil || s.full { // the overload of one part must not spread to the others
+		return b
+	}
+	for i := range split.parts {
+		p := &split.parts[i]
+		if p == s.part || p.weight == 0 {
+			continue
+		}
+		b := s.chooseFrom(p.pool, hash, excluded)
+		if b != nil || s.full && len(excluded) == 0 { // a first attempt may wait in the new part; a retry stays in its own
+			s.part, s.Pool = p, p.pool
+		}
+		if b != nil || s.full {
+			return b
+		}
+	}
+	return nil
+}
+
+// chooseFrom selects a backend of p, with a permit if p has a circuit breaker.
+func (s *Selection) chooseFrom(p *upstream.Pool, hash uint64, excluded []*upstream.Backend) *upstream.Backend {
+	if !p.HasCircuitBreaker() {
+		s.full = false
+		return p.Select(hash, excluded)
+	}
+	s.next, s.full = p.Acquire(hash, excluded, s.permit)
+	return s.next.Backend()
+}
+
+// admit acquires a permit for b, a member of p. It reports false if b is full.
+func (s *Selection) admit(p *upstream.Pool, b *upstream.Backend) bool {
+	if !p.HasCircuitBreaker() {
+		return true
+	}
+	s.next, s.full = p.AcquireFor(b)
+	return !s.full
+}
+
+// use makes p, one of the route's pools, the request's target.
+func (s *Selection) use(p *upstream.Pool) {
+	s.Pool = p
+	if split := s.policy.split; split != nil {
+		for i := range split.parts {
+			if split.parts[i].pool == p {
+				s.part = &split.parts[i]
+			}
+		}
+	}
+}

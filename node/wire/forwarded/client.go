@@ -1,0 +1,150 @@
+// Package forwarded reads and writes the header fields in which proxies describe a client to the server behind them:
+// X-Forwarded-For, -Proto, -Host, -Port and -Prefix, Forwarded (RFC 7239), X-Real-IP and X-Request-ID.
+//
+// Anyone can send these fields. A field counts only if a trusted proxy sent it, and a chain of addresses only up to the first
+// address that is not a trusted proxy. The package decides nothing about routes or backends.
+package forwarded
+
+import (
+	"bytes"
+	"net/netip"
+	"slices"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Client describes the client of a request. Set the first fields, then call Read.
+type Client struct {
+	Peer   netip.Addr // the other end of the connection
+	Secure bool       // the connection uses TLS
+	// Subject is that of the client's certificate, if it has shown a valid one. Nil: it has not.
+	Subject []byte
+
+	// Read sets the following fields. The slices are valid as long as the request is.
+	Trusted   bool       // Peer is a trusted proxy
+	RealIP    netip.Addr // the nearest address that is not a trusted proxy
+	Scheme    []byte     // http or https, or what a trusted proxy sent
+	Host      []byte     // the authority that the client requested; empty if it sent none
+	RequestID []byte     // from a trusted proxy, or a new one; points into idBuffer
+
+	elements []element // of a trusted Forwarded field
+	idBuffer [maxRequestID]byte
+}
+
+var schemeHTTP, schemeHTTPS = []byte("http"), []byte("https")
+
+// Read describes the client of r. trusted are the networks of the trusted proxies.
+func (c *Client) Read(r *http1.Request, trusted []netip.Prefix) {
+	c.Scheme, c.Host = schemeHTTP, r.Authority()
+	if c.Secure {
+		c.Scheme = schemeHTTPS
+	}
+	c.RealIP, c.Trusted, c.elements = c.Peer, contains(trusted, c.Peer), c.elements[:0]
+	if !c.Trusted {
+		c.RequestID = appendRequestID(c.idBuffer[:0])
+		return
+	}
+	c.readForwardedFor(r, trusted)
+	c.readForwarded(r, trusted)
+	if sent := firstElement(value(r, http1.XForwardedProto)); len(sent) > 0 {
+		c.Scheme = sent
+	}
+	if sent := firstElement(value(r, http1.XForwardedHost)); len(sent) > 0 {
+		c.Host = sent
+	}
+	if sent := value(r, http1.XRequestID); validRequestID(sent) {
+		c.RequestID = append(c.idBuffer[:0], sent...)
+	} else {
+		c.RequestID = appendRequestID(c.idBuffer[:0])
+	}
+}
+
+// SentForwarded reports whether a trusted proxy described the client in Forwarded. Only then may the backend get that field:
+// applications often prefer it to the X-Forwarded fields.
+func (c *Client) SentForwarded() bool { return len(c.elements) > 0 }
+
+// Hostname returns the host that the client requested, without a port. A trusted proxy may have sent anything as
+// X-Forwarded-Host, so that r's own authority replaces what cannot be a host.
+func (c *Client) Hostname(r *http1.Request) []byte {
+	if host := http1.WithoutPort(c.Host); isHost(host) {
+		return host
+	}
+	return http1.WithoutPort(r.Authority())
+}
+
+// Append appends the fields that describe the client to a backend. stripped is the prefix that the route removes from the path.
+func (c *Client) Append(out []byte, r *http1.Request, stripped []byte) []byte {
+	out = append(out, "X-Forwarded-For: "...)
+	if c.Trusted {
+		out = c.appendElements(appendForwardedFor(out, r))
+	}
+	out = c.Peer.AppendTo(out)
+	out = append(out, "\r\nX-Forwarded-Proto: "...)
+	out = append(out, c.Scheme...)
+	if len(c.Host) > 0 {
+		out = append(out, "\r\nX-Forwarded-Host: "...)
+		out = append(out, c.Host...)
+	}
+	if len(stripped) > 0 {
+		out = c.AppendPrefix(append(out, "\r\nX-Forwarded-Prefix: "...), r, stripped)
+	}
+	out = append(out, "\r\nX-Real-IP: "...)
+	out = c.RealIP.AppendTo(out)
+	out = append(out, "\r\nX-Request-ID: "...)
+	out = append(out, c.RequestID...)
+	return append(out, "\r\n"...)
+}
+
+// PrefixField is the name of X-Forwarded-Prefix in lower case.
+const PrefixField = "x-forwarded-prefix"
+
+// AppendPrefix appends the value of X-Forwarded-Prefix: the prefixes that trusted proxies have removed from the path, then
+// stripped.
+func (c *Client) AppendPrefix(out []byte, r *http1.Request, stripped []byte) []byte {
+	if c.Trusted && r.Has(http1.XForwardedOther) {
+		for i := r.Find(http1.XForwardedOther, 0); i >= 0; i = r.Find(http1.XForwardedOther, i+1) {
+			if !http1.EqualFold(r.Name(i), PrefixField) || r.List()[i].Hop {
+				continue
+			}
+			for element, rest := http1.NextElement(r.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
+				if element[0] == '/' {
+					out = append(out, bytes.TrimRight(element, "/")...)
+				}
+			}
+		}
+	}
+	return append(out, stripped...)
+}
+
+// value returns the first value of a field that Connection does not name.
+func value(r *http1.Request, id http1.ID) []byte {
+	for i := r.Find(id, 0); i >= 0; i = r.Find(id, i+1) {
+		if !r.List()[i].Hop {
+			return r.Value(i)
+		}
+	}
+	return nil
+}
+
+// firstElement returns the first element of a list, which the proxy nearest to the client wrote.
+func firstElement(list []byte) []byte {
+	first, _, _ := bytes.Cut(list, []byte(","))
+	return bytes.Trim(first, " \t")
+}
+
+func contains(networks []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(a) })
+}
+
+// isHost reports whether b has only characters of a host name, an IPv4 address or an IPv6 address in brackets.
+func isHost(b []byte) bool {
+	for _, c := range b {
+		switch {
+		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9':
+		case c == '-', c == '.', c == '_', c == '~', c == ':', c == '[', c == ']':
+		default:
+			return false
+		}
+	}
+	return len(b) > 0
+}

@@ -1,0 +1,222 @@
+package grpcweb
+
+import (
+	"net/http"
+	"strings"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// response translates the response of a gRPC server. Both are HTTP/1.1 messages. Responses that are not gRPC, such as an error page of a load balancer,
+// pass unchanged: clients derive a status from that of HTTP.
+type response struct {
+	call  *request
+	state responseState
+	rest  []byte // framing that is not complete
+	head  http1.Response
+	body  http1.Body
+
+	status    status
+	hasStatus bool
+	trailers  []metadata
+	unary     unary
+}
+
+type responseState uint8
+
+const (
+	atHead responseState = iota
+	inBody
+	ended
+	verbatim
+)
+
+type metadata struct{ name, value string }
+
+// translate appends the translation of the next part of the response. After an error, the response is broken.
+func (a *response) translate(out, in []byte) ([]byte, error) {
+	if a.state == verbatim {
+		return append(out, in...), nil
+	}
+	if len(a.rest) > 0 {
+		a.rest = append(a.rest, in...)
+		in = a.rest
+	}
+	for a.state == atHead {
+		n, err := a.head.Parse(in, http1.POST)
+		if n == 0 && err == nil {
+			break
+		}
+		switch {
+		case err != nil, !a.head.Interim() && !a.isTranslated(): // an invalid head is reported by its reader
+			a.state = verbatim
+			return append(out, in...), nil
+		case a.head.Interim():
+			out = append(out, in[:n]...)
+			a.head.Reset()
+		default:
+			out = a.appendHead(out)
+			a.body.Reset(&a.head.Head)
+			a.state = inBody
+		}
+		in = in[n:]
+	}
+	if a.state == inBody {
+		var err error
+		if out, in, err = a.translateBody(out, in); err != nil {
+			return out, err
+		}
+	}
+	a.rest = append(a.rest[:0], in...)
+	return out, nil
+}
+
+func (a *response) isTranslated() bool {
+	_, ok := isGRPC(a.head.Get(http1.ContentType))
+	return ok && a.head.Status == http.StatusOK
+}
+
+// translateBody returns the input that it did not need.
+func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
+	for !a.body.Done() {
+		data, n, err := a.body.Next(in)
+		if err != nil {
+			return out, in, err
+		}
+		if n == 0 {
+			return out, in, nil
+		}
+		in = in[n:]
+		if out, err = a.appendData(out, data); err != nil {
+			return out, in, err
+		}
+	}
+	a.state = ended
+	a.readTrailers(a.body.Trailer())
+	out, err = a.appendEnd(out)
+	return out, in, err
+}
+
+// appendHead appends the head, unless it depends on the status of a unary call.
+func (a *response) appendHead(out []byte) []byte {
+	r, lines := &a.head, []byte(nil)
+	for i, f := range r.List() {
+		if f.Hop || f.ID == http1.ContentLength || f.ID == http1.ContentType || f.ID == http1.Trailer {
+			continue
+		}
+		name := strings.ToLower(string(r.Name(i)))
+		if a.readStatus(name, r.Value(i)) {
+			continue
+		}
+		if name == "grpc-encoding" && a.call.protocol == Unary {
+			a.unary.encoding = string(r.Value(i))
+			continue
+		}
+		if renamed := fieldsFromGRPC[a.call.protocol][name]; renamed != "" {
+			lines = appendLine(lines, renamed, r.Value(i))
+		} else {
+			lines = r.AppendLine(lines, i)
+		}
+	}
+	if a.call.protocol == Unary {
+		a.unary.lines = lines
+		return out
+	}
+	out = append(append(out, "HTTP/1.1 200 OK\r\n"...), lines...)
+	out = appendLine(out, "Content-Type", a.call.responseType())
+	return append(out, "Transfer-Encoding: chunked\r\n\r\n"...)
+}
+
+// responseType returns the Content-Type of the responses to a call.
+func (q *request) responseType() string {
+	switch {
+	case q.protocol == Unary:
+		return "application/" + q.codec
+	case q.protocol == Stream:
+		return withCodec(typeConnect, q.codec)
+	case q.textReply:
+		return withCodec(typeWebText, q.codec)
+	}
+	return withCodec(typeWeb, q.codec)
+}
+
+// fieldsFromGRPC are the names that fields of gRPC have for a client, where they differ.
+var fieldsFromGRPC = map[Protocol]map[string]string{
+	Unary:  {"grpc-accept-encoding": "Accept-Encoding"},
+	Stream: {"grpc-encoding": "Connect-Content-Encoding", "grpc-accept-encoding": "Connect-Accept-Encoding"},
+}
+
+func (a *response) readStatus(name string, value []byte) bool {
+	if !a.status.read(name, value) {
+		return false
+	}
+	a.hasStatus = a.hasStatus || name == "grpc-status"
+	return true
+}
+
+func (a *response) readTrailers(t *http1.Fields) {
+	for i, f := range t.List() {
+		name := strings.ToLower(string(t.Name(i)))
+		if !f.Hop && !a.readStatus(name, t.Value(i)) {
+			a.trailers = append(a.trailers, metadata{name, string(t.Value(i))})
+		}
+	}
+	if !a.hasStatus {
+		a.status, a.hasStatus = status{code: codeUnknown, message: "The backend sent no gRPC status."}, true
+	}
+}
+
+// appendData appends a part of the messages.
+func (a *response) appendData(out, data []byte) ([]byte, error) {
+	if a.call.protocol == Unary {
+		return a.unary.appendData(a, out, data)
+	}
+	return a.call.appendStreamed(out, data), nil
+}
+
+// appendStreamed appends a part of a streamed body as a chunk. Each part is encoded in base64 by itself, so that the client can read it at once.
+func (q *request) appendStreamed(out, data []byte) []byte {
+	if q.textReply {
+		data = appendText(nil, data)
+	}
+	return appendChunk(out, data)
+}
+
+// appendEnd appends the status and the trailers, in the place where the client can read them.
+func (a *response) appendEnd(out []byte) ([]byte, error) {
+	if a.call.protocol == Unary {
+		return a.unary.appendEnd(a, out)
+	}
+	return append(a.call.appendStreamed(out, a.call.lastMessage(&a.status, a.trailers)), "0\r\n\r\n"...), nil
+}
+
+// lastMessage returns the message that ends a stream.
+func (q *request) lastMessage(s *status, trailers []metadata) []byte {
+	if q.protocol == Stream {
+		text := endOfStream(s, trailers)
+		return append(appendPrefix(nil, flagEndStream, len(text)), text...)
+	}
+	lines := s.appendTrailer(nil)
+	for _, t := range trailers {
+		lines = appendLine(lines, t.name, t.value)
+	}
+	return append(appendPrefix(nil, flagTrailer, len(lines)), lines...)
+}
+
+// endOfStream returns the JSON text with the result of a Connect stream.
+func endOfStream(s *status, trailers []metadata) []byte {
+	end := struct {
+		Error    *connectError       `json:"error,omitempty"`
+		Metadata map[string][]string `json:"metadata,omitempty"`
+	}{}
+	if s.code != codeOK {
+		end.Error = s.connect()
+	}
+	for _, t := range trailers {
+		if end.Metadata == nil {
+			end.Metadata = make(map[string][]string, len(trailers))
+		}
+		end.Metadata[t.name] = append(end.Metadata[t.name], t.value)
+	}
+	return marshal(end)
+}

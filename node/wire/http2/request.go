@@ -1,0 +1,42 @@
+package http2
+
+import (
+	"bytes"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+const usualUrgency, leastUrgent = 3, 7
+
+// urgency returns the urgency that the client has given to the response (RFC 9218 section 4.1). That of a request which a proxy has sent is not the
+// client's.
+func urgency(request *Fields) uint8 {
+	priority, _ := request.find("priority")
+	if len(priority) == 0 {
+		return usualUrgency
+	}
+	for _, name := range [...]string{"via", "forwarded", "x-forwarded-for"} {
+		if _, relayed := request.find(name); relayed {
+			return usualUrgency
+		}
+	}
+	for member := range bytes.SplitSeq(priority, []byte(",")) {
+		if member = bytes.TrimSpace(member); len(member) == len("u=0") && string(member[:2]) == "u=" && member[2] >= '0' && member[2] <= '0'+leastUrgent {
+			return member[2] - '0'
+		}
+	}
+	return usualUrgency
+}
+
+// validTrailer checks the trailers of a request.
+func validTrailer(f *Fields) bool {
+	size := 0
+	for i := range f.Len() {
+		name, value := f.At(i)
+		if !validName(name) || http1.CheckValue(value) != nil {
+			return false
+		}
+		size += len(name) + len(value) + len(": \r\n")
+	}
+	return !f.TooLarge && f.Len() <= http1.MaxTrailers && size <= http1.MaxTrailer-len("\r\n")
+}

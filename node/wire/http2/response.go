@@ -1,0 +1,154 @@
+package http2
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// maxInterims is how many 1xx responses may wait for their reader.
+const maxInterims = 64
+
+// The functions below handle what the server sends for a stream. They are called with conn.mu held.
+
+// receiveSection takes a header or trailer section. The stream keeps its fields.
+func (s *Stream) receiveSection(in *section) {
+	status, err := checkResponse(in.fields, s.final)
+	switch {
+	case in.fields.TooLarge:
+		s.abort(Cancel, fmt.Errorf("the response's header is larger than 64 KiB: %w", http1.HeadTooLong))
+		return
+	case err != nil:
+		s.abort(ProtocolError, err)
+		return
+	case status < 200 && in.end:
+		s.abort(ProtocolError, errors.New("the response ended with a 1xx status"))
+		return
+	case len(s.heads) >= maxInterims:
+		s.abort(EnhanceYourCalm, errors.New("too many 1xx responses"))
+		return
+	case s.final && (!in.end || s.ended):
+		s.abort(ProtocolError, errors.New("the response has a header section after its beginning"))
+		return
+	case s.final:
+		s.trailer = in.fields
+	default:
+		if s.final = status >= 200; s.final {
+			s.left = contentLength(in.fields)
+		}
+		s.heads = append(s.heads, in.fields)
+	}
+	in.fields = s.takeFields()
+	if in.end {
+		s.end()
+	}
+	s.conn.arrived(s)
+}
+
+// contentLength returns the length that a head announces; -1: none, or an invalid one, which the user of the stream rejects.
+func contentLength(head *Fields) int64 {
+	value, ok := head.find("content-length")
+	if !ok {
+		return -1
+	}
+	n, err := strconv.ParseInt(string(value), 10, 64)
+	if err != nil {
+		return -1
+	}
+	return n
+}
+
+// receiveData takes data of a frame whose payload has length bytes. A client may end its body early once it receives a response, as curl does with errors:
+// Receive returns an error then, but the response is not lost by a reset.
+func (s *Stream) receiveData(data []byte, length int, end bool) {
+	s.window.open -= length
+	switch {
+	case !s.final:
+		s.abort(ProtocolError, errors.New("data before the header"))
+		return
+	case s.ended:
+		s.abort(StreamClosed, errors.New("data after the end of the body"))
+		return
+	case s.window.open < 0:
+		s.abort(FlowControlError, errors.New("more data than allowed"))
+		return
+	case s.left >= 0 && int64(len(data)) > s.left, s.conn.server != nil && !s.responds && end && int64(len(data)) < s.left:
+		s.abort(ProtocolError, errors.New("the body differs from its Content-Length"))
+		return
+	case s.left > 0:
+		s.left -= int64(len(data))
+	}
+	if len(data) > 0 {
+		s.transferred()
+		s.window.begin()
+	}
+	s.store(data)
+	if end {
+		s.end()
+	} else if length > len(data) {
+		s.consume(length - len(data)) // padding needs no reader
+	}
+	s.conn.arrived(s)
+}
+
+// consume returns n bytes of the window to the server, soon or at once.
+func (s *Stream) consume(n int) {
+	if s.closed {
+		return
+	}
+	roundTrip := s.conn.roundTrip
+	if roundTrip == 0 && s.conn.server != nil { // data may come before it is measured: it is longer than the connection is old
+		roundTrip = time.Since(s.conn.opened)
+	}
+	if increment := s.window.consume(n, roundTrip, &s.conn.spareWindow); increment > 0 {
+		s.conn.writer.out = appendWindowUpdate(s.conn.writer.out, s.id, increment)
+		s.conn.flush()
+	}
+}
+
+// end records the end of what the peer sends.
+func (s *Stream) end() {
+	s.ended = true
+	if s.sentEnd {
+		delete(s.conn.streams, s.id)
+	}
+}
+
+// reset handles RST_STREAM. After a complete response, it only means that the server does not need the rest of the request (RFC 9113 section 8.1).
+func (s *Stream) reset(code ErrorCode) {
+	if s.ended && s.conn.client != nil {
+		if s.err == nil {
+			s.err = ErrClosed
+		}
+		wake(s.readable)
+		wake(s.writable)
+		return
+	}
+	s.fail(&ResetError{code})
+}
+
+// fail ends the stream. What was received can still be read.
+func (s *Stream) fail(err error) {
+	if s.err == nil {
+		s.err = err
+		if s.gone != nil {
+			close(s.gone)
+		}
+	}
+	wake(s.readable)
+	wake(s.writable)
+}
+
+// abort resets the stream, usually because of an error of the peer.
+func (s *Stream) abort(code ErrorCode, err error) {
+	delete(s.conn.streams, s.id)
+	if s.conn.server != nil {
+		s.conn.server.rememberReset(s.id)
+	}
+	s.conn.writer.out = appendReset(s.conn.writer.out, s.id, code)
+	s.conn.flush()
+	s.fail(err)
+}
