@@ -22,11 +22,11 @@ const module = "github.com/pyserve/pyserve/"
 // "beside" allows. An unlisted package fails the test.
 var floors = map[string]int{
 	"proto/pyserve/resource/v1": 0, "proto/pyserve/fleet/v1": 0, "proto/pyserve/operator/v1": 0, "proto/pyserve/store/v1": 0, "proto/pyserve/replica/v1": 0, "proto/pyserve/peer/v1": 0,
-	"config": 0, "config/bundle": 0, "config/pemfile": 0, "config/yamltext": 0, "config/visible": 0, "proto/voucher": 0, "proto/preshared": 0, "proto/datafile": 0, "proto/skew": 0, "proto/dialer": 0,
+	"config": 0, "config/bundle": 0, "config/pemfile": 0, "config/yamltext": 0, "config/visible": 0, "cluster/trust/voucher": 0, "cluster/trust/preshared": 0, "config/datafile": 0, "cluster/trust/skew": 0, "cluster/dialer": 0,
 
 	"config/docfile": 0, "config/convert": 0, "config/ipset": 0, "config/credentials": 0,
-	"node/proxy/retry": 1, "control/dnsrecords": 1, "node/downstream/requesthead": 1,
-	"control/acme": 2,
+	"node/proxy/retry": 1, "control/certs/dnsrecords": 1, "node/downstream/requesthead": 1,
+	"control/certs/acme": 2,
 
 	"node/wire/http1": 1, "node/wire/http2": 1, "node/wire/grpcweb": 1, "node/upstream": 1, "node/upstream/balance": 1, "node/proxy/route": 1, "node/wire/splice": 1, "node/wire/socket": 1, "node/upstream/vote": 1, "node/upstream/outlier": 1, "node/filter/ratelimit": 1, "node/wire/proxyproto": 1, "node/telemetry/recentrequests": 1, "node/telemetry/pathshape": 0,
 	"node/budget":         0,
@@ -34,7 +34,7 @@ var floors = map[string]int{
 	// Where requests leave their facts. accesslog and tracing own goroutines, as the engines of floor 2 do, but stand below them: they
 	// import nothing of the house, and the engines write to them.
 	"node/telemetry/meter": 1, "node/telemetry/accesslog": 1, "node/telemetry/failurelog": 1, "node/telemetry/tracing": 1,
-	"cluster/state": 1, "control/rollout": 1, "control/evidence": 1, "control/keyring": 1, "control/audit": 1, "control/journal": 1, "control/bootstrap": 1,
+	"cluster/state": 1, "control/deploy/rollout": 1, "control/deploy/evidence": 1, "control/access/keyring": 1, "control/access/audit": 1, "control/journal": 1, "control/replication/bootstrap": 1,
 
 	"node/agent/peer": 2, "node/upstream/health": 2, "node/proxy/tunnel": 2, "node/downstream/listener": 2, "node/upstream/selection": 2, "node/filter/rewrite": 2, "node/proxy/deadline": 2, "node/proxy": 2,
 	"node/filter/auth": 2, "node/downstream/http1conn": 2, "node/downstream/http2conn": 2, "node/downstream/http3conn": 2, "node/downstream/connserver": 2,
@@ -42,15 +42,15 @@ var floors = map[string]int{
 	// What a route does to responses.
 	"node/filter/cors": 2, "node/filter/compression": 2, "node/source/errorpage": 1,
 	"cluster/gossip": 2,
-	"control/store":  2, "control/fleet": 2, "control/identity": 2,
+	"control/store":  2, "control/nodes/fleet": 2, "control/access/identity": 2,
 
-	"node": 3, "cluster": 3, "control": 3, "control/raftnet": 3,
+	"node": 3, "cluster": 3, "control": 3, "control/replication/raftnet": 3,
 	"node/agent": 4, "node/agent/inspect": 4, "control/api": 4, "control/web": 4,
 	"cmd/release": 0, "cmd/manual": 0, "cmd/arguments": 0, "cmd/variables": 1, "cmd/package/image": 0, "cmd/manual/site": 0, "cmd/pyserve": 5, "cmd/pyservectl": 5,
 	"e2e/proc": 5, "e2e/results": 5, "e2e/pebble": 5, "e2e": 6, "e2e/peers": 6, "e2e/scale": 6, "e2e/rollouts": 6,
 
 	// Fakes, imported by tests alone.
-	"e2e/testenv": -1, "e2e/jitter": -1, "cmd/manual/manualtest": 0, "cmd/arguments/argumentstest": 1, "node/nodetest": 3, "node/nodetest/proxytest": 4, "node/nodetest/certtest": 0, "node/nodetest/porttest": 0, "control/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/fleettest": 1,
+	"e2e/testenv": -1, "e2e/jitter": -1, "cmd/manual/manualtest": 0, "cmd/arguments/argumentstest": 1, "node/nodetest": 3, "node/nodetest/proxytest": 4, "node/nodetest/certtest": 0, "node/nodetest/porttest": 0, "control/certs/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/nodes/fleettest": 1,
 }
 
 // beside allows imports within a floor, each with its reason.
@@ -67,7 +67,7 @@ var beside = map[[2]string]string{
 	{"config", "config/credentials"}:                            "a document names files with users and keys",
 	{"node/proxy", "node/filter/auth"}:                          "a route may serve only clients that it knows",
 	{"config", "config/pemfile"}:                                "a document names PEM files",
-	{"config/bundle", "proto/datafile"}:                         "a file of a later version is named as such",
+	{"config/bundle", "config/datafile"}:                        "a file of a later version is named as such",
 	{"config/docfile", "config"}:                                "it reads files for the parser",
 	{"config/bundle", "config"}:                                 "a bundle is made of resources",
 	{"config/bundle", "proto/pyserve/resource/v1"}:              "bodies are these messages",
@@ -77,7 +77,7 @@ var beside = map[[2]string]string{
 	{"proto/pyserve/replica/v1", "proto/pyserve/fleet/v1"}:      "a follower's nodes are offered what a leader's are",
 	{"proto/pyserve/operator/v1", "proto/pyserve/fleet/v1"}:     "what a node has counted is passed on as it is",
 	{"proto/pyserve/peer/v1", "proto/pyserve/fleet/v1"}:         "a peer tells which release it serves",
-	{"proto/preshared", "proto/pyserve/fleet/v1"}:               "the proofs travel as these messages",
+	{"cluster/trust/preshared", "proto/pyserve/fleet/v1"}:       "the proofs travel as these messages",
 	{"node/upstream", "node/telemetry/meter"}:                   "a backend has the counters of its attempts",
 	{"node/upstream", "node/upstream/balance"}:                  "a pool picks by a schedule",
 	{"node/upstream", "node/upstream/outlier"}:                  "a pool passes over what its detector ejects",
@@ -117,7 +117,7 @@ var lanes = []string{"node", "control", "cluster"}
 var onlyImporter = map[string][]string{
 	"github.com/hashicorp/memberlist": {"cluster/gossip", "cluster/gossiptest"},
 	"github.com/hashicorp/raft":       {"control/store"},
-	"gopkg.in/yaml.v3":                {"config", "config/yamltext", "config/convert", "control/identity", "cmd/pyservectl"},
+	"gopkg.in/yaml.v3":                {"config", "config/yamltext", "config/convert", "control/access/identity", "cmd/pyservectl"},
 	"github.com/spf13/cobra":          {"cmd/pyserve", "cmd/pyservectl", "cmd/arguments", "cmd/arguments/argumentstest", "cmd/manual", "cmd/manual/manualtest"},
 }
 

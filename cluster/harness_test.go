@@ -18,7 +18,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/gossip"
 	"github.com/pyserve/pyserve/cluster/gossiptest"
 	"github.com/pyserve/pyserve/cluster/state"
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 var key = bytes.Repeat([]byte{1}, 32)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/gossip"
 	"github.com/pyserve/pyserve/cluster/state"
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 // Topic and Origin of package cluster/state are part of this package's API.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/gossip"
 	"github.com/pyserve/pyserve/cluster/state"
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 // Options configure this member.

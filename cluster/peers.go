@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/state"
-	"github.com/pyserve/pyserve/proto/datafile"
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 const (

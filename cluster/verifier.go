@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/state"
-	"github.com/pyserve/pyserve/proto/skew"
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 // Reasons for a rejection, as returned by Dropped.

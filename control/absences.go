@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleet"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 )
 

@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/config/datafile"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/store"
-	"github.com/pyserve/pyserve/proto/datafile"
 )
 
 // AdminFile is the administrator's context in the data directory. The first start creates it.

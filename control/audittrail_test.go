@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 )
 
 // trail returns the audit entries of an actor's calls.

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/fleettest"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )

@@ -13,8 +13,8 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/fleet"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"

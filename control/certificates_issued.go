@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/control/acme"
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/certs/acme"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

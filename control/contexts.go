@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/store"
 )
 

@@ -21,15 +21,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/dnsrecords"
-	"github.com/pyserve/pyserve/control/evidence"
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/access/keyring"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
+	"github.com/pyserve/pyserve/control/deploy/evidence"
 	"github.com/pyserve/pyserve/control/journal"
-	"github.com/pyserve/pyserve/control/keyring"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
-	"github.com/pyserve/pyserve/proto/preshared"
 )
 
 // Options configure a [Control].

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleettest"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 

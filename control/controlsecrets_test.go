@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"

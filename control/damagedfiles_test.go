@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
 )
 
 // restartedAfter starts a control, stops it, calls change, and starts it again. warnings is its log at level warn.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"

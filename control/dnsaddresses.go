@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
 // maxPublicAddresses bounds how many addresses of one node are published.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/control/dnsrecords"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

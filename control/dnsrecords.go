@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/control/dnsrecords"
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"

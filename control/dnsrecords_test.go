@@ -13,9 +13,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/control/dnsrecords"
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )

@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleet"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

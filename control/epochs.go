@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )

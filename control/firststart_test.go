@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/control/identity"
-	"github.com/pyserve/pyserve/proto/preshared"
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
+	"github.com/pyserve/pyserve/control/access/identity"
 )
 
 // choose returns options with a chosen join token.

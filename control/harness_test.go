@@ -17,11 +17,11 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/pyserve/pyserve/control/fleettest"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
-	"github.com/pyserve/pyserve/proto/voucher"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

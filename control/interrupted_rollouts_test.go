@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/control/acme"
-	"github.com/pyserve/pyserve/control/dnsrecords"
+	"github.com/pyserve/pyserve/control/certs/acme"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/store"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"

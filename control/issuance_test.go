@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/control/acme"
-	"github.com/pyserve/pyserve/control/dnsrecords"
+	"github.com/pyserve/pyserve/control/certs/acme"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/access/audit"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"

@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/control/evidence"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/store"
-	"github.com/pyserve/pyserve/proto/preshared"
 )
 
 // joinAgain handles --join for a control that has a store. Usually it has joined before. But a control that was first

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
 )
 
 // TestMoveContinuesAfterACrash stops after the store was moved away. The identity must not remain: the control could

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 )
 

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

@@ -11,13 +11,13 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/fleettest"
-	"github.com/pyserve/pyserve/control/identity"
-	"github.com/pyserve/pyserve/control/keyring"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/access/keyring"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
-	"github.com/pyserve/pyserve/proto/voucher"
 )
 
 // trustingNode is a node that trusts release keys while willing returns true. It refuses releases that they have not signed.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 

@@ -14,9 +14,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pyserve/pyserve/control/bootstrap"
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication/bootstrap"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"

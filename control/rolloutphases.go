@@ -11,9 +11,9 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/rollout"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

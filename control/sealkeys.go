@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/access/keyring"
 	"github.com/pyserve/pyserve/control/journal"
-	"github.com/pyserve/pyserve/control/keyring"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
 // ErrSealKey is returned when the key of the store cannot be rotated now.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
 )
 
 // sessions are the running streams or calls of peers that can be revoked. The zero value is empty and ready to use.

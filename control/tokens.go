@@ -14,10 +14,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/store"
-	"github.com/pyserve/pyserve/proto/skew"
 )
 
 // Files in the data directory that hold a token. The first start creates them.

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleettest"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
-	"github.com/pyserve/pyserve/proto/skew"
 )
 
 // testClock is a clock that the test moves forward.

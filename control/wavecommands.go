@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pyserve/pyserve/control/evidence"
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/rollout"
+	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 

@@ -14,17 +14,17 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/evidence"
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/deploy/rollout"
 	"github.com/pyserve/pyserve/control/journal"
-	"github.com/pyserve/pyserve/control/rollout"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
 // Waves continues the stored rollout in waves while this control leads. It carries out what [rollout.Waves] decides. See
-// control/rollout/DESIGN.md.
+// control/deploy/rollout/DESIGN.md.
 type Waves struct {
 	name       string // of this control, in the audit trail
 	store      *store.Store

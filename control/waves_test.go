@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/evidence"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/deploy/evidence"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/evidence"
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/deploy/evidence"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )

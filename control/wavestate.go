@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/control/rollout"
+	"github.com/pyserve/pyserve/control/deploy/rollout"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/pyserve/pyserve/control/dnsrecords/bindtest"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords/bindtest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
 )
 
 // TestNodeWithAnExpiredCertificateForwards checks that the node serves its bundle after a restart, although it cannot

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 // MaxMetadata limits the size of a member's metadata, in bytes. It is memberlist's own limit, so that later versions can add

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 // Topic identifies the component that a message is for.

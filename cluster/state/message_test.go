@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 func largestMessage() Message {

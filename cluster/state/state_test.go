@@ -11,7 +11,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/pyserve/pyserve/proto/voucher"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
 // encodedMetadata encodes metadata with its signature.

@@ -14,11 +14,11 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/api"
-	"github.com/pyserve/pyserve/control/bootstrap"
-	"github.com/pyserve/pyserve/control/identity"
-	"github.com/pyserve/pyserve/proto/preshared"
+	"github.com/pyserve/pyserve/control/replication/bootstrap"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cluster/dialer"
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/control"
-	"github.com/pyserve/pyserve/proto/dialer"
-	"github.com/pyserve/pyserve/proto/preshared"
 )
 
 // controlOptions are the flags of pyserve control.

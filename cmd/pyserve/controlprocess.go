@@ -16,8 +16,8 @@ import (
 	"github.com/pyserve/pyserve/cluster"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/api"
-	"github.com/pyserve/pyserve/control/dnsrecords"
-	"github.com/pyserve/pyserve/control/raftnet"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
+	"github.com/pyserve/pyserve/control/replication/raftnet"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/web"
 )

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/node/agent"
-	"github.com/pyserve/pyserve/proto/preshared"
 )
 
 // loadOrEnroll returns the node's identity, and enrols a new node. If the identity on disk is damaged, damage describes how,

@@ -15,7 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pyserve/pyserve/proto/dialer"
+	"github.com/pyserve/pyserve/cluster/dialer"
 )
 
 // nodeOptions are the flags of pyserve node.

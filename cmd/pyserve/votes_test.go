@@ -23,10 +23,10 @@ import (
 	"github.com/pyserve/pyserve/cluster"
 	"github.com/pyserve/pyserve/cluster/gossiptest"
 	"github.com/pyserve/pyserve/cluster/state"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
-	"github.com/pyserve/pyserve/proto/voucher"
 )
 
 // testFleet is a set of nodes that share health votes over gossip, wired as in membership, in fake time.

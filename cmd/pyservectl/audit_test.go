@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/access/audit"
 )
 
 func sampleTrail() (audit.Anchor, []audit.Entry) {

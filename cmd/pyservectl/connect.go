@@ -20,7 +20,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/arguments"
 	"github.com/pyserve/pyserve/cmd/variables"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 

@@ -15,12 +15,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/cmd/arguments"
 	"github.com/pyserve/pyserve/cmd/manual"
 	"github.com/pyserve/pyserve/cmd/release"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/control/identity"
-	"github.com/pyserve/pyserve/proto/dialer"
+	"github.com/pyserve/pyserve/control/access/identity"
 )
 
 // version is set by the linker. If it is empty, main fills it in.

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/proto/dialer"
+	"github.com/pyserve/pyserve/cluster/dialer"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/control"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/fleettest"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
 // Metadata of a forwarded call. It is trusted only from a caller with the certificate of a control.

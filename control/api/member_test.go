@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pyserve/pyserve/control"
-	"github.com/pyserve/pyserve/control/raftnet"
+	"github.com/pyserve/pyserve/control/replication/raftnet"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"

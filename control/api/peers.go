@@ -19,11 +19,11 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/control"
-	"github.com/pyserve/pyserve/control/fleet"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
-	"github.com/pyserve/pyserve/proto/dialer"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )

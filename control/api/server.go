@@ -54,7 +54,7 @@ func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *
 		grpc.ConnectionTimeout(10*time.Second),
 		grpc.MaxConcurrentStreams(64),
 		// With dynamic windows, gRPC sends a ping for nearly every message of a quiet stream: see
-		// control/fleet/DESIGN.md.
+		// control/nodes/fleet/DESIGN.md.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 	)

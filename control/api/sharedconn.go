@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/pyserve/pyserve/control/fleet"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
 // maxSharedCalls is how many forwarded calls use one connection. A control accepts 64 streams on a connection, and

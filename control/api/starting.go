@@ -21,10 +21,10 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/control/bootstrap"
-	"github.com/pyserve/pyserve/control/identity"
-	"github.com/pyserve/pyserve/proto/dialer"
-	"github.com/pyserve/pyserve/proto/preshared"
+	"github.com/pyserve/pyserve/cluster/dialer"
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/replication/bootstrap"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

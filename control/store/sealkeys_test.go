@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/control/keyring"
+	"github.com/pyserve/pyserve/control/access/keyring"
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 

@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/proto/dialer"
+	"github.com/pyserve/pyserve/cluster/dialer"
 )
 
 // maxControls limits how many controls a node remembers.

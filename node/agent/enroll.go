@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/proto/preshared"
+	"github.com/pyserve/pyserve/cluster/trust/preshared"
+	"github.com/pyserve/pyserve/cluster/trust/skew"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
-	"github.com/pyserve/pyserve/proto/skew"
 )
 
 // EnrollOptions configure Enroll.

@@ -21,9 +21,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/pyserve/pyserve/proto/datafile"
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/config/datafile"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
-	"github.com/pyserve/pyserve/proto/skew"
 )
 
 // controlServerName is the name in every control's certificate, whatever its address. Control is identified by its certificate,

@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/pyserve/pyserve/proto/datafile"
+	"github.com/pyserve/pyserve/config/datafile"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cluster/trust/skew"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
-	"github.com/pyserve/pyserve/proto/skew"
 )
 
 // renewTimeout limits one renewal.

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/control"
-	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )

@@ -18,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pyserve/pyserve/proto/skew"
+	"github.com/pyserve/pyserve/cluster/trust/skew"
 )
 
 // serverName is the DNS name in every node's certificate, whatever its address.

@@ -1,0 +1,323 @@
+package identity
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// nodeServerName is the DNS name in every node's certificate, for connections between nodes.
+const nodeServerName = "node.pyserve.internal"
+
+// maxRequest is the maximum size of a certificate request in bytes. Ours have about 250.
+const maxRequest = 16 << 10
+
+// CheckName checks the name of a node, control or operator: 1 to 63 characters of a-z A-Z 0-9 . _ -, of which the first
+// is a letter or digit.
+func CheckName(name string) error {
+	if len(name) == 0 || len(name) > 63 {
+		return fmt.Errorf("a name has 1 to 63 characters, this one has %d", len(name))
+	}
+	for i, c := range []byte(name) {
+		alphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
+		if !alphanumeric && (i == 0 || !strings.ContainsRune("._-", rune(c))) {
+			return fmt.Errorf("the name %q may contain only a-z A-Z 0-9 . _ - and must start with a letter or digit", name)
+		}
+	}
+	return nil
+}
+
+// Peer is the identity of the peer of a connection. Controls of all versions send it to each other as JSON, so its keys stay.
+type Peer struct {
+	Role Role   `json:"Role"`
+	Name string `json:"Name"`
+	// KeyHash is the SHA-256 of the public key (SPKI, DER). It stays the same when the certificate is renewed.
+	KeyHash [32]byte `json:"KeyHash"`
+	// Key is the public key, or zero if vouchers do not support its type.
+	Key voucher.Key `json:"-"`
+	// Expires is when the certificate expires. It may be in the past: see [Peer.Expired].
+	Expires time.Time `json:"Until"`
+	// Issued is when the certificate was issued, to the second.
+	Issued time.Time `json:"Issued"`
+	// Authority is the hash of the issuing authority, as [Authority.AuthorityHash].
+	Authority [32]byte `json:"Authority"`
+	// Serial is the certificate's serial number in hexadecimal. Older controls do not forward it.
+	Serial string `json:"Serial,omitempty"`
+}
+
+// Expired reports whether the peer's certificate has expired. The peer has still proved its identity; the caller
+// decides what it may do.
+func (p Peer) Expired(now time.Time) bool { return now.After(p.Expires) }
+
+// ErrAnonymous means that the peer sent no certificate.
+var ErrAnonymous = errors.New("the client sent no certificate")
+
+// PeerOf returns the identity of the peer of a connection that [Authority.ServerTLS] accepted. It fails with
+// [ErrAnonymous] if there is no certificate, and if the certificate does not belong to this cluster. An expired
+// certificate is no error, see [Peer.Expired].
+func (a *Authority) PeerOf(state tls.ConnectionState) (Peer, error) {
+	if len(state.PeerCertificates) == 0 {
+		return Peer{}, ErrAnonymous
+	}
+	if !state.HandshakeComplete {
+		return Peer{}, errors.New("the peer has not proved that it holds the key of its certificate")
+	}
+	leaf := state.PeerCertificates[0]
+	by, err := a.issuerOf(leaf)
+	if err != nil {
+		return Peer{}, err
+	}
+	if len(leaf.URIs) != 1 {
+		return Peer{}, fmt.Errorf("the client certificate names %d identities, want one", len(leaf.URIs))
+	}
+	u := leaf.URIs[0]
+	roleName, name, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/")
+	role, known := parseRole(roleName)
+	if !known || CheckName(name) != nil || u.String() != a.identityURI(role, name).String() {
+		return Peer{}, fmt.Errorf("the client certificate's identity %.200q does not belong to cluster %s", u.String(), a.clusterID)
+	}
+	key, err := voucher.KeyOf(leaf.PublicKey)
+	if err != nil {
+		key = voucher.Key{} // only some callers need the key, and they check it
+	}
+	return Peer{
+		Role: role, Name: name, KeyHash: sha256.Sum256(leaf.RawSubjectPublicKeyInfo), Key: key, Expires: leaf.NotAfter, Issued: IssuedAt(leaf), Authority: sha256.Sum256(by.Raw), Serial: Serial(leaf),
+	}, nil
+}
+
+// Serial returns a certificate's serial number, as openssl prints it but in lower case.
+func Serial(leaf *x509.Certificate) string { return hex.EncodeToString(leaf.SerialNumber.Bytes()) }
+
+// IssuedAt returns when a certificate of this cluster was issued, to the second.
+func IssuedAt(leaf *x509.Certificate) time.Time { return leaf.NotBefore.Add(backdate) }
+
+// verifyClient accepts connections without a certificate, or with one that this cluster issued.
+func (a *Authority) verifyClient(state tls.ConnectionState) error {
+	if len(state.PeerCertificates) == 0 {
+		return nil
+	}
+	_, err := a.issuerOf(state.PeerCertificates[0])
+	return err
+}
+
+// issuerOf returns the authority that issued a client's certificate. It accepts expired certificates: a rejected call
+// has a clearer error than a failed TLS handshake, and a node can renew its certificate.
+func (a *Authority) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
+	for _, i := range a.issuers() {
+		if a.now().After(leaf.NotAfter) {
+			if slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageClientAuth) && leaf.CheckSignatureFrom(i.certificate) == nil {
+				return i.certificate, nil
+			}
+			continue
+		}
+		roots := x509.NewCertPool()
+		roots.AddCert(i.certificate)
+		_, err := leaf.Verify(x509.VerifyOptions{
+			Roots: roots, CurrentTime: skew.VerifyAt(a.now(), leaf, i.certificate), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		})
+		if err == nil {
+			return i.certificate, nil
+		}
+	}
+	return nil, fmt.Errorf("the client certificate is not from cluster %s, or is not valid yet", a.clusterID)
+}
+
+func (a *Authority) identityURI(role Role, name string) *url.URL {
+	return &url.URL{Scheme: "pyserve", Host: a.clusterID, Path: "/" + role.String() + "/" + name}
+}
+
+// issue signs a certificate that is valid from at. dnsName may be empty.
+func (a *Authority) issue(by issuer, at time.Time, public crypto.PublicKey, role Role, name, dnsName string, lifetime time.Duration, usage ...x509.ExtKeyUsage) ([]byte, error) {
+	if err := CheckName(name); err != nil {
+		return nil, err
+	}
+	template := a.template(pkix.Name{CommonName: name, OrganizationalUnit: []string{role.String()}}, lifetime, by.certificate.NotAfter)
+	template.NotBefore = at.Add(-backdate)
+	template.KeyUsage = x509.KeyUsageDigitalSignature
+	template.ExtKeyUsage = usage
+	template.URIs = []*url.URL{a.identityURI(role, name)}
+	if dnsName != "" {
+		template.DNSNames = []string{dnsName}
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, by.certificate, public, by.key)
+	if err != nil {
+		return nil, fmt.Errorf("issue a certificate for %s %q: %w", role, name, err)
+	}
+	return der, nil
+}
+
+// IssueNode issues the identity of the node with this name. Only the key of the PKCS #10 request is used; it must be
+// ECDSA P-256 or Ed25519, and sign the request. The caller checks that the name is available.
+func (a *Authority) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
+	public, err := requestedKey(csrDER)
+	if err != nil {
+		return nil, err
+	}
+	by := a.issuers()
+	der, err := a.issue(by[0], a.now(), public, RoleNode, name, nodeServerName, nodeLifetime, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
+	if err != nil {
+		return nil, err
+	}
+	vouched, err := a.issueVoucherFor(RoleNode, name, der)
+	if err != nil {
+		return nil, err
+	}
+	id := &fleetv1.Identity{
+		Certificate:   der,
+		CaCertificate: by[0].certificate.Raw,
+		ReleaseKey:    a.PublicReleaseKeys()[0],
+		ClusterId:     a.clusterID,
+		Voucher:       vouched,
+	}
+	for _, other := range by[1:] {
+		id.OtherCaCertificates = append(id.OtherCaCertificates, other.certificate.Raw)
+		if id.CrossCertificate, err = crossSign(by[0], other); err != nil {
+			return nil, fmt.Errorf("cross-sign the new authority: %w", err)
+		}
+	}
+	return id, nil
+}
+
+// IssueUser issues a certificate to a user. Only the key of the PKCS #10 request is used, as in [Authority.IssueNode].
+// The certificate's issue time is later than after, until which earlier certificates of the name are revoked, whatever
+// the clock says. A zero after means no revocation.
+func (a *Authority) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) (certificate []byte, err error) {
+	if !role.IsUser() {
+		return nil, fmt.Errorf("%s is not a user role", role)
+	}
+	public, err := requestedKey(csrDER)
+	if err != nil {
+		return nil, err
+	}
+	at, by := a.now(), a.newest()
+	if least := after.Add(time.Second); !after.IsZero() && at.Before(least) {
+		at = least // a certificate's time has whole seconds
+	}
+	if since := IssuedAt(by.certificate); at.Before(since) {
+		at = since // see AuthoritySince
+	}
+	return a.issue(by, at, public, role, name, "", lifetime, x509.ExtKeyUsageClientAuth)
+}
+
+func requestedKey(csrDER []byte) (crypto.PublicKey, error) {
+	if len(csrDER) > maxRequest {
+		return nil, fmt.Errorf("the certificate request has %d bytes, more than %d", len(csrDER), maxRequest)
+	}
+	request, err := x509.ParseCertificateRequest(csrDER)
+	if err != nil {
+		return nil, fmt.Errorf("parse the certificate request: %w", err)
+	}
+	switch key := request.PublicKey.(type) {
+	case *ecdsa.PublicKey:
+		if key.Curve != elliptic.P256() {
+			return nil, errors.New("the certificate request's key is not on the curve P-256")
+		}
+	case ed25519.PublicKey:
+	default:
+		return nil, fmt.Errorf("the certificate request's key is neither ECDSA P-256 nor Ed25519 but %s", request.PublicKeyAlgorithm)
+	}
+	if err := request.CheckSignature(); err != nil {
+		return nil, fmt.Errorf("the certificate request is not signed by its own key: %w", err)
+	}
+	return request.PublicKey, nil
+}
+
+// ServerTLS returns the configuration of control's listener: TLS 1.3 and a certificate for [ServerName] that is renewed
+// automatically. Client certificates are optional but must belong to this cluster; expired ones are accepted, see
+// [Peer.Expired]. The chain includes the authority's certificate, for a node that enrols and knows only its hash.
+func (a *Authority) ServerTLS(controlName string) (*tls.Config, error) {
+	s := &serverCertificate{authority: a, name: controlName}
+	if _, err := s.get(); err != nil {
+		return nil, err
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13,
+		Time:       a.now,
+		ClientCAs:  a.pool(), // a hint to clients; verifyClient decides
+		ClientAuth: tls.RequestClientCert,
+		// Replaces the check of crypto/tls, which rejects expired certificates.
+		VerifyConnection: a.verifyClient,
+		GetCertificate:   func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.get() },
+		// A resumed session would keep a client's certificate valid after its revocation.
+		SessionTicketsDisabled: true,
+	}, nil
+}
+
+// serverCertificate is control's certificate. It is renewed after half of its lifetime.
+type serverCertificate struct {
+	authority *Authority
+	name      string
+
+	mu      sync.Mutex // guards the fields below
+	current *tls.Certificate
+	by      []issuer // the authorities at the time of issue
+}
+
+func (s *serverCertificate) get() (*tls.Certificate, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now, by := s.authority.now(), s.authority.issuers()
+	if s.current != nil && isFresh(s.current.Leaf, now) && slices.Equal(by, s.by) {
+		return s.current, nil
+	}
+	next, err := s.authority.issueServer(s.name)
+	if err != nil {
+		if s.current != nil && now.Before(s.current.Leaf.NotAfter) {
+			s.authority.logger.Error("cannot renew control's certificate; still using the current one", "error", err)
+			return s.current, nil
+		}
+		return nil, err
+	}
+	s.current, s.by = next, by
+	return s.current, nil
+}
+
+// isFresh reports whether a certificate is in the first half of its life. It compares with the wall clock, as clients do: after
+// a jump of the clock, or a sleep of the machine, they would reject the certificate.
+func isFresh(leaf *x509.Certificate, now time.Time) bool {
+	middle := leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) / 2)
+	return !now.Before(leaf.NotBefore) && now.Before(middle)
+}
+
+func (a *Authority) issueServer(name string) (*tls.Certificate, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("make control's key: %w", err)
+	}
+	by := a.oldest()
+	der, err := a.issue(by, a.now(), key.Public(), RoleControl, name, ServerName, serverLifetime, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+	if err != nil {
+		return nil, err
+	}
+	leaf, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, err
+	}
+	chain := [][]byte{der, by.certificate.Raw}
+	if newest := a.newest(); newest.certificate != by.certificate {
+		cross, err := crossSign(by, newest)
+		if err != nil {
+			return nil, fmt.Errorf("cross-sign the old authority: %w", err)
+		}
+		chain = append(chain, cross, newest.certificate.Raw)
+	}
+	return &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}, nil
+}

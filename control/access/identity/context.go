@@ -1,0 +1,358 @@
+package identity
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/config/datafile"
+)
+
+const maxContext = 1 << 20
+
+// contextVersion is the format of the context file. Programs of 0.1.0 reject every key that they do not know, so only
+// a later format may have the key "version".
+const contextVersion = 1
+
+const contextHeading = "# Access to a PyServe cluster: anyone with this file has the role of its certificate. Keep it secret.\n"
+
+// Context is what an operator needs to connect to a cluster: endpoints, trusted authorities and a certificate.
+type Context struct {
+	// Cluster is the cluster's id.
+	Cluster string `yaml:"cluster"`
+	// Endpoints are the addresses of the controls, host:port.
+	Endpoints []string `yaml:"endpoints"`
+	// CA, Certificate and Key are PEM. CA has several certificates during a rotation of the authority.
+	CA          string `yaml:"ca"`
+	Certificate string `yaml:"certificate"`
+	Key         string `yaml:"key"`
+	// Unknown has the keys of a later version's file. They are kept when the file is written again.
+	Unknown map[string]any `yaml:",inline"`
+
+	// Warnings are problems with the file that [LoadContext] found, one sentence each.
+	Warnings []string `yaml:"-"`
+}
+
+// NewContext creates an administrator's context with a new key and a certificate for two years. after is that of
+// [Authority.IssueUser].
+func (a *Authority) NewContext(name string, endpoints []string, after time.Time) (*Context, error) {
+	request, err := NewContextRequest()
+	if err != nil {
+		return nil, err
+	}
+	certificate, err := a.IssueUser(name, RoleAdmin, request.DER, operatorLifetime, after)
+	if err != nil {
+		return nil, err
+	}
+	return request.Context(a.clusterID, endpoints, certificate, a.CACertificates())
+}
+
+// ContextRequest is a context without a certificate. It has the only copy of the key.
+type ContextRequest struct {
+	// DER is the PKCS #10 certificate request.
+	DER []byte
+	key *ecdsa.PrivateKey
+}
+
+// NewContextRequest generates a key and its certificate request.
+func NewContextRequest() (*ContextRequest, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("make the context's key: %w", err)
+	}
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
+	if err != nil {
+		return nil, fmt.Errorf("make the context's certificate request: %w", err)
+	}
+	return &ContextRequest{DER: der, key: key}, nil
+}
+
+// Context completes the context with the issued certificate. certificate and authorities are DER.
+func (r *ContextRequest) Context(cluster string, endpoints []string, certificate []byte, authorities [][]byte) (*Context, error) {
+	keyDER, err := x509.MarshalPKCS8PrivateKey(r.key)
+	if err != nil {
+		return nil, fmt.Errorf("encode the context's key: %w", err)
+	}
+	var ca strings.Builder
+	for _, der := range authorities {
+		ca.Write(encodePEM(certificatePEM, der))
+	}
+	c := &Context{
+		Cluster: cluster, Endpoints: slices.Clone(endpoints), CA: ca.String(),
+		Certificate: string(encodePEM(certificatePEM, certificate)), Key: string(encodePEM(privateKeyPEM, keyDER)),
+	}
+	return c, c.check()
+}
+
+// Encode returns the content of the context file.
+func (c *Context) Encode() ([]byte, error) {
+	var out bytes.Buffer
+	out.WriteString(contextHeading)
+	encoder := yaml.NewEncoder(&out)
+	encoder.SetIndent(2)
+	if err := encoder.Encode(c); err != nil {
+		return nil, fmt.Errorf("encode the context: %w", err)
+	}
+	return out.Bytes(), nil
+}
+
+// Save writes the context file atomically, with mode 0600.
+func (c *Context) Save(path string) error {
+	data, err := c.Encode()
+	if err != nil {
+		return err
+	}
+	return WriteSecret(path, data)
+}
+
+// LoadContext reads the context file at path, which may be a pipe: the caller must then keep the result, because a
+// pipe can be read only once. Its errors name the file and a remedy.
+func LoadContext(path string) (*Context, error) {
+	data, warnings, err := readContext(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control's data directory, or name one with --context", path)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the context file: %w", err)
+	}
+	c, err := parseContext(data)
+	if errors.As(err, new(*datafile.VersionError)) {
+		return nil, fmt.Errorf("the context file %s cannot be read: %w", path, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the context file %s is damaged: %w; copy admin.yaml from a control's data directory again", path, err)
+	}
+	c.Warnings = warnings
+	for _, key := range slices.Sorted(maps.Keys(c.Unknown)) {
+		if key != "version" {
+			c.Warnings = append(c.Warnings, fmt.Sprintf("%s has the unknown key %.40q: it is misspelt, or a newer version wrote it", path, key))
+		}
+	}
+	return c, nil
+}
+
+// SaveEndpoints replaces the endpoints in the context file at path. It keeps the rest of the file, including comments, and
+// the file's owner: root may use the context of a control that runs as another user.
+func SaveEndpoints(path string, endpoints []string) error {
+	before, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	if !before.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file", path)
+	}
+	if path, err = filepath.EvalSymlinks(path); err != nil { // keep a symbolic link
+		return err
+	}
+	data, _, err := readContext(path)
+	if err != nil {
+		return err
+	}
+	if _, err := parseContext(data); err != nil {
+		return err
+	}
+	var document yaml.Node
+	if err := yaml.Unmarshal(data, &document); err != nil {
+		return err
+	}
+	fields := document.Content[0].Content
+	for i := 0; i+1 < len(fields); i += 2 {
+		if fields[i].Value == "endpoints" {
+			if err := fields[i+1].Encode(endpoints); err != nil {
+				return err
+			}
+		}
+	}
+	var out bytes.Buffer
+	encoder := yaml.NewEncoder(&out)
+	encoder.SetIndent(2)
+	if err := encoder.Encode(&document); err != nil {
+		return err
+	}
+	if err := WriteSecret(path, out.Bytes()); err != nil {
+		return err
+	}
+	return keepOwner(path, before)
+}
+
+func readContext(path string) (data []byte, warnings []string, err error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil, nil, err
+	}
+	pipe := info.Mode()&fs.ModeNamedPipe != 0
+	if !info.Mode().IsRegular() && !pipe {
+		return nil, nil, fmt.Errorf("%s is not a regular file or a pipe", path)
+	}
+	if mode := info.Mode().Perm(); mode&0o077 != 0 && !pipe {
+		warnings = append(warnings, fmt.Sprintf("%s holds a private key and others may read it (mode %#o): chmod 600 it", path, mode))
+	}
+	data, err = io.ReadAll(io.LimitReader(f, maxContext+1))
+	return data, warnings, err
+}
+
+// parseContext accepts unknown keys, which a later version may have added. No key is optional, so a misspelt one is an error.
+func parseContext(data []byte) (*Context, error) {
+	if len(data) > maxContext {
+		return nil, fmt.Errorf("it is longer than %d bytes", maxContext)
+	}
+	// Other keys may have other types in a later format.
+	var format struct{ Version int }
+	if yaml.Unmarshal(data, &format) == nil {
+		if err := datafile.Check(format.Version, contextVersion); err != nil {
+			return nil, err
+		}
+	}
+	decoder := yaml.NewDecoder(bytes.NewReader(data))
+	c := &Context{}
+	if err := decoder.Decode(c); err != nil {
+		if errors.Is(err, io.EOF) {
+			return nil, errors.New("it is empty")
+		}
+		return nil, errors.New("it is not a context") // the parser's error may quote a secret
+	}
+	if err := decoder.Decode(new(any)); !errors.Is(err, io.EOF) {
+		return nil, errors.New("it holds more than one document")
+	}
+	return c, c.check()
+}
+
+func (c *Context) check() error {
+	if c.Cluster == "" {
+		return errors.New("cluster is missing")
+	}
+	if len(c.Endpoints) == 0 {
+		return errors.New("endpoints is missing: the controls' addresses, host:port")
+	}
+	for _, endpoint := range c.Endpoints {
+		if _, port, err := net.SplitHostPort(endpoint); err != nil || port == "" {
+			return fmt.Errorf("the endpoint %.200q is not host:port", endpoint)
+		}
+	}
+	if _, err := c.authorities(); err != nil {
+		return err
+	}
+	_, err := c.keyPair()
+	return err
+}
+
+const maxAuthorities = 4
+
+func (c *Context) authorities() (*x509.CertPool, error) {
+	blocks, err := decodePEMs(certificatePEM, []byte(c.CA), maxAuthorities)
+	if err != nil {
+		return nil, fmt.Errorf("ca: %w", err)
+	}
+	pool := x509.NewCertPool()
+	for _, der := range blocks {
+		certificate, err := x509.ParseCertificate(der)
+		if err != nil {
+			return nil, fmt.Errorf("ca: %w", err)
+		}
+		pool.AddCert(certificate)
+	}
+	return pool, nil
+}
+
+// IsCurrent reports whether the current authority issued the context, and the context trusts exactly the cluster's
+// authorities.
+func (a *Authority) IsCurrent(c *Context) bool {
+	pair, err := c.keyPair()
+	if err != nil {
+		return false
+	}
+	trusted, err := decodePEMs(certificatePEM, []byte(c.CA), maxAuthorities)
+	return err == nil && slices.EqualFunc(trusted, a.CACertificates(), bytes.Equal) &&
+		pair.Leaf.CheckSignatureFrom(a.newest().certificate) == nil
+}
+
+func (c *Context) keyPair() (tls.Certificate, error) {
+	pair, err := tls.X509KeyPair([]byte(c.Certificate), []byte(c.Key))
+	if err != nil {
+		return tls.Certificate{}, fmt.Errorf("certificate and key do not make a pair: %w", err)
+	}
+	return pair, nil
+}
+
+// ClientTLS returns the configuration for connections to a control: TLS 1.3, [ServerName], and only this cluster's
+// authorities.
+func (c *Context) ClientTLS() (*tls.Config, error) {
+	roots, err := c.authorities()
+	if err != nil {
+		return nil, err
+	}
+	pair, err := c.keyPair()
+	if err != nil {
+		return nil, err
+	}
+	return skew.Client(&tls.Config{
+		MinVersion:   tls.VersionTLS13,
+		ServerName:   ServerName,
+		RootCAs:      roots,
+		Certificates: []tls.Certificate{pair},
+	}), nil
+}
+
+// ReaderTLS is ClientTLS for calls that only read and contain no secrets. A node may serve them as well as a control,
+// see [IsNode].
+func (c *Context) ReaderTLS() (*tls.Config, error) {
+	config, err := c.ClientTLS()
+	if err != nil {
+		return nil, err
+	}
+	roots := config.RootCAs
+	config.VerifyConnection = func(state tls.ConnectionState) error { // accepts two names
+		name := ServerName
+		if IsNode(state) {
+			name = nodeServerName
+		}
+		return skew.Verify(state.PeerCertificates, roots, name, x509.ExtKeyUsageServerAuth, nil)
+	}
+	return config, nil
+}
+
+// IsNode reports whether the server of a connection with ReaderTLS is a node rather than a control.
+func IsNode(state tls.ConnectionState) bool {
+	return len(state.PeerCertificates) > 0 && state.PeerCertificates[0].VerifyHostname(nodeServerName) == nil
+}
+
+// ExpiresAt returns when the operator's certificate expires.
+func (c *Context) ExpiresAt() (time.Time, error) {
+	pair, err := c.keyPair()
+	if err != nil {
+		return time.Time{}, err
+	}
+	return pair.Leaf.NotAfter, nil
+}
+
+// Issued returns when the operator's certificate was issued, to the second, and the hash of its key as in [Peer].
+func (c *Context) Issued() (at time.Time, keyHash [32]byte, err error) {
+	pair, err := c.keyPair()
+	if err != nil {
+		return time.Time{}, [32]byte{}, err
+	}
+	return IssuedAt(pair.Leaf), sha256.Sum256(pair.Leaf.RawSubjectPublicKeyInfo), nil
+}

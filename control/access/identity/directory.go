@@ -1,0 +1,343 @@
+package identity
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/datafile"
+)
+
+// The files of an identity.
+const (
+	caFile      = "ca.crt"
+	clusterFile = "cluster-id"
+	// versionFile has the version of the other files' formats. Directories of 0.1.0 have none, which means 1.
+	versionFile = "version"
+
+	directoryVersion = 1
+)
+
+// Limits for the files.
+const (
+	maxKeyFile = 64 << 10
+	maxKeys    = 16
+)
+
+// CAKeyFile is the file in the identity's directory that has the keys of the authorities.
+const CAKeyFile = "ca.key"
+
+// GossipFile is the file in the identity's directory that has the keys of gossip.
+const GossipFile = "gossip.key"
+
+// ReleaseFile is the file in the identity's directory that has the keys that sign releases and vouchers.
+const ReleaseFile = "release.key"
+
+// SealFile is the file in the identity's directory that has the keys of the store. See [ParseKeys].
+const SealFile = "seal.key"
+
+// DirectoryName is the identity's directory in control's data directory.
+const DirectoryName = "identity"
+
+// keyDirectory is the directory "identity" in control's data directory. It is created by one rename, so that a crash
+// during the first start leaves no incomplete identity.
+type keyDirectory struct {
+	parent string
+	logger *slog.Logger
+}
+
+func (d keyDirectory) path() string { return filepath.Join(d.parent, DirectoryName) }
+
+func (d keyDirectory) exists() (bool, error) {
+	info, err := os.Stat(d.path())
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return false, nil
+	case err != nil:
+		return false, fmt.Errorf("look for the cluster's identity: %w", err)
+	case !info.IsDir():
+		return false, fmt.Errorf("%s is not a directory", d.path())
+	}
+	return true, nil
+}
+
+func (d keyDirectory) save(a *Authority) error {
+	files, err := a.files()
+	if err != nil {
+		return fmt.Errorf("encode the cluster's identity: %w", err)
+	}
+	temporary, err := d.makeTemporary()
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(temporary) // no effect after the rename
+	for name, data := range files {
+		if err := WriteSecret(filepath.Join(temporary, name), data); err != nil {
+			return err
+		}
+	}
+	if err := os.Rename(temporary, d.path()); err != nil {
+		return fmt.Errorf("rename the identity directory: %w", err)
+	}
+	return bundle.SyncDirectory(d.parent)
+}
+
+const unfinishedPattern = ".identity-*.tmp"
+
+// makeTemporary creates a directory for an identity that is not complete yet. It removes those of earlier attempts.
+func (d keyDirectory) makeTemporary() (string, error) {
+	if err := os.MkdirAll(d.parent, 0o700); err != nil {
+		return "", fmt.Errorf("make the data directory: %w", err)
+	}
+	if err := d.removeUnfinished(); err != nil {
+		return "", err
+	}
+	temporary, err := os.MkdirTemp(d.parent, unfinishedPattern) // mode 0700
+	if err != nil {
+		return "", fmt.Errorf("make the identity directory: %w", err)
+	}
+	return temporary, nil
+}
+
+func (d keyDirectory) removeUnfinished() error {
+	left, err := filepath.Glob(filepath.Join(escapeGlob(d.parent), unfinishedPattern))
+	if err != nil {
+		return fmt.Errorf("look for an unfinished identity: %w", err)
+	}
+	for _, path := range left {
+		if err := os.RemoveAll(path); err != nil {
+			return fmt.Errorf("remove the unfinished identity: %w", err)
+		}
+	}
+	return nil
+}
+
+func escapeGlob(path string) string {
+	return strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace(path)
+}
+
+func (a *Authority) files() (map[string][]byte, error) {
+	crt, key, err := encodeIssuers(a.issuers())
+	if err != nil {
+		return nil, err
+	}
+	release, err := encodeReleaseKeys(a.releaseKeys())
+	if err != nil {
+		return nil, err
+	}
+	return map[string][]byte{
+		caFile:      crt,
+		CAKeyFile:   key,
+		ReleaseFile: release,
+		GossipFile:  encodeKeys(a.GossipKeys()),
+		clusterFile: []byte(a.clusterID + "\n"),
+		SealFile:    encodeKeys(a.SealKeys()),
+		versionFile: fmt.Appendln(nil, directoryVersion),
+	}, nil
+}
+
+// load reads all files into the authority. Its error names the first missing or damaged file.
+func (d keyDirectory) load(a *Authority) error {
+	if err := d.checkVersion(); err != nil {
+		return fmt.Errorf("the cluster's identity in %s cannot be read: %w", d.path(), err)
+	}
+	for _, file := range []struct {
+		name string
+		take func(*Authority, []byte) error
+	}{
+		{clusterFile, (*Authority).loadCluster},
+		{caFile, (*Authority).loadCA},
+		{CAKeyFile, (*Authority).loadCAKeys},
+		{ReleaseFile, (*Authority).loadReleaseKeys},
+		{GossipFile, (*Authority).loadGossipKeys},
+		{SealFile, (*Authority).loadSealKeys},
+	} {
+		path := filepath.Join(d.path(), file.name)
+		data, err := d.read(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("the cluster's identity is incomplete: %s is missing; restore it from a backup", path)
+		}
+		if err == nil {
+			err = file.take(a, data)
+		}
+		if err != nil {
+			return fmt.Errorf("the cluster's identity is damaged: %s: %w", path, err)
+		}
+	}
+	return nil
+}
+
+func (d keyDirectory) checkVersion() error {
+	data, err := d.read(filepath.Join(d.path(), versionFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	version, err := strconv.Atoi(strings.TrimSpace(string(data)))
+	if err != nil {
+		return fmt.Errorf("the file %s has no number", versionFile)
+	}
+	return datafile.Check(version, directoryVersion)
+}
+
+// read returns the content of a file. It restricts a mode that lets others read the file, as after restoring a backup.
+func (d keyDirectory) read(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+		d.logger.Warn("a secret file could be read by others; its mode is 0600 now", "file", path, "mode", mode.String())
+		if err := f.Chmod(0o600); err != nil {
+			return nil, err
+		}
+	}
+	data, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
+	if err == nil && len(data) > maxKeyFile {
+		err = fmt.Errorf("it is longer than %d bytes", maxKeyFile)
+	}
+	return data, err
+}
+
+func (a *Authority) loadCluster(data []byte) error {
+	id := strings.TrimSpace(string(data))
+	if raw, err := hex.DecodeString(id); err != nil || len(raw) < 4 || len(raw) > 32 || id != strings.ToLower(id) {
+		return errors.New("it holds no cluster id")
+	}
+	a.clusterID = id
+	return nil
+}
+
+// loadCA reads the certificates. loadCAKeys adds their keys.
+func (a *Authority) loadCA(data []byte) error {
+	blocks, err := decodePEMs(certificatePEM, data, maxIssuers)
+	if err != nil {
+		return err
+	}
+	var all []issuer
+	for _, der := range blocks {
+		certificate, err := parseAuthority(der, a.clusterID)
+		if err != nil {
+			return err
+		}
+		all = append(all, issuer{certificate: certificate})
+	}
+	a.setIssuers(all)
+	return nil
+}
+
+// loadCAKeys finds the key of every certificate. The file may have more keys, after a crash during a rotation.
+func (a *Authority) loadCAKeys(data []byte) error {
+	blocks, err := decodePEMs(privateKeyPEM, data, 2*maxIssuers)
+	if err != nil {
+		return err
+	}
+	all := a.issuers()
+	for _, der := range blocks {
+		key, err := parseKey[*ecdsa.PrivateKey](der)
+		if err != nil {
+			return err
+		}
+		for i := range all {
+			if key.Curve == elliptic.P256() && key.PublicKey.Equal(all[i].certificate.PublicKey) {
+				all[i].key = key
+			}
+		}
+	}
+	for _, i := range all {
+		if i.key == nil {
+			return fmt.Errorf("it does not hold the key of %s", caFile)
+		}
+	}
+	a.setIssuers(all)
+	return nil
+}
+
+func (a *Authority) loadGossipKeys(data []byte) (err error) {
+	a.gossip, err = ParseKeys(data)
+	return err
+}
+
+// ParseKeys returns the keys in a gossip.key or seal.key: 32 bytes in base64 on each line.
+func ParseKeys(data []byte) (keys [][]byte, err error) {
+	for line := range strings.Lines(strings.TrimSpace(string(data))) {
+		key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(line))
+		if err != nil || len(key) != 32 {
+			return nil, fmt.Errorf("line %d is not a key of 32 bytes in base64", len(keys)+1)
+		}
+		keys = append(keys, key)
+	}
+	if n := len(keys); n == 0 || n > maxKeys {
+		return nil, fmt.Errorf("it holds %d keys, want 1 to %d", n, maxKeys)
+	}
+	return keys, nil
+}
+
+func encodeKeys(keys [][]byte) []byte {
+	var out bytes.Buffer
+	for _, key := range keys {
+		fmt.Fprintln(&out, base64.StdEncoding.EncodeToString(key))
+	}
+	return out.Bytes()
+}
+
+func (a *Authority) loadSealKeys(data []byte) (err error) {
+	a.seal, err = ParseKeys(data)
+	return err
+}
+
+// PEM block types.
+const (
+	certificatePEM = "CERTIFICATE"
+	privateKeyPEM  = "PRIVATE KEY"
+)
+
+func encodePEM(blockType string, der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: blockType, Bytes: der})
+}
+
+// decodePEMs returns the 1 to most blocks in data.
+func decodePEMs(blockType string, data []byte, most int) (blocks [][]byte, err error) {
+	rest := bytes.TrimSpace(data)
+	for n := 0; n == 0 || len(rest) > 0; n++ {
+		block, after := pem.Decode(rest)
+		if block == nil || block.Type != blockType || n == most {
+			return nil, fmt.Errorf("it does not hold 1 to %d PEM blocks %q and nothing else", most, blockType)
+		}
+		blocks, rest = append(blocks, block.Bytes), bytes.TrimSpace(after)
+	}
+	return blocks, nil
+}
+
+func parseKey[K any](der []byte) (key K, err error) {
+	parsed, err := x509.ParsePKCS8PrivateKey(der)
+	if err != nil {
+		return key, errors.New("it holds no private key (PKCS #8)") // the parser's error might contain parts of the key
+	}
+	key, ok := parsed.(K)
+	if !ok {
+		return key, fmt.Errorf("it holds a key of another type, %T", parsed)
+	}
+	return key, nil
+}

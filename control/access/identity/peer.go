@@ -1,0 +1,152 @@
+package identity
+
+import (
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/config/bundle"
+)
+
+// Export returns all files of the cluster's identity by name, for a new control. They give full control over the
+// cluster.
+func (a *Authority) Export() (map[string][]byte, error) {
+	files, err := a.files()
+	if err != nil {
+		return nil, fmt.Errorf("encode the cluster's identity: %w", err)
+	}
+	return files, nil
+}
+
+// Import stores the identity that another control exported, atomically. An existing identity must belong to the same
+// cluster. As for [Open], no other process may use the directory meanwhile.
+func Import(o Options, files map[string][]byte) error {
+	d := keyDirectory{parent: o.Dir, logger: o.Logger}
+	temporary, err := d.makeTemporary()
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(temporary)
+	next := keyDirectory{parent: temporary, logger: o.Logger}
+	if err := os.Mkdir(next.path(), 0o700); err != nil {
+		return fmt.Errorf("make the identity directory: %w", err)
+	}
+	for name, data := range files {
+		if name != filepath.Base(name) || strings.HasPrefix(name, ".") || len(data) > maxKeyFile {
+			return fmt.Errorf("the control sent %.80q, which is not a file of an identity", name)
+		}
+		if err := WriteSecret(filepath.Join(next.path(), name), data); err != nil {
+			return err
+		}
+	}
+	received := &Authority{now: o.Now, logger: o.Logger}
+	if err := next.load(received); err != nil {
+		return fmt.Errorf("the control sent an identity that cannot be used: %w", err)
+	}
+	return d.replace(next, received)
+}
+
+func (d keyDirectory) replace(next keyDirectory, received *Authority) error {
+	made, err := d.exists()
+	if err != nil {
+		return err
+	}
+	if made {
+		own := &Authority{}
+		if err := d.load(own); err != nil {
+			return err
+		}
+		if own.clusterID != received.clusterID {
+			return fmt.Errorf("%s is the identity of another cluster, %s; give this control a --data-dir of its own", d.path(), own.clusterID)
+		}
+		return nil
+	}
+	if err := os.Rename(next.path(), d.path()); err != nil {
+		return fmt.Errorf("rename the identity directory: %w", err)
+	}
+	return bundle.SyncDirectory(d.parent)
+}
+
+var errNotControl = errors.New("the peer is not a control of this cluster")
+
+// PeerTLS returns the configurations for connections between controls. Both sides must have a valid certificate of a control of
+// this cluster.
+func (a *Authority) PeerTLS(controlName string) (server, client *tls.Config, err error) {
+	if server, err = a.ServerTLS(controlName); err != nil {
+		return nil, nil, err
+	}
+	certificate := server.GetCertificate
+	server.ClientAuth = tls.RequireAnyClientCert
+	server.VerifyConnection = a.verifyControl
+	client = &tls.Config{
+		MinVersion: tls.VersionTLS13, Time: a.now, ServerName: ServerName,
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(nil) },
+		// verifyControl checks more than the server name: the cluster, the trusted authorities and the role.
+		InsecureSkipVerify: true,
+		VerifyConnection:   a.verifyControl,
+	}
+	return server, client, nil
+}
+
+// verifyControl runs during the handshake. The handshake fails later if the peer does not hold the certificate's key.
+func (a *Authority) verifyControl(state tls.ConnectionState) error {
+	state.HandshakeComplete = true
+	peer, err := a.PeerOf(state)
+	switch {
+	case err != nil:
+		return err
+	case peer.Role != RoleControl:
+		return errNotControl
+	case peer.Expired(a.now()):
+		return fmt.Errorf("the certificate of control %q expired on %s", peer.Name, peer.Expires)
+	}
+	return nil
+}
+
+// JoinTLS returns the configuration for the first connection to a cluster. It trusts the authority whose hash is in the token.
+// It fails for a malformed token or one of another kind.
+func JoinTLS(token string) (*tls.Config, error) {
+	kind, _, _, err := parseToken(token)
+	if err == nil && kind != TokenControl {
+		err = ErrTokenKind
+	}
+	if err != nil {
+		return nil, err
+	}
+	pin := strings.Split(token, ".")[3]
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13,
+		ServerName: ServerName,
+		// Only the authority's hash is known, so verifyPinned checks the chain.
+		InsecureSkipVerify: true,
+		VerifyConnection:   func(state tls.ConnectionState) error { return verifyPinned(state, pin) },
+	}, nil
+}
+
+// ErrOtherCluster means that a control does not belong to the cluster that issued the token.
+var ErrOtherCluster = errors.New("the control belongs to another cluster than the token")
+
+func verifyPinned(state tls.ConnectionState, pin string) error {
+	at := slices.IndexFunc(state.PeerCertificates, func(c *x509.Certificate) bool {
+		sum := sha256.Sum256(c.Raw)
+		return hex.EncodeToString(sum[:]) == strings.ToLower(pin)
+	})
+	if at < 1 {
+		return ErrOtherCluster
+	}
+	roots := x509.NewCertPool()
+	roots.AddCert(state.PeerCertificates[at])
+	// The chain may include a new authority's cross-signature of the old one.
+	if err := skew.Verify(state.PeerCertificates, roots, ServerName, x509.ExtKeyUsageServerAuth, nil); err != nil {
+		return fmt.Errorf("the control's certificate is invalid: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,54 @@
+package identity
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"fmt"
+	"time"
+
+	"github.com/pyserve/pyserve/cluster/trust/voucher"
+)
+
+// IssueVoucher issues a voucher that binds a name to a key, for use in gossip. It expires RenewGrace after the certificate, so
+// that members can verify each other even if control is away for longer than a certificate's lifetime.
+func (a *Authority) IssueVoucher(role Role, name string, key voucher.Key, certificateEnds time.Time) ([]byte, error) {
+	raw, err := voucher.Issue(a.ReleaseKey(), a.clusterID, role.String()+":"+name, key, certificateEnds.Add(RenewGrace))
+	if err != nil {
+		return nil, fmt.Errorf("issue a voucher for %s %q: %w", role, name, err)
+	}
+	return raw, nil
+}
+
+func (a *Authority) issueVoucherFor(role Role, name string, der []byte) ([]byte, error) {
+	leaf, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, fmt.Errorf("parse the certificate: %w", err)
+	}
+	key, err := voucher.KeyOf(leaf.PublicKey)
+	if err != nil {
+		return nil, fmt.Errorf("issue a voucher for %s %q: %w", role, name, err)
+	}
+	return a.IssueVoucher(role, name, key, leaf.NotAfter)
+}
+
+// NewGossipKey generates the key that signs a control's gossip messages. It exists only in memory.
+func NewGossipKey() (crypto.Signer, error) {
+	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("make control's key for gossip: %w", err)
+	}
+	return private, nil
+}
+
+// GossipVoucher issues the voucher for a control's gossip key. It is valid as long as the authority: an attacker who can steal
+// the key has the key that issues vouchers too.
+func (a *Authority) GossipVoucher(controlName string, public crypto.PublicKey) ([]byte, error) {
+	key, err := voucher.KeyOf(public)
+	if err != nil {
+		return nil, err
+	}
+	return a.IssueVoucher(RoleControl, controlName, key, a.newest().certificate.NotAfter)
+}

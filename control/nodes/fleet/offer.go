@@ -1,0 +1,234 @@
+package fleet
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/journal"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// partBytes is the size of one OfferPart. A node decodes a part without a pause for requests, which takes it less than a millisecond.
+const partBytes = 64 << 10
+
+// sendOffer sends a bundle, as a delta if base is not nil. It stops between two parts if the offer is superseded.
+func (f *Fleet) sendOffer(s *session, o *offer, base *bundle.Bundle) error {
+	if base == nil {
+		select {
+		case f.fullSends <- struct{}{}:
+			defer func() { <-f.fullSends }()
+		case <-s.ctx.Done():
+			return context.Cause(s.ctx)
+		}
+	}
+	if f.superseded(s, o) {
+		return nil
+	}
+	p := f.acquireDelta(base, o.target)
+	defer f.releaseDelta(p)
+	head := &fleetv1.Offer{Nonce: o.nonce, Release: o.target.Release, Rollback: o.target.Rollback}
+	if base != nil {
+		digest := base.Digest()
+		head.BaseDigest = digest[:]
+	}
+	if err := f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Offer{Offer: head}}); err != nil {
+		return err
+	}
+	for _, cut := range p.messages() {
+		if f.superseded(s, o) {
+			return nil
+		}
+		// The parts are shared by all nodes; the nonce belongs to this one.
+		part := &fleetv1.OfferPart{Nonce: o.nonce, Removed: cut.Removed, Upserted: cut.Upserted, Last: cut.Last}
+		if err := f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_OfferPart{OfferPart: part}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *Fleet) superseded(s *session, o *offer) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return s.offer != o || f.wanted(s) != o.target
+}
+
+// sharedDelta is a bundle encoded for all nodes that serve the same base. For 1,000 nodes and 10,000 routes, computing
+// the difference for each node would dominate the cost of an apply.
+type sharedDelta struct {
+	base   *bundle.Bundle // nil: the full bundle
+	target *Target
+	users  int // number of senders that use it; guarded by the fleet's mu
+
+	once  sync.Once
+	parts []*fleetv1.OfferPart // without a nonce; read-only once set
+}
+
+func (p *sharedDelta) messages() []*fleetv1.OfferPart {
+	p.once.Do(func() { p.parts = slices.Collect(splitDelta(bundle.Between(p.base, p.target.Bundle))) })
+	return p.parts
+}
+
+// acquireDelta returns the shared delta from base to a target. Call releaseDelta when done.
+func (f *Fleet) acquireDelta(base *bundle.Bundle, t *Target) *sharedDelta {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, p := range f.sharedDeltas {
+		if p.base == base && p.target == t {
+			p.users++
+			return p
+		}
+	}
+	p := &sharedDelta{base: base, target: t, users: 1}
+	f.sharedDeltas = append(f.sharedDeltas, p)
+	return p
+}
+
+func (f *Fleet) releaseDelta(p *sharedDelta) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	p.users--
+	f.dropUnusedDeltas()
+}
+
+// dropUnusedDeltas drops deltas that no sender uses. A delta to a current target is kept for later nodes. A full bundle
+// is not kept, because it is as large as the bundle. The caller holds mu.
+func (f *Fleet) dropUnusedDeltas() {
+	f.sharedDeltas = slices.DeleteFunc(f.sharedDeltas, func(p *sharedDelta) bool {
+		return p.users == 0 && (p.base == nil || p.target != f.target && p.target != f.proposed && !f.isCandidate(p.target))
+	})
+}
+
+// splitDelta splits a delta into messages, of which the last is marked; there is at least one. A resource larger than
+// partBytes gets its own message. Such a message can exceed gRPC's default limit of 4 MiB, so nodes accept more.
+func splitDelta(d bundle.Delta) func(yield func(*fleetv1.OfferPart) bool) {
+	return func(yield func(*fleetv1.OfferPart) bool) {
+		part, size := &fleetv1.OfferPart{}, 0
+		room := func(n int) bool {
+			if size > 0 && size+n > partBytes {
+				if !yield(part) {
+					return false
+				}
+				part, size = &fleetv1.OfferPart{}, 0
+			}
+			size += n
+			return true
+		}
+		for _, key := range d.Removed {
+			if !room(len(key.Name) + 16) {
+				return
+			}
+			part.Removed = append(part.Removed, &fleetv1.ResourceKey{Kind: string(key.Kind), Name: key.Name})
+		}
+		for _, r := range d.Upserted {
+			if !room(len(r.Name) + len(r.Body) + 24) {
+				return
+			}
+			part.Upserted = append(part.Upserted, &fleetv1.Resource{Kind: string(r.Kind), Name: r.Name, Body: r.Body})
+		}
+		part.Last = true
+		yield(part)
+	}
+}
+
+// offer is the one outstanding offer of a node.
+type offer struct {
+	nonce    uint64
+	target   *Target
+	state    rollout.State
+	refusals []*fleetv1.Refusal
+	full     bool // sent without a base
+	commit   bool // Commit was sent
+}
+
+// refusal is the last bundle that a node refused. It is not offered again before retry.
+type refusal struct {
+	target   *Target
+	refusals []*fleetv1.Refusal
+	retry    time.Time
+}
+
+// blocks reports whether the node refused t so recently that t must not be offered again yet.
+func (r *refusal) blocks(t *Target, now time.Time) bool {
+	return r != nil && r.target == t && now.Before(r.retry)
+}
+
+// startOffer starts an offer. The caller holds mu.
+func (f *Fleet) startOffer(s *session, want *Target) func() error {
+	f.nonce++
+	o := &offer{nonce: f.nonce, target: want}
+	s.offer, s.refused = o, nil
+	base := f.deltaBase(s.applied)
+	if s.needsFull {
+		base = nil
+	}
+	o.full = base == nil
+	return func() error { return f.sendOffer(s, o, base) }
+}
+
+// refuseUnsupported refuses a target for a node that does not support all of its options. It returns nil if the node
+// does. The caller holds mu.
+func (f *Fleet) refuseUnsupported(s *session, target *Target) (log func()) {
+	missing := target.Bundle.MissingOptions(s.options)
+	if missing == nil {
+		return nil
+	}
+	without := "it"
+	if len(missing) > 1 {
+		without = "them"
+	}
+	reason := fmt.Sprintf("its version does not know `%s`: upgrade the node, or apply without %s", strings.Join(missing, "`, `"), without)
+	log = f.refuse(s, target, boundRefusals([]*fleetv1.Refusal{{Reason: reason}}))
+	s.refused.retry = f.options.Now().Add(untilReconnect)
+	f.notify()
+	return log
+}
+
+// recordRefusal records why a node refused the offered bundle. It ignores a node that is stopping, because such a node refuses
+// every bundle.
+func (f *Fleet) recordRefusal(s *session, refusals []*fleetv1.Refusal) (log func()) {
+	if s.node.Status.GetStopping() {
+		return nil
+	}
+	refusals = boundRefusals(refusals)
+	target := s.offer.target
+	s.offer.state, s.offer.refusals = rollout.Refused, refusals
+	if f.proposed != target {
+		s.offer = nil // the target is offered again later
+	}
+	return f.refuse(s, target, refusals)
+}
+
+func (f *Fleet) refuse(s *session, target *Target, refusals []*fleetv1.Refusal) (log func()) {
+	s.refused = &refusal{target: target, refusals: refusals, retry: f.options.Now().Add(s.retryDelay)}
+	f.journalRefusal(s, target, refusals)
+	return func() {
+		f.options.Logger.Warn("node refused a bundle", "node", s.name,
+			"revision", target.Release.GetRevision(), "reason", describeRefusals(refusals))
+	}
+}
+
+func (f *Fleet) recordCommit(s *session, applied *fleetv1.Release) (log func()) {
+	if !sameRelease(applied, s.offer.target.Release) {
+		return f.recordRefusal(s, []*fleetv1.Refusal{{Reason: "reports that it serves another bundle than the committed one"}})
+	}
+	s.applied, s.needsFull, s.refused, s.offer, s.journaledRefusal = applied, false, nil, nil, ""
+	return nil
+}
+
+// handleNeedFull sends the full bundle next. If the node could not read a full bundle, that counts as a refusal,
+// because another one would not help.
+func (f *Fleet) handleNeedFull(s *session, reason string) (log func()) {
+	if s.offer.full {
+		return f.recordRefusal(s, []*fleetv1.Refusal{{Reason: "cannot read the whole bundle: " + reason}})
+	}
+	s.needsFull, s.offer = true, nil
+	f.journalEvent(s, journal.NodeNeedsFull, s.name, reason)
+	return func() { f.options.Logger.Info("node needs the full bundle", "node", s.name, "reason", reason) }
+}

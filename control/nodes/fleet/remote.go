@@ -1,0 +1,209 @@
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+
+	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/journal"
+	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
+)
+
+// maxReportedNodes bounds the number of nodes that one follower can report.
+const maxReportedNodes = 100_000
+
+// remoteNode is a node that is or was connected to a follower.
+type remoteNode struct {
+	report    *replicav1.NodeReport
+	streamSeq uint64 // orders the streams of one node by when this control learned of them
+}
+
+// disconnectNodes marks the nodes of a follower whose stream has ended as disconnected. The caller holds mu.
+func (f *Fleet) disconnectNodes(fl *follower) {
+	for name, r := range fl.nodes {
+		n := nodeOf(r.report)
+		if n.Connected {
+			n.Connected, n.Since, n.LostControl = false, f.options.Now(), fl.name
+		}
+		if known, ok := f.disconnected[name]; !ok || known.Since.Before(n.Since) {
+			f.disconnected[name] = n
+		}
+	}
+	clear(fl.nodes)
+}
+
+// applyReport stores a follower's report about a node. If another control reports the node too, the newer stream
+// counts. The caller holds mu.
+func (f *Fleet) applyReport(fl *follower, r *replicav1.NodeReport) {
+	if f.followers[fl.id] != fl || fl.nodes[r.GetName()] == nil && len(fl.nodes) >= maxReportedNodes {
+		return
+	}
+	if r.GetForgotten() {
+		delete(fl.nodes, r.GetName())
+		return
+	}
+	receiveStatus(r)
+	old := fl.nodes[r.GetName()]
+	next := &remoteNode{report: r}
+	if old != nil {
+		next.streamSeq = old.streamSeq
+	}
+	connected := r.GetConnected() && (old == nil || !old.report.GetConnected() || old.report.GetBootId() != r.GetBootId() || !old.report.GetSince().AsTime().Equal(r.GetSince().AsTime()))
+	if connected {
+		f.streamSeq++
+		next.streamSeq = f.streamSeq
+	}
+	fl.nodes[r.GetName()] = next
+	if fl.complete { // until then, the reports describe the past
+		f.journalReport(fl, old, r, connected)
+	}
+	if connected {
+		f.resolveDuplicate(fl, r)
+	}
+}
+
+// journalReport records what changed at a follower's node. The caller holds mu.
+func (f *Fleet) journalReport(fl *follower, old *remoteNode, r *replicav1.NodeReport, connected bool) {
+	name := r.GetName()
+	switch {
+	case connected:
+		f.options.Journal.Add(journal.NodeConnected, name, fmt.Sprintf("to control %s, version %s, serving revision %d", fl.name, r.GetVersion(), r.GetApplied().GetRevision()))
+	case old == nil || !old.report.GetConnected():
+	case !r.GetConnected() && r.GetLeft():
+		f.options.Journal.Add(journal.NodeLeft, name, "it stopped on purpose")
+	case !r.GetConnected():
+		f.options.Journal.Add(journal.NodeDisconnected, name, "its stream to control "+fl.name+" is gone")
+	case r.GetRefused() != 0 && r.GetRefused() != old.report.GetRefused():
+		f.options.Journal.Add(journal.NodeRefused, name, fmt.Sprintf("revision %d: %s", r.GetRefused(), describeRefusals(r.GetRefusals())))
+	}
+}
+
+// resolveDuplicate ends one of two streams if a node of a follower is also connected elsewhere. It ends the older
+// stream if both belong to the same process or the older one is silent. Otherwise it ends the newer stream, whose
+// identity was copied. The caller holds mu.
+func (f *Fleet) resolveDuplicate(fl *follower, r *replicav1.NodeReport) {
+	name, boot := r.GetName(), r.GetBootId()
+	if s := f.sessions[name]; s != nil {
+		if s.bootID == boot || f.silent(s) {
+			s.end(ErrReplaced)
+		} else {
+			fl.queueEndNode(&replicav1.EndNode{Name: name, BootId: boot, Twice: true})
+		}
+	}
+	for _, other := range f.followers {
+		had := other.nodes[name]
+		if other == fl || had == nil || !had.report.GetConnected() {
+			continue
+		}
+		if had.report.GetBootId() == boot || f.silentAt(other, had) {
+			other.queueEndNode(&replicav1.EndNode{Name: name, BootId: had.report.GetBootId()})
+		} else {
+			fl.queueEndNode(&replicav1.EndNode{Name: name, BootId: boot, Twice: true})
+		}
+	}
+}
+
+// resolveLocalDuplicate is resolveDuplicate for a new stream of this control. The caller holds mu.
+func (f *Fleet) resolveLocalDuplicate(s *session) {
+	for _, fl := range f.followers {
+		had := fl.nodes[s.name]
+		if had == nil || !had.report.GetConnected() {
+			continue
+		}
+		if had.report.GetBootId() == s.bootID || f.silentAt(fl, had) {
+			fl.queueEndNode(&replicav1.EndNode{Name: s.name, BootId: had.report.GetBootId()})
+		} else {
+			s.end(ErrDuplicateIdentity)
+		}
+	}
+}
+
+// silentAt reports whether a follower's node has stopped sending. All nodes of a silent follower count as silent: they may have
+// run on the follower's machine, which has restarted. The caller holds mu.
+func (f *Fleet) silentAt(fl *follower, n *remoteNode) bool {
+	return n.report.GetSilent() || f.options.Now().Sub(fl.lastReceived) >= silenceTimeout
+}
+
+// newestRemote returns a node's newest connected stream at a follower, if it is newer than localSeq, the sequence of
+// the stream here, or 0. The caller holds mu.
+func (f *Fleet) newestRemote(name string, localSeq uint64) (*follower, *remoteNode) {
+	var at *follower
+	var found *remoteNode
+	for _, fl := range f.followers {
+		if r := fl.nodes[name]; r != nil && r.report.GetConnected() && r.streamSeq > localSeq {
+			at, found, localSeq = fl, r, r.streamSeq
+		}
+	}
+	return at, found
+}
+
+// remoteProgress returns the state of a follower's node for t. The caller holds mu.
+func (f *Fleet) remoteProgress(r *replicav1.NodeReport, t *Target) (rollout.State, string) {
+	if sameRelease(r.GetApplied(), t.Release) {
+		return rollout.Committed, ""
+	}
+	if r.GetStatus().GetStopping() {
+		return rollout.Stopping, stoppingNote
+	}
+	if f.proposed != t {
+		if r.GetRejected() && r.GetRefused() == t.Release.GetRevision() {
+			return rollout.Refused, describeRefusals(r.GetRefusals())
+		}
+		return rollout.Offered, ""
+	}
+	if r.GetProposal() != f.proposalNonce {
+		return rollout.Offered, "" // the follower has not reported this proposal yet
+	}
+	switch r.GetState() {
+	case replicav1.ProposalState_PROPOSAL_STATE_PREPARED:
+		return rollout.Prepared, ""
+	case replicav1.ProposalState_PROPOSAL_STATE_REFUSED:
+		return rollout.Refused, describeRefusals(r.GetRefusals())
+	case replicav1.ProposalState_PROPOSAL_STATE_UNSPECIFIED:
+		return rollout.Away, "it reconnected"
+	}
+	return rollout.Offered, ""
+}
+
+// allNodes returns the nodes of this control and its followers by name. A connected state takes precedence over a
+// disconnected one, and a newer one over an older. The caller holds mu.
+func (f *Fleet) allNodes() map[string]Node {
+	out := maps.Clone(f.disconnected)
+	streamSeq := map[string]uint64{}
+	for _, fl := range f.followers {
+		for name, r := range fl.nodes {
+			n := nodeOf(r.report)
+			known, ok := out[name]
+			switch {
+			case !ok || n.Connected && !known.Connected:
+			case n.Connected != known.Connected:
+				continue
+			case cmp.Or(cmp.Compare(r.streamSeq, streamSeq[name]), n.Since.Compare(known.Since)) <= 0:
+				continue
+			}
+			out[name], streamSeq[name] = n, r.streamSeq
+		}
+	}
+	for name, s := range f.sessions {
+		if known := out[name]; !known.Connected || s.streamSeq > streamSeq[name] {
+			out[name] = f.view(s)
+		}
+	}
+	return out
+}
+
+// DisconnectReason returns why a node has no stream.
+func (f *Fleet) DisconnectReason(name string) string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.disconnectReason(name)
+}
+
+// disconnectReason is DisconnectReason for callers that hold mu.
+func (f *Fleet) disconnectReason(name string) string {
+	if n, ok := f.disconnected[name]; ok && n.LostControl != "" {
+		return fmt.Sprintf("it was connected to the control %s, which disconnected", n.LostControl)
+	}
+	return "its connection ended"
+}

@@ -1,0 +1,397 @@
+package fleet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/journal"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// session is the stream of one node. The fleet's mu guards all fields after the first group.
+type session struct {
+	name   string
+	stream Stream
+	wake   chan struct{} // capacity 1
+	ctx    context.Context
+	end    context.CancelCauseFunc
+
+	node          Node // what status shows
+	applied       *fleetv1.Release
+	offer         *offer
+	refused       *refusal
+	options       []string // configuration options that the node supports, without those of 0.1.0
+	needsFull     bool     // the last delta did not match: send the full bundle
+	leaving       bool
+	bootID        string
+	streamSeq     uint64    // orders the streams of one node
+	sentControls  []string  // endpoints of the controls, as last sent
+	lastReceived  time.Time // time of the last message
+	backends      map[BackendKey]*fleetv1.BackendStatus
+	sentAuthority []byte   // hash, as last sent
+	sentKeys      [][]byte // gossip keys, as last sent
+	// issued is what the node has, or will have when it has received all messages; nil: its version does not support them.
+	issued *issuedState
+
+	sentReleaseKeys   [][]byte // as last sent
+	learnsReleaseKeys bool     // the node's version reads them
+	retryDelay        time.Duration
+	// backendBytes is the size of backends.
+	backendBytes     int
+	commands         map[uint64]*command // by id
+	journaledRefusal string              // last refusal in the journal
+	eventBudget      eventBudget
+}
+
+// Reasons for the end of a node's stream. The node logs them too.
+var (
+	// ErrClosed means that this control is stopping.
+	ErrClosed = errors.New("control is stopping")
+	// ErrReplaced means that the node opened another stream.
+	ErrReplaced = errors.New("the node opened a newer stream")
+	// ErrDuplicateIdentity means that two running processes use the identity of one node.
+	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; was its data directory copied? Enrol each node by itself")
+	// ErrHello means that the stream did not begin with Hello.
+	ErrHello = errors.New("the stream did not begin with Hello")
+	// ErrStalled means that the node did not receive a message within SendTimeout.
+	ErrStalled = errors.New("the node did not receive a message in time")
+)
+
+const (
+	// helloTimeout is how long a node may take to send Hello.
+	helloTimeout = 10 * time.Second
+	// silenceTimeout is the time after its last message when a node counts as silent. Nodes send a Status every second.
+	silenceTimeout = 5 * time.Second
+)
+
+// Serve runs one node's stream until it ends. It returns no error if the node closed the stream. name comes from the
+// node's certificate. left reports that the node announced that it stops, which the caller may want to store.
+func (f *Fleet) Serve(name string, stream Stream) (left bool, err error) {
+	hello, err := f.receiveHello(stream)
+	if err != nil {
+		return false, err
+	}
+	if hello.GetCopied() && (f.options.Vacant == nil || !f.options.Vacant(name)) {
+		f.recordCopy(stream.Context(), name)
+		return false, ErrDuplicateIdentity
+	}
+	s, err := f.addSession(name, hello, stream)
+	if err != nil {
+		return false, err
+	}
+	f.options.Logger.Info("node connected", "node", name, "revision", hello.GetApplied().GetRevision(),
+		"on_disk", hello.GetStored().GetRevision(), "version", s.node.Version)
+	<-s.ctx.Done()
+	err = context.Cause(s.ctx)
+	left = f.removeSession(s, err)
+	f.options.Logger.Info("node disconnected", "node", name, "left", left, "reason", err)
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return left, err
+}
+
+func (f *Fleet) receiveHello(stream Stream) (*fleetv1.Hello, error) {
+	type received struct {
+		m   *fleetv1.FromNode
+		err error
+	}
+	first := make(chan received, 1)
+	if !f.start(func() {
+		m, err := stream.Recv()
+		first <- received{m, err}
+	}) {
+		return nil, ErrClosed
+	}
+	timer := time.NewTimer(helloTimeout)
+	defer timer.Stop()
+	select {
+	case got := <-first:
+		if got.err != nil {
+			return nil, fmt.Errorf("receive Hello: %w", got.err)
+		}
+		if got.m.GetHello() == nil {
+			return nil, ErrHello
+		}
+		return got.m.GetHello(), nil
+	case <-timer.C:
+		return nil, fmt.Errorf("%w within %s", ErrHello, helloTimeout)
+	case <-f.closed:
+		return nil, ErrClosed
+	}
+}
+
+// addSession registers a session and starts its goroutines. They end with the stream's context, which ends only after
+// Serve has returned. So Close waits for them, not Serve.
+func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*session, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.isClosed() || f.redirecting {
+		return nil, ErrClosed
+	}
+	ctx, end := context.WithCancelCause(stream.Context())
+	s := &session{
+		name: name, stream: stream, ctx: ctx, end: end,
+		wake:     make(chan struct{}, 1),
+		applied:  boundRelease(hello.GetApplied()),
+		backends: map[BackendKey]*fleetv1.BackendStatus{}, commands: map[uint64]*command{},
+		bootID:       clip(hello.GetBootId()),
+		options:      boundOptions(hello.GetOptions()),
+		lastReceived: f.options.Now(),
+		issued:       issuedOf(hello.GetIssued()),
+		node:         Node{Name: name, Connected: true, Since: f.options.Now(), Version: clip(hello.GetVersion()), BootID: clip(hello.GetBootId()), Ephemeral: &hello.Ephemeral, Host: f.hostOf(stream.Context()), Status: &fleetv1.Status{Issued: boundIssued(hello.GetIssued())}},
+
+		learnsReleaseKeys: len(hello.GetReleaseKeys()) > 0,
+	}
+	s.retryDelay = f.options.RefusedRetryDelay
+	if f.missedReleaseKey(s) {
+		s.retryDelay = min(s.retryDelay, renewalTime)
+	}
+	before := f.disconnected[name]
+	if old := f.sessions[name]; old != nil {
+		before = old.node
+		// The same process may have reconnected. Another process may be a restart of one that is now silent.
+		if old.bootID != s.bootID && !f.silent(old) {
+			end(ErrDuplicateIdentity)
+			return nil, ErrDuplicateIdentity
+		}
+		old.end(ErrReplaced)
+	}
+	s.node.Status.Listen = before.Status.GetListen() // until the first Status, so that the address of a replaced process does not vanish for a moment
+	s.node.Status.Draining = before.BootID == s.bootID && before.Status.GetDraining()
+	f.streamSeq++
+	s.streamSeq = f.streamSeq
+	f.sessions[name] = s
+	delete(f.disconnected, name)
+	f.options.Journal.Add(journal.NodeConnected, name, connectMessage(s))
+	f.resolveLocalDuplicate(s)
+	f.group.Go(func() { s.end(f.send(s)) })
+	f.group.Go(func() { s.end(f.receive(s)) })
+	s.wakeUp()
+	f.notify()
+	return s, nil
+}
+
+func (f *Fleet) removeSession(s *session, reason error) (left bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.sessions[s.name] != s {
+		return false // replaced by a newer session
+	}
+	delete(f.sessions, s.name)
+	last := f.view(s)
+	last.Connected, last.Left, last.Since = false, s.leaving, f.options.Now()
+	f.disconnected[s.name] = last
+	if s.leaving {
+		f.options.Journal.Add(journal.NodeLeft, s.name, "it stopped on purpose")
+	} else {
+		f.options.Journal.Add(journal.NodeDisconnected, s.name, "its connection ended: "+reason.Error())
+	}
+	f.notify()
+	return s.leaving
+}
+
+// silent reports whether a node has stopped sending: its machine may be down although the connection is still open. The
+// caller holds mu.
+func (f *Fleet) silent(s *session) bool { return f.options.Now().Sub(s.lastReceived) >= silenceTimeout }
+
+func (s *session) wakeUp() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// transmit sends one message, and ends the stream if the node does not receive it in time: Send itself can block for
+// ever.
+func (f *Fleet) transmit(s *session, m *fleetv1.ToNode) error {
+	stalled := time.AfterFunc(f.options.SendTimeout, func() { s.end(ErrStalled) })
+	defer stalled.Stop()
+	return s.stream.Send(m)
+}
+
+// send runs the only goroutine that writes to the stream.
+func (f *Fleet) send(s *session) error {
+	welcome := &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: f.options.Welcome()}}
+	s.sentControls, s.sentKeys = welcome.GetWelcome().GetControls(), welcome.GetWelcome().GetGossipKeys()
+	s.sentReleaseKeys = welcome.GetWelcome().GetReleaseKeys()
+	if err := f.transmit(s, welcome); err != nil {
+		return err
+	}
+	retry := time.NewTicker(s.retryDelay)
+	defer retry.Stop()
+	for {
+		select {
+		case <-s.ctx.Done():
+			return context.Cause(s.ctx)
+		case <-s.wake:
+		case <-retry.C:
+		}
+		for {
+			act := f.next(s)
+			if act == nil {
+				act = f.nextNodeCommand(s)
+			}
+			if act == nil {
+				break
+			}
+			if err := act(); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// next returns the function that sends the next message to a node, or nil. A node that serves a newer release than the
+// target is not rolled back: it got that release from another control, and this one has not caught up yet.
+func (f *Fleet) next(s *session) func() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.redirecting {
+		return f.redirect(s)
+	}
+	if update := f.authorityUpdate(s); update != nil {
+		return update
+	}
+	if update := f.gossipKeysUpdate(s); update != nil {
+		return update
+	}
+	if update := f.releaseKeysUpdate(s); update != nil { // before an offer that the new key has signed
+		return update
+	}
+	if f.controls != nil && !slices.Equal(f.controls, s.sentControls) {
+		s.sentControls = f.controls
+		return f.controlsUpdate(s, s.sentControls)
+	}
+	if update := f.issuedUpdate(s); update != nil { // before the bundle: a new node is ready as soon as it serves one
+		return update
+	}
+	if s.node.Status.GetStopping() {
+		return nil
+	}
+	want := f.wanted(s)
+	if s.offer != nil && s.offer.commit {
+		return nil // the next delta needs the committed bundle as its base
+	}
+	if s.offer != nil && s.offer.target != want {
+		nonce, open := s.offer.nonce, s.offer.state == rollout.Offered || s.offer.state == rollout.Prepared
+		s.offer = nil
+		if open {
+			return f.abort(s, nonce)
+		}
+	}
+	if s.offer != nil && s.offer.state == rollout.Refused && f.proposed != want {
+		s.offer = nil // the node was skipped: it gets the target later
+	}
+	if want == nil {
+		return nil
+	}
+	if s.offer == nil {
+		if sameRelease(s.applied, want.Release) || want != f.proposed && Newer(s.applied, want.Release) || s.refused.blocks(want, f.options.Now()) {
+			return nil
+		}
+		if log := f.refuseUnsupported(s, want); log != nil {
+			return func() error { log(); return nil }
+		}
+		return f.startOffer(s, want)
+	}
+	if s.offer.state == rollout.Prepared && want != f.proposed {
+		s.offer.commit = true
+		return f.commit(s, s.offer.nonce)
+	}
+	return nil
+}
+
+// redirect sends the last message of a session and then ends it. The caller holds mu.
+func (f *Fleet) redirect(s *session) func() error {
+	m := &fleetv1.ToNode{Message: &fleetv1.ToNode_Redirect{Redirect: &fleetv1.Redirect{Spread: durationpb.New(f.redirectSpread)}}}
+	return func() error {
+		if err := f.transmit(s, m); err != nil {
+			return err
+		}
+		return ErrClosed
+	}
+}
+
+func (f *Fleet) controlsUpdate(s *session, endpoints []string) func() error {
+	return func() error {
+		return f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Controls{Controls: &fleetv1.Controls{Endpoints: endpoints}}})
+	}
+}
+
+func (f *Fleet) commit(s *session, nonce uint64) func() error {
+	return func() error {
+		return f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Commit{Commit: &fleetv1.Commit{Nonce: nonce}}})
+	}
+}
+
+func (f *Fleet) abort(s *session, nonce uint64) func() error {
+	return func() error {
+		return f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Abort{Abort: &fleetv1.Abort{Nonce: nonce}}})
+	}
+}
+
+func (f *Fleet) receive(s *session) error {
+	for {
+		m, err := s.stream.Recv()
+		if err != nil {
+			return err
+		}
+		f.mu.Lock()
+		s.lastReceived = f.options.Now()
+		changed, log := f.handle(s, m)
+		if changed { // otherwise the sender has nothing to do, and the Status of every second wakes no goroutine
+			f.notify()
+			s.wakeUp()
+		}
+		f.mu.Unlock()
+		if log != nil {
+			log() // after the unlock: a log that blocks must not block the fleet
+		}
+	}
+}
+
+// handle processes one message. It returns whether watchers need a signal, and a function that writes to the log, or
+// nil. Results with an outdated nonce are ignored. The caller holds mu.
+func (f *Fleet) handle(s *session, m *fleetv1.FromNode) (changed bool, log func()) {
+	switch m := m.GetMessage().(type) {
+	case *fleetv1.FromNode_Prepared:
+		if o := s.offer; o != nil && o.nonce == m.Prepared.GetNonce() && o.state == rollout.Offered {
+			o.state = rollout.Prepared
+			if refusals := m.Prepared.GetRefusals(); len(refusals) > 0 {
+				return true, f.recordRefusal(s, refusals)
+			}
+			return true, nil
+		}
+	case *fleetv1.FromNode_Committed:
+		if o := s.offer; o != nil && o.nonce == m.Committed.GetNonce() && o.commit {
+			return true, f.recordCommit(s, boundRelease(m.Committed.GetApplied()))
+		}
+	case *fleetv1.FromNode_NeedFull:
+		if o := s.offer; o != nil && o.nonce == m.NeedFull.GetNonce() && o.state == rollout.Offered {
+			return true, f.handleNeedFull(s, clip(m.NeedFull.GetReason()))
+		}
+	case *fleetv1.FromNode_Status:
+		notes := s.node.Status.GetNotes()
+		transitions := s.transitions(m.Status)
+		changed = s.updateStatus(m.Status)
+		f.journalTransitions(s, transitions)
+		return changed, f.reportNotes(s, notes, s.node.Status.GetNotes())
+	case *fleetv1.FromNode_Answer:
+		s.handleResult(m.Answer)
+	case *fleetv1.FromNode_Leaving:
+		s.leaving = true
+		return true, nil
+	}
+	return false, nil
+}
+
+// untilReconnect is longer than any stream lasts. A node's options only change with its program.
+const untilReconnect = 100 * 365 * 24 * time.Hour

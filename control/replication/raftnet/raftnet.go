@@ -1,0 +1,253 @@
+// Package raftnet carries raft's connections between controls: TCP with TLS, where both sides must have a control's
+// certificate. It does not read what they send.
+package raftnet
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/cluster/dialer"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+const (
+	// handshakeTimeout bounds a TLS handshake.
+	handshakeTimeout = 5 * time.Second
+	// maxHandshakes bounds the handshakes in progress. A new one above the limit ends the oldest one of the client that has the
+	// most.
+	maxHandshakes = 64
+	// writeBuffer bounds how much of a large entry is in the network's queues. On a slow link, the leader's heartbeats
+	// wait behind it: 160 ms at 1 MB/s, and 320 ms with the kernel's default, of the 400 ms after which the leader is
+	// replaced. In return, one connection transmits only 5 MB/s at a round-trip time of 20 ms.
+	writeBuffer = 64 << 10
+)
+
+// New returns the network of a store. It listens on address.
+func New(address string, server, client *tls.Config) *store.Network {
+	return &store.Network{
+		Listen: func() (net.Listener, error) {
+			l, err := net.Listen("tcp", address)
+			if err != nil {
+				return nil, fmt.Errorf("--raft: cannot listen on %s: %w", address, err)
+			}
+			return NewListener(l, server), nil
+		},
+		Dial: func(address string, timeout time.Duration) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(context.Background(), timeout)
+			defer cancel()
+			plain, err := dialer.Dial(ctx, address)
+			if err != nil {
+				return nil, err
+			}
+			secured := tls.Client(plain, client)
+			err = plain.(*net.TCPConn).SetWriteBuffer(writeBuffer)
+			if err == nil {
+				err = secured.HandshakeContext(ctx)
+			}
+			if err != nil {
+				plain.Close()
+				return nil, err
+			}
+			return secured, nil
+		},
+	}
+}
+
+// Listener accepts only connections whose TLS handshake is complete. Raft reads from an accepted connection without a
+// deadline, so a client without a certificate must not get that far.
+type Listener struct {
+	net.Listener
+	config *tls.Config
+	ready  chan net.Conn
+	closed chan struct{}
+	once   sync.Once
+	group  sync.WaitGroup
+
+	mu         sync.Mutex // guards the fields below
+	open       map[*conn]struct{}
+	handshakes []*handshake // oldest first
+}
+
+// handshake is a TLS handshake in progress.
+type handshake struct {
+	conn   net.Conn
+	client netip.Prefix
+}
+
+// conn is an accepted connection. The listener closes it, because raft does not close the connections that it accepted.
+type conn struct {
+	net.Conn
+	listener *Listener
+}
+
+// Close implements [net.Conn].
+func (c *conn) Close() error {
+	c.listener.mu.Lock()
+	delete(c.listener.open, c)
+	c.listener.mu.Unlock()
+	return c.Conn.Close()
+}
+
+// NewListener accepts connections from l, and closes l when it is closed.
+func NewListener(l net.Listener, config *tls.Config) *Listener {
+	s := &Listener{
+		Listener: l, config: config, ready: make(chan net.Conn), closed: make(chan struct{}),
+		open: map[*conn]struct{}{},
+	}
+	s.group.Go(s.accept)
+	return s
+}
+
+// add registers an accepted connection. It returns false if the listener is closed.
+func (l *Listener) add(c *conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	select {
+	case <-l.closed:
+		return false
+	default:
+	}
+	l.open[c] = struct{}{}
+	return true
+}
+
+func (l *Listener) closeAll() {
+	l.mu.Lock()
+	all := slices.Collect(maps.Keys(l.open))
+	l.mu.Unlock()
+	for _, c := range all {
+		c.Close()
+	}
+}
+
+func (l *Listener) accept() {
+	for {
+		c, err := l.Listener.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil: // usually there is no free file descriptor
+			timer := time.NewTimer(50 * time.Millisecond)
+			select {
+			case <-timer.C:
+				continue
+			case <-l.closed:
+				timer.Stop()
+				return
+			}
+		}
+		h := l.begin(c)
+		l.group.Go(func() { l.handshake(h) })
+	}
+}
+
+// begin registers a handshake. At the limit it first ends the oldest handshake of the client that has the most. A control is
+// not affected, because its handshake takes only milliseconds.
+func (l *Listener) begin(c net.Conn) *handshake {
+	h := &handshake{c, clientOf(c.RemoteAddr())}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.handshakes) >= maxHandshakes {
+		i := oldestOfBusiest(l.handshakes)
+		l.handshakes[i].conn.Close()
+		l.handshakes = slices.Delete(l.handshakes, i, i+1)
+	}
+	l.handshakes = append(l.handshakes, h)
+	return h
+}
+
+func (l *Listener) end(h *handshake) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.handshakes = slices.DeleteFunc(l.handshakes, func(other *handshake) bool { return other == h })
+}
+
+// oldestOfBusiest returns the index of the oldest handshake of the client that has the most. Among equals it selects the client
+// whose handshake began first.
+func oldestOfBusiest(all []*handshake) int {
+	counts, most := map[netip.Prefix]int{}, 0
+	for _, h := range all {
+		counts[h.client]++
+		most = max(most, counts[h.client])
+	}
+	return slices.IndexFunc(all, func(h *handshake) bool { return counts[h.client] == most })
+}
+
+// clientOf returns the IPv4 address, or the /64 network of an IPv6 address, because one machine can use all of that network.
+func clientOf(remote net.Addr) netip.Prefix {
+	address, err := netip.ParseAddrPort(remote.String())
+	if err != nil {
+		return netip.Prefix{}
+	}
+	bits := 32
+	if address.Addr().Unmap().Is6() {
+		bits = 64
+	}
+	client, _ := address.Addr().Unmap().WithZone("").Prefix(bits) // never fails for these lengths
+	return client
+}
+
+// handshake completes a handshake and passes the connection to Accept.
+func (l *Listener) handshake(h *handshake) {
+	plain := h.conn
+	secured := tls.Server(plain, l.config)
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
+	defer cancel()
+	unhook := context.AfterFunc(ctx, func() { plain.Close() })
+	done := make(chan struct{})
+	l.group.Go(func() { // closing the listener ends the handshake
+		select {
+		case <-l.closed:
+			cancel()
+		case <-done:
+		}
+	})
+	err := secured.HandshakeContext(ctx)
+	close(done)
+	unhook()
+	l.end(h)
+	if err != nil {
+		plain.Close()
+		return
+	}
+	accepted := &conn{secured, l}
+	if !l.add(accepted) {
+		secured.Close()
+		return
+	}
+	select {
+	case l.ready <- accepted:
+	case <-l.closed:
+		accepted.Close()
+	}
+}
+
+// Accept implements [net.Listener].
+func (l *Listener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.ready:
+		return c, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// Close implements [net.Listener]. It waits for the listener's goroutines and closes the accepted connections.
+func (l *Listener) Close() error {
+	var err error
+	l.once.Do(func() {
+		close(l.closed)
+		err = l.Listener.Close()
+		l.group.Wait()
+		l.closeAll()
+	})
+	return err
+}
