@@ -1,10 +1,10 @@
 # A clone needs only Go and make; `make help` lists the targets.
 
-# The tag without its "v", or NEXT-dev+COMMIT. Without git it is empty, and cmd/release determines it. The length of the
+# The tag without its "v", or NEXT-dev+COMMIT. Without git it is empty, and cmd/internal/release determines it. The length of the
 # commit hash is fixed, so that all clones build identical packages.
 TAG     := $(shell git describe --tags --exact-match --match 'v*' --dirty=+dirty 2>/dev/null)
 COMMIT  := $(shell git describe --always --exclude '*' --abbrev=12 --dirty=.dirty 2>/dev/null)
-VERSION ?= $(or $(TAG:v%=%),$(if $(COMMIT),$(shell cat cmd/release/next.txt)-dev+$(COMMIT)))
+VERSION ?= $(or $(TAG:v%=%),$(if $(COMMIT),$(shell cat cmd/internal/release/next.txt)-dev+$(COMMIT)))
 LDFLAGS := -s -w -X main.version=$(VERSION)
 TOOL    := go tool -modfile=tools.mod
 GOTEST  ?= go test
@@ -31,15 +31,15 @@ build: ## build bin/pyserve and bin/pyservectl
 
 .PHONY: package
 package: ## archives and packages of a release for PLATFORMS (Linux and macOS), with checksums, in bin/package
-	VERSION='$(VERSION)' sh cmd/package/build $(PLATFORMS)
+	VERSION='$(VERSION)' sh cmd/internal/packaging/build $(PLATFORMS)
 
 .PHONY: image
 image: ## a container image for Linux, amd64 and arm64, as an OCI layout in bin/image
-	VERSION='$(VERSION)' sh cmd/package/build-image amd64 arm64
+	VERSION='$(VERSION)' sh cmd/internal/packaging/build-image amd64 arm64
 
 .PHONY: docs
 docs: ## the manual as web pages in bin/docs; it fails for links that lead nowhere
-	go run cmd/manual/site/run.go -out bin/docs
+	go run cmd/internal/manual/site/run.go -out bin/docs
 
 .PHONY: up
 up: build ## the main job: a control, three nodes, demo backends, all on this machine; Ctrl-C stops it
@@ -122,7 +122,7 @@ bench: ## the benchmarks, COUNT (6) times each, summed up by benchstat
 .PHONY: bench-peers
 bench-peers: ## other proxies beside a node, tables to bin/peers.md; PEERS="-rounds 5" are flags
 	@mkdir -p bin
-	go run ./e2e/peers -markdown bin/peers.md $(PEERS)
+	go run ./e2e/bench/peers -markdown bin/peers.md $(PEERS)
 
 .PHONY: chaos
 chaos: ## kill and cut off leaders of the store for CHAOS (8m: 200 of them) and check that no write is lost or done twice
@@ -135,17 +135,17 @@ evidence: ## RUNS (2000) simulated rollouts of each kind: false alarms, and how 
 .PHONY: rollouts
 rollouts: ## broken and harmless revisions in waves on 20 nodes: requests harmed, time, mistakes; table to bin/rollouts.md; ROLLOUTS="-harmless 10" are flags
 	@mkdir -p bin
-	go run ./e2e/rollouts -markdown bin/rollouts.md $(ROLLOUTS)
+	go run ./e2e/bench/rollouts -markdown bin/rollouts.md $(ROLLOUTS)
 
 .PHONY: bench-control
 bench-control: ## control under a thousand node streams: applies, restarts, swaps; tables to bin/scale.md; SCALE="-short" are flags
 	@mkdir -p bin
-	go run ./e2e/scale -only 'apply|reconnect|swap|failover' -markdown bin/scale.md $(SCALE)
+	go run ./e2e/bench/scale -only 'apply|reconnect|swap|failover' -markdown bin/scale.md $(SCALE)
 
 .PHONY: churn
 churn: ## 50 nodes come and go for ten minutes, while revisions are applied; tables to bin/churn.md; CHURN="-churn 1m" are flags
 	@mkdir -p bin
-	go run ./e2e/scale -only churn -markdown bin/churn.md $(CHURN)
+	go run ./e2e/bench/scale -only churn -markdown bin/churn.md $(CHURN)
 
 .PHONY: bench-cluster
 bench-cluster: ## members, health checks and drains of many nodes, in virtual time and real; tables to bin/cluster.md; CLUSTER="-rounds 3" are flags
@@ -154,4 +154,4 @@ bench-cluster: ## members, health checks and drains of many nodes, in virtual ti
 	@BURST=10x100/0,10x1000/0,10x5000/0,10x5000/5 go test -count=1 -v -timeout 30m -run BackendFailuresReach ./cmd/pyserve >>bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@CLUSTER_SIZE=128 go test -count=1 -v -timeout 30m -run LossCauses ./cluster >>bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@sed -n 's/^ *[a-z_]*_test\.go:[0-9]*: //p' bin/virtual.out
-	go run ./e2e/scale -only 'outage|leave' -markdown bin/cluster.md $(CLUSTER)
+	go run ./e2e/bench/scale -only 'outage|leave' -markdown bin/cluster.md $(CLUSTER)

@@ -46,11 +46,11 @@ var floors = map[string]int{
 
 	"node": 3, "cluster": 3, "control": 3, "control/replication/raftnet": 3,
 	"node/agent": 4, "node/agent/inspect": 4, "control/api": 4, "control/web": 4,
-	"cmd/release": 0, "cmd/manual": 0, "cmd/arguments": 0, "cmd/variables": 1, "cmd/package/image": 0, "cmd/manual/site": 0, "cmd/pyserve": 5, "cmd/pyservectl": 5,
-	"e2e/proc": 5, "e2e/results": 5, "e2e/pebble": 5, "e2e": 6, "e2e/peers": 6, "e2e/scale": 6, "e2e/rollouts": 6,
+	"cmd/internal/release": 0, "cmd/internal/manual": 0, "cmd/internal/arguments": 0, "cmd/internal/variables": 1, "cmd/internal/packaging/image": 0, "cmd/internal/manual/site": 0, "cmd/pyserve": 5, "cmd/pyservectl": 5,
+	"e2e/proc": 5, "e2e/bench/results": 5, "e2e/pebble": 5, "e2e": 6, "e2e/bench/peers": 6, "e2e/bench/scale": 6, "e2e/bench/rollouts": 6,
 
 	// Fakes, imported by tests alone.
-	"e2e/testenv": -1, "e2e/jitter": -1, "cmd/manual/manualtest": 0, "cmd/arguments/argumentstest": 1, "node/nodetest": 3, "node/nodetest/proxytest": 4, "node/nodetest/certtest": 0, "node/nodetest/porttest": 0, "control/certs/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/nodes/fleettest": 1,
+	"e2e/testenv": -1, "e2e/jitter": -1, "cmd/internal/manual/manualtest": 0, "cmd/internal/arguments/argumentstest": 1, "node/nodetest": 3, "node/nodetest/proxytest": 4, "node/nodetest/certtest": 0, "node/nodetest/porttest": 0, "control/certs/dnsrecords/bindtest": 0, "cluster/gossiptest": 3, "control/nodes/fleettest": 1,
 }
 
 // beside allows imports within a floor, each with its reason.
@@ -118,7 +118,7 @@ var onlyImporter = map[string][]string{
 	"github.com/hashicorp/memberlist": {"cluster/gossip", "cluster/gossiptest"},
 	"github.com/hashicorp/raft":       {"control/store"},
 	"gopkg.in/yaml.v3":                {"config", "config/yamltext", "config/convert", "control/access/identity", "cmd/pyservectl"},
-	"github.com/spf13/cobra":          {"cmd/pyserve", "cmd/pyservectl", "cmd/arguments", "cmd/arguments/argumentstest", "cmd/manual", "cmd/manual/manualtest"},
+	"github.com/spf13/cobra":          {"cmd/pyserve", "cmd/pyservectl", "cmd/internal/arguments", "cmd/internal/arguments/argumentstest", "cmd/internal/manual", "cmd/internal/manual/manualtest"},
 }
 
 func TestFloors(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/cmd/arguments/argumentstest"
+	"github.com/pyserve/pyserve/cmd/internal/arguments/argumentstest"
 )
 
 // useFreePorts keeps commands that start from binding their default ports.

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/pyserve/pyserve/cmd/arguments"
-	"github.com/pyserve/pyserve/cmd/variables"
+	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/variables"
 )
 
 // variable returns the environment variable that sets a flag.

@@ -19,9 +19,9 @@ import (
 	"github.com/spf13/pflag"
 	"google.golang.org/grpc/grpclog"
 
-	"github.com/pyserve/pyserve/cmd/arguments"
-	"github.com/pyserve/pyserve/cmd/manual"
-	"github.com/pyserve/pyserve/cmd/release"
+	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/manual"
+	"github.com/pyserve/pyserve/cmd/internal/release"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/node/agent/handover"
 )

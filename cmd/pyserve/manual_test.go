@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"github.com/pyserve/pyserve/cmd/manual/manualtest"
+	"github.com/pyserve/pyserve/cmd/internal/manual/manualtest"
 )
 
 func TestCommandsInTheManual(t *testing.T) { manualtest.CheckCommands(t, "../..", newRoot) }

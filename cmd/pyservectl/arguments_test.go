@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/cmd/arguments/argumentstest"
+	"github.com/pyserve/pyserve/cmd/internal/arguments/argumentstest"
 )
 
 func TestPathsAreGuarded(t *testing.T) {

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/cmd/arguments"
-	"github.com/pyserve/pyserve/cmd/variables"
+	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/variables"
 	"github.com/pyserve/pyserve/control/access/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )

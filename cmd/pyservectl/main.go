@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
-	"github.com/pyserve/pyserve/cmd/arguments"
-	"github.com/pyserve/pyserve/cmd/manual"
-	"github.com/pyserve/pyserve/cmd/release"
+	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/manual"
+	"github.com/pyserve/pyserve/cmd/internal/release"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/access/identity"
 )

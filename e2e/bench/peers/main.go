@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/results"
 	"github.com/pyserve/pyserve/e2e/proc"
-	"github.com/pyserve/pyserve/e2e/results"
 )
 
 // The first argument of a child process that runs this program.

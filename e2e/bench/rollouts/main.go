@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/results"
 	"github.com/pyserve/pyserve/e2e/proc"
-	"github.com/pyserve/pyserve/e2e/results"
 )
 
 func main() {

@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/e2e/bench/results"
 	"github.com/pyserve/pyserve/e2e/proc"
-	"github.com/pyserve/pyserve/e2e/results"
 )
 
 func main() {

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/pyserve/pyserve/cmd/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/arguments"
 )
 
 // Marker is part of each of the Secrets.

@@ -11,7 +11,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/pyserve/pyserve/cmd/package/image"
+	"github.com/pyserve/pyserve/cmd/internal/packaging/image"
 )
 
 func main() {

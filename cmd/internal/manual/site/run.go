@@ -10,7 +10,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/pyserve/pyserve/cmd/manual/site"
+	"github.com/pyserve/pyserve/cmd/internal/manual/site"
 )
 
 func main() {

@@ -25,13 +25,13 @@ contents:
   - {src: bin/package/stage/completions/pyserve.zsh, dst: /usr/share/zsh/site-functions/_pyserve, packager: rpm}
   - {src: bin/package/stage/completions/pyservectl.zsh, dst: /usr/share/zsh/site-functions/_pyservectl, packager: rpm}
 
-  - {src: cmd/package/systemd/*.service, dst: /usr/lib/systemd/system/}
-  - {src: cmd/package/systemd/control.env, dst: /etc/pyserve/control.env, type: config|noreplace}
-  - {src: cmd/package/systemd/node.env, dst: /etc/pyserve/node.env, type: config|noreplace, file_info: {mode: 0600}}  # for the token
-  - {src: cmd/package/logrotate, dst: /etc/logrotate.d/pyserve, type: config|noreplace}
-  - {src: cmd/package/needrestart, dst: /etc/needrestart/conf.d/pyserve.conf, type: config, packager: deb}
+  - {src: cmd/internal/packaging/systemd/*.service, dst: /usr/lib/systemd/system/}
+  - {src: cmd/internal/packaging/systemd/control.env, dst: /etc/pyserve/control.env, type: config|noreplace}
+  - {src: cmd/internal/packaging/systemd/node.env, dst: /etc/pyserve/node.env, type: config|noreplace, file_info: {mode: 0600}}  # for the token
+  - {src: cmd/internal/packaging/logrotate, dst: /etc/logrotate.d/pyserve, type: config|noreplace}
+  - {src: cmd/internal/packaging/needrestart, dst: /etc/needrestart/conf.d/pyserve.conf, type: config, packager: deb}
 
-  - {src: cmd/package/config.yaml, dst: /usr/share/doc/pyserve/examples/config.yaml}
+  - {src: cmd/internal/packaging/config.yaml, dst: /usr/share/doc/pyserve/examples/config.yaml}
   - {src: LICENSE, dst: /usr/share/doc/pyserve/copyright}
   - {src: README.md, dst: /usr/share/doc/pyserve/README.md}
   - {src: CHANGELOG.md, dst: /usr/share/doc/pyserve/CHANGELOG.md}
@@ -44,9 +44,9 @@ contents:
   - {dst: /usr/share/doc/pyserve/examples, type: dir, packager: rpm}
 
 scripts:
-  postinstall: cmd/package/scripts/postinstall
-  preremove: cmd/package/scripts/preremove
-  postremove: cmd/package/scripts/postremove
+  postinstall: cmd/internal/packaging/scripts/postinstall
+  preremove: cmd/internal/packaging/scripts/preremove
+  postremove: cmd/internal/packaging/scripts/postremove
 
 overrides:
   deb:
