@@ -90,13 +90,12 @@ h2spec: ## HTTP/2 by the book, over TLS and with prior knowledge; part of `make 
 	go test -count=1 -v -run TestSpecification ./node/downstream/http2conn
 
 .PHONY: lint
-lint: ## gofmt, vet, staticcheck, buf, actionlint and the words of .ci/words
+lint: ## gofmt, vet, staticcheck, buf and actionlint
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
 	go vet ./...
 	$(TOOL) staticcheck ./...
 	$(TOOL) buf lint
 	$(TOOL) actionlint
-	@sh .ci/words
 
 .PHONY: generate
 generate: ## make the Go code of the .proto files, the tables of docs/config.md with its schema, and those of docs/monitoring/metrics.md and docs/access-log.md

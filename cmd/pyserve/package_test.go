@@ -27,7 +27,7 @@ import (
 // packageFile returns a file of the packages.
 func packageFile(t *testing.T, name string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../package", name))
+	text, err := os.ReadFile(filepath.Join("../internal/packaging", name))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -49,7 +49,7 @@ func TestGitArchiveFillsInTheCommit(t *testing.T) {
 	if err != nil {
 		testenv.Unavailable(t, "the source is not a git clone")
 	}
-	archive, err := exec.Command(git, "-C", "../..", "archive", "HEAD", "cmd/internal/release/archived.txt").Output()
+	archive, err := exec.Command(git, "-C", "../../..", "archive", "HEAD", "cmd/internal/release/archived.txt").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

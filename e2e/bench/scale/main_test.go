@@ -49,7 +49,7 @@ func TestEveryScenario(t *testing.T) {
 	b := &bench{options: o, dir: t.TempDir()}
 	b.pyserve = filepath.Join(b.dir, "pyserve")
 	// Without the flags of a release, this build reuses the packages that were compiled for the tests.
-	if out, err := exec.Command("go", "build", "-o", b.pyserve, "../../cmd/pyserve").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", b.pyserve, "../../../cmd/pyserve").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	r, err := b.measure(t.Context())

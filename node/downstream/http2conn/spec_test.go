@@ -42,7 +42,7 @@ func TestSpecification(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			args := append([]string{"tool", "-modfile=../../tools.mod", "h2spec", "--host", host, "--port", port}, c.flags...)
+			args := append([]string{"tool", "-modfile=../../../tools.mod", "h2spec", "--host", host, "--port", port}, c.flags...)
 			out, err := exec.CommandContext(t.Context(), "go", append(args, "generic", "http2", "hpack")...).CombinedOutput()
 			passed := fmt.Sprintf("%d tests, %d passed, 0 skipped, 0 failed", specCases, specCases)
 			if err != nil || !strings.Contains(string(out), passed) {
