@@ -1151,8 +1151,10 @@ type Route struct {
 	ErrorPages *ErrorPages `protobuf:"bytes,52,opt,name=error_pages,json=errorPages,proto3" json:"error_pages,omitempty"`
 	// Responses get the usual security fields that the backend has not sent.
 	SecurityHeaders bool `protobuf:"varint,53,opt,name=security_headers,json=securityHeaders,proto3" json:"security_headers,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Among matching routes, the highest priority wins. The other rules decide between equals.
+	Priority      int32 `protobuf:"zigzag32,54,opt,name=priority,proto3" json:"priority,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Route) Reset() {
@@ -1428,6 +1430,13 @@ func (x *Route) GetSecurityHeaders() bool {
 		return x.SecurityHeaders
 	}
 	return false
+}
+
+func (x *Route) GetPriority() int32 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
 }
 
 // Mirror is a further backend that gets copies of requests. Its responses are dropped.
@@ -4053,7 +4062,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\akey_pem\x18\x02 \x01(\fR\x06keyPem\x12\x1e\n" +
 	"\n" +
 	"additional\x18\x03 \x01(\bR\n" +
-	"additional\"\xee\f\n" +
+	"additional\"\x8a\r\n" +
 	"\x05Route\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x124\n" +
 	"\x05match\x18\x02 \x01(\x0e2\x1e.pyserve.resource.v1.PathMatchR\x05match\x12\x14\n" +
@@ -4093,7 +4102,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\vcompression\x183 \x01(\v2 .pyserve.resource.v1.CompressionR\vcompression\x12@\n" +
 	"\verror_pages\x184 \x01(\v2\x1f.pyserve.resource.v1.ErrorPagesR\n" +
 	"errorPages\x12)\n" +
-	"\x10security_headers\x185 \x01(\bR\x0fsecurityHeaders\"J\n" +
+	"\x10security_headers\x185 \x01(\bR\x0fsecurityHeaders\x12\x1a\n" +
+	"\bpriority\x186 \x01(\x11R\bpriority\"J\n" +
 	"\x06Mirror\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
