@@ -1783,16 +1783,20 @@ func (x *ForwardAuth) GetRequestHeaders() []string {
 // JwtAuth checks signed tokens (RFC 7519) in the Authorization field.
 type JwtAuth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: tokens of every issuer and for every audience.
+	// The required iss and aud claims. An empty value is not checked.
 	Issuer   string `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
 	Audience string `protobuf:"bytes,2,opt,name=audience,proto3" json:"audience,omitempty"`
-	// The issuer's public keys (RFC 7517). One of the two is set.
+	// The issuer's public keys (RFC 7517). Exactly one of jwks_url, jwks_file and discovery_url is set.
 	JwksUrl  string `protobuf:"bytes,3,opt,name=jwks_url,json=jwksUrl,proto3" json:"jwks_url,omitempty"`
 	JwksFile string `protobuf:"bytes,4,opt,name=jwks_file,json=jwksFile,proto3" json:"jwks_file,omitempty"`
 	// Conditions on claims, sorted by name. All must be true.
 	Claims []*ClaimMatch `protobuf:"bytes,5,rep,name=claims,proto3" json:"claims,omitempty"`
-	// Header fields for the backend, sorted by name.
-	ClaimHeaders  []*ClaimHeader `protobuf:"bytes,6,rep,name=claim_headers,json=claimHeaders,proto3" json:"claim_headers,omitempty"`
+	// Headers for the backend, sorted by name.
+	ClaimHeaders []*ClaimHeader `protobuf:"bytes,6,rep,name=claim_headers,json=claimHeaders,proto3" json:"claim_headers,omitempty"`
+	// The accepted iss claims, sorted. Set instead of issuer if there are two or more.
+	Issuers []string `protobuf:"bytes,7,rep,name=issuers,proto3" json:"issuers,omitempty"`
+	// The URL of an OpenID Connect discovery document. It supplies jwks_uri, and the issuer unless one is configured.
+	DiscoveryUrl  string `protobuf:"bytes,8,opt,name=discovery_url,json=discoveryUrl,proto3" json:"discovery_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1867,6 +1871,20 @@ func (x *JwtAuth) GetClaimHeaders() []*ClaimHeader {
 		return x.ClaimHeaders
 	}
 	return nil
+}
+
+func (x *JwtAuth) GetIssuers() []string {
+	if x != nil {
+		return x.Issuers
+	}
+	return nil
+}
+
+func (x *JwtAuth) GetDiscoveryUrl() string {
+	if x != nil {
+		return x.DiscoveryUrl
+	}
+	return ""
 }
 
 // ClaimMatch is a condition on a claim.
@@ -4123,14 +4141,16 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\vForwardAuth\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12)\n" +
 	"\x10response_headers\x18\x02 \x03(\tR\x0fresponseHeaders\x12'\n" +
-	"\x0frequest_headers\x18\x03 \x03(\tR\x0erequestHeaders\"\xf5\x01\n" +
+	"\x0frequest_headers\x18\x03 \x03(\tR\x0erequestHeaders\"\xb4\x02\n" +
 	"\aJwtAuth\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x1a\n" +
 	"\baudience\x18\x02 \x01(\tR\baudience\x12\x19\n" +
 	"\bjwks_url\x18\x03 \x01(\tR\ajwksUrl\x12\x1b\n" +
 	"\tjwks_file\x18\x04 \x01(\tR\bjwksFile\x127\n" +
 	"\x06claims\x18\x05 \x03(\v2\x1f.pyserve.resource.v1.ClaimMatchR\x06claims\x12E\n" +
-	"\rclaim_headers\x18\x06 \x03(\v2 .pyserve.resource.v1.ClaimHeaderR\fclaimHeaders\"8\n" +
+	"\rclaim_headers\x18\x06 \x03(\v2 .pyserve.resource.v1.ClaimHeaderR\fclaimHeaders\x12\x18\n" +
+	"\aissuers\x18\a \x03(\tR\aissuers\x12#\n" +
+	"\rdiscovery_url\x18\b \x01(\tR\fdiscoveryUrl\"8\n" +
 	"\n" +
 	"ClaimMatch\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
