@@ -3514,8 +3514,10 @@ type BackendTls struct {
 	ServerName string `protobuf:"bytes,4,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
 	// Do not verify the backend's certificate.
 	InsecureSkipVerify bool `protobuf:"varint,5,opt,name=insecure_skip_verify,json=insecureSkipVerify,proto3" json:"insecure_skip_verify,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Whether the backend may renegotiate a TLS 1.2 connection. Unset: only if there is a client certificate.
+	Renegotiation *bool `protobuf:"varint,6,opt,name=renegotiation,proto3,oneof" json:"renegotiation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackendTls) Reset() {
@@ -3579,6 +3581,13 @@ func (x *BackendTls) GetServerName() string {
 func (x *BackendTls) GetInsecureSkipVerify() bool {
 	if x != nil {
 		return x.InsecureSkipVerify
+	}
+	return false
+}
+
+func (x *BackendTls) GetRenegotiation() bool {
+	if x != nil && x.Renegotiation != nil {
+		return *x.Renegotiation
 	}
 	return false
 }
@@ -4272,7 +4281,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x06weight\x18\x03 \x01(\rR\x06weight\x12\x10\n" +
 	"\x03tls\x18\x04 \x01(\bR\x03tls\x120\n" +
 	"\x05http2\x18\x05 \x01(\x0e2\x1a.pyserve.resource.v1.Http2R\x05http2\x12\x16\n" +
-	"\x06socket\x18\x19 \x01(\tR\x06socket\"\xac\x01\n" +
+	"\x06socket\x18\x19 \x01(\tR\x06socket\"\xe9\x01\n" +
 	"\n" +
 	"BackendTls\x12\x15\n" +
 	"\x06ca_pem\x18\x01 \x01(\fR\x05caPem\x12\x1b\n" +
@@ -4280,7 +4289,9 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\akey_pem\x18\x03 \x01(\fR\x06keyPem\x12\x1f\n" +
 	"\vserver_name\x18\x04 \x01(\tR\n" +
 	"serverName\x120\n" +
-	"\x14insecure_skip_verify\x18\x05 \x01(\bR\x12insecureSkipVerify\"\x99\x03\n" +
+	"\x14insecure_skip_verify\x18\x05 \x01(\bR\x12insecureSkipVerify\x12)\n" +
+	"\rrenegotiation\x18\x06 \x01(\bH\x00R\rrenegotiation\x88\x01\x01B\x10\n" +
+	"\x0e_renegotiation\"\x99\x03\n" +
 	"\vHealthCheck\x128\n" +
 	"\x04type\x18\x01 \x01(\x0e2$.pyserve.resource.v1.HealthCheckTypeR\x04type\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x125\n" +
@@ -4541,6 +4552,7 @@ func file_pyserve_resource_v1_resource_proto_init() {
 		(*FieldMatch_Present)(nil),
 	}
 	file_pyserve_resource_v1_resource_proto_msgTypes[31].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[35].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
