@@ -15,11 +15,13 @@ type Conditions struct {
 	// as in resourcev1.Route
 	Methods        []string
 	Headers, Query []*resourcev1.FieldMatch
+	// Priority does not restrict requests and is not counted, but it is part of a route's identity.
+	Priority int32
 }
 
 // ConditionsOf returns the conditions of a route. They share its slices.
 func ConditionsOf(r *resourcev1.Route) Conditions {
-	return Conditions{Methods: r.GetMethods(), Headers: r.GetHeaders(), Query: r.GetQuery()}
+	return Conditions{Methods: r.GetMethods(), Headers: r.GetHeaders(), Query: r.GetQuery(), Priority: r.GetPriority()}
 }
 
 // Count returns the number of conditions. All methods together are one condition; each header and each parameter is
@@ -46,7 +48,7 @@ func shortHash(value string) string {
 }
 
 func (c Conditions) texts(value func(string) string) []string {
-	if c.Count() == 0 {
+	if c.Count() == 0 && c.Priority == 0 {
 		return nil
 	}
 	out := make([]string, 0, c.Count())
@@ -62,6 +64,9 @@ func (c Conditions) texts(value func(string) string) []string {
 			name = strconv.Quote(name)
 		}
 		out = append(out, "?"+conditionText(name, m, value))
+	}
+	if c.Priority != 0 {
+		out = append(out, "priority "+strconv.Itoa(int(c.Priority)))
 	}
 	return out
 }

@@ -136,6 +136,12 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 	if !slices.Contains(g.first.sites(), own) || own.listener == "" && l.GetAdditional() != nil && !l.GetAdditional().GetDefault() {
 		return false
 	}
+	if s.rivalled(g, path, steps) {
+		return false
+	}
+	if g.priority() != 0 {
+		return g.matches(path)
+	}
 	sites := []site{own}
 	if other := (site{cmp.Or(at.listener, ListenerName), at.host}); other != own {
 		sites = append(sites, other) // routes for this listener only
@@ -162,7 +168,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 		if *steps--; *steps < 0 {
 			return false
 		}
-		if other.order == 0 || !slices.ContainsFunc(other.first.sites(), func(of site) bool { return slices.Contains(sites, of) }) {
+		if other.order == 0 || other.priority() != 0 || !slices.ContainsFunc(other.first.sites(), func(of site) bool { return slices.Contains(sites, of) }) {
 			continue
 		}
 		*steps -= 1000 // compiling is much slower than comparing

@@ -281,5 +281,5 @@ func (r *reader) expression(at located, text string) bool {
 
 // conditions returns the conditions of an entry.
 func (e *entry) conditions() Conditions {
-	return Conditions{Methods: e.methods.value, Headers: e.headers.value, Query: e.query.value}
+	return Conditions{Methods: e.methods.value, Headers: e.headers.value, Query: e.query.value, Priority: e.priority.value}
 }

@@ -24,7 +24,8 @@ func (s *routeSet) tooMany(paths int) bool {
 func (s *routeSet) particular(path string) *routeGroup {
 	return s.firstGroup(func(g *routeGroup) bool {
 		e := g.first
-		return (len(e.hosts.value) > 0 || len(e.listeners.value) > 0 || e.conditions().Count() > 0) && g.matches(path)
+		return (len(e.hosts.value) > 0 || len(e.listeners.value) > 0 || e.conditions().Count() > 0 || g.priority() != 0) &&
+			g.matches(path)
 	})
 }
 

@@ -53,6 +53,7 @@ type routeSet struct {
 	regexes             uint32
 	backends, nameBytes int
 	full                bool
+	prioritized         bool // some route has a priority other than 0
 }
 
 type claim struct {
@@ -95,6 +96,7 @@ func (s *routeSet) add(e *entry) {
 		s.regexes++
 		group.order = s.regexes
 	}
+	s.prioritized = s.prioritized || group.priority() != 0
 	s.groups = append(s.groups, group)
 	s.index(group, key, rule)
 }
@@ -256,7 +258,8 @@ func (g *routeGroup) join(r *reader, e *entry) {
 
 // isOfPyServe reports whether an entry has only PyServe's own keys: path, host, port and ssl.
 func (e *entry) isOfPyServe() bool {
-	return !e.label.isSet() && !e.match.isSet() && e.conditions().Count() == 0 && !e.hosts.isSet() && !e.listeners.isSet() && !e.backends.isSet() && reflect.ValueOf(*e.policies).IsZero()
+	return !e.label.isSet() && !e.match.isSet() && e.conditions().Count() == 0 && !e.priority.isSet() &&
+		!e.hosts.isSet() && !e.listeners.isSet() && !e.backends.isSet() && reflect.ValueOf(*e.policies).IsZero()
 }
 
 // warnShared warns of several entries for one route: PyServe sends all requests to the first, and the cluster balances
@@ -329,6 +332,7 @@ func (g *routeGroup) route() *resourcev1.Route {
 		StripPath:   match != resourcev1.PathMatch_PATH_MATCH_REGEX,
 		Pool:        g.name,
 		Order:       g.order,
+		Priority:    g.priority(),
 		ForwardPath: g.first.forwardPath,
 		StripPrefix: g.first.stripPrefix,
 

@@ -29,15 +29,24 @@ type reach struct {
 	// first maps each expression and host to the order of its first route.
 	first map[claim]uint32
 	steps int
+	// priorities is nil if every priority is 0.
+	priorities priorityIndex
 }
 
-// place returns the path, listener and host of the route. Routes in the same place differ only in their conditions.
+// place returns the route's path, priority, listener and host. Routes in one place differ only in conditions.
 func (g *routeGroup) place(at site) claim {
-	return claim{ruleText(nil, g.first.pathMatch(), g.first.path.or("/"), ""), at}
+	return g.placeFor(g.first.pathMatch(), g.first.path.or("/"), at)
+}
+
+// placeFor returns the place of another path with the route's priority.
+func (g *routeGroup) placeFor(match resourcev1.PathMatch, path string, at site) claim {
+	return claim{ruleText(nil, match, path, Conditions{Priority: g.priority()}.String()), at}
 }
 
 func (s *routeSet) reach() *reach {
-	f := &reach{routeSet: s, conditional: make(map[claim][]*routeGroup), wide: make(map[claim]bool), begins: make(map[*entry]beginning), expressions: make(map[claim][]*routeGroup), first: make(map[claim]uint32)}
+	f := &reach{routeSet: s, conditional: make(map[claim][]*routeGroup), wide: make(map[claim]bool),
+		begins: make(map[*entry]beginning), expressions: make(map[claim][]*routeGroup), first: make(map[claim]uint32),
+		priorities: s.indexPriorities()}
 	for _, g := range s.groups {
 		conditional, isRegex := g.first.conditions().Count() > 0, g.first.match.value == "regex"
 		if !conditional && !isRegex {
@@ -98,6 +107,11 @@ func (s *routeSet) checkUnreached() {
 }
 
 func (f *reach) check(g *routeGroup) {
+	if by := f.priorities.hiding(g); by != nil && !slices.Contains(f.r.advised, g.first) {
+		f.r.warnf(g.first.at, "this route gets no requests: the route on %s matches them all with priority %d",
+			f.r.lineOf(by.first.at), by.priority())
+		return
+	}
 	if g.first.conditions().Count() == 0 && g.first.match.value != "regex" {
 		return // no other route in the same place takes precedence
 	}
@@ -120,7 +134,7 @@ func (f *reach) check(g *routeGroup) {
 	// A hidden route with auth or ip leaves the backend open. Behind a prefix, 0.2.0 accepted that.
 	behindPrefix := by.first.match.or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
 	report := f.r.warnf
-	if !behindPrefix && (g.auth.value != nil || g.ip.value != nil) {
+	if !behindPrefix && by.priority() == g.priority() && (g.auth.value != nil || g.ip.value != nil) {
 		report = f.r.refusef
 	}
 	report(at, "this route gets no requests: %s", f.advice(g, by))
@@ -140,7 +154,8 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 	if !known {
 		begins = beginningOf(g.first.path.value)
 	}
-	if by := f.winnerAt(g, claim{"= " + begins.literal, of}); by != nil && begins.only {
+	const exact, prefix = resourcev1.PathMatch_PATH_MATCH_EXACT, resourcev1.PathMatch_PATH_MATCH_PREFIX
+	if by := f.winnerAt(g, g.placeFor(exact, begins.literal, of)); by != nil && begins.only {
 		return by
 	}
 	end := len(begins.literal)
@@ -148,11 +163,11 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 		end = strings.LastIndexByte(begins.literal, '/')
 	}
 	for ; end > 0; end = strings.LastIndexByte(begins.literal[:end], '/') {
-		if by := f.winnerAt(g, claim{begins.literal[:end], of}); by != nil {
+		if by := f.winnerAt(g, g.placeFor(prefix, begins.literal[:end], of)); by != nil {
 			return by
 		}
 	}
-	if by := f.winnerAt(g, claim{"/", of}); by != nil {
+	if by := f.winnerAt(g, g.placeFor(prefix, "/", of)); by != nil {
 		return by
 	}
 	rank, ranked := f.first[g.place(of)]
@@ -163,6 +178,9 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 		f.steps += length
 		for _, other := range f.expressions[claim{begins.literal[:length], of}] {
 			earlier := !ranked && other.order < g.order || ranked && f.first[other.place(of)] < rank
+			if other.priority() != g.priority() {
+				earlier = other.priority() > g.priority()
+			}
 			if f.steps++; f.steps < maxReachSteps && earlier && other != g && covers(other.first.conditions(), g.first.conditions()) {
 				return other
 			}
@@ -263,6 +281,8 @@ func (f *reach) advice(g, by *routeGroup) string {
 	path, line := by.first.path.or("/"), f.r.lineOf(by.first.at)
 	below := by.first.at.line > g.first.at.line
 	switch {
+	case by.priority() != g.priority():
+		return fmt.Sprintf("the route on %s matches them all with priority %d", line, by.priority())
 	case by.place(site{}) == g.place(site{}):
 		if len(g.first.methods.value) > 0 && len(by.first.methods.value) > 0 {
 			return fmt.Sprintf("the route on %s takes precedence for %s: delete them there, or delete this route", line, strings.Join(shared(g, by), " and "))

@@ -54,6 +54,7 @@ type entryConditions struct {
 	listeners      option[[]string] // names of resources
 	methods        option[[]string]
 	headers, query option[[]*resourcev1.FieldMatch]
+	priority       option[int32]
 }
 
 // noConditions are shared by all entries without conditions, as noPolicies are.
@@ -120,6 +121,9 @@ var destinationKeys = []key[entry]{
 		read: func(r *reader, v value, e *entry) { take(&e.ownConditions().headers, v, r.headerMatches) }},
 	{name: "query", form: "mapping of names to conditions", about: "matches only requests with these query parameters; the conditions are those of `headers`",
 		read: func(r *reader, v value, e *entry) { take(&e.ownConditions().query, v, r.queryMatches) }},
+	{name: "priority", form: "integer, may be negative", initial: "0",
+		about: "among matching routes, the highest priority wins: see [Which route wins](#which-route-wins)",
+		read:  func(r *reader, v value, e *entry) { take(&e.ownConditions().priority, v, r.priority) }},
 	{name: "host", form: "host name, IP address or Unix socket", initial: "localhost", about: "the backend; a socket is `unix:/run/app.sock`, without a port, and each node uses its own",
 		read: func(r *reader, v value, e *entry) { take(&e.single[0].host, v, r.backendHost) }},
 	{name: "port", form: "number, 1 to 65535", initial: "80", about: "the backend's port",

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -159,10 +160,15 @@ func matchReason(e proxy.Explanation) string {
 		return why
 	}
 	why += " among the routes for " + hostOf(e.Steps[last])
-	if conditions := e.Route.Conditions(); conditions != "" {
+	prioritized := slices.ContainsFunc(e.Steps, func(s step) bool { return s.Priority != 0 })
+	if prioritized {
+		why += fmt.Sprintf(" with priority %d; no route with a higher priority matches", e.Steps[last].Priority)
+	}
+	conditions := strings.TrimSuffix(e.Route.Conditions(), fmt.Sprint("priority ", e.Steps[last].Priority))
+	if conditions = strings.TrimSpace(conditions); conditions != "" {
 		why += ", and its conditions hold (" + conditions + ")"
 	}
-	if without := withoutPath(e.Steps[:last]); len(without) > 0 {
+	if without := withoutPath(e.Steps[:last]); len(without) > 0 && !prioritized {
 		why += "; no route for " + hosts(without, " or ") + " matches the path"
 	}
 	for _, missed := range missed(e.Steps, "has precedence") {
@@ -287,7 +293,9 @@ func mismatchReason(e proxy.Explanation) string {
 func hosts(steps []step, separator string) string {
 	names := make([]string, 0, len(steps))
 	for _, s := range steps {
-		names = append(names, hostOf(s))
+		if name := hostOf(s); !slices.Contains(names, name) { // a host has a step for each priority
+			names = append(names, name)
+		}
 	}
 	return strings.Join(names, separator)
 }

@@ -190,3 +190,19 @@ func TestExplainShowsPoliciesAndPart(t *testing.T) {
 		t.Errorf("part %d", a.GetPart())
 	}
 }
+
+func TestExplainNamesThePriority(t *testing.T) {
+	n := newNode(t, Options{})
+	b := nodetest.NewBuild().Route("/api", 3001).Route("/", 3002)
+	apply(t, n, 1, b)
+	b.Routes["/"].Priority = 5
+	apply(t, n, 2, b)
+	got := explain(n, "x", "/api")
+	if got.GetRoute() != "/" {
+		t.Errorf("got route %q, want /", got.GetRoute())
+	}
+	const want = "among the routes for every host with priority 5; no route with a higher priority matches"
+	if !strings.HasSuffix(got.GetReason(), want) {
+		t.Errorf("got reason %q, want the suffix %q", got.GetReason(), want)
+	}
+}

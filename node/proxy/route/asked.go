@@ -28,8 +28,10 @@ func (t *Table[T]) Asked() (headers, parameters []string) {
 	}
 	for _, hosts := range []iter.Seq[hostRules]{maps.Values(t.hosts), maps.Values(t.wildcards), slices.Values([]hostRules{t.anyHost})} {
 		for rules := range hosts {
-			for i := range rules.regexes {
-				add(rules.regexes[i].conditions)
+			for _, level := range rules.eachLevel {
+				for i := range level.regexes {
+					add(level.regexes[i].conditions)
+				}
 			}
 		}
 	}

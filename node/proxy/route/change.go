@@ -18,9 +18,9 @@ type Change[T any] struct {
 // Change returns a copy of t with the changes applied, which may be in any order. t stays as it is. The cost hardly depends on the size of
 // the table: only flat arrays are copied.
 //
-// ok is false if the caller has to use Compile instead. That is so if regular expressions are added, removed or reordered, if most of the
-// table is left over from removed rules, or if an Old is not in the table. The error is a *RuleError as from Compile, with an Index in
-// changes.
+// ok is false if the caller has to use Compile instead. That is so if regexes are added, removed or
+// reordered, if a changed rule has a priority, if most of the table is left over from removed rules, or if an Old is
+// not in the table. The error is a *RuleError as from Compile, with an Index in changes.
 func (t *Table[T]) Change(changes []Change[T]) (next *Table[T], ok bool, err error) {
 	c := updater[T]{Table: *t}
 	c.values = slices.Clone(t.values)
@@ -72,10 +72,12 @@ func isRegex[T any](r *Rule[T]) bool {
 	return r != nil && r.Match == resourcev1.PathMatch_PATH_MATCH_REGEX
 }
 
+func hasPriority[T any](r *Rule[T]) bool { return r != nil && r.Conditions.Priority != 0 }
+
 // removeOld removes the old rule, or replaces its value if nothing else changes. It returns false if Compile is needed.
 func (c *updater[T]) removeOld(change *Change[T]) bool {
 	moves := change.replacesRule()
-	if moves && (isRegex(change.Old) || isRegex(change.New)) {
+	if hasPriority(change.Old) || hasPriority(change.New) || moves && (isRegex(change.Old) || isRegex(change.New)) {
 		return false
 	}
 	if change.Old == nil {

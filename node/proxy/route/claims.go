@@ -23,8 +23,10 @@ func (t *Table[T]) Claims(host, path []byte, r Request, accept func(T) bool) boo
 func (t *Table[T]) rulesFor(host, path []byte, r Request) (rules []int32) {
 	l := lookup{request: r, budget: t.budget}
 	l.onMiss = func(rule int32, _ *conditions, _ int) { rules = append(rules, rule) }
-	if rule := t.find(host, path, &l); rule >= 0 {
-		rules = append(rules, rule)
+	for _, at := range t.searchOrder(host, path) {
+		if rule := t.findIn(at.hostRules, path, &l); rule >= 0 {
+			return append(rules, rule)
+		}
 	}
 	return rules
 }

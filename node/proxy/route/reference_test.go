@@ -24,6 +24,7 @@ func referenceLookup(rules []Rule[string], host, path string, a fakeRequest) (st
 			if slices.Contains(got, -1) {
 				continue
 			}
+			got = slices.Insert(got, 0, int(r.Conditions.Priority))
 			order := slices.Compare(got, rank)
 			if best < 0 || order > 0 || order == 0 && r.Conditions.String() < text {
 				best, rank, text = i, got, r.Conditions.String()
@@ -65,7 +66,8 @@ func rankPath(rules []Rule[string], r Rule[string], host, path string) []int {
 	case r.Match == expr && regexp.MustCompile(r.Path).MatchString(path):
 		order := r.Order // that of the first with the same expression
 		for _, other := range rules {
-			if other.Match == expr && other.Path == r.Path && slices.Contains(hostsOf(other), host) {
+			if other.Match == expr && other.Path == r.Path && slices.Contains(hostsOf(other), host) &&
+				other.Conditions.Priority == r.Conditions.Priority {
 				order = min(order, other.Order)
 			}
 		}
@@ -84,6 +86,7 @@ var someHost = rapid.SampledFrom([]string{"x", "a.x", "b.a.x", "c.b.a.x", "ax", 
 func someRules(t *rapid.T) []Rule[string] {
 	var rules []Rule[string]
 	seen := make(map[string]bool)
+	priorities := rapid.SampledFrom([][]int32{{0}, {0, 0, 0, 1}, {-2, -1, 0, 1, 2}}).Draw(t, "priorities")
 	for i := range rapid.IntRange(0, 30).Draw(t, "rules") {
 		r := rule(rapid.SampledFrom([]resourcev1.PathMatch{prefix, prefix, exact, expr}).Draw(t, "match"), somePath.Draw(t, "path"))
 		switch r.Match {
@@ -99,6 +102,7 @@ func someRules(t *rapid.T) []Rule[string] {
 			r.Hosts = []string{host}
 		}
 		r.Conditions = someConditions.Draw(t, "conditions")
+		r.Conditions.Priority = rapid.SampledFrom(priorities).Draw(t, "priority")
 		r.Value = fmt.Sprint(r.Match, r.Path, r.Hosts, r.Conditions)
 		if !seen[r.Value] {
 			seen[r.Value] = true

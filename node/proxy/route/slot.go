@@ -122,6 +122,9 @@ type regex struct {
 
 // sortRegexes sorts in place, so that copies of c see it. Rules with the same expression stay together, at the lowest of their orders.
 func (c hostRules) sortRegexes() {
+	for _, l := range c.levels {
+		l.sortRegexes()
+	}
 	if len(c.regexes) < 2 {
 		return
 	}

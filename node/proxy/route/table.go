@@ -22,7 +22,7 @@ type Rule[T any] struct {
 	// Order sorts the regex rules of a host, lowest first. Rules with the same expression use the lowest of their orders. It has no effect
 	// on other rules.
 	Order uint32
-	// Conditions on the rest of the request.
+	// Conditions on the rest of the request, and the priority.
 	Conditions config.Conditions
 	Value      T
 }
@@ -56,6 +56,8 @@ type Table[T any] struct {
 	removed int
 	// How many bytes one lookup may compare.
 	budget int
+	// Whether any rule has a priority other than 0.
+	prioritized bool
 }
 
 // hostRules are the rules of one host name, one wildcard, or all hosts.
@@ -63,9 +65,10 @@ type hostRules struct {
 	root    int32 // in paths; 0: no tree
 	count   int32 // in the tree
 	regexes []regex
+	levels  []level // the rules whose priority is not 0, highest first
 }
 
-func (c hostRules) empty() bool { return c.count == 0 && len(c.regexes) == 0 }
+func (c hostRules) empty() bool { return c.count == 0 && len(c.regexes) == 0 && len(c.levels) == 0 }
 
 // Compile returns a table of rules, which may be in any order. The error is a *RuleError for the first invalid rule: a path that is not in
 // normal form and would never match, an invalid expression or host, or a rule with the same host, match, path and conditions as another.
@@ -75,17 +78,19 @@ func Compile[T any](rules []Rule[T], step func()) (*Table[T], error) {
 		step = func() {}
 	}
 	t := &Table[T]{
-		values:    make([]T, 0, len(rules)),
+		values:    make([]T, len(rules)),
 		paths:     newTree(len(rules)),
 		hosts:     make(map[string]hostRules),
 		wildcards: make(map[string]hostRules),
 		budget:    baseBudget,
 	}
 	e := ruleSet{numbers: make(map[ruleKey]int32)}
-	for i := range rules {
-		t.values = append(t.values, rules[i].Value)
-		if err := t.add(int32(i), &rules[i], &e); err != nil {
-			err.Index = i
+	var order []int32
+	order, t.prioritized = byPriority(rules)
+	for _, i := range order {
+		t.values[i] = rules[i].Value
+		if err := t.add(i, &rules[i], &e); err != nil {
+			err.Index = int(i)
 			return nil, err
 		}
 		if isRegex(&rules[i]) {
@@ -139,7 +144,7 @@ func (t *Table[T]) add(rule int32, r *Rule[T], e *ruleSet) *RuleError {
 			return &RuleError{Field: "path", Reason: err.Error()}
 		}
 		enter = func(host string, c *hostRules) bool {
-			at := ruleKey{host, r.Path, conditions.String()}
+			at := ruleKey{host, r.Path, r.Conditions.String()}
 			if _, taken := e.numbers[at]; taken {
 				return false
 			}
@@ -172,7 +177,7 @@ func (t *Table[T]) forEachHost(r *Rule[T], enter func(host string, c *hostRules)
 			return &RuleError{Field: "hosts", Reason: fmt.Sprintf("%q is not a host name, nor *. and a host name", host)}
 		}
 		c := t.rulesOf(key)
-		if !enter(key, &c) {
+		if !enter(key, c.levelFor(r.Conditions.Priority)) {
 			return &RuleError{Field: "path", Reason: fmt.Sprintf("%q is a duplicate for the same host, match and conditions", r.Path)}
 		}
 		t.setRules(key, c)
@@ -258,6 +263,7 @@ func (r *Rule[T]) slotIn(n *node) *slot {
 // if no rule has conditions.
 //
 // Rules are ranked by these criteria, in this order:
+//   - by priority, highest first;
 //   - by host: an exact name, then the longest wildcard, then rules for all hosts;
 //   - by path: an exact match, then the longest prefix, then regular expressions in their order;
 //   - by conditions: the most conditions, then the alphabetical order of their text.
@@ -286,6 +292,9 @@ func (t *Table[T]) HasHost(host []byte) bool {
 func (t *Table[T]) find(host, path []byte, l *lookup) int32 {
 	if len(path) == 0 || path[0] != '/' { // not a normalized path
 		return -1
+	}
+	if t.prioritized {
+		return t.findPrioritized(host, path, l)
 	}
 	if len(t.hosts) > 0 {
 		if rule := t.findIn(t.hosts[string(host)], path, l); rule >= 0 {

@@ -4,6 +4,8 @@ package route
 type Step[T any] struct {
 	// Host is a name, "*." and a name, or "" for the rules for all hosts.
 	Host string
+	// Priority is the priority of the rules. A host has one step for each priority.
+	Priority int32
 	// Found means that a rule matches, and the lookup ends here.
 	Found bool
 	// Value is the value of the matching rule, if Found.
@@ -27,30 +29,18 @@ const maxMissed = 10
 func (t *Table[T]) Trace(host, path []byte, r Request) []Step[T] {
 	var steps []Step[T]
 	l := lookup{request: r, budget: t.budget}
-	into := func(name string, c hostRules, known bool) (found bool) {
-		if !known || len(path) == 0 || path[0] != '/' {
-			return false
-		}
-		step := Step[T]{Host: name}
+	for _, at := range t.searchOrder(host, path) {
+		step := Step[T]{Host: at.host, Priority: at.priority}
 		l.onMiss = func(rule int32, cond *conditions, miss int) {
 			if len(step.Missed) < maxMissed {
 				step.Missed = append(step.Missed, Miss[T]{Value: t.values[rule], Reason: cond.reason(miss)})
 			}
 		}
-		if rule := t.findIn(c, path, &l); rule >= 0 && l.budget >= 0 {
+		if rule := t.findIn(at.hostRules, path, &l); rule >= 0 && l.budget >= 0 {
 			step.Found, step.Value = true, t.values[rule]
+			return append(steps, step)
 		}
 		steps = append(steps, step)
-		return step.Found
 	}
-	if c, known := t.hosts[string(host)]; into(string(host), c, known) {
-		return steps
-	}
-	for end := t.nextWildcard(host); end != nil; end = t.nextWildcard(end) {
-		if c, known := t.wildcards[string(end)]; into("*."+string(end), c, known) {
-			return steps
-		}
-	}
-	into("", t.anyHost, !t.anyHost.empty())
 	return steps
 }

@@ -1,0 +1,101 @@
+package config
+
+import (
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"gopkg.in/yaml.v3"
+)
+
+func (r *reader) priority(v value) (int32, bool) {
+	const most = math.MaxInt32
+	if r.recordsShape(v, func() shape {
+		return shape{"type": []string{"integer", "string"}, "minimum": -most, "maximum": most, "pattern": "^(0|-?[1-9][0-9]*)$"}
+	}) {
+		return 0, false
+	}
+	n, err := strconv.ParseInt(v.node.Value, 10, 32)
+	if v.node.Kind != yaml.ScalarNode || err != nil || n < -most || strconv.FormatInt(n, 10) != v.node.Value {
+		r.wrongValue(v, "write an integer from -2147483647 to 2147483647, such as 10")
+		return 0, false
+	}
+	return int32(n), true
+}
+
+// priorityIndex maps a path and site to the unconditional route with the highest priority there.
+type priorityIndex map[claim]*routeGroup
+
+func (s *routeSet) indexPriorities() priorityIndex {
+	if !s.prioritized {
+		return nil
+	}
+	index := make(priorityIndex)
+	for _, g := range s.groups {
+		if g.first.conditions().Count() > 0 || g.first.match.value == "regex" {
+			continue
+		}
+		for _, of := range g.first.sites() {
+			at := claim{ruleText(nil, g.first.pathMatch(), g.first.path.or("/"), ""), of}
+			if other := index[at]; other == nil || other.priority() < g.priority() {
+				index[at] = g
+			}
+		}
+	}
+	return index
+}
+
+func (g *routeGroup) priority() int32 { return g.first.priority.value }
+
+// hiding returns a route with a higher priority that matches every request of g, or nil if none is known.
+func (index priorityIndex) hiding(g *routeGroup) (by *routeGroup) {
+	if index == nil {
+		return nil
+	}
+	rules := []string{"/"}
+	if g.first.match.value != "regex" {
+		if rules = placesOf(g.first.path.or("/")); g.first.match.value != "exact" {
+			rules = rules[1:] // an exact route does not hide a prefix
+		}
+	}
+	for _, of := range g.first.sites() {
+		if by = index.above(g.priority(), rules, of); by == nil {
+			return nil
+		}
+	}
+	return by
+}
+
+// above returns a route for one of the rules that covers a site with a higher priority, or nil.
+func (index priorityIndex) above(priority int32, rules []string, of site) *routeGroup {
+	hosts := []string{of.host, ""}
+	for rest, more := strings.TrimPrefix(of.host, "*."), true; more; {
+		if _, rest, more = strings.Cut(rest, "."); more {
+			hosts = append(hosts, "*."+rest)
+		}
+	}
+	for _, host := range hosts {
+		for _, rule := range rules {
+			if other := index[claim{rule, site{of.listener, host}}]; other != nil && other.priority() > priority {
+				return other
+			}
+		}
+	}
+	return nil
+}
+
+// rivalled reports whether a route that may take precedence over g through priorities also matches a path. It
+// ignores hosts and conditions, and returns true once steps are used up.
+func (s *routeSet) rivalled(g *routeGroup, path string, steps *int) bool {
+	return s.prioritized && slices.ContainsFunc(s.groups, func(other *routeGroup) bool {
+		if *steps--; other.order > 0 {
+			*steps -= 100
+		}
+		if *steps < 0 {
+			return true
+		}
+		rival := other.priority() > g.priority() || other != g && other.priority() == g.priority() && g.priority() != 0
+		return rival && other.matches(path)
+	})
+}

@@ -1,0 +1,116 @@
+package route
+
+import (
+	"cmp"
+	"math"
+	"slices"
+)
+
+// level holds one host's rules of one priority.
+type level struct {
+	priority int32
+	hostRules
+}
+
+// byPriority returns the indexes of rules, highest priority first, and whether any priority is not 0. Compile adds
+// rules in this order, so that levels are only ever appended.
+func byPriority[T any](rules []Rule[T]) (order []int32, prioritized bool) {
+	order = make([]int32, len(rules))
+	for i := range rules {
+		order[i] = int32(i)
+		prioritized = prioritized || rules[i].Conditions.Priority != 0
+	}
+	if prioritized {
+		slices.SortStableFunc(order, func(a, b int32) int {
+			return cmp.Compare(rules[b].Conditions.Priority, rules[a].Conditions.Priority)
+		})
+	}
+	return order, prioritized
+}
+
+// levelFor returns the rules of a priority, which must not be higher than that of an earlier call unless it is 0.
+func (c *hostRules) levelFor(priority int32) *hostRules {
+	if priority == 0 {
+		return c
+	}
+	if len(c.levels) == 0 || c.levels[len(c.levels)-1].priority != priority {
+		c.levels = append(c.levels, level{priority: priority})
+	}
+	return &c.levels[len(c.levels)-1].hostRules
+}
+
+// eachLevel yields the host's rules by priority, highest first.
+func (c *hostRules) eachLevel(yield func(int32, *hostRules) bool) {
+	zeroDone := c.count == 0 && len(c.regexes) == 0
+	for i := range c.levels {
+		if !zeroDone && c.levels[i].priority < 0 {
+			if zeroDone = true; !yield(0, c) {
+				return
+			}
+		}
+		if !yield(c.levels[i].priority, &c.levels[i].hostRules) {
+			return
+		}
+	}
+	if !zeroDone {
+		yield(0, c)
+	}
+}
+
+// findPrioritized is find for a table with priorities. It visits hosts in their usual order, so a later host wins
+// only with a higher priority.
+func (t *Table[T]) findPrioritized(host, path []byte, l *lookup) int32 {
+	best, bestPriority := int32(-1), int64(math.MinInt64)
+	// try reports whether lower priorities of the same host can still win.
+	try := func(priority int32, rules hostRules) bool {
+		if int64(priority) <= bestPriority {
+			return false
+		}
+		rule := t.findIn(rules, path, l)
+		if rule >= 0 {
+			best, bestPriority = rule, int64(priority)
+		}
+		return rule < 0
+	}
+	search := func(c hostRules) { // not eachLevel, which would allocate
+		for i := range c.levels {
+			if !try(c.levels[i].priority, c.levels[i].hostRules) {
+				break
+			}
+		}
+		try(0, c)
+	}
+	search(t.hosts[string(host)])
+	if len(t.wildcards) > 0 {
+		for end := t.nextWildcard(host); end != nil; end = t.nextWildcard(end) {
+			search(t.wildcards[string(end)])
+		}
+	}
+	search(t.anyHost)
+	return best
+}
+
+// hostLevel is a level with its host: a name, "*." and a name, or "" for all hosts.
+type hostLevel struct {
+	host string
+	level
+}
+
+// searchOrder returns the levels that apply to a request, in order of precedence. It allocates.
+func (t *Table[T]) searchOrder(host, path []byte) (all []hostLevel) {
+	if len(path) == 0 || path[0] != '/' {
+		return nil
+	}
+	add := func(name string, c hostRules) {
+		for priority, rules := range c.eachLevel {
+			all = append(all, hostLevel{name, level{priority, *rules}})
+		}
+	}
+	add(string(host), t.hosts[string(host)])
+	for end := t.nextWildcard(host); end != nil; end = t.nextWildcard(end) {
+		add("*."+string(end), t.wildcards[string(end)])
+	}
+	add("", t.anyHost)
+	slices.SortStableFunc(all, func(a, b hostLevel) int { return cmp.Compare(b.priority, a.priority) })
+	return all
+}
