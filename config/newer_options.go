@@ -50,6 +50,8 @@ var fieldKeys = map[protoreflect.FullName]string{
 
 	"pyserve.resource.v1.ExternalAccount.hmac_sha256": "hmac_file",
 	"pyserve.resource.v1.Acme.ca_pem":                 "ca_file",
+	"pyserve.resource.v1.Acme.fallback_ca_pem":        "fallback.ca_file",
+	"pyserve.resource.v1.Acme.fallback_eab":           "fallback.eab",
 	"pyserve.resource.v1.Acme.resolver":               "dns.resolver",
 	"pyserve.resource.v1.Tracing.ca_pem":              "ca_file",
 

@@ -48,11 +48,13 @@ func (f storedFiles) addAll(names, made *Resources, routes map[string]*resourcev
 		{names.DNS.GetRfc2136().GetSecretSha256(), made.DNS.GetRfc2136().GetSecretSha256()},
 		{names.ACME.GetDns().GetRfc2136().GetSecretSha256(), made.ACME.GetDns().GetRfc2136().GetSecretSha256()},
 		{names.ACME.GetEab().GetHmacSha256(), made.ACME.GetEab().GetHmacSha256()},
+		{names.ACME.GetFallbackEab().GetHmacSha256(), made.ACME.GetFallbackEab().GetHmacSha256()},
 	} {
 		f.add(file.name, made.controlSecret(file.sum))
 	}
 	f.add(names.Listener.GetClientAuth().GetCaPem(), made.Listener.GetClientAuth().GetCaPem())
 	f.add(names.ACME.GetCaPem(), made.ACME.GetCaPem())
+	f.add(names.ACME.GetFallbackCaPem(), made.ACME.GetFallbackCaPem())
 	f.add(names.Listener.GetTracing().GetCaPem(), made.Listener.GetTracing().GetCaPem())
 	eachTracingSecret(names.Listener.GetTracing(), made.Listener.GetTracing(), func(text, name string) { f[fileMarker+name] = []byte(text) })
 	f.addPages(names.Listener.GetErrorPages(), made.Listener.GetErrorPages(), made)

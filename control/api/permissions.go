@@ -52,6 +52,8 @@ var permissions = map[string]identity.Role{
 	operatorv1.Operator_Rollback_FullMethodName:      identity.RoleEditor,
 	operatorv1.Operator_ChangeRollout_FullMethodName: identity.RoleEditor,
 
+	operatorv1.Operator_RenewCertificate_FullMethodName: identity.RoleEditor,
+
 	operatorv1.Operator_Drain_FullMethodName:            identity.RoleOperator,
 	operatorv1.Operator_Undrain_FullMethodName:          identity.RoleOperator,
 	operatorv1.Operator_DrainBackend_FullMethodName:     identity.RoleOperator,
@@ -100,6 +102,7 @@ var audited = map[string]bool{
 	operatorv1.Operator_UndrainBackend_FullMethodName:   true,
 	operatorv1.Operator_BeginMaintenance_FullMethodName: true,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   true,
+	operatorv1.Operator_RenewCertificate_FullMethodName: true,
 	operatorv1.Access_CreateToken_FullMethodName:        true,
 	operatorv1.Access_RevokeToken_FullMethodName:        true,
 	operatorv1.Access_RevokeNode_FullMethodName:         true,

@@ -70,6 +70,7 @@ var servedBy = map[string]server{
 	operatorv1.Operator_UndrainBackend_FullMethodName:   leaderOnly,
 	operatorv1.Operator_BeginMaintenance_FullMethodName: leaderOnly,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   leaderOnly,
+	operatorv1.Operator_RenewCertificate_FullMethodName: leaderOnly,
 	operatorv1.Operator_ListMaintenance_FullMethodName:  leaderIfAny,
 
 	operatorv1.Access_CreateToken_FullMethodName:      leaderOnly,

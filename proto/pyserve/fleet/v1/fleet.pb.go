@@ -1503,7 +1503,7 @@ func (x *IssuedVersion) GetNumber() uint64 {
 	return 0
 }
 
-// IssuedCertificate is a certificate that control has obtained from an authority.
+// IssuedCertificate is a certificate obtained from an ACME CA.
 type IssuedCertificate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The DNS names that it is for.
@@ -1512,10 +1512,13 @@ type IssuedCertificate struct {
 	ChainPem []byte `protobuf:"bytes,2,opt,name=chain_pem,json=chainPem,proto3" json:"chain_pem,omitempty"`
 	// PEM, PKCS #8.
 	KeyPem []byte `protobuf:"bytes,3,opt,name=key_pem,json=keyPem,proto3" json:"key_pem,omitempty"`
-	// The URL of the authority's directory. Only control uses it.
-	Directory     string `protobuf:"bytes,190,opt,name=directory,proto3" json:"directory,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The issuing CA's directory URL. Only control nodes use this and the following fields.
+	Directory string `protobuf:"bytes,190,opt,name=directory,proto3" json:"directory,omitempty"`
+	// ssl.acme.directory and ssl.acme.profile at the time of the order. Empty if written by 0.2.0.
+	ConfiguredDirectory string `protobuf:"bytes,191,opt,name=configured_directory,json=configuredDirectory,proto3" json:"configured_directory,omitempty"`
+	ConfiguredProfile   string `protobuf:"bytes,192,opt,name=configured_profile,json=configuredProfile,proto3" json:"configured_profile,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *IssuedCertificate) Reset() {
@@ -1572,6 +1575,20 @@ func (x *IssuedCertificate) GetKeyPem() []byte {
 func (x *IssuedCertificate) GetDirectory() string {
 	if x != nil {
 		return x.Directory
+	}
+	return ""
+}
+
+func (x *IssuedCertificate) GetConfiguredDirectory() string {
+	if x != nil {
+		return x.ConfiguredDirectory
+	}
+	return ""
+}
+
+func (x *IssuedCertificate) GetConfiguredProfile() string {
+	if x != nil {
+		return x.ConfiguredProfile
 	}
 	return ""
 }
@@ -4993,12 +5010,14 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"=\n" +
 	"\rIssuedVersion\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\"~\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\"\xe2\x01\n" +
 	"\x11IssuedCertificate\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1b\n" +
 	"\tchain_pem\x18\x02 \x01(\fR\bchainPem\x12\x17\n" +
 	"\akey_pem\x18\x03 \x01(\fR\x06keyPem\x12\x1d\n" +
-	"\tdirectory\x18\xbe\x01 \x01(\tR\tdirectory\"\x8e\x01\n" +
+	"\tdirectory\x18\xbe\x01 \x01(\tR\tdirectory\x122\n" +
+	"\x14configured_directory\x18\xbf\x01 \x01(\tR\x13configuredDirectory\x12.\n" +
+	"\x12configured_profile\x18\xc0\x01 \x01(\tR\x11configuredProfile\"\x8e\x01\n" +
 	"\x0eDrainedBackend\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x120\n" +

@@ -2764,6 +2764,87 @@ func (x *ListCertificatesResponse) GetCertificates() []*CertificateSummary {
 	return nil
 }
 
+type RenewCertificateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A host name or wildcard, as listed by ListCertificates.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewCertificateRequest) Reset() {
+	*x = RenewCertificateRequest{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewCertificateRequest) ProtoMessage() {}
+
+func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
+func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *RenewCertificateRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RenewCertificateResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewCertificateResponse) Reset() {
+	*x = RenewCertificateResponse{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewCertificateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewCertificateResponse) ProtoMessage() {}
+
+func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
+func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
+}
+
 type CertificateSummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Host names and IP addresses.
@@ -2786,7 +2867,7 @@ type CertificateSummary struct {
 
 func (x *CertificateSummary) Reset() {
 	*x = CertificateSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2798,7 +2879,7 @@ func (x *CertificateSummary) String() string {
 func (*CertificateSummary) ProtoMessage() {}
 
 func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2811,7 +2892,7 @@ func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateSummary.ProtoReflect.Descriptor instead.
 func (*CertificateSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CertificateSummary) GetNames() []string {
@@ -2880,7 +2961,7 @@ type ListControlsRequest struct {
 
 func (x *ListControlsRequest) Reset() {
 	*x = ListControlsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2892,7 +2973,7 @@ func (x *ListControlsRequest) String() string {
 func (*ListControlsRequest) ProtoMessage() {}
 
 func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2905,7 +2986,7 @@ func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsRequest.ProtoReflect.Descriptor instead.
 func (*ListControlsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListControlsRequest) GetLocal() bool {
@@ -2924,7 +3005,7 @@ type ListControlsResponse struct {
 
 func (x *ListControlsResponse) Reset() {
 	*x = ListControlsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3017,7 @@ func (x *ListControlsResponse) String() string {
 func (*ListControlsResponse) ProtoMessage() {}
 
 func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3030,7 @@ func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsResponse.ProtoReflect.Descriptor instead.
 func (*ListControlsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListControlsResponse) GetControls() []*ControlSummary {
@@ -2982,7 +3063,7 @@ type ControlSummary struct {
 
 func (x *ControlSummary) Reset() {
 	*x = ControlSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2994,7 +3075,7 @@ func (x *ControlSummary) String() string {
 func (*ControlSummary) ProtoMessage() {}
 
 func (x *ControlSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3007,7 +3088,7 @@ func (x *ControlSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlSummary.ProtoReflect.Descriptor instead.
 func (*ControlSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ControlSummary) GetName() string {
@@ -3082,7 +3163,7 @@ type RemoveControlRequest struct {
 
 func (x *RemoveControlRequest) Reset() {
 	*x = RemoveControlRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3094,7 +3175,7 @@ func (x *RemoveControlRequest) String() string {
 func (*RemoveControlRequest) ProtoMessage() {}
 
 func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3107,7 +3188,7 @@ func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlRequest.ProtoReflect.Descriptor instead.
 func (*RemoveControlRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RemoveControlRequest) GetName() string {
@@ -3127,7 +3208,7 @@ type RemoveControlResponse struct {
 
 func (x *RemoveControlResponse) Reset() {
 	*x = RemoveControlResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3139,7 +3220,7 @@ func (x *RemoveControlResponse) String() string {
 func (*RemoveControlResponse) ProtoMessage() {}
 
 func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3152,7 +3233,7 @@ func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlResponse.ProtoReflect.Descriptor instead.
 func (*RemoveControlResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RemoveControlResponse) GetTokens() []string {
@@ -3172,7 +3253,7 @@ type ListRevisionsRequest struct {
 
 func (x *ListRevisionsRequest) Reset() {
 	*x = ListRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3184,7 +3265,7 @@ func (x *ListRevisionsRequest) String() string {
 func (*ListRevisionsRequest) ProtoMessage() {}
 
 func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3197,7 +3278,7 @@ func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListRevisionsRequest) GetLimit() uint32 {
@@ -3218,7 +3299,7 @@ type ListRevisionsResponse struct {
 
 func (x *ListRevisionsResponse) Reset() {
 	*x = ListRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3311,7 @@ func (x *ListRevisionsResponse) String() string {
 func (*ListRevisionsResponse) ProtoMessage() {}
 
 func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3324,7 @@ func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListRevisionsResponse) GetRevisions() []*RevisionSummary {
@@ -3273,7 +3354,7 @@ type RolledBackRevision struct {
 
 func (x *RolledBackRevision) Reset() {
 	*x = RolledBackRevision{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3366,7 @@ func (x *RolledBackRevision) String() string {
 func (*RolledBackRevision) ProtoMessage() {}
 
 func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3379,7 @@ func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBackRevision.ProtoReflect.Descriptor instead.
 func (*RolledBackRevision) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RolledBackRevision) GetRevision() *RevisionSummary {
@@ -3341,7 +3422,7 @@ type RevisionSummary struct {
 
 func (x *RevisionSummary) Reset() {
 	*x = RevisionSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +3434,7 @@ func (x *RevisionSummary) String() string {
 func (*RevisionSummary) ProtoMessage() {}
 
 func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +3447,7 @@ func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionSummary.ProtoReflect.Descriptor instead.
 func (*RevisionSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RevisionSummary) GetRevision() uint64 {
@@ -3436,7 +3517,7 @@ type RollbackRequest struct {
 
 func (x *RollbackRequest) Reset() {
 	*x = RollbackRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3448,7 +3529,7 @@ func (x *RollbackRequest) String() string {
 func (*RollbackRequest) ProtoMessage() {}
 
 func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3461,7 +3542,7 @@ func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
 func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RollbackRequest) GetRevision() uint64 {
@@ -3493,7 +3574,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3586,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3599,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExplainRequest) GetMethod() string {
@@ -3575,7 +3656,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3668,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3681,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExplainResponse) GetRoute() string {
@@ -3687,7 +3768,7 @@ type ExplainedForward struct {
 
 func (x *ExplainedForward) Reset() {
 	*x = ExplainedForward{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3699,7 +3780,7 @@ func (x *ExplainedForward) String() string {
 func (*ExplainedForward) ProtoMessage() {}
 
 func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3712,7 +3793,7 @@ func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedForward.ProtoReflect.Descriptor instead.
 func (*ExplainedForward) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ExplainedForward) GetMethod() string {
@@ -3755,7 +3836,7 @@ type ExplainedBackend struct {
 
 func (x *ExplainedBackend) Reset() {
 	*x = ExplainedBackend{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3767,7 +3848,7 @@ func (x *ExplainedBackend) String() string {
 func (*ExplainedBackend) ProtoMessage() {}
 
 func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3780,7 +3861,7 @@ func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedBackend.ProtoReflect.Descriptor instead.
 func (*ExplainedBackend) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ExplainedBackend) GetAddress() string {
@@ -3814,7 +3895,7 @@ type ListFailuresRequest struct {
 
 func (x *ListFailuresRequest) Reset() {
 	*x = ListFailuresRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3826,7 +3907,7 @@ func (x *ListFailuresRequest) String() string {
 func (*ListFailuresRequest) ProtoMessage() {}
 
 func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3839,7 +3920,7 @@ func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresRequest.ProtoReflect.Descriptor instead.
 func (*ListFailuresRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListFailuresRequest) GetLimit() uint32 {
@@ -3862,7 +3943,7 @@ type ListFailuresResponse struct {
 
 func (x *ListFailuresResponse) Reset() {
 	*x = ListFailuresResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3874,7 +3955,7 @@ func (x *ListFailuresResponse) String() string {
 func (*ListFailuresResponse) ProtoMessage() {}
 
 func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3887,7 +3968,7 @@ func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresResponse.ProtoReflect.Descriptor instead.
 func (*ListFailuresResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListFailuresResponse) GetFailed() []*ListedFailure {
@@ -3915,7 +3996,7 @@ type ListedFailure struct {
 
 func (x *ListedFailure) Reset() {
 	*x = ListedFailure{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3927,7 +4008,7 @@ func (x *ListedFailure) String() string {
 func (*ListedFailure) ProtoMessage() {}
 
 func (x *ListedFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3940,7 +4021,7 @@ func (x *ListedFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedFailure.ProtoReflect.Descriptor instead.
 func (*ListedFailure) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListedFailure) GetNode() string {
@@ -3969,7 +4050,7 @@ type ListSamplesRequest struct {
 
 func (x *ListSamplesRequest) Reset() {
 	*x = ListSamplesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4062,7 @@ func (x *ListSamplesRequest) String() string {
 func (*ListSamplesRequest) ProtoMessage() {}
 
 func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4075,7 @@ func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesRequest.ProtoReflect.Descriptor instead.
 func (*ListSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListSamplesRequest) GetRoutes() uint32 {
@@ -4020,7 +4101,7 @@ type ListSamplesResponse struct {
 
 func (x *ListSamplesResponse) Reset() {
 	*x = ListSamplesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4032,7 +4113,7 @@ func (x *ListSamplesResponse) String() string {
 func (*ListSamplesResponse) ProtoMessage() {}
 
 func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4045,7 +4126,7 @@ func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesResponse.ProtoReflect.Descriptor instead.
 func (*ListSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListSamplesResponse) GetNodes() []*NodeSample {
@@ -4067,7 +4148,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4160,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4173,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NodeSample) GetNode() string {
@@ -4133,7 +4214,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4145,7 +4226,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4158,7 +4239,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DrainRequest) GetNode() string {
@@ -4214,7 +4295,7 @@ type DrainEvent struct {
 
 func (x *DrainEvent) Reset() {
 	*x = DrainEvent{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4307,7 @@ func (x *DrainEvent) String() string {
 func (*DrainEvent) ProtoMessage() {}
 
 func (x *DrainEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4320,7 @@ func (x *DrainEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainEvent.ProtoReflect.Descriptor instead.
 func (*DrainEvent) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DrainEvent) GetWaitingFor() []string {
@@ -4286,7 +4367,7 @@ type UndrainRequest struct {
 
 func (x *UndrainRequest) Reset() {
 	*x = UndrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4298,7 +4379,7 @@ func (x *UndrainRequest) String() string {
 func (*UndrainRequest) ProtoMessage() {}
 
 func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4311,7 +4392,7 @@ func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainRequest.ProtoReflect.Descriptor instead.
 func (*UndrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UndrainRequest) GetNode() string {
@@ -4329,7 +4410,7 @@ type UndrainResponse struct {
 
 func (x *UndrainResponse) Reset() {
 	*x = UndrainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4422,7 @@ func (x *UndrainResponse) String() string {
 func (*UndrainResponse) ProtoMessage() {}
 
 func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4435,7 @@ func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainResponse.ProtoReflect.Descriptor instead.
 func (*UndrainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 type ExplainBackendRequest struct {
@@ -4369,7 +4450,7 @@ type ExplainBackendRequest struct {
 
 func (x *ExplainBackendRequest) Reset() {
 	*x = ExplainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4462,7 @@ func (x *ExplainBackendRequest) String() string {
 func (*ExplainBackendRequest) ProtoMessage() {}
 
 func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4475,7 @@ func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendRequest.ProtoReflect.Descriptor instead.
 func (*ExplainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ExplainBackendRequest) GetAddress() string {
@@ -4424,7 +4505,7 @@ type ExplainBackendResponse struct {
 
 func (x *ExplainBackendResponse) Reset() {
 	*x = ExplainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4517,7 @@ func (x *ExplainBackendResponse) String() string {
 func (*ExplainBackendResponse) ProtoMessage() {}
 
 func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4530,7 @@ func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendResponse.ProtoReflect.Descriptor instead.
 func (*ExplainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ExplainBackendResponse) GetNode() string {
@@ -4483,7 +4564,7 @@ type FindFilesRequest struct {
 
 func (x *FindFilesRequest) Reset() {
 	*x = FindFilesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4576,7 @@ func (x *FindFilesRequest) String() string {
 func (*FindFilesRequest) ProtoMessage() {}
 
 func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4589,7 @@ func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesRequest.ProtoReflect.Descriptor instead.
 func (*FindFilesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *FindFilesRequest) GetNames() []string {
@@ -4528,7 +4609,7 @@ type FindFilesResponse struct {
 
 func (x *FindFilesResponse) Reset() {
 	*x = FindFilesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4540,7 +4621,7 @@ func (x *FindFilesResponse) String() string {
 func (*FindFilesResponse) ProtoMessage() {}
 
 func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4553,7 +4634,7 @@ func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesResponse.ProtoReflect.Descriptor instead.
 func (*FindFilesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *FindFilesResponse) GetNames() []string {
@@ -4575,7 +4656,7 @@ type WatchEventsRequest struct {
 
 func (x *WatchEventsRequest) Reset() {
 	*x = WatchEventsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4668,7 @@ func (x *WatchEventsRequest) String() string {
 func (*WatchEventsRequest) ProtoMessage() {}
 
 func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4681,7 @@ func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsRequest.ProtoReflect.Descriptor instead.
 func (*WatchEventsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WatchEventsRequest) GetLimit() uint32 {
@@ -4629,7 +4710,7 @@ type WatchEventsResponse struct {
 
 func (x *WatchEventsResponse) Reset() {
 	*x = WatchEventsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4641,7 +4722,7 @@ func (x *WatchEventsResponse) String() string {
 func (*WatchEventsResponse) ProtoMessage() {}
 
 func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4654,7 +4735,7 @@ func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsResponse.ProtoReflect.Descriptor instead.
 func (*WatchEventsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *WatchEventsResponse) GetEvents() []*Event {
@@ -4687,7 +4768,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4699,7 +4780,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4712,7 +4793,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Event) GetSequence() uint64 {
@@ -4764,7 +4845,7 @@ type DrainBackendRequest struct {
 
 func (x *DrainBackendRequest) Reset() {
 	*x = DrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4776,7 +4857,7 @@ func (x *DrainBackendRequest) String() string {
 func (*DrainBackendRequest) ProtoMessage() {}
 
 func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4789,7 +4870,7 @@ func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*DrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DrainBackendRequest) GetAddress() string {
@@ -4822,7 +4903,7 @@ type DrainBackendResponse struct {
 
 func (x *DrainBackendResponse) Reset() {
 	*x = DrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4834,7 +4915,7 @@ func (x *DrainBackendResponse) String() string {
 func (*DrainBackendResponse) ProtoMessage() {}
 
 func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4847,7 +4928,7 @@ func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*DrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DrainBackendResponse) GetDelivery() *Delivery {
@@ -4866,7 +4947,7 @@ type UndrainBackendRequest struct {
 
 func (x *UndrainBackendRequest) Reset() {
 	*x = UndrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4878,7 +4959,7 @@ func (x *UndrainBackendRequest) String() string {
 func (*UndrainBackendRequest) ProtoMessage() {}
 
 func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4891,7 +4972,7 @@ func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*UndrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *UndrainBackendRequest) GetAddress() string {
@@ -4910,7 +4991,7 @@ type UndrainBackendResponse struct {
 
 func (x *UndrainBackendResponse) Reset() {
 	*x = UndrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4922,7 +5003,7 @@ func (x *UndrainBackendResponse) String() string {
 func (*UndrainBackendResponse) ProtoMessage() {}
 
 func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4935,7 +5016,7 @@ func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*UndrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *UndrainBackendResponse) GetDelivery() *Delivery {
@@ -4960,7 +5041,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5053,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5066,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Delivery) GetNodes() uint32 {
@@ -5023,7 +5104,7 @@ type BeginMaintenanceRequest struct {
 
 func (x *BeginMaintenanceRequest) Reset() {
 	*x = BeginMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5035,7 +5116,7 @@ func (x *BeginMaintenanceRequest) String() string {
 func (*BeginMaintenanceRequest) ProtoMessage() {}
 
 func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5048,7 +5129,7 @@ func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *BeginMaintenanceRequest) GetRoute() string {
@@ -5082,7 +5163,7 @@ type BeginMaintenanceResponse struct {
 
 func (x *BeginMaintenanceResponse) Reset() {
 	*x = BeginMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5094,7 +5175,7 @@ func (x *BeginMaintenanceResponse) String() string {
 func (*BeginMaintenanceResponse) ProtoMessage() {}
 
 func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5107,7 +5188,7 @@ func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *BeginMaintenanceResponse) GetDelivery() *Delivery {
@@ -5133,7 +5214,7 @@ type EndMaintenanceRequest struct {
 
 func (x *EndMaintenanceRequest) Reset() {
 	*x = EndMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5145,7 +5226,7 @@ func (x *EndMaintenanceRequest) String() string {
 func (*EndMaintenanceRequest) ProtoMessage() {}
 
 func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5158,7 +5239,7 @@ func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *EndMaintenanceRequest) GetRoute() string {
@@ -5177,7 +5258,7 @@ type EndMaintenanceResponse struct {
 
 func (x *EndMaintenanceResponse) Reset() {
 	*x = EndMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5189,7 +5270,7 @@ func (x *EndMaintenanceResponse) String() string {
 func (*EndMaintenanceResponse) ProtoMessage() {}
 
 func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5202,7 +5283,7 @@ func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *EndMaintenanceResponse) GetDelivery() *Delivery {
@@ -5220,7 +5301,7 @@ type ListMaintenanceRequest struct {
 
 func (x *ListMaintenanceRequest) Reset() {
 	*x = ListMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5232,7 +5313,7 @@ func (x *ListMaintenanceRequest) String() string {
 func (*ListMaintenanceRequest) ProtoMessage() {}
 
 func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5245,7 +5326,7 @@ func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 type ListMaintenanceResponse struct {
@@ -5258,7 +5339,7 @@ type ListMaintenanceResponse struct {
 
 func (x *ListMaintenanceResponse) Reset() {
 	*x = ListMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5351,7 @@ func (x *ListMaintenanceResponse) String() string {
 func (*ListMaintenanceResponse) ProtoMessage() {}
 
 func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5364,7 @@ func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListMaintenanceResponse) GetRoutes() []*v1.Maintenance {
@@ -5303,7 +5384,7 @@ type ExplainFailureRequest struct {
 
 func (x *ExplainFailureRequest) Reset() {
 	*x = ExplainFailureRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5315,7 +5396,7 @@ func (x *ExplainFailureRequest) String() string {
 func (*ExplainFailureRequest) ProtoMessage() {}
 
 func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5328,7 +5409,7 @@ func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureRequest.ProtoReflect.Descriptor instead.
 func (*ExplainFailureRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ExplainFailureRequest) GetRequestId() string {
@@ -5349,7 +5430,7 @@ type ExplainFailureResponse struct {
 
 func (x *ExplainFailureResponse) Reset() {
 	*x = ExplainFailureResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5361,7 +5442,7 @@ func (x *ExplainFailureResponse) String() string {
 func (*ExplainFailureResponse) ProtoMessage() {}
 
 func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5374,7 +5455,7 @@ func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureResponse.ProtoReflect.Descriptor instead.
 func (*ExplainFailureResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExplainFailureResponse) GetNode() string {
@@ -5565,7 +5646,10 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x19\n" +
 	"\x17ListCertificatesRequest\"g\n" +
 	"\x18ListCertificatesResponse\x12K\n" +
-	"\fcertificates\x18\x01 \x03(\v2'.pyserve.operator.v1.CertificateSummaryR\fcertificates\"\xec\x01\n" +
+	"\fcertificates\x18\x01 \x03(\v2'.pyserve.operator.v1.CertificateSummaryR\fcertificates\"-\n" +
+	"\x17RenewCertificateRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x1a\n" +
+	"\x18RenewCertificateResponse\"\xec\x01\n" +
 	"\x12CertificateSummary\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x16\n" +
 	"\x06issuer\x18\x02 \x01(\tR\x06issuer\x12\x16\n" +
@@ -5764,7 +5848,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x15APPLY_OUTCOME_REFUSED\x10\x03\x12\x1c\n" +
 	"\x18APPLY_OUTCOME_INCOMPLETE\x10\x04\x12\x19\n" +
 	"\x15APPLY_OUTCOME_DRY_RUN\x10\x05\x12\x1a\n" +
-	"\x16APPLY_OUTCOME_DETACHED\x10\x062\x85\x17\n" +
+	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xf6\x17\n" +
 	"\bOperator\x12O\n" +
 	"\x05Apply\x12!.pyserve.operator.v1.ApplyRequest\x1a\x1f.pyserve.operator.v1.ApplyEvent(\x010\x01\x12M\n" +
 	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12Z\n" +
@@ -5774,7 +5858,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"ListRoutes\x12&.pyserve.operator.v1.ListRoutesRequest\x1a'.pyserve.operator.v1.ListRoutesResponse0\x01\x12e\n" +
 	"\fListBackends\x12(.pyserve.operator.v1.ListBackendsRequest\x1a).pyserve.operator.v1.ListBackendsResponse0\x01\x12q\n" +
-	"\x10ListCertificates\x12,.pyserve.operator.v1.ListCertificatesRequest\x1a-.pyserve.operator.v1.ListCertificatesResponse0\x01\x12c\n" +
+	"\x10ListCertificates\x12,.pyserve.operator.v1.ListCertificatesRequest\x1a-.pyserve.operator.v1.ListCertificatesResponse0\x01\x12o\n" +
+	"\x10RenewCertificate\x12,.pyserve.operator.v1.RenewCertificateRequest\x1a-.pyserve.operator.v1.RenewCertificateResponse\x12c\n" +
 	"\fListControls\x12(.pyserve.operator.v1.ListControlsRequest\x1a).pyserve.operator.v1.ListControlsResponse\x12f\n" +
 	"\rRemoveControl\x12).pyserve.operator.v1.RemoveControlRequest\x1a*.pyserve.operator.v1.RemoveControlResponse\x12h\n" +
 	"\rListRevisions\x12).pyserve.operator.v1.ListRevisionsRequest\x1a*.pyserve.operator.v1.ListRevisionsResponse0\x01\x12f\n" +
@@ -5812,7 +5897,7 @@ func file_pyserve_operator_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
+var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(RolloutStrategy)(0),             // 0: pyserve.operator.v1.RolloutStrategy
 	(RolloutAction)(0),               // 1: pyserve.operator.v1.RolloutAction
@@ -5856,63 +5941,65 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*BackendSummary)(nil),           // 39: pyserve.operator.v1.BackendSummary
 	(*ListCertificatesRequest)(nil),  // 40: pyserve.operator.v1.ListCertificatesRequest
 	(*ListCertificatesResponse)(nil), // 41: pyserve.operator.v1.ListCertificatesResponse
-	(*CertificateSummary)(nil),       // 42: pyserve.operator.v1.CertificateSummary
-	(*ListControlsRequest)(nil),      // 43: pyserve.operator.v1.ListControlsRequest
-	(*ListControlsResponse)(nil),     // 44: pyserve.operator.v1.ListControlsResponse
-	(*ControlSummary)(nil),           // 45: pyserve.operator.v1.ControlSummary
-	(*RemoveControlRequest)(nil),     // 46: pyserve.operator.v1.RemoveControlRequest
-	(*RemoveControlResponse)(nil),    // 47: pyserve.operator.v1.RemoveControlResponse
-	(*ListRevisionsRequest)(nil),     // 48: pyserve.operator.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),    // 49: pyserve.operator.v1.ListRevisionsResponse
-	(*RolledBackRevision)(nil),       // 50: pyserve.operator.v1.RolledBackRevision
-	(*RevisionSummary)(nil),          // 51: pyserve.operator.v1.RevisionSummary
-	(*RollbackRequest)(nil),          // 52: pyserve.operator.v1.RollbackRequest
-	(*ExplainRequest)(nil),           // 53: pyserve.operator.v1.ExplainRequest
-	(*ExplainResponse)(nil),          // 54: pyserve.operator.v1.ExplainResponse
-	(*ExplainedForward)(nil),         // 55: pyserve.operator.v1.ExplainedForward
-	(*ExplainedBackend)(nil),         // 56: pyserve.operator.v1.ExplainedBackend
-	(*ListFailuresRequest)(nil),      // 57: pyserve.operator.v1.ListFailuresRequest
-	(*ListFailuresResponse)(nil),     // 58: pyserve.operator.v1.ListFailuresResponse
-	(*ListedFailure)(nil),            // 59: pyserve.operator.v1.ListedFailure
-	(*ListSamplesRequest)(nil),       // 60: pyserve.operator.v1.ListSamplesRequest
-	(*ListSamplesResponse)(nil),      // 61: pyserve.operator.v1.ListSamplesResponse
-	(*NodeSample)(nil),               // 62: pyserve.operator.v1.NodeSample
-	(*DrainRequest)(nil),             // 63: pyserve.operator.v1.DrainRequest
-	(*DrainEvent)(nil),               // 64: pyserve.operator.v1.DrainEvent
-	(*UndrainRequest)(nil),           // 65: pyserve.operator.v1.UndrainRequest
-	(*UndrainResponse)(nil),          // 66: pyserve.operator.v1.UndrainResponse
-	(*ExplainBackendRequest)(nil),    // 67: pyserve.operator.v1.ExplainBackendRequest
-	(*ExplainBackendResponse)(nil),   // 68: pyserve.operator.v1.ExplainBackendResponse
-	(*FindFilesRequest)(nil),         // 69: pyserve.operator.v1.FindFilesRequest
-	(*FindFilesResponse)(nil),        // 70: pyserve.operator.v1.FindFilesResponse
-	(*WatchEventsRequest)(nil),       // 71: pyserve.operator.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),      // 72: pyserve.operator.v1.WatchEventsResponse
-	(*Event)(nil),                    // 73: pyserve.operator.v1.Event
-	(*DrainBackendRequest)(nil),      // 74: pyserve.operator.v1.DrainBackendRequest
-	(*DrainBackendResponse)(nil),     // 75: pyserve.operator.v1.DrainBackendResponse
-	(*UndrainBackendRequest)(nil),    // 76: pyserve.operator.v1.UndrainBackendRequest
-	(*UndrainBackendResponse)(nil),   // 77: pyserve.operator.v1.UndrainBackendResponse
-	(*Delivery)(nil),                 // 78: pyserve.operator.v1.Delivery
-	(*BeginMaintenanceRequest)(nil),  // 79: pyserve.operator.v1.BeginMaintenanceRequest
-	(*BeginMaintenanceResponse)(nil), // 80: pyserve.operator.v1.BeginMaintenanceResponse
-	(*EndMaintenanceRequest)(nil),    // 81: pyserve.operator.v1.EndMaintenanceRequest
-	(*EndMaintenanceResponse)(nil),   // 82: pyserve.operator.v1.EndMaintenanceResponse
-	(*ListMaintenanceRequest)(nil),   // 83: pyserve.operator.v1.ListMaintenanceRequest
-	(*ListMaintenanceResponse)(nil),  // 84: pyserve.operator.v1.ListMaintenanceResponse
-	(*ExplainFailureRequest)(nil),    // 85: pyserve.operator.v1.ExplainFailureRequest
-	(*ExplainFailureResponse)(nil),   // 86: pyserve.operator.v1.ExplainFailureResponse
-	nil,                              // 87: pyserve.operator.v1.BackendSummary.NodesEntry
-	(*durationpb.Duration)(nil),      // 88: google.protobuf.Duration
-	(*v1.Replay)(nil),                // 89: pyserve.fleet.v1.Replay
-	(*timestamppb.Timestamp)(nil),    // 90: google.protobuf.Timestamp
-	(*v1.ListenerStatus)(nil),        // 91: pyserve.fleet.v1.ListenerStatus
-	(*v1.FailedRequest)(nil),         // 92: pyserve.fleet.v1.FailedRequest
-	(*v1.Sample)(nil),                // 93: pyserve.fleet.v1.Sample
-	(*v1.Evidence)(nil),              // 94: pyserve.fleet.v1.Evidence
-	(*v1.Maintenance)(nil),           // 95: pyserve.fleet.v1.Maintenance
+	(*RenewCertificateRequest)(nil),  // 42: pyserve.operator.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 43: pyserve.operator.v1.RenewCertificateResponse
+	(*CertificateSummary)(nil),       // 44: pyserve.operator.v1.CertificateSummary
+	(*ListControlsRequest)(nil),      // 45: pyserve.operator.v1.ListControlsRequest
+	(*ListControlsResponse)(nil),     // 46: pyserve.operator.v1.ListControlsResponse
+	(*ControlSummary)(nil),           // 47: pyserve.operator.v1.ControlSummary
+	(*RemoveControlRequest)(nil),     // 48: pyserve.operator.v1.RemoveControlRequest
+	(*RemoveControlResponse)(nil),    // 49: pyserve.operator.v1.RemoveControlResponse
+	(*ListRevisionsRequest)(nil),     // 50: pyserve.operator.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),    // 51: pyserve.operator.v1.ListRevisionsResponse
+	(*RolledBackRevision)(nil),       // 52: pyserve.operator.v1.RolledBackRevision
+	(*RevisionSummary)(nil),          // 53: pyserve.operator.v1.RevisionSummary
+	(*RollbackRequest)(nil),          // 54: pyserve.operator.v1.RollbackRequest
+	(*ExplainRequest)(nil),           // 55: pyserve.operator.v1.ExplainRequest
+	(*ExplainResponse)(nil),          // 56: pyserve.operator.v1.ExplainResponse
+	(*ExplainedForward)(nil),         // 57: pyserve.operator.v1.ExplainedForward
+	(*ExplainedBackend)(nil),         // 58: pyserve.operator.v1.ExplainedBackend
+	(*ListFailuresRequest)(nil),      // 59: pyserve.operator.v1.ListFailuresRequest
+	(*ListFailuresResponse)(nil),     // 60: pyserve.operator.v1.ListFailuresResponse
+	(*ListedFailure)(nil),            // 61: pyserve.operator.v1.ListedFailure
+	(*ListSamplesRequest)(nil),       // 62: pyserve.operator.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil),      // 63: pyserve.operator.v1.ListSamplesResponse
+	(*NodeSample)(nil),               // 64: pyserve.operator.v1.NodeSample
+	(*DrainRequest)(nil),             // 65: pyserve.operator.v1.DrainRequest
+	(*DrainEvent)(nil),               // 66: pyserve.operator.v1.DrainEvent
+	(*UndrainRequest)(nil),           // 67: pyserve.operator.v1.UndrainRequest
+	(*UndrainResponse)(nil),          // 68: pyserve.operator.v1.UndrainResponse
+	(*ExplainBackendRequest)(nil),    // 69: pyserve.operator.v1.ExplainBackendRequest
+	(*ExplainBackendResponse)(nil),   // 70: pyserve.operator.v1.ExplainBackendResponse
+	(*FindFilesRequest)(nil),         // 71: pyserve.operator.v1.FindFilesRequest
+	(*FindFilesResponse)(nil),        // 72: pyserve.operator.v1.FindFilesResponse
+	(*WatchEventsRequest)(nil),       // 73: pyserve.operator.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),      // 74: pyserve.operator.v1.WatchEventsResponse
+	(*Event)(nil),                    // 75: pyserve.operator.v1.Event
+	(*DrainBackendRequest)(nil),      // 76: pyserve.operator.v1.DrainBackendRequest
+	(*DrainBackendResponse)(nil),     // 77: pyserve.operator.v1.DrainBackendResponse
+	(*UndrainBackendRequest)(nil),    // 78: pyserve.operator.v1.UndrainBackendRequest
+	(*UndrainBackendResponse)(nil),   // 79: pyserve.operator.v1.UndrainBackendResponse
+	(*Delivery)(nil),                 // 80: pyserve.operator.v1.Delivery
+	(*BeginMaintenanceRequest)(nil),  // 81: pyserve.operator.v1.BeginMaintenanceRequest
+	(*BeginMaintenanceResponse)(nil), // 82: pyserve.operator.v1.BeginMaintenanceResponse
+	(*EndMaintenanceRequest)(nil),    // 83: pyserve.operator.v1.EndMaintenanceRequest
+	(*EndMaintenanceResponse)(nil),   // 84: pyserve.operator.v1.EndMaintenanceResponse
+	(*ListMaintenanceRequest)(nil),   // 85: pyserve.operator.v1.ListMaintenanceRequest
+	(*ListMaintenanceResponse)(nil),  // 86: pyserve.operator.v1.ListMaintenanceResponse
+	(*ExplainFailureRequest)(nil),    // 87: pyserve.operator.v1.ExplainFailureRequest
+	(*ExplainFailureResponse)(nil),   // 88: pyserve.operator.v1.ExplainFailureResponse
+	nil,                              // 89: pyserve.operator.v1.BackendSummary.NodesEntry
+	(*durationpb.Duration)(nil),      // 90: google.protobuf.Duration
+	(*v1.Replay)(nil),                // 91: pyserve.fleet.v1.Replay
+	(*timestamppb.Timestamp)(nil),    // 92: google.protobuf.Timestamp
+	(*v1.ListenerStatus)(nil),        // 93: pyserve.fleet.v1.ListenerStatus
+	(*v1.FailedRequest)(nil),         // 94: pyserve.fleet.v1.FailedRequest
+	(*v1.Sample)(nil),                // 95: pyserve.fleet.v1.Sample
+	(*v1.Evidence)(nil),              // 96: pyserve.fleet.v1.Evidence
+	(*v1.Maintenance)(nil),           // 97: pyserve.fleet.v1.Maintenance
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
-	88, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
+	90, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
 	0,  // 1: pyserve.operator.v1.ApplyOptions.strategy:type_name -> pyserve.operator.v1.RolloutStrategy
 	7,  // 2: pyserve.operator.v1.GetRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	1,  // 3: pyserve.operator.v1.ChangeRolloutRequest.action:type_name -> pyserve.operator.v1.RolloutAction
@@ -5925,7 +6012,7 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	21, // 10: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
 	7,  // 11: pyserve.operator.v1.ApplyEvent.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	14, // 12: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
-	89, // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
+	91, // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
 	17, // 14: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
 	15, // 15: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
 	16, // 16: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
@@ -5937,45 +6024,45 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	19, // 22: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
 	19, // 23: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
 	28, // 24: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
-	90, // 25: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
-	90, // 26: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
+	92, // 25: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
+	92, // 26: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
 	20, // 27: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
 	21, // 28: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
 	31, // 29: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
-	90, // 30: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	91, // 31: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	92, // 30: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	93, // 31: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
 	36, // 32: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
 	39, // 33: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
-	90, // 34: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
-	87, // 35: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
-	42, // 36: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
-	90, // 37: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
-	45, // 38: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
-	51, // 39: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
-	50, // 40: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
-	51, // 41: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
-	90, // 42: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
+	92, // 34: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
+	89, // 35: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
+	44, // 36: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
+	92, // 37: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
+	47, // 38: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
+	53, // 39: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
+	52, // 40: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
+	53, // 41: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
+	92, // 42: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
 	6,  // 43: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	55, // 44: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
-	56, // 45: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
-	59, // 46: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
-	59, // 47: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
-	92, // 48: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
-	62, // 49: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
-	93, // 50: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
-	88, // 51: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
-	88, // 52: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
-	94, // 53: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
-	73, // 54: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
-	90, // 55: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
-	78, // 56: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	78, // 57: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	88, // 58: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
-	78, // 59: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	90, // 60: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
-	78, // 61: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	95, // 62: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
-	92, // 63: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
+	57, // 44: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
+	58, // 45: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
+	61, // 46: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
+	61, // 47: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
+	94, // 48: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
+	64, // 49: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
+	95, // 50: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
+	90, // 51: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
+	90, // 52: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
+	96, // 53: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
+	75, // 54: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
+	92, // 55: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
+	80, // 56: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	80, // 57: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	90, // 58: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
+	80, // 59: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	92, // 60: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
+	80, // 61: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	97, // 62: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
+	94, // 63: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
 	12, // 64: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
 	22, // 65: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
 	29, // 66: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
@@ -5984,60 +6071,62 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	34, // 69: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
 	37, // 70: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
 	40, // 71: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	43, // 72: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	46, // 73: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	48, // 74: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	24, // 75: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	26, // 76: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	52, // 77: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	53, // 78: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	67, // 79: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	85, // 80: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	57, // 81: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	60, // 82: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	63, // 83: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	65, // 84: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	74, // 85: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	76, // 86: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	79, // 87: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	81, // 88: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	83, // 89: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	69, // 90: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	8,  // 91: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10, // 92: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	71, // 93: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13, // 94: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	23, // 95: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	30, // 96: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	30, // 97: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	33, // 98: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	35, // 99: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	38, // 100: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	41, // 101: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	44, // 102: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	47, // 103: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	49, // 104: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	25, // 105: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	27, // 106: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13, // 107: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	54, // 108: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	68, // 109: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	86, // 110: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	58, // 111: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	61, // 112: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	64, // 113: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	66, // 114: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	75, // 115: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	77, // 116: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	80, // 117: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	82, // 118: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	84, // 119: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	70, // 120: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	9,  // 121: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11, // 122: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	72, // 123: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	94, // [94:124] is the sub-list for method output_type
-	64, // [64:94] is the sub-list for method input_type
+	42, // 72: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
+	45, // 73: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	48, // 74: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	50, // 75: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	24, // 76: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	26, // 77: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	54, // 78: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	55, // 79: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	69, // 80: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	87, // 81: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	59, // 82: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	62, // 83: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	65, // 84: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	67, // 85: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	76, // 86: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	78, // 87: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	81, // 88: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	83, // 89: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	85, // 90: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	71, // 91: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	8,  // 92: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10, // 93: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	73, // 94: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13, // 95: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	23, // 96: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	30, // 97: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	30, // 98: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	33, // 99: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	35, // 100: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	38, // 101: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	41, // 102: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	43, // 103: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	46, // 104: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	49, // 105: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	51, // 106: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	25, // 107: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	27, // 108: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13, // 109: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	56, // 110: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	70, // 111: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	88, // 112: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	60, // 113: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	63, // 114: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	66, // 115: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	68, // 116: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	77, // 117: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	79, // 118: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	82, // 119: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	84, // 120: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	86, // 121: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	72, // 122: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	9,  // 123: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11, // 124: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	74, // 125: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	95, // [95:126] is the sub-list for method output_type
+	64, // [64:95] is the sub-list for method input_type
 	64, // [64:64] is the sub-list for extension type_name
 	64, // [64:64] is the sub-list for extension extendee
 	0,  // [0:64] is the sub-list for field type_name
@@ -6066,7 +6155,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_operator_proto_rawDesc), len(file_pyserve_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   83,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

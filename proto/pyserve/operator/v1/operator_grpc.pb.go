@@ -29,6 +29,7 @@ const (
 	Operator_ListRoutes_FullMethodName       = "/pyserve.operator.v1.Operator/ListRoutes"
 	Operator_ListBackends_FullMethodName     = "/pyserve.operator.v1.Operator/ListBackends"
 	Operator_ListCertificates_FullMethodName = "/pyserve.operator.v1.Operator/ListCertificates"
+	Operator_RenewCertificate_FullMethodName = "/pyserve.operator.v1.Operator/RenewCertificate"
 	Operator_ListControls_FullMethodName     = "/pyserve.operator.v1.Operator/ListControls"
 	Operator_RemoveControl_FullMethodName    = "/pyserve.operator.v1.Operator/RemoveControl"
 	Operator_ListRevisions_FullMethodName    = "/pyserve.operator.v1.Operator/ListRevisions"
@@ -75,6 +76,8 @@ type OperatorClient interface {
 	ListBackends(ctx context.Context, in *ListBackendsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListBackendsResponse], error)
 	// ListCertificates returns the certificates that nodes serve to clients, and those that control is obtaining, in parts.
 	ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListCertificatesResponse], error)
+	// RenewCertificate starts a new ACME order for a name without waiting for it. NOT_FOUND: ssl.acme does not manage the name.
+	RenewCertificate(ctx context.Context, in *RenewCertificateRequest, opts ...grpc.CallOption) (*RenewCertificateResponse, error)
 	ListControls(ctx context.Context, in *ListControlsRequest, opts ...grpc.CallOption) (*ListControlsResponse, error)
 	// RemoveControl removes a stopped control for good. NOT_FOUND: there is no such control.
 	RemoveControl(ctx context.Context, in *RemoveControlRequest, opts ...grpc.CallOption) (*RemoveControlResponse, error)
@@ -262,6 +265,16 @@ func (c *operatorClient) ListCertificates(ctx context.Context, in *ListCertifica
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_ListCertificatesClient = grpc.ServerStreamingClient[ListCertificatesResponse]
+
+func (c *operatorClient) RenewCertificate(ctx context.Context, in *RenewCertificateRequest, opts ...grpc.CallOption) (*RenewCertificateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewCertificateResponse)
+	err := c.cc.Invoke(ctx, Operator_RenewCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *operatorClient) ListControls(ctx context.Context, in *ListControlsRequest, opts ...grpc.CallOption) (*ListControlsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -541,6 +554,8 @@ type OperatorServer interface {
 	ListBackends(*ListBackendsRequest, grpc.ServerStreamingServer[ListBackendsResponse]) error
 	// ListCertificates returns the certificates that nodes serve to clients, and those that control is obtaining, in parts.
 	ListCertificates(*ListCertificatesRequest, grpc.ServerStreamingServer[ListCertificatesResponse]) error
+	// RenewCertificate starts a new ACME order for a name without waiting for it. NOT_FOUND: ssl.acme does not manage the name.
+	RenewCertificate(context.Context, *RenewCertificateRequest) (*RenewCertificateResponse, error)
 	ListControls(context.Context, *ListControlsRequest) (*ListControlsResponse, error)
 	// RemoveControl removes a stopped control for good. NOT_FOUND: there is no such control.
 	RemoveControl(context.Context, *RemoveControlRequest) (*RemoveControlResponse, error)
@@ -621,6 +636,9 @@ func (UnimplementedOperatorServer) ListBackends(*ListBackendsRequest, grpc.Serve
 }
 func (UnimplementedOperatorServer) ListCertificates(*ListCertificatesRequest, grpc.ServerStreamingServer[ListCertificatesResponse]) error {
 	return status.Error(codes.Unimplemented, "method ListCertificates not implemented")
+}
+func (UnimplementedOperatorServer) RenewCertificate(context.Context, *RenewCertificateRequest) (*RenewCertificateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewCertificate not implemented")
 }
 func (UnimplementedOperatorServer) ListControls(context.Context, *ListControlsRequest) (*ListControlsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListControls not implemented")
@@ -795,6 +813,24 @@ func _Operator_ListCertificates_Handler(srv interface{}, stream grpc.ServerStrea
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_ListCertificatesServer = grpc.ServerStreamingServer[ListCertificatesResponse]
+
+func _Operator_RenewCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewCertificateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).RenewCertificate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_RenewCertificate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).RenewCertificate(ctx, req.(*RenewCertificateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _Operator_ListControls_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListControlsRequest)
@@ -1174,6 +1210,10 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetStatus",
 			Handler:    _Operator_GetStatus_Handler,
+		},
+		{
+			MethodName: "RenewCertificate",
+			Handler:    _Operator_RenewCertificate_Handler,
 		},
 		{
 			MethodName: "ListControls",

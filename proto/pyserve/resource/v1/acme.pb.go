@@ -21,29 +21,33 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Acme defines how the leading control gets certificates (RFC 8555). Only controls use it.
+// Acme configures how the leader obtains certificates (RFC 8555). Only control nodes use it.
 type Acme struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The contact of the account; empty: none.
+	// The account's contact address, if any.
 	Email string `protobuf:"bytes,1,opt,name=email,proto3" json:"email,omitempty"`
-	// Names that need a certificate beside those of the routes: lower-case host names, sorted; "*.example.com" is a wildcard certificate.
+	// Host names that need a certificate in addition to the routes' hosts; lower case, sorted, may include wildcards.
 	Hosts []string `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	// The URL of the authority's directory.
+	// The primary CA's directory URL.
 	Directory string `protobuf:"bytes,3,opt,name=directory,proto3" json:"directory,omitempty"`
-	// The directory of an authority to use while the first one fails; empty: none.
+	// The fallback CA's directory URL, if any.
 	Fallback string `protobuf:"bytes,4,opt,name=fallback,proto3" json:"fallback,omitempty"`
-	// The authorities that may have signed the certificates of both servers, PEM. Empty: those of the control's system.
+	// PEM roots for the primary CA's ACME server. Empty means the system roots.
 	CaPem []byte `protobuf:"bytes,5,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
-	// The profile of the certificates; empty: the authority's default. It does not apply to the fallback.
+	// The primary CA's certificate profile. Empty means its default.
 	Profile string `protobuf:"bytes,6,opt,name=profile,proto3" json:"profile,omitempty"`
-	// Unset: the account is bound to no other one.
+	// The primary CA's external account binding, if any.
 	Eab *ExternalAccount `protobuf:"bytes,7,opt,name=eab,proto3" json:"eab,omitempty"`
 	// "http-01", "tls-alpn-01" or "dns-01".
 	Challenge string `protobuf:"bytes,8,opt,name=challenge,proto3" json:"challenge,omitempty"`
 	// Only for dns-01.
 	Dns *DnsProvider `protobuf:"bytes,9,opt,name=dns,proto3" json:"dns,omitempty"`
-	// host:port of a DNS server that knows the servers of the names' zones, for dns-01. Empty: that of dns, or of the control's system.
-	Resolver      string `protobuf:"bytes,10,opt,name=resolver,proto3" json:"resolver,omitempty"`
+	// host:port of the resolver for dns-01. Empty means the RFC 2136 server, then the system's resolvers.
+	Resolver string `protobuf:"bytes,10,opt,name=resolver,proto3" json:"resolver,omitempty"`
+	// PEM roots for the fallback CA's ACME server. Empty means ca_pem and the system roots.
+	FallbackCaPem []byte `protobuf:"bytes,11,opt,name=fallback_ca_pem,json=fallbackCaPem,proto3" json:"fallback_ca_pem,omitempty"`
+	// The fallback CA's external account binding, if any.
+	FallbackEab   *ExternalAccount `protobuf:"bytes,12,opt,name=fallback_eab,json=fallbackEab,proto3" json:"fallback_eab,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -148,11 +152,25 @@ func (x *Acme) GetResolver() string {
 	return ""
 }
 
-// ExternalAccount is an account that exists at the authority (RFC 8555 section 7.3.4).
+func (x *Acme) GetFallbackCaPem() []byte {
+	if x != nil {
+		return x.FallbackCaPem
+	}
+	return nil
+}
+
+func (x *Acme) GetFallbackEab() *ExternalAccount {
+	if x != nil {
+		return x.FallbackEab
+	}
+	return nil
+}
+
+// ExternalAccount is an external account binding (RFC 8555 section 7.3.4).
 type ExternalAccount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	KeyId string                 `protobuf:"bytes,1,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
-	// SHA-256 of the file with the key. Only controls have the file.
+	// SHA-256 of the HMAC key file. Only control nodes have the file.
 	HmacSha256    []byte `protobuf:"bytes,2,opt,name=hmac_sha256,json=hmacSha256,proto3" json:"hmac_sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -206,7 +224,7 @@ var File_pyserve_resource_v1_acme_proto protoreflect.FileDescriptor
 
 const file_pyserve_resource_v1_acme_proto_rawDesc = "" +
 	"\n" +
-	"\x1epyserve/resource/v1/acme.proto\x12\x13pyserve.resource.v1\x1a\"pyserve/resource/v1/resource.proto\"\xc3\x02\n" +
+	"\x1epyserve/resource/v1/acme.proto\x12\x13pyserve.resource.v1\x1a\"pyserve/resource/v1/resource.proto\"\xb4\x03\n" +
 	"\x04Acme\x12\x14\n" +
 	"\x05email\x18\x01 \x01(\tR\x05email\x12\x14\n" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\x12\x1c\n" +
@@ -218,7 +236,9 @@ const file_pyserve_resource_v1_acme_proto_rawDesc = "" +
 	"\tchallenge\x18\b \x01(\tR\tchallenge\x122\n" +
 	"\x03dns\x18\t \x01(\v2 .pyserve.resource.v1.DnsProviderR\x03dns\x12\x1a\n" +
 	"\bresolver\x18\n" +
-	" \x01(\tR\bresolver\"I\n" +
+	" \x01(\tR\bresolver\x12&\n" +
+	"\x0ffallback_ca_pem\x18\v \x01(\fR\rfallbackCaPem\x12G\n" +
+	"\ffallback_eab\x18\f \x01(\v2$.pyserve.resource.v1.ExternalAccountR\vfallbackEab\"I\n" +
 	"\x0fExternalAccount\x12\x15\n" +
 	"\x06key_id\x18\x01 \x01(\tR\x05keyId\x12\x1f\n" +
 	"\vhmac_sha256\x18\x02 \x01(\fR\n" +
@@ -245,11 +265,12 @@ var file_pyserve_resource_v1_acme_proto_goTypes = []any{
 var file_pyserve_resource_v1_acme_proto_depIdxs = []int32{
 	1, // 0: pyserve.resource.v1.Acme.eab:type_name -> pyserve.resource.v1.ExternalAccount
 	2, // 1: pyserve.resource.v1.Acme.dns:type_name -> pyserve.resource.v1.DnsProvider
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	1, // 2: pyserve.resource.v1.Acme.fallback_eab:type_name -> pyserve.resource.v1.ExternalAccount
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_acme_proto_init() }

@@ -22,19 +22,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// AcmeAccount is the cluster's account at a certificate authority.
+// AcmeAccount is the cluster's account at a CA.
 type AcmeAccount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The URL of the authority's directory.
+	// The CA's directory URL.
 	Directory string `protobuf:"bytes,1,opt,name=directory,proto3" json:"directory,omitempty"`
 	// PKCS #8, DER.
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// The account's URL; empty: the authority has not confirmed the account yet.
+	// The account URL. Empty until the CA has confirmed the account.
 	Url     string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`
 	Created *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created,proto3" json:"created,omitempty"`
-	// The external account that it is bound to; empty: none.
+	// The key ID of the external account binding, if any.
 	EabKeyId string `protobuf:"bytes,5,opt,name=eab_key_id,json=eabKeyId,proto3" json:"eab_key_id,omitempty"`
-	// The contact that the authority has.
+	// The contact address last sent to the CA.
 	Email         string `protobuf:"bytes,6,opt,name=email,proto3" json:"email,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -112,29 +112,34 @@ func (x *AcmeAccount) GetEmail() string {
 	return ""
 }
 
-// AcmeOrder is what has been done to get a certificate for a name. It is removed when the certificate is stored.
+// AcmeOrder is the progress towards a name's next certificate. It is removed when the certificate is stored.
 type AcmeOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The URL of the authority's directory; empty: no order was begun.
+	// The CA's directory URL. Empty until an order is started.
 	Directory string `protobuf:"bytes,1,opt,name=directory,proto3" json:"directory,omitempty"`
-	// The URL of the account that has the order.
+	// The URL of the account that owns the order.
 	Account string `protobuf:"bytes,2,opt,name=account,proto3" json:"account,omitempty"`
-	// The order's URL; empty: the authority has not confirmed the order yet.
+	// The order URL. Empty until the CA has confirmed the order.
 	Url string `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`
-	// The private key of the certificate. PKCS #8, DER.
+	// The certificate's private key. PKCS #8, DER.
 	Key []byte `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
-	// The TXT record that was created for dns-01, until it is removed.
+	// The dns-01 TXT record, until it is removed.
 	RecordName  string `protobuf:"bytes,5,opt,name=record_name,json=recordName,proto3" json:"record_name,omitempty"`
 	RecordValue string `protobuf:"bytes,6,opt,name=record_value,json=recordValue,proto3" json:"record_value,omitempty"`
-	// How many attempts in a row have failed, and how many of them the authority caused.
+	// Consecutive failures specific to the name, and consecutive CA outages, summed over all CAs.
 	Failures          uint32 `protobuf:"varint,7,opt,name=failures,proto3" json:"failures,omitempty"`
 	AuthorityFailures uint32 `protobuf:"varint,8,opt,name=authority_failures,json=authorityFailures,proto3" json:"authority_failures,omitempty"`
-	// Why the last attempt failed.
+	// Why the last attempts failed.
 	Reason string `protobuf:"bytes,9,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Not before this time. Unset: at once.
+	// The earliest time of the next attempt at any CA. Unset means now.
 	NextAttempt *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=next_attempt,json=nextAttempt,proto3" json:"next_attempt,omitempty"`
-	// Since when no certificate for the name is needed. Unset: one is.
+	// When the config stopped needing a certificate for the name. Unset while it needs one.
 	UnneededSince *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=unneeded_since,json=unneededSince,proto3" json:"unneeded_since,omitempty"`
+	// Identifies the ACME settings of the attempts so far. Empty if written by 0.2.0.
+	SettingsDigest []byte `protobuf:"bytes,12,opt,name=settings_digest,json=settingsDigest,proto3" json:"settings_digest,omitempty"`
+	// Whether an operator requested the order.
+	Forced        bool           `protobuf:"varint,13,opt,name=forced,proto3" json:"forced,omitempty"`
+	Backoffs      []*AcmeBackoff `protobuf:"bytes,14,rep,name=backoffs,proto3" json:"backoffs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -246,6 +251,115 @@ func (x *AcmeOrder) GetUnneededSince() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *AcmeOrder) GetSettingsDigest() []byte {
+	if x != nil {
+		return x.SettingsDigest
+	}
+	return nil
+}
+
+func (x *AcmeOrder) GetForced() bool {
+	if x != nil {
+		return x.Forced
+	}
+	return false
+}
+
+func (x *AcmeOrder) GetBackoffs() []*AcmeBackoff {
+	if x != nil {
+		return x.Backoffs
+	}
+	return nil
+}
+
+// AcmeBackoff is a name's retry state at one CA.
+type AcmeBackoff struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The CA's directory URL.
+	Directory string `protobuf:"bytes,1,opt,name=directory,proto3" json:"directory,omitempty"`
+	// Consecutive failures specific to the name, and consecutive CA outages.
+	Failures uint32                 `protobuf:"varint,2,opt,name=failures,proto3" json:"failures,omitempty"`
+	Outages  uint32                 `protobuf:"varint,3,opt,name=outages,proto3" json:"outages,omitempty"`
+	Reason   string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	RetryAt  *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=retry_at,json=retryAt,proto3" json:"retry_at,omitempty"`
+	// Whether the failures justify trying the fallback CA.
+	FallBack      bool `protobuf:"varint,6,opt,name=fall_back,json=fallBack,proto3" json:"fall_back,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcmeBackoff) Reset() {
+	*x = AcmeBackoff{}
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcmeBackoff) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcmeBackoff) ProtoMessage() {}
+
+func (x *AcmeBackoff) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcmeBackoff.ProtoReflect.Descriptor instead.
+func (*AcmeBackoff) Descriptor() ([]byte, []int) {
+	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AcmeBackoff) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
+func (x *AcmeBackoff) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *AcmeBackoff) GetOutages() uint32 {
+	if x != nil {
+		return x.Outages
+	}
+	return 0
+}
+
+func (x *AcmeBackoff) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *AcmeBackoff) GetRetryAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.RetryAt
+	}
+	return nil
+}
+
+func (x *AcmeBackoff) GetFallBack() bool {
+	if x != nil {
+		return x.FallBack
+	}
+	return false
+}
+
 var File_pyserve_store_v1_acme_proto protoreflect.FileDescriptor
 
 const file_pyserve_store_v1_acme_proto_rawDesc = "" +
@@ -258,7 +372,7 @@ const file_pyserve_store_v1_acme_proto_rawDesc = "" +
 	"\acreated\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x1c\n" +
 	"\n" +
 	"eab_key_id\x18\x05 \x01(\tR\beabKeyId\x12\x14\n" +
-	"\x05email\x18\x06 \x01(\tR\x05email\"\x90\x03\n" +
+	"\x05email\x18\x06 \x01(\tR\x05email\"\x8c\x04\n" +
 	"\tAcmeOrder\x12\x1c\n" +
 	"\tdirectory\x18\x01 \x01(\tR\tdirectory\x12\x18\n" +
 	"\aaccount\x18\x02 \x01(\tR\aaccount\x12\x10\n" +
@@ -272,7 +386,17 @@ const file_pyserve_store_v1_acme_proto_rawDesc = "" +
 	"\x06reason\x18\t \x01(\tR\x06reason\x12=\n" +
 	"\fnext_attempt\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\vnextAttempt\x12A\n" +
-	"\x0eunneeded_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\runneededSinceB;Z9github.com/pyserve/pyserve/proto/pyserve/store/v1;storev1b\x06proto3"
+	"\x0eunneeded_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\runneededSince\x12'\n" +
+	"\x0fsettings_digest\x18\f \x01(\fR\x0esettingsDigest\x12\x16\n" +
+	"\x06forced\x18\r \x01(\bR\x06forced\x129\n" +
+	"\bbackoffs\x18\x0e \x03(\v2\x1d.pyserve.store.v1.AcmeBackoffR\bbackoffs\"\xcd\x01\n" +
+	"\vAcmeBackoff\x12\x1c\n" +
+	"\tdirectory\x18\x01 \x01(\tR\tdirectory\x12\x1a\n" +
+	"\bfailures\x18\x02 \x01(\rR\bfailures\x12\x18\n" +
+	"\aoutages\x18\x03 \x01(\rR\aoutages\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x125\n" +
+	"\bretry_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\aretryAt\x12\x1b\n" +
+	"\tfall_back\x18\x06 \x01(\bR\bfallBackB;Z9github.com/pyserve/pyserve/proto/pyserve/store/v1;storev1b\x06proto3"
 
 var (
 	file_pyserve_store_v1_acme_proto_rawDescOnce sync.Once
@@ -286,21 +410,24 @@ func file_pyserve_store_v1_acme_proto_rawDescGZIP() []byte {
 	return file_pyserve_store_v1_acme_proto_rawDescData
 }
 
-var file_pyserve_store_v1_acme_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_pyserve_store_v1_acme_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_pyserve_store_v1_acme_proto_goTypes = []any{
 	(*AcmeAccount)(nil),           // 0: pyserve.store.v1.AcmeAccount
 	(*AcmeOrder)(nil),             // 1: pyserve.store.v1.AcmeOrder
-	(*timestamppb.Timestamp)(nil), // 2: google.protobuf.Timestamp
+	(*AcmeBackoff)(nil),           // 2: pyserve.store.v1.AcmeBackoff
+	(*timestamppb.Timestamp)(nil), // 3: google.protobuf.Timestamp
 }
 var file_pyserve_store_v1_acme_proto_depIdxs = []int32{
-	2, // 0: pyserve.store.v1.AcmeAccount.created:type_name -> google.protobuf.Timestamp
-	2, // 1: pyserve.store.v1.AcmeOrder.next_attempt:type_name -> google.protobuf.Timestamp
-	2, // 2: pyserve.store.v1.AcmeOrder.unneeded_since:type_name -> google.protobuf.Timestamp
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	3, // 0: pyserve.store.v1.AcmeAccount.created:type_name -> google.protobuf.Timestamp
+	3, // 1: pyserve.store.v1.AcmeOrder.next_attempt:type_name -> google.protobuf.Timestamp
+	3, // 2: pyserve.store.v1.AcmeOrder.unneeded_since:type_name -> google.protobuf.Timestamp
+	2, // 3: pyserve.store.v1.AcmeOrder.backoffs:type_name -> pyserve.store.v1.AcmeBackoff
+	3, // 4: pyserve.store.v1.AcmeBackoff.retry_at:type_name -> google.protobuf.Timestamp
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_store_v1_acme_proto_init() }
@@ -314,7 +441,7 @@ func file_pyserve_store_v1_acme_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_store_v1_acme_proto_rawDesc), len(file_pyserve_store_v1_acme_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
