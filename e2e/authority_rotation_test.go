@@ -17,7 +17,7 @@ func TestAuthorityRotation(t *testing.T) {
 	oldToken := c.write("old-token", read(t, c.joinToken()))
 	c.ctl("ca", "status").must(t, 0, "issues certificates")
 	c.ctl("ca", "rotate", "--finish").expect(t, 2, "none is in progress")
-	c.ctl("ca", "rotate").must(t, 0, "is still accepted", "ca rotate --finish")
+	c.ctl("ca", "rotate").must(t, 0, "is still trusted", "ca rotate --finish")
 	with := func(context string, args ...string) result {
 		t.Helper()
 		return runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: append([]string{"--context", context}, args...), dir: c.dir}, "")
@@ -72,7 +72,7 @@ func TestIdentityWithThreeControls(t *testing.T) {
 	c.connected("n2")
 
 	oldToken := c.write("old-token", read(t, c.joinToken()))
-	at(c2, "ca", "rotate").must(t, 0, "is still accepted")
+	at(c2, "ca", "rotate").must(t, 0, "is still trusted")
 	c3.stop(t)
 	eventually(t, "the rotation waits for c3", func() string {
 		r := c.ctl("ca", "rotate", "--finish")

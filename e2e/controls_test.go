@@ -171,7 +171,7 @@ func TestPlannedStopTransfersLeadership(t *testing.T) {
 	if code := c1.wait(t); code != 0 {
 		t.Errorf("control ended with %d:\n%s", code, tail(c1.stderr.String()))
 	}
-	if strings.Contains(c1.stderr.String(), "could not transfer leadership") {
+	if strings.Contains(c1.stderr.String(), "leadership transfer failed") {
 		t.Errorf("the leadership was not transferred:\n%s", tail(c1.stderr.String()))
 	}
 	c.leads(c2, c3)

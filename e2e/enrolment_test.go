@@ -221,7 +221,7 @@ func TestRevokedNode(t *testing.T) {
 	c := newCluster(t, "n1", "n2")
 	c.mustApply(route("/", newBackend(t, "b").port))
 	n2 := c.node("n2")
-	c.ctl("node", "revoke", "n2").must(t, 0, "node n2 revoked", "its stream was ended")
+	c.ctl("node", "revoke", "n2").must(t, 0, "node n2 revoked", "and disconnected")
 	if s := c.status(); !s.Converged || len(s.Nodes) != 1 {
 		t.Errorf("the status is %+v", s)
 	}

@@ -17,7 +17,7 @@ func TestKubectlStyleCommands(t *testing.T) {
 	c.ctlReading(first, "apply", "--filename", "-").expect(t, 0, "unchanged: revision 1")
 	c.ctl("diff", "-f", file).expect(t, 0, "no difference")
 	c.ctl("apply", file, "-f", file).expect(t, 2, "not both")
-	c.ctl("apply").expect(t, 2, "no configuration file given")
+	c.ctl("apply").expect(t, 2, "no config file given")
 
 	for _, args := range [][]string{{"get", "node"}, {"get", "nodes"}, {"get", "node", "n1", "n2"}} {
 		if r := c.ctl(append(args, "-o", "name")...).expect(t, 0); r.stdout != "n1\nn2\n" {

@@ -130,7 +130,7 @@ func TestOperatorCommands(t *testing.T) {
 	})
 	t.Run("no control is exit code 2", func(t *testing.T) {
 		unused := local(freePort(t))
-		c.ctl("--control", unused, "status").expect(t, 2, "no control responds at "+unused, "also works with a node")
+		c.ctl("--control", unused, "status").expect(t, 2, "cannot reach a control node at "+unused, "also works with a node")
 		c.ctl("--context", filepath.Join(c.dir, "missing.yaml"), "status").expect(t, 2, "missing.yaml")
 		c.ctl("--control", unused+","+c.control.listen, "status").expect(t, 0, "converged")
 	})

@@ -37,7 +37,7 @@ server:
 		}
 		n.logs(t, "no connection to control")
 	}
-	c.ctl("status").expect(t, 2, "no control responds at "+c.control.listen)
+	c.ctl("status").expect(t, 2, "cannot reach a control node at "+c.control.listen)
 
 	// Requests to the other nodes succeed while one is dead. After a restart it serves the bundle on its disk.
 	l = startLoad(t, []string{n1.listen, n2.listen}, "/api/x", 2, 0)

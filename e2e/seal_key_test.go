@@ -44,7 +44,7 @@ func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
 		c.start(leader)
 		c.controlsShow("c2", "c3", "control")
 		eventually(t, "the rotation is complete", func() string {
-			return c.ctl(append([]string{"seal", "rotate"}, everywhere...)...).problem(0, []string{"controls encrypt with key"})
+			return c.ctl(append([]string{"seal", "rotate"}, everywhere...)...).problem(0, []string{"storage is encrypted with key"})
 		})
 		key := sealKeysOf(t, c1)
 		for _, d := range controls {

@@ -56,7 +56,7 @@ func TestStandaloneNodeReloadsItsFile(t *testing.T) {
 
 	a.write(t, "server:\n  prot: 1\n")
 	a.signal(t, syscall.SIGHUP)
-	a.logs(t, "configuration refused")
+	a.logs(t, "config rejected")
 	a.logs(t, ":2: server.prot: ")
 	get(t, client, "http://"+a.listen+"/one/x").received(t)
 	if code := probe(a.admin, "/readyz"); code != http.StatusOK {
@@ -91,7 +91,7 @@ func TestStandaloneNodeReportsAnInvalidFile(t *testing.T) {
 	if err := os.WriteFile(file, []byte(withACME), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	pyserve(t, nil, "node", "--config", file, "--admin", "127.0.0.1:0").expectOneLine(t, "ssl.acme: only control gets certificates")
+	pyserve(t, nil, "node", "--config", file, "--admin", "127.0.0.1:0").expectOneLine(t, "ssl.acme: requires a control node")
 	taken, _ := hold(t)
 	if err := os.WriteFile(file, []byte(fmt.Sprintf("server: {host: 127.0.0.1, port: %d}\n", port(taken))), 0o600); err != nil {
 		t.Fatal(err)

@@ -54,11 +54,11 @@ func TestNodesServeStatusWithoutControl(t *testing.T) {
 	n1 := c.nodes[0]
 	refused := c.ctl("--control", n1.gossip, "apply", c.write("other.yaml", document))
 	refused.must(t, 2)
-	if !strings.Contains(refused.stderr, "is the address of a node") {
+	if !strings.Contains(refused.stderr, "is a node, but") {
 		t.Errorf("the error of an apply at a node is %q", refused.stderr)
 	}
 	for _, needsControl := range [][]string{{"get", "config"}, {"explain", "GET", "/shop"}, {"history"}} {
-		if r := c.ctl(append([]string{"--control", n1.gossip}, needsControl...)...); r.code != 2 || !strings.Contains(r.stderr, "this command needs a control") {
+		if r := c.ctl(append([]string{"--control", n1.gossip}, needsControl...)...); r.code != 2 || !strings.Contains(r.stderr, "this command requires a control node") {
 			t.Errorf("%v at a node: exit code %d, %q", needsControl, r.code, r.stderr)
 		}
 	}

@@ -77,7 +77,7 @@ func TestSecondSignalStopsImmediately(t *testing.T) {
 	startLoad(t, []string{n.listen}, "/held", 1, 1)
 	b.awaitHeld(t, 1)
 	n.signal(t, syscall.SIGTERM)
-	n.logs(t, "a second signal stops at once")
+	n.logs(t, "a second signal exits immediately")
 	n.signal(t, syscall.SIGTERM)
 	if code := n.wait(t); code != 2 {
 		t.Errorf("exit code %d, want 2", code)
@@ -104,7 +104,7 @@ func TestControlStopsDuringAWatch(t *testing.T) {
 	shown := len(p.stdout.String())
 	c.restartControl()
 	eventually(t, "status -w shows the status again", func() string {
-		if !strings.Contains(p.stderr.String(), "control is stopping; connecting again") {
+		if !strings.Contains(p.stderr.String(), "control is stopping; reconnecting") {
 			return "the reason is missing: " + p.stderr.String()
 		}
 		if !strings.Contains(p.stdout.String()[shown:], "converged") {

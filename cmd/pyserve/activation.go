@@ -7,38 +7,38 @@ import (
 	"strconv"
 )
 
-// firstActivated is the descriptor of the first socket that systemd passes on, as sd_listen_fds(3) describes.
+// firstActivated is the first file descriptor passed by systemd; see sd_listen_fds(3).
 const firstActivated = 3
 
-// activatedSockets returns the sockets of a systemd socket unit, which stay open while the service restarts. LISTEN_PID names the process
-// that they are for: one that replaces it has the same variables, and gets the sockets from it.
+// activatedSockets returns the sockets of a systemd socket unit, which stay open across restarts. A
+// successor process inherits the variables but fails the LISTEN_PID check; it gets the sockets by handover.
 func activatedSockets() ([]*net.TCPListener, error) {
 	if os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) {
 		return nil, nil
 	}
 	count, err := strconv.Atoi(os.Getenv("LISTEN_FDS"))
 	if err != nil {
-		return nil, fmt.Errorf("LISTEN_FDS is %q, not a number of sockets", os.Getenv("LISTEN_FDS"))
+		return nil, fmt.Errorf("invalid LISTEN_FDS %q: want a number", os.Getenv("LISTEN_FDS"))
 	}
 	return tcpSockets(firstActivated, count)
 }
 
-// tcpSockets returns the sockets of count descriptors, and closes these.
+// tcpSockets converts count descriptors, starting at first, to listeners and closes the descriptors.
 func tcpSockets(first, count int) (sockets []*net.TCPListener, err error) {
 	for fd := first; fd < first+count; fd++ {
-		file := os.NewFile(uintptr(fd), "socket of systemd")
+		file := os.NewFile(uintptr(fd), "systemd socket")
 		l, err := net.FileListener(file)
 		file.Close()
 		tcp, ok := l.(*net.TCPListener)
 		if !ok {
-			return nil, fmt.Errorf("socket %d of the systemd socket unit is not for TCP: a node needs ListenStream= with a port (%v)", fd-first+1, err)
+			return nil, fmt.Errorf("socket %d of the systemd socket unit is not a TCP socket: use ListenStream= with a port (%v)", fd-first+1, err)
 		}
 		sockets = append(sockets, tcp)
 	}
 	return sockets, nil
 }
 
-// isActivated reports whether one of the sockets has the port of address.
+// isActivated reports whether any of the sockets listens on the port of address.
 func isActivated(sockets []*net.TCPListener, address string) bool {
 	_, port, _ := net.SplitHostPort(address)
 	for _, s := range sockets {

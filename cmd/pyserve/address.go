@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// advertised is an address that others connect to, from a flag: HOST or HOST:PORT. Without a port, the listener's port is used.
-// The zero value is an empty flag.
+// advertised is the value of an --advertise flag: HOST or HOST:PORT. The port defaults to the listener's
+// port. The zero value means that the flag is unset.
 type advertised struct{ host, port string }
 
 func parseAdvertised(flag, value string) (a advertised, err error) {
@@ -20,19 +20,19 @@ func parseAdvertised(flag, value string) (a advertised, err error) {
 	if host, port, err := net.SplitHostPort(value); err == nil {
 		a = advertised{host, port}
 		if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
-			return a, fmt.Errorf("--%s: %q does not have a port of 1 to 65535", flag, value)
+			return a, fmt.Errorf("--%s: invalid port in %q: must be between 1 and 65535", flag, value)
 		}
 	} else {
 		a.host = strings.TrimSuffix(strings.TrimPrefix(value, "["), "]")
 	}
 	ip := net.ParseIP(a.host)
 	if a.host == "" || ip == nil && strings.ContainsAny(a.host, ":/ ,") || ip != nil && ip.IsUnspecified() {
-		return a, fmt.Errorf("--%s: %q is not an address that others can connect to: use HOST or HOST:PORT", flag, value)
+		return a, fmt.Errorf("--%s: %q is not a reachable address: use HOST or HOST:PORT", flag, value)
 	}
 	return a, nil
 }
 
-// String returns the flag's value in the form of cluster.Options.Advertise.
+// String returns the address in the format of cluster.Options.Advertise.
 func (a advertised) String() string {
 	if a.port == "" {
 		return a.host
@@ -40,13 +40,13 @@ func (a advertised) String() string {
 	return net.JoinHostPort(a.host, a.port)
 }
 
-// withPort returns host:port, with another port if the flag has none.
+// withPort returns host:port, using port as the default.
 func (a advertised) withPort(port string) string {
 	return net.JoinHostPort(a.host, cmp.Or(a.port, port))
 }
 
-// advertisedEndpoint returns the address of a server that others connect to: the flag or the address listened on. If that is
-// the unspecified address, the host is one of this machine's addresses.
+// advertisedEndpoint returns the flag's address, or else the listen address. An unspecified IP is replaced
+// with a local interface address.
 func advertisedEndpoint(flag string, listening net.Addr) (a advertised, err error) {
 	if a, err = parseAdvertised("advertise", flag); err != nil {
 		return a, err
@@ -58,14 +58,14 @@ func advertisedEndpoint(flag string, listening net.Addr) (a advertised, err erro
 	return a, err
 }
 
-// reachableAddress returns ip or, if ip is unspecified, an address of this machine.
+// reachableAddress returns ip or, if ip is unspecified, a local interface address.
 func reachableAddress(ip net.IP) (string, error) {
 	if !ip.IsUnspecified() {
 		return ip.String(), nil
 	}
 	addresses, err := net.InterfaceAddrs()
 	if err != nil {
-		return "", fmt.Errorf("list this machine's addresses: %w", err)
+		return "", fmt.Errorf("list interface addresses: %w", err)
 	}
 	for _, a := range addresses {
 		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && (n.IP.To4() != nil || ip.To4() == nil) {
@@ -91,8 +91,8 @@ func gossipAdvertise(flag, bind, host string) (string, error) {
 	return "", nil
 }
 
-// raftAdvertise returns the address for replication that other controls connect to. It returns "" if --raft names no fixed
-// port: then no other control can join.
+// raftAdvertise returns the address to advertise for replication. It returns "" if --raft has no fixed
+// port, in which case no other control node can join.
 func raftAdvertise(flag, bind, host string) (string, error) {
 	a, err := parseAdvertised("advertise-raft", flag)
 	if err != nil {
@@ -117,8 +117,8 @@ func raftAdvertise(flag, bind, host string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// localAddressFor returns the local address that connections to a control come from, or another address of this machine while
-// the control's name cannot be looked up. It sends nothing.
+// localAddressFor returns the source address of connections to a control node, without sending anything. It
+// falls back to an interface address if the name does not resolve.
 func localAddressFor(control string) string {
 	conn, err := net.Dial("udp", control)
 	if err != nil {
@@ -134,7 +134,7 @@ func localAddressFor(control string) string {
 func checkPublicAddresses(addresses []string) error {
 	for _, text := range addresses {
 		if a, err := netip.ParseAddr(text); err != nil || a.IsUnspecified() || a.IsMulticast() || a.Zone() != "" {
-			return fmt.Errorf("--public-address: %q is not the IP address of a machine: write one such as 203.0.113.7, without a port", text)
+			return fmt.Errorf("--public-address: %q is not a unicast IP address: use an address such as 203.0.113.7, without a port", text)
 		}
 	}
 	return nil

@@ -16,31 +16,31 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/listener"
 )
 
-// newRegistry returns a registry with the process's metrics. It is not the global one, so that several daemons can run in
-// one process.
+// newRegistry returns a registry with the process metrics. The global registry is avoided so that several
+// daemons can run in one process.
 func newRegistry() *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), stderr.collector())
 	return r
 }
 
-// admin is a daemon's HTTP server for health, readiness, metrics and, on a control, the dashboard.
+// admin is a daemon's HTTP server for health, readiness, metrics and, on a control node, the dashboard.
 type admin struct {
 	server *http.Server
 	done   chan struct{}
 }
 
-// adminPages are what an admin server serves.
+// adminPages holds the handlers of an admin server.
 type adminPages struct {
 	metrics   http.Handler
-	ready     func() (ok bool, note string) // the note is part of the response
+	ready     func() (ok bool, note string) // note is included in the response
 	dashboard http.Handler                  // may be nil
 	pprof     bool
 }
 
 const pprofUsage = "serve Go profiles at /debug/pprof/ on the --admin address, without authentication"
 
-// startAdmin serves on the listener, and closes it when it stops.
+// startAdmin serves on l. Stopping the server closes l.
 func startAdmin(l net.Listener, pages adminPages, logger *slog.Logger) *admin {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
@@ -73,7 +73,7 @@ func startAdmin(l net.Listener, pages adminPages, logger *slog.Logger) *admin {
 	go func() {
 		defer close(a.done)
 		if err := a.server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			logger.Error("the admin server has failed", "address", l.Addr().String(), "error", err)
+			logger.Error("admin server failed", "address", l.Addr().String(), "error", err)
 		}
 	}()
 	return a
@@ -85,7 +85,7 @@ func (a *admin) stop(context.Context) error {
 	return err
 }
 
-// listen opens the TCP address of a flag.
+// listen listens on a TCP address. flag is used in the error message.
 func listen(flag, address string) (net.Listener, error) {
 	l, err := net.Listen("tcp", address)
 	if err != nil {

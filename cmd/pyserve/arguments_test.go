@@ -47,7 +47,7 @@ func TestStrayArgumentIsNotPrinted(t *testing.T) {
 
 func TestRepeatedFlagWarns(t *testing.T) {
 	got := argumentstest.Run(t, newRoot(), "node", "--name", "first", "--name", "", "--join", "a:1", "--join", "b:1")
-	if want := `the last value applies" flag=--name` + "\n--name must not be empty"; !strings.HasSuffix(got, want) {
+	if want := `using the last value" flag=--name` + "\n--name must not be empty"; !strings.HasSuffix(got, want) {
 		t.Errorf("got %q, want the suffix %q", got, want)
 	}
 	if n := strings.Count(got, "more than once"); n != 1 {

@@ -22,7 +22,6 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// joinAddresses returns the addresses of --join.
 func (o controlOptions) joinAddresses() []string {
 	var out []string
 	for address := range strings.SplitSeq(o.join, ",") {
@@ -33,8 +32,8 @@ func (o controlOptions) joinAddresses() []string {
 	return out
 }
 
-// joinFunc returns the call that joins a control of --join; nil: there is none, or --bootstrap-expect finds it. own is the
-// address of this control.
+// joinFunc returns a function that joins one of the --join addresses other than own. It returns nil if
+// --join is unset or --bootstrap-expect discovers the cluster.
 func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	if o.join == "" || o.bootstrapExpect > 0 {
 		return nil
@@ -46,7 +45,7 @@ func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.Join
 		}
 		others := slices.DeleteFunc(o.joinAddresses(), func(address string) bool { return address == own || isOwn(ctx, address, own) })
 		if len(others) == 0 {
-			return nil, errors.New("--join names only this control itself. To start every control with the same command, list all of them, and add --bootstrap-expect with their number and --control-token-file with a token that you choose (openssl rand -hex 32)")
+			return nil, errors.New("--join lists only this control node. To start all control nodes with the same command, list them all, set --bootstrap-expect to their number, and pass a pre-shared token (openssl rand -hex 32) in --control-token-file")
 		}
 		var problems []error
 		for _, address := range others {
@@ -60,7 +59,7 @@ func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.Join
 	}
 }
 
-// isOwn reports whether an address leads to this machine and to the port of own.
+// isOwn reports whether address resolves to this machine and has the same port as own.
 func isOwn(ctx context.Context, address, own string) bool {
 	host, port, err := net.SplitHostPort(address)
 	_, ownPort, _ := net.SplitHostPort(own)
@@ -93,10 +92,10 @@ func (o controlOptions) joinToken() (string, error) {
 	case o.controlTokenFile != "":
 		return readSecret("control-token-file", o.controlTokenFile)
 	}
-	return "", errors.New("--join needs --token-file FILE with the control token; it is the file control-token in the --data-dir of every control")
+	return "", errors.New("--join requires --token-file FILE with the control token; see the file control-token in any control node's --data-dir")
 }
 
-// presharedToken returns the token of this kind that the user has chosen for the first start, or nil.
+// presharedToken returns the pre-shared token of the given kind, or nil if there is none.
 func (o controlOptions) presharedToken(kind identity.TokenKind) (*preshared.Token, error) {
 	flag, file := "control-token-file", o.controlTokenFile
 	if file == "" && o.bootstrapExpect > 0 {
@@ -105,7 +104,7 @@ func (o controlOptions) presharedToken(kind identity.TokenKind) (*preshared.Toke
 	nodes, errNodes := readPreshared("join-token-file", o.joinTokenFile, preshared.Join)
 	controls, errControls := readPreshared(flag, file, preshared.Control)
 	if nodes != nil && controls != nil && nodes.SameSource(*controls) {
-		return nil, fmt.Errorf("--join-token-file and --%s have the same token: every node could then become a control and read all secrets; choose two", flag)
+		return nil, fmt.Errorf("--join-token-file and --%s contain the same token, so any node could become a control node and read all secrets; use two different tokens", flag)
 	}
 	if kind == identity.TokenJoin {
 		return nodes, errNodes
@@ -131,8 +130,8 @@ func readPreshared(flag, file string, kind preshared.Kind) (*preshared.Token, er
 	return &token, nil
 }
 
-// search looks for the cluster of a new control with --bootstrap-expect. Meanwhile it responds to the other controls and to
-// health checks, at the addresses that the control will use. nil: the control does not search.
+// search discovers the cluster for a new control node started with --bootstrap-expect. Meanwhile it answers
+// other control nodes and health checks on the final addresses. A nil search does nothing.
 type search struct {
 	addresses []string
 	token     preshared.Token
@@ -149,7 +148,7 @@ func newSearch(o controlOptions, grpcListener, adminListener net.Listener, logge
 		return nil, err
 	}
 	if token == nil {
-		return nil, errors.New("--bootstrap-expect needs --control-token-file with a token that you choose and give to every control: openssl rand -hex 32")
+		return nil, errors.New("--bootstrap-expect requires --control-token-file with a pre-shared token, the same on every control node; generate it with: openssl rand -hex 32")
 	}
 	s := &search{addresses: o.joinAddresses(), token: *token}
 	instance := rand.Text()
@@ -174,7 +173,7 @@ func (s *search) serve(server *grpc.Server, l net.Listener, logger *slog.Logger)
 	go func() {
 		defer close(done)
 		if err := server.Serve(lent); err != nil {
-			logger.Error("cannot respond to the other controls", "error", err)
+			logger.Error("bootstrap server failed", "error", err)
 		}
 	}()
 	s.servers.add(func(context.Context) error {
@@ -184,10 +183,10 @@ func (s *search) serve(server *grpc.Server, l net.Listener, logger *slog.Logger)
 	})
 }
 
-// stop ends the servers and leaves the listeners open. It may be called twice.
+// stop stops the servers but leaves the listeners open. It is idempotent.
 func (s *search) stop() {
 	if s != nil {
-		_ = s.servers.run(context.Background()) // errors of closing do not matter
+		_ = s.servers.run(context.Background()) // close errors are harmless
 		s.servers = cleanups{}
 	}
 }
@@ -199,13 +198,13 @@ func (s *search) bootstrap() *bootstrap.Bootstrap {
 	return s.find
 }
 
-// join joins a member of the cluster that the search has found.
+// join joins the cluster through a discovered member.
 func (s *search) join(ctx context.Context, member bootstrap.Peer, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	return api.Join(ctx, member.Address, s.token.Pinned(member.Authority), m)
 }
 
-// lentListener lends a listener to a temporary server. Its Close only ends Accept, so the port stays open until the real server
-// starts, and no client is refused.
+// lentListener lends a listener to a temporary server. Close only interrupts Accept, so the port stays open
+// and no client is refused before the real server starts.
 type lentListener struct{ *net.TCPListener }
 
 func lend(l net.Listener) lentListener { return lentListener{l.(*net.TCPListener)} }

@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// cleanups undo the steps of a start, in reverse order. Each is added as soon as its step has succeeded.
+// cleanups undoes startup steps in reverse order. Add each cleanup as soon as its step succeeds.
 type cleanups []func(context.Context) error
 
 func (c *cleanups) add(undo func(context.Context) error) { *c = append(*c, undo) }
 
-// run runs all cleanups and joins their errors. ctx bounds the graceful ones.
+// run runs all cleanups and joins their errors. ctx bounds graceful shutdown.
 func (c *cleanups) run(ctx context.Context) error {
 	var problems []error
 	for _, undo := range slices.Backward(*c) {

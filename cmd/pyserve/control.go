@@ -32,24 +32,25 @@ func newControlCommand(log *logOptions) *cobra.Command {
 	o := controlOptions{}
 	cmd := &cobra.Command{
 		Use:   "control",
-		Short: "Run a control",
-		Long: `Run a control. It stores the configuration, registers nodes and distributes each new configuration to them.
+		Short: "Run a control node",
+		Long: `Run a control node. It stores the config, registers nodes and distributes each new revision to them.
 
-The first start creates three files in --data-dir that only you can read:
+The first start creates three files in --data-dir, readable only by their owner:
   join-token     lets nodes join
-  control-token  lets further controls join
-  admin.yaml     the context for pyservectl
+  control-token  lets additional control nodes join
+  admin.yaml     the context file for pyservectl
 
-With --join, the control becomes a replica of a running one. Three controls tolerate the loss of one, five the loss of
-two. After a replica has joined, it needs neither --join nor the token to start again.
+With --join, the control node joins an existing cluster as a replica. Three control nodes tolerate
+one failure, five tolerate two. Later starts need neither --join nor the token.
 
-With --bootstrap-expect N, the same command starts every control: --join lists them all, and --control-token-file has a
-token that you choose (openssl rand -hex 32). When N controls are there and none has a cluster, one of them creates it, and
-the others join. A control that finds a cluster always joins it.
+With --bootstrap-expect N, all control nodes start with the same command: list them in --join, and
+put a pre-shared token (openssl rand -hex 32) in --control-token-file. Once N are running, one
+creates the cluster and the others join. A control node that finds an existing cluster always joins
+it.
 
---force-single is for emergencies: if most controls are lost for good, the remaining ones refuse changes. This flag
-makes the started control the only one. Data that only the lost controls had is lost. Never start them again with
-their old data.`,
+--force-single is for disaster recovery. After the permanent loss of a majority of control nodes,
+the survivors reject changes; this flag makes one survivor the only control node. Data that was not
+replicated to it is lost. Never restart the other control nodes with their old data.`,
 		Example: `  pyserve control
   pyserve control --listen 10.0.0.1:7400 --gossip 10.0.0.1:7402 --raft 10.0.0.1:7403 --data-dir /var/lib/pyserve
   pyserve control --listen 10.0.0.2:7400 --gossip 10.0.0.2:7402 --raft 10.0.0.2:7403 --data-dir /var/lib/pyserve \
@@ -66,35 +67,35 @@ their old data.`,
 				return err
 			}
 			if o.forgetAfter <= 0 {
-				return fmt.Errorf("--forget-after must be longer than 0, not %s; to keep absent nodes listed, use a long time such as 8760h", o.forgetAfter)
+				return fmt.Errorf("--forget-after must be positive, not %s; to keep disconnected nodes listed, use a long duration such as 8760h", o.forgetAfter)
 			}
 			return runControl(cmd.Context(), o, logger)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.dataDir, "data-dir", "./data/control", "directory for all durable state")
-	f.StringVar(&o.name, "name", defaultName(), "name of this control, unique in the cluster")
+	f.StringVar(&o.dataDir, "data-dir", "./data/control", "directory for persistent state")
+	f.StringVar(&o.name, "name", defaultName(), "name of this control node, unique in the cluster")
 	f.StringVar(&o.listen, "listen", "127.0.0.1:7400", "gRPC address for nodes and pyservectl")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7401", "HTTP address for metrics, health and the dashboard")
-	f.StringVar(&o.dashboard, "dashboard", dashboardLogin, "login: pyservectl dashboard shows it; open: also at --admin, to everyone who reaches that")
+	f.StringVar(&o.dashboard, "dashboard", dashboardLogin, "dashboard access: login (through pyservectl dashboard) or open (also on --admin, without authentication)")
 	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
 	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7402", "gossip address, UDP and TCP")
-	f.StringVar(&o.raft, "raft", "127.0.0.1:7403", "address for replication between controls; used only if there is more than one")
-	f.StringVar(&o.advertise, "advertise", "", "HOST or HOST:PORT that nodes and other controls connect to (default: the address of --listen)")
-	f.StringVar(&o.advertiseGossip, "advertise-gossip", "", "the same for gossip, if its port is mapped to another one (default: the host of --advertise, the port of --gossip)")
-	f.StringVar(&o.advertiseRaft, "advertise-raft", "", "the same for replication (default: the host of --advertise, the port of --raft)")
-	f.StringVar(&o.join, "join", "", "addresses of other controls, comma separated; join one of them as a replica")
-	f.StringVar(&o.tokenFile, "token-file", "", "file with the control token, for --join")
-	f.IntVar(&o.bootstrapExpect, "bootstrap-expect", 0, "number of controls that are started with this command; one of them creates the cluster (--join may include this control)")
-	f.StringVar(&o.joinTokenFile, "join-token-file", "", "file with a join token for nodes that you choose, for the first start; create one with: openssl rand -hex 32")
-	f.StringVar(&o.controlTokenFile, "control-token-file", "", "file with a control token that you choose, for the first start")
-	f.DurationVar(&o.forgetAfter, "forget-after", time.Hour, "time after which a disconnected node is no longer listed in status and no longer counts; it can return at any time")
-	f.StringVar(&o.dnsHook, "dns-hook", "", "program that changes DNS records, for hook: true in the configuration: PROGRAM present|cleanup NAME VALUE, PROGRAM set NAME TYPE TTL VALUE...")
-	f.BoolVar(&o.forceSingle, "force-single", false, "make this control the only one, after most controls are lost for good")
+	f.StringVar(&o.raft, "raft", "127.0.0.1:7403", "replication address; used only with more than one control node")
+	f.StringVar(&o.advertise, "advertise", "", "HOST or HOST:PORT to advertise to nodes and other control nodes (default: the --listen address)")
+	f.StringVar(&o.advertiseGossip, "advertise-gossip", "", "HOST or HOST:PORT to advertise for gossip (default: the --advertise host and the --gossip port)")
+	f.StringVar(&o.advertiseRaft, "advertise-raft", "", "HOST or HOST:PORT to advertise for replication (default: the --advertise host and the --raft port)")
+	f.StringVar(&o.join, "join", "", "comma-separated addresses of control nodes to join as a replica")
+	f.StringVar(&o.tokenFile, "token-file", "", "file containing the control token, for --join")
+	f.IntVar(&o.bootstrapExpect, "bootstrap-expect", 0, "number of control nodes to wait for before creating the cluster (--join may include this control node)")
+	f.StringVar(&o.joinTokenFile, "join-token-file", "", "file containing a pre-shared join token, for the first start; generate it with: openssl rand -hex 32")
+	f.StringVar(&o.controlTokenFile, "control-token-file", "", "file containing a pre-shared control token, for the first start")
+	f.DurationVar(&o.forgetAfter, "forget-after", time.Hour, "time after which a disconnected node is dropped from status and convergence checks; it can still reconnect")
+	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; called as PROGRAM present|cleanup NAME VALUE or PROGRAM set NAME TYPE TTL VALUE...")
+	f.BoolVar(&o.forceSingle, "force-single", false, "make this the only control node, after the permanent loss of a majority")
 	return cmd
 }
 
-// The values of --dashboard.
+// Values of --dashboard.
 const (
 	dashboardLogin = "login"
 	dashboardOpen  = "open"
@@ -107,7 +108,7 @@ func runControl(ctx context.Context, o controlOptions, logger *slog.Logger) erro
 		if !errors.Is(err, control.ErrAbandoned) {
 			return err
 		}
-		logger.Warn("starting again", "reason", err)
+		logger.Warn("restarting", "reason", err)
 	}
 }
 
@@ -136,15 +137,15 @@ func runControlOnce(ctx context.Context, o controlOptions, logger *slog.Logger) 
 func (o controlOptions) validate() error {
 	switch {
 	case o.join == "" && o.tokenFile != "":
-		return errors.New("--token-file needs --join")
+		return errors.New("--token-file requires --join")
 	case o.dashboard != dashboardLogin && o.dashboard != dashboardOpen:
 		return fmt.Errorf("--dashboard must be login or open, not %q", o.dashboard)
 	case o.bootstrapExpect < 0:
-		return errors.New("--bootstrap-expect is the number of controls, and cannot be negative")
+		return errors.New("--bootstrap-expect must not be negative")
 	case o.bootstrapExpect > 1 && o.join == "":
-		return errors.New("--bootstrap-expect needs --join with the addresses of all controls; this one may be included")
+		return errors.New("--bootstrap-expect requires --join with the addresses of all control nodes, optionally including this one")
 	case o.join != "" && o.forceSingle:
-		return errors.New("--force-single and --join exclude each other")
+		return errors.New("--force-single and --join are mutually exclusive")
 	}
 	for _, address := range o.joinAddresses() {
 		if err := dialer.CheckAddress(address); err != nil {
@@ -154,10 +155,10 @@ func (o controlOptions) validate() error {
 	return nil
 }
 
-// leaveTimeout bounds the notification of the other members.
+// leaveTimeout bounds the gossip leave broadcast.
 const leaveTimeout = 5 * time.Second
 
-// missingError is [fs.ErrNotExist] in words that fit into a sentence.
+// missingError is [fs.ErrNotExist] with a message that can follow a file name.
 type missingError struct{}
 
 func (missingError) Error() string        { return "does not exist" }
@@ -168,7 +169,7 @@ func readSecret(flag, path string) (string, error) {
 	data, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return "", fmt.Errorf("--%s: %s %w; control creates it in its --data-dir at the first start", flag, path, missingError{})
+		return "", fmt.Errorf("--%s: %s %w; a control node creates it in its --data-dir on first start", flag, path, missingError{})
 	case err != nil:
 		return "", fmt.Errorf("--%s: %w", flag, err)
 	case len(data) == 0 || len(data) > 4096:

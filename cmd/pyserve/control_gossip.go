@@ -9,21 +9,21 @@ import (
 	"github.com/pyserve/pyserve/control"
 )
 
-// controlGossip connects control with gossip. Gossip starts after control, because it needs control's keys. Until connect,
-// there are no members, and controlGossip stores keys and seeds.
+// controlGossip connects a control node to gossip, which starts later because it needs the control node's
+// keys. Until connect is called, it buffers keys and seeds and reports no members.
 type controlGossip struct {
 	cluster atomic.Pointer[cluster.Cluster]
 
-	// mu guards the fields below. It is held while they are passed on, so that gossip gets changes in order.
+	// mu guards the fields below. It is held while forwarding them, so that gossip sees changes in order.
 	mu    sync.Mutex
 	keys  [][]byte
 	seeds []string
-	// issuers and voucher are nil until control replaces them after gossip has read its options.
+	// issuers and voucher are nil unless setIssuers was called.
 	issuers [][]byte
 	voucher []byte
 }
 
-// connect passes on what control has set since gossip read its options.
+// connect attaches c and applies the buffered updates.
 func (g *controlGossip) connect(c *cluster.Cluster) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -68,7 +68,7 @@ func (g *controlGossip) setSeeds(addresses []string) {
 	}
 }
 
-// address returns the gossip address that others connect to; empty: gossip has not started.
+// address returns the advertised gossip address, or "" if gossip has not started.
 func (g *controlGossip) address() string {
 	if c := g.cluster.Load(); c != nil {
 		return c.Address()
@@ -76,7 +76,7 @@ func (g *controlGossip) address() string {
 	return ""
 }
 
-// members returns the members with a role, converted for control.
+// members returns the gossip members that have the given role.
 func (g *controlGossip) members(role cluster.Role) []control.Member {
 	c := g.cluster.Load()
 	if c == nil {

@@ -22,19 +22,19 @@ import (
 	"github.com/pyserve/pyserve/control/web"
 )
 
-// controlProcess is a running control with its servers.
+// controlProcess is a running control node and its servers.
 type controlProcess struct {
 	control      *control.Control
 	cluster      *cluster.Cluster
 	endpoint     string
 	adminAddress string
-	search       *search    // runs until the control is ready; nil: it knows its cluster
+	search       *search    // runs until the control node is ready; nil if the cluster is known
 	failed       chan error // receives the error if the gRPC server fails
 	undo         cleanups
 }
 
-// startControl starts a control. If a step fails, it undoes the earlier ones. It opens the sockets first, so that a second
-// control that is started by mistake fails before it changes anything.
+// startControl starts a control node, undoing earlier steps if one fails. It opens the sockets first, so
+// that an accidental second instance fails before it changes anything.
 func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_ *controlProcess, err error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 	}
 	defer p.search.stop()
 	if p.search != nil {
-		notifyReady(logger) // the other controls may start later than systemd waits
+		notifyReady(logger) // the other control nodes may start after systemd's start timeout
 	}
 	peers := api.NewPeers(func() (*tls.Config, error) { return p.control.PeerTLS() })
 	p.undo.add(func(context.Context) error { return peers.Close() })
@@ -88,10 +88,10 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 		pages.dashboard = web.Handler(p.control, logger)
 	}
 	p.undo.add(startAdmin(adminListener, pages, logger).stop)
-	// This is the last cleanup that is added, so it runs first, while the control still serves.
+	// Added last so that it runs first, while the control node is still serving.
 	p.undo.add(func(ctx context.Context) error {
 		if err := p.control.HandOver(ctx); err != nil {
-			logger.Warn("could not transfer leadership; the other controls will elect a leader after a timeout", "error", err)
+			logger.Warn("leadership transfer failed; the other control nodes will elect a leader after a timeout", "error", err)
 		}
 		return nil
 	})
@@ -112,7 +112,7 @@ func (p *controlProcess) listen(o controlOptions) (grpcListener, adminListener n
 	return grpcListener, adminListener, nil
 }
 
-// openControl creates and starts the control itself, without its servers. host is the one that others connect to.
+// openControl creates and starts the control node, without its servers. host is the advertised host.
 func (p *controlProcess) openControl(ctx context.Context, o controlOptions, host string, peers *api.Peers, gossip *controlGossip, logger *slog.Logger) error {
 	raftAddress, err := raftAdvertise(o.advertiseRaft, o.raft, host)
 	if err != nil {
@@ -138,7 +138,7 @@ func (p *controlProcess) openControl(ctx context.Context, o controlOptions, host
 			OnBroken: func(err error) {
 				select {
 				case p.failed <- err:
-				default: // it is stopping already
+				default: // already stopping
 				}
 			},
 			Seeds: gossip.setSeeds,
@@ -161,10 +161,10 @@ func (p *controlProcess) readiness() (ok bool, note string) {
 	return true, ""
 }
 
-// exitOnDiskHang ends the process at once. A leader that cannot write to its disk would otherwise stay leader, and block all
-// changes.
+// exitOnDiskHang exits immediately. Otherwise a leader that cannot write to its disk would keep its
+// leadership and block all changes.
 func exitOnDiskHang(err error, logger *slog.Logger) {
-	logger.Error("the disk does not respond; exiting", "error", err)
+	logger.Error("disk is unresponsive; exiting", "error", err)
 	stderr.flush("")
 	os.Exit(exitCannot)
 }
@@ -197,8 +197,8 @@ func (p *controlProcess) startGossip(o controlOptions, host string, logger *slog
 	return nil
 }
 
-// leaveGossip notifies the other members and stops gossip. It has its own timeout, because a drain may have used up the
-// caller's. An error is only logged: the other members detect that this one is gone.
+// leaveGossip notifies the other members and stops gossip. It uses its own timeout because a drain may have
+// exhausted the caller's. Errors are only logged, since failure detection removes the member anyway.
 func leaveGossip(c *cluster.Cluster, logger *slog.Logger) {
 	ctx, cancel := context.WithTimeout(context.Background(), leaveTimeout)
 	defer cancel()

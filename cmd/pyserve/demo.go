@@ -14,8 +14,8 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// startDemo starts two small HTTP backends and returns a configuration for them: "/api" uses both and returns the
-// request as JSON, "/ws" echoes WebSocket messages.
+// startDemo starts two HTTP backends and returns a config for them: "/api" balances over both and echoes
+// the request as JSON, and "/ws" echoes WebSocket messages.
 func (u *up) startDemo() (document []byte, files map[string][]byte, err error) {
 	u.demo = true
 	var ports [2]int
@@ -30,7 +30,7 @@ func (u *up) startDemo() (document []byte, files map[string][]byte, err error) {
 //go:embed demo.yaml
 var demoSource string
 
-// demoDocument inserts the backends' ports into the embedded document.
+// demoDocument returns the embedded config with the backends' ports filled in.
 func demoDocument(ports [2]int) []byte {
 	return []byte(strings.NewReplacer("port: 3001", fmt.Sprint("port: ", ports[0]), "port: 3002", fmt.Sprint("port: ", ports[1])).Replace(demoSource))
 }
@@ -45,7 +45,7 @@ func (u *up) startDemoBackend(name string) (port int, err error) {
 	go func() {
 		defer close(done)
 		if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			u.logger.Error("a demo backend stopped", "name", name, "error", err)
+			u.logger.Error("demo backend failed", "name", name, "error", err)
 		}
 	}()
 	u.undo.add(func(context.Context) error {
@@ -58,7 +58,7 @@ func (u *up) startDemoBackend(name string) (port int, err error) {
 
 // demoHandler echoes WebSocket messages, and responds to other requests with a description of the request.
 func demoHandler(name string) http.Handler {
-	// The Origin header names a node's address, not this one.
+	// The Origin header holds the node's address, not the backend's.
 	upgrader := websocket.Upgrader{CheckOrigin: func(*http.Request) bool { return true }}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if websocket.IsWebSocketUpgrade(r) {

@@ -1,5 +1,5 @@
-# What pyserve up serves when it is given no configuration: two small backends that it starts itself. Their ports,
-# 3001 and 3002 here, are the ones that were free.
+# The default config of pyserve up, for its two demo backends. Ports 3001 and 3002 are replaced
+# with the actual ports.
 server:
   host: 127.0.0.1
   port: 8080
@@ -9,7 +9,7 @@ server:
       backends:
         - {host: 127.0.0.1, port: 3001}
         - {host: 127.0.0.1, port: 3002}
-    - path: /ws           # WebSockets are seen by their headers
+    - path: /ws           # WebSocket upgrades are detected automatically
       host: 127.0.0.1
       port: 3001
     - path: /             # everything else

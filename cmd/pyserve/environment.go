@@ -34,7 +34,7 @@ func setFromEnvironment(flags *pflag.FlagSet, lookup func(string) (string, bool)
 		value = unquote(value)
 		if err := flags.Set(f.Name, value); err != nil {
 			if f.Value.Type() == "bool" {
-				err = fmt.Errorf("write true or false, not %q", value)
+				err = fmt.Errorf("must be true or false, not %q", value)
 			}
 			problems = append(problems, fmt.Errorf("%s: %w", name, err))
 		}
@@ -42,7 +42,7 @@ func setFromEnvironment(flags *pflag.FlagSet, lookup func(string) (string, bool)
 	return errors.Join(problems...)
 }
 
-// unquote removes the quotes and the carriage return that docker run --env-file passes on as part of a value.
+// unquote strips the quotes and carriage return that "docker run --env-file" leaves in a value.
 func unquote(value string) string {
 	value = strings.TrimSpace(value)
 	for _, quote := range []string{`"`, `'`} {
@@ -55,24 +55,24 @@ func unquote(value string) string {
 	return value
 }
 
-// loggerFor returns the logger of a command. It also warns of settings without effect: repeated flags and misspelled variables.
+// loggerFor returns the logger for cmd, and warns about repeated flags and misspelled variables.
 func (l *logOptions) loggerFor(cmd *cobra.Command) (*slog.Logger, error) {
 	logger, err := l.logger(cmd.ErrOrStderr())
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range arguments.Repeated(cmd) {
-		logger.Warn("a flag is given more than once; the last value applies", "flag", name)
+		logger.Warn("flag given more than once; using the last value", "flag", name)
 	}
 	for _, v := range misspelledVariables(cmd.Root(), os.Environ()) {
-		logger.Warn("an environment variable has no effect: its name is unknown", "variable", v.Name, "similar", v.Similar)
+		logger.Warn("ignoring unknown environment variable", "variable", v.Name, "similar", v.Similar)
 	}
 	return logger, nil
 }
 
-// misspelledVariables returns the variables of an environment that are probably meant for a setting of pyserve.
+// misspelledVariables returns the environment variables that resemble a pyserve setting.
 func misspelledVariables(root *cobra.Command, environment []string) []variables.Misspelled {
-	settings := []string{"JOIN_TOKEN", "CONTEXT", "HANDOVER"} // without a flag, of pyservectl, and of a node that replaces another
+	settings := []string{"JOIN_TOKEN", "CONTEXT", "HANDOVER"} // variables without a pyserve flag
 	for _, cmd := range root.Commands() {
 		for _, flags := range []*pflag.FlagSet{cmd.LocalFlags(), cmd.InheritedFlags()} {
 			flags.VisitAll(func(f *pflag.Flag) { settings = append(settings, strings.TrimPrefix(variable(f), variables.Prefix)) })

@@ -22,7 +22,7 @@ func TestEnvironmentSetsFlags(t *testing.T) {
 		"the default on the command line": {[]string{"--name", "default"}, map[string]string{"PYSERVE_NAME": "y"}, "default 3 [a]", ""},
 		"an empty value counts":           {nil, map[string]string{"PYSERVE_NAME": ""}, " 3 [a]", ""},
 		"not a number":                    {nil, map[string]string{"PYSERVE_NODES": "many", "PYSERVE_DATA_DIR": "d"}, "", "PYSERVE_NODES"},
-		"not a truth value":               {nil, map[string]string{"PYSERVE_EPHEMERAL": "yes", "PYSERVE_DATA_DIR": "d"}, "", `PYSERVE_EPHEMERAL: write true or false, not "yes"`},
+		"not a truth value":               {nil, map[string]string{"PYSERVE_EPHEMERAL": "yes", "PYSERVE_DATA_DIR": "d"}, "", `PYSERVE_EPHEMERAL: must be true or false, not "yes"`},
 		"quotes of an environment file":   {nil, map[string]string{"PYSERVE_NAME": "\"y\"\r", "PYSERVE_NODES": "'5'"}, "y 5 [a]", ""},
 		"quotes within a value":           {nil, map[string]string{"PYSERVE_NAME": `"y" "z"`}, `"y" "z" 3 [a]`, ""},
 		"a list with spaces":              {[]string{"--control", "b:1, c:2"}, nil, "default 3 [b:1 c:2]", ""},

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/agent/peer"
 )
 
-// gossipMetrics exports the counters of gossip.
+// gossipMetrics exports gossip metrics.
 type gossipMetrics struct {
 	current          func() *cluster.Cluster // returns nil until this process has joined
 	members, dropped *prometheus.Desc
@@ -17,7 +17,7 @@ type gossipMetrics struct {
 func newGossipMetrics(of func() *cluster.Cluster) *gossipMetrics {
 	return &gossipMetrics{
 		current: of,
-		members: prometheus.NewDesc("pyserve_gossip_members", "Members of the cluster with a valid voucher from control, including this one.",
+		members: prometheus.NewDesc("pyserve_gossip_members", "Cluster members with a valid voucher from a control node, including this member.",
 			[]string{"role", "state"}, nil),
 		dropped: prometheus.NewDesc("pyserve_gossip_dropped_total", "Gossip messages that were rejected or lost by this member.",
 			[]string{"reason"}, nil),
@@ -48,7 +48,7 @@ func (g *gossipMetrics) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// peerMetrics exports how nodes fetch configurations from each other while control is unreachable.
+// peerMetrics exports metrics on bundle fetches between nodes while no control node is reachable.
 type peerMetrics struct {
 	agent            *agent.Agent
 	server           *peer.Server
@@ -58,8 +58,8 @@ type peerMetrics struct {
 func newPeerMetrics(a *agent.Agent, s *peer.Server) *peerMetrics {
 	return &peerMetrics{
 		agent: a, server: s,
-		fetched: prometheus.NewDesc("pyserve_peer_fetches_total", "Attempts to fetch a newer configuration from other nodes, by result.", []string{"result"}, nil),
-		refused: prometheus.NewDesc("pyserve_peer_refused_total", "Connections and calls from other nodes that were refused because this node was busy.", nil, nil),
+		fetched: prometheus.NewDesc("pyserve_peer_fetches_total", "Attempts to fetch a newer config from other nodes, by result.", []string{"result"}, nil),
+		refused: prometheus.NewDesc("pyserve_peer_refused_total", "Connections and calls from other nodes that were rejected because this node was busy.", nil, nil),
 	}
 }
 

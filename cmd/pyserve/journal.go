@@ -14,33 +14,32 @@ import (
 	"github.com/pyserve/pyserve/node/agent/handover"
 )
 
-// isJournal reports whether a descriptor leads to systemd's journal, whose device and inode systemd names in JOURNAL_STREAM. Other
-// programs may have set the variable for a descriptor of their own.
+// isJournal reports whether descriptor is connected to the systemd journal. It compares the device and
+// inode with JOURNAL_STREAM, because the variable may be inherited and describe another descriptor.
 func isJournal(descriptor int) bool {
 	var stat unix.Stat_t
 	stream := os.Getenv("JOURNAL_STREAM")
 	return stream != "" && unix.Fstat(descriptor, &stat) == nil && stream == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
 }
 
-// journalWriter begins each record with its priority, as sd-daemon(3) describes. The journal removes it, and "journalctl -p warning" finds the
-// record.
+// journalWriter prefixes each record with its priority (see sd-daemon(3)), for "journalctl -p".
 type journalWriter struct {
 	to io.Writer
 
 	lock     sync.Mutex // held while a record is formatted and written
-	priority int        // of that record
+	priority int        // of the current record
 	line     []byte     // reused
 }
 
 func (w *journalWriter) Write(record []byte) (int, error) {
-	w.line = append(fmt.Appendf(w.line[:0], "<%d>", w.priority), record...) // one write, so that nothing comes in between
+	w.line = append(fmt.Appendf(w.line[:0], "<%d>", w.priority), record...) // a single write prevents interleaving
 	if _, err := w.to.Write(w.line); err != nil {
 		return 0, err
 	}
 	return len(record), nil
 }
 
-// journalHandler passes the level of each record to the journalWriter that it writes to.
+// journalHandler passes each record's level to its journalWriter.
 type journalHandler struct {
 	slog.Handler
 	to *journalWriter
@@ -61,7 +60,7 @@ func (h journalHandler) WithGroup(name string) slog.Handler {
 	return journalHandler{h.Handler.WithGroup(name), h.to}
 }
 
-// failureText says why the program ends. In the journal, each line has the priority of an error.
+// failureText formats a fatal error. For the journal, every line gets error priority.
 func failureText(reason error) string {
 	text := fmt.Sprintf("pyserve: %s", reason)
 	if isJournal(handover.StandardError()) {
@@ -71,7 +70,7 @@ func failureText(reason error) string {
 	return text + "\n"
 }
 
-// journalPriority returns the number that syslog(3) has for a level.
+// journalPriority maps a level to a syslog(3) priority.
 func journalPriority(level slog.Level) int {
 	switch {
 	case level >= slog.LevelError:

@@ -8,7 +8,8 @@ import (
 	"github.com/pyserve/pyserve/config"
 )
 
-// parseListen reads --listen: HOST:PORT for the main listener, and NAME=HOST:PORT for further ones, separated by commas.
+// parseListen parses --listen, a comma-separated list of HOST:PORT for the main listener and NAME=HOST:PORT
+// for additional listeners.
 func parseListen(flag string) (main string, further map[string]string, err error) {
 	if flag == "" {
 		return "", nil, nil
@@ -20,10 +21,10 @@ func parseListen(flag string) (main string, further map[string]string, err error
 			name, address = config.MainListener, name
 		}
 		if _, _, err := net.SplitHostPort(address); err != nil || name == "" {
-			return "", nil, fmt.Errorf("--listen: %q is not an address: use HOST:PORT, or NAME=HOST:PORT for a further listener", item)
+			return "", nil, fmt.Errorf("--listen: invalid address %q: use HOST:PORT, or NAME=HOST:PORT for an additional listener", item)
 		}
 		if _, taken := further[name]; taken {
-			return "", nil, fmt.Errorf("--listen has two addresses for the listener %s: use NAME=HOST:PORT for further listeners", name)
+			return "", nil, fmt.Errorf("--listen has two addresses for the listener %s: use NAME=HOST:PORT for additional listeners", name)
 		}
 		further[name] = address
 	}

@@ -13,11 +13,11 @@ func TestParseListen(t *testing.T) {
 		"127.0.0.1:8443, http=127.0.0.1:8080,x=[::1]:1": "127.0.0.1:8443 map[http:127.0.0.1:8080 x:[::1]:1] <nil>",
 		"http=:80,main=:443":                            ":443 map[http::80] <nil>",
 		"http=:80":                                      " map[http::80] <nil>",
-		"here":                                          `"here" is not an address`,
-		"=:80":                                          `"=:80" is not an address`,
+		"here":                                          `invalid address "here"`,
+		"=:80":                                          `invalid address "=:80"`,
 		":80,:81":                                       "two addresses for the listener main",
 		":80,x=:1,x=:2":                                 "two addresses for the listener x",
-		":80,":                                          `"" is not an address`,
+		":80,":                                          `invalid address ""`,
 	} {
 		main, further, err := parseListen(flag)
 		if got := fmt.Sprint(main, " ", further, " ", err); !strings.Contains(got, want) {

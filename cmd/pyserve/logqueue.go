@@ -14,18 +14,18 @@ import (
 )
 
 const (
-	// maxQueuedLog is how many bytes wait for a blocked log. Further lines are dropped.
+	// maxQueuedLog is the queue's capacity in bytes. Lines are dropped while it is full.
 	maxQueuedLog = 2 << 20
-	// logWait is how long a caller waits for its line. So a healthy log has the last lines before a crash.
+	// logWait is how long Write waits for a line to be written, so that a healthy log survives a crash intact.
 	logWait = 10 * time.Millisecond
-	// A flush ends when the log has taken nothing for flushStall, or after flushTimeout.
+	// A flush gives up after flushStall without progress, or after flushTimeout in total.
 	flushStall, flushTimeout = 2 * time.Second, 10 * time.Second
 )
 
-// stderr is used instead of os.Stderr, whose reader may have stopped.
+// stderr replaces os.Stderr, which blocks if its reader stalls.
 var stderr = &logQueue{to: os.Stderr}
 
-// logQueue writes lines to a log without blocking on it. It is safe for concurrent use. Call flush before the process exits.
+// logQueue is a non-blocking log writer. It is safe for concurrent use. Call flush before exiting.
 type logQueue struct {
 	to      io.Writer
 	writes  atomic.Uint64 // completed calls of to.Write
@@ -33,14 +33,14 @@ type logQueue struct {
 
 	mu      sync.Mutex // guards the fields below
 	pending []byte
-	drained chan struct{}      // closed when the goroutine that writes has ended; nil if none runs
-	stalled bool               // a caller has waited for logWait; no other waits until the queue is drained
+	drained chan struct{}      // closed when the writer goroutine exits; nil if it is not running
+	stalled bool               // a Write timed out; later calls do not wait until the queue drains
 	report  func(lines uint64) // nil if unset
-	// reported is the part of dropped that was passed to report.
+	// reported counts the dropped lines already passed to report.
 	reported uint64
 }
 
-// onDropped sets the function that logs the number of dropped lines once the log takes lines again.
+// onDropped sets a callback that receives the number of dropped lines once the log recovers.
 func (q *logQueue) onDropped(report func(lines uint64)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -72,7 +72,7 @@ func (q *logQueue) Write(p []byte) (int, error) {
 
 func (q *logQueue) drop(lines []byte) { q.dropped.Add(uint64(bytes.Count(lines, []byte{'\n'}))) }
 
-// enqueue returns q.drained. The caller holds mu.
+// enqueue queues p and returns q.drained. The caller must hold mu.
 func (q *logQueue) enqueue(p []byte) <-chan struct{} {
 	q.pending = append(q.pending, p...)
 	if q.drained == nil {
@@ -105,7 +105,7 @@ func (q *logQueue) drain() {
 	}
 }
 
-// write reports whether it has written all lines.
+// write writes lines and reports whether it succeeded.
 func (q *logQueue) write(lines []byte) bool {
 	for len(lines) > 0 {
 		end := accesslog.AtomicLen(lines)
@@ -120,7 +120,7 @@ func (q *logQueue) write(lines []byte) bool {
 	return true
 }
 
-// flush queues a last text, even if the queue is full, and waits until everything is written or the log is stuck.
+// flush queues last, even if the queue is full, and waits until the queue drains or stalls.
 func (q *logQueue) flush(last string) {
 	q.mu.Lock()
 	drained := q.enqueue([]byte(last))
@@ -140,6 +140,6 @@ func (q *logQueue) flush(last string) {
 
 func (q *logQueue) collector() prometheus.Collector {
 	return prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "pyserve_log_dropped_lines_total", Help: "Lines of the process log that were dropped because standard error was blocked or failed.",
+		Name: "pyserve_log_dropped_lines_total", Help: "Process log lines dropped because standard error was blocked or failed.",
 	}, func() float64 { return float64(q.dropped.Load()) })
 }

@@ -1,4 +1,4 @@
-// Command pyserve runs the daemons of a PyServe cluster: a control, a node, or a whole cluster in one process.
+// Command pyserve runs a control node, a node, or a whole test cluster in one process.
 //
 // It owns flags, signals, the logger, and the wiring between packages control, node and cluster.
 package main
@@ -37,7 +37,7 @@ const (
 
 func main() {
 	version = release.Version(version)
-	// Without this, a write to a closed log pipe would end the process. The write fails instead.
+	// Make writes to a closed log pipe fail instead of killing the process.
 	signal.Ignore(syscall.SIGPIPE)
 	holdSignals()
 	limitMemory(os.DirFS("/"))
@@ -58,7 +58,7 @@ func main() {
 	stderr.flush("")
 }
 
-// signalContext returns a context that the first SIGINT or SIGTERM cancels. The second one ends the process.
+// signalContext returns a context that the first SIGINT or SIGTERM cancels. A second signal exits.
 func signalContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)
@@ -67,21 +67,21 @@ func signalContext() (context.Context, context.CancelFunc) {
 		<-signals
 		cancel()
 		<-signals
-		stderr.flush("pyserve: second signal, stopping at once\n")
+		stderr.flush("pyserve: second signal, exiting immediately\n")
 		os.Exit(exitCannot)
 	}()
 	return ctx, cancel
 }
 
-// stoppedDuringStart reports whether a start failed only because a signal cancelled ctx.
+// stoppedDuringStart reports whether startup failed only because a signal canceled ctx.
 func stoppedDuringStart(ctx context.Context, err error) bool {
 	return ctx.Err() != nil && errors.Is(err, context.Canceled)
 }
 
-// logOptions are the flags for logging, which all commands have.
+// logOptions holds the logging flags shared by all commands.
 type logOptions struct{ format, level string }
 
-// paths are the flags, with their variables, and the positional arguments that take a path.
+// paths lists the flags and positional arguments that take a path.
 var paths = arguments.Paths{
 	"--config": arguments.Input, "--dns-hook": arguments.Input, "pyserve up": arguments.Input,
 	"--token-file": arguments.Input, "--join-token-file": arguments.Input, "--control-token-file": arguments.Input,
@@ -93,13 +93,13 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "pyserve",
 		Short: "Run a reverse-proxy cluster",
-		Long: `PyServe is a reverse proxy for HTTP and WebSocket that runs as a cluster. A control distributes one configuration to all
-nodes, and the nodes forward requests.
+		Long: `PyServe is a clustered reverse proxy for HTTP and WebSocket. Control nodes distribute one config to
+all nodes, and the nodes proxy requests.
 
-You can also set each flag with an environment variable: PYSERVE_ and the flag's name in capitals, with _ instead of -.
-For example, PYSERVE_DATA_DIR sets --data-dir.`,
+Every flag can also be set by an environment variable: PYSERVE_ followed by the flag's name in
+uppercase, with _ for -. For example, PYSERVE_DATA_DIR sets --data-dir.`,
 		Example: `  pyserve up                                    # a test cluster on this machine
-  pyserve control                               # the control of a cluster
+  pyserve control                               # a control node
   pyserve node --control 10.0.0.1:7400 --token-file join-token
   pyservectl apply config.yaml`,
 		Version:       version,
@@ -112,8 +112,8 @@ For example, PYSERVE_DATA_DIR sets --data-dir.`,
 		},
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
-	root.PersistentFlags().StringVar(&logs.format, "log-format", "text", "format of the log on standard error: text or json")
-	root.PersistentFlags().StringVar(&logs.level, "log-level", "info", "lowest level to log: debug, info, warn or error")
+	root.PersistentFlags().StringVar(&logs.format, "log-format", "text", "log format: text or json")
+	root.PersistentFlags().StringVar(&logs.level, "log-level", "info", "minimum log level: debug, info, warn or error")
 	root.AddCommand(newUpCommand(logs), newControlCommand(logs), newNodeCommand(logs), newVersionCommand(), manual.NewCommand())
 	arguments.Check(root)
 	paths.Guard(root)
@@ -130,7 +130,7 @@ func newVersionCommand() *cobra.Command {
 	}
 }
 
-// trimLists removes the spaces around the items of lists, as in "10.0.0.1:7400, 10.0.0.2:7400".
+// trimLists trims the spaces around list items, as in "10.0.0.1:7400, 10.0.0.2:7400".
 func trimLists(flags *pflag.FlagSet) {
 	flags.Visit(func(f *pflag.Flag) {
 		if list, ok := f.Value.(pflag.SliceValue); ok {
@@ -138,7 +138,7 @@ func trimLists(flags *pflag.FlagSet) {
 			for i, item := range items {
 				items[i] = strings.TrimSpace(item)
 			}
-			_ = list.Replace(items) // fails only for items that are not text
+			_ = list.Replace(items) // cannot fail for string lists
 		}
 	})
 }
@@ -172,7 +172,7 @@ func (l *logOptions) logger(to io.Writer) (*slog.Logger, error) {
 	if journal != nil {
 		handler = journalHandler{handler, journal}
 	}
-	// net/http's client logs some errors, with data from backends, only to the global logger.
+	// net/http's client logs some errors, which include backend data, only to the global logger.
 	log.SetFlags(0)
 	log.SetOutput(slog.NewLogLogger(handler, slog.LevelDebug).Writer())
 	logger := slog.New(handler)
@@ -184,7 +184,7 @@ func (l *logOptions) logger(to io.Writer) (*slog.Logger, error) {
 	return logger, nil
 }
 
-// visibleJSON escapes characters that control a terminal, which encoding/json does not.
+// visibleJSON escapes the terminal control characters that encoding/json leaves alone.
 type visibleJSON struct{ to io.Writer }
 
 func (w visibleJSON) Write(record []byte) (int, error) {
@@ -194,7 +194,7 @@ func (w visibleJSON) Write(record []byte) (int, error) {
 	return len(record), nil
 }
 
-// defaultName returns the host name. If there is none it returns "", which the validation of --name rejects.
+// defaultName returns the host name, or "" on error, which --name validation rejects.
 func defaultName() string {
 	name, err := os.Hostname()
 	if err != nil {

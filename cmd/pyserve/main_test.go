@@ -63,9 +63,9 @@ func TestAdvertisedAddress(t *testing.T) {
 		{"2001:db8::1", "[::]:7400", "[2001:db8::1]:7400", ""},
 		{"control.example.com", "0.0.0.0:7400", "control.example.com:7400", ""},
 		{"10.0.0.9:17400", "0.0.0.0:7400", "10.0.0.9:17400", ""},
-		{"10.0.0.9:0", "0.0.0.0:7400", "", `--advertise: "10.0.0.9:0" does not have a port of 1 to 65535`},
-		{"0.0.0.0", "0.0.0.0:7400", "", `--advertise: "0.0.0.0" is not an address that others can connect to: use HOST or HOST:PORT`},
-		{"http://c1", "0.0.0.0:7400", "", `--advertise: "http://c1" does not have a port of 1 to 65535`},
+		{"10.0.0.9:0", "0.0.0.0:7400", "", `--advertise: invalid port in "10.0.0.9:0": must be between 1 and 65535`},
+		{"0.0.0.0", "0.0.0.0:7400", "", `--advertise: "0.0.0.0" is not a reachable address: use HOST or HOST:PORT`},
+		{"http://c1", "0.0.0.0:7400", "", `--advertise: invalid port in "http://c1": must be between 1 and 65535`},
 	} {
 		listening, err := net.ResolveTCPAddr("tcp", tt.listening)
 		if err != nil {

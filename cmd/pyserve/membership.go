@@ -24,24 +24,24 @@ type membership struct {
 	options   nodeOptions
 	logger    *slog.Logger
 	node      *node.Node
-	acceptTLS func(net.Conn) // takes TLS connections to the gossip port
-	// quotas requests quotas of shared rate limits from other nodes. It is set before start.
+	acceptTLS func(net.Conn) // handles TLS connections to the gossip port
+	// quotas requests shared rate limit quota from other nodes. It is set before start.
 	quotas *peer.QuotaClient
 
 	availableRoom atomic.Int64 // the result of peerRoom
 
 	mu         sync.Mutex // guards the fields below
 	cluster    *cluster.Cluster
-	failure    string // the last error of start, to log it once
+	failure    string // last error from start, so that it is logged once
 	cancel     context.CancelFunc
 	clusterID  string
 	publishing sync.WaitGroup
-	abandoned  bool // another process is this member now
+	abandoned  bool // a successor process has taken over the membership
 }
 
-// joinDelay is how long a node waits for control before it joins gossip with its stored keys and seeds. The key may have
-// changed, and a node with an old key cannot reach anyone. The delay is short, because a node without control needs its peers:
-// without a configuration, it fetches one from them after a second.
+// joinDelay is how long a node waits for a control node before joining gossip with its stored keys, which
+// may be stale and would then isolate it. The delay is short because a node without a config fetches one
+// from its peers after a second.
 const joinDelay = 500 * time.Millisecond
 
 // start joins gossip if id has keys. It fails if the gossip address cannot be bound.
@@ -75,7 +75,7 @@ func (m *membership) start(id *agent.Identity) error {
 	return nil
 }
 
-// updateIdentity applies keys, seeds and voucher from control. The first call starts gossip, if start could not.
+// updateIdentity applies keys, seeds and voucher from a control node, and starts gossip if necessary.
 func (m *membership) updateIdentity(id *agent.Identity) error {
 	m.node.SetSharedSecrets(id.GossipKeys)
 	if m.joined() != nil && m.clusterID != id.ClusterID {
@@ -87,7 +87,7 @@ func (m *membership) updateIdentity(id *agent.Identity) error {
 		m.failure = err.Error()
 		m.mu.Unlock()
 		if isNew {
-			m.logger.Error("cannot join gossip; retrying when control next connects", "error", err)
+			m.logger.Error("cannot join gossip; retrying on the next connection to a control node", "error", err)
 		}
 		return nil // without gossip the keys are not in use
 	}
@@ -104,13 +104,13 @@ func (m *membership) updateIdentity(id *agent.Identity) error {
 	return nil
 }
 
-// setVoucher passes on control's voucher for this node. Without a valid voucher, the node still forwards requests.
+// setVoucher passes this node's voucher to gossip. The node keeps proxying if the voucher is invalid.
 func (m *membership) setVoucher(c *cluster.Cluster, id *agent.Identity) {
 	if len(id.Voucher) == 0 {
-		return // older controls send none
+		return // older control nodes send none
 	}
 	if err := c.SetVoucher(id.Voucher); err != nil {
-		m.logger.Error("invalid voucher from control; other members will reject this node's messages", "error", err)
+		m.logger.Error("invalid voucher from the control node; other members will reject this node's messages", "error", err)
 	}
 }
 
@@ -139,7 +139,7 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	}
 }
 
-// peerRoom returns for how many more tunnels the other nodes have room.
+// peerRoom returns the spare tunnel capacity of the other nodes.
 func (m *membership) peerRoom() int {
 	if m.joined() == nil {
 		return math.MaxInt
@@ -147,8 +147,9 @@ func (m *membership) peerRoom() int {
 	return int(m.availableRoom.Load())
 }
 
-// roomPerDrainingNode returns how many tunnels each draining node can move to the others, counting self as draining. It
-// returns math.MaxInt, no limit, if a node does not report its room, or if gossip knows no other node.
+// roomPerDrainingNode returns how many tunnels each draining node, including self, can move to the other
+// nodes. It returns math.MaxInt (unlimited) if a node does not report its capacity or no other node is
+// known.
 func roomPerDrainingNode(members []cluster.Member, self string) int {
 	all, stay, drain := 0, 0, 1
 	for _, member := range members {
@@ -171,7 +172,7 @@ func roomPerDrainingNode(members []cluster.Member, self string) int {
 	return all / drain
 }
 
-// servingPeers returns the other nodes that serve a configuration.
+// servingPeers returns the other nodes that serve a config.
 func (m *membership) servingPeers() []agent.Peer {
 	c := m.joined()
 	if c == nil {
@@ -187,8 +188,9 @@ func (m *membership) servingPeers() []agent.Peer {
 	return out
 }
 
-// controls returns the addresses of the controls in gossip. While the cluster has a member of 0.1.0, controls cannot
-// announce theirs. Then they are probably at their gossip host, with a port as in --control.
+// controls returns the addresses of the control nodes known to gossip. They cannot announce an address
+// while the cluster has a 0.1.0 member; it is then guessed from their gossip host and the ports in
+// --control.
 func (m *membership) controls() (addresses []string) {
 	c := m.joined()
 	if c == nil {
@@ -227,7 +229,7 @@ func (m *membership) members() []inspect.Member {
 	return out
 }
 
-// joined returns nil until the node has joined gossip, and after abandon.
+// joined returns the cluster, or nil before the node has joined and after abandon.
 func (m *membership) joined() *cluster.Cluster {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -257,20 +259,20 @@ func (m *membership) stop(context.Context) error {
 	return nil
 }
 
-// boundAddress returns the address that gossip listens on, with its port, or "".
+// boundAddress returns the host:port that gossip listens on, or "".
 func (m *membership) boundAddress() string {
 	c := m.joined()
 	if c == nil {
 		return ""
 	}
-	host, port, _ := net.SplitHostPort(m.options.gossip) // was checked by start
+	host, port, _ := net.SplitHostPort(m.options.gossip) // validated by start
 	if port == "0" {
 		_, port, _ = net.SplitHostPort(c.Address())
 	}
 	return net.JoinHostPort(host, port)
 }
 
-// suspend leaves gossip without notifying the others. The next identity from control starts it again.
+// suspend leaves gossip without notifying other members. The next updateIdentity restarts it.
 func (m *membership) suspend() {
 	m.mu.Lock()
 	c := m.cluster
@@ -287,7 +289,7 @@ func (m *membership) suspend() {
 	leaveGossip(c, m.logger)
 }
 
-// abandon closes gossip without notifying the others, because another process continues as this member.
+// abandon closes gossip without notifying other members, because a successor continues as this member.
 func (m *membership) abandon() error {
 	m.mu.Lock()
 	c := m.cluster

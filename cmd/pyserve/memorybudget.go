@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	// minBudget is the lowest --max-memory.
+	// minBudget is the minimum --max-memory.
 	minBudget = 16 << 20
-	// assumedMemory is for systems without /proc/meminfo.
+	// assumedMemory applies to systems without /proc/meminfo.
 	assumedMemory = 8 << 30
 )
 
-// newBudget returns the memory budget for a value of --max-memory, which is empty for the default.
+// newBudget returns the memory budget for a --max-memory value; "" selects the default.
 func newBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, error) {
 	available := min(memoryLimit(system), machineMemory(system))
 	if flag == "" {
@@ -38,11 +38,11 @@ func newBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, 
 	limit, ok := parseSize(flag)
 	switch {
 	case !ok:
-		return nil, fmt.Errorf("--max-memory %q is invalid: write a whole number with the unit MiB or GiB, such as 512MiB", flag)
+		return nil, fmt.Errorf("--max-memory %q is invalid: use an integer with the unit MiB or GiB, such as 512MiB", flag)
 	case limit < minBudget:
 		return nil, fmt.Errorf("--max-memory must be at least %dMiB, not %s", minBudget>>20, flag)
 	case limit > available/4*3:
-		logger.Warn("--max-memory leaves little for the rest of the process, which may be killed under load",
+		logger.Warn("--max-memory leaves little headroom; the process may be killed under load",
 			"max_memory_mib", limit>>20, "available_mib", available>>20)
 	}
 	return budget.New(limit, max(budget.DefaultCap, limit/4)), nil
@@ -74,8 +74,8 @@ func machineMemory(system fs.FS) int64 {
 	return kib << 10
 }
 
-// tuneCollector keeps the memory of the process close to what the budget accounts for, until ctx ends. By default, Go
-// lets garbage grow to the size of the live heap, and an idle process keeps it for minutes.
+// tuneCollector keeps the process's memory use close to the budgeted amount until ctx is done. By default,
+// Go lets garbage grow to the size of the live heap, and an idle process retains it for minutes.
 func tuneCollector(ctx context.Context, b *budget.Budget) {
 	const interval, trimAbove = 250 * time.Millisecond, 32 << 20
 	ticker := time.NewTicker(interval)
@@ -83,7 +83,7 @@ func tuneCollector(ctx context.Context, b *budget.Budget) {
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	percent, tunes := 100, os.Getenv("GOGC") == ""
 	var peak int64
-	var busy time.Time // when the use was last near its peak
+	var busy time.Time // when usage was last near its peak
 	for {
 		select {
 		case <-ctx.Done():

@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// limitMemory makes the garbage collector keep this process below the memory limit of its container or systemd unit. Go reads only the CPU
-// limit by itself, and would let the heap grow until the kernel ends the process. A tenth is left for memory that Go does not count, such as
-// the buffers of sockets. GOMEMLIMIT in the environment takes precedence.
+// limitMemory sets the runtime's soft memory limit from the cgroup of the container or systemd unit, unless
+// GOMEMLIMIT is set. Go honors only the cgroup's CPU limit, and would grow the heap until the OOM killer
+// strikes. A tenth is reserved for memory that Go does not track, such as socket buffers.
 func limitMemory(system fs.FS) {
 	if os.Getenv("GOMEMLIMIT") != "" {
 		return
@@ -23,7 +23,7 @@ func limitMemory(system fs.FS) {
 	}
 }
 
-// memoryLimit returns the lowest limit of this process's control group and the groups around it, in bytes, or [math.MaxInt64].
+// memoryLimit returns the lowest limit in bytes of this process's cgroup and its ancestors, or [math.MaxInt64].
 func memoryLimit(system fs.FS) int64 {
 	limit := int64(math.MaxInt64)
 	groups, _ := fs.ReadFile(system, "proc/self/cgroup") // only Linux has it
@@ -33,17 +33,18 @@ func memoryLimit(system fs.FS) int64 {
 			continue
 		}
 		root, files := "sys/fs/cgroup", []string{"memory.max", "memory.high"}
-		if fields[1] != "" { // version 1, with a hierarchy for each controller
+		if fields[1] != "" { // cgroup v1 has one hierarchy per controller
 			if !slices.Contains(strings.Split(fields[1], ","), "memory") {
 				continue
 			}
 			root, files = "sys/fs/cgroup/memory", []string{"memory.limit_in_bytes"}
 		}
-		// A container may see the name of its group outside, while its own file system begins at that group. Then only the last step finds files.
+		// A container may see its host cgroup path although that cgroup is mounted as the root. Only the
+		// last iteration then finds files.
 		for group := path.Clean("/" + fields[2]); ; group = path.Dir(group) {
 			for _, file := range files {
 				text, _ := fs.ReadFile(system, path.Join(root, group, file))
-				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 { // without a limit: max
+				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 { // "max" means unlimited
 					limit = min(limit, n)
 				}
 			}

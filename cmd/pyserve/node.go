@@ -30,11 +30,11 @@ type nodeOptions struct {
 	publicAddresses                                         []string
 	ephemeral, pprof                                        bool
 	handoverTimeout                                         time.Duration
-	// ownPort returns the addresses of further listeners that --listen does not have. Only pyserve up sets it.
+	// ownPort returns the address of an additional listener missing from --listen. Only pyserve up sets it.
 	ownPort func(listener string) string
-	// token is the join token itself, which only the environment and pyserve up can give.
+	// token is the join token from the environment or from pyserve up.
 	token string
-	// predecessor is the process that this one replaces; nil: none.
+	// predecessor is the process that this one replaces, or nil.
 	predecessor *predecessor
 	// activated are the sockets of a systemd socket unit.
 	activated []*net.TCPListener
@@ -45,20 +45,27 @@ func newNodeCommand(log *logOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "node",
 		Short: "Run a node",
-		Long: `Run a node. It forwards HTTP and WebSocket according to the cluster's configuration.
+		Long: `Run a node, which proxies HTTP and WebSocket traffic according to the cluster's config.
 
-The first start needs control's join token: pass the file with --token-file, or the token itself in the environment
-variable PYSERVE_JOIN_TOKEN. Later starts need neither the token nor a running control: the node serves its last
-configuration while it connects.
+The first start requires a join token: pass its file with --token-file, or set PYSERVE_JOIN_TOKEN.
+Later starts need neither the token nor a running control node: the node serves its last config
+while it reconnects.
 
-SIGUSR2 starts the program that is now at the same path. It takes over the port and the WebSockets without TLS. This
-process finishes its open requests, and keeps the other WebSockets until they end or --handover-timeout passes.`,
+SIGUSR2 upgrades the node in place. It starts the executable now installed at the same path, which
+takes over the listeners and all non-TLS WebSockets. The old process finishes its in-flight requests
+and keeps the remaining WebSockets until they close or --handover-timeout expires.`,
 		Example: `  pyserve node --token-file ./data/control/join-token
   pyserve node --control 10.0.0.1:7400 --token-file join-token --name edge-1 --gossip 10.0.0.11:7946
+
+  # Behind NAT, or in Docker with -p 17946:7946 -p 17946:7946/udp
   pyserve node --control 10.0.0.1:7400 --token-file join-token --gossip 0.0.0.0:7946 \
-    --advertise-gossip 203.0.113.7:17946        # behind NAT, or in Docker with -p 17946:7946 -p 17946:7946/udp
-  pyserve node --token-file join-token --listen 127.0.0.1:8443,http=127.0.0.1:8080    # http is the listener of server.http_port
-  pyserve node --config config.yaml             # without a control; SIGHUP reloads the file`,
+    --advertise-gossip 203.0.113.7:17946
+
+  # "http" is the listener for server.http_port
+  pyserve node --token-file join-token --listen 127.0.0.1:8443,http=127.0.0.1:8080
+
+  # Standalone, without a control node; SIGHUP reloads the file
+  pyserve node --config config.yaml`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			logger, err := log.loggerFor(cmd)
@@ -66,7 +73,7 @@ process finishes its open requests, and keeps the other WebSockets until they en
 				return err
 			}
 			if o.handoverTimeout < 0 {
-				return fmt.Errorf("--handover-timeout must be 0 or longer, not %s", o.handoverTimeout)
+				return fmt.Errorf("--handover-timeout must not be negative: %s", o.handoverTimeout)
 			}
 			if o.predecessor, err = newPredecessor(logger); err != nil {
 				return err
@@ -82,28 +89,28 @@ process finishes its open requests, and keeps the other WebSockets until they en
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&o.controls, "control", []string{"127.0.0.1:7400"}, "control addresses, comma separated")
-	f.StringVar(&o.tokenFile, "token-file", "", "file with the join token, for the first start")
+	f.StringSliceVar(&o.controls, "control", []string{"127.0.0.1:7400"}, "comma-separated control node addresses")
+	f.StringVar(&o.tokenFile, "token-file", "", "file containing the join token, for the first start")
 	f.StringVar(&o.name, "name", defaultName(), "name of this node, unique in the cluster")
-	f.StringVar(&o.dataDir, "data-dir", "", "directory for the node's identity and last configuration (default ./data/NAME)")
-	f.StringVar(&o.listen, "listen", "", "address for clients, over server.host and server.port of the configuration; NAME=HOST:PORT, comma separated, for further listeners")
+	f.StringVar(&o.dataDir, "data-dir", "", "directory for the node's identity and last config (default ./data/NAME)")
+	f.StringVar(&o.listen, "listen", "", "listen address, overriding server.host and server.port; append comma-separated NAME=HOST:PORT for additional listeners")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7410", "HTTP address for metrics and health")
 	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
 	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7946", "gossip address, UDP and TCP")
-	f.StringVar(&o.advertiseGossip, "advertise-gossip", "", "HOST or HOST:PORT that others connect to for gossip, behind NAT or a mapped port (default: the address of --gossip)")
-	f.StringSliceVar(&o.publicAddresses, "public-address", nil, "IP addresses for clients that server.dns publishes, comma separated (default: the address that the node listens on, or connects to control from)")
-	f.StringSliceVar(&o.join, "join", nil, "gossip addresses to join, comma separated (default: from control)")
-	f.BoolVar(&o.ephemeral, "ephemeral", false, "end this node's registration as soon as it disconnects, for short-lived nodes; it needs the join token at each start")
-	f.StringVar(&o.accessLog, "access-log", "", "file for the access log, - for standard output (default: no access log)")
-	f.StringVar(&o.accessLogFormat, "access-log-format", "text", "format of the access log: text or json")
-	f.StringSliceVar(&o.accessLogFields, "access-log-fields", nil, "fields of a line in the access log, comma separated, such as time,client,status,trace_id (default: all)")
-	f.UintVar(&o.accessLogMaxSize, "access-log-max-size", 0, "size of the access log in MiB at which it is renamed to FILE.full.1 (default: never)")
-	f.UintVar(&o.accessLogKeep, "access-log-keep", 5, "how many files of that size stay, with --access-log-max-size")
+	f.StringVar(&o.advertiseGossip, "advertise-gossip", "", "HOST or HOST:PORT to advertise for gossip, behind NAT or a port mapping (default: the --gossip address)")
+	f.StringSliceVar(&o.publicAddresses, "public-address", nil, "comma-separated IP addresses for server.dns to publish (default: the listen address, or the source address of the control connection)")
+	f.StringSliceVar(&o.join, "join", nil, "comma-separated gossip addresses to join (default: provided by the control node)")
+	f.BoolVar(&o.ephemeral, "ephemeral", false, "deregister the node as soon as it disconnects; requires the join token on every start")
+	f.StringVar(&o.accessLog, "access-log", "", "access log file, or - for standard output (default: no access log)")
+	f.StringVar(&o.accessLogFormat, "access-log-format", "text", "access log format: text or json")
+	f.StringSliceVar(&o.accessLogFields, "access-log-fields", nil, "comma-separated access log fields, such as time,client,status,trace_id (default: all)")
+	f.UintVar(&o.accessLogMaxSize, "access-log-max-size", 0, "size in MiB at which the access log is rotated to FILE.full.1 (default: no rotation)")
+	f.UintVar(&o.accessLogKeep, "access-log-keep", 5, "number of rotated access logs to keep, with --access-log-max-size")
 	f.DurationVar(&o.handoverTimeout, "handover-timeout", time.Hour,
-		"after SIGUSR2, how long the old process keeps tunnels that cannot move, such as WebSockets over TLS; 0: it closes them")
+		"grace period after SIGUSR2 for tunnels that stay in the old process, such as WebSockets over TLS; 0 closes them immediately")
 	f.StringVar(&o.maxMemory, "max-memory", "",
 		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
-	f.StringVar(&o.config, "config", "", "run with this configuration file, without control and gossip")
+	f.StringVar(&o.config, "config", "", "run standalone from this config file, without a control node or gossip")
 	return cmd
 }
 
@@ -124,7 +131,7 @@ func (o *nodeOptions) validate() error {
 		return err
 	}
 	if len(o.controls) == 0 {
-		return errors.New("--control must name at least one address")
+		return errors.New("--control requires at least one address")
 	}
 	for _, address := range o.controls {
 		if err := dialer.CheckAddress(address); err != nil {
@@ -132,13 +139,13 @@ func (o *nodeOptions) validate() error {
 		}
 	}
 	if o.predecessor != nil {
-		return nil // the old process listens on them
+		return nil // the old process holds the ports
 	}
 	return o.checkPorts()
 }
 
-// checkPorts reports ports that are in use already. The node binds them later: the listener with the first
-// configuration, and gossip once it has keys.
+// checkPorts fails early if a port is in use. The node binds the ports later: listeners with the first
+// config, and gossip once it has keys.
 func (o *nodeOptions) checkPorts() error {
 	main, further, err := parseListen(o.listen)
 	if err != nil {

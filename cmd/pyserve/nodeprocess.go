@@ -23,7 +23,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// stopMargin is added to the time for the drain: gossip and the access log need time to stop too.
+// stopMargin extends the drain timeout to let gossip and the access log stop.
 const stopMargin = 10 * time.Second
 
 // stop drains and stops the node, within the time that server.timeouts allows.
@@ -38,8 +38,8 @@ func (p *nodeProcess) stop(logger *slog.Logger) error {
 	return p.undo.run(ctx)
 }
 
-// drain returns the cleanup that stops the node. It ends requests that take longer than server.timeouts allows. That is not an
-// error, because supervisors report an exit code other than 0 as a crash.
+// drain returns the cleanup that stops the node. Aborting requests at the drain timeout is not an error,
+// because supervisors treat a nonzero exit code as a crash.
 func (p *nodeProcess) drain(logger *slog.Logger) func(context.Context) error {
 	return func(ctx context.Context) error {
 		err := p.node.Stop(ctx)
@@ -52,33 +52,33 @@ func (p *nodeProcess) drain(logger *slog.Logger) func(context.Context) error {
 }
 
 func logDrainTimeout(logger *slog.Logger, reason error) {
-	logger.Warn("drain timeout: closed the requests that were still open; server.timeouts.drain sets the timeout", "reason", reason)
+	logger.Warn("drain timeout: closed the remaining requests; see server.timeouts.drain", "reason", reason)
 }
 
-// nodeProcess is a running node with its servers.
+// nodeProcess is a running node and its servers.
 type nodeProcess struct {
 	node         *node.Node
-	accessLog    *accesslog.Log // nil: no access log
+	accessLog    *accesslog.Log // nil if disabled
 	undo         cleanups
 	stopWatchdog func(context.Context) error
-	// copied means that another process uses the node's identity.
+	// copied is set while another process uses the node's identity.
 	copied atomic.Bool
 
-	// For the process that replaces this one.
+	// State for a handover.
 	handoverTimeout time.Duration
 	stopSignal      *handover.StopSignal // nil until this process or an earlier one is replaced
-	unlockDataDir   func() error         // can be called twice; nil without a data directory
+	unlockDataDir   func() error         // idempotent; nil without a data directory
 	adminSocket     *net.TCPListener
 	activated       []*net.TCPListener
 	admin           *admin
-	agent           *agent.Agent   // nil: no control, like the following fields
-	dataDir         *agent.DataDir // nil
+	agent           *agent.Agent // nil in standalone mode, as are the following fields
+	dataDir         *agent.DataDir
 	membership      *membership
 }
 
-// release closes the sockets that only one process can use, after another process has replaced this one.
+// release gives up the resources that only one process can hold, after a handover.
 func (p *nodeProcess) release(logger *slog.Logger) {
-	if err := p.stopWatchdog(context.Background()); err != nil { // it would hide that the new process hangs
+	if err := p.stopWatchdog(context.Background()); err != nil { // it would mask a hang in the new process
 		logger.Debug("stopped the watchdog", "error", err)
 	}
 	if err := p.admin.stop(context.Background()); err != nil {
@@ -88,7 +88,7 @@ func (p *nodeProcess) release(logger *slog.Logger) {
 		return
 	}
 	p.agent.Replace()
-	// The new process shares the lock. If this one kept it, the node could not be restarted while tunnels remain here.
+	// The new process shares the lock. Keeping it here would block a node restart while tunnels remain.
 	if err := p.unlockDataDir(); err != nil {
 		logger.Warn("cannot release the data directory", "error", err)
 	}
@@ -97,8 +97,8 @@ func (p *nodeProcess) release(logger *slog.Logger) {
 	}
 }
 
-// startNode starts a node. If a step fails, it undoes the earlier ones. A new node returns only when control has enrolled
-// it or ctx has ended; its admin server runs meanwhile.
+// startNode starts a node, undoing earlier steps if one fails. For a new node it blocks until the node is
+// enrolled or ctx is done, with the admin server already running.
 func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *nodeProcess, err error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -168,34 +168,34 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) (*agent.Agent, error) {
 	return agent.New(agent.Options{
 		Node: p.node, Identity: id, Controls: o.controls, GossipControls: m.controls, DataDir: o.dataDir, Version: version, BootID: o.predecessor.bootID(),
-		Ephemeral: o.ephemeral, PublicAddresses: o.publicAddresses, Token: o.tokenToJoinAgain(logger),
+		Ephemeral: o.ephemeral, PublicAddresses: o.publicAddresses, Token: o.reenrollToken(logger),
 		OnCopied: func(copied bool) {
 			p.copied.Store(copied)
 			if copied {
-				m.suspend() // two members with one name would displace each other
+				m.suspend() // two members with the same name would evict each other
 			}
 		},
 		Gossip: m.address, OnIdentity: m.updateIdentity, Peers: m.servingPeers, Logger: logger,
 	})
 }
 
-// replacePredecessor takes the clients of the process that this one replaces, if there is one, and joins gossip.
+// replacePredecessor takes over from the old process, if any, and joins gossip.
 func (p *nodeProcess) replacePredecessor(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) error {
 	if err := o.predecessor.take(p.node); err != nil {
 		return err
 	}
 	p.undo.add(o.predecessor.stop)
-	// A node that was enrolled before knows gossip's keys and seeds. A new one gets them from control.
+	// An enrolled node has stored gossip keys and seeds. A new node gets them from a control node.
 	if err := m.start(id); err != nil {
 		if o.predecessor == nil {
 			return err
 		}
-		logger.Error("cannot join gossip; retrying when control connects", "error", err)
+		logger.Error("cannot join gossip; retrying on the next connection to a control node", "error", err)
 	}
 	return nil
 }
 
-// checkWritable returns an error if the data directory is not writable and the node needs it to enrol.
+// checkWritable returns an error if the node must enroll but its data directory is not writable.
 func checkWritable(dataDir *agent.DataDir, path string, logger *slog.Logger) error {
 	if dataDir.ReadOnly == nil {
 		return nil
@@ -203,7 +203,7 @@ func checkWritable(dataDir *agent.DataDir, path string, logger *slog.Logger) err
 	_, err := agent.LoadIdentity(path)
 	switch {
 	case !errors.Is(err, agent.ErrNotEnrolled):
-		logger.Error("--data-dir is not writable: the node serves its last configuration and refuses new ones until it is writable",
+		logger.Error("--data-dir is not writable: serving the last config and rejecting new revisions",
 			"data_dir", path, "error", dataDir.ReadOnly)
 	case !errors.Is(dataDir.ReadOnly, syscall.ENOSPC): // on a full disk, wait for space
 		return fmt.Errorf("--data-dir %s is not writable: %w", path, dataDir.ReadOnly)
@@ -211,7 +211,7 @@ func checkWritable(dataDir *agent.DataDir, path string, logger *slog.Logger) err
 	return nil
 }
 
-// servePeers creates the server for other nodes and operators, which accepts connections at the gossip port, and the client for quotas.
+// servePeers creates the quota client and the peer server, which serves nodes and operators on the gossip port.
 func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, logger *slog.Logger) *peer.Server {
 	operators := inspect.New(inspect.Options{
 		Name: name, Version: version, Node: p.node, Serving: a.Served, Gossip: m.address, Members: m.members,
@@ -267,7 +267,7 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
-	p.undo.add(p.node.Stop) // if the start fails; otherwise the drain comes first
+	p.undo.add(p.node.Stop) // for a failed start; otherwise the drain runs first
 	pages := adminPages{metrics: serveMetrics(registry, p.node.Tracing), ready: p.readiness, pprof: o.pprof}
 	p.admin = startAdmin(adminListener, pages, logger)
 	p.undo.add(p.admin.stop)
@@ -311,15 +311,15 @@ func (p *nodeProcess) openAccessLog(o nodeOptions, logger *slog.Logger) (*access
 	return requests, nil
 }
 
-// readiness is the check for /readyz. A node at its connection limit stays ready: it still serves new clients, and a load balancer that
-// removed it would overload the other nodes.
+// readiness implements /readyz. A node at its connection limit stays ready: it still serves new clients,
+// and removing it from a load balancer would overload the other nodes.
 func (p *nodeProcess) readiness() (ok bool, note string) {
 	limit := p.node.AtConnectionLimit()
 	switch {
 	case p.node.Draining():
 		return false, "draining"
 	case p.copied.Load():
-		return false, "another process uses this node's identity: was its data directory copied? Start this node with a --name of its own and a join token"
+		return false, "another process uses this node's identity: was its data directory copied? Start this node with a unique --name and a join token"
 	case p.node.Ready() && limit > 0:
 		return true, fmt.Sprintf(", at the limit of %d client connections", limit)
 	case p.node.Ready():
@@ -328,7 +328,7 @@ func (p *nodeProcess) readiness() (ok bool, note string) {
 	return false, "no configuration to serve yet"
 }
 
-// runInBackground runs a function in a goroutine. The returned function cancels its context and waits until it returns.
+// runInBackground calls run in a goroutine. The returned function cancels it and waits for it to return.
 func runInBackground(run func(context.Context)) func(context.Context) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})

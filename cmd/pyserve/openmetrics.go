@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/common/expfmt"
 )
 
-// serveMetrics serves a registry in the text format of Prometheus. While openMetrics returns true, clients that prefer OpenMetrics get that
-// format, which alone has exemplars. Nil: never.
+// serveMetrics serves registry in the Prometheus text format. While openMetrics, which may be nil, returns
+// true, clients can negotiate OpenMetrics, the only format with exemplars.
 func serveMetrics(registry *prometheus.Registry, openMetrics func() bool) http.Handler {
 	text := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -36,7 +36,7 @@ func serveMetrics(registry *prometheus.Registry, openMetrics func() bool) http.H
 			defer compressed.Close()
 			out = compressed
 		}
-		// After an error, the response lacks its last line, so that Prometheus reports a failed scrape.
+		// After an error the EOF marker is missing, so Prometheus reports a failed scrape.
 		_ = writeOpenMetrics(out, families, format)
 	})
 }
@@ -57,8 +57,8 @@ func writeOpenMetrics(out io.Writer, families []*dto.MetricFamily, format expfmt
 	return err
 }
 
-// writeWithTextBounds writes lines of OpenMetrics with the values of le and quantile that the text format has: 1 instead of 1.0. Prometheus 2
-// stores them as they are, so that its series would otherwise get other labels when tracing is turned on.
+// writeWithTextBounds writes OpenMetrics lines with le and quantile values as in the text format (1, not
+// 1.0). Prometheus 2 stores them verbatim, so enabling tracing would otherwise change series labels.
 func writeWithTextBounds(out io.Writer, lines []byte) error {
 	for {
 		before, after, found := bytes.Cut(lines, []byte(`.0"}`))

@@ -19,23 +19,23 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 )
 
-// Messages between a node and the process that replaces it, in this order. Tunnels may also come after "released".
+// Handover messages, in protocol order. Tunnels may also follow "released".
 const (
 	messageSocket     = "socket"      // to the new process: a handedSocket with its descriptor
-	messageHTTP3      = "http3"       // to the new process: a handedSocket of UDP, and where packets for the old process's connections go
+	messageHTTP3      = "http3"       // to the new process: a UDP handedSocket and the relay for the old process's packets
 	messageStopSignal = "stop-signal" // to the new process: the descriptors of a handover.StopSignal
 	messageStart      = "start"       // to the new process: a handedState
-	messageReady      = "ready"       // to the old process: the configuration is compiled
+	messageReady      = "ready"       // to the old process: the config is compiled
 	messageTake       = "take"        // to the new process: accept connections
-	messageTunnel     = "tunnel"      // to the new process: a proxy.TunnelRecord with the client's and the backend's descriptor
-	messageReleased   = "released"    // to the new process: the gossip address and the connection to control are free
+	messageTunnel     = "tunnel"      // to the new process: a proxy.TunnelRecord with both descriptors
+	messageReleased   = "released"    // to the new process: the gossip address and control stream are free
 )
 
-// handedSocket names a descriptor.
+// handedSocket describes a passed descriptor.
 type handedSocket struct {
 	Name    string `json:"name"`
 	Address string `json:"address,omitempty"` // as configured
-	// Listener is the name of the listener's resource; empty: an older version sent the main one.
+	// Listener is the listener's resource name. Older versions omit it and send only the main listener.
 	Listener string `json:"listener,omitempty"`
 }
 
@@ -45,47 +45,46 @@ type clientSocket struct {
 	file *os.File
 }
 
-// The names of handedSocket.
+// Values of handedSocket.Name.
 const (
-	socketClients  = "clients"  // of the main listener
-	socketListener = "listener" // of each further one
+	socketClients  = "clients"  // the main listener
+	socketListener = "listener" // an additional listener
 	socketAdmin    = "admin"
-	socketDataDir  = "data-dir"  // the lock of the data directory
-	socketOfUnit   = "activated" // each of systemd's socket unit, also those that no listener uses yet
+	socketDataDir  = "data-dir"  // the data directory lock
+	socketOfUnit   = "activated" // a systemd socket, whether or not a listener uses it
 )
 
-// handedState is what identifies the node to control and in gossip.
+// handedState identifies the node to control nodes and to gossip.
 type handedState struct {
 	BootID string `json:"boot_id,omitempty"`
-	Gossip string `json:"gossip,omitempty"` // the address listened on, with its port
+	Gossip string `json:"gossip,omitempty"` // bound host:port
 }
 
-// offerTimeout limits how long the new process waits for the old one before it serves.
+// offerTimeout bounds each wait for the old process before the new process starts serving.
 const offerTimeout = 30 * time.Second
 
-// verdictTimeout is enough for the first probe of each backend, which starts within a second and takes up to two by default.
-// Control treats a node as silent after five seconds.
+// verdictTimeout covers the first probe of each backend, which starts within a second and by default takes
+// up to two. It must stay below the five seconds after which a control node considers a node silent.
 const verdictTimeout = 3 * time.Second
 
-// predecessor is the process that this one replaces. Nil means that there is none: the methods then do what a normal start
-// does.
+// predecessor is the process that this one replaces. On a nil predecessor, the methods perform a normal start.
 type predecessor struct {
 	conn       *handover.Conn
 	logger     *slog.Logger
-	sockets    map[string]*os.File // of the admin server and the data directory
+	sockets    map[string]*os.File // admin socket and data directory lock
 	clients    []clientSocket
 	ofUnit     []*os.File
 	http3      []node.InheritedHTTP3
-	stopSignal *handover.StopSignal // nil if the old process is of 0.2.0
+	stopSignal *handover.StopSignal // nil if the old process is version 0.2.0
 	state      handedState
 	serving    chan struct{} // closed when this process may accept connections
-	node       *node.Node    // continues tunnels; set by take
+	node       *node.Node    // adopts tunnels; set by take
 	late       sync.WaitGroup
 	output     sync.Once
 }
 
-// newPredecessor returns nil if this process replaces no other one. It returns when the old process has sent its sockets. If the old process
-// has been killed meanwhile, this one continues with what it has.
+// newPredecessor receives the old process's sockets, or returns nil if this process is not replacing
+// another. If the old process dies meanwhile, the new process continues with the sockets received so far.
 func newPredecessor(logger *slog.Logger) (*predecessor, error) {
 	conn, err := handover.Predecessor(version)
 	if conn == nil || err != nil {
@@ -94,12 +93,12 @@ func newPredecessor(logger *slog.Logger) (*predecessor, error) {
 	p := &predecessor{conn: conn, logger: logger, sockets: map[string]*os.File{}, serving: make(chan struct{})}
 	conn.SetDeadline(time.Now().Add(offerTimeout))
 	if err := p.receive(messageStart); err != nil {
-		return nil, fmt.Errorf("the process to replace sent no sockets: %w", err)
+		return nil, fmt.Errorf("receive sockets from the old process: %w", err)
 	}
 	return p, nil
 }
 
-// receive handles messages up to one of the given kind, or the end of the old process.
+// receive handles messages until it has handled one of kind last or the old process exits.
 func (p *predecessor) receive(last string) error {
 	for {
 		m, err := p.conn.Receive()
@@ -119,16 +118,16 @@ func (p *predecessor) receive(last string) error {
 	}
 }
 
-// releaseOutput connects the log with the old process's standard error.
+// releaseOutput redirects the log to the standard error inherited from the old process.
 func (p *predecessor) releaseOutput() {
 	p.output.Do(func() {
 		if err := handover.ReleaseOutput(); err != nil {
-			p.logger.Warn("the log still goes through the old process, and ends with it", "error", err)
+			p.logger.Warn("cannot redirect the log; logging will stop when the old process exits", "error", err)
 		}
 	})
 }
 
-// processEnded reports whether an error of the connection means that the other process has ended.
+// processEnded reports whether a connection error means that the peer process has exited.
 func processEnded(err error) bool {
 	return err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, net.ErrClosed)
 }
@@ -162,7 +161,7 @@ func (p *predecessor) handle(m handover.Message) error {
 		return m.Decode(&p.state)
 	case messageTunnel:
 		if err := p.adopt(m); err != nil {
-			p.logger.Warn("cannot continue a tunnel", "error", err)
+			p.logger.Warn("cannot adopt tunnel", "error", err)
 		}
 	}
 	m.Close()
@@ -195,7 +194,7 @@ func (p *predecessor) inheritHTTP3(m handover.Message) error {
 	return nil
 }
 
-// adopt continues a tunnel.
+// adopt resumes a tunnel received from the old process.
 func (p *predecessor) adopt(m handover.Message) error {
 	var record proxy.TunnelRecord
 	if err := m.Decode(&record); err != nil {
@@ -224,7 +223,7 @@ func tcpConn(f *os.File) (*net.TCPConn, error) {
 	return c.(*net.TCPConn), nil
 }
 
-// listenerOf returns the listener of an inherited descriptor, which it closes.
+// listenerOf converts an inherited descriptor to a listener and closes the descriptor.
 func listenerOf(f *os.File) (*net.TCPListener, error) {
 	defer f.Close()
 	l, err := net.FileListener(f)
@@ -234,7 +233,7 @@ func listenerOf(f *os.File) (*net.TCPListener, error) {
 	return l.(*net.TCPListener), nil
 }
 
-// listenAdmin is listen for the address of --admin.
+// listenAdmin returns the inherited admin listener, or listens on address.
 func (p *predecessor) listenAdmin(address string) (net.Listener, error) {
 	if p == nil || p.sockets[socketAdmin] == nil {
 		return listen("admin", address)
@@ -246,7 +245,7 @@ func (p *predecessor) listenAdmin(address string) (net.Listener, error) {
 	return &heldListener{Listener: l, hold: p.serving, closed: make(chan struct{})}, nil
 }
 
-// listenClients returns the sockets for clients. They accept connections from the moment when this process serves.
+// listenClients returns the inherited client sockets, which are held until this process starts serving.
 func (p *predecessor) listenClients() (inherited []node.ListenSocket, err error) {
 	if p == nil {
 		return nil, nil
@@ -276,7 +275,7 @@ func (p *predecessor) listenActivated() (sockets []*net.TCPListener, err error) 
 	return sockets, nil
 }
 
-// listenHTTP3 returns the UDP sockets for clients, as listenClients.
+// listenHTTP3 is like listenClients for UDP sockets.
 func (p *predecessor) listenHTTP3() []node.InheritedHTTP3 {
 	if p == nil {
 		return nil
@@ -284,7 +283,7 @@ func (p *predecessor) listenHTTP3() []node.InheritedHTTP3 {
 	return p.http3
 }
 
-// openDataDir takes over the lock of the data directory, or locks it.
+// openDataDir inherits or acquires the data directory lock.
 func (p *predecessor) openDataDir(path string) (*agent.DataDir, error) {
 	if p == nil || p.sockets[socketDataDir] == nil {
 		return agent.OpenDataDir(path)
@@ -299,19 +298,19 @@ func (p *predecessor) bootID() string {
 	return p.state.BootID
 }
 
-// take lets this process serve instead of the old one. It returns when the old process has left control and gossip to this one.
-// After an error, the old process continues.
+// take starts serving in place of the old process, and returns once that process has released the control
+// stream and gossip. If take fails, the old process keeps serving.
 func (p *predecessor) take(n *node.Node) error {
 	if p == nil {
 		return nil
 	}
 	if n.ListenAddress() == "" {
-		return errors.New("cannot serve the configuration, so the old process continues")
+		return errors.New("cannot serve the config; the old process keeps serving")
 	}
 	p.node = n
-	n.AwaitVerdicts(verdictTimeout) // meanwhile the old process serves, and knows which backends are unhealthy
+	n.AwaitVerdicts(verdictTimeout) // the old process keeps serving until backend health is known
 	p.conn.SetDeadline(time.Now().Add(offerTimeout))
-	if err := p.conn.Send(messageReady, nil); err == nil { // otherwise the old process has ended
+	if err := p.conn.Send(messageReady, nil); err == nil { // otherwise the old process has exited
 		if err := p.receive(messageTake); err != nil {
 			return fmt.Errorf("take over from the old process: %w", err)
 		}
@@ -325,14 +324,14 @@ func (p *predecessor) take(n *node.Node) error {
 	p.logger.Info("replaced the old process", "listen", n.ListenAddress())
 	p.late.Go(func() {
 		defer p.conn.Close()
-		if err := p.receive(""); err != nil { // tunnels of requests that the old process finishes
+		if err := p.receive(""); err != nil { // tunnels opened by the old process's in-flight requests
 			p.logger.Debug("no more tunnels from the old process", "reason", err)
 		}
 	})
 	return nil
 }
 
-// stop ends the goroutine of take.
+// stop stops the goroutine started by take.
 func (p *predecessor) stop(context.Context) error {
 	if p != nil {
 		p.conn.Close()
@@ -341,7 +340,7 @@ func (p *predecessor) stop(context.Context) error {
 	return nil
 }
 
-// tcpListener returns the socket of a listener from listenAdmin.
+// tcpListener unwraps a listener returned by listenAdmin.
 func tcpListener(l net.Listener) *net.TCPListener {
 	if held, ok := l.(*heldListener); ok {
 		l = held.Listener
@@ -349,7 +348,7 @@ func tcpListener(l net.Listener) *net.TCPListener {
 	return l.(*net.TCPListener)
 }
 
-// heldListener accepts no connections until hold is closed. Until then, the old process accepts them from the same socket.
+// heldListener blocks in Accept until hold is closed, while the old process accepts on the same socket.
 type heldListener struct {
 	net.Listener
 	hold   <-chan struct{}

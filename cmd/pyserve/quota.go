@@ -8,12 +8,12 @@ import (
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 
-// requestQuota requests a quota from the node that owns a shared rate limit.
+// requestQuota requests quota from the node that owns a shared rate limit.
 func (m *membership) requestQuota(ctx context.Context, owner string, request *peerv1.LendRequest) (*peerv1.LendResponse, error) {
 	return m.quotas.Request(ctx, owner, request)
 }
 
-// otherNodes returns the other nodes that are members, with their addresses.
+// otherNodes returns the live nodes other than this one.
 func (m *membership) otherNodes(c *cluster.Cluster) (out []peer.Node) {
 	for _, member := range c.Members() {
 		if member.Role == cluster.RoleNode && member.Name != m.options.name && !member.State.Gone() {

@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 )
 
-// holdSignals keeps SIGHUP, SIGUSR1 and SIGUSR2 from ending the process before a daemon handles them. It leaves an ignored
-// SIGHUP ignored, as nohup sets it.
+// holdSignals prevents SIGHUP, SIGUSR1 and SIGUSR2 from killing the process before a daemon handles them.
+// If SIGHUP is ignored, as under nohup, it stays ignored.
 func holdSignals() {
 	unread := make(chan os.Signal, 1)
 	signal.Notify(unread, syscall.SIGUSR1, syscall.SIGUSR2)
@@ -20,8 +20,7 @@ func holdSignals() {
 	}
 }
 
-// hangupContext returns a context that SIGHUP cancels too, for a process that should end with its terminal. It respects
-// nohup.
+// hangupContext returns a context that SIGHUP also cancels, unless the process runs under nohup.
 func hangupContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if signal.Ignored(syscall.SIGHUP) {
 		return context.WithCancel(ctx)
@@ -29,14 +28,14 @@ func hangupContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return signal.NotifyContext(ctx, syscall.SIGHUP)
 }
 
-// signalHandler handles the signals that do not stop a daemon. Create it before the configuration is read, so that a
-// SIGHUP during the start is not lost.
+// signalHandler handles the signals that do not stop a daemon. Create it before reading the config, so that
+// a SIGHUP during startup is not lost.
 type signalHandler struct {
 	received  chan os.Signal
 	logger    *slog.Logger
-	accessLog *accesslog.Log // reopened by SIGHUP and SIGUSR1; nil: no access log
-	reload    func()         // called by SIGHUP; nil: no configuration file
-	upgrade   func()         // called by SIGUSR2; nil: not supported
+	accessLog *accesslog.Log // reopened on SIGHUP and SIGUSR1; may be nil
+	reload    func()         // called on SIGHUP; may be nil
+	upgrade   func()         // called on SIGUSR2; nil if unsupported
 }
 
 func newSignalHandler(logger *slog.Logger) *signalHandler {
@@ -45,7 +44,7 @@ func newSignalHandler(logger *slog.Logger) *signalHandler {
 	return h
 }
 
-// run handles signals until ctx ends.
+// run handles signals until ctx is done.
 func (h *signalHandler) run(ctx context.Context) {
 	defer signal.Stop(h.received)
 	for {

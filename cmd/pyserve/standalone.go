@@ -14,10 +14,10 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// firstRevision is the revision that a standalone node starts with. Each reload counts as one more.
+// firstRevision is a standalone node's initial revision. Each reload increments it.
 const firstRevision = 1
 
-// runStandalone runs a node from a file, without control, gossip or a data directory.
+// runStandalone runs a node from a config file, without a control node, gossip or a data directory.
 func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) error {
 	signals := newSignalHandler(logger)
 	registry := newRegistry()
@@ -42,27 +42,27 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 	return errors.Join(err, p.stop(logger))
 }
 
-// reloader returns a function that reads the file again. A file that is refused changes nothing. Once ctx has ended, the
-// node is stopping and the function does nothing.
+// reloader returns a function that reloads the file. An invalid file changes nothing. Once ctx is done, the
+// function does nothing.
 func reloader(ctx context.Context, n *node.Node, file string, logger *slog.Logger) func() {
 	revision := uint64(firstRevision)
 	return func() {
 		if ctx.Err() != nil {
-			logger.Info("not reloading the configuration: the node is stopping", "file", file)
+			logger.Info("skipping config reload: the node is stopping", "file", file)
 			return
 		}
 		revision++
 		if err := serveFile(n, file, revision, logger); err != nil {
-			logger.Error("configuration refused; keeping the current one", "error", err)
-			notifyStatus("The configuration was refused at the last reload, see the log. The previous one is served.", logger)
+			logger.Error("config rejected; keeping the current config", "error", err)
+			notifyStatus("The last reload failed, see the log. Serving the previous config.", logger)
 			return
 		}
 		notifyStatus("Serving "+file, logger)
 	}
 }
 
-// loadFile returns the resources of a config file and logs its warnings. A starting node has no previous config to keep,
-// so it falls back to the reading of 0.1.0 for a file that is otherwise refused.
+// loadFile parses a config file and logs its warnings. A starting node has no previous config to keep, so
+// it falls back to the more lenient rules of 0.1.0.
 func loadFile(file string, starting bool, logger *slog.Logger) (*config.Resources, error) {
 	text, files, err := docfile.Read(file, nil)
 	if err != nil {
@@ -71,7 +71,7 @@ func loadFile(file string, starting bool, logger *slog.Logger) (*config.Resource
 	resources, problems := config.Parse(text, files)
 	if resources == nil && starting {
 		if tolerated, warnings := config.Parse(text, files, config.AcceptedBefore); tolerated != nil {
-			logger.Warn("serving the file in compatibility mode; a reload will refuse it", "error", problemsError(file, problems))
+			logger.Warn("serving the file in compatibility mode; a reload will reject it", "error", problemsError(file, problems))
 			resources, problems = tolerated, warnings
 		}
 	}
@@ -93,9 +93,9 @@ func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) 
 	}
 	if resources.ACME != nil {
 		if resources.Listener.GetCertificate() == "" {
-			return fmt.Errorf("%s: ssl.acme: only control gets certificates, and this node runs without it: write ssl.cert_file and ssl.key_file", file)
+			return fmt.Errorf("%s: ssl.acme: requires a control node; on a standalone node, set ssl.cert_file and ssl.key_file", file)
 		}
-		logger.Warn(file + ": ssl.acme: is not used, because this node runs without control")
+		logger.Warn(file + ": ssl.acme: ignored on a standalone node")
 	}
 	b, err := bundle.Encode(resources)
 	if err != nil {
@@ -118,5 +118,5 @@ func problemsError(file string, problems config.Problems) error {
 			lines = append(lines, file+":"+p.String())
 		}
 	}
-	return errors.New("the configuration has errors:\n" + strings.Join(lines, "\n"))
+	return errors.New("invalid config:\n" + strings.Join(lines, "\n"))
 }

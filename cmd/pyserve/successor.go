@@ -21,40 +21,40 @@ import (
 )
 
 const (
-	// readyTimeout is how long a new program may take to load its configuration.
+	// readyTimeout bounds the new process's startup, including loading its config.
 	readyTimeout = 30 * time.Second
-	// tunnelTimeout is how long the new process may take to receive a tunnel.
+	// tunnelTimeout bounds the transfer of one tunnel.
 	tunnelTimeout = 10 * time.Second
 )
 
-// upgrader replaces a node's process by a new one when SIGUSR2 arrives.
+// upgrader replaces a node's process on SIGUSR2.
 type upgrader struct {
 	process *nodeProcess
 	program string          // absolute path
-	ctx     context.Context // ends when the node is asked to stop
+	ctx     context.Context // done when the node is asked to stop
 	logger  *slog.Logger
 
 	running  atomic.Bool // never reset after a success
 	attempts sync.WaitGroup
 	replaced chan struct{}       // closed when the new process serves
 	next     *handover.Successor // set before replaced is closed
-	relays   []relay             // of the current attempt
-	reloaded atomic.Bool         // the configuration was read again since the last SIGUSR2
+	relays   []relay             // for the current attempt
+	reloaded atomic.Bool         // the config was reloaded since the last SIGUSR2
 }
 
-// relay has the packets for the HTTP/3 connections of this process, which the new process reads from their socket.
+// relay carries packets for this process's HTTP/3 connections once the new process reads the UDP socket.
 type relay struct {
 	node.HTTP3Socket
 	packets net.Conn
 }
 
-// newUpgrader must be called at the start, because the program's path may be relative.
+// newUpgrader must be called at startup, because the executable's path may be relative.
 func newUpgrader(ctx context.Context, p *nodeProcess, logger *slog.Logger) *upgrader {
 	return &upgrader{process: p, program: programPath(), ctx: ctx, logger: logger, replaced: make(chan struct{})}
 }
 
-// programPath returns where this program was started, without resolving symbolic links: an upgrade may replace the link. Package os would
-// return the link's target.
+// programPath returns the executable's path. Unlike os.Executable, it does not resolve symbolic links,
+// which an upgrade may repoint.
 func programPath() string {
 	running, err := os.Stat("/proc/self/exe")
 	if err == nil {
@@ -72,12 +72,12 @@ func programPath() string {
 	return path
 }
 
-// start handles SIGUSR2. It does not wait.
+// start handles SIGUSR2 without blocking.
 func (u *upgrader) start() {
 	refuse := func(reason string) { u.logger.Warn("not replacing this process", "reason", reason) }
 	select {
 	case <-u.replaced:
-		refuse("it was replaced already, and finishes its open requests")
+		refuse("already replaced and finishing in-flight requests")
 		return
 	case <-u.ctx.Done():
 		refuse("the node is stopping")
@@ -101,10 +101,10 @@ func (u *upgrader) start() {
 		u.logger.Info("starting a new process to replace this one", "program", u.program)
 		switch err := u.replace(); {
 		case err != nil && u.ctx.Err() != nil:
-			u.logger.Info("ended the new process, because the node is stopping")
+			u.logger.Info("stopped the new process because the node is stopping")
 			return
 		case err != nil:
-			u.logger.Error("cannot replace this process, which continues to serve", "program", u.program, "reason", err)
+			u.logger.Error("cannot replace this process; continuing to serve", "program", u.program, "reason", err)
 			u.running.Store(false)
 			return
 		}
@@ -115,7 +115,8 @@ func (u *upgrader) start() {
 	})
 }
 
-// reloading returns a function for SIGHUP. A new process may have read the configuration before it changed, so it gets the signal too.
+// reloading wraps a SIGHUP handler to forward the signal to the new process, which may have read a stale
+// config.
 func (u *upgrader) reloading(reload func()) func() {
 	return func() {
 		select {
@@ -135,14 +136,14 @@ func (u *upgrader) reloading(reload func()) func() {
 }
 
 func (u *upgrader) passOnReload() {
-	u.logger.Info("the new process reads the configuration again", "pid", u.next.PID())
+	u.logger.Info("forwarding SIGHUP to the new process", "pid", u.next.PID())
 	if err := u.next.Signal(syscall.SIGHUP); err != nil {
 		u.logger.Error("cannot send SIGHUP to the new process", "pid", u.next.PID(), "error", err)
 	}
 }
 
-// wait returns when this process is asked to stop and no attempt is running, or when it was replaced and has no
-// connections left.
+// wait blocks until a stop is requested and no handover is in progress, or until this process has been
+// replaced and has no connections left.
 func (u *upgrader) wait() {
 	select {
 	case <-u.ctx.Done():
@@ -151,10 +152,10 @@ func (u *upgrader) wait() {
 	}
 	select {
 	case <-u.replaced:
-		u.logger.Info("replaced: waiting for open requests and tunnels; SIGTERM closes the tunnels, a second one stops at once")
+		u.logger.Info("replaced: waiting for open requests and tunnels; SIGTERM closes the tunnels, a second signal exits immediately")
 		u.retire()
 	default:
-		u.logger.Info("stopping: waiting for open requests; a second signal stops at once")
+		u.logger.Info("stopping: waiting for open requests; a second signal exits immediately")
 		notifyStopping(u.logger)
 		if s := u.process.stopSignal; s != nil {
 			if err := s.Raise(); err != nil {
@@ -164,8 +165,8 @@ func (u *upgrader) wait() {
 	}
 }
 
-// retire serves the remaining connections of a replaced process. A stop of this process or of the node's current one
-// ends the wait for tunnels.
+// retire serves the remaining connections of a replaced process. Stopping either this process or the node's
+// current process closes the tunnels.
 func (u *upgrader) retire() {
 	p := u.process
 	ctx, cancel := context.WithCancel(u.ctx)
@@ -181,7 +182,7 @@ func (u *upgrader) retire() {
 	}
 }
 
-// replace returns an error if this process continues as before.
+// replace performs a handover. If it fails, this process keeps serving.
 func (u *upgrader) replace() error {
 	p := u.process
 	ctx, cancel := context.WithTimeout(u.ctx, readyTimeout)
@@ -207,14 +208,14 @@ func (u *upgrader) replace() error {
 	}
 	p.release(u.logger)
 	if err := next.Send(messageReleased, nil); err != nil {
-		u.logger.Error("the new process has ended", "pid", next.PID(), "error", err)
+		u.logger.Error("the new process has exited", "pid", next.PID(), "error", err)
 	}
 	u.next = next
 	u.logger.Info("a new process has replaced this one", "pid", next.PID(), "version", next.Program)
 	return nil
 }
 
-// startNext returns the new process when it is ready to serve.
+// startNext starts the new process and waits until it is ready to serve.
 func (u *upgrader) startNext(ctx context.Context) (*handover.Successor, error) {
 	next, err := handover.Start(ctx, u.program, os.Args[1:], parentOfSuccessor(), stderr)
 	if err != nil {
@@ -234,7 +235,7 @@ func (u *upgrader) startNext(ctx context.Context) (*handover.Successor, error) {
 	return next, nil
 }
 
-// await receives one message.
+// await receives one message, which must be of the given kind.
 func await(next *handover.Successor, kind string) error {
 	m, err := next.Receive()
 	if err != nil {
@@ -251,7 +252,7 @@ func await(next *handover.Successor, kind string) error {
 func (u *upgrader) offer(next *handover.Successor) error {
 	p := u.process
 	if p.node.Applied() == nil {
-		return errors.New("the node has no configuration to serve yet")
+		return errors.New("the node has no config to serve yet")
 	}
 	send := func(name string, described handedSocket, s syscall.Conn) error {
 		fd, err := handover.Descriptor(s)
@@ -318,7 +319,7 @@ func (u *upgrader) offerHTTP3(next *handover.Successor) error {
 	return nil
 }
 
-// passOnHTTP3 leaves the UDP sockets to the new process.
+// passOnHTTP3 stops reading the UDP sockets and switches to the relays.
 func (u *upgrader) passOnHTTP3() {
 	for _, r := range u.relays {
 		r.ReadFrom(r.packets)
@@ -334,11 +335,11 @@ func (u *upgrader) keepHTTP3() {
 	u.relays = nil
 }
 
-// passOnTunnels lets the new process serve, and passes on the tunnels one by one, so that each tunnel pauses only briefly.
-// After an error, this process keeps the remaining tunnels.
+// passOnTunnels tells the new process to serve, and transfers the tunnels one at a time so that each pauses
+// only briefly. After an error, this process keeps the remaining tunnels.
 func (u *upgrader) passOnTunnels(next *handover.Successor) error {
 	n := u.process.node
-	// Before the new process reads the UDP sockets: this one would reset the connections of the new one, which it does not know.
+	// Stop reading the UDP sockets first, or this process would reset the new process's connections as unknown.
 	u.passOnHTTP3()
 	if err := next.Send(messageTake, nil); err != nil {
 		return next.Stop(err)
@@ -358,6 +359,6 @@ func (u *upgrader) passOnTunnels(next *handover.Successor) error {
 		t.Release()
 		passed++
 	}
-	u.logger.Debug("passed on the tunnels", "tunnels", passed, "took", time.Since(began))
+	u.logger.Debug("transferred tunnels", "tunnels", passed, "took", time.Since(began))
 	return nil
 }

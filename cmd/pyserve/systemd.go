@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/node/agent/handover"
 )
 
-// notifySystemd sends a state such as READY=1 to systemd. It does nothing if systemd does not wait for one.
+// notifySystemd sends a state such as READY=1 to systemd. It does nothing if NOTIFY_SOCKET is unset.
 func notifySystemd(state string) error {
 	path := os.Getenv("NOTIFY_SOCKET")
 	if path == "" {
@@ -36,8 +36,8 @@ func notifySystemd(state string) error {
 	return nil
 }
 
-// notifyReady notifies systemd that this process runs, so that "systemctl start" returns. It also reports this process as
-// the main one, in case it replaces another process that could not do so.
+// notifyReady reports readiness, so that "systemctl start" returns. It also claims MAINPID, in case a
+// predecessor failed to pass it on.
 func notifyReady(logger *slog.Logger) {
 	if err := notifySystemd(fmt.Sprintf("MAINPID=%d\nREADY=1", os.Getpid())); err != nil {
 		logger.Warn("cannot notify systemd that this process is ready", "error", err)
@@ -47,19 +47,20 @@ func notifyReady(logger *slog.Logger) {
 // extendStopTimeout asks systemd to wait for a drain. server.timeouts may allow more time than the unit's TimeoutStopSec.
 func extendStopTimeout(limit time.Duration, logger *slog.Logger) {
 	if err := notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", limit.Microseconds())); err != nil {
-		logger.Warn("systemd may end this process before open requests have finished", "needs", limit, "error", err)
+		logger.Warn("cannot extend the stop timeout; systemd may kill this process during the drain", "needs", limit, "error", err)
 	}
 }
 
-// notifyStopping notifies systemd that the service stops. A process that was replaced must not do so, because the service continues.
+// notifyStopping reports that the service is stopping. A replaced process must not call it, because the
+// service keeps running.
 func notifyStopping(logger *slog.Logger) {
 	if err := notifySystemd("STOPPING=1"); err != nil {
-		logger.Warn("cannot notify systemd that this process stops", "error", err)
+		logger.Warn("cannot notify systemd that this process is stopping", "error", err)
 	}
 }
 
-// notifyReloading notifies systemd that the handling of SIGHUP begins. The returned function notifies it of the end. A unit with
-// Type=notify-reload waits for both.
+// notifyReloading reports the start of a reload and returns a function that reports its end. Units with
+// Type=notify-reload wait for both.
 func notifyReloading(logger *slog.Logger) (done func()) {
 	notify := func(state string) {
 		if err := notifySystemd(state); err != nil {
@@ -75,25 +76,25 @@ func notifyReloading(logger *slog.Logger) (done func()) {
 	return func() { notify("READY=1") }
 }
 
-// notifyStatus sets the line, one sentence or two, that "systemctl status" shows.
+// notifyStatus sets the status line shown by "systemctl status".
 func notifyStatus(status string, logger *slog.Logger) {
 	if err := notifySystemd("STATUS=" + status); err != nil {
 		logger.Warn("cannot notify systemd of the status", "error", err)
 	}
 }
 
-// notifyFailure shows in "systemctl status" why this process ends. The last lines of its log are often missing there, because the journal cannot find out
-// which start of the service a process belonged to that has already ended. A process that fails to replace another one does not set the
-// status, because the service continues.
+// notifyFailure shows a fatal error in "systemctl status". The last log lines are often missing there,
+// because the journal cannot attribute them once the process has exited. A failed successor does not set
+// the status, because the service keeps running.
 func notifyFailure(reason error) {
 	if os.Getenv("SYSTEMD_EXEC_PID") != strconv.Itoa(os.Getpid()) {
 		return
 	}
-	_ = notifySystemd("STATUS=" + strings.Join(strings.Fields(reason.Error()), " ")) // a line break would begin another message; the log has the reason too
+	_ = notifySystemd("STATUS=" + strings.Join(strings.Fields(reason.Error()), " ")) // a newline would start another assignment
 }
 
-// watchdogInterval returns the time between two notifications for WatchdogSec of the unit; 0: systemd expects none. systemd names the
-// process that it started in WATCHDOG_PID. A process that replaces that one inherits the duty.
+// watchdogInterval returns the notification interval for the unit's WatchdogSec, or 0 if the watchdog is
+// disabled. A successor inherits the watchdog even though WATCHDOG_PID names its predecessor.
 func watchdogInterval(replacesAnother bool) (time.Duration, error) {
 	limit, pid := os.Getenv("WATCHDOG_USEC"), os.Getenv("WATCHDOG_PID")
 	if limit == "" || pid != "" && pid != strconv.Itoa(os.Getpid()) && !replacesAnother {
@@ -101,21 +102,21 @@ func watchdogInterval(replacesAnother bool) (time.Duration, error) {
 	}
 	microseconds, err := strconv.ParseInt(limit, 10, 64)
 	if err != nil || microseconds <= 0 {
-		return 0, fmt.Errorf("WATCHDOG_USEC is %q, not a number of microseconds", limit)
+		return 0, fmt.Errorf("invalid WATCHDOG_USEC %q: want a number of microseconds", limit)
 	}
 	return time.Duration(microseconds) * time.Microsecond / 3, nil
 }
 
-// runWatchdog notifies systemd regularly that this process works, until ctx ends. After each notification, it collects all metrics. That
-// takes the locks of every part, so a deadlock ends the notifications, and systemd restarts the service. It opens no
-// connection: a node that is merely overloaded must not be restarted. The notification comes first, because systemd may be about to end a process
-// that was paused, and collecting takes time.
+// runWatchdog pings the systemd watchdog until ctx is done. Between pings it gathers all metrics, which
+// takes every component's locks, so a deadlock stops the pings and systemd restarts the service. It opens
+// no connections, because a merely overloaded node must not be restarted. The ping comes first, since
+// gathering takes time and a process that was paused may be close to its deadline.
 func runWatchdog(ctx context.Context, interval time.Duration, metrics prometheus.Gatherer, logger *slog.Logger) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
 		if err := notifySystemd("WATCHDOG=1"); err != nil {
-			logger.Warn("systemd may restart this process, because it cannot be notified", "error", err)
+			logger.Warn("cannot ping the watchdog; systemd may restart this process", "error", err)
 		}
 		if _, err := metrics.Gather(); err != nil {
 			logger.Debug("cannot collect some metrics", "error", err) // still a sign of life
@@ -128,11 +129,11 @@ func runWatchdog(ctx context.Context, interval time.Duration, metrics prometheus
 	}
 }
 
-// startWatchdog runs runWatchdog in the background if systemd expects it. The returned function stops it, and can be called twice.
+// startWatchdog starts runWatchdog if the unit enables the watchdog. The returned stop function is idempotent.
 func startWatchdog(replacesAnother bool, metrics prometheus.Gatherer, logger *slog.Logger) (stop func(context.Context) error) {
 	interval, err := watchdogInterval(replacesAnother)
 	if err != nil {
-		logger.Warn("systemd's watchdog is not served", "error", err)
+		logger.Warn("systemd watchdog disabled", "error", err)
 	}
 	if interval == 0 {
 		return func(context.Context) error { return nil }
@@ -140,7 +141,8 @@ func startWatchdog(replacesAnother bool, metrics prometheus.Gatherer, logger *sl
 	return runInBackground(func(ctx context.Context) { runWatchdog(ctx, interval, metrics, logger) })
 }
 
-// parentOfSuccessor returns which process is to be the parent of one that replaces this one. A main process must be systemd's own child.
+// parentOfSuccessor returns the parent for a successor process. Under systemd, the main process must be a
+// direct child of systemd.
 func parentOfSuccessor() handover.Parent {
 	if os.Getenv("NOTIFY_SOCKET") != "" {
 		return handover.ParentOfThis
@@ -148,13 +150,13 @@ func parentOfSuccessor() handover.Parent {
 	return handover.ThisProcess
 }
 
-// endsWithThisProcess returns the reason why a new process would end together with this one, or "" if it would survive.
+// endsWithThisProcess returns the reason why a successor would not outlive this process, or "" if it would.
 func endsWithThisProcess() string {
 	switch {
 	case os.Getpid() == 1:
-		return "this is process 1, and the container ends with it: replace the container"
+		return "this is process 1, so the container would exit with it: replace the container instead"
 	case os.Getenv("SYSTEMD_EXEC_PID") == fmt.Sprint(os.Getpid()) && os.Getenv("NOTIFY_SOCKET") == "":
-		return "systemd would end the new process: set Type=notify and NotifyAccess=all in the unit"
+		return "systemd would kill the new process: set Type=notify and NotifyAccess=all in the unit"
 	}
 	return ""
 }

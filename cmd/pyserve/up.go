@@ -37,11 +37,11 @@ func newUpCommand(log *logOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "up [CONFIG]",
 		Short: "Run a test cluster on this machine",
-		Long: `Run a test cluster on this machine: one control and some nodes. Without CONFIG it also starts two demo backends, with a
-configuration for them. Press Ctrl-C to stop everything.
+		Long: `Run a test cluster on this machine, with one control node and several nodes. Without CONFIG, it also
+starts two demo backends and applies a config for them. Press Ctrl-C to stop everything.
 
-The default data directory, ./data, is deleted when the cluster stops. A directory that you name with --data-dir is kept
-and can be used again.`,
+The default data directory, ./data, is deleted on exit. A directory given with --data-dir is kept
+and can be reused.`,
 		Example: `  pyserve up
   pyserve up --nodes 5 config.yaml`,
 		Args: cobra.MaximumNArgs(1),
@@ -64,8 +64,8 @@ and can be used again.`,
 	}
 	f := cmd.Flags()
 	f.IntVar(&o.nodes, "nodes", 3, "number of nodes")
-	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for the state of control and nodes")
-	f.IntVar(&o.port, "port", 8080, "port of the first node; the others use the next ones; 0: free ports for everything")
+	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for the cluster's state")
+	f.IntVar(&o.port, "port", 8080, "port of the first node, incremented for each additional node; 0 picks free ports for everything")
 	return cmd
 }
 
@@ -102,7 +102,7 @@ type up struct {
 	demo    bool
 	undo    cleanups
 
-	// listeners are the names of the further listeners, in the order of their first use. The index determines their ports.
+	// listeners names the additional listeners in order of first use. The index determines their ports.
 	listeners []string
 	mu        sync.Mutex // guards listeners
 }
@@ -110,7 +110,7 @@ type up struct {
 func (u *up) start(ctx context.Context) error {
 	o := u.options
 	if o.nodes < 1 || o.nodes > 50 {
-		return fmt.Errorf("--nodes must be 1 to 50, not %d", o.nodes)
+		return fmt.Errorf("--nodes must be between 1 and 50, not %d", o.nodes)
 	}
 	if o.port != 0 && (o.port < 1 || o.port+o.nodes > 65536) {
 		return fmt.Errorf("--port %d leaves too few ports for %d nodes", o.port, o.nodes)
@@ -137,7 +137,7 @@ func (u *up) start(ctx context.Context) error {
 	return u.apply(ctx, control.Document{Data: document, Files: files})
 }
 
-// document returns the configuration: the given file, or one for two demo backends.
+// document returns the given config file, or the demo config.
 func (u *up) document() (document []byte, files map[string][]byte, err error) {
 	if u.options.config == "" {
 		return u.startDemo()
@@ -160,12 +160,13 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 	return document, files, nil
 }
 
-// dataDirMarker is a file that marks data directories of pyserve up, so that it never uses the directory of a real control.
+// dataDirMarker marks data directories created by pyserve up, so that it never uses a real control node's
+// directory.
 const dataDirMarker = "made-by-pyserve-up"
 
-// claimDataDir creates the data directory, or reuses one of an earlier run. The default directory is deleted when the cluster
-// stops. A directory that existed before is deleted only if a control could start in it, because another cluster may be using
-// it.
+// claimDataDir creates the data directory or reuses it from an earlier run. The default directory is
+// deleted on exit; if it already existed, then only after a control node has started in it, because another
+// cluster may be using it.
 func (u *up) claimDataDir() error {
 	dir := u.options.dataDir
 	entries, err := os.ReadDir(dir)
@@ -190,7 +191,7 @@ func (u *up) claimDataDir() error {
 
 func (u *up) startControl(ctx context.Context) (err error) {
 	o := controlOptions{
-		dashboard: dashboardOpen, // on 127.0.0.1, for a first look
+		dashboard: dashboardOpen, // loopback only
 		dataDir:   filepath.Join(u.options.dataDir, "control"), name: "control",
 		listen: u.address(7400), admin: u.address(7401), gossip: u.address(7402),
 	}
@@ -227,8 +228,8 @@ func (u *up) startNode(ctx context.Context, i int) error {
 	return nil
 }
 
-// stopNodes stops all nodes at the same time, because each may need all of ctx. A node that has to cut connections is not an
-// error for a test cluster.
+// stopNodes stops all nodes concurrently, because each may need the full timeout. Aborted connections are
+// not an error in a test cluster.
 func (u *up) stopNodes(ctx context.Context) error {
 	var stopping sync.WaitGroup
 	for _, p := range u.nodes {
@@ -250,7 +251,8 @@ func (u *up) address(port int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 }
 
-// furtherAddress returns the address of a further listener of a node: all nodes are on this machine, so each needs another port.
+// furtherAddress returns the address of a node's additional listener. The nodes share a host, so each needs
+// a distinct port.
 func (u *up) furtherAddress(listener string, node int) string {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -301,7 +303,7 @@ func (u *up) apply(ctx context.Context, document control.Document) error {
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED:
 		return nil
 	}
-	return fmt.Errorf("the configuration was refused: %s", result.GetReason())
+	return fmt.Errorf("config rejected: %s", result.GetReason())
 }
 
 // printInstructions prints the addresses and the commands to try.
@@ -309,7 +311,7 @@ func (u *up) printInstructions() {
 	var b strings.Builder
 	nodes := "1 node"
 	if len(u.nodes) > 1 {
-		nodes = fmt.Sprintf("%d nodes with the same configuration", len(u.nodes))
+		nodes = fmt.Sprintf("%d nodes with the same config", len(u.nodes))
 	}
 	fmt.Fprintf(&b, "PyServe is up: 1 control, %s.\n\n", nodes)
 	first := u.nodes[0].node.ListenAddress()
@@ -342,7 +344,8 @@ func (u *up) printInstructions() {
 	io.WriteString(u.out, b.String())
 }
 
-// pyservectl returns the command for pyservectl: its name if it is in PATH, otherwise its path beside this program.
+// pyservectl returns how to invoke pyservectl: by name if it is in PATH, otherwise by its path next to this
+// executable.
 func pyservectl() string {
 	self, err := os.Executable()
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 
 // Nodes share the results of their health probes as votes, over gossip.
 
-// nodeNames returns the names of the nodes that are members, including this one.
+// nodeNames returns the names of all live nodes, including this one.
 func (m *membership) nodeNames(c *cluster.Cluster) []string {
 	var names []string
 	for _, member := range c.Members() {
@@ -20,7 +20,7 @@ func (m *membership) nodeNames(c *cluster.Cluster) []string {
 	return names
 }
 
-// publishVotes sends this node's votes to the other nodes and returns the signed message, "" before the node has joined.
+// publishVotes broadcasts this node's votes and returns the signed message, or "" before the node has joined.
 func (m *membership) publishVotes(message []byte) (signed string) {
 	c := m.joined()
 	if c == nil {
@@ -33,7 +33,7 @@ func (m *membership) publishVotes(message []byte) (signed string) {
 	return signed
 }
 
-// receiveVotes passes votes from other nodes to the health checks, which verify and count them. Controls do not vote.
+// receiveVotes passes other nodes' votes to the health checker. Control nodes do not vote.
 func (m *membership) receiveVotes(message cluster.Message) {
 	if message.Topic != cluster.TopicHealth || message.From.Role != cluster.RoleNode {
 		return

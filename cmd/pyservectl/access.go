@@ -13,7 +13,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// withAccess connects to a control's Access service and calls run, all within --timeout.
+// withAccess connects to a control node's Access service and calls run, all within --timeout.
 func (s *settings) withAccess(cmd *cobra.Command, run func(context.Context, operatorv1.AccessClient) error) error {
 	ctx, cancel := s.withTimeout(cmd.Context())
 	defer cancel()
@@ -30,11 +30,11 @@ func (s *settings) withAccessContext(ctx context.Context, cmd *cobra.Command, ru
 	return run(operatorv1.NewAccessClient(c.conn))
 }
 
-// revocationAttempt is how long one control may take for a revocation if there are others.
+// revocationAttempt bounds one revocation attempt when other control nodes are available.
 const revocationAttempt = 10 * time.Second
 
-// revoke makes a call that revokes access. Such a call is idempotent, so revoke tries the other controls if one does not
-// respond, until --timeout. repeated means that an earlier attempt may have succeeded.
+// revoke makes a revocation call. Revocations are idempotent, so it fails over to other control nodes until
+// --timeout expires. repeated tells run that an earlier attempt may have succeeded.
 func (s *settings) revoke(cmd *cobra.Command, run func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error) error {
 	ctx, cancel := s.withTimeout(cmd.Context())
 	defer cancel()
@@ -53,7 +53,7 @@ func (s *settings) revoke(cmd *cobra.Command, run func(ctx context.Context, c op
 		return err
 	})
 	if errors.As(err, new(connectionError)) {
-		return fmt.Errorf("%w; it is not known whether the access was revoked: repeat the command", err)
+		return fmt.Errorf("%w; the revocation may not have taken effect: repeat the command", err)
 	}
 	return err
 }
@@ -64,15 +64,15 @@ func group(use, short, example string, commands ...*cobra.Command) *cobra.Comman
 		Use: use, Short: short, Example: example,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return fmt.Errorf("%s needs a subcommand; see pyservectl %s --help", cmd.Name(), cmd.Name())
+			return fmt.Errorf("%s requires a subcommand; see pyservectl %s --help", cmd.Name(), cmd.Name())
 		},
 	}
 	cmd.AddCommand(commands...)
 	return cmd
 }
 
-// restrictToOwner makes the file behind standard output readable by its owner alone, because a secret will be written
-// to it. A shell creates such files readable by all.
+// restrictToOwner sets mode 0600 on out, if it is a regular file, before a secret is written to it. Shell
+// redirection usually creates world-readable files.
 func restrictToOwner(out io.Writer) error {
 	f, ok := out.(*os.File)
 	if !ok {
@@ -88,12 +88,12 @@ func restrictToOwner(out io.Writer) error {
 	return nil
 }
 
-// lostSecret describes that a new token or context could not be written to standard output. It is valid all the same.
+// lostSecret returns the error for a token or context that was created, and is valid, but could not be printed.
 func lostSecret(kind, name string, cause error) error {
 	return fmt.Errorf("%s %s was created, but cannot be written: %w; to revoke it, run: pyservectl %[1]s revoke %[2]s", kind, printable(name), cause)
 }
 
-// printDone reports a completed action: its object's kind and name, and what happened to it.
+// printDone reports a completed action on an object.
 func (s *settings) printDone(cmd *cobra.Command, kind, name, what string) error {
 	out := cmd.OutOrStdout()
 	if s.structured() {

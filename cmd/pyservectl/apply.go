@@ -14,7 +14,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// applyFlags are the flags of apply and, except for the last ones, of rollback.
+// applyFlags holds the flags of apply; rollback uses a subset.
 type applyFlags struct {
 	dryRun, detach bool
 	message        string
@@ -29,18 +29,19 @@ func newApplyCommand(s *settings) *cobra.Command {
 	flags, file := applyFlags{}, fileArgument{}
 	cmd := &cobra.Command{
 		Use:   "apply FILE",
-		Short: "Apply a configuration to the cluster",
-		Long: `Apply a configuration to the cluster. FILE replaces the whole active configuration; use - for standard input.
+		Short: "Apply a config to the cluster",
+		Long: `Apply a config to the cluster. FILE replaces the entire active config; use - for standard input.
 
-First every connected node prepares the configuration. If a node cannot, the command prints the reason and no node
-changes. Then all nodes switch to it, and the command exits with code 0.
+Every connected node first prepares the config. If any node fails, the command prints the reason and
+nothing changes. Otherwise all nodes switch to it, and the command exits with code 0.
 
-With --strategy waves, one node switches first, then 10 %, 50 % and all. Between the waves, control compares the nodes with the new configuration
-to the others. If requests fail or are slower on them, they return to the old one at once, and the command exits with code 1. Ctrl-C only
-ends the command: see pyservectl rollout. Without the flag, server.rollout in the configuration decides.
+With --strategy waves, one node switches first, then 10%, 50% and all nodes. After each wave, the
+control node compares the updated nodes with the rest. If they have more errors or higher latency,
+they are rolled back immediately and the command exits with code 1. Ctrl-C does not stop the
+rollout; see "pyservectl rollout". The default strategy is set by server.rollout in the config.
 
-A disconnected node does not hold up the others: it switches when it reconnects. Applying the active configuration again
-prints "unchanged" and creates no revision.`,
+Disconnected nodes do not block an apply; they switch when they reconnect. Reapplying the active
+config prints "unchanged" and creates no revision.`,
 		Example: `  pyservectl apply config.yaml
   pyservectl apply --dry-run config.yaml
   pyservectl apply --strategy waves config.yaml
@@ -68,18 +69,18 @@ prints "unchanged" and creates no revision.`,
 	s.completeFlag(cmd, "skip", nodeNames)
 	registerAllowEmpty(cmd, &flags.allowEmpty)
 	cmd.Flags().BoolVar(&flags.yes, "yes", false, "do not ask for confirmation when more than half of the routes would be removed")
-	cmd.Flags().StringVar(&flags.strategy, "strategy", "", "`HOW` the nodes switch: all at once, or in waves (default: server.rollout)")
+	cmd.Flags().StringVar(&flags.strategy, "strategy", "", "rollout `STRATEGY`: all or waves (default: server.rollout)")
 	return cmd
 }
 
 // register adds the flags that apply and rollback share.
 func (flags *applyFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&flags.dryRun, "dry-run", false, "check and prepare the configuration on every node, but change nothing")
+	f.BoolVar(&flags.dryRun, "dry-run", false, "validate and prepare the config on every node without applying it")
 	f.BoolVar(&flags.detach, "detach", false, "return as soon as the revision is stored, without waiting for nodes")
-	f.StringVar(&flags.message, "message", "", "message for the history")
+	f.StringVar(&flags.message, "message", "", "message to record in the history")
 	f.Uint64Var(&flags.expect, "expect-revision", 0, "apply only if this revision is active")
-	f.StringSliceVar(&flags.skip, "skip", nil, "continue without this `NODE` if it refuses or is too slow; it keeps its current configuration")
+	f.StringSliceVar(&flags.skip, "skip", nil, "proceed without this `NODE` if it rejects the config or times out; it keeps its current config")
 }
 
 var strategies = map[string]operatorv1.RolloutStrategy{
@@ -94,11 +95,10 @@ func (flags *applyFlags) check() error {
 	return nil
 }
 
-// applyOptions builds the options of one apply or rollback. The random request id makes a retry safe: control executes
-// the call once.
+// applyOptions builds the options for one apply or rollback. The random request ID makes retries idempotent.
 func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 	request := make([]byte, 16)
-	rand.Read(request) // never fails: crypto/rand ends the process instead
+	rand.Read(request) // never returns an error
 	return &operatorv1.ApplyOptions{
 		Message: flags.message, DryRun: flags.dryRun, ExpectRevision: flags.expect, Detach: flags.detach,
 		Timeout: durationpb.New(s.timeout), RequestId: request, Skip: flags.skip, AllowEmpty: flags.allowEmpty,
@@ -106,21 +106,21 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 	}
 }
 
-// withRolloutTimeout bounds an apply. Control waits up to --timeout in each of its two phases. The extra time lets its
-// result arrive, which names the nodes that were late.
+// withRolloutTimeout bounds an apply. The control node waits up to --timeout in each of two phases; the
+// extra time lets its result, which names the late nodes, arrive.
 //
-// A rollout in waves lasts as long as it needs: unlimited ends the timeout.
+// Calling unlimited removes the deadline, for a rollout in waves.
 func (s *settings) withRolloutTimeout(ctx context.Context) (_ context.Context, unlimited, cancel func()) {
 	limit := 2*s.timeout + 5*time.Second
 	ctx, end := context.WithCancelCause(ctx)
-	timer := time.AfterFunc(limit, func() { end(fmt.Errorf("control did not complete it within %s", limit)) })
+	timer := time.AfterFunc(limit, func() { end(fmt.Errorf("the control node did not finish within %s", limit)) })
 	return ctx, func() { timer.Stop() }, func() {
 		timer.Stop()
 		end(nil)
 	}
 }
 
-// timeoutError returns the error of a call with a context of withRolloutTimeout.
+// timeoutError replaces err with the timeout's cause if ctx, from withRolloutTimeout, has expired.
 func timeoutError(cmd *cobra.Command, ctx context.Context, err error) error {
 	if err != nil && !errors.Is(err, errNo) && ctx.Err() != nil && cmd.Context().Err() == nil {
 		return context.Cause(ctx)
@@ -175,7 +175,7 @@ func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) erro
 
 func send(stream operatorv1.Operator_ApplyClient, requests []*operatorv1.ApplyRequest) error {
 	for _, request := range requests {
-		// io.EOF: control has ended the call; Recv returns the reason.
+		// On io.EOF the server has closed the stream, and Recv returns the reason.
 		if err := stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
 			return rpcError(err)
 		}
@@ -193,15 +193,15 @@ type applyStream interface {
 
 // follow shows events until the result, which decides the exit code.
 func (s *settings) follow(cmd *cobra.Command, stream applyStream, v *applyView) error {
-	defer v.changes.end() // also when the call breaks off
+	defer v.changes.end() // also if the stream fails
 	for {
 		event, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return errors.New("control ended the call without a result")
+			return errors.New("the control node closed the stream without a result")
 		}
 		if cmd.Context().Err() != nil {
 			if v.result.Rollout != nil {
-				return errors.New("interrupted; the rollout continues: pyservectl rollout status, or pyservectl rollout abort to end it")
+				return errors.New("interrupted; the rollout continues: see pyservectl rollout status, or stop it with pyservectl rollout abort")
 			}
 			return errors.New("interrupted; pyservectl status shows which revision is active")
 		}

@@ -167,7 +167,7 @@ func TestBrokenApplyPrintsItsChanges(t *testing.T) {
 func TestApplyRefusedBeforeFirstRevision(t *testing.T) {
 	var out, errs bytes.Buffer
 	newApplyView(&out, &errs, "f", false).finish(&operatorv1.ApplyResult{Outcome: 3, Reason: "no"})
-	if want := "refused, nothing was changed: no; no configuration is active\n"; errs.String() != want {
+	if want := "refused, nothing was changed: no; no config is active\n"; errs.String() != want {
 		t.Errorf("printed %q", errs.String())
 	}
 }

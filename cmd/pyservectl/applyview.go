@@ -22,15 +22,15 @@ type applyView struct {
 	live        bool
 	paint       painter
 	result      applied
-	drawn       int             // how many node lines are on the terminal
-	seen        map[string]bool // problems and changes shown before a retry; nil: no retry yet
+	drawn       int             // number of node lines on the terminal
+	seen        map[string]bool // problems and changes shown before a retry; nil until the first retry
 	started     bool
-	printed     time.Time // when the latest line about a rollout in waves was
-	waveLines   int       // how many lines that was
-	onWaves     func()    // called when the rollout turns out to be one in waves; may be nil
+	printed     time.Time // when the wave status was last printed
+	waveLines   int       // number of lines in that status
+	onWaves     func()    // called on the first wave event; may be nil
 }
 
-// maxLiveNodes is how many node lines are redrawn in place; more would not fit on a screen.
+// maxLiveNodes is the maximum number of node lines redrawn in place; more would not fit on a screen.
 const maxLiveNodes = 30
 
 func newApplyView(out, errors io.Writer, file string, quiet bool) *applyView {
@@ -101,7 +101,7 @@ func (v *applyView) handle(event *operatorv1.ApplyEvent) {
 	}
 }
 
-// repeatWaves is how often a wave that lasts is printed again where lines cannot be updated in place.
+// repeatWaves is the interval at which a wave's status is repeated if it cannot be redrawn in place.
 const repeatWaves = 20 * time.Second
 
 // rollout shows the progress of a rollout in waves: a few lines for each wave, which a terminal updates in place.
@@ -111,14 +111,14 @@ func (v *applyView) rollout(m *operatorv1.RolloutStatus) {
 	if before == nil && v.onWaves != nil {
 		v.onWaves()
 	}
-	v.drawn = 0 // the lines of nodes stay above
+	v.drawn = 0 // leave the node lines above
 	sameWave := before != nil && before.Wave == now.Wave && before.State == now.State
 	if v.quiet || now.State == "rolled_back" || now.State == "aborted" || sameWave && !v.live && time.Since(v.printed) < repeatWaves {
 		return
 	}
 	lines := rolloutLines(m)
 	text := strings.Join(lines, "\n")
-	if v.live && now.State != "done" { // a line that wraps could not be updated, so the terminal cuts it
+	if v.live && now.State != "done" { // disable wrapping, which would break the redraw
 		text = "\x1b[?7l" + text + "\x1b[?7h"
 	}
 	if sameWave && v.live {
@@ -128,7 +128,7 @@ func (v *applyView) rollout(m *operatorv1.RolloutStatus) {
 	fmt.Fprintln(v.out, text)
 }
 
-// outcome returns the result as a word.
+// outcome returns the value of the "outcome" key.
 func (v *applyView) outcome(r *operatorv1.ApplyResult) string {
 	if v.result.Rollout != nil && r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
 		return v.result.Rollout.State // rolled_back or aborted
@@ -147,7 +147,7 @@ func (v *applyView) node(n nodeProgress) {
 	}
 }
 
-// remember adds a node to the result, or replaces its last progress.
+// remember records a node's latest progress.
 func (v *applyView) remember(n nodeProgress) {
 	at := slices.IndexFunc(v.result.Nodes, func(known nodeProgress) bool { return known.Name == n.Name })
 	if at < 0 {
@@ -183,12 +183,12 @@ func (v *applyView) line(n nodeProgress) string {
 	return line
 }
 
-// finish prints the result in one sentence.
+// finish prints a one-line summary of the result.
 func (v *applyView) finish(r *operatorv1.ApplyResult) {
 	v.changes.end()
 	revision := fmt.Sprintf("revision %d (%s)", r.GetRevision(), short(r.GetDigest()))
 	if r.GetRevision() == 0 {
-		revision = "no configuration"
+		revision = "no config"
 	}
 	if waves := v.result.Rollout; waves != nil {
 		switch r.GetOutcome() {
@@ -228,7 +228,7 @@ func (v *applyView) finish(r *operatorv1.ApplyResult) {
 	}
 }
 
-// hintSkip explains --skip if some nodes failed and others could serve the configuration.
+// hintSkip suggests --skip if only some nodes failed.
 func (v *applyView) hintSkip() {
 	var failed []string
 	for _, n := range v.result.Nodes {

@@ -67,7 +67,7 @@ func TestRepeatedFlagWarns(t *testing.T) {
 	if !strings.HasPrefix(out, "{") {
 		t.Errorf("got %q, want JSON", out)
 	}
-	if want := "warning: --output is given more than once; the last value applies\n"; errs != want {
+	if want := "warning: --output is given more than once; using the last value\n"; errs != want {
 		t.Errorf("standard error is %q, want %q", errs, want)
 	}
 }

@@ -19,18 +19,19 @@ func newAuditCommand(s *settings) *cobra.Command {
 	limit := 0
 	cmd := &cobra.Command{
 		Use:   "audit",
-		Short: "Show who changed what, and verify the record",
-		Long: `Show who changed what, newest last, and verify the record. Each entry contains the hash of the entry before it. The whole
-chain is verified, even if --limit hides a part of it. Exit code 1 means that an entry was changed, removed or inserted.
+		Short: "Show and verify the audit log",
+		Long: `Show the audit log, oldest entry first, and verify it. Each entry contains the hash of the previous
+entry. The whole chain is verified regardless of --limit. Exit code 1 means that an entry was
+modified, removed or inserted.
 
-The last line shows the number and hash of the newest entry. Keep a copy elsewhere: with it you can prove later
-that the chain up to that entry was not rewritten.`,
+The last line shows the number and hash of the newest entry. Store it elsewhere to prove later that
+the chain up to that entry was not rewritten.`,
 		Example: `  pyservectl audit --limit 20
   pyservectl audit -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if limit < 0 {
-				return fmt.Errorf("--limit must be 0 or more, not %d", limit)
+				return fmt.Errorf("--limit must not be negative: %d", limit)
 			}
 			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
 				anchor, entries, err := auditOf(ctx, c)
@@ -41,11 +42,11 @@ that the chain up to that entry was not rewritten.`,
 			})
 		},
 	}
-	cmd.Flags().IntVar(&limit, "limit", 0, "show only the newest `N` entries; 0: all")
+	cmd.Flags().IntVar(&limit, "limit", 0, "show only the last `N` entries; 0 shows all")
 	return cmd
 }
 
-// auditOf fetches the whole audit trail.
+// auditOf fetches the whole audit log.
 func auditOf(ctx context.Context, c operatorv1.AccessClient) (anchor audit.Anchor, entries []audit.Entry, err error) {
 	stream, err := c.ListAudit(ctx, &operatorv1.ListAuditRequest{})
 	var malformed error
@@ -73,7 +74,7 @@ func auditOf(ctx context.Context, c operatorv1.AccessClient) (anchor audit.Ancho
 
 func copyHash(to *[32]byte, raw []byte) error {
 	if len(raw) != len(to) {
-		return fmt.Errorf("control sent a hash of %d bytes", len(raw))
+		return fmt.Errorf("the control node sent an invalid hash of %d bytes", len(raw))
 	}
 	copy(to[:], raw)
 	return nil

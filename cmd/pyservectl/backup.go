@@ -17,19 +17,19 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// backupPartSize is the size of the data in one message, in bytes.
+// backupPartSize is the payload size of one message, in bytes.
 const backupPartSize = 1 << 20
 
 func newBackupCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Back up the cluster's state to a file",
-		Long: `Back up the cluster's state to a file with mode 0600: revisions, certificates, registered nodes, contexts, revocations,
-tokens and the audit trail.
+		Long: `Back up the cluster's state to a file with mode 0600: revisions, certificates, registered nodes,
+contexts, revocations, tokens and the audit log.
 
-The backup is encrypted with the cluster's key, identity/seal.key in the data directory of every control. Keep a copy of
-that directory in another place: the backup cannot be restored without the key. After "pyservectl seal rotate", keep the old
-copy with the older backups, and make a new one.`,
+The backup is encrypted with the storage encryption key, identity/seal.key in each control node's
+data directory. Keep a copy of the identity directory elsewhere: the backup cannot be restored
+without it. After "pyservectl seal rotate", make a new copy and keep the old copy for older backups.`,
 		Example: `  pyservectl backup pyserve-$(date +%F).backup`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -41,7 +41,7 @@ copy with the older backups, and make a new one.`,
 				if s.structured() {
 					return s.print(cmd.OutOrStdout(), map[string]any{"file": args[0], "bytes": size})
 				}
-				_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s, %d bytes; to restore it you need identity/seal.key of a control\n", args[0], size)
+				_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s, %d bytes; restoring it requires a control node's identity/seal.key\n", args[0], size)
 				return err
 			})
 		},
@@ -51,10 +51,10 @@ copy with the older backups, and make a new one.`,
 // fetchBackup writes a backup to path. It replaces the file only when the backup is complete.
 func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (size int64, err error) {
 	if path == "" || path == "-" {
-		return 0, errors.New("write the backup: write the name of a new file; a backup cannot go to standard output")
+		return 0, errors.New("write the backup: a file name is required; standard output is not supported")
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // a device such as /dev/stdout would be replaced
-		return 0, fmt.Errorf("write the backup: %s is not a regular file: write the name of a new file", path)
+		return 0, fmt.Errorf("write the backup: %s is not a regular file", path)
 	}
 	stream, err := c.Backup(ctx, &operatorv1.BackupRequest{})
 	if err != nil {
@@ -62,7 +62,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*.tmp") // mode 0600
 	if err != nil {
-		if cause := new(os.PathError); errors.As(err, &cause) { // without the temporary name
+		if cause := new(os.PathError); errors.As(err, &cause) { // omit the temporary name
 			err = cause.Err
 		}
 		return 0, fmt.Errorf("write the backup: cannot create a file in the directory %s: %w", filepath.Dir(path), err)
@@ -87,7 +87,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 		size += int64(len(m.GetData()))
 	}
 	if size == 0 {
-		return 0, errors.New("control sent an empty backup")
+		return 0, errors.New("the control node sent an empty backup")
 	}
 	if err := errors.Join(f.Sync(), f.Close(), os.Rename(f.Name(), path), bundle.SyncDirectory(filepath.Dir(path))); err != nil {
 		return 0, fmt.Errorf("write the backup: %w", err)
@@ -101,17 +101,19 @@ func newRestoreCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore the cluster's state from a backup",
-		Long: `Restore the cluster's state from a backup. The command shows what will change and asks for confirmation; --yes skips the
-question.
+		Long: `Restore the cluster's state from a backup. The command shows what will change and asks for
+confirmation, unless --yes is given.
 
-The backup's revisions replace the current ones, and every node switches to the restored config. Newer revisions are
-lost. Nodes, contexts, tokens and the audit trail are merged: a restore never removes an audit entry, undoes a revocation
-or revives a used token. After a total loss, revocations newer than the backup are gone; repeat them.
+The backup's revisions replace the current revisions, and every node switches to the restored
+config. Newer revisions are lost. Nodes, contexts, tokens and the audit log are merged: a restore
+never removes an audit entry, undoes a revocation or revives a used token. After a total loss,
+revocations newer than the backup are gone; repeat them.
 
-A corrupt backup, or one from another cluster or in an unsupported format, is refused and changes nothing.
+A backup that is corrupt, belongs to another cluster or has an unsupported format is rejected, and
+nothing changes.
 
-A backup that was made before the last "pyservectl seal rotate" is encrypted with an older key. Name the identity/seal.key that
-was saved with it: --seal-key. Only this restore uses it.`,
+A backup made before the last "pyservectl seal rotate" is encrypted with an older key. Pass the
+matching identity/seal.key with --seal-key; it is used only for this restore.`,
 		Example: `  pyservectl restore pyserve-2026-01-31.backup
   pyservectl restore --yes pyserve-2026-01-31.backup
   pyservectl restore --seal-key saved-identity/seal.key pyserve-2025-12-31.backup`,
@@ -136,14 +138,14 @@ was saved with it: --seal-key. Only this restore uses it.`,
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
-	cmd.Flags().StringVar(&sealKey, "seal-key", "", "the seal.key that the backup needs, if it is not the current one")
+	cmd.Flags().StringVar(&sealKey, "seal-key", "", "seal.key file that decrypts the backup (default: the current key)")
 	return cmd
 }
 
-// maxSealKeyFile bounds the size of a seal.key, which has about 50 bytes for each key.
+// maxSealKeyFile bounds the size of a seal.key file, which holds about 50 bytes per key.
 const maxSealKeyFile = 4 << 10
 
-// readSealKey returns the content of a seal.key, or nil without a path. Control checks the content.
+// readSealKey reads a seal.key file, or returns nil if path is empty. The control node validates the content.
 func readSealKey(path string) ([]byte, error) {
 	if path == "" {
 		return nil, nil
@@ -155,7 +157,7 @@ func readSealKey(path string) ([]byte, error) {
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, maxSealKeyFile+1))
 	if err == nil && (len(data) == 0 || len(data) > maxSealKeyFile) {
-		err = fmt.Errorf("%s is not a seal.key", path)
+		err = fmt.Errorf("%s is not a seal.key file", path)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("--seal-key: %w", err)
@@ -163,18 +165,18 @@ func readSealKey(path string) ([]byte, error) {
 	return data, nil
 }
 
-// pausableTimer cancels a context when control has taken longer than --timeout. It can be stopped while the operator
-// confirms. It is not safe for concurrent use.
+// pausableTimer cancels a context after --timeout, and can be paused while the operator is prompted. It is
+// not safe for concurrent use.
 type pausableTimer struct {
 	limit time.Duration
 	timer *time.Timer
 	end   func()
 }
 
-// startTimer returns a context that is cancelled after --timeout, with the running timer.
+// startTimer starts a timer that cancels the returned context after --timeout.
 func (s *settings) startTimer(parent context.Context) (context.Context, *pausableTimer) {
 	ctx, cancel := context.WithCancelCause(parent)
-	late := fmt.Errorf("control did not respond within %s (--timeout)", s.timeout)
+	late := fmt.Errorf("the control node did not respond within %s (--timeout)", s.timeout)
 	timer := time.AfterFunc(s.timeout, func() { cancel(late) })
 	return ctx, &pausableTimer{s.timeout, timer, func() {
 		timer.Stop()
@@ -184,18 +186,18 @@ func (s *settings) startTimer(parent context.Context) (context.Context, *pausabl
 
 func (w *pausableTimer) stop() { w.timer.Stop() }
 
-// restart sets the timer back to the full timeout.
+// restart resets the timer to the full timeout.
 func (w *pausableTimer) restart() { w.timer.Reset(w.limit) }
 
 // restoreCall is one run of the restore command.
 type restoreCall struct {
 	*settings
 	timer *pausableTimer
-	// sealKey is the content of the seal.key that the backup needs; nil: the current one.
+	// sealKey is the content of --seal-key, or nil to use the current key.
 	sealKey []byte
-	// confirm asks the operator for confirmation, without a timeout; nil: already confirmed.
+	// confirm prompts the operator, without a timeout. It is nil with --yes.
 	confirm func() (bool, error)
-	// result receives the JSON output, messages the texts for people.
+	// result receives structured output, and messages receives human-readable text.
 	result, messages io.Writer
 }
 
@@ -229,7 +231,7 @@ func (r *restoreCall) restore(ctx context.Context, c operatorv1.AccessClient, pa
 	return r.printResult(response.GetResult(), restoreWarnings(plan))
 }
 
-// waitForConfirmation stops the timer while the operator decides: --timeout bounds only control.
+// waitForConfirmation pauses the timer during the prompt, because --timeout applies only to the control node.
 func (r *restoreCall) waitForConfirmation() (bool, error) {
 	if r.confirm == nil {
 		return true, nil
@@ -249,7 +251,7 @@ func (r *restoreCall) printResult(m *operatorv1.RestoreResult, warnings []string
 	return err
 }
 
-// callError returns why a call ended. It prefers the context's cause, which gRPC's error does not contain.
+// callError returns why a call failed. It prefers the context's cause, which gRPC errors omit.
 func callError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -276,10 +278,10 @@ func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []b
 		_, end := r.Peek(1)
 		last = errors.Is(end, io.EOF)
 		part := &operatorv1.RestorePart{Data: buffer[:n], Last: last, SealKey: sealKey}
-		sealKey = nil // the first part has it
+		sealKey = nil // sent only with the first part
 		err = stream.Send(&operatorv1.RestoreRequest{Message: &operatorv1.RestoreRequest_Part{Part: part}})
 		if errors.Is(err, io.EOF) {
-			return nil // control has ended the call; Recv returns the reason
+			return nil // the server closed the stream; Recv returns the reason
 		}
 		if err != nil {
 			return rpcError(err)
@@ -317,15 +319,14 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 // restoreWarnings never returns nil, which would be null in JSON.
 func restoreWarnings(p *operatorv1.RestorePlan) []string {
 	if p.GetMerge() == nil {
-		return []string{"the control node is older than 0.3.0: it registers revoked nodes again, and ignores the " +
-			"backup's contexts, revocations, tokens and audit trail. Upgrade it before you restore"}
+		return []string{"the control node is older than 0.3.0: it registers revoked nodes again, and ignores the backup's contexts, revocations, tokens and audit log. Upgrade it before you restore"}
 	}
 	return append([]string{}, p.GetWarnings()...)
 }
 
 func revisionText(revision uint64, digest string) string {
 	if revision == 0 {
-		return "no configuration"
+		return "no config"
 	}
 	return fmt.Sprintf("revision %d (%s)", revision, short(digest))
 }

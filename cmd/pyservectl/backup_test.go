@@ -36,7 +36,7 @@ func TestBackupNamesAMissingDirectory(t *testing.T) {
 func TestBackupNeedsTheNameOfAFile(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, path := range []string{"", "-"} {
-		if _, err := fetchBackup(t.Context(), fakeBackup{}, path); err == nil || !strings.Contains(err.Error(), "name of a new file") {
+		if _, err := fetchBackup(t.Context(), fakeBackup{}, path); err == nil || !strings.Contains(err.Error(), "a file name is required") {
 			t.Errorf("%q: the error is %v", path, err)
 		}
 	}
@@ -137,7 +137,7 @@ func TestRestoreTimeout(t *testing.T) {
 		"for the restore": {restoring: time.Hour},
 	} {
 		_, err := runRestore(t, control, yes)
-		if err == nil || !strings.Contains(err.Error(), "control did not respond within 1m0s (--timeout)") {
+		if err == nil || !strings.Contains(err.Error(), "the control node did not respond within 1m0s (--timeout)") {
 			t.Errorf("%s: %v", name, err)
 		}
 		if strings.Contains(err.Error(), "may still have completed") != control.confirmed {

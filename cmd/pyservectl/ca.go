@@ -15,23 +15,23 @@ import (
 func newAuthorityCommand(s *settings) *cobra.Command {
 	rotate := &cobra.Command{
 		Use:   "rotate",
-		Short: "Replace the certificate authority",
-		Long: `Replace the cluster's certificate authority, in two steps. Traffic is not affected.
+		Short: "Replace the cluster CA",
+		Long: `Replace the cluster's certificate authority (CA) in two steps, without affecting traffic.
 
-"ca rotate" creates a new authority and waits until every connected node has a certificate from it. The cluster then
-accepts certificates of both authorities, for as long as you like.
+"ca rotate" creates a new CA and waits until every connected node has a certificate from it. The
+cluster then trusts both CAs until you finish the rotation.
 
-"ca rotate --finish" removes the old authority. Before you run it:
-  - reconnect the nodes that are disconnected, or they must join again;
-  - replace the contexts of people and programs, and the tokens, that are older than the rotation: they stop working.
-Control replaces its own admin.yaml and token files.`,
+"ca rotate --finish" removes the old CA. Before you run it:
+  - reconnect any disconnected nodes, or they will have to rejoin;
+  - replace contexts and tokens created before the rotation, which will stop working.
+Control nodes replace their own admin.yaml and token files.`,
 		Example: `  pyservectl ca rotate
   pyservectl ca status
   pyservectl ca rotate --finish`,
 	}
-	status := &cobra.Command{Use: "status", Short: "Show the certificate authority, and the nodes that have no certificate from it yet", Example: "  pyservectl ca status"}
-	authorityRotation(s).register(s, rotate, status, "remove the old authority")
-	return group("ca", "Rotate the cluster's certificate authority", "  pyservectl ca rotate\n  pyservectl ca rotate --finish", rotate, status)
+	status := &cobra.Command{Use: "status", Short: "Show the cluster CA and the nodes still awaiting a certificate from it", Example: "  pyservectl ca status"}
+	authorityRotation(s).register(s, rotate, status, "remove the old CA")
+	return group("ca", "Rotate the cluster CA", "  pyservectl ca rotate\n  pyservectl ca rotate --finish", rotate, status)
 }
 
 func authorityRotation(s *settings) rotation[*operatorv1.AuthoritySummary] {
@@ -71,17 +71,17 @@ func (s *settings) printAuthority(out io.Writer, m *operatorv1.AuthoritySummary)
 }
 
 func (a authorityOutput) table(out io.Writer) error {
-	lines := []string{fmt.Sprintf("authority %s issues certificates; it expires %s", short(a.SHA256), a.Expires)}
+	lines := []string{fmt.Sprintf("CA %s issues certificates; it expires %s", short(a.SHA256), a.Expires)}
 	if a.Old != "" {
-		lines = append(lines, fmt.Sprintf("authority %s is still accepted", short(a.Old)))
+		lines = append(lines, fmt.Sprintf("CA %s is still trusted", short(a.Old)))
 		if len(a.Pending) > 0 {
 			lines = append(lines, "these nodes still have certificates from it: "+printable(strings.Join(a.Pending, ", ")))
 		}
 		if len(a.Away) > 0 {
-			lines = append(lines, "these nodes are disconnected; after --finish they must join again: "+printable(strings.Join(a.Away, ", ")))
+			lines = append(lines, "these nodes are disconnected and must rejoin after --finish: "+printable(strings.Join(a.Away, ", ")))
 		}
 		if len(a.Pending) == 0 {
-			lines = append(lines, "when contexts and tokens are replaced, run: pyservectl ca rotate --finish")
+			lines = append(lines, "after replacing contexts and tokens, run: pyservectl ca rotate --finish")
 		}
 	}
 	_, err := fmt.Fprintln(out, strings.Join(lines, "\n"))

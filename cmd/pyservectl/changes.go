@@ -40,10 +40,10 @@ func (c change) print(to io.Writer, p painter) {
 }
 
 const (
-	// maxListedChanges is the length up to which a list is printed completely.
+	// maxListedChanges is the longest list that is printed in full.
 	maxListedChanges = 1000
-	// maxChangesPerAction applies to longer lists: how many created, changed and removed objects each are listed. The
-	// rest is counted. Separate limits keep a few removals visible among thousands of created routes.
+	// maxChangesPerAction limits the changes printed per action in longer lists; the rest are only counted.
+	// Separate limits keep a few removals visible among thousands of created routes.
 	maxChangesPerAction = 100
 )
 
@@ -51,11 +51,11 @@ const (
 type changeList struct {
 	out   io.Writer
 	paint painter
-	all   bool // list all of them
-	// complete and perAction are the limits: maxListedChanges and maxChangesPerAction, or smaller ones.
+	all   bool // never summarize
+	// complete and perAction default to maxListedChanges and maxChangesPerAction.
 	complete, perAction int
-	pending             []change          // not printed yet, while the list may still be short
-	shown               map[string]int    // printed, by action; nil: the list is still short
+	pending             []change          // buffered until the list is known to be long
+	shown               map[string]int    // printed, by action; nil while the list is short
 	omitted             map[[2]string]int // not printed, by kind and action
 }
 
@@ -80,7 +80,7 @@ func (l *changeList) add(c change) {
 	}
 }
 
-// show prints a change, or counts it if enough changes with its action are printed.
+// show prints a change, or only counts it once the limit for its action is reached.
 func (l *changeList) show(c change) {
 	if l.shown[c.Action] < l.perAction {
 		l.shown[c.Action]++

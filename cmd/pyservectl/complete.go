@@ -11,7 +11,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// completionTimeout bounds how long the shell waits after a Tab.
+// completionTimeout bounds shell completion.
 const completionTimeout = 2 * time.Second
 
 // completion returns the possible values of an argument or flag.
@@ -63,7 +63,7 @@ func backendAddresses(ctx context.Context, c *client) (addresses []string, err e
 	})
 }
 
-// revisions returns the revisions that can be rolled back to, newest first, with their messages.
+// revisions returns the rollback targets, newest first, with their messages.
 func revisions(ctx context.Context, c *client) (numbers []string, err error) {
 	stream, err := c.ListRevisions(ctx, &operatorv1.ListRevisionsRequest{})
 	return numbers, receiveAll(stream, err, func(m *operatorv1.ListRevisionsResponse) {
@@ -98,13 +98,13 @@ func (s *settings) completeFlag(cmd *cobra.Command, flag string, list completion
 	}
 }
 
-// complete gets the values from the cluster. Without a connection it returns none and prints nothing.
+// complete fetches completions from the cluster. It fails silently.
 func (s *settings) complete(cmd *cobra.Command, list completion) ([]string, cobra.ShellCompDirective) {
 	parent := cmd.Context()
 	if parent == nil {
 		parent = context.Background()
 	}
-	s.readOnly = true // a node can return names too
+	s.readOnly = true // nodes can list names too
 	ctx, cancel := context.WithTimeout(parent, completionTimeout)
 	defer cancel()
 	c, err := s.connect(ctx, io.Discard)

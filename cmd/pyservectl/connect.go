@@ -24,8 +24,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// contextFile returns the path of the context: the one that --context or PYSERVE_CONTEXT names, or the first default
-// path that exists.
+// contextFile returns the context file's path: --context, PYSERVE_CONTEXT, or the first default path that
+// exists.
 func (s *settings) contextFile(warnings io.Writer) (string, error) {
 	if s.context != "" {
 		return s.context, nil
@@ -46,10 +46,11 @@ func (s *settings) contextFile(warnings io.Writer) (string, error) {
 			return place, nil
 		}
 	}
-	return "", fmt.Errorf("no context file found: pass control's admin.yaml, from its --data-dir, with --context FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
+	return "", fmt.Errorf("no context file found: pass admin.yaml from a control node's --data-dir with --context FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
 }
 
-// loadContext reads a regular file for each connection, so that long-running commands notice a renewed context.
+// loadContext rereads a regular file for each connection, so that long-running commands pick up a renewed
+// context.
 func (s *settings) loadContext(file string) (*identity.Context, error) {
 	if s.pipedContext == nil {
 		if info, err := os.Stat(file); err != nil || info.Mode().IsRegular() {
@@ -60,8 +61,8 @@ func (s *settings) loadContext(file string) (*identity.Context, error) {
 	return s.pipedContext()
 }
 
-// connect loads the context and returns a client of the first control that responds. It sends nothing to a server that
-// does not prove that it belongs to the context's cluster. Commands that only read accept a node too, at its gossip
+// connect loads the context and connects to the first control node that responds. It sends nothing until
+// the server has authenticated as a member of the cluster. Read-only commands also accept a node's gossip
 // address.
 func (s *settings) connect(ctx context.Context, warnings io.Writer) (*client, error) {
 	file, err := s.contextFile(warnings)
@@ -91,15 +92,14 @@ func (s *settings) connect(ctx context.Context, warnings io.Writer) (*client, er
 	return c, nil
 }
 
-// controlRequiredError is returned when the address of a node is used for a command that needs a control.
+// controlRequiredError is returned when a command that requires a control node reaches a node.
 type controlRequiredError struct{ address string }
 
 func (e controlRequiredError) Error() string {
-	return fmt.Sprintf("%s is the address of a node, but this command needs a control: pass its address with --control. "+
-		"Nodes support only status, get routes, get backends, get nodes, get controls, why and top", e.address)
+	return fmt.Sprintf("%s is a node, but this command requires a control node: pass its address with --control. Nodes support only status, get routes, get backends, get nodes, get controls, why and top", e.address)
 }
 
-// checkServer returns an error if the server is a node and the command needs a control.
+// checkServer returns an error if the server is a node and the command requires a control node.
 func (s *settings) checkServer(address string, server peer.Peer, warnings io.Writer) error {
 	secured, ok := server.AuthInfo.(credentials.TLSInfo)
 	if !ok || !identity.IsNode(secured.State) {
@@ -110,13 +110,13 @@ func (s *settings) checkServer(address string, server peer.Peer, warnings io.Wri
 	}
 	if !s.usingNode {
 		s.usingNode = true
-		fmt.Fprintf(warnings, "using the node at %s: it reports its own state, and what it knows about others from gossip\n", address)
+		fmt.Fprintf(warnings, "using the node at %s: it reports its own state, and other members' state from gossip\n", address)
 	}
 	return nil
 }
 
-// addresses returns the controls to try, in order: those of the context or --control, then those that a control has
-// reported. The control whose connection broke last comes at the end.
+// addresses returns the addresses to try, in order: --control or the context's endpoints, then discovered
+// control nodes. The address that failed most recently comes last.
 func (s *settings) addresses(endpoints []string) []string {
 	if len(s.controls) > 0 {
 		endpoints = s.controls
@@ -142,11 +142,11 @@ func (s *settings) rememberControls(controls []*operatorv1.ControlSummary) {
 	}
 }
 
-// maxEndpoints limits a context's endpoints: up to five controls, and addresses that the user has written.
+// maxEndpoints limits a context's endpoints: up to five control nodes, plus addresses added by the user.
 const maxEndpoints = 16
 
-// updatedEndpoints returns new endpoints for the context after a control has responded at an address, or nil if they are
-// up to date. Other endpoints stay, at the end: a tunnel or a VPN may be down only for now.
+// updatedEndpoints returns the context's new endpoint list after a successful connection, or nil if it is
+// up to date. Unknown endpoints are kept at the end, because a tunnel or VPN may be down only temporarily.
 func (s *settings) updatedEndpoints(endpoints []string, responded string) []string {
 	if s.usingNode {
 		return nil
@@ -173,17 +173,18 @@ func (s *settings) updatedEndpoints(endpoints []string, responded string) []stri
 	return fresh
 }
 
-// connectionError means that the connection broke before the response, or that the control is no longer the leader. An
-// idempotent call can be retried.
+// connectionError means that the connection was lost before the response, or that the control node lost its
+// leadership. Idempotent calls can be retried.
 type connectionError struct{ reason string }
 
-func (e connectionError) Error() string { return "the connection to control was lost: " + e.reason }
+func (e connectionError) Error() string {
+	return "lost the connection to the control node: " + e.reason
+}
 
-// retryDelay is the time between two attempts of a call.
+// retryDelay is the delay between attempts.
 const retryDelay = 100 * time.Millisecond
 
-// retryOnOtherControls makes an idempotent call. It retries the call while the connection breaks and there are other
-// controls.
+// retryOnOtherControls makes an idempotent call, failing over to other control nodes on connection errors.
 func (s *settings) retryOnOtherControls(ctx context.Context, warnings io.Writer, call func(*client) error) error {
 	for again := false; ; again = true {
 		c, err := s.connect(ctx, warnings)
@@ -197,7 +198,7 @@ func (s *settings) retryOnOtherControls(ctx context.Context, warnings io.Writer,
 				return err
 			}
 			s.lastFailed = c.address
-			fmt.Fprintf(warnings, "%v; retrying with another control\n", err)
+			fmt.Fprintf(warnings, "%v; retrying with another control node\n", err)
 		}
 		timer := time.NewTimer(retryDelay)
 		select {
@@ -209,12 +210,12 @@ func (s *settings) retryOnOtherControls(ctx context.Context, warnings io.Writer,
 	}
 }
 
-// unreachableError means that no control responded at an address. One may later.
+// unreachableError means that no control node responded at an address. The condition may be temporary.
 type unreachableError struct{ reason string }
 
 func (e unreachableError) Error() string { return e.reason }
 
-// connectError explains why a control cannot be used.
+// connectError turns a connection failure into an actionable error.
 func connectError(address, file string, err error) error {
 	s := status.Convert(err)
 	message := s.Message()
@@ -222,21 +223,21 @@ func connectError(address, file string, err error) error {
 	case errors.As(err, new(controlRequiredError)):
 		return err
 	case strings.Contains(message, "signed by unknown authority"), strings.Contains(message, "bad certificate"), strings.Contains(message, "unknown certificate"):
-		return fmt.Errorf("the server at %s does not belong to the cluster of %s, or the cluster's certificate authority was replaced since: then use a new context (pyservectl context create), or copy admin.yaml from a control's data directory again", address, file)
-	case strings.Contains(message, "not yet valid") && strings.Contains(message, " is before "): // the current time
-		return fmt.Errorf("the certificate of the control at %s is not valid yet: compare the clocks of this machine and of control: %s", address, message)
+		return fmt.Errorf("the server at %s does not belong to the cluster of %s, or the cluster CA has been rotated; after a rotation, use a new context (pyservectl context create) or a fresh copy of a control node's admin.yaml", address, file)
+	case strings.Contains(message, "not yet valid") && strings.Contains(message, " is before "): // x509 says "current time … is before …"
+		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both machines: %s", address, message)
 	case strings.Contains(message, "expired"):
-		return fmt.Errorf("the certificate in %s or of the control at %s has expired, or a clock is wrong: %s", file, address, message)
+		return fmt.Errorf("the certificate in %s or of the control node at %s has expired, or a clock is wrong: %s", file, address, message)
 	case strings.Contains(message, "first record does not look like a TLS handshake"):
-		return fmt.Errorf("the server at %s is not a control: use the address of control's --listen, port 7400 by default", address)
+		return fmt.Errorf("the server at %s is not a control node: use a control node's --listen address, port 7400 by default", address)
 	case strings.Contains(message, "connection refused"):
-		return unreachableError{fmt.Sprintf("no control responds at %s: connection refused; is it running?", address)}
+		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: connection refused; is it running?", address)}
 	case s.Code() == codes.DeadlineExceeded:
-		return unreachableError{fmt.Sprintf("no control responds at %s in time", address)}
+		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: timed out", address)}
 	case s.Code() == codes.Unavailable:
-		return unreachableError{fmt.Sprintf("no control responds at %s: %s", address, strings.TrimPrefix(message, "connection error: "))}
+		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: %s", address, strings.TrimPrefix(message, "connection error: "))}
 	}
-	return fmt.Errorf("the control at %s returned an error: %s", address, message)
+	return fmt.Errorf("the control node at %s returned an error: %s", address, message)
 }
 
 // rpcError strips the gRPC prefix from an error. A lost connection becomes a connectionError.

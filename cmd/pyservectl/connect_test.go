@@ -99,16 +99,16 @@ func TestConnectErrors(t *testing.T) {
 		err  error
 		want string
 	}{
-		{status.Error(codes.Unavailable, "connection error: dial tcp: connect: connection refused"), "no control responds at x:1: connection refused; is it running?"},
+		{status.Error(codes.Unavailable, "connection error: dial tcp: connect: connection refused"), "cannot reach a control node at x:1: connection refused; is it running?"},
 		{status.Error(codes.Unavailable, "x509: certificate signed by unknown authority"), "does not belong to the cluster of admin.yaml"},
 		{status.Error(codes.Unavailable, "remote error: tls: bad certificate"), "does not belong to the cluster of admin.yaml"},
 		{status.Error(codes.Unavailable, "certificate has expired"), "has expired, or a clock is wrong"},
 		{status.Error(codes.Unavailable, "x509: certificate has expired or is not yet valid: current time 2026-05-01T11:00:00Z is before 2026-05-01T12:00:00Z"),
-			"is not valid yet: compare the clocks"},
-		{status.Error(codes.DeadlineExceeded, "context deadline exceeded"), "no control responds at x:1 in time"},
-		{status.Error(codes.Unavailable, "connection error: something"), "no control responds at x:1: something"},
-		{status.Error(codes.Unavailable, "tls: first record does not look like a TLS handshake"), "the server at x:1 is not a control: use the address of control's --listen"},
-		{status.Error(codes.PermissionDenied, "not you"), "the control at x:1 returned an error: not you"},
+			"is not valid yet: check the clocks"},
+		{status.Error(codes.DeadlineExceeded, "context deadline exceeded"), "cannot reach a control node at x:1: timed out"},
+		{status.Error(codes.Unavailable, "connection error: something"), "cannot reach a control node at x:1: something"},
+		{status.Error(codes.Unavailable, "tls: first record does not look like a TLS handshake"), "the server at x:1 is not a control node: use a control node's --listen"},
+		{status.Error(codes.PermissionDenied, "not you"), "the control node at x:1 returned an error: not you"},
 	} {
 		if got := connectError("x:1", "admin.yaml", tt.err); !strings.Contains(got.Error(), tt.want) {
 			t.Errorf("%v became %q, want %q", tt.err, got, tt.want)
@@ -127,7 +127,7 @@ func TestAdviceToTryAnotherAddress(t *testing.T) {
 	if got := otherAddress(away, true); !strings.Contains(got, "also works with a node") {
 		t.Errorf("no control responds: %q", got)
 	}
-	if got := otherAddress(away, false); !strings.Contains(got, "if the controls have moved") {
+	if got := otherAddress(away, false); !strings.Contains(got, "if the control nodes have moved") {
 		t.Errorf("no control responds to a change: %q", got)
 	}
 	if got := otherAddress(refused, true); got != "" {

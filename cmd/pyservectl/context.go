@@ -19,14 +19,14 @@ func newContextCommand(s *settings) *cobra.Command {
 	var ttl time.Duration
 	create := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Create a context for a person or program",
-		Long: `Create a context for a person or program and print it. Save it to a file and pass that file with --context. The private
-key is created on this machine and is not sent to control. To withdraw the context before it expires, use "pyservectl
-context revoke".
+		Short: "Create a context for a user or program",
+		Long: `Create a context for a user or program and print it. Save it to a file and pass that file with
+--context. The private key is generated locally and never leaves this machine. To revoke the context
+before it expires, use "pyservectl context revoke".
 
-Each role includes the permissions of those above it:
+Each role includes the permissions of the roles listed above it:
   viewer    read: status, get, history, diff, explain, why, events
-  editor    change the configuration: apply, rollback
+  editor    change the config: apply, rollback
   operator  manage nodes: drain, undrain
   admin     manage access: tokens, contexts, node revoke, ca, audit`,
 		Example: `  pyservectl context create alice --role editor > alice.yaml
@@ -49,7 +49,7 @@ Each role includes the permissions of those above it:
 				}
 				made, err := request.Context(m.GetCluster(), m.GetEndpoints(), m.GetCertificate(), m.GetCaCertificates())
 				if err != nil {
-					return fmt.Errorf("control issued an invalid context: %w", err)
+					return fmt.Errorf("the control node issued an invalid context: %w", err)
 				}
 				if err := s.printContext(cmd.OutOrStdout(), made); err != nil {
 					return lostSecret("context", args[0], err)
@@ -61,7 +61,7 @@ Each role includes the permissions of those above it:
 	}
 	create.Flags().StringVar(&role, "role", "", "viewer, editor, operator or admin; required")
 	create.Flags().DurationVar(&ttl, "ttl", 90*24*time.Hour, "lifetime, at most two years")
-	return group("context", "Create, list and revoke contexts for people and programs",
+	return group("context", "Create, list and revoke contexts for users and programs",
 		`  pyservectl context create alice --role editor > alice.yaml
   pyservectl context list
   pyservectl context revoke alice`, create, newContextListCommand(s), newContextRevokeCommand(s))
@@ -75,14 +75,15 @@ type contextOutput struct {
 	Expires string `json:"expires"`
 	Author  string `json:"author"`
 	Revoked bool   `json:"revoked"`
-	// EndsWithRotation: "ca rotate --finish" ends the context. Refused: an earlier one has.
+	// EndsWithRotation is set if "ca rotate --finish" will invalidate the context, and Refused if it
+	// already has.
 	EndsWithRotation bool `json:"ends_with_rotation"`
 	Refused          bool `json:"refused"`
 }
 
 func newContextListCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List contexts that have not expired", Example: "  pyservectl context list", Args: cobra.NoArgs,
+		Use: "list", Short: "List unexpired contexts", Example: "  pyservectl context list", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
 				m, err := c.ListContexts(ctx, &operatorv1.ListContextsRequest{})
@@ -134,14 +135,14 @@ func contextTable(out io.Writer, contexts []contextOutput, revokedNames []string
 func newContextRevokeCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke NAME",
-		Short: "Revoke all contexts with a name",
-		Long: `Revoke all existing contexts with a name. Controls reject them, and calls that use them end. You can create a new context
-with the same name at once. The name need not be listed: this also locks out a context that is newer than the backup
-that the cluster was rebuilt from.
+		Short: "Revoke all contexts with the given name",
+		Long: `Revoke all existing contexts with the given name. Control nodes reject them and abort their
+in-flight calls. The name can be reused immediately. It need not appear in "context list", so you
+can also revoke a context that is newer than the backup from which the cluster was restored.
 
-"admin" names the contexts in the controls' data directories. After it is revoked, each control writes a new admin.yaml,
-at once or at its next start, so access to a data directory still gives access to the cluster. Copies of the old
-admin.yaml stop working.`,
+"admin" is the name of the contexts in the control nodes' data directories. After it is revoked,
+each control node writes a new admin.yaml, immediately or on its next start, so access to a data
+directory still grants access to the cluster. Copies of the old admin.yaml stop working.`,
 		Example: `  pyservectl context revoke alice`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -152,8 +153,7 @@ admin.yaml stop working.`,
 				}
 				what := "revoked"
 				if m.GetUnknown() {
-					fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster has no record of a context named %q; "+
-						"any certificate with that name is rejected now. Check the spelling: pyservectl context list\n", args[0])
+					fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster has no record of a context named %q; any certificate with that name is now rejected. Check the spelling with pyservectl context list\n", args[0])
 				} else if n := len(m.GetRevoked()); n != 1 && !repeated {
 					what = fmt.Sprintf("revoked (%d that were valid)", n)
 				}
@@ -163,13 +163,13 @@ admin.yaml stop working.`,
 	}
 }
 
-// printContext prints a context in the format of its file, or as JSON, which can be used as a context file too.
+// printContext prints a context as YAML or JSON. Both are valid context files.
 func (s *settings) printContext(out io.Writer, c *identity.Context) error {
 	if err := restrictToOwner(out); err != nil {
 		return err
 	}
 	if s.output == "name" {
-		return errors.New("-o name is not supported: the whole context is printed")
+		return errors.New("-o name is not supported by context create")
 	}
 	if s.output == "json" {
 		return s.print(out, map[string]any{

@@ -14,20 +14,21 @@ import (
 func newControlCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "control remove NAME",
-		Short: "Remove controls from the cluster", Example: "  pyservectl control remove c2",
+		Short: "Remove control nodes from the cluster", Example: "  pyservectl control remove c2",
 		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return errors.New("control needs a subcommand: remove NAME") },
+		RunE: func(*cobra.Command, []string) error { return errors.New("control requires a subcommand: remove NAME") },
 	}
 	cmd.AddCommand(&cobra.Command{
 		Use: "remove NAME", ValidArgsFunction: s.completeOne(controlNames),
-		Short: "Remove a stopped control for good",
-		Long: `Remove a stopped control for good, so that its vote no longer counts. Changes need the majority of all controls, and a
-stopped control counts as one until you remove it.
+		Short: "Permanently remove a stopped control node",
+		Long: `Permanently remove a stopped control node. Changes require a majority of all control nodes, and a
+stopped control node counts toward the total until it is removed.
 
-Stop the control first. It cannot return with its old data directory; to add it again, let it join with an empty one.
+Stop the control node first. It cannot rejoin with its old data directory; to add it again, start it
+with an empty directory.
 
-Its certificate is revoked. Its data directory still has the cluster's keys: delete it. If others had access to the
-machine, replace the keys: docs/security.md has the commands.`,
+Its certificate is revoked, but its data directory still contains the cluster's keys, so delete it.
+If the machine may have been compromised, rotate the keys as described in docs/security.md.`,
 		Example: `  pyservectl control remove c3`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -46,7 +47,7 @@ machine, replace the keys: docs/security.md has the commands.`,
 				if tokens := m.GetTokens(); len(tokens) > 0 {
 					has = "the cluster's keys, an admin context and the tokens " + printable(strings.Join(tokens, ", "))
 				}
-				fmt.Fprintf(cmd.ErrOrStderr(), "delete its data directory, which contains %s; if others had access to it, replace these, starting with: pyservectl ca rotate\n", has)
+				fmt.Fprintf(cmd.ErrOrStderr(), "delete its data directory, which contains %s; if it may have been compromised, replace them, starting with: pyservectl ca rotate\n", has)
 				return nil
 			})
 		},

@@ -24,15 +24,15 @@ import (
 var dashboardFiles embed.FS
 
 const (
-	// dashboardCookie and the port are the name of a cookie. It proves that a browser was opened with the address that the command has printed.
-	// Other users of this machine, and pages of other sites, do not have it. Browsers send a cookie to all ports of a host, so that without the
-	// port, a second dashboard would replace the cookie of the first.
+	// dashboardCookie is the prefix of the session cookie, which proves that the browser opened the printed
+	// URL and so keeps out other local users and other sites. The port is appended because cookies are
+	// shared across ports, and a second dashboard would overwrite the first one's cookie.
 	dashboardCookie = "pyservectl-dashboard-"
-	// dashboardInterval is the time between two updates. After a slow one, the pause is dashboardShare times as long as it took, so that a page
-	// that stays open does not keep a control of a large cluster busy.
+	// dashboardInterval is the delay between updates. After a slow update, the delay is dashboardShare
+	// times its duration, so that an open page does not overload the control node of a large cluster.
 	dashboardInterval = 2 * time.Second
 	dashboardShare    = 10
-	// applyInterval is the time between two updates of a running apply.
+	// applyInterval is the delay between updates of a running apply.
 	applyInterval = 250 * time.Millisecond
 )
 
@@ -40,15 +40,18 @@ func newDashboardCommand(s *settings) *cobra.Command {
 	port, open := 0, true
 	cmd := &cobra.Command{
 		Use:   "dashboard",
-		Short: "Show the cluster in a browser, live",
-		Long: `Show the cluster in a browser, live: traffic, errors and response times of nodes, routes and backends, the health of backends, certificates,
-revisions and events. The page is served on 127.0.0.1 only, to the browser that knows the printed address. Its data comes from control, with your context.`,
+		Short: "Open a live dashboard in the browser",
+		Long: `Open a live dashboard in the browser. It shows traffic, errors and latency per node, route and
+backend, as well as backend health, certificates, revisions and events.
+
+The page is served only on 127.0.0.1 and requires the key in the printed URL. Its data is fetched
+from a control node using your context.`,
 		Example: `  pyservectl dashboard
   pyservectl dashboard --port 7480 --browser=false   # then: ssh -L 7480:127.0.0.1:7480 HOST`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := s.withClient(cmd, func(context.Context, *client) error { return nil }); err != nil {
-				return err // rather than in the browser
+				return err // fail here rather than in the browser
 			}
 			l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", fmt.Sprint(port)))
 			if err != nil {
@@ -72,12 +75,12 @@ revisions and events. The page is served on 127.0.0.1 only, to the browser that 
 			return nil
 		},
 	}
-	cmd.Flags().IntVar(&port, "port", 0, "port on 127.0.0.1; 0: a free one")
+	cmd.Flags().IntVar(&port, "port", 0, "port to listen on at 127.0.0.1; 0 picks a free port")
 	cmd.Flags().BoolVar(&open, "browser", true, "open the page in your browser")
 	return cmd
 }
 
-// openBrowser opens a URL if this machine has a browser. Otherwise the user opens the printed address.
+// openBrowser tries to open url in a browser. On failure, the user can open the printed URL.
 func openBrowser(url string) {
 	program, arguments := "xdg-open", []string{url}
 	switch runtime.GOOS {
@@ -87,16 +90,16 @@ func openBrowser(url string) {
 		program, arguments = "rundll32", []string{"url.dll,FileProtocolHandler", url}
 	}
 	if cmd := exec.Command(program, arguments...); cmd.Start() == nil {
-		go cmd.Wait() // it ends with the browser, or at once
+		go cmd.Wait() // may last as long as the browser
 	}
 }
 
-// dashboardHandler serves the page and its data to the browser that has the key. once is another key, for the first browser that uses it: all users of
-// this machine can read the arguments of the browser's process.
+// dashboardHandler serves the page and its data to browsers that present key. once is a single-use key for
+// launching a browser, whose command line all local users can read.
 func (s *settings) dashboardHandler(key, once string) http.Handler {
 	files, err := fs.Sub(dashboardFiles, "dashboard")
 	if err != nil {
-		panic(err) // the folder is embedded
+		panic(err) // the directory is embedded
 	}
 	mux := http.NewServeMux()
 	mux.Handle("GET /", http.FileServerFS(files))
@@ -109,17 +112,18 @@ func (s *settings) dashboardHandler(key, once string) http.Handler {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("Cache-Control", "no-store")
-		_, port, _ := net.SplitHostPort(r.Host) // as the browser sees it, which may use a tunnel
+		_, port, _ := net.SplitHostPort(r.Host) // the browser's view, which differs through a tunnel
 		if given := r.URL.Query().Get("key"); same(given, key) || same(given, once) && !used.Swap(true) {
 			http.SetCookie(w, &http.Cookie{Name: dashboardCookie + port, Value: key, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
-			// Not a redirect: browsers do not send a strict cookie with a request that another program has caused.
+			// Avoid a redirect: browsers omit SameSite=Strict cookies on a navigation started by another
+			// program.
 			h.Set("Content-Type", "text/html; charset=utf-8")
 			fmt.Fprint(w, `<!doctype html><meta charset="utf-8"><title>PyServe</title><link rel="icon" href="/icon.svg"><meta http-equiv="refresh" content="0; url=/"><a href="/">PyServe</a>`)
 			return
 		}
 		cookie, err := r.Cookie(dashboardCookie + port)
 		if err != nil || !same(cookie.Value, key) {
-			http.Error(w, "Open the address that pyservectl dashboard has printed.", http.StatusForbidden)
+			http.Error(w, "Open the URL printed by pyservectl dashboard.", http.StatusForbidden)
 			return
 		}
 		mux.ServeHTTP(w, r)
@@ -130,7 +134,7 @@ func same(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byt
 
 // sendLive sends the state of the cluster as server-sent events until the page is closed.
 func (s *settings) sendLive(w http.ResponseWriter, r *http.Request) {
-	own := *s // connections to control change it
+	own := *s // connecting mutates it
 	w.Header().Set("Content-Type", "text/event-stream")
 	out := http.NewResponseController(w)
 	var writing sync.Mutex
@@ -174,7 +178,7 @@ func (s *settings) sendLive(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// lost receives what keepConnected says about a broken connection.
+// lost forwards reconnect warnings to the page.
 type lost func(line string)
 
 func (l lost) Write(p []byte) (int, error) {

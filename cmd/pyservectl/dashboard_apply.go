@@ -15,7 +15,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// liveApply is the apply that is running, or the last one.
+// liveApply is the running or most recent apply.
 type liveApply struct {
 	Revision uint64 `json:"revision"`
 	Author   string `json:"author"`
@@ -26,7 +26,7 @@ type liveApply struct {
 	Ended   string `json:"ended"`
 	Outcome string `json:"outcome"`
 	Reason  string `json:"reason"`
-	// Phases has the number of nodes in each phase, and Nodes those that need a look first.
+	// Phases counts the nodes in each phase. Nodes lists problem nodes first.
 	Phases map[string]int `json:"phases"`
 	Nodes  []nodeProgress `json:"nodes"`
 }
@@ -34,7 +34,7 @@ type liveApply struct {
 // phaseOrder is the order in which nodes are listed.
 var phaseOrder = []string{"refused", "timed out", "skipped", "away", "offered", "prepared", "serving"}
 
-// applyOf returns the progress of the running or last apply; nil: there was none, or control has an older version.
+// applyOf returns the running or most recent apply, or nil if there is none or the control node is too old.
 func applyOf(ctx context.Context, c *client) (*liveApply, error) {
 	response, err := c.GetApply(ctx, &operatorv1.GetApplyRequest{})
 	m := response.GetApply()
@@ -57,7 +57,8 @@ func applyOf(ctx context.Context, c *client) (*liveApply, error) {
 	return a, nil
 }
 
-// followApply sends the progress of applies until ctx ends. It does not wait for the rest of the state, which takes seconds while a node hangs.
+// followApply sends apply progress until ctx is done. It runs separately from the state updates, which take
+// seconds when a node hangs.
 func followApply(ctx context.Context, c *client, send func(event string, value any) error) {
 	for {
 		apply, err := applyOf(ctx, c)
@@ -76,15 +77,15 @@ func followApply(ctx context.Context, c *client, send func(event string, value a
 	}
 }
 
-// sendChanges responds with what changed from the revision "from" to the revision "to".
+// sendChanges serves the diff between the revisions "from" and "to".
 func (s *settings) sendChanges(w http.ResponseWriter, r *http.Request) {
 	from, wrongFrom := strconv.ParseUint(r.FormValue("from"), 10, 64)
 	to, wrongTo := strconv.ParseUint(r.FormValue("to"), 10, 64)
 	if wrongFrom != nil || wrongTo != nil {
-		http.Error(w, "from and to are numbers of revisions", http.StatusBadRequest)
+		http.Error(w, "from and to must be revision numbers", http.StatusBadRequest)
 		return
 	}
-	own := *s // connections to control change it
+	own := *s // connecting mutates it
 	ctx, cancel := own.withTimeout(r.Context())
 	defer cancel()
 	c, err := own.connect(ctx, io.Discard)

@@ -13,7 +13,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Limits of the lists on the page. The other commands show all.
+// Maximum list lengths on the page. The corresponding commands show everything.
 const (
 	liveRoutes    = 50
 	liveBackends  = 200
@@ -23,7 +23,7 @@ const (
 	liveProgress  = 50
 )
 
-// liveState is what the page shows. Its parts have the JSON form of the commands of the same names.
+// liveState is the page's data. Each field uses the JSON format of the corresponding command.
 type liveState struct {
 	Time         time.Time           `json:"time"`
 	Control      string              `json:"control"`
@@ -35,19 +35,19 @@ type liveState struct {
 	Revisions    []revisionOutput    `json:"revisions"`
 	Maintenance  []maintenanceRow    `json:"maintenance"`
 	Events       []eventOutput       `json:"events"`
-	// Rollout describes the last rollout in waves; empty: there was none.
+	// Rollout describes the last rollout in waves, if any.
 	Rollout string          `json:"rollout"`
 	Failed  []failedRequest `json:"failed"`
 	Refused []failedRequest `json:"refused"`
 }
 
-// liveBackend is a backend of one route. Its rates are those of the backend in all routes.
+// liveBackend is a backend of one route. Its rates cover all routes.
 type liveBackend struct {
 	backendOutput
-	Rates *backendRates `json:"rates"` // nil: unknown
+	Rates *backendRates `json:"rates"` // nil if unknown
 }
 
-// liveView reads the state of the cluster again and again. Rates are those since the last time.
+// liveView polls the cluster's state and computes rates between consecutive polls.
 type liveView struct {
 	settings *settings
 	client   *client
@@ -67,7 +67,7 @@ func (v *liveView) next(ctx context.Context) (*liveState, error) {
 	var failed error
 	var group sync.WaitGroup
 	group.Go(func() { state.Status.addProblems(ctx, c) })
-	group.Go(func() { // beside the samples: control waits seconds for a node that hangs
+	group.Go(func() { // run concurrently, since each call waits seconds for a hung node
 		failures, failed = c.ListFailures(ctx, &operatorv1.ListFailuresRequest{Limit: liveFailures})
 	})
 	samples, err := c.ListSamples(ctx, &operatorv1.ListSamplesRequest{Routes: sampledRoutes})
@@ -117,7 +117,7 @@ func (v *liveView) next(ctx context.Context) (*liveState, error) {
 	return state, err
 }
 
-// withRates returns the backends that need a look first, with their rates.
+// withRates returns the backends with their rates, least healthy first.
 func withRates(backends []backendOutput, busy []topBackend, before, after map[string]*operatorv1.NodeSample) []liveBackend {
 	slices.SortStableFunc(backends, func(a, b backendOutput) int { return cmp.Compare(severity(a.State), severity(b.State)) })
 	rates := map[string]*backendRates{}
@@ -127,7 +127,7 @@ func withRates(backends []backendOutput, busy []topBackend, before, after map[st
 	idle := new(backendRates)
 	for name, n := range after {
 		if s := n.GetSample(); s != nil && (before[name].GetSample() == nil || !hasAllBackends(s)) {
-			idle = nil // the node may send requests to the others
+			idle = nil // unlisted backends may have traffic
 		}
 	}
 	out := []liveBackend{}
@@ -137,12 +137,12 @@ func withRates(backends []backendOutput, busy []topBackend, before, after map[st
 	return out
 }
 
-// severity orders the states of backends, the worst first.
+// severity ranks backend states, worst first.
 func severity(state string) int {
 	return slices.Index([]string{"unhealthy", "ejected", "draining", "unknown", "healthy"}, state)
 }
 
-// ifSupported returns nil for an error that only means that control has an older version. The page then has no such part.
+// ifSupported ignores the Unimplemented error of an older control node. The page omits that section.
 func ifSupported(err error) error {
 	if status.Code(err) == codes.Unimplemented {
 		return nil

@@ -15,17 +15,17 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// document is a configuration file and the files that it refers to. Method check reads those.
+// document is a config file and the files it references, which check reads.
 type document struct {
 	name  string // in messages
 	data  []byte
 	read  config.Files
 	files map[string][]byte
-	// readErrors has the error for each file that could not be read.
+	// readErrors holds the error for each unreadable file.
 	readErrors map[string]error
 }
 
-// readDocument reads a configuration, "-" from standard input.
+// readDocument reads a config file, or standard input if path is "-".
 func readDocument(path string, stdin io.Reader) (*document, error) {
 	d := &document{name: path, files: map[string][]byte{}, readErrors: map[string]error{}}
 	if path == "-" {
@@ -35,11 +35,11 @@ func readDocument(path string, stdin io.Reader) (*document, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.data, d.read = config.Text(text), read // control stores this text and shows it again
+	d.data, d.read = config.Text(text), read // the control node stores this text for "get config"
 	return d, nil
 }
 
-// file returns a file that the document refers to. It reads each only once.
+// file returns a referenced file, reading it at most once.
 func (d *document) file(name string) ([]byte, error) {
 	if err := d.readErrors[name]; err != nil {
 		return nil, err
@@ -56,7 +56,7 @@ func (d *document) file(name string) ([]byte, error) {
 	return data, nil
 }
 
-// problem is an error or warning about a line of a document.
+// problem is an error or warning about a line of a config file.
 type problem struct {
 	Line    int    `json:"line"`
 	Path    string `json:"path"`
@@ -64,7 +64,7 @@ type problem struct {
 	Warning bool   `json:"warning"`
 }
 
-// check parses the document offline, and reads the files that it refers to.
+// check parses the config offline and reads the files it references.
 func (d *document) check(tolerate ...config.Tolerance) (*config.Resources, []problem) {
 	resources, found := config.Parse(d.data, d.file, tolerate...)
 	problems := make([]problem, 0, len(found))
@@ -74,7 +74,8 @@ func (d *document) check(tolerate ...config.Tolerance) (*config.Resources, []pro
 	return resources, problems
 }
 
-// parts splits the document for sending. The files come first, so that control has them when it parses the document.
+// parts splits the config for upload. Referenced files come first, so that the control node has them when
+// it parses the config.
 func (d *document) parts() []*operatorv1.FilePart {
 	const partBytes = 1 << 20
 	var out []*operatorv1.FilePart
@@ -101,11 +102,11 @@ func newValidateCommand(s *settings) *cobra.Command {
 	file, allowEmpty := fileArgument{}, false
 	cmd := &cobra.Command{
 		Use:   "validate FILE",
-		Short: "Check a configuration without a cluster",
-		Long: `Check a configuration without contacting the cluster. The command prints all problems at once, in the form
-FILE:LINE: path: problem and correction. FILE can be - for standard input.
+		Short: "Validate a config offline",
+		Long: `Validate a config without contacting the cluster. All problems are reported at once, as FILE:LINE:
+path: message. Use - as FILE for standard input.
 
-Exit code 1 means that there are errors. Warnings do not change the exit code.`,
+Exit code 1 means that there are errors. Warnings do not affect the exit code.`,
 		Example: `  pyservectl validate config.yaml`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			path, err := file.path(args)
@@ -138,7 +139,7 @@ Exit code 1 means that there are errors. Warnings do not change the exit code.`,
 }
 
 func registerAllowEmpty(cmd *cobra.Command, allow *bool) {
-	cmd.Flags().BoolVar(allow, "allow-empty", false, "accept a configuration without routes")
+	cmd.Flags().BoolVar(allow, "allow-empty", false, "accept a config without routes")
 }
 
 func tolerance(allowEmpty bool) []config.Tolerance {
@@ -163,8 +164,8 @@ func count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// loadChecked reads a document and checks it before anything is sent. If referenced files are missing here, they are valid if
-// control has stored them.
+// loadChecked reads and validates a config before anything is sent. A referenced file may be missing
+// locally if the cluster has stored it.
 func (s *settings) loadChecked(cmd *cobra.Command, path string, tolerate ...config.Tolerance) (*document, error) {
 	d, err := readDocument(path, cmd.InOrStdin())
 	if err != nil {
@@ -180,7 +181,7 @@ func (s *settings) loadChecked(cmd *cobra.Command, path string, tolerate ...conf
 			return rpcError(err)
 		})
 		if err != nil {
-			fmt.Fprintln(cmd.ErrOrStderr(), "warning: could not check whether control has stored the missing files:", err)
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot check whether the cluster has stored the missing files:", err)
 		}
 		resources, problems = d.check(tolerate...)
 	}
@@ -206,11 +207,11 @@ func newDiffCommand(s *settings) *cobra.Command {
 	revision, file := uint64(0), fileArgument{}
 	cmd := &cobra.Command{
 		Use:   "diff FILE",
-		Short: "Compare a configuration with the active one",
-		Long: `Compare a configuration with the active one, by meaning: the command lists the routes, certificates and listeners that
-would be created, changed or removed.
+		Short: "Compare a config with the active config",
+		Long: `Compare a config with the active config. The comparison is semantic: it lists the routes,
+certificates and listeners that would be created, changed or removed.
 
-Exit code 0 means no difference, 1 means differences.`,
+Exit code 0 means that there are no differences, and 1 that there are.`,
 		Example: `  pyservectl diff config.yaml
   pyservectl diff config.yaml --revision 7
   pyservectl get config --revision 9 | pyservectl diff - --revision 7`,
@@ -227,7 +228,7 @@ Exit code 0 means no difference, 1 means differences.`,
 		},
 	}
 	file.register(cmd)
-	cmd.Flags().Uint64Var(&revision, "revision", 0, "compare with this revision; 0: the active one")
+	cmd.Flags().Uint64Var(&revision, "revision", 0, "revision to compare with (default: the active revision)")
 	s.completeFlag(cmd, "revision", revisions)
 	return cmd
 }

@@ -28,27 +28,28 @@ func newDrainCommand(s *settings) *cobra.Command {
 	request := &operatorv1.DrainRequest{}
 	cmd := &cobra.Command{
 		Use: "drain NODE", ValidArgsFunction: s.completeOne(nodeNames),
-		Short: "Move clients away from a node, before maintenance",
-		Long: `Move clients away from a node, before maintenance. While the node drains:
-  - its /readyz returns 503, so that load balancers stop using it;
-  - each response asks the client to open another connection;
-  - its WebSockets are closed with code 1001, spread evenly over --deadline.
-
-The node still serves the clients that come, and it still accepts new configurations. It drains until you run
+		Short: "Move clients off a node before maintenance",
+		Long: `Move clients off a node before maintenance. While the node is draining:
+  - /readyz returns 503, so that load balancers stop using it;
+  - each response tells the client to open a new connection;
+  - WebSockets are closed with code 1001, spread evenly over --deadline.
+The node still serves new clients and accepts new configs. It keeps draining until you run
 "pyservectl undrain" or restart it.
 
-The command waits until no requests and WebSockets are left. Exit code 1 means that some were left at the deadline.
+The command waits until no requests or WebSockets remain. Exit code 1 means that some remained at
+the deadline.
 
-Without --force, at most one in four nodes drains at a time, and the last serving node does not drain. The command waits up
-to --timeout for other nodes. A drained node counts until it is undrained or restarted. A node that stops because of
-SIGTERM counts too, but it does not wait for others.`,
-		Example: `  pyservectl drain n1 && ssh n1 systemctl restart pyserve
+Without --force, at most a quarter of the nodes drain at a time, and never the last serving node;
+the command waits up to --timeout for its turn. A drained node counts toward this limit until it is
+undrained or restarted. So does a node that is stopping after SIGTERM, although it does not wait its
+turn.`,
+		Example: `  pyservectl drain n1 && ssh n1 systemctl restart pyserve-node
   pyservectl drain n1 --deadline 10m
   pyservectl undrain n1`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if deadline < 0 {
-				return fmt.Errorf("--deadline must be 0 or longer, not %s", deadline)
+				return fmt.Errorf("--deadline must not be negative: %s", deadline)
 			}
 			request.Node = args[0]
 			request.Deadline, request.Patience = durationpb.New(deadline), durationpb.New(s.timeout)
@@ -56,13 +57,13 @@ SIGTERM counts too, but it does not wait for others.`,
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&deadline, "deadline", time.Minute, "time over which WebSockets are closed and requests can finish; at most 24h")
-	f.BoolVar(&request.Detach, "detach", false, "return at once, without waiting for requests and WebSockets")
-	f.BoolVar(&request.Force, "force", false, "drain even if other nodes are draining or none would be left")
+	f.DurationVar(&deadline, "deadline", time.Minute, "grace period for requests and WebSockets; at most 24h")
+	f.BoolVar(&request.Detach, "detach", false, "return immediately, without waiting for requests and WebSockets")
+	f.BoolVar(&request.Force, "force", false, "drain even if other nodes are draining or no serving node would remain")
 	return cmd
 }
 
-// drainSlack is added to the deadline of the call, so that control's last event can arrive.
+// drainSlack extends the call's deadline so that the final event can arrive.
 const drainSlack = 15 * time.Second
 
 func (s *settings) drain(cmd *cobra.Command, request *operatorv1.DrainRequest) error {
@@ -84,7 +85,7 @@ func (s *settings) drain(cmd *cobra.Command, request *operatorv1.DrainRequest) e
 			fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", rpcError(err))
 			return errNo
 		case errors.Is(err, io.EOF):
-			return errors.New("control ended the call before the drain was over")
+			return errors.New("the control node closed the stream before the drain finished")
 		case err != nil:
 			return rpcError(err)
 		case m.GetDone():
@@ -116,7 +117,7 @@ func openWork(m *operatorv1.DrainEvent) string {
 	return fmt.Sprintf("%s and %s", count(int(m.GetRequests()), "request"), count(int(m.GetTunnels()), "WebSocket"))
 }
 
-// drained prints the result. Requests and WebSockets that are left are a failure only if the command waited for them.
+// drained prints the result. Remaining requests and WebSockets are a failure unless --detach is set.
 func (s *settings) drained(out io.Writer, request *operatorv1.DrainRequest, m *operatorv1.DrainEvent) error {
 	left := m.GetRequests() > 0 || m.GetTunnels() > 0
 	if s.structured() {

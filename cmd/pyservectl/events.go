@@ -13,7 +13,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// eventOutput is the JSON form of an event. An event of the kind "missed" counts events that were lost.
+// eventOutput is the JSON form of an event. The kind "missed" reports lost events.
 type eventOutput struct {
 	Sequence uint64 `json:"sequence"`
 	Time     string `json:"time"`
@@ -28,13 +28,13 @@ func newEventsCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Show recent cluster events",
-		Long: `Show recent cluster events: nodes that connected, disconnected or refused a configuration, revisions and rollbacks, and
-backends that a node saw go up or down. Control keeps about the last thousand events since its own start, in memory.
+		Long: `Show recent cluster events: node connections and disconnections, rejected configs, revisions,
+rollbacks and backend health changes. Each control node keeps about the last 1,000 events in memory.
 
-With -f the command prints new events until interrupted, and connects again when the connection breaks. Events that are
-lost, because they arrive faster than they are read or because a control ends, are reported as "missed".
+With -f, the command prints new events until interrupted and reconnects if the connection is lost.
+Events lost to a slow reader or a control node restart are reported as "missed".
 
-With -o yaml each event is a separate document, and with -o json a separate line.`,
+With -o json, each event is one line; with -o yaml, one document.`,
 		Example: `  pyservectl events
   pyservectl events -f
   pyservectl events -f -o json | jq 'select(.kind == "backend-down")'`,
@@ -43,11 +43,11 @@ With -o yaml each event is a separate document, and with -o json a separate line
 	}
 	f := cmd.Flags()
 	f.BoolVarP(&request.Follow, "follow", "f", false, "keep printing new events until interrupted")
-	f.Uint32Var(&request.Limit, "limit", 100, "begin with the newest `N` events; 0: all")
+	f.Uint32Var(&request.Limit, "limit", 100, "start with the last `N` events; 0 shows all")
 	return cmd
 }
 
-// events prints events as they arrive. With --follow, --timeout bounds only the connecting.
+// events prints events as they arrive. With --follow, --timeout applies only to connecting.
 func (s *settings) events(cmd *cobra.Command, request *operatorv1.WatchEventsRequest) error {
 	p := &eventPrinter{settings: s, out: cmd.OutOrStdout()}
 	if !request.GetFollow() {
@@ -61,7 +61,7 @@ func (s *settings) events(cmd *cobra.Command, request *operatorv1.WatchEventsReq
 	defer endWithReader(cmd)()
 	return s.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
 		if p.last != nil {
-			p.reconnected, request.Limit = true, 0 // print skips those that were printed already
+			p.reconnected, request.Limit = true, 0 // print skips duplicates
 			var err error
 			if p.recorded, err = newestEvent(cmd.Context(), c); err != nil {
 				return followError(err)
@@ -80,7 +80,7 @@ func (s *settings) events(cmd *cobra.Command, request *operatorv1.WatchEventsReq
 	})
 }
 
-// newestEvent returns the sequence number of the newest event; 0: there is none.
+// newestEvent returns the sequence number of the newest event, or 0 if there is none.
 func newestEvent(ctx context.Context, c *client) (sequence uint64, err error) {
 	stream, err := c.WatchEvents(ctx, &operatorv1.WatchEventsRequest{Limit: 1})
 	for err == nil {
@@ -102,15 +102,14 @@ type eventPrinter struct {
 	out   io.Writer
 	begun bool
 
-	last        *operatorv1.Event // printed last, or nil
-	reconnected bool              // nothing was printed since a reconnect
+	last        *operatorv1.Event // last event printed, or nil
+	reconnected bool              // nothing printed since the last reconnect
 	recorded    uint64            // sequence number of the newest event at the reconnect
 }
 
-// after reports whether an event is new after a reconnect. The event may come from another control, or from a restarted one,
-// whose journal has its own sequence numbers. So the time decides about events from before the reconnect. Events after the
-// reconnect are always new, because that control's clock may be behind. lost reports that events between the last printed one
-// and this one may be missing.
+// after reports whether e is new after a reconnect, and whether events before it may have been lost. A
+// different or restarted control node has its own sequence numbers, so events recorded before the reconnect
+// are compared by time. Later events are always new, because that node's clock may be behind.
 func (p *eventPrinter) after(e *operatorv1.Event) (fresh, lost bool) {
 	newer := e.GetTime().AsTime().After(p.last.GetTime().AsTime())
 	if e.GetSequence() == p.last.GetSequence()+1 && newer {
@@ -123,7 +122,7 @@ func (p *eventPrinter) after(e *operatorv1.Event) (fresh, lost bool) {
 func (p *eventPrinter) print(m *operatorv1.WatchEventsResponse) error {
 	events := make([]eventOutput, 0, len(m.GetEvents())+1)
 	if n := m.GetMissed(); n > 0 {
-		events = append(events, eventOutput{Kind: "missed", Message: count(int(n), "event") + " came faster than they were read", Missed: n})
+		events = append(events, eventOutput{Kind: "missed", Message: count(int(n), "event") + " dropped because the reader was too slow", Missed: n})
 	}
 	for _, e := range m.GetEvents() {
 		if p.reconnected {
@@ -132,7 +131,7 @@ func (p *eventPrinter) print(m *operatorv1.WatchEventsResponse) error {
 				continue
 			}
 			if p.reconnected = false; lost {
-				events = append(events, eventOutput{Kind: "missed", Message: "the control that sent the events so far is gone, or the connection was lost for long: events after " +
+				events = append(events, eventOutput{Kind: "missed", Message: "the control node changed or the connection was down too long: events after " +
 					p.last.GetTime().AsTime().Format(time.RFC3339) + " may be missing"})
 			}
 		}

@@ -32,7 +32,7 @@ func printEvents(t *testing.T, output string) string {
 func TestEventsTable(t *testing.T) {
 	want := "TIME                  KIND                  SUBJECT                MESSAGE\n" +
 		"2026-01-02T03:04:05Z  node-connected        n1                     version\\x1b v1\n" +
-		"                      missed                                       12 events came faster than they were read\n" +
+		"                      missed                                       12 events dropped because the reader was too slow\n" +
 		"2026-01-02T03:04:05Z  backend-down          10.0.0.1:80            node n1: refused\n"
 	if got := printEvents(t, "table"); got != want {
 		t.Errorf("printed\n%s\nwant\n%s", got, want)

@@ -25,7 +25,7 @@ type explainOutput struct {
 	Revision uint64         `json:"revision"`
 	// Policies describes the route's policies in text form.
 	Policies []string `json:"policies"`
-	Part     uint32   `json:"part"` // number of the part, if the route has a split; 0: no split
+	Part     uint32   `json:"part"` // position in the route's split, or 0 without a split
 	Listener string   `json:"listener"`
 
 	states []string
@@ -35,7 +35,7 @@ type forwardOutput struct {
 	Method string `json:"method"`
 	Path   string `json:"path"`
 	Host   string `json:"host"`
-	// Headers are the header fields that the backend would receive, "Name: value".
+	// Headers are the headers that the backend would receive, as "Name: value".
 	Headers []string `json:"headers"`
 }
 
@@ -44,14 +44,15 @@ func newExplainCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "explain METHOD URL",
 		Short: "Show how a request would be routed, and why",
-		Long: `Show how a request would be routed, and why: the route, the request that a backend would receive, the backends and the
-route's policies. A serving node evaluates this with its live configuration, and sends nothing to a backend.
+		Long: `Show how a request would be routed, and why: the matching route, the request that a backend would
+receive, the backends and the route's policies. A serving node evaluates the request against its
+live config without contacting a backend.
 
-URL is the public one, http://host/path or https://host/path. Its scheme and port select the listener. A path alone means a request
-without a host, at the main listener. The header X-Forwarded-For stands for a client with that address, and
-Content-Length for a body of that size.
+URL is the public URL, such as https://host/path; its scheme and port select the listener. A bare
+path means a request to the main listener without a host. Set X-Forwarded-For to simulate a client
+address, and Content-Length to simulate a body size.
 
-Exit code 1 means that no route matches. The reason then names the closest one.`,
+Exit code 1 means that no route matches; the reason then names the closest route.`,
 		Example: `  pyservectl explain GET http://shop.example.com/api/users?x=1
   pyservectl explain GET /api/users -H 'Host: shop.example.com'
   pyservectl explain GET /admin -H 'X-Forwarded-For: 192.0.2.7'
@@ -65,7 +66,7 @@ Exit code 1 means that no route matches. The reason then names the closest one.`
 		},
 	}
 	f := cmd.Flags()
-	f.StringArrayVarP(&request.Headers, "header", "H", nil, `a header of the request, "Name: value"; may be repeated`)
+	f.StringArrayVarP(&request.Headers, "header", "H", nil, `request header, as "Name: value"; can be repeated`)
 	f.StringVar(&request.Node, "node", "", "evaluate the request on this `NODE` (default any serving node)")
 	s.completeFlag(cmd, "node", nodeNames)
 	return cmd

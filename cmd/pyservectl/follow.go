@@ -11,11 +11,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// maxFollowDelay is the longest pause between two attempts to reconnect a following command.
+// maxFollowDelay caps the reconnect backoff.
 const maxFollowDelay = 2 * time.Second
 
-// keepConnected makes a call that lasts until the user interrupts the command. Whenever the connection breaks, it makes the
-// call again, at any control that responds. It fails if the first attempt to connect does, or if a control rejects the command.
+// keepConnected runs a long-lived call until ctx is done, reconnecting to any control node whenever the
+// connection is lost. It fails if the first connection attempt fails or the call is rejected.
 func (s *settings) keepConnected(ctx context.Context, warnings io.Writer, call func(*client) error) error {
 	delay := retryDelay
 	for connected := false; ; {
@@ -28,12 +28,12 @@ func (s *settings) keepConnected(ctx context.Context, warnings io.Writer, call f
 			c.close()
 			if errors.As(err, new(connectionError)) && ctx.Err() == nil {
 				s.lastFailed = c.address
-				fmt.Fprintf(warnings, "%v; connecting again\n", err)
+				fmt.Fprintf(warnings, "%v; reconnecting\n", err)
 			}
 		}
 		switch {
 		case ctx.Err() != nil:
-			return nil // the user ended the command
+			return nil // interrupted
 		case err == nil || !connected || !errors.As(err, new(connectionError)) && !errors.As(err, new(unreachableError)):
 			return err
 		}
@@ -45,15 +45,15 @@ func (s *settings) keepConnected(ctx context.Context, warnings io.Writer, call f
 	}
 }
 
-// followError is rpcError for a call that lasts until the user interrupts it. If control ends such a call without rejecting it,
-// the connection or the control is gone.
+// followError is like rpcError for long-lived calls, where any end other than a rejection counts as a lost
+// connection.
 func followError(err error) error {
 	switch status.Code(err) {
 	case codes.Canceled, codes.DeadlineExceeded, codes.Aborted:
 		return connectionError{status.Convert(err).Message()}
 	}
 	if errors.Is(err, io.EOF) {
-		return connectionError{"control ended the call"}
+		return connectionError{"stream closed by the server"}
 	}
 	return rpcError(err)
 }

@@ -17,20 +17,20 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// getter fetches the objects of one kind: those with the names, or all if there are no names.
+// getter fetches the named objects of one kind, or all of them if names is empty.
 type getter func(s *settings, ctx context.Context, c *client, names []string) (view, error)
 
 func newGetCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get config|routes|backends|certificates|nodes|controls|listeners",
-		Short: "Show the active configuration and its objects",
+		Short: "Show the active config and its objects",
 		Example: `  pyservectl get config > running.yaml
   pyservectl get backends -w
   pyservectl get node n1
   pyservectl get routes -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			return errors.New("get needs a subcommand: config, routes, backends, certificates, nodes, controls or listeners")
+			return errors.New("get requires a subcommand: config, routes, backends, certificates, nodes, controls or listeners")
 		},
 	}
 	cmd.AddCommand(newGetConfigCommand(s))
@@ -43,8 +43,8 @@ func newGetCommand(s *settings) *cobra.Command {
 		{"backends", "backend", "Show the backends and their health", (*settings).getBackends, backendAddresses},
 		{"certificates", "certificate", "Show the certificates that nodes serve", (*settings).getCertificates, certificateNames},
 		{"nodes", "node", "Show the nodes", (*settings).getNodes, nodeNames},
-		{"controls", "control", "Show the controls", (*settings).getControls, controlNames},
-		{"listeners", "listener", "Show the addresses where nodes accept clients", (*settings).getListeners, listenerNames},
+		{"controls", "control", "Show the control nodes", (*settings).getControls, controlNames},
+		{"listeners", "listener", "Show the addresses that nodes listen on", (*settings).getListeners, listenerNames},
 	} {
 		sub := &cobra.Command{
 			Use: kind.name + " [NAME...]", Aliases: []string{kind.singular}, Short: kind.short,
@@ -64,7 +64,7 @@ func newGetConfigCommand(s *settings) *cobra.Command {
 	revision := uint64(0)
 	cmd := &cobra.Command{
 		Use:   "config",
-		Short: "Print the active configuration, or that of another revision",
+		Short: "Print the config of the active or an earlier revision",
 		Example: `  pyservectl get config > running.yaml
   pyservectl get config --revision 7`,
 		Args: cobra.NoArgs,
@@ -72,12 +72,12 @@ func newGetConfigCommand(s *settings) *cobra.Command {
 	s.runGetter(cmd, func(s *settings, ctx context.Context, c *client, _ []string) (view, error) {
 		return s.getConfig(ctx, c, revision)
 	})
-	cmd.Flags().Uint64Var(&revision, "revision", 0, "revision to print; 0: the active one")
+	cmd.Flags().Uint64Var(&revision, "revision", 0, "revision to print (default: the active revision)")
 	s.completeFlag(cmd, "revision", revisions)
 	return cmd
 }
 
-// runGetter makes a command print what get returns, once or, with -w, at each change.
+// runGetter makes cmd print the result of get, once or, with -w, on every change.
 func (s *settings) runGetter(cmd *cobra.Command, get getter) {
 	watch := false
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep watching until interrupted")
@@ -102,7 +102,7 @@ func (s *settings) runGetter(cmd *cobra.Command, get getter) {
 // watchInterval is how often get -w polls.
 const watchInterval = time.Second
 
-// watch prints what get returns whenever it changes. On a terminal it prints every time, because ages grow.
+// watch prints the result of get whenever it changes. A terminal is redrawn on every poll to update ages.
 func (s *settings) watch(cmd *cobra.Command, get getter, names []string) error {
 	defer endWithReader(cmd)()
 	var shown []byte
@@ -160,7 +160,7 @@ func selectByName[T any](kind string, items []T, names []string, has func(T, str
 	}), nil
 }
 
-// withClient connects to a control and calls run, all within --timeout.
+// withClient connects to a control node and calls run, all within --timeout.
 func (s *settings) withClient(cmd *cobra.Command, run func(context.Context, *client) error) error {
 	ctx, cancel := s.withTimeout(cmd.Context())
 	defer cancel()

@@ -20,7 +20,7 @@ type routeOutput struct {
 	StripPath    bool     `json:"strip_path"`
 	PreserveHost bool     `json:"preserve_host"`
 	Backends     []string `json:"backends"`
-	// Response describes the proxy's own response; empty: backends respond.
+	// Response describes the proxy's response. It is empty if the route has backends.
 	Response string `json:"answer"`
 	// Conditions are what the route matches besides host and path.
 	Conditions []string `json:"conditions"`
@@ -85,20 +85,20 @@ func joinList(list []string, all bool) string {
 
 type backendOutput struct {
 	Route   string            `json:"route"`
-	Part    uint32            `json:"part"` // number of the part, if the route has a split; 0: no split
+	Part    uint32            `json:"part"` // position in the route's split, or 0 without a split
 	Address string            `json:"address"`
 	State   string            `json:"state"`
 	Reason  string            `json:"reason"`
 	Since   string            `json:"since"`
 	Weight  uint32            `json:"weight"`
 	Nodes   map[string]string `json:"nodes,omitempty"`
-	// FailOpen: the backend is unhealthy but gets requests, because too few backends are healthy.
+	// FailOpen is set if the backend is unhealthy but still used, because too few backends are healthy.
 	FailOpen bool `json:"fail_open"`
 
 	since time.Time
 }
 
-// explained returns the content of the column REASON.
+// explained returns the REASON column.
 func (b backendOutput) explained() string {
 	reason := b.Reason
 	if b.FailOpen {
@@ -142,7 +142,7 @@ func (s *settings) getBackends(ctx context.Context, c *client, names []string) (
 	var rows [][]string
 	for _, b := range backends {
 		v.names = append(v.names, b.Address)
-		route := cmp.Or(b.Route, "-") // a drained backend that the configuration does not have
+		route := cmp.Or(b.Route, "-") // a drained backend that is no longer in the config
 		if b.Part > 0 {
 			route = fmt.Sprintf("%s (part %d)", route, b.Part)
 		}
@@ -171,18 +171,18 @@ func (s *settings) getNodes(ctx context.Context, c *client, names []string) (vie
 	return v, nil
 }
 
-// controlOutput is the JSON form of a control.
+// controlOutput is the JSON form of a control node.
 type controlOutput struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
 	Role    string `json:"role"`
 	Version string `json:"version"`
-	// Reachable and Lag are reported by the leader. Lag is how many log entries this control is behind it.
+	// Reachable and Lag are reported by the leader. Lag is the number of log entries behind the leader.
 	Reachable bool   `json:"reachable"`
 	Lag       uint64 `json:"lag"`
 	Voter     bool   `json:"voter"`
 	Gossip    string `json:"gossip"`
-	// CommandVersion is the highest version of the store's commands that the control reads.
+	// CommandVersion is the highest store command version that the control node supports.
 	CommandVersion uint32 `json:"command_version"`
 }
 
@@ -211,7 +211,7 @@ func (s *settings) getControls(ctx context.Context, c *client, names []string) (
 	for _, c := range controls {
 		v.names = append(v.names, c.Name)
 		reachable, lag := yesNo(c.Reachable), strconv.FormatUint(c.Lag, 10)
-		if c.Role == "" { // from a node, which knows only addresses and has tried only the one that it is connected to
+		if c.Role == "" { // reported by a node, which has probed only the control node it is connected to
 			lag = ""
 			if !c.Reachable {
 				reachable = ""
@@ -221,7 +221,7 @@ func (s *settings) getControls(ctx context.Context, c *client, names []string) (
 		switch {
 		case wide && c.CommandVersion > 0:
 			row = append(row, strconv.FormatUint(uint64(c.CommandVersion), 10))
-		case wide: // an older control responded
+		case wide: // an older control node responded
 			row = append(row, "")
 		}
 		rows = append(rows, row)

@@ -44,13 +44,13 @@ func newHistoryCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "history",
 		Short: "List revisions, newest first",
-		Long: `List revisions, newest first: when each was applied or rolled back to, by whom and why.
+		Long: `List revisions, newest first, with their time, author and message.
 
-Control keeps the configurations of the last 200 revisions, so you can roll back to them. Of older revisions it keeps
-only the entry in this list.
+The configs of the last 200 revisions are kept for rollbacks. Older revisions remain in the list but
+cannot be restored.
 
-A revision whose rollout in waves was rolled back or aborted is listed with the reason, in JSON under "rolled_back". It
-never became active, so you cannot roll back to it.`,
+A revision whose rollout in waves was rolled back or aborted is listed with the reason, in JSON
+under "rolled_back". It never became active, so you cannot roll back to it.`,
 		Example: `  pyservectl history
   pyservectl history --limit 10 -o json`,
 		Args: cobra.NoArgs,
@@ -58,7 +58,7 @@ never became active, so you cannot roll back to it.`,
 			return s.withClient(cmd, func(ctx context.Context, c *client) error { return s.history(ctx, c, limit, cmd.OutOrStdout()) })
 		},
 	}
-	cmd.Flags().Uint32Var(&limit, "limit", 0, "show only the newest `N`; 0: all")
+	cmd.Flags().Uint32Var(&limit, "limit", 0, "show only the last `N` revisions; 0 shows all")
 	return cmd
 }
 
@@ -128,7 +128,7 @@ func (s *settings) historyTable(out io.Writer, h historyOutput) error {
 	return table(out, []string{"REVISION", "DIGEST", "AUTHOR", "CREATED", "MESSAGE"}, rows)
 }
 
-// label returns the revision's number and, in brackets, its state.
+// label returns the revision number with its state in parentheses.
 func (r revisionOutput) label() string {
 	number := strconv.FormatUint(r.Revision, 10)
 	switch {
@@ -145,13 +145,14 @@ func newRollbackCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rollback [REV]", ValidArgsFunction: s.completeOne(revisions),
 		Short: "Roll back to an earlier revision",
-		Long: `Roll back to an earlier revision; without REV, to the one before the active revision.
+		Long: `Roll back to revision REV, by default the revision before the active one.
 
-A rollback creates a new revision with the old content and applies it like any other: first every connected node
-prepares it, and if one cannot, nothing changes. The revisions in between stay in the history, so you can roll back
-a rollback. All nodes switch at once.
+A rollback creates a new revision with the old content and applies it as usual: every connected node
+prepares it first, and nothing changes if any node fails. All nodes then switch at once.
+Intermediate revisions stay in the history, so a rollback can itself be rolled back.
 
-While a revision is rolled out in waves, a rollback without REV ends that: all nodes return to the active revision.`,
+During a rollout in waves, a rollback without REV aborts the rollout and returns all nodes to the
+active revision.`,
 		Example: `  pyservectl rollback
   pyservectl rollback 7 --message "shop v2 loses carts"
   pyservectl rollback 7 --dry-run`,
@@ -166,18 +167,18 @@ While a revision is rolled out in waves, a rollback without REV ends that: all n
 	}
 	flags.register(cmd)
 	s.completeFlag(cmd, "skip", nodeNames)
-	cmd.Flags().Lookup("message").Usage = `message for the history (default "rollback to revision REV")`
+	cmd.Flags().Lookup("message").Usage = `message to record in the history (default "rollback to revision REV")`
 	return cmd
 }
 
-// revisionArgument parses REV; 0: not given.
+// revisionArgument parses REV, returning 0 if it is absent.
 func revisionArgument(args []string) (uint64, error) {
 	if len(args) == 0 {
 		return 0, nil
 	}
 	revision, err := strconv.ParseUint(args[0], 10, 64)
 	if err != nil || revision == 0 {
-		return 0, fmt.Errorf("%q is not a revision: use a number that pyservectl history shows", args[0])
+		return 0, fmt.Errorf("%q is not a revision: use a number from pyservectl history", args[0])
 	}
 	return revision, nil
 }
@@ -185,7 +186,7 @@ func revisionArgument(args []string) (uint64, error) {
 func (s *settings) rollback(cmd *cobra.Command, revision uint64, flags applyFlags) error {
 	ctx, _, cancel := s.withRolloutTimeout(cmd.Context())
 	defer cancel()
-	request, v := &operatorv1.RollbackRequest{Revision: revision, Options: s.applyOptions(flags)}, s.newApplyView(cmd, "stored document")
+	request, v := &operatorv1.RollbackRequest{Revision: revision, Options: s.applyOptions(flags)}, s.newApplyView(cmd, "stored config")
 	err := s.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
 		v.restart()
 		stream, err := c.Rollback(ctx, request)

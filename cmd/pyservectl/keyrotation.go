@@ -14,24 +14,24 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// keyTexts are the sentences about one of the cluster's keys.
+// keyTexts holds the status messages for one of the cluster's keys.
 type keyTexts struct {
 	// uses precedes the current key: "gossip is encrypted with".
 	uses string
-	// replaces follows the two keys of the second step; may be empty.
+	// replaces follows the two key IDs in the second step. It may be empty.
 	replaces string
 	// pendingNodes, pendingControls and away precede the names of members. unfinished replaces pendingControls after the last step.
 	pendingNodes, pendingControls, away, unfinished string
 }
 
-// The sentences about pending members, which precede their names.
+// Messages that precede the names of pending members.
 const (
-	waitsForControls = "waiting for these controls; start those that are stopped, or remove them with pyservectl control remove"
-	waitsForNodes    = "waiting for these nodes, for at most 30 s if they have disconnected; a connected node that does not follow may have a full disk or an older version"
+	waitsForControls = "waiting for these control nodes; start any that are stopped, or remove them with pyservectl control remove"
+	waitsForNodes    = "waiting for these nodes, for at most 30 s if they have disconnected; a connected node that is stuck may have a full disk or an older version"
 )
 
-// keySummary is the state of any key in the operator's API. For keys that nodes use, it also has the methods GetPendingNodes
-// and GetAwayNodes.
+// keySummary is a key's state in the operator API. Keys used by nodes also have GetPendingNodes and
+// GetAwayNodes.
 type keySummary interface {
 	GetKey() string
 	GetOldKey() string
@@ -70,7 +70,7 @@ func newKeyOutput(m keySummary) keyOutput {
 	return k
 }
 
-// settled reports whether the cluster has one key, and every member that is reachable uses it.
+// settled reports whether the cluster has a single key that every reachable member uses.
 func (k keyOutput) settled() bool {
 	return k.Stage == "settled" && len(k.PendingNodes)+len(k.PendingControls) == 0
 }
@@ -78,7 +78,7 @@ func (k keyOutput) settled() bool {
 // keyCall is a call that returns the state of a key.
 type keyCall = func(context.Context, operatorv1.AccessClient) (keyOutput, error)
 
-// callForKey converts a method of the operator's API to a keyCall.
+// callForKey adapts an operator API method to a keyCall.
 func callForKey[Request any, Summary keySummary, Response interface{ GetKey() Summary }](
 	method func(operatorv1.AccessClient, context.Context, *Request, ...grpc.CallOption) (Response, error),
 ) keyCall {
@@ -109,8 +109,8 @@ func callToRotate[Request any, Summary keySummary, Response interface {
 	}
 }
 
-// keyRotation returns the rotation of a key. Its cancel call does not wait until every member has dropped the new key: the key
-// is not in use, and the member that blocked the rotation would block the wait too.
+// keyRotation returns the rotation of a key. Canceling does not wait for members to drop the new key: it is
+// unused, and the member that blocked the rotation would block the wait too.
 func keyRotation(s *settings, texts keyTexts, rotate, get, cancel keyCall) rotation[keyOutput] {
 	return rotation[keyOutput]{
 		start: rotate, get: get, end: cancel, endFlag: "cancel", settled: keyOutput.settled,

@@ -20,7 +20,7 @@ type listenerNode struct {
 	Listen string `json:"listen"`
 }
 
-// listenersOf groups the listeners of all nodes by name, in the order of the first node that has each.
+// listenersOf groups the listeners of all nodes by name, in order of first appearance.
 func listenersOf(nodes []nodeOutput) []listenerOutput {
 	all := []listenerOutput{}
 	for _, n := range nodes {
@@ -39,7 +39,7 @@ func listenersOf(nodes []nodeOutput) []listenerOutput {
 	return all
 }
 
-// rows returns a row for each address, since most nodes of a cluster have the same one.
+// rows returns one row per address, since most nodes share the same address.
 func (l listenerOutput) rows(wide bool) (rows [][]string) {
 	var addresses []string
 	nodes := make(map[string][]string)

@@ -1,6 +1,7 @@
-// Command pyservectl is the operator's tool: it checks configurations, applies them and shows the state of the cluster.
+// Command pyservectl validates and applies configs, and inspects and operates a cluster.
 //
-// It owns flags, output and exit codes. Package config defines what a document means, and control carries out the commands.
+// It owns flags, command output and exit codes. Package config defines what a config means, and control
+// nodes execute the commands.
 package main
 
 import (
@@ -29,7 +30,7 @@ var version string
 // Exit codes.
 const (
 	exitDone   = 0
-	exitNo     = 1 // differences found, not converged, configuration refused
+	exitNo     = 1 // differences found, not converged, config rejected
 	exitCannot = 2 // usage error, no connection
 )
 
@@ -73,7 +74,7 @@ var readOnlyCommands = map[string]bool{
 	"pyservectl get controls": true, "pyservectl get listeners": true, "pyservectl get certificates": true, "pyservectl why": true, "pyservectl top": true,
 }
 
-// paths are the flags and positional arguments that take a path. PYSERVE_CONTEXT is checked in contextFile.
+// paths lists the flags and positional arguments that take a path. The client checks PYSERVE_CONTEXT itself.
 var paths = arguments.Paths{
 	"--context": arguments.Input, "--filename": arguments.Input, "--seal-key": arguments.Input,
 	"pyservectl validate": arguments.Input, "pyservectl diff": arguments.Input, "pyservectl plan": arguments.Input,
@@ -90,8 +91,8 @@ func newRoot() *cobra.Command {
 
 Exit codes:
   0  success
-  1  negative result: differences found, not converged, configuration refused
-  2  failure: wrong usage, no connection`,
+  1  negative result: differences found, not converged, config rejected
+  2  failure: usage error, no connection`,
 		Example: `  pyservectl validate config.yaml
   pyservectl apply config.yaml
   pyservectl status -w
@@ -101,7 +102,7 @@ Exit codes:
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			for _, name := range arguments.Repeated(cmd) {
-				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is given more than once; the last value applies\n", name)
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is given more than once; using the last value\n", name)
 			}
 			s.readOnly = readOnlyCommands[cmd.CommandPath()]
 			return s.validate()
@@ -110,7 +111,7 @@ Exit codes:
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	f := root.PersistentFlags()
 	f.StringVar(&s.context, "context", "", "context `FILE` with the cluster's address and your credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
-	f.StringSliceVar(&s.controls, "control", nil, "control addresses, `HOST:PORT[,...]`; override those of the context")
+	f.StringSliceVar(&s.controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
 	f.StringVarP(&s.output, "output", "o", "table", "output `FORMAT`: table, wide, json, yaml or name")
 	f.DurationVar(&s.timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")
 	root.AddCommand(requireOutput(newValidateCommand(s)), newSchemaCommand(), newConvertCommand(s), newApplyCommand(s), requireOutput(newDiffCommand(s)), requireOutput(newPlanCommand(s)), newStatusCommand(s), newGetCommand(s), newControlCommand(s), newBackupCommand(s), newRestoreCommand(s), newVersionCommand(s))
@@ -131,7 +132,7 @@ func (s *settings) validate() error {
 	var controls []string
 	for _, address := range s.controls {
 		if address = strings.TrimSpace(address); address == "" {
-			continue // after a comma at the end
+			continue // trailing comma
 		}
 		if err := dialer.CheckAddress(address); err != nil {
 			return fmt.Errorf("--control: %w", err)
@@ -140,7 +141,7 @@ func (s *settings) validate() error {
 	}
 	s.controls = controls
 	if s.timeout <= 0 {
-		return fmt.Errorf("--timeout must be longer than 0, not %s", s.timeout)
+		return fmt.Errorf("--timeout must be positive, not %s", s.timeout)
 	}
 	return nil
 }

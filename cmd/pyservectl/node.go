@@ -15,10 +15,10 @@ func newNodeCommand(s *settings) *cobra.Command {
 		Use:     "revoke NAME",
 		Aliases: []string{"forget"}, ValidArgsFunction: s.completeOne(nodeNames),
 		Short: "Remove a node from the cluster",
-		Long: `Remove a node from the cluster: control ends its stream, rejects its certificate and removes it from status. Use this for
-a node that was stolen, or for one that is gone for good and keeps status from converging.
+		Long: `Remove a node from the cluster: disconnect it, revoke its certificate and remove it from status. Use
+this for a compromised node, or for a decommissioned node that keeps the cluster from converging.
 
-The node continues to serve its last configuration until it is stopped, and it still has the gossip keys: see
+The node serves its last config until it is stopped, and it still has the gossip keys; see
 "pyservectl gossip rotate". A new node can join under the same name with a join token.`,
 		Example: `  pyservectl node revoke edge-7`,
 		Args:    cobra.ExactArgs(1),
@@ -26,14 +26,14 @@ The node continues to serve its last configuration until it is stopped, and it s
 			return s.revoke(cmd, func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error {
 				m, err := c.RevokeNode(ctx, &operatorv1.RevokeNodeRequest{Name: args[0]})
 				if repeated && status.Code(err) == codes.NotFound {
-					return s.printDone(cmd, "node", args[0], "is not registered any more")
+					return s.printDone(cmd, "node", args[0], "is no longer registered")
 				}
 				if err != nil {
 					return rpcError(err)
 				}
 				what := "revoked"
 				if m.GetConnected() {
-					what = "revoked, and its stream was ended"
+					what = "revoked and disconnected"
 				}
 				return s.printDone(cmd, "node", args[0], what)
 			})

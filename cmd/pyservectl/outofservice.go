@@ -17,7 +17,7 @@ import (
 )
 
 func newBackendCommand(s *settings) *cobra.Command {
-	return group("backend", "Take a backend out of rotation, or return it", `  pyservectl backend drain 10.0.0.3:8000`,
+	return group("backend", "Take a backend out of rotation, or put it back", `  pyservectl backend drain 10.0.0.3:8000`,
 		newBackendDrainCommand(s), newBackendUndrainCommand(s))
 }
 
@@ -26,14 +26,16 @@ func newBackendDrainCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "drain HOST:PORT", ValidArgsFunction: s.completeOne(backendAddresses),
 		Short: "Take a backend out of rotation on every node",
-		Long: `Take a backend out of rotation on every node, for example to restart it. The configuration does not change.
+		Long: `Take a backend out of rotation on every node, for example to restart it. The config is unchanged.
 
-The backend gets no new requests. Open requests and WebSockets finish, and clients with a sticky cookie return to it. This lasts, across applies
-and restarts too, until you run "pyservectl backend undrain". "pyservectl get backends" shows who drained it, and when.
+The backend receives no new requests, except from clients with a sticky cookie. In-flight requests
+and WebSockets finish normally. The drain persists across applies and restarts until you run
+"pyservectl backend undrain". "pyservectl get backends" shows who drained the backend and when.
 
-Without --force, the command refuses to drain the last backend of a route that works.
+Without --force, the command refuses to drain a route's last healthy backend.
 
-HOST:PORT is the backend as "get backends" shows it. Exit code 1 means that it was not drained, or not on every connected node yet.`,
+HOST:PORT is the address shown by "get backends". Exit code 1 means that the backend was not
+drained, or not yet on every connected node.`,
 		Example: `  pyservectl backend drain 10.0.0.3:8000 --message "new disk"
   pyservectl backend undrain 10.0.0.3:8000`,
 		Args: cobra.ExactArgs(1),
@@ -45,8 +47,8 @@ HOST:PORT is the backend as "get backends" shows it. Exit code 1 means that it w
 			})
 		},
 	}
-	cmd.Flags().StringVarP(&request.Message, "message", "m", "", "reason, for other operators")
-	cmd.Flags().BoolVar(&request.Force, "force", false, "drain it even if a route has no other backend that works")
+	cmd.Flags().StringVarP(&request.Message, "message", "m", "", "reason to show to other operators")
+	cmd.Flags().BoolVar(&request.Force, "force", false, "drain even if a route has no other healthy backend")
 	return cmd
 }
 
@@ -70,13 +72,16 @@ func newMaintenanceCommand(s *settings) *cobra.Command {
 	request := &operatorv1.BeginMaintenanceRequest{}
 	cmd := &cobra.Command{
 		Use: "maintenance [ROUTE --for DURATION]", ValidArgsFunction: s.completeOne(routeNames),
-		Short: "Close a route for a while, or list the closed ones",
-		Long: `Close a route on every node for a while. Its clients get 503 with a page that says until when, and Retry-After. The route opens by itself
-when the time is over. The configuration does not change. WebSockets that are open continue.
+		Short: "Put a route into maintenance, or list routes in maintenance",
+		Long: `Put a route into maintenance on every node. Clients get a 503 response with Retry-After and a page
+showing the end time. The route reopens automatically. The config is unchanged, and open WebSockets
+stay open.
 
-ROUTE is a name that "get routes" shows, a host (all routes that list it), or a URL or path (the route that serves it). A closed route
-stays closed when an apply renames it. The same command again sets a new end. Without ROUTE, the command lists the routes in maintenance.
-Exit code 1 means that not every connected node has closed it yet.`,
+ROUTE is a name from "get routes", a host (selecting all routes that list it), or a URL or path
+(selecting the route that serves it). Maintenance persists if an apply renames the route. Repeat the
+command to change the end time. Without ROUTE, the command lists the routes in maintenance.
+
+Exit code 1 means that not every connected node has confirmed the change yet.`,
 		Example: `  pyservectl maintenance /shop --for 30m --allow 10.1.2.3
   pyservectl maintenance shop.example.com --for 1h
   pyservectl maintenance end /shop
@@ -85,11 +90,11 @@ Exit code 1 means that not every connected node has closed it yet.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case len(args) == 0 && (cmd.Flags().Changed("for") || cmd.Flags().Changed("allow")):
-				return errors.New("name the route to close; to list the routes, run: pyservectl get routes")
+				return errors.New("a route is required; to list the routes, run: pyservectl get routes")
 			case len(args) == 0:
 				return s.withClient(cmd, func(ctx context.Context, c *client) error { return s.listMaintenance(ctx, c, cmd.OutOrStdout()) })
 			case lasts <= 0:
-				return errors.New("say how long with --for, for example --for 30m")
+				return errors.New("a duration is required, for example --for 30m")
 			}
 			request.Lasts = durationpb.New(lasts)
 			return s.withClient(cmd, func(ctx context.Context, c *client) error {
@@ -105,11 +110,11 @@ Exit code 1 means that not every connected node has closed it yet.`,
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&lasts, "for", 0, "how long, up to 30 days")
-	cmd.Flags().StringSliceVar(&request.Allow, "allow", nil, "`ADDRESS` or network whose clients are served; can be repeated")
+	cmd.Flags().DurationVar(&lasts, "for", 0, "duration of the maintenance, up to 30 days")
+	cmd.Flags().StringSliceVar(&request.Allow, "allow", nil, "client `ADDRESS` or network to keep serving; can be repeated")
 	cmd.AddCommand(&cobra.Command{
 		Use: "end ROUTE", ValidArgsFunction: s.completeOne(routeNames),
-		Short:   "Open a route before its maintenance is over",
+		Short:   "End a route's maintenance early",
 		Example: `  pyservectl maintenance end /shop`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -147,7 +152,7 @@ func (s *settings) changeRoutes(cmd *cobra.Command, key, target string, routes [
 	return s.delivered(cmd, map[string]any{key: target, "routes": routes}, lines, last, nil)
 }
 
-// delivered prints the outcome of a change that nodes follow, as value or as lines, and the nodes that do not follow it yet.
+// delivered prints the outcome of a change, as value or as lines, and names the nodes that have not applied it.
 func (s *settings) delivered(cmd *cobra.Command, value map[string]any, lines []string, d *operatorv1.Delivery, err error) error {
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.NotFound {
 		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", rpcError(err))
@@ -168,10 +173,10 @@ func (s *settings) delivered(cmd *cobra.Command, value map[string]any, lines []s
 		return err
 	}
 	if late := d.GetWaiting(); len(late) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: no confirmation from %s yet; they follow as soon as they can\n", printable(strings.Join(late, ", ")))
+		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: no confirmation from %s yet; they will apply the change when they can\n", printable(strings.Join(late, ", ")))
 	}
 	if old := d.GetUnsupported(); len(old) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %s must be upgraded first, and serve as before\n", printable(strings.Join(old, ", ")))
+		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: the change has no effect on %s until they are upgraded\n", printable(strings.Join(old, ", ")))
 	}
 	if len(d.GetWaiting())+len(d.GetUnsupported()) > 0 {
 		return errNo

@@ -62,7 +62,7 @@ func (s *settings) print(to io.Writer, value any) error {
 	}
 	if s.output == "yaml" {
 		var node yaml.Node
-		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil { // it rejects some characters
+		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil { // the parser rejects some raw characters
 			return fmt.Errorf("encode the output: %w", err)
 		}
 		blockStyle(&node)
@@ -76,7 +76,7 @@ func (s *settings) print(to io.Writer, value any) error {
 	return err
 }
 
-// blockStyle replaces JSON's braces and quotes with YAML's block style, except around characters that are escaped.
+// blockStyle converts JSON flow style to YAML block style, keeping quotes where escapes are needed.
 func blockStyle(n *yaml.Node) {
 	if n.Style = 0; !visible.Is(n.Value) {
 		n.Style = yaml.DoubleQuotedStyle
@@ -86,8 +86,8 @@ func blockStyle(n *yaml.Node) {
 	}
 }
 
-// printable returns a text on one line, with characters that control the terminal or deceive the reader escaped. Texts can come
-// from backends.
+// printable returns text as a single line, with control and deceptive characters escaped. The text may come
+// from an untrusted backend.
 func printable(text string) string {
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
@@ -123,7 +123,7 @@ func table(to io.Writer, head []string, rows [][]string) error {
 	return err
 }
 
-// age formats the time since a moment, in at most two units; "" for the zero time.
+// age formats the time elapsed since a moment in at most two units. It returns "" for the zero time.
 func age(since time.Time) string {
 	if since.IsZero() {
 		return ""
@@ -140,7 +140,7 @@ func age(since time.Time) string {
 	return fmt.Sprintf("%dd%dh", int(d.Hours())/24, int(d.Hours())%24)
 }
 
-// canRedraw reports whether the output is a terminal that can move its cursor.
+// canRedraw reports whether w is a terminal with cursor movement.
 func canRedraw(w io.Writer) bool { return isTerminal(w) && os.Getenv("TERM") != "dumb" }
 
 // isTerminal reports whether a stream is a terminal. /dev/null, which cron and systemd use, is a device but not a terminal.
@@ -152,7 +152,7 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
-// checkedOutput keeps the first error of a write.
+// checkedOutput records the first write error.
 type checkedOutput struct {
 	to  io.Writer
 	err error
@@ -166,7 +166,7 @@ func (o *checkedOutput) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// requireOutput makes a command fail if its output cannot be written, as on a full disk. It is for commands that do nothing but report.
+// requireOutput makes a report-only command fail if its output cannot be written, as on a full disk.
 func requireOutput(cmd *cobra.Command) *cobra.Command {
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -181,7 +181,7 @@ func requireOutput(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// painter colours text if the output is a terminal and NO_COLOR is not set (no-color.org).
+// painter colors text if the output is a terminal and NO_COLOR is unset (no-color.org).
 type painter bool
 
 func newPainter(w io.Writer) painter { return painter(canRedraw(w) && os.Getenv("NO_COLOR") == "") }

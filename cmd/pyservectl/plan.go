@@ -15,15 +15,17 @@ func newPlanCommand(s *settings) *cobra.Command {
 	file := fileArgument{}
 	cmd := &cobra.Command{
 		Use:   "plan FILE",
-		Short: "Show what a configuration would change, also for recent traffic",
-		Long: `Show what a configuration would change, and change nothing. FILE is the whole configuration; use - for standard input.
+		Short: "Preview a config change and its effect on recent traffic",
+		Long: `Preview a config change without applying it. FILE is the complete config; use - for standard input.
 
-The command lists the same changes as diff. Then every connected node prepares the configuration and drops it again, which
-shows whether it could serve it. Nodes also keep a sample of the last hour's requests in memory: the command counts those that
-would go to another route or to other backends, or would get an error. It shows shapes of paths, such as /users/*, and no
-single request. It also lists the routes whose traffic would be divided differently among their backends.
+The command lists the same changes as diff, and has every connected node prepare the config to
+verify that it could serve it. It then replays the nodes' in-memory sample of the last hour's
+requests, and counts those that would get a different route, different backends or an error. Only
+path patterns such as /users/* are shown, never individual requests. It also lists the routes whose
+traffic split would change.
 
-Exit code 0 means no difference, 1 means differences, or that a node cannot serve the configuration.`,
+Exit code 0 means that there are no differences, and 1 that there are or that a node cannot serve
+the config.`,
 		Example: `  pyservectl plan config.yaml
   pyservectl plan config.yaml -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -60,7 +62,7 @@ func (s *settings) plan(cmd *cobra.Command, d *document) error {
 }
 
 func (s *settings) receivePlan(ctx context.Context, c *client, requests []*operatorv1.ApplyRequest, v *planView) error {
-	defer v.changes.end() // also when the call breaks off
+	defer v.changes.end() // also if the stream fails
 	stream, err := c.Apply(ctx)
 	if err != nil {
 		return rpcError(err)
@@ -72,7 +74,7 @@ func (s *settings) receivePlan(ctx context.Context, c *client, requests []*opera
 		event, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF):
-			return errors.New("control ended the call without a result")
+			return errors.New("the control node closed the stream without a result")
 		case err != nil:
 			return rpcError(err)
 		case event.GetResult() != nil:

@@ -62,7 +62,7 @@ func TestPlanOutput(t *testing.T) {
 of 48,210 sampled requests of the last hour 211 would go elsewhere, 0.44 % of the traffic:
       209 from /api to /api/v2: GET /api/v2/users/*, POST *.example.com/api/v2/orders
         2 would get 404: GET /health
-12 cannot be decided, 0.025 % of the traffic: it depends on credentials, addresses or values that nodes do not keep
+12 cannot be decided, 0.025 % of the traffic: routing depends on credentials, addresses or values that are not sampled
 `, "", true},
 		"nothing moves": {dryRun, "", []*operatorv1.ApplyEvent{ready, nodeEvent("n2", away, "its connection ended"),
 			replayEvent(&fleetv1.Replay{Sampled: 7, Weight: 7, Span: durationpb.New(90 * time.Second)}, &operatorv1.NodeReplay{Name: "n1", Failure: "its version does not sample requests"})},
@@ -72,10 +72,10 @@ requests to node n1 are not included: its version does not sample requests
 of 7 sampled requests of the last 2 minutes none would go elsewhere
 `, "", true},
 		"no requests": {dryRun, "", []*operatorv1.ApplyEvent{ready, replayEvent(&fleetv1.Replay{}, &operatorv1.NodeReplay{Name: "n1", Off: true})},
-			"1 node could serve it\nrequests to node n1 are not included: its configuration has request_sample: false\nthere are no recent requests to compare\n", "", true},
-		"older control": {dryRun, "", []*operatorv1.ApplyEvent{ready}, "1 node could serve it\n", "recent requests were not compared: control has an older version\n", true},
+			"1 node could serve it\nrequests to node n1 are not included: its config has request_sample: false\nthere are no recent requests to compare\n", "", true},
+		"older control": {dryRun, "", []*operatorv1.ApplyEvent{ready}, "1 node could serve it\n", "recent requests were not compared: the control node runs an older version\n", true},
 		"refused": {refusedOutcome, "node n1 refuses it: port in use", []*operatorv1.ApplyEvent{nodeEvent("n1", refused, "port in use")}, "",
-			"an apply would be refused: node n1 refuses it: port in use\n", true},
+			"an apply would be rejected: node n1 refuses it: port in use\n", true},
 		"unchanged": {unchanged, "", nil, "no difference from revision 4\n", "", false},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -33,7 +33,7 @@ func sharesOf(m *operatorv1.ReplayResult) []shareChange {
 	return changes
 }
 
-// printShares lists the routes whose traffic would be divided differently. Unless all is set, it shortens long lists.
+// printShares lists the routes whose traffic split would change. Unless all is set, it truncates long lists.
 func (v *planView) printShares(all bool) {
 	changes := sharesOf(v.replay)
 	total := len(changes) + int(v.replay.GetUnlistedShares())
@@ -60,5 +60,5 @@ func (v *planView) printShares(all bool) {
 	}
 }
 
-// sharePercent has two decimals at most, so that 99.9 % does not appear as 100 %.
+// sharePercent formats a share with up to two decimals, so that 99.9% is not rounded to 100%.
 func sharePercent(share float64) string { return fmt.Sprintf("%g %%", math.Round(share*1e4)/100) }

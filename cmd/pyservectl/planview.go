@@ -10,13 +10,13 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// planView collects the events of a plan, and shows changes as they come.
+// planView collects the events of a plan and prints changes as they arrive.
 type planView struct {
 	*applyView
-	replay *operatorv1.ReplayResult // nil: nothing was compared
+	replay *operatorv1.ReplayResult // nil if nothing was replayed
 }
 
-// A plan fits on one screen: up to this many changes are listed completely, and a few of each kind of longer lists.
+// Limits that keep a plan on one screen; see changeList.
 const (
 	maxPlannedChanges          = 10
 	maxPlannedChangesPerAction = 3
@@ -41,20 +41,20 @@ func (v *planView) handle(event *operatorv1.ApplyEvent) {
 // planned is the JSON output of plan.
 type planned struct {
 	Outcome  string        `json:"outcome"`
-	Revision uint64        `json:"revision"` // the active one
+	Revision uint64        `json:"revision"` // the active revision
 	Reason   string        `json:"reason"`
 	Problems []problem     `json:"problems"`
 	Changes  []change      `json:"changes"`
 	Nodes    []plannedNode `json:"nodes"`
-	// Sampled is the number of sampled requests, and Requests the number of those that they stand for.
+	// Sampled is the number of sampled requests, and Requests the total that they represent.
 	Sampled   uint64  `json:"sampled"`
 	Requests  uint64  `json:"requests"`
-	Seconds   float64 `json:"seconds"` // that the sample covers
+	Seconds   float64 `json:"seconds"` // time span of the sample
 	Undecided uint64  `json:"undecided"`
 	Moved     []moved `json:"moved"`
-	// Unlisted is the number of moved requests that are not in Moved, because there are too many kinds of them.
+	// Unlisted counts the moved requests omitted from Moved to bound its length.
 	Unlisted uint64 `json:"unlisted"`
-	// Shares are the routes whose traffic would be divided differently among backends. UnlistedShares counts further ones.
+	// Shares lists the routes whose traffic split would change. UnlistedShares counts the omitted routes.
 	Shares         []shareChange `json:"shares"`
 	UnlistedShares uint32        `json:"unlisted_shares"`
 }
@@ -64,13 +64,13 @@ type plannedNode struct {
 	Sampled      uint64 `json:"sampled"`
 }
 
-// moved are sampled requests that would be served differently.
+// moved is a group of sampled requests that would be served differently.
 type moved struct {
 	Method string `json:"method"`
 	Host   string `json:"host"`
 	Path   string `json:"path"`
 	Count  uint64 `json:"count"`
-	// Share is the part of all requests that they stand for, 0 to 1.
+	// Share is the group's fraction of all traffic, from 0 to 1.
 	Share  float64 `json:"share"`
 	Effect string  `json:"effect"`
 	From   string  `json:"from"`
@@ -110,15 +110,15 @@ func (v *planView) plan(r *operatorv1.ApplyResult) planned {
 	return p
 }
 
-// missing returns why a node's requests are not among those compared, or "".
+// missing returns why a node's requests were not replayed, or "".
 func missing(n *operatorv1.NodeReplay) string {
 	if n.GetOff() {
-		return "its configuration has request_sample: false"
+		return "its config has request_sample: false"
 	}
 	return n.GetFailure()
 }
 
-// finish prints what the plan says after the changes.
+// finish prints the part of the plan that follows the changes.
 func (v *planView) finish(r *operatorv1.ApplyResult, all bool) {
 	switch r.GetOutcome() {
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED:
@@ -129,17 +129,17 @@ func (v *planView) finish(r *operatorv1.ApplyResult, all bool) {
 		v.printTraffic(all)
 		v.printShares(all)
 	default:
-		fmt.Fprintf(v.errors, "an apply would be refused: %s\n", printable(r.GetReason()))
+		fmt.Fprintf(v.errors, "an apply would be rejected: %s\n", printable(r.GetReason()))
 		v.hintSkip()
 	}
 }
 
-// printNodes says how many nodes could serve the configuration, and names the others.
+// printNodes prints how many nodes could serve the config, and lists the others.
 func (v *planView) printNodes() {
 	if n := v.countPhase("prepared"); n > 0 {
 		fmt.Fprintf(v.out, "%s could serve it\n", count(n, "node"))
 	} else {
-		fmt.Fprintln(v.out, "no node is connected that could serve it")
+		fmt.Fprintln(v.out, "no connected node could serve it")
 	}
 	for _, n := range v.result.Nodes {
 		if n.Phase != "prepared" {
@@ -148,12 +148,12 @@ func (v *planView) printNodes() {
 	}
 }
 
-// maxMovedLines is how many kinds of moved requests are printed without -o wide.
+// maxMovedLines is the number of request groups printed without -o wide.
 const maxMovedLines = 10
 
 func (v *planView) printTraffic(all bool) {
 	if v.replay == nil {
-		fmt.Fprintln(v.errors, "recent requests were not compared: control has an older version")
+		fmt.Fprintln(v.errors, "recent requests were not compared: the control node runs an older version")
 		return
 	}
 	for _, n := range v.replay.GetNodes() {
@@ -203,16 +203,16 @@ func (v *planView) printTraffic(all bool) {
 		fmt.Fprintf(v.out, "%9s others%s\n", grouped(unlisted), hint)
 	}
 	if n := sum.GetUndecided(); n > 0 {
-		fmt.Fprintf(v.out, "%s cannot be decided, %s of the traffic: it depends on credentials, addresses or values that nodes do not keep\n",
+		fmt.Fprintf(v.out, "%s cannot be decided, %s of the traffic: routing depends on credentials, addresses or values that are not sampled\n",
 			grouped(n), percent(sum.GetUndecidedWeight(), sum.GetWeight()))
 	}
 }
 
-// movedLine sums up the requests that would move in the same way.
+// movedLine aggregates the requests that would move in the same way.
 type movedLine struct {
 	what          string
 	count, weight uint64
-	shapes        []string // "GET /users/*", most first
+	shapes        []string // such as "GET /users/*", most frequent first
 }
 
 func movedLines(sum *fleetv1.Replay, describe func(*fleetv1.MovedRequests) string) []*movedLine {
@@ -234,7 +234,8 @@ func movedLines(sum *fleetv1.Replay, describe func(*fleetv1.MovedRequests) strin
 	return lines
 }
 
-// manyUnlisted reports whether the first lines leave out more than a tenth of the requests, as after a change of hundreds of routes.
+// manyUnlisted reports whether the printed lines would omit more than a tenth of the requests, as when
+// hundreds of routes change.
 func manyUnlisted(lines []*movedLine) bool {
 	var all, unlisted uint64
 	for i, l := range lines {
@@ -281,7 +282,7 @@ func describeMove(m *fleetv1.MovedRequests) string {
 	return "would be served differently"
 }
 
-// describeEffect describes the moves of many routes together.
+// describeEffect is like describeMove but omits route names, so that moves can be aggregated.
 func describeEffect(m *fleetv1.MovedRequests) string {
 	switch m.GetEffect() {
 	case fleetv1.ReplayEffect_REPLAY_EFFECT_REROUTED:
@@ -297,10 +298,10 @@ func describeEffect(m *fleetv1.MovedRequests) string {
 	case fleetv1.ReplayEffect_REPLAY_EFFECT_REFUSED:
 		return "would be refused"
 	}
-	return describeMove(m) // which names no route
+	return describeMove(m) // the remaining effects name no route
 }
 
-// grouped returns a number such as 48,210.
+// grouped formats n with thousands separators, as in 48,210.
 func grouped(n uint64) string {
 	text := fmt.Sprint(n)
 	for i := len(text) - 3; i > 0; i -= 3 {
@@ -320,7 +321,7 @@ func percent(part, all uint64) string {
 	return fmt.Sprintf("%.0f %%", p)
 }
 
-// period returns a time such as "hour" or "17 minutes".
+// period formats d as, for example, "hour" or "17 minutes".
 func period(d time.Duration) string {
 	minutes := int((d + time.Minute - 1) / time.Minute)
 	switch {

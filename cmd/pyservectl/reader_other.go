@@ -4,5 +4,5 @@ package main
 
 import "github.com/spf13/cobra"
 
-// endWithReader does nothing: the command ends when it has something to print.
+// endWithReader does nothing on this platform; the command exits on its next write.
 func endWithReader(*cobra.Command) (stop func()) { return func() {} }

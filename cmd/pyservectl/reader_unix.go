@@ -10,11 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readerCheck is how long a check waits for the reader to leave, in milliseconds. The command then ends at most that much later than it could.
+// readerCheck is the poll timeout in milliseconds. It bounds the delay that stop adds to a command's exit.
 const readerCheck = 200
 
-// endWithReader ends the context of a command when nothing reads its output any more, as after "| head -1". Otherwise the command would notice
-// only when it has something to print. Call stop when the command ends.
+// endWithReader cancels cmd's context when its output pipe is closed, as after "| head -1". Otherwise the
+// command would notice only on its next write. Call stop when the command returns.
 func endWithReader(cmd *cobra.Command) (stop func()) {
 	out, ok := cmd.OutOrStdout().(*os.File)
 	if !ok {
@@ -26,7 +26,7 @@ func endWithReader(cmd *cobra.Command) (stop func()) {
 	go func() {
 		defer close(ended)
 		for ctx.Err() == nil {
-			fds := []unix.PollFd{{Fd: int32(out.Fd())}} // errors are reported without being asked for
+			fds := []unix.PollFd{{Fd: int32(out.Fd())}} // POLLERR and POLLHUP are always reported
 			n, err := unix.Poll(fds, readerCheck)
 			if err != nil || n == 0 {
 				continue
@@ -43,6 +43,6 @@ func endWithReader(cmd *cobra.Command) (stop func()) {
 	}
 }
 
-// hasLeft reports whether an event of an output means that its reader has left. On macOS, terminals and /dev/null always report POLLNVAL, because
-// poll does not support them.
+// hasLeft reports whether a poll event means that the reader is gone. POLLNVAL does not: macOS always
+// reports it for terminals and /dev/null.
 func hasLeft(event int16) bool { return event&(unix.POLLERR|unix.POLLHUP) != 0 }

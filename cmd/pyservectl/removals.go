@@ -9,11 +9,11 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// maxShownRemovals is how many of the removed routes are named.
+// maxShownRemovals is the number of removed routes listed in the prompt.
 const maxShownRemovals = 5
 
-// confirmRemovals asks for confirmation before an apply removes more than half of the routes: the file may be the wrong
-// one. It asks only at a terminal, so scripts are not affected.
+// confirmRemovals prompts before an apply removes more than half of the routes, which suggests the wrong
+// file. It prompts only on a terminal, so scripts are unaffected.
 func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags applyFlags) error {
 	in := cmd.InOrStdin()
 	if flags.yes || flags.dryRun || d.name == "standard input" || !isTerminal(in) {

@@ -44,11 +44,11 @@ func newRolloutCommand(s *settings) *cobra.Command {
 			})
 		},
 	}
-	return group("rollout", "Watch and control an apply in waves", "  pyservectl rollout status\n  pyservectl rollout abort", status,
-		s.rolloutAction("pause", "Keep the current wave until the rollout is resumed. A worse result still ends it", operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE),
+	return group("rollout", "Monitor and control a rollout in waves", "  pyservectl rollout status\n  pyservectl rollout abort", status,
+		s.rolloutAction("pause", "Hold the rollout at the current wave; a regression still rolls it back", operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE),
 		s.rolloutAction("resume", "Continue a paused rollout", operatorv1.RolloutAction_ROLLOUT_ACTION_RESUME),
-		s.rolloutAction("promote", "Apply the revision to all other nodes at once", operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE),
-		s.rolloutAction("abort", "End the rollout: all nodes return to the active revision", operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT),
+		s.rolloutAction("promote", "Apply the revision to all remaining nodes immediately", operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE),
+		s.rolloutAction("abort", "Abort the rollout and return all nodes to the active revision", operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT),
 	)
 }
 
@@ -67,7 +67,8 @@ func (s *settings) rolloutAction(name, about string, action operatorv1.RolloutAc
 	}
 }
 
-// changeError says how to continue after a lost connection. The command is not retried, because another rollout may have begun meanwhile.
+// changeError adds advice to a connection error. The call is not retried, because another rollout may have
+// started in the meantime.
 func changeError(err error) error {
 	if errors.As(err, new(connectionError)) {
 		return fmt.Errorf("%w; pyservectl rollout status shows whether the rollout has changed", err)
@@ -86,7 +87,7 @@ func (s *settings) showRollout(out io.Writer, m *operatorv1.RolloutStatus) error
 	})
 }
 
-// maxRolloutLine is the length up to which the state of a rollout and its reason share a line.
+// maxRolloutLine is the maximum length of a single-line rollout status.
 const maxRolloutLine = 100
 
 // rolloutLines returns the state of a rollout. A long reason gets an indented line for each clause.
@@ -111,7 +112,7 @@ func describeRollout(m *operatorv1.RolloutStatus) string {
 	}
 	switch m.GetState() {
 	case "":
-		return "no revision was rolled out in waves yet: pyservectl apply --strategy waves FILE"
+		return "no revision has been rolled out in waves yet: pyservectl apply --strategy waves FILE"
 	case "done":
 		return fmt.Sprintf("done: revision %d has reached all waves%s", m.GetRevision(), reason)
 	case "rolled_back", "aborted":

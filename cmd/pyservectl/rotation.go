@@ -11,10 +11,10 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// rotation replaces a secret of the cluster step by step, while every node and control follows. S is its state.
+// rotation drives the stepwise replacement of a cluster secret. S is the rotation's state.
 type rotation[S any] struct {
 	start, get func(context.Context, operatorv1.AccessClient) (S, error)
-	// end finishes or cancels the rotation, for "rotate" with the flag endFlag. It does not wait.
+	// end finishes or cancels the rotation without waiting. It runs when endFlag is set.
 	end     func(context.Context, operatorv1.AccessClient) (S, error)
 	endFlag string
 	// settled reports whether there is nothing left to wait for.
@@ -22,10 +22,10 @@ type rotation[S any] struct {
 	print   func(io.Writer, S) error
 }
 
-// rotationPollInterval is the time between two requests for the state of a rotation.
+// rotationPollInterval is the delay between polls of a rotation's state.
 const rotationPollInterval = 500 * time.Millisecond
 
-// register makes the two commands run the rotation.
+// register sets up the rotate and status commands.
 func (r rotation[S]) register(s *settings, rotate, status *cobra.Command, endUsage string) {
 	end := false
 	rotate.Flags().BoolVar(&end, r.endFlag, false, endUsage)
@@ -55,7 +55,8 @@ func (r rotation[S]) show(ctx context.Context, cmd *cobra.Command, c operatorv1.
 	return r.print(cmd.OutOrStdout(), state)
 }
 
-// run starts the rotation, waits until it has settled and prints its state. If ctx ends first, the exit code is 1.
+// run starts the rotation, waits until it settles and prints its state. If ctx is done first, the exit code
+// is 1.
 func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient) error {
 	state, err := r.start(ctx, c)
 	if err != nil {
@@ -76,7 +77,7 @@ func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.A
 		switch {
 		case ctx.Err() != nil: // print the last state
 		case err != nil:
-			return fmt.Errorf("the rotation has started and continues: %w", rpcError(err))
+			return fmt.Errorf("the rotation has started and is still running: %w", rpcError(err))
 		default:
 			state = next
 		}

@@ -63,7 +63,7 @@ func selectServingRoute(ctx context.Context, c operatorv1.OperatorClient, routes
 	return []string{m.GetRoute()}, nil
 }
 
-// splitTarget returns the host and the path in the form that routes have. Either may be empty, but not both.
+// splitTarget returns the host and path of target, normalized as in routes. At most one is empty.
 func splitTarget(target string) (host, path string, ok bool) {
 	if !strings.HasPrefix(target, "/") && !strings.Contains(target, "://") {
 		target = "//" + target
@@ -76,15 +76,14 @@ func splitTarget(target string) (host, path string, ok bool) {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
 	}
-	if len(path) > 1 || host != "" { // browsers add a slash to the URL of a site
+	if len(path) > 1 || host != "" { // browsers append a slash to a bare host
 		path = strings.TrimSuffix(path, "/")
 	}
 	return strings.ToLower(strings.TrimSuffix(host, ".")), path, host != "" || path != ""
 }
 
 func noRouteError(target string) error {
-	return status.Errorf(codes.NotFound, "route %.300q: the active configuration has no route with this name, host or path; "+
-		"to list the routes, run: pyservectl get routes", target)
+	return status.Errorf(codes.NotFound, "route %.300q: the active config has no route with this name, host or path; to list the routes, run: pyservectl get routes", target)
 }
 
 // selectClosedRoutes returns the routes in maintenance that target refers to. If there are none, it returns target itself,

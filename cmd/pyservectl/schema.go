@@ -9,10 +9,10 @@ import (
 func newSchemaCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "schema",
-		Short: "Print the configuration's JSON Schema, for editors",
-		Long: `Print the configuration's JSON Schema (draft 7), for completion and checks in an editor.
+		Short: "Print the JSON Schema for config files",
+		Long: `Print the JSON Schema (draft 7) for config files, for completion and validation in an editor.
 
-Editors with the YAML language server use it if the configuration starts with this line:
+Editors with the YAML language server use it if the config starts with this line:
   # yaml-language-server: $schema=./config.schema.json`,
 		Example: `  pyservectl schema > config.schema.json`,
 		Args:    cobra.NoArgs,

@@ -9,33 +9,34 @@ import (
 func newSealCommand(s *settings) *cobra.Command {
 	rotate := &cobra.Command{
 		Use:   "rotate",
-		Short: "Replace the key that encrypts what controls store",
-		Long: `Replace the key that encrypts what controls store, and backups: identity/seal.key in the data directory of every control.
-Nodes and traffic are not affected.
+		Short: "Replace the storage encryption key",
+		Long: `Replace the storage encryption key, identity/seal.key in each control node's data directory. The key
+also encrypts backups. Nodes and traffic are not affected.
 
-Control creates the key and runs three steps: it distributes the key to all controls, then all encrypt with it, then each
-control encrypts its stored data again and removes the old key. Every control must be running.
+The rotation has three steps: the new key is distributed, all control nodes switch to it, and each
+re-encrypts its stored data and removes the old key. Every control node must be running.
 
-The command returns when no control needs the old key. If you interrupt it, the rotation continues; run it again to watch.
+The command returns when no control node needs the old key. If it is interrupted, the rotation
+continues; run it again to follow the progress.
 
-Afterwards, copy the directory identity/ of a control to your backups again. Backups that were made before need the old
-seal.key: keep it with them, and see "pyservectl restore --seal-key".
+Afterwards, back up a control node's identity directory again. Earlier backups need the old
+seal.key, so keep it with them; see "pyservectl restore --seal-key".
 
-If the first step cannot finish because a control does not get the key, --cancel withdraws the key.`,
+If the first step is stuck because a control node cannot receive the key, --cancel withdraws it.`,
 		Example: `  pyservectl seal rotate
   pyservectl seal status
   pyservectl seal rotate --cancel`,
 	}
-	status := &cobra.Command{Use: "status", Short: "Show the key that encrypts what controls store, and the controls that do not use it yet", Example: "  pyservectl seal status"}
+	status := &cobra.Command{Use: "status", Short: "Show the storage encryption key and the control nodes not yet using it", Example: "  pyservectl seal status"}
 	texts := keyTexts{
-		uses:            "controls encrypt with",
+		uses:            "storage is encrypted with",
 		pendingControls: waitsForControls,
-		unfinished:      "these controls still have data that another key encrypts, and replace it while they run",
+		unfinished:      "these control nodes still have data to re-encrypt, and must be running to do so",
 	}
 	keyRotation(s, texts,
 		callToRotate(rotate, operatorv1.AccessClient.RotateSealKey),
 		callForKey(operatorv1.AccessClient.GetSealKey),
 		callForKey(operatorv1.AccessClient.CancelSealKey),
-	).register(s, rotate, status, "withdraw the new key, while it is being distributed and no control encrypts with it")
-	return group("seal", "Rotate the key that encrypts what controls store", "  pyservectl seal rotate\n  pyservectl seal status", rotate, status)
+	).register(s, rotate, status, "withdraw the new key; possible only while it is being distributed")
+	return group("seal", "Rotate the storage encryption key", "  pyservectl seal rotate\n  pyservectl seal status", rotate, status)
 }

@@ -20,7 +20,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// client is a connection to a control, or to a node for commands that only read.
+// client is a connection to a control node or, for read-only commands, to a node.
 type client struct {
 	operatorv1.OperatorClient
 	conn    *grpc.ClientConn
@@ -29,18 +29,18 @@ type client struct {
 
 func (c *client) close() { c.conn.Close() }
 
-// search looks for a control that responds.
+// search finds a responsive control node.
 type search struct {
 	*settings
 	warnings  io.Writer
-	file      string // of the context
+	file      string // context file
 	tls       *tls.Config
 	remaining []string // addresses
 	tried     map[string]bool
 	problems  []error
 }
 
-// run returns a client of the first control that responds.
+// run connects to the first control node that responds.
 func (s *search) run(ctx context.Context) (*client, error) {
 	timeout := s.timeout
 	if len(s.remaining) > 1 {
@@ -58,7 +58,7 @@ func (s *search) run(ctx context.Context) (*client, error) {
 			return c, nil
 		}
 		s.problems = append(s.problems, err)
-		if errors.As(err, new(controlRequiredError)) { // the node knows where the controls are, also after they have moved
+		if errors.As(err, new(controlRequiredError)) { // the node knows the control nodes' current addresses
 			s.add(controls)
 		}
 	}
@@ -68,7 +68,7 @@ func (s *search) run(ctx context.Context) (*client, error) {
 	return nil, errors.Join(s.problems...)
 }
 
-// otherAddress says which address to try if none responded. An error from a control is not solved by another address.
+// otherAddress suggests another address if none responded. It returns "" if a control node rejected the call.
 func otherAddress(err error, readOnly bool) string {
 	switch {
 	case !errors.As(err, new(unreachableError)):
@@ -76,13 +76,13 @@ func otherAddress(err error, readOnly bool) string {
 	case readOnly:
 		return "this command also works with a node: pass the node's gossip address with --control, port 7946 by default"
 	}
-	return "if the controls have moved, pass the gossip address of any node with --control, port 7946 by default: it knows their addresses"
+	return "if the control nodes have moved, pass any node's gossip address with --control, port 7946 by default, to discover them"
 }
 
-// perControlTimeout is how long a search waits for one control if there are others to try.
+// perControlTimeout bounds the wait for one control node when there are others to try.
 const perControlTimeout = 3 * time.Second
 
-// openFirst connects to the first of the remaining addresses that responds. Nil: none does.
+// openFirst connects to the first remaining address that responds, or returns nil.
 func (s *search) openFirst(ctx context.Context) *dialer.Connection {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -100,7 +100,7 @@ func (s *search) openFirst(ctx context.Context) *dialer.Connection {
 	return open
 }
 
-// ask makes a small first call. It shows whether the control responds before a large call starts, and lists the other controls.
+// ask makes a cheap first call, which checks that the server responds and discovers the other control nodes.
 func (s *search) ask(ctx context.Context, open *dialer.Connection, timeout time.Duration) (*client, []*operatorv1.ControlSummary, error) {
 	c, err := s.newClient(open, controlKeepalive)
 	if err != nil {
@@ -117,7 +117,7 @@ func (s *search) ask(ctx context.Context, open *dialer.Connection, timeout time.
 		c.close()
 		return nil, known.GetControls(), connectError(open.Address, s.file, err)
 	}
-	if s.usingNode { // a node closes a connection with frequent pings
+	if s.usingNode { // nodes close connections that ping frequently
 		c.close()
 		c, err = s.newClient(open, keepalive.ClientParameters{})
 	}
@@ -127,19 +127,19 @@ func (s *search) ask(ctx context.Context, open *dialer.Connection, timeout time.
 // controlKeepalive detects a broken connection within 15 s: a load balancer or NAT may drop one without notice.
 var controlKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}
 
-// maxResponseSize limits one message from control, in bytes. A diff of 100,000 routes is one message.
+// maxResponseSize limits a response message, in bytes. A diff of 100,000 routes is a single message.
 const maxResponseSize = 256 << 20
 
 func (s *search) newClient(to *dialer.Connection, alive keepalive.ClientParameters) (*client, error) {
 	conn, err := grpc.NewClient("passthrough:///"+to.Address, grpc.WithTransportCredentials(credentials.NewTLS(s.tls)), grpc.WithContextDialer(to.Dial),
 		grpc.WithKeepaliveParams(alive), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseSize)), grpc.WithNoProxy())
 	if err != nil {
-		return nil, fmt.Errorf("%q is not a valid control address: %w", to.Address, err)
+		return nil, fmt.Errorf("invalid control node address %q: %w", to.Address, err)
 	}
 	return &client{operatorv1.NewOperatorClient(conn), conn, to.Address}, nil
 }
 
-// add makes controls that were not tried yet part of the search.
+// add queues the control nodes that have not been tried yet.
 func (s *search) add(controls []*operatorv1.ControlSummary) {
 	for _, c := range controls {
 		if at := c.GetAddress(); at != "" && !s.tried[at] && !slices.Contains(s.remaining, at) {

@@ -21,9 +21,9 @@ type statusOutput struct {
 	Digest    string       `json:"digest"`
 	Converged bool         `json:"converged"`
 	Nodes     []nodeOutput `json:"nodes"`
-	// Notes are problems of the control that sent the response.
+	// Notes are warnings from the responding control node.
 	Notes []string `json:"notes,omitempty"`
-	// ClusterVersion is the version of the store's commands that every control reads; 0: the response is from a node.
+	// ClusterVersion is the store command version supported by all control nodes, or 0 if a node responded.
 	ClusterVersion uint32 `json:"cluster_version,omitempty"`
 	// Cluster is the cluster's name, or empty if it has none.
 	Cluster  string          `json:"cluster"`
@@ -40,7 +40,7 @@ type nodeOutput struct {
 	Note     string `json:"note"`
 	Since    string `json:"since"`
 	Version  string `json:"version"`
-	// Listeners are all addresses for clients; Listen is the first one.
+	// Listeners holds all listen addresses; Listen is the first.
 	Listeners []listenerAddress `json:"listeners"`
 
 	since time.Time
@@ -79,14 +79,15 @@ func newStatusCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the state of each node and the cluster's problems",
-		Long: `Show the state of each node, as the control node and gossip report it, and the cluster's problems: no leader,
-a failed or expiring certificate, a route without a healthy backend, or a route in maintenance.
+		Long: `Show the state of each node, as the control node and gossip report it, and the cluster's problems:
+no leader, a failed or expiring certificate, a route without a healthy backend, or a route in
+maintenance.
 
-Exit code 0 means that the cluster has converged: every node serves the active revision. Exit code 1 means that it has
-not or, with --strict, that there are problems.
+Exit code 0 means that the cluster has converged: every node serves the active revision. Exit code 1
+means that it has not or, with --strict, that there are problems.
 
-A node that has been gone for longer than control's --forget-after, by default an hour, is shown only with --all. It can
-return at any time.`,
+Nodes that have been disconnected for longer than the control node's --forget-after, by default an
+hour, are shown only with --all. They can reconnect at any time.`,
 		Example: `  pyservectl status
   pyservectl status -w
   pyservectl status --strict -o json`,
@@ -132,8 +133,8 @@ func (o *statusOutput) exitError(strict bool) error {
 	return nil
 }
 
-// watchStatus prints each new status until it is interrupted. The last status decides the exit code. --timeout bounds
-// the connecting and each check for problems.
+// watchStatus prints each new status until interrupted. The last status determines the exit code. --timeout
+// applies to connecting and to each problem check.
 func (s *settings) watchStatus(cmd *cobra.Command, strict bool) error {
 	defer endWithReader(cmd)()
 	var last *statusOutput
@@ -156,7 +157,7 @@ func (s *settings) watchStatus(cmd *cobra.Command, strict bool) error {
 // problemInterval is how often status -w checks for problems, which the stream does not announce.
 const problemInterval = 2 * time.Second
 
-// followStatus calls show with the first status of one server and after each change, until ctx ends.
+// followStatus calls show with the initial status and after each change, until ctx is done.
 func (s *settings) followStatus(ctx context.Context, c operatorv1.OperatorClient, show func(statusOutput) error) error {
 	var receiver sync.WaitGroup
 	defer receiver.Wait()
@@ -274,7 +275,7 @@ var nodeColumns = []struct {
 	{"NOTE", false, func(n nodeOutput) string { return n.Note }},
 }
 
-// revision is empty if it is unknown, because the node has not connected since control started.
+// revision returns "" if the node has not connected since the control node started.
 func (n nodeOutput) revision() string {
 	if n.Revision == 0 && (n.State == "disconnected" || n.State == "left") {
 		return ""
@@ -297,7 +298,7 @@ func (s *settings) nodeTable(out io.Writer, nodes []nodeOutput) error {
 	return table(out, head, rows)
 }
 
-// disconnectedHint returns what to do about disconnected nodes, which keep the cluster from converging.
+// disconnectedHint returns advice about disconnected nodes, which keep the cluster from converging.
 func disconnectedHint(status statusOutput) []string {
 	var names []string
 	for _, n := range status.Nodes {
@@ -309,9 +310,9 @@ func disconnectedHint(status statusOutput) []string {
 	case status.Converged || len(names) == 0:
 		return nil
 	case len(names) == 1:
-		return []string{fmt.Sprintf("%s is disconnected: start it, or look at its log if it runs; if it is gone for good: pyservectl node revoke %[1]s", names[0])}
+		return []string{fmt.Sprintf("%s is disconnected: start it or check its log; to remove it permanently: pyservectl node revoke %[1]s", names[0])}
 	}
-	return []string{fmt.Sprintf("%d nodes are disconnected: start them, or look at the log of one that runs; if one is gone for good: pyservectl node revoke NAME", len(names))}
+	return []string{fmt.Sprintf("%d nodes are disconnected: start them or check their logs; to remove one permanently: pyservectl node revoke NAME", len(names))}
 }
 
 func statusSummary(status statusOutput, p painter) string {

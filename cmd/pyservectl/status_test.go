@@ -119,8 +119,8 @@ func TestStatusSaysWhatToDoAboutDisconnectedNodes(t *testing.T) {
 	}{
 		{statusOutput{Nodes: []nodeOutput{{Name: "n1", State: "ready"}}}, nil},
 		{statusOutput{Nodes: []nodeOutput{gone}, Converged: true}, nil},
-		{statusOutput{Nodes: []nodeOutput{{Name: "n1", State: "ready"}, gone}}, []string{"n2 is disconnected: start it, or look at its log if it runs; if it is gone for good: pyservectl node revoke n2"}},
-		{statusOutput{Nodes: []nodeOutput{gone, gone}}, []string{"2 nodes are disconnected: start them, or look at the log of one that runs; if one is gone for good: pyservectl node revoke NAME"}},
+		{statusOutput{Nodes: []nodeOutput{{Name: "n1", State: "ready"}, gone}}, []string{"n2 is disconnected: start it or check its log; to remove it permanently: pyservectl node revoke n2"}},
+		{statusOutput{Nodes: []nodeOutput{gone, gone}}, []string{"2 nodes are disconnected: start them or check their logs; to remove one permanently: pyservectl node revoke NAME"}},
 	} {
 		if got := disconnectedHint(tt.status); !slices.Equal(got, tt.want) {
 			t.Errorf("got %q, want %q", got, tt.want)

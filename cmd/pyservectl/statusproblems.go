@@ -27,8 +27,8 @@ type statusProblem struct {
 // maxProblemsPerKind bounds the problems of one kind. One more entry counts the rest.
 const maxProblemsPerKind = 20
 
-// problemChecks derive the problems from the listing calls instead of a field of GetStatus, so that they also work with
-// nodes and with control nodes of older releases.
+// problemChecks derive problems from the list calls rather than from GetStatus, so that they also work with
+// nodes and older control nodes.
 var problemChecks = []struct {
 	kind    string
 	listing string // the command that shows the details
@@ -159,7 +159,7 @@ func checkRoutes(ctx context.Context, c operatorv1.OperatorClient) (problems []s
 
 // describeOutage returns where or why a pool has no usable backend, or "" if it has one on every node.
 func describeOutage(pool []*operatorv1.BackendSummary) string {
-	// usableOn uses the state that most nodes report if the node has none of its own.
+	// usableOn falls back to the majority state if the node reports none.
 	usableOn := func(node string) bool {
 		return slices.ContainsFunc(pool, func(b *operatorv1.BackendSummary) bool {
 			state, _, _ := strings.Cut(b.GetNodes()[node], ":")

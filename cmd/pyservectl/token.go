@@ -60,17 +60,17 @@ func tokenOf(m *operatorv1.TokenSummary) tokenOutput {
 	return t
 }
 
-// describe summarizes which nodes or controls the token admits, and for how long.
+// describe summarizes what the token admits, and for how long.
 func (t tokenOutput) describe() string {
 	text := "admits nodes"
 	if t.Kind == "control" {
-		text = "admits controls"
+		text = "admits control nodes"
 	}
 	if t.Pattern != "" {
 		text += " named " + t.Pattern
 	}
 	if t.Replace {
-		text += ", also under the name of a node that is away"
+		text += ", can replace a disconnected node"
 	}
 	switch {
 	case t.MaxUses == 1:
@@ -92,12 +92,12 @@ func newTokenCreateCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create",
 		Short: "Create a join token",
-		Long: `Create a join token and print it on standard output. A node or control uses it to join the cluster.
+		Long: `Create a join token and print it to standard output. A node or control node uses it to join the
+cluster. The token is shown only once; the cluster stores only its hash.
 
-The token is shown only once: control stores just its hash.
-
-The name of a node stays reserved while the node is away. With --replace, a new machine can take it over, and the old one
-has no access any more. "pyservectl node revoke NAME" frees a name for every token.`,
+A node's name stays reserved while it is disconnected. A token created with --replace lets a new
+machine take over the name, which locks out the old machine. "pyservectl node revoke NAME" frees a
+name for any token.`,
 		Example: `  pyservectl token create > join-token
   pyservectl token create --ttl 1h --uses 1 --node-pattern edge-7
   pyservectl token create --replace --uses 1 --node-pattern edge-7
@@ -114,12 +114,12 @@ has no access any more. "pyservectl node revoke NAME" frees a name for every tok
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&ttl, "ttl", 24*time.Hour, "lifetime; 0: never expires")
-	f.Uint64Var(&uses, "uses", 0, "how many times it can be used; 0: unlimited")
-	f.StringVar(&pattern, "node-pattern", "", "node names that can use it, with * and ? (default any)")
-	// The name is not --control: that global flag holds the control addresses.
-	f.BoolVar(&forControl, "for-control", false, "create a token for controls instead of nodes")
-	f.BoolVar(&replace, "replace", false, "let a node take over the name of one that is away")
+	f.DurationVar(&ttl, "ttl", 24*time.Hour, "lifetime; 0 never expires")
+	f.Uint64Var(&uses, "uses", 0, "maximum number of uses; 0 is unlimited")
+	f.StringVar(&pattern, "node-pattern", "", "allowed node names, with the wildcards * and ? (default any)")
+	// --control is taken by the global flag for control node addresses.
+	f.BoolVar(&forControl, "for-control", false, "create a token for control nodes instead of nodes")
+	f.BoolVar(&replace, "replace", false, "allow taking over the name of a disconnected node")
 	return cmd
 }
 
@@ -129,7 +129,7 @@ func (s *settings) createToken(ctx context.Context, cmd *cobra.Command, c operat
 		return rpcError(err)
 	}
 	if request.GetReplace() && !m.GetSummary().GetReplace() {
-		fmt.Fprintln(cmd.ErrOrStderr(), "warning: this control has an older version, in which every token can replace nodes; after an upgrade this token cannot")
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning: this control node runs an older version, in which every token can replace nodes; after an upgrade, this token cannot")
 	}
 	if err := s.printNewToken(cmd, m); err != nil {
 		return lostSecret("token", m.GetSummary().GetId(), err)
@@ -214,27 +214,28 @@ func newTokenRevokeCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke ID",
 		Short: "Revoke a join token",
-		Long: `Revoke a join token, so that no node or control can join with it. Those that have already joined stay; use
-"pyservectl node revoke" to remove a node.
+		Long: `Revoke a join token, so that it can no longer be used to join. Existing members are not affected;
+use "pyservectl node revoke" to remove a node.
 
-If the token comes from control's own join-token or control-token file, control replaces the file at its next start.`,
+If the token came from a control node's join-token or control-token file, the file is regenerated on
+that node's next start.`,
 		Example: "  pyservectl token revoke 3f2a9c01b7de",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			id := cmp.Or(identity.TokenID(args[0]), args[0]) // the secret of a whole token is neither sent nor printed
+			id := cmp.Or(identity.TokenID(args[0]), args[0]) // given a full token, never send or print its secret
 			if len(id) > identity.MaxTokenID {
 				return errors.New("there is no such token: pass its ID, as shown by pyservectl token list")
 			}
 			return s.revoke(cmd, func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error {
 				m, err := c.RevokeToken(ctx, &operatorv1.RevokeTokenRequest{Id: id})
 				if repeated && status.Code(err) == codes.NotFound {
-					return s.printDone(cmd, "token", id, "does not exist any more")
+					return s.printDone(cmd, "token", id, "no longer exists")
 				}
 				if err != nil {
 					return rpcError(err)
 				}
 				if file := m.GetFile(); file != "" {
-					fmt.Fprintf(cmd.ErrOrStderr(), "this was the token in control's file %s; control replaces it at its next start\n", printable(file))
+					fmt.Fprintf(cmd.ErrOrStderr(), "this token came from the control node's file %s, which is regenerated on its next start\n", printable(file))
 				}
 				return s.printDone(cmd, "token", m.GetSummary().GetId(), "revoked")
 			})

@@ -21,7 +21,8 @@ type topOutput struct {
 	Backends []topBackend `json:"backends"`
 }
 
-// topRates are averages between two samples, per second. P50, P95 and P99 are estimated from a histogram; 0: no requests.
+// topRates are per-second averages between two samples. P50, P95 and P99 are estimated from a histogram,
+// and are 0 without requests.
 type topRates struct {
 	Requests float64 `json:"requests"`
 	Errors   float64 `json:"errors"`
@@ -42,7 +43,7 @@ type topNode struct {
 	// Note explains why a node has no rates.
 	Note string `json:"note"`
 
-	noSample bool // control got no sample of the node, which differs from a sample of zeros
+	noSample bool // distinguishes a missing sample from an idle node
 }
 
 type topRoute struct {
@@ -50,7 +51,8 @@ type topRoute struct {
 	topRates
 }
 
-// topBackend has the attempts at a backend. Those without a complete response are errors. Bytes are not counted.
+// topBackend holds the rates of attempts to a backend. An attempt without a complete response counts as an
+// error.
 type topBackend struct {
 	Backend string `json:"backend"`
 	backendRates
@@ -76,34 +78,37 @@ func newTopCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "top",
 		Short: "Show live traffic per node, route and backend",
-		Long: `Show live traffic per node, and for the busiest routes and backends. All rates are averages over --interval:
-  REQ/S        requests
-  5XX/S        responses with status 5xx, and requests without a response
-  4XX/S        responses with status 4xx
-  IN/S, OUT/S  bytes received and sent
-  P50, P99     response time that 50% and 99% of the requests stay below, estimated from a histogram
+		Long: `Show live traffic per node, and for the busiest routes and backends. Rates are averaged over
+--interval:
 
-For a backend, each attempt counts as a request, also one that was retried at another backend.
-Routes and backends are selected from those with the most requests since their node started.`,
+  REQ/S        requests
+  5XX/S        5xx responses, and requests without a response
+  4XX/S        4xx responses
+  IN/S, OUT/S  bytes received and sent
+  P50, P99     latency percentiles, estimated from a histogram
+
+For backends, every attempt counts as a request, including attempts retried elsewhere. Only the
+routes and backends with the most requests since node startup are considered.`,
 		Example: `  pyservectl top
   pyservectl top -w --interval 5s
   pyservectl top -o json | jq '.nodes[] | {name, requests}'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.interval < 100*time.Millisecond || o.interval > time.Minute {
-				return fmt.Errorf("--interval %s is not between 100ms and 1m", o.interval)
+				return fmt.Errorf("--interval must be between 100ms and 1m, not %s", o.interval)
 			}
 			return s.top(cmd, o)
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&o.interval, "interval", 2*time.Second, "time between two samples")
-	f.IntVar(&o.limit, "limit", 20, "maximum number of routes, and of backends")
+	f.DurationVar(&o.interval, "interval", 2*time.Second, "sampling interval")
+	f.IntVar(&o.limit, "limit", 20, "maximum number of routes and of backends to show")
 	f.BoolVarP(&o.watch, "watch", "w", false, "keep watching until interrupted")
 	return cmd
 }
 
-// sampledRoutes is how many routes and backends each node reports. One that is busy now is almost always among them.
+// sampledRoutes is the number of routes and backends that each node reports. It is large enough to almost
+// always include the currently busy ones.
 const sampledRoutes = 500
 
 func (s *settings) top(cmd *cobra.Command, o topFlags) error {
@@ -121,7 +126,7 @@ func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 	return s.compareSamples(cmd, c, o, &first)
 }
 
-// compareSamples prints the rates between two samples, once or until the user ends the command.
+// compareSamples prints the rates between two samples, once or until interrupted.
 func (s *settings) compareSamples(cmd *cobra.Command, c *client, o topFlags, first *bool) error {
 	look := func() (map[string]*operatorv1.NodeSample, error) {
 		ctx, cancel := s.withTimeout(cmd.Context())
@@ -142,7 +147,7 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client, o topFlags, fir
 		select {
 		case <-tick.C:
 		case <-cmd.Context().Done():
-			return nil // the user ended the command
+			return nil // interrupted
 		}
 		after, err := look()
 		if err != nil {
@@ -158,7 +163,7 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client, o topFlags, fir
 	}
 }
 
-// ignoreInterrupt returns nil if the user has ended the command, and err otherwise.
+// ignoreInterrupt returns nil if the command was interrupted, and err otherwise.
 func ignoreInterrupt(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
@@ -234,7 +239,7 @@ func size(bytes float64) string {
 	return number(bytes) + units[i]
 }
 
-// milliseconds formats a time; "" if there were no requests.
+// milliseconds formats a latency, or returns "" if there were no requests.
 func milliseconds(ms float64) string {
 	switch {
 	case ms == 0:

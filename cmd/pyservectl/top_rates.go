@@ -49,7 +49,7 @@ func topOf(before, after map[string]*operatorv1.NodeSample, limit int) topOutput
 	return out
 }
 
-// eachBusiest calls add for those with the most requests, the busiest first.
+// eachBusiest calls add for up to limit entries, busiest first.
 func eachBusiest(sums map[string]*rateSum, limit int, add func(name string, r topRates)) {
 	names := slices.SortedFunc(maps.Keys(sums), func(a, b string) int {
 		return cmp.Or(cmp.Compare(sums[b].requests, sums[a].requests), cmp.Compare(a, b))
@@ -61,10 +61,10 @@ func eachBusiest(sums map[string]*rateSum, limit int, add func(name string, r to
 	}
 }
 
-// sampled are the counters of a node's routes or backends by name.
+// sampled holds a node's route or backend counters by name.
 type sampled struct {
 	counts   map[string]*fleetv1.Counts
-	complete bool // the others had no requests, rather than fewer than these
+	complete bool // omitted entries had no requests
 }
 
 func routesIn(s *fleetv1.Sample) sampled {
@@ -75,7 +75,7 @@ func routesIn(s *fleetv1.Sample) sampled {
 	return out
 }
 
-// hasAllBackends reports whether the backends that a sample lacks had no requests. Nodes of older versions report none.
+// hasAllBackends reports whether the sample covers every backend with requests. Older nodes report no backends.
 func hasAllBackends(s *fleetv1.Sample) bool {
 	return s != nil && s.BackendCount != nil && len(s.GetBackends()) >= int(s.GetBackendCount())
 }
@@ -88,7 +88,7 @@ func backendsIn(s *fleetv1.Sample) sampled {
 	return out
 }
 
-// addRates adds one node's rates to sums. What the first sample lacks is left out if others were busier then.
+// addRates adds one node's rates to sums. It skips entries that were truncated from the first sample.
 func addRates(sums map[string]*rateSum, was, now sampled, bounds []float64, seconds float64) {
 	for name, counts := range now.counts {
 		before := was.counts[name]
@@ -128,7 +128,7 @@ func (d *rateSum) add(was, now *fleetv1.Counts, seconds float64) {
 	}
 }
 
-// rate returns 0 for a counter that has fallen, which happens when a route was removed and added again.
+// rate returns 0 after a counter reset, which happens when a route is removed and added again.
 func rate(was, now uint64, seconds float64) float64 {
 	if now < was {
 		return 0
@@ -143,8 +143,8 @@ func (d *rateSum) rates(bounds []float64) topRates {
 	}
 }
 
-// quantile estimates the time in seconds that a share q of the requests stays below. It assumes that requests are spread
-// evenly within a bucket. Beyond the last bound it returns that bound.
+// quantile estimates the q-quantile of latency in seconds, interpolating linearly within a bucket. The
+// result is capped at the last bound.
 func quantile(q float64, buckets, bounds []float64) float64 {
 	var all float64
 	for _, n := range buckets {

@@ -29,14 +29,14 @@ type whyBackend struct {
 	Reason    string   `json:"reason"`
 	Since     string   `json:"since"`
 	DecidedBy string   `json:"decided_by"`
-	// Members is how many nodes the queried node knows. Probers are the nodes that should probe the backend.
+	// Members is the number of nodes known to the queried node. Probers are the nodes assigned to the backend.
 	Members uint32    `json:"members"`
 	Probers []string  `json:"probers"`
 	Votes   []whyVote `json:"votes"`
-	// Role is what the queried node itself does. Own is the result of its probes, null if it does not probe.
+	// Role is the queried node's role in probing. Own is its probe result, or null if it does not probe.
 	Role string  `json:"role"`
 	Own  *whyOwn `json:"own"`
-	// Refused is why the node avoids the backend after failures of its own requests; empty: State decides alone.
+	// Refused, if set, is why the node avoids the backend after its own requests failed.
 	Refused string `json:"refused"`
 }
 
@@ -59,13 +59,14 @@ func newWhyCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "why REQUEST_ID|BACKEND", ValidArgsFunction: s.completeOne(backendAddresses),
 		Short: "Show why a request failed, or why a backend is healthy or unhealthy",
-		Long: `Show why a request failed: its route, its backends, how long each attempt took, the cause, and the setting that would change it.
-Each error response of the proxy has the request's ID, and so have X-Request-ID and the access log. Each node keeps its last 1,000 failed requests,
-without header values, queries and bodies.
+		Long: `With REQUEST_ID, show why a request failed: its route, the backend and duration of each attempt, the
+cause and the relevant setting. The ID appears in the proxy's error responses, in X-Request-ID and
+in the access log. Each node keeps its last 1,000 failed requests, without header values, queries or
+bodies.
 
-Or show why a backend is healthy or unhealthy, as one node sees it: since when, which nodes probe the backend, what each of
-them reported last, and which reports counted. BACKEND is HOST:PORT, as "get backends" shows it. A backend with several health checks is shown once
-for each.
+With BACKEND, the HOST:PORT shown by "get backends", show one node's view of the backend's health:
+when it last changed, which nodes probe it, what each last reported and which reports counted. A
+backend with several health checks is shown once per check.
 
 Exit code 1 means that no node knows the request, or that no route has this backend.`,
 		Example: `  pyservectl why 01d4d24dafbb51723b77a4d3710e1532
@@ -93,7 +94,7 @@ func (s *settings) why(ctx context.Context, c *client, request *operatorv1.Expla
 		return rpcError(err)
 	}
 	w := whyOf(m)
-	if len(w.Backends) == 0 { // clients of trusted proxies choose their IDs, so that one can look like HOST:PORT
+	if len(w.Backends) == 0 { // trusted proxies supply request IDs, which may look like HOST:PORT
 		if m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: request.GetAddress()}); err == nil {
 			return s.showFailed(out, m)
 		}
@@ -214,7 +215,7 @@ func decision(b whyBackend) string {
 	case "own probes":
 		return "by this node's own probes"
 	case "kept":
-		return "not renewed: too few probers report, so the last state is kept"
+		return "unchanged: too few probers are reporting"
 	case "operator":
 		return "by an operator"
 	case "no check":

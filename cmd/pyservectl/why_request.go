@@ -17,7 +17,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// isBackend reports whether the argument of why can be a backend. Anything else is a request ID.
+// isBackend reports whether argument looks like a backend address rather than a request ID.
 func isBackend(argument string) bool {
 	_, port, err := net.SplitHostPort(argument)
 	_, wrong := strconv.ParseUint(port, 10, 16)
@@ -53,7 +53,7 @@ type failedAttempt struct {
 func (s *settings) whyFailed(ctx context.Context, c *client, id string, out, notes io.Writer) error {
 	m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: id})
 	if status.Code(err) == codes.NotFound {
-		fmt.Fprintf(notes, "pyservectl: %v; a backend is written as HOST:PORT\n", rpcError(err))
+		fmt.Fprintf(notes, "pyservectl: %v; for a backend, pass HOST:PORT\n", rpcError(err))
 		return errNo
 	}
 	if err != nil {

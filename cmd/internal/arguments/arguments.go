@@ -8,16 +8,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Check makes every command below root refuse a wrong number of arguments and unknown subcommands, with an error that shows its usage. Without it,
-// the "completion" and "help" commands of cobra print help for an unknown name, and succeed. Call it once root has all its
-// commands and its output.
+// Check makes every command below root reject unknown subcommands and wrong argument counts with a usage
+// error. Without it, cobra's "completion" and "help" commands succeed on an unknown name. Call it after
+// adding all commands and setting the output.
 func Check(root *cobra.Command) {
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
 		switch cmd.Name() {
 		case "completion":
-			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() } // cobra checks only the arguments of commands that run
+			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() } // cobra validates only runnable commands
 		case "help":
 			cmd.Args = isCommand
 		}
@@ -27,7 +27,7 @@ func Check(root *cobra.Command) {
 	countFlags(root)
 }
 
-// isCommand checks the arguments of "help", which are the path of a command.
+// isCommand validates that the arguments of "help" name a command.
 func isCommand(cmd *cobra.Command, path []string) error {
 	found, rest, err := cmd.Root().Find(path)
 	if err != nil {
@@ -39,12 +39,12 @@ func isCommand(cmd *cobra.Command, path []string) error {
 	return nil
 }
 
-// explain adds the usage to the errors of cmd and its subcommands about arguments.
+// explain adds the usage line to the argument errors of cmd and its subcommands.
 func explain(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		explain(sub)
 	}
-	cmd.SuggestionsMinimumDistance = 2 // cobra sets it for the root alone
+	cmd.SuggestionsMinimumDistance = 2 // cobra sets it only on the root
 	check := cmd.Args
 	if check == nil || cmd.Name() == "help" {
 		return
@@ -54,7 +54,7 @@ func explain(cmd *cobra.Command) {
 		case check(cmd, args) == nil:
 			return nil
 		case len(args) == 0:
-			return fmt.Errorf("an argument is missing; usage: %s", cmd.UseLine())
+			return fmt.Errorf("missing argument; usage: %s", cmd.UseLine())
 		case cmd.HasSubCommands() && check(cmd, args[:1]) != nil:
 			return unknownSubcommand(cmd, args[0])
 		case cmd.Flags().Lookup("config") != nil && check(cmd, nil) == nil:
@@ -62,7 +62,7 @@ func explain(cmd *cobra.Command) {
 			if mayBeSecret(file) {
 				file = "FILE"
 			}
-			return fmt.Errorf("%s takes no arguments: write --config %s", cmd.CommandPath(), file)
+			return fmt.Errorf("%s takes no arguments: use --config %s", cmd.CommandPath(), file)
 		}
 		return fmt.Errorf("wrong number of arguments (%d); usage: %s", len(args), cmd.UseLine())
 	}

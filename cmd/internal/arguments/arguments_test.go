@@ -37,11 +37,11 @@ func TestWrongArguments(t *testing.T) {
 		"help x":            `unknown command "x" for "program"`,
 		"help node x":       `node has no subcommand "x"; see program node --help`,
 		"node revok":        `node has no subcommand "revok"; did you mean revoke?`,
-		"node revoke":       "an argument is missing; usage: program node revoke NAME",
+		"node revoke":       "missing argument; usage: program node revoke NAME",
 		"node revoke a b":   "wrong number of arguments (2); usage: program node revoke NAME",
 		"close /a":          "",
 		"close /a /b":       "wrong number of arguments (2); usage: program close [ROUTE]",
-		"serve a.yaml":      "program serve takes no arguments: write --config a.yaml",
+		"serve a.yaml":      "program serve takes no arguments: use --config a.yaml",
 		"version x":         "wrong number of arguments (1); usage: program version",
 	} {
 		root := newProgram()

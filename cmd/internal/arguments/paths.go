@@ -28,10 +28,11 @@ const (
 type Paths map[string]Access
 
 // Guard keeps the commands below root from printing a secret that was passed instead of a path, as in
-// --token-file "$(cat join-token)". It checks values just before a command runs, so those from the environment too.
+// --token-file "$(cat join-token)". It runs just before the command, so it also covers environment
+// variables.
 //
-// A suspicious Input is replaced by a placeholder instead of being refused, because the command may not need the file:
-// an enrolled node ignores --token-file.
+// A suspicious Input is replaced with a placeholder rather than rejected, because the command may not need
+// the file: an enrolled node ignores --token-file.
 func (p Paths) Guard(root *cobra.Command) {
 	for _, sub := range root.Commands() {
 		p.Guard(sub)
@@ -67,7 +68,7 @@ func CheckInput(name, value string) error {
 
 // guard checks the paths of one run of a command.
 type guard struct {
-	hidden []string // flags and commands with a value that was replaced
+	hidden []string // flags and commands whose value was replaced
 	err    error
 }
 
@@ -110,7 +111,7 @@ func notAPath(name string) error {
 const (
 	// minSecret is well below the length of the shortest token, 43 characters.
 	minSecret = 20
-	// maxName is NAME_MAX of the common file systems.
+	// maxName is NAME_MAX on common file systems.
 	maxName = 255
 )
 
@@ -161,8 +162,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// Hide removes from an error every argument that looks like the content of a file. It covers the places that expect no
-// path, such as the name of a command.
+// Hide redacts from err every argument that looks like file content. It covers arguments that are not
+// paths, such as command names.
 func Hide(err error, args []string) error {
 	text := err.Error()
 	for _, arg := range args {

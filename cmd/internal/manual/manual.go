@@ -1,5 +1,5 @@
-// Package manual writes the man pages of a program from its help. It does not use cobra's generator, which reads help as
-// Markdown and joins the lines of tables.
+// Package manual generates man pages from a program's help. It avoids cobra's generator, which treats help
+// as Markdown and reflows tables.
 package manual
 
 import (
@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// NewCommand returns the command "man DIR". It is hidden, because it is for those who build packages.
+// NewCommand returns the hidden command "man DIR", for packagers.
 func NewCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "man DIR", Short: "Write the man pages to a directory", Args: cobra.ExactArgs(1), Hidden: true,
@@ -29,7 +29,7 @@ func NewCommand() *cobra.Command {
 	}
 }
 
-// writeTree writes the page of a command and those of its subcommands, such as pyserve-node.1.
+// writeTree writes the pages for cmd and its subcommands, such as pyserve-node.1.
 func writeTree(cmd *cobra.Command, dir string) error {
 	if err := save(filepath.Join(dir, pageName(cmd)+".1"), func(to io.Writer) error { return writePage(to, cmd) }); err != nil {
 		return err
@@ -42,7 +42,7 @@ func writeTree(cmd *cobra.Command, dir string) error {
 	return nil
 }
 
-// save writes a file that is complete or, after an error such as that of a full disk, as it was before.
+// save replaces a file atomically, so that an error leaves the old content intact.
 func save(path string, write func(io.Writer) error) error {
 	f, err := os.Create(path + ".new")
 	if err != nil {
@@ -69,7 +69,7 @@ func subcommands(cmd *cobra.Command) (listed []*cobra.Command) {
 	return listed
 }
 
-// writePage writes a page in the language of man(7). It has no date, so that it depends on nothing but the program.
+// writePage writes a page in man(7) format. It omits the date to keep the output reproducible.
 func writePage(to io.Writer, cmd *cobra.Command) error {
 	root := cmd.Root()
 	p := page{bufio.NewWriter(to)}
@@ -92,24 +92,24 @@ func writePage(to io.Writer, cmd *cobra.Command) error {
 	return p.Flush()
 }
 
-// page writes requests, which are lines that begin with a dot, and text. Flush returns the first error.
+// page writes troff requests and text. Flush returns the first error.
 type page struct{ *bufio.Writer }
 
 func (p page) request(format string, values ...any) { fmt.Fprintf(p, format+"\n", values...) }
 
-// escapes keep characters as they are that troff would replace, such as hyphens in flags.
+// escapes protects characters that troff would otherwise replace, such as hyphens in flags.
 var escapes = strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, "^", `\(ha`, "~", `\(ti`)
 
 // text writes one line of text.
 func (p page) text(line string) {
 	line = escapes.Replace(line)
-	if strings.HasPrefix(line, ".") { // it would be a request
+	if strings.HasPrefix(line, ".") { // would be parsed as a request
 		line = `\&` + line
 	}
 	fmt.Fprintln(p, line)
 }
 
-// paragraphs writes text of several lines. Indented lines, such as tables and examples, keep their form.
+// paragraphs writes multi-line text, preserving the layout of indented lines such as tables and examples.
 func (p page) paragraphs(text string) {
 	kept := false
 	for line := range strings.SplitSeq(strings.Trim(text, "\n"), "\n") {
@@ -152,19 +152,19 @@ func (p page) flags(title string, flags *pflag.FlagSet) {
 	})
 }
 
-// defaultOf describes a default that is not a zero value.
+// defaultOf formats a flag's default, or returns "" for a zero value.
 func defaultOf(f *pflag.Flag) string {
 	host, _ := os.Hostname()
 	switch f.DefValue {
 	case "", "[]", "false", "0", "0s":
 		return ""
-	case host: // of the machine where the page is written
+	case host: // do not leak the build host's name
 		return " (default: the host name)"
 	}
 	return " (default " + f.DefValue + ")"
 }
 
-// related names the pages of the parent and of the subcommands.
+// related writes the SEE ALSO section.
 func (p page) related(cmd *cobra.Command) {
 	var names []string
 	if cmd.HasParent() {

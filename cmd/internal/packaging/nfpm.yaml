@@ -1,4 +1,4 @@
-# The contents of the .deb and .rpm packages. The script build, beside this file, sets the variables and fills bin/package/stage.
+# The contents of the .deb and .rpm packages. The build script sets the variables and fills bin/package/stage.
 name: pyserve
 arch: ${PACKAGE_ARCH}
 version: ${PACKAGE_VERSION}
@@ -9,8 +9,8 @@ homepage: https://github.com/pyserve/pyserve
 license: MIT
 description: |-
   Reverse proxy that runs as a cluster
-  A control distributes one configuration to all nodes. The nodes forward HTTP,
-  gRPC and WebSocket requests, and check the health of the servers behind them.
+  Control nodes distribute one config to all nodes. The nodes proxy HTTP,
+  gRPC and WebSocket requests, and check the health of their backends.
 umask: 0o022
 
 contents:
@@ -35,10 +35,10 @@ contents:
   - {src: LICENSE, dst: /usr/share/doc/pyserve/copyright}
   - {src: README.md, dst: /usr/share/doc/pyserve/README.md}
   - {src: CHANGELOG.md, dst: /usr/share/doc/pyserve/CHANGELOG.md}
-  - {src: bin/package/stage/docs, dst: /usr/share/doc/pyserve/docs, type: tree}   # with the time of its files, which the script sets
+  - {src: bin/package/stage/docs, dst: /usr/share/doc/pyserve/docs, type: tree}   # keeps the mtimes that the build script sets
   - {src: bin/package/stage/examples, dst: /usr/share/doc/pyserve/examples, type: tree}
 
-  # A removal by rpm leaves folders behind that the package does not contain.
+  # rpm removes only the directories that the package owns.
   - {dst: /etc/pyserve, type: dir, packager: rpm}
   - {dst: /usr/share/doc/pyserve, type: dir, packager: rpm}
   - {dst: /usr/share/doc/pyserve/examples, type: dir, packager: rpm}
@@ -57,4 +57,4 @@ overrides:
     recommends: [ca-certificates]
 
 rpm:
-  buildhost: localhost   # not that of the machine, so that every machine makes the same file
+  buildhost: localhost   # fixed, for reproducible builds

@@ -21,8 +21,8 @@ var (
 	archived string
 )
 
-// Version returns the version that the linker set. A program that was built without make has the version of its source
-// archive or its module. That is the tag without its "v", such as 0.2.0, or else NEXT-dev+COMMIT.
+// Version returns the version set by the linker, or else the version of the source archive or module: a tag
+// without its "v", such as 0.2.0, or NEXT-dev+COMMIT.
 func Version(linked string) string {
 	module := ""
 	if build, ok := debug.ReadBuildInfo(); ok {

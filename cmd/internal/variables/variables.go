@@ -1,4 +1,4 @@
-// Package variables recognizes the environment variables that are meant for PyServe's programs. It sets nothing from them.
+// Package variables detects misspelled PYSERVE_ environment variables. It does not apply them.
 package variables
 
 import (
@@ -9,14 +9,14 @@ import (
 	"github.com/pyserve/pyserve/config"
 )
 
-// Prefix is what the names of all settings begin with.
+// Prefix is the prefix of all PyServe environment variables.
 const Prefix = "PYSERVE_"
 
-// Misspelled is a variable that sets nothing. Similar is the setting that is probably meant.
+// Misspelled is an unknown variable and the setting that it most resembles.
 type Misspelled struct{ Name, Similar string }
 
-// FindMisspelled returns the variables of an environment whose names are similar to that of a setting. Others may belong to other programs or
-// scripts. settings are names without Prefix.
+// FindMisspelled returns the variables whose names resemble one of settings, which are given without
+// Prefix. Other unknown variables are ignored, since they may belong to scripts.
 func FindMisspelled(environment, settings []string) (found []Misspelled) {
 	for _, entry := range environment {
 		name, value, _ := strings.Cut(entry, "=")
@@ -34,11 +34,11 @@ func FindMisspelled(environment, settings []string) (found []Misspelled) {
 	return found
 }
 
-// ofService matches the variables that Kubernetes sets in every container for services with names such as "pyserve" and "pyserve-control".
+// ofService matches the variables that Kubernetes injects for services named "pyserve" or "pyserve-*".
 var ofService = regexp.MustCompile(`^PYSERVE_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$`)
 
-// IsOfService reports whether a variable describes a service of Kubernetes. PYSERVE_PORT does if it has a URL, such as tcp://10.0.0.1:8080;
-// otherwise it sets a flag.
+// IsOfService reports whether a variable describes a Kubernetes service. PYSERVE_PORT does only if its
+// value is a URL such as tcp://10.0.0.1:8080; otherwise it sets a flag.
 func IsOfService(name, value string) bool {
 	return ofService.MatchString(name) && (name != "PYSERVE_PORT" || strings.Contains(value, "://"))
 }

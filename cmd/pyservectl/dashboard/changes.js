@@ -1,4 +1,4 @@
-// What changed between two revisions.
+// The diff between two revisions.
 
 import { element, find, setText } from './page.js';
 
@@ -37,11 +37,11 @@ async function load() {
     const { changes, more } = await response.json();
     items = changes.map(item);
     if (more) items.push(element('li', `and ${more} more`, 'dim'));
-    if (!items.length) items.push(element('li', 'Nothing: both have the same content.', 'dim'));
+    if (!items.length) items.push(element('li', 'No differences.', 'dim'));
   } catch (e) {
     items = [element('li', e.message, 'bad')];
   }
-  if (to !== shown || from !== find('from').value) return; // the user has chosen others
+  if (to !== shown || from !== find('from').value) return; // the selection has changed
   show(...items);
   find('changes').scrollIntoView({ block: 'nearest' });
 }

@@ -1,4 +1,4 @@
-// The page gets the state of the cluster every few seconds, and the progress of applies more often.
+// The page receives the cluster's state every few seconds, and apply progress more often.
 
 import { find, list, setText, table } from './page.js';
 import { known, showChanges } from './changes.js';
@@ -6,11 +6,11 @@ import { known, showChanges } from './changes.js';
 const amount = n => n >= 10 || n === 0 ? Math.round(n).toLocaleString('en') : n.toFixed(1);
 const time = ms => !ms ? '' : ms >= 1000 ? amount(ms / 1000) + ' s' : amount(ms) + ' ms';
 const clock = text => text ? new Date(text).toLocaleTimeString() : '';
-// when leaves out the date of today.
+// when omits today's date.
 const when = text => text && new Date(text).toDateString() === new Date().toDateString() ? clock(text) : day(text);
 const day = text => text ? new Date(text).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' }) : '';
 
-// The lines show the last two minutes.
+// The sparklines show the last two minutes.
 const history = {};
 function figure(id, value, text) {
   setText(find(id), text);
@@ -31,7 +31,7 @@ const rates = [
   ['p99', r => time(r.p99_ms), 'number'],
 ];
 
-// showApply shows the apply that is running, or the last one. After its end, only nodes without the revision need a line.
+// showApply shows the running or last apply. Once it has ended, only nodes without the revision are listed.
 function showApply(a) {
   find('apply').hidden = !a;
   if (!a) return;
@@ -54,7 +54,7 @@ function causes(rows) {
     const cause = all.get(key) || { key, newest: f, count: 0 };
     all.set(key, { ...cause, count: cause.count + 1, since: f.time });
   }
-  return [...all.values()].sort((a, b) => a.key < b.key ? -1 : 1); // not by time, or they would change places all the time
+  return [...all.values()].sort((a, b) => a.key < b.key ? -1 : 1); // sorting by time would reorder them constantly
 }
 
 function failures(id, rows) {
@@ -73,7 +73,7 @@ function failures(id, rows) {
   });
 }
 
-// show shows the whole state of the cluster.
+// show renders the cluster's state.
 function show(s) {
   const { status, top } = s;
   const serving = status.converged ? 'every node serves it' : 'not every node serves it';
@@ -134,7 +134,7 @@ source.addEventListener('lost', e => {
   setText(find('lost'), JSON.parse(e.data));
 });
 source.addEventListener('error', () => {
-  if (!find('lost').hidden) return; // the reason is there already
+  if (!find('lost').hidden) return; // the reason is already shown
   find('lost').hidden = false;
-  setText(find('lost'), 'pyservectl dashboard has ended.');
+  setText(find('lost'), 'pyservectl dashboard has exited.');
 });

@@ -1,5 +1,5 @@
-// The elements of the page. They are updated in place, so that a selection, the focus and the position of a scrolled table stay.
-// Texts are only ever set as text: some come from backends and clients.
+// DOM helpers. Elements are updated in place to preserve the selection, focus and scroll position.
+// Strings are never parsed as HTML, because some come from backends and clients.
 
 export const find = id => document.getElementById(id);
 
@@ -25,7 +25,8 @@ const colours = {
 };
 export const colour = state => colours[state] || 'wait';
 
-// table shows rows in a section. A column is [title, value of a row, classes, action]; a state is coloured, and an action makes a button.
+// table renders rows in a section. A column is [title, accessor, classes, action]. The State column is
+// colored, and an action turns the cell into a button.
 export function table(id, columns, rows, empty = '') {
   const section = find(id);
   const none = section.querySelector('.none') || section.appendChild(element('p', '', 'none', 'dim'));
@@ -49,7 +50,7 @@ export function table(id, columns, rows, empty = '') {
 function newTable(section, columns) {
   const t = document.createElement('table');
   const classes = columns.map(([, , classes = '']) => classes);
-  if (classes.includes('long')) { // on a narrow screen, this column is a line of its own
+  if (classes.includes('long')) { // on a narrow screen, this column wraps to its own line
     t.classList.add('stacked');
     t.style.setProperty('--columns', classes.filter(c => !/long|less|half/.test(c)).length);
   }
@@ -76,7 +77,8 @@ function newRow(body, columns) {
   return line;
 }
 
-// list shows rows as items. parts returns the texts of a row, each with its class. Nothing changes while the user selects text in the list.
+// list renders rows as items. parts returns a row's [text, class] pairs. Updates are skipped while
+// text in the list is selected.
 export function list(ul, rows, key, parts) {
   const selection = getSelection();
   if (!selection.isCollapsed && ul.contains(selection.anchorNode)) return;

@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/arguments"
 )
 
-// Marker is part of each of the Secrets.
+// Marker is a substring of every value in Secrets.
 const Marker = "5f0c1a7e9b3d"
 
 // Secrets are values that users pass instead of a path by mistake.
@@ -26,8 +26,8 @@ var Secrets = []string{
 	Marker + "Q/" + Marker + "Rr+" + Marker + "Aa=",
 }
 
-// CheckPaths fails for each text flag and each command with arguments that is neither in paths nor in others, which has
-// keys of the same form. It then passes Secrets for each path, and fails if one is printed.
+// CheckPaths fails for each string flag or command with arguments that is listed in neither paths nor
+// others. It then passes Secrets to each path argument, and fails if any is printed.
 func CheckPaths(t *testing.T, newRoot func() *cobra.Command, paths arguments.Paths, others ...string) {
 	t.Chdir(t.TempDir())
 	t.Setenv("HOME", t.TempDir())
@@ -60,7 +60,7 @@ func CheckPaths(t *testing.T, newRoot func() *cobra.Command, paths arguments.Pat
 	}
 }
 
-// Run runs a command with a cancelled context, and returns its output and its error as text.
+// Run runs a command with a canceled context and returns its combined output and error.
 func Run(t *testing.T, root *cobra.Command, args ...string) string {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -15,16 +15,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// command is a command line of the manual.
+// command is a command line found in the manual.
 type command struct {
 	place     string // file and line
 	arguments []string
-	// named means that a sentence names the command, perhaps without its arguments.
+	// named is set for a command mentioned in prose, where arguments may be omitted.
 	named bool
 }
 
-// CheckCommands fails for each command line of a program in README.md and docs that the program would refuse because of its flags or
-// the number of its arguments. root is the top directory of the repository.
+// CheckCommands fails for each command line in README.md and docs that has invalid flags or a wrong number
+// of arguments. root is the repository root.
 func CheckCommands(t *testing.T, root string, newProgram func() *cobra.Command) {
 	t.Helper()
 	program := newProgram().Name()
@@ -74,7 +74,7 @@ func parse(program *cobra.Command, c command) error {
 
 var codeSpan = regexp.MustCompile("`([^`]+)`")
 
-// commandsOf returns the command lines of a program in a page: those in blocks for the shell, and those that a sentence names.
+// commandsOf returns the invocations of program in a page's shell blocks and code spans.
 func commandsOf(program, file, text string) (found []command) {
 	block, pending := "", ""
 	for i, line := range strings.Split(text, "\n") {
@@ -113,17 +113,17 @@ func commandsOf(program, file, text string) (found []command) {
 	return found
 }
 
-// copies reports whether a word is a program whose arguments are files, such as that of PyServe.
+// copies reports whether word is a command that takes the program as a file argument.
 func copies(word string) bool { return word == "install" || word == "scp" }
 
-// split returns the words of each command in a line of shell. It knows quotes, comments and the operators between commands, which is
-// what the manual uses.
+// split returns the words of each command in a shell line. It handles only what the manual uses: quotes,
+// comments and command separators.
 func split(line string) (commands [][]string) {
 	var words []string
 	var word strings.Builder
 	quote, inWord := rune(0), false
 	endWord := func() {
-		if text := word.String(); inWord && text != "..." && text != "…" { // left out by the manual
+		if text := word.String(); inWord && text != "..." && text != "…" { // an ellipsis is not an argument
 			words = append(words, text)
 		}
 		word.Reset()

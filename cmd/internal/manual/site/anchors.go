@@ -8,8 +8,8 @@ import (
 	"github.com/yuin/goldmark/ast"
 )
 
-// anchors makes the anchors of headings as GitHub does, so that a link works there and on the web pages. The value counts how often
-// each has occurred on a page.
+// anchors generates heading anchors as GitHub does, so that links work in both places. It counts the
+// occurrences of each anchor on a page.
 type anchors map[string]int
 
 // Generate implements parser.IDs.
@@ -30,5 +30,5 @@ func (a anchors) Generate(heading []byte, _ ast.NodeKind) []byte {
 	return []byte(anchor)
 }
 
-// Put implements parser.IDs. It is called for anchors that a page sets itself, and no page does.
+// Put implements parser.IDs. It is called only for explicit anchors, which no page uses.
 func (a anchors) Put(anchor []byte) { a[string(anchor)]++ }

@@ -1,7 +1,7 @@
 //go:build ignore
 
-// This program writes the web pages. It is run by "make docs" and belongs to no build, so that "go install ./cmd/..." installs only the programs
-// of PyServe.
+// This program generates the HTML manual for "make docs". The build tag keeps "go install ./cmd/..." from
+// installing it.
 
 package main
 

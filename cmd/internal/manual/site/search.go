@@ -2,7 +2,7 @@ package site
 
 import "encoding/json"
 
-// searchIndex returns a line of JavaScript with the address, page and title of every heading.
+// searchIndex returns JavaScript that defines the URL, page and title of every heading.
 func (s *site) searchIndex() ([]byte, error) {
 	var headings [][3]string
 	for _, name := range s.names() {

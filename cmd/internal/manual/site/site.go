@@ -1,4 +1,4 @@
-// Package site writes the manual as web pages that need no server and no network.
+// Package site renders the manual as static HTML that works offline.
 package site
 
 import (
@@ -18,10 +18,10 @@ import (
 	"github.com/yuin/goldmark/text"
 )
 
-// contents is the page that lists all others. It becomes index.html, and its headings and links the navigation.
+// contents is the table of contents. It becomes index.html and defines the navigation.
 const contents = "docs/README.md"
 
-// Write writes the pages of the repository at root to a directory. It fails for links that lead nowhere.
+// Write renders the manual of the repository at root into the directory out. It fails on broken links.
 func Write(root, out string) error {
 	s, err := read(root)
 	if err != nil {
@@ -33,12 +33,12 @@ func Write(root, out string) error {
 	return s.write(out)
 }
 
-// site has the pages of the manual, and those beside it whose links are checked too.
+// site holds the manual's pages and README.md, whose links are also checked.
 type site struct {
 	root     string
 	markdown goldmark.Markdown
-	pages    map[string]*page // by path in the repository, with slashes
-	unlisted []string         // pages that the contents do not have; the navigation lists them last
+	pages    map[string]*page // keyed by slash-separated repository path
+	unlisted []string         // pages missing from the contents; listed last in the navigation
 }
 
 type page struct {
@@ -73,7 +73,7 @@ func read(root string) (*site, error) {
 		err = s.readPage("README.md")
 	}
 	if err == nil && s.pages[contents] == nil {
-		err = fmt.Errorf("%s is missing: it lists the pages", contents)
+		err = fmt.Errorf("missing table of contents %s", contents)
 	}
 	return s, err
 }
@@ -94,7 +94,7 @@ func (s *site) readPage(name string) error {
 		p.sections = append(p.sections, section{anchor: string(id.([]byte)), title: plainText(heading, source), level: heading.Level})
 	}
 	if len(p.sections) == 0 || p.sections[0].level != 1 {
-		return fmt.Errorf("%s does not begin with its title", name)
+		return fmt.Errorf("%s does not begin with a title", name)
 	}
 	p.title = p.sections[0].title
 	s.pages[name] = p
@@ -103,7 +103,7 @@ func (s *site) readPage(name string) error {
 
 func plainText(node ast.Node, source []byte) string {
 	var out strings.Builder
-	_ = ast.Walk(node, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // the function returns no error
+	_ = ast.Walk(node, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // the callback never fails
 		if t, ok := n.(*ast.Text); ok && entering {
 			out.Write(t.Segment.Value(source))
 		}
@@ -112,8 +112,8 @@ func plainText(node ast.Node, source []byte) string {
 	return out.String()
 }
 
-// resolveLinks replaces links between pages by those between their web pages. Links to other files of the repository lead to their
-// place on the web. The error names every link that leads nowhere.
+// resolveLinks rewrites links between pages to their HTML files, and other links to repository URLs. The
+// error lists all broken links.
 func (s *site) resolveLinks() error {
 	var problems []error
 	listed := map[string]bool{contents: true, "README.md": true}
@@ -153,10 +153,10 @@ func (s *site) names() []string {
 	return names
 }
 
-// repository is where files are that have no page.
+// repository is the base URL for files that are not rendered.
 const repository = "https://github.com/pyserve/pyserve/blob/main/"
 
-// resolve returns the file of the repository that a link leads to, and the link for the web page.
+// resolve returns a link's target in the repository and its rewritten URL.
 func (s *site) resolve(from *page, link string) (target, resolved string, err error) {
 	if strings.Contains(link, "://") || strings.HasPrefix(link, "mailto:") {
 		return "", link, nil
@@ -169,12 +169,12 @@ func (s *site) resolve(from *page, link string) (target, resolved string, err er
 	p := s.pages[target]
 	if p == nil {
 		if _, err := os.Stat(filepath.Join(s.root, filepath.FromSlash(target))); err != nil {
-			return target, link, fmt.Errorf("the link %s leads to no file", link)
+			return target, link, fmt.Errorf("broken link %s: no such file", link)
 		}
 		return target, repository + strings.TrimPrefix(path.Join(target), "/") + strings.TrimPrefix(link, name), nil
 	}
 	if hasAnchor && !slices.ContainsFunc(p.sections, func(s section) bool { return s.anchor == anchor }) {
-		return target, link, fmt.Errorf("the link %s leads to no heading of %s", link, target)
+		return target, link, fmt.Errorf("broken link %s: no such heading in %s", link, target)
 	}
 	if target == "README.md" {
 		return target, repository + target + strings.TrimPrefix(link, name), nil
@@ -189,7 +189,7 @@ func (s *site) resolve(from *page, link string) (target, resolved string, err er
 	return target, resolved, nil
 }
 
-// webPath returns the name of the web page: docs/monitoring/metrics.md becomes monitoring/metrics.html.
+// webPath returns a page's HTML path: docs/monitoring/metrics.md becomes monitoring/metrics.html.
 func webPath(name string) string {
 	if name == contents {
 		return "index.html"

@@ -63,9 +63,9 @@ func TestBrokenLinks(t *testing.T) {
 	if err == nil {
 		t.Fatal("a manual with broken links was accepted")
 	}
-	want := `README.md: the link docs/none.md leads to no file
-docs/a.md: the link #nothing leads to no heading of docs/a.md
-docs/a.md: the link b.md#c leads to no heading of docs/b.md`
+	want := `README.md: broken link docs/none.md: no such file
+docs/a.md: broken link #nothing: no such heading in docs/a.md
+docs/a.md: broken link b.md#c: no such heading in docs/b.md`
 	if err.Error() != want {
 		t.Errorf("got\n%v\nwant\n%s", err, want)
 	}

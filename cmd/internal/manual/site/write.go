@@ -23,7 +23,7 @@ var search []byte
 
 var pageTemplate = template.Must(template.New("page").Parse(pageHTML))
 
-// navigation has the links of the contents, grouped by its headings.
+// navigation is a group of links under one heading of the contents.
 type navigation struct {
 	Title string
 	Links []navigationLink
@@ -66,7 +66,7 @@ func (s *site) writePage(p *page, file string) error {
 	}
 	top := strings.Repeat("../", strings.Count(webPath(p.path), "/"))
 	err := pageTemplate.Execute(&out, map[string]any{
-		"Title": p.title, "Top": top, "Navigation": s.navigation(p, top), "Body": template.HTML(body.String()), // from this repository
+		"Title": p.title, "Top": top, "Navigation": s.navigation(p, top), "Body": template.HTML(body.String()), // trusted input
 	})
 	if err != nil {
 		return err
@@ -77,7 +77,7 @@ func (s *site) writePage(p *page, file string) error {
 	return os.WriteFile(file, out.Bytes(), 0o644)
 }
 
-// navigation returns the groups as seen from a page; top leads from there to the top directory.
+// navigation returns the navigation for the current page. top is the relative path to the site root.
 func (s *site) navigation(current *page, top string) (groups []navigation) {
 	index := s.pages[contents]
 	for node := index.document.FirstChild(); node != nil; node = node.NextSibling() {
@@ -91,7 +91,7 @@ func (s *site) navigation(current *page, top string) (groups []navigation) {
 			continue
 		}
 		group := &groups[len(groups)-1]
-		_ = ast.Walk(node, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // the function returns no error
+		_ = ast.Walk(node, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // the callback never fails
 			link, ok := n.(*ast.Link)
 			if ok && entering && !strings.Contains(string(link.Destination), "://") {
 				group.Links = append(group.Links, s.navigationLink(string(link.Destination), plainText(link, index.source), current, top))
