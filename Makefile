@@ -85,6 +85,10 @@ e2e: ## all tests of the built binaries, without the test cache
 soak: ## SOAK (5m) of everything at once: all traffic, clients that break off, dying backends, an apply a second; then overload within 512 MiB
 	SOAK=$(SOAK) go test -count=1 -v -timeout 0 -run '^TestSoak' ./e2e
 
+.PHONY: convert-differential
+convert-differential: ## RUNS (2000) generated configs per dialect, converted and compared with nginx, HAProxy, Caddy and Traefik
+	CONVERT_CONFIGS=$(RUNS) go test -count=1 -v -timeout 1h -run TestDifferential ./e2e/convert
+
 .PHONY: h2spec
 h2spec: ## HTTP/2 by the book, over TLS and with prior knowledge; part of `make test-long`
 	go test -count=1 -v -run TestSpecification ./node/downstream/http2conn

@@ -1,0 +1,179 @@
+package convert_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pyserve/pyserve/config/convert"
+)
+
+var nginx = dialect{
+	format:   convert.Nginx,
+	generate: func(g *generator) { nginxGenerator{g}.config() },
+	command: func(t *testing.T, dir string, batch []*sample) []string {
+		text := "daemon off; master_process off; pid pid; error_log stderr crit; events {}\nhttp {\naccess_log off;\n"
+		for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
+			text += kind + "_temp_path temp;\n"
+		}
+		return []string{"-e", "stderr", "-p", dir, "-c", writeFile(t, dir, "nginx.conf", text+joined(batch)+"}\n")}
+	},
+}
+
+type nginxGenerator struct{ *generator }
+
+func (g nginxGenerator) config() {
+	g.block("upstream app<ID>", func() { g.line("server %s;", g.backend()) })
+	names := g.distinctHosts()
+	defaultServer := g.IntN(2 * len(names))
+	for i, name := range names {
+		if name == "x.sub.example.com" {
+			name = g.pick(name, "*.example.com", "*.sub.example.com", ".sub.example.com")
+		}
+		flag := ""
+		if i == defaultServer {
+			flag = " default_server"
+		}
+		secure := g.chance(25)
+		plain := !secure || g.chance(40)
+		if !plain && g.chance(70) {
+			g.http = true
+			g.block("server", func() {
+				g.line("listen 127.0.0.1:<HTTP>;")
+				g.line("server_name %s;", name)
+				g.line("return 301 https://$host$request_uri;")
+			})
+		}
+		g.block("server", func() {
+			if plain {
+				g.http = true
+				g.line("listen 127.0.0.1:<HTTP>%s;", flag)
+			}
+			if secure {
+				g.https = true
+				g.line("listen 127.0.0.1:<HTTPS> ssl%s;", flag)
+				g.line("ssl_certificate <CERT>;")
+				g.line("ssl_certificate_key <KEY>;")
+			}
+			g.line("server_name %s;", name)
+			g.server(plain && secure)
+		})
+	}
+}
+
+func (g nginxGenerator) server(bothSchemes bool) {
+	if bothSchemes && g.chance(40) {
+		g.line("if ($scheme %s) { return 301 https://$host$request_uri; }", g.pick("= http", "!= https"))
+	}
+	if g.chance(10) {
+		g.access()
+	}
+	if g.chance(8) {
+		g.line("rewrite ^%s/(.*)$ /new/$1 %s;", g.dir(), g.pick("permanent", "redirect"))
+	}
+	if g.chance(4) {
+		g.condition()
+	}
+	g.headers()
+	seen := map[string]bool{}
+	g.repeat(1, 4, func() { g.location("", seen) })
+	if g.chance(85) {
+		g.block("location /", func() { g.content("/", true) })
+	}
+}
+
+// location writes a location below a prefix. seen has the locations of the server, since nginx rejects duplicates.
+func (g nginxGenerator) location(parent string, seen map[string]bool) {
+	modifier := g.pick("", "", "", "", "= ", "^~ ", "~ ", "~* ")
+	path := g.prefix()
+	if parent != "" {
+		path = strings.TrimSuffix(parent, "/") + g.pick("/x", "/x/", "/admin", "/v1/")
+	}
+	isRegex := strings.HasPrefix(modifier, "~")
+	if isRegex {
+		path = g.regex()
+	}
+	key := fmt.Sprint(modifier == "= ", path)
+	if seen[key] {
+		return
+	}
+	seen[key] = true
+	g.block("location "+modifier+path, func() {
+		g.content(path, !isRegex)
+		if !isRegex && modifier != "= " && parent == "" && g.chance(15) {
+			g.repeat(1, 2, func() { g.location(path, seen) })
+		}
+	})
+}
+
+func (g nginxGenerator) content(path string, isPrefix bool) {
+	if g.chance(20) {
+		g.access()
+	}
+	if g.chance(5) {
+		g.condition()
+	}
+	g.headers()
+	upstream := "http://" + g.pick(g.backend(), g.backend(), "app<ID>")
+	choices := []choice{
+		g.emit(45, "proxy_pass %s;", upstream),
+		g.emit(4, "proxy_pass %s$request_uri;", upstream),
+		g.emit(6, "return %s;", g.pick("403", "404", "410", "444")),
+		g.emit(5, `return 200 "%s";`, g.pick("ok", `ok\n`, `say \"hi\"`)),
+		g.emit(6, "return %s %s;", g.pick("301", "302", "308"),
+			g.pick("/new", "https://new.example.com$request_uri", "https://$host/new?a=1", "$scheme://new.example.com$request_uri")),
+		{6, func() {
+			from := strings.TrimSuffix(path, "/")
+			if !isPrefix {
+				from = g.dir()
+			}
+			flag := g.pick("break", "break", "break", "permanent", "redirect", "last")
+			g.line("rewrite ^%s/(.*)$ %s %s;", from, g.pick("/$1", "/v2/$1", "/v2/$1", "/find?q=$1"), flag)
+			g.line("proxy_pass %s;", upstream)
+		}},
+	}
+	if isPrefix {
+		uri := g.pick("/", "/v2/")
+		if !strings.HasSuffix(path, "/") {
+			uri = g.pick("/v2", "/v2", "/")
+		}
+		choices = append(choices, g.emit(20, "proxy_pass %s%s;", upstream, uri))
+	}
+	g.choose(choices...)
+}
+
+func (g nginxGenerator) access() {
+	g.choose(
+		g.emit(3, "deny all;"),
+		g.emit(3, "deny %s;", g.network()),
+		g.emit(6, "allow %s; deny all;", g.network()),
+		g.emit(2, "deny %s; allow %s; deny all;", g.network(), g.network()),
+		g.emit(2, "allow %s; deny %s;", g.network(), g.network()),
+		g.emit(1, "allow all;"),
+		g.emit(4, `auth_basic "staff"; auth_basic_user_file <USERS>;`),
+		g.emit(1, "auth_basic off;"),
+		g.emit(1, `satisfy any; allow %s; deny all; auth_basic "staff"; auth_basic_user_file <USERS>;`, g.network()),
+	)
+	if g.depth > 1 && g.chance(15) {
+		g.line("%s", g.pick("internal;", "limit_except GET { deny all; }", "limit_except GET { allow 127.0.0.2; deny all; }"))
+	}
+}
+
+func (g nginxGenerator) condition() {
+	test := g.pick(
+		"$request_method = POST", "$request_method != GET", "$request_method !~ ^(GET|HEAD)$",
+		"$arg_debug", "$arg_debug = 1", "$args ~ debug=1",
+		"$http_x_env = beta", "$http_x_env != beta", "$http_x_env ~* ^beta",
+		"$remote_addr = 127.0.0.2", "$remote_addr != 127.0.0.1",
+		"$host != a.example.com", "$request_uri ~* ^/admin", "$uri ~ "+g.regex())
+	g.line("if (%s) { return %s; }", test, g.pick("403", "403", "405", "302 /new"))
+}
+
+func (g nginxGenerator) headers() {
+	if g.chance(10) {
+		g.line("proxy_set_header %s;", g.pick("X-Tag "+g.name("tag"), `X-Tag ""`, "X-Tag $remote_addr", "Host $host"))
+	}
+	if g.chance(10) {
+		g.line("add_header X-Mark %s%s;", g.name("mark"), g.pick("", " always"))
+	}
+}

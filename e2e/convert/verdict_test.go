@@ -1,0 +1,112 @@
+package convert_test
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/pyserve/pyserve/node/proxy/route"
+)
+
+// verdict is the result of comparing the node's outcome for a request with the original's.
+type verdict int
+
+const (
+	equal      verdict = iota
+	normalized         // equal to the original's outcome for the normalized path
+	ambiguous          // the node refuses a path that backends read in different ways
+	listed             // different, but the conversion has findings and no refused request is forwarded
+	different
+	opened
+	verdictCount
+)
+
+var verdictNames = [verdictCount]string{
+	"equal", "equal after normalization", "ambiguous and refused", "different and listed", "silently different", "opened",
+}
+
+// judge compares two outcomes. It allows only the differences that docs/convert.md describes for all conversions. ask sends a
+// request to the original.
+func judge(q request, got, want outcome, exact bool, ask func(request) outcome) verdict {
+	if got.equals(want) {
+		return equal
+	}
+	// A node matches and forwards the normalized path, so the backend gets a request that the client could have sent anyway.
+	if normal := normalize(q.target); normal != q.target {
+		q.target = normal
+		if got.equals(ask(q)) {
+			return normalized
+		}
+		if !exact && !ask(q).refused() {
+			return listed
+		}
+	}
+	path, _, _ := strings.Cut(q.target, "?")
+	switch {
+	case want.refused() && got.backend != "":
+		return opened
+	case got.refused() && (strings.Contains(path, "//") || strings.Contains(path, "%2F") || strings.Contains(path, ";")):
+		return ambiguous
+	case exact:
+		return different
+	}
+	return listed
+}
+
+// normalize applies RFC 3986, section 6.2.2, to the path of a request target.
+func normalize(target string) string {
+	path, query, hasQuery := strings.Cut(target, "?")
+	normal, err := route.NormalizePath(nil, []byte(path))
+	if err != nil {
+		return target
+	}
+	if hasQuery {
+		return string(normal) + "?" + query
+	}
+	return string(normal)
+}
+
+func (o outcome) refused() bool {
+	return o.backend == "" && (o.status == closed || o.status >= 400 && o.status < 500)
+}
+
+func (o outcome) equals(want outcome) bool {
+	if want.status == closed { // a node always responds
+		return o.refused()
+	}
+	return o == want
+}
+
+func TestJudge(t *testing.T) {
+	forbidden := outcome{status: http.StatusForbidden}
+	to := func(url string) outcome { return outcome{status: http.StatusOK, backend: "A", url: url} }
+	original := func(q request) outcome {
+		if strings.HasPrefix(strings.ReplaceAll(q.target, "//", "/"), "/admin") {
+			return forbidden
+		}
+		return to(q.target)
+	}
+	for _, c := range []struct {
+		target string
+		got    outcome
+		exact  bool
+		want   verdict
+	}{
+		{"/x", to("/x"), true, equal},
+		{"/x", to("/y"), true, different},
+		{"/x", forbidden, true, different},
+		{"/x", forbidden, false, listed},
+		{"/admin", to("/admin"), false, opened},
+		{"//admin", to("//admin"), false, opened},
+		{"/admin/%78", to("/admin/x"), false, opened},
+		{"/admin/../x", to("/x"), true, normalized},
+		{"/%61dmin", forbidden, true, normalized},
+		{"//x", forbidden, true, ambiguous},
+		{"//x", to("/x"), true, different},
+	} {
+		q := request{target: c.target}
+		if got := judge(q, c.got, original(q), c.exact, original); got != c.want {
+			t.Errorf("%s with %s, exact %t: got %q, want %q", c.target, c.got, c.exact, verdictNames[got], verdictNames[c.want])
+		}
+	}
+}
