@@ -137,12 +137,8 @@ func (x *Exchange) sendRefusal(f *Failure, response *auth.Response) *Failure {
 		x.counts().Failed(x.shard, f.Class.index())
 		defer x.logFailure(f, slog.LevelError)
 	}
-	x.out = append(http1.AppendContentLength(x.out[:0], int64(len(response.Body))), response.Fields...)
-	x.out = x.appendPolicies(x.out, 0) // without the fields of cors, a page of another site could not read the status
-	if err := x.downstream.SendOwn(f.Status, x.out, response.Body); err != nil {
-		return &Failure{Class: ClassClient, Err: err}
-	}
-	return nil
+	header := append(http1.AppendContentLength(x.out[:0], int64(len(response.Body))), response.Fields...)
+	return x.respond(f.Status, header, response.Body)
 }
 
 // appendAccessFields appends what the route's policy adds to a response: the challenge of a 401, and cookies of the authentication service.

@@ -12,7 +12,6 @@ import (
 // the backend had sent it, and original has what the backend sends. So the client's side of the exchange needs no code for it.
 type compressor struct {
 	encoder  compression.Encoder
-	coding   compression.Coding
 	original BackendInput
 	output   BackendInput // its buffer; in use it is in the exchange
 	// flushes is set if the client gets every piece at once. A body with a length is no stream, and is smaller without that.
@@ -36,7 +35,13 @@ func (x *Exchange) selectCoding() compression.Coding {
 	if a.Status == http.StatusNotModified {
 		x.markTag()
 	}
-	if a.Framing == http1.None || a.Status == http.StatusPartialContent || x.isProbe() {
+	if a.Status == http.StatusNoContent || a.Status == http.StatusNotModified || a.Status == http.StatusPartialContent || x.isProbe() {
+		return 0
+	}
+	if x.Request.Method == http1.HEAD { // describe the response to GET, whose length is unknown (RFC 9110 section 9.3.2)
+		if coding := p.Select(&x.Request); coding != 0 {
+			x.describeCompressed(coding)
+		}
 		return 0
 	}
 	if size, whole := x.FromBackend.bodySize(); whole && !p.IsLong(size) {
@@ -73,7 +78,7 @@ func (x *Exchange) sendCompressed(coding compression.Coding) *Failure {
 	if !ok {
 		c = &compressor{output: BackendInput{buf: make([]byte, 0, backendBufferSize)}}
 	}
-	c.coding, c.flushes = coding, x.Response.Framing != http1.Length
+	c.flushes = x.Response.Framing != http1.Length
 	c.original, x.FromBackend, x.compressor = x.FromBackend, c.output, c
 	defer x.endCompression()
 	c.encoder = x.encoders.Start(coding, &x.FromBackend)
@@ -89,7 +94,7 @@ func (x *Exchange) sendCompressed(coding compression.Coding) *Failure {
 		x.frame()
 	}
 	x.FromBackend.Body.Reset(&x.Response.Head)
-	x.describeCompressed()
+	x.describeCompressed(coding)
 	return x.downstream.SendResponse()
 }
 
@@ -193,7 +198,7 @@ const (
 )
 
 // describeCompressed replaces the fields of the backend that are about the uncompressed body.
-func (x *Exchange) describeCompressed() {
+func (x *Exchange) describeCompressed(coding compression.Coding) {
 	a, r := &x.Response, &x.recoding
 	for i := range a.List() {
 		switch name := a.Name(i); {
@@ -205,7 +210,7 @@ func (x *Exchange) describeCompressed() {
 		}
 		a.List()[i].Hop = true
 	}
-	r.fields = append(append(append(r.fields, "Content-Encoding: "...), compression.Name(x.compressor.coding)...), "\r\n"...)
+	r.fields = append(append(append(r.fields, "Content-Encoding: "...), compression.Name(coding)...), "\r\n"...)
 	if a.Framing == http1.Length {
 		r.fields = http1.AppendContentLength(r.fields, a.ContentLength)
 	}

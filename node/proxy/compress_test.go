@@ -12,6 +12,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 
+	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -160,7 +161,7 @@ func TestResponsesThatAreNotCompressed(t *testing.T) {
 	for name, c := range map[string]struct{ method, fields, head, vary string }{
 		"no coding":  {"GET", "", json, "Accept-Encoding"},
 		"encoded":    {"GET", "", json + "Content-Encoding: br\r\n", ""},
-		"HEAD":       {"HEAD", "", json, "Accept-Encoding"},
+		"HEAD":       {"HEAD", "Cache-Control: no-transform\r\n", json, "Accept-Encoding"},
 		"partial":    {"GET", "Range: bytes=0-\r\n", strings.Replace(json, "200 OK", "206 Partial Content", 1) + "Content-Range: bytes 0-9/10\r\n", "Accept-Encoding"},
 		"image":      {"GET", "", strings.Replace(json, "application/json", "image/png", 1), ""},
 		"varies":     {"GET", "Accept-Encoding: identity\r\n", json + "Vary: Cookie, accept-encoding\r\n", "Cookie, accept-encoding"},
@@ -256,4 +257,14 @@ func TestLargeCompressedBodiesAreStreamed(t *testing.T) {
 	if n, err := io.Copy(io.Discard, plain); n != size || err != nil {
 		t.Errorf("%d bytes, %v", n, err)
 	}
+}
+
+func TestHEADDescribesTheCompressedResponse(t *testing.T) {
+	b := nodetest.NewRecorder(t, typeJSON+"ETag: \"v1\"\r\nAccept-Ranges: bytes\r\nContent-Length: 5000\r\n\r\n")
+	got := rawRequest(t, Start(t, compressing(Whole(b.Port()))), "HEAD /", "Accept-Encoding: gzip")
+	wantHeader(t, got, "Content-Encoding", "gzip")
+	wantHeader(t, got, "ETag", `W/"v1~z"`)
+	wantHeader(t, got, "Vary", "Accept-Encoding")
+	wantHeader(t, got, "Content-Length")
+	wantHeader(t, got, "Accept-Ranges")
 }

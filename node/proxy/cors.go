@@ -2,50 +2,56 @@ package proxy
 
 import (
 	"net/http"
+	"slices"
 
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// respondToPreflight responds to a browser that asks whether a page of another site may send a request. Other requests continue.
+// respondToPreflight responds to a CORS preflight. Other requests continue.
 func (x *Exchange) respondToPreflight() *Failure {
 	if cors.Announced(&x.Request) == nil {
 		return nil
 	}
-	fields, allowed := x.route.cors.AppendPreflight(x.appendHSTS(x.out[:0]), &x.Request)
-	if x.out = fields; !allowed {
+	header, allowed := x.route.cors.AppendPreflight(x.out[:0], &x.Request)
+	if !allowed {
 		return refused(http.StatusForbidden, "Pages of this origin cannot use this URL.", nil)
 	}
-	if err := x.downstream.SendOwn(http.StatusNoContent, x.out, nil); err != nil {
-		return &Failure{Class: ClassClient, Err: err}
-	}
-	return nil
+	return x.respond(http.StatusNoContent, header, nil)
 }
 
-// find looks up the route of a request. method is the one that a preflight announces, or nil: a preflight belongs to the route of the request that it
-// announces, since a route for PUT does not match OPTIONS.
+// find looks up the route of a request. method is the method that a preflight announces, or nil.
+//
+// A preflight belongs to the route of the request that it announces. It does not carry that request's header values, so
+// among the routes that the request may reach, the first one that permits the request responds.
 func (t *Table) find(host, path []byte, r route.Request, method []byte) (*Route, bool, error) {
-	if method != nil {
-		found, ok, err := t.Routes.Lookup(host, path, announced{r, method})
-		if err != nil || ok && found.cors != nil {
-			return found, ok, err
+	if method == nil {
+		return t.Routes.Lookup(host, path, r)
+	}
+	actual := cors.Actual{Request: r, Method: method}
+	found, ok, err := t.Routes.Lookup(host, path, actual)
+	if err != nil {
+		return nil, false, err
+	}
+	candidates := slices.DeleteFunc(t.Routes.Candidates(host, path, actual, actual.Unknown), func(c *Route) bool { return c.cors == nil })
+	for _, c := range candidates {
+		if c.cors.Permits(actual) {
+			return c, true, nil
 		}
 	}
-	return t.Routes.Lookup(host, path, r)
+	if ok && found.cors != nil {
+		return found, true, nil
+	}
+	if found, ok, err = t.Routes.Lookup(host, path, r); !ok && err == nil && len(candidates) > 0 {
+		return candidates[0], true, nil
+	}
+	return found, ok, err
 }
 
-// compared returns the request that the conditions of the route were compared with.
+// compared returns the request that the route's conditions were compared with.
 func (x *Exchange) compared() route.Request {
 	if method := cors.Announced(&x.Request); method != nil && x.route != nil && x.route.cors != nil {
-		return announced{&x.Request, method}
+		return cors.Actual{Request: &x.Request, Method: method}
 	}
 	return &x.Request
 }
-
-// announced is the request that a preflight is for, as far as the preflight describes it.
-type announced struct {
-	route.Request
-	method []byte
-}
-
-func (a announced) MethodName() []byte { return a.method }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -64,5 +65,57 @@ func TestPagesCanReadTheProxysOwnErrors(t *testing.T) {
 	head := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: https://a\r\n\r\n")
 	if !strings.HasPrefix(head, "HTTP/1.1 502 ") || !slices.Equal(Fields(head, "Access-Control-Allow-Credentials"), []string{"true"}) {
 		t.Errorf("%q", head)
+	}
+}
+
+func TestPreflightIsAnsweredInMaintenance(t *testing.T) {
+	p := Start(t, allowing("https://a", Whole(ClosedPort(t))))
+	p.Proxy.SetMaintenance(map[string]proxy.Maintenance{"/": {Until: time.Now().Add(time.Hour)}})
+	wantStatus(t, rawRequest(t, p, "OPTIONS /", "Origin: https://a", "Access-Control-Request-Method: PUT"), 204)
+	got := rawRequest(t, p, "PUT /", "Origin: https://a")
+	wantStatus(t, got, 503)
+	wantHeader(t, got, "Access-Control-Allow-Origin", "https://a")
+}
+
+func TestPreflightFindsARouteWithHeaderConditions(t *testing.T) {
+	when := func(origin, name string, condition any) Site {
+		m := &resourcev1.FieldMatch{Name: name}
+		switch c := condition.(type) {
+		case string:
+			m.Condition = &resourcev1.FieldMatch_Exact{Exact: c}
+		case bool:
+			m.Condition = &resourcev1.FieldMatch_Present{Present: c}
+		}
+		s := allowing(origin, To("/api", ClosedPort(t)))
+		s.Route.Headers = []*resourcev1.FieldMatch{m}
+		return s
+	}
+	const a, b = "https://a", "https://b"
+	narrow := when(a, "cookie", "canary=1")
+	narrow.Route.Cors.Methods = []string{"GET"}
+	for name, c := range map[string]struct {
+		sites     []Site
+		announced string
+		status    int
+	}{
+		"value":             {[]Site{when(a, "x-version", "2")}, "content-type,X-Version", 204},
+		"presence":          {[]Site{when(a, "authorization", true)}, "authorization", 204},
+		"cookie":            {[]Site{when(a, "cookie", "canary=1")}, "", 204},
+		"safelisted":        {[]Site{when(a, "accept", "application/json")}, "", 204},
+		"second candidate":  {[]Site{when(b, "x-version", "1"), when(a, "x-version", "2")}, "x-version", 204},
+		"before a fallback": {[]Site{when(a, "x-version", "2"), allowing(b, Whole(1))}, "x-version", 204},
+		"fallback allows":   {[]Site{narrow, allowing(a, Whole(1))}, "", 204},
+		"other origin":      {[]Site{when(b, "x-version", "2")}, "x-version", 403},
+		"not announced":     {[]Site{when(a, "x-version", "2")}, "x-other", 404},
+		"must be absent":    {[]Site{when(a, "x-version", false), allowing(b, Whole(1))}, "x-version", 403},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got := rawRequest(t, Start(t, c.sites...), "OPTIONS /api", "Origin: "+a,
+				"Access-Control-Request-Method: PUT", "Access-Control-Request-Headers: "+c.announced)
+			wantStatus(t, got, c.status)
+			if c.status == 204 {
+				wantHeader(t, got, "Access-Control-Allow-Methods", "PUT")
+			}
+		})
 	}
 }

@@ -37,17 +37,9 @@ func (x *Exchange) respondError(status int, sentence string) error {
 
 // appendErrorFields appends the header fields of an error response.
 func (x *Exchange) appendErrorFields(out []byte, status int, kind string, size int) []byte {
-	out = x.appendHSTS(http1.AppendContentLength(out, int64(size)))
-	if x.route != nil && x.route.rate != nil {
-		out = x.appendRateFields(out)
-	}
-	out = x.appendAccessFields(out, status)
-	out = appendContentType(out, kind)
-	out = append(out, "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nX-Request-ID: "...)
-	out = append(append(out, x.client.RequestID...), "\r\n"...)
-	if x.route != nil {
-		out = x.appendPolicies(out, 0)
-	}
+	out = appendContentType(http1.AppendContentLength(out, int64(size)), kind)
+	out = append(out, "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"...)
+	out = x.completeHeader(x.appendRequestID(out), 0, status)
 	switch status {
 	case http.StatusMethodNotAllowed: // only for calls, see checkWebCall
 		out = append(out, "Allow: POST\r\n"...)

@@ -43,6 +43,9 @@ type Downstream interface {
 	RequestBody
 	// version returns the protocol version as Via has it (RFC 9110 section 7.6.3).
 	Version() string
+	// Received returns the size of the request body as the client sent it. forwarded is its size with the chunk framing
+	// that the backend gets.
+	Received(forwarded int64) int64
 	// SendInterim sends the 1xx response in x.Response.
 	SendInterim() error
 	// SendResponse sends the final response: the head in x.Response, and its body.
@@ -83,22 +86,23 @@ type Exchange struct {
 	subjectHead []byte
 	accept      string // the Accept of a head that could not be parsed; otherwise empty
 
-	table      *Table
-	route      *Route
-	target     target
-	webCall    grpcweb.Protocol // of a browser that calls a gRPC backend
-	mirrored   bool             // the route's mirror gets a copy
-	variables  rewrite.Variables
-	rateStatus ratelimit.Result // of the route's rate limit
-	retryAfter time.Duration    // for a 503; 0: soon
-	identity   auth.Identity    // of the client, by the route's policy
-	challenge  string           // the WWW-Authenticate of a 401; empty: there is none
-	selection  selection.Selection
-	login      requestLogin
-	attempt    attempt
-	upload     upload
-	claims     claims
-	trace      *tracing.Request // nil: requests are not traced
+	table       *Table
+	route       *Route
+	target      target
+	webCall     grpcweb.Protocol // of a browser that calls a gRPC backend
+	mirrored    bool             // the route's mirror gets a copy
+	variables   rewrite.Variables
+	rateStatus  ratelimit.Result // of the route's rate limit
+	rateLimited bool
+	retryAfter  time.Duration // for a 503; 0: soon
+	identity    auth.Identity // of the client, by the route's policy
+	challenge   string        // the WWW-Authenticate of a 401; empty: there is none
+	selection   selection.Selection
+	login       requestLogin
+	attempt     attempt
+	upload      upload
+	claims      claims
+	trace       *tracing.Request // nil: requests are not traced
 
 	FromBackend BackendInput
 	Response    http1.Response
@@ -174,7 +178,7 @@ func (x *Exchange) reset() {
 	a, r := &x.attempt, &x.result
 	a.conn, a.web, a.number, a.interims, a.backend, a.succeeding, a.needsHTTP1 = nil, nil, 0, 0, nil, nil, false
 	r.status, r.headSent, r.sent, r.upstreamTook, r.class, r.attempts, r.grpcStatus = 0, false, 0, 0, "", nil, 0
-	x.rateStatus, x.retryAfter = ratelimit.Result{}, 0
+	x.rateStatus, x.rateLimited, x.retryAfter = ratelimit.Result{}, false, 0
 	x.identity, x.challenge = auth.Identity{}, ""
 	x.recoding.reset()
 }

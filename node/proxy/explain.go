@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/upstream/selection"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -153,6 +154,9 @@ func (e *Explanation) decided(x *Exchange) {
 	host := route.CanonicalHost(nil, x.Request.Authority())
 	e.Host = string(host)
 	e.Steps = x.table.Routes.Trace(host, x.target.matched, x.compared())
+	if last := len(e.Steps) - 1; e.Route != nil && last >= 0 && e.Steps[last].Value != e.Route && cors.Announced(&x.Request) != nil {
+		e.Steps, e.Open = nil, append(e.Open, "a preflight does not show whether the request will meet the route's conditions")
+	}
 	if e.Route == nil {
 		e.Near, _, _ = x.table.Routes.Lookup(host, bytes.ToLower(x.target.path), &x.Request)
 	}

@@ -66,16 +66,9 @@ func (x *Exchange) fixedFields(fixed *rewrite.Response, body []byte) ([]byte, *F
 	if len(out) > 2*http1.MaxHead {
 		return nil, HeadFailure(rewrite.ErrTooLong)
 	}
-	out = x.appendPolicies(x.appendAccessFields(x.appendAltSvc(x.appendHSTS(out)), fixed.Status), 0)
-	if x.route.rate != nil {
-		out = x.appendRateFields(out)
-	}
-	if e := x.route.rules.ResponseFields; e != nil {
-		edited, err := e.Apply(out, 0, &x.variables)
-		if err != nil {
-			return nil, HeadFailure(err)
-		}
-		out = edited
+	out, err := x.editHeader(x.completeHeader(out, 0, fixed.Status), 0)
+	if err != nil {
+		return nil, HeadFailure(err)
 	}
 	return out, nil
 }

@@ -27,7 +27,7 @@ func (t *Table) redirectsToHTTPS(found *Route) bool {
 
 // cameEncrypted reports whether a trusted proxy received the request by https.
 func (x *Exchange) cameEncrypted() bool {
-	return x.client.Trusted && http1.EqualFold(x.client.Scheme, "https")
+	return x.client.Trusted && x.client.HTTPS()
 }
 
 // isOurs reports whether a route or a certificate is for the host.
@@ -52,9 +52,5 @@ func (x *Exchange) redirectToHTTPS(host []byte) *Failure {
 	if query, ok := x.Request.Query(); ok {
 		out = append(append(out, '?'), query...)
 	}
-	x.out = append(out, "\r\n"...)
-	if err := x.downstream.SendOwn(http.StatusPermanentRedirect, x.out, nil); err != nil {
-		return &Failure{Class: ClassClient, Err: err}
-	}
-	return nil
+	return x.respond(http.StatusPermanentRedirect, append(out, "\r\n"...), nil)
 }

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/pyserve/pyserve/node/filter/cors"
 )
 
 // Maintenance closes a route for a while: clients get 503 with the time at which it ends.
@@ -30,7 +32,8 @@ func (x *Exchange) checkMaintenance() *Failure {
 		return nil
 	}
 	m, closed := (*routes)[x.route.name]
-	if !closed {
+	// Without a response to the preflight, a page would see a network error instead of the 503.
+	if !closed || x.route.cors != nil && cors.Announced(&x.Request) != nil {
 		return nil
 	}
 	now := time.Now()

@@ -63,6 +63,17 @@ var differences = []difference{
 		},
 	},
 	{
+		name: "request ID in 5xx responses", why: "ours adds it, so that users can quote it to pyservectl why",
+		request: plainGet, response: strings.Replace(datedResponse, "200 OK", "502 Bad Gateway", 1) + "Content-Length: 0\r\n\r\n",
+		normalize: func(s *parsedTrial) {
+			s.client.each(func(m *message) {
+				if m.status() >= 500 {
+					m.drop("X-Request-Id")
+				}
+			})
+		},
+	},
+	{
 		name: "Content-Length: 0 in requests",
 		why: "theirs adds it to PUT, POST and PATCH, and removes it from other methods; ours forwards it unchanged (RFC 9110 " +
 			"section 8.6: it is optional)",

@@ -99,6 +99,7 @@ func (x *Exchange) checkRate() *Failure {
 	if passes {
 		return nil
 	}
+	x.rateLimited = true
 	return refused(http.StatusTooManyRequests, "Too many requests.", nil)
 }
 

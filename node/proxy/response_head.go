@@ -4,7 +4,6 @@ import (
 	"net/http"
 
 	"github.com/pyserve/pyserve/node/filter/publicurl"
-	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
@@ -59,27 +58,13 @@ func (x *Exchange) AppendFields(out []byte) (_ []byte, dated bool, err error) {
 	if x.recoding.varies {
 		out = append(appendVary(out, start, "Accept-Encoding"), x.recoding.fields...)
 	}
-	if x.Response.Status != http.StatusSwitchingProtocols {
-		out = x.appendPolicies(out, start)
-	}
-	if x.route.rate != nil && x.Response.Status != http.StatusTooManyRequests { // that is the backend's own rate limit
-		out = x.appendRateFields(rewrite.RemoveLines(out, start, isRateField))
-	}
-	if x.table.HSTS != "" && x.Response.Lookup(hstsField, 0) < 0 {
-		out = x.appendHSTS(out)
-	}
-	out = x.appendAltSvc(out)
-	if x.identity.Cookies != nil {
-		out = x.appendAccessFields(out, x.Response.Status)
-	}
-	if e := x.route.rules.ResponseFields; e != nil {
-		out, err = e.Apply(out, start, &x.variables)
+	if out, err = x.editHeader(x.completeHeader(out, start, x.Response.Status), start); err != nil {
+		return nil, false, err
 	}
 	if x.target.upgrade && x.Response.Status == http.StatusForbidden {
 		x.logForeignOrigin(x.Response.Status)
 	}
-	https := http1.EqualFold(x.client.Scheme, "https")                                                 // a trusted proxy may send any case
-	return x.selection.AppendCookie(out, out[start:], x.attempt.backend, https, x.cookies), dated, err // last, since edits apply to the backend's fields
+	return x.selection.AppendCookie(out, out[start:], x.attempt.backend, x.client.HTTPS(), x.cookies), dated, nil // last, since edits apply to the backend's fields
 }
 
 // appendReference appends a Location or Content-Location for the client.

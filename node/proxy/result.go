@@ -124,6 +124,7 @@ func statusToCount(status, grpcStatus int) int {
 // account updates the metrics, writes the access log, and ends the trace. f is the request's failure, or nil.
 func (x *Exchange) account(f *Failure) {
 	took := time.Since(x.result.begun)
+	x.upload.received = x.downstream.Received(x.upload.received)
 	x.counts().Ended(x.shard, x.result.status, took, x.upload.received, x.result.sent)
 	grpcStatus := -1
 	if x.result.headSent {

@@ -133,20 +133,13 @@ var rootPath = []byte("/")
 
 // respondOptions responds to OPTIONS *, which is about the server as a whole (RFC 9110 section 9.3.7).
 func (x *Exchange) respondOptions() *Failure {
-	x.out = http1.AppendContentLength(x.out[:0], 0)
-	if err := x.downstream.SendOwn(http.StatusOK, x.out, nil); err != nil {
-		return &Failure{Class: ClassClient, Err: err}
-	}
-	return nil
+	return x.respond(http.StatusOK, http1.AppendContentLength(x.out[:0], 0), nil)
 }
 
 // respondToChallenge responds to an authority that is about to issue a certificate (RFC 8555 section 8.3).
 func (x *Exchange) respondToChallenge(body []byte) *Failure {
 	x.out = append(http1.AppendContentLength(x.out[:0], int64(len(body))), "Content-Type: application/octet-stream\r\n"...)
-	if err := x.downstream.SendOwn(http.StatusOK, x.out, body); err != nil {
-		return &Failure{Class: ClassClient, Err: err}
-	}
-	return nil
+	return x.respond(http.StatusOK, x.out, body)
 }
 
 // checkMaxForwards checks Max-Forwards, which only TRACE and OPTIONS have (RFC 9110 section 7.6.2). It is decremented when the head

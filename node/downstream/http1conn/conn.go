@@ -32,7 +32,7 @@ type conn struct {
 
 	common proxy.Connection
 	x      *proxy.Exchange // nil while the connection is idle
-	in     *input            // of x
+	in     *input          // of x
 	logins proxy.Logins
 
 	wait       *socket.Conn       // tcp, if it can wait for data without a buffer
@@ -328,6 +328,8 @@ func (c *conn) Version() string {
 	}
 	return "1.1"
 }
+
+func (c *conn) Received(forwarded int64) int64 { return forwarded }
 
 func (c *conn) Rewind(unframed bool) {
 	c.in.dechunk = unframed

@@ -181,6 +181,8 @@ func (s *stream) EndsWithin(d time.Duration, most int) bool {
 
 func (s *stream) Version() string { return "2.0" }
 
+func (s *stream) Received(forwarded int64) int64 { return min(forwarded, s.read) }
+
 func (s *stream) Rewind(unframed bool) { s.unframed, s.again = unframed, s.first >= 0 }
 
 func (s *stream) Unbuffered() (*tcpsocket.Conn, *http1.Body) { return nil, nil }

@@ -224,3 +224,5 @@ func (t *stream) parse() error {
 }
 
 func (t *stream) Version() string { return "3.0" }
+
+func (t *stream) Received(forwarded int64) int64 { return min(forwarded, t.received) }

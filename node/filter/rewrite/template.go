@@ -55,14 +55,6 @@ func (v *Variables) adjacent(i int) []byte {
 	return v.matched[v.matches[2*i]:v.matches[2*i+1]]
 }
 
-// scheme returns http or https. A trusted proxy may have sent anything as X-Forwarded-Proto.
-func (v *Variables) scheme() string {
-	if http1.EqualFold(v.Client.Scheme, "https") {
-		return "https"
-	}
-	return "http"
-}
-
 // Template is a compiled config.Template.
 type Template []templatePart
 
@@ -99,7 +91,7 @@ func (t Template) Append(out []byte, v *Variables) []byte {
 		case config.VariableClientIP:
 			out = v.Client.RealIP.AppendTo(out)
 		case config.VariableScheme:
-			out = append(out, v.scheme()...)
+			out = append(out, v.Client.Scheme...)
 		case config.VariableMethod:
 			out = append(out, v.Request.MethodName()...)
 		case config.VariableRequestID:

@@ -23,7 +23,7 @@ type Client struct {
 	// Read sets the following fields. The slices are valid as long as the request is.
 	Trusted   bool       // Peer is a trusted proxy
 	RealIP    netip.Addr // the nearest address that is not a trusted proxy
-	Scheme    []byte     // http or https, or what a trusted proxy sent
+	Scheme    []byte     // http or https
 	Host      []byte     // the authority that the client requested; empty if it sent none
 	RequestID []byte     // from a trusted proxy, or a new one; points into idBuffer
 
@@ -46,9 +46,7 @@ func (c *Client) Read(r *http1.Request, trusted []netip.Prefix) {
 	}
 	c.readForwardedFor(r, trusted)
 	c.readForwarded(r, trusted)
-	if sent := firstElement(value(r, http1.XForwardedProto)); len(sent) > 0 {
-		c.Scheme = sent
-	}
+	c.setScheme(firstElement(value(r, http1.XForwardedProto)))
 	if sent := firstElement(value(r, http1.XForwardedHost)); len(sent) > 0 {
 		c.Host = sent
 	}
@@ -58,6 +56,20 @@ func (c *Client) Read(r *http1.Request, trusted []netip.Prefix) {
 		c.RequestID = appendRequestID(c.idBuffer[:0])
 	}
 }
+
+// setScheme normalizes the scheme that a trusted proxy sent, and ignores an unknown one. Traefik sends ws and wss for
+// WebSocket handshakes.
+func (c *Client) setScheme(sent []byte) {
+	switch {
+	case http1.EqualFold(sent, "https"), http1.EqualFold(sent, "wss"):
+		c.Scheme = schemeHTTPS
+	case http1.EqualFold(sent, "http"), http1.EqualFold(sent, "ws"):
+		c.Scheme = schemeHTTP
+	}
+}
+
+// HTTPS reports whether the client used TLS, to this proxy or to a trusted proxy in front of it.
+func (c *Client) HTTPS() bool { return string(c.Scheme) == "https" }
 
 // SentForwarded reports whether a trusted proxy described the client in Forwarded. Only then may the backend get that field:
 // applications often prefer it to the X-Forwarded fields.

@@ -37,9 +37,7 @@ func (c *Client) readForwarded(r *http1.Request, trusted []netip.Prefix) {
 func (c *Client) walkElements(trusted []netip.Prefix) {
 	for i := len(c.elements) - 1; i >= 0; i-- {
 		e := &c.elements[i]
-		if len(e.scheme) > 0 {
-			c.Scheme = e.scheme
-		}
+		c.setScheme(e.scheme)
 		if len(e.host) > 0 {
 			c.Host = e.host
 		}
@@ -105,9 +103,7 @@ func (e *element) set(name, value []byte) {
 	case http1.EqualFold(name, "for"):
 		e.client = value
 	case http1.EqualFold(name, "proto"):
-		if len(value) == tokenEnd(value) {
-			e.scheme = value
-		}
+		e.scheme = value
 	case http1.EqualFold(name, "host"):
 		if isHost(value) {
 			e.host = value

@@ -1,0 +1,73 @@
+package cors
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Actual is the request that a preflight announces, for route lookup. It has the announced method, and an empty value
+// for each announced header.
+type Actual struct {
+	route.Request // the preflight
+	Method        []byte
+}
+
+// announcedIndex is the line index of all announced headers. No request has that many lines.
+const announcedIndex = 1 << 30
+
+func (a Actual) MethodName() []byte { return a.Method }
+
+func (a Actual) Lookup(name string, i int) int {
+	if i == 0 && a.announces(func(header string) bool { return strings.EqualFold(header, name) }) {
+		return announcedIndex
+	}
+	return a.Request.Lookup(name, i)
+}
+
+func (a Actual) Value(i int) []byte {
+	if i == announcedIndex {
+		return nil
+	}
+	return a.Request.Value(i)
+}
+
+// announces reports whether an announced header name satisfies match.
+func (a Actual) announces(match func(header string) bool) bool {
+	for i := a.Request.Lookup(headersAsked, 0); i >= 0; i = a.Request.Lookup(headersAsked, i+1) {
+		for name, rest := http1.NextElement(a.Request.Value(i)); name != nil; name, rest = http1.NextElement(rest) {
+			if match(string(name)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// unannounced are the headers that a request may have although its preflight does not list them: the CORS-safelisted
+// ones, and those that the browser adds.
+var unannounced = []string{
+	"accept", "accept-language", "content-language", "content-type", "range",
+	"accept-encoding", "cache-control", "content-length", "cookie", "pragma", "priority",
+}
+
+// Unknown reports whether the preflight does not reveal the value that the request will have for a header.
+func (a Actual) Unknown(header string) bool {
+	header = strings.ToLower(header)
+	return slices.Contains(unannounced, header) || strings.HasPrefix(header, "sec-") || a.Lookup(header, 0) == announcedIndex
+}
+
+// Permits reports whether a browser would send the request after this policy's response to the preflight.
+func (p *Policy) Permits(a Actual) bool {
+	method := string(a.Method)
+	origin := a.Request.Lookup("origin", 0)
+	return origin >= 0 && p.Allows(a.Request.Value(origin)) &&
+		(method == "GET" || method == "HEAD" || method == "POST" || lists(p.methods, method)) &&
+		!a.announces(func(header string) bool { return !lists(p.headers, header) })
+}
+
+func lists(list, name string) bool {
+	return list == anything || strings.Contains(", "+strings.ToLower(list)+", ", ", "+strings.ToLower(name)+", ")
+}

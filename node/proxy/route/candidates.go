@@ -1,0 +1,25 @@
+package route
+
+// Candidates returns the values of the rules that Lookup passes over only because of a condition on a header whose
+// value is unknown, in order of precedence. It allocates.
+func (t *Table[T]) Candidates(host, path []byte, r Request, unknown func(header string) bool) (values []T) {
+	l := lookup{request: r, budget: t.budget}
+	l.onMiss = func(rule int32, c *conditions, _ int) {
+		known := conditions{methods: c.methods, query: c.query}
+		for _, h := range c.headers {
+			mustBeAbsent := h.exact == nil && h.expression == nil && !h.present
+			if mustBeAbsent || !unknown(h.name) {
+				known.headers = append(known.headers, h)
+			}
+		}
+		if known.firstMiss(&l) == noMiss {
+			values = append(values, t.values[rule])
+		}
+	}
+	for _, at := range t.searchOrder(host, path) {
+		if t.findIn(at.hostRules, path, &l) >= 0 {
+			break
+		}
+	}
+	return values
+}
