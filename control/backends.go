@@ -13,14 +13,23 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// Backends returns the backends of the active routes with the state that the connected nodes report.
+// Backends reports the backend states that the nodes of all control nodes see.
+type Backends struct {
+	options   Options
+	store     *store.Store
+	fleet     *fleet.Fleet
+	revisions *Revisions
+}
+
+// List returns the backends of the active routes with the state that the connected nodes report.
 // Drained backends that the configuration does not have are last, without a route.
-func (s *Status) Backends() ([]*operatorv1.BackendSummary, error) {
+func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
 	r, err := s.revisions.resources(s.store.Active())
 	if err != nil {
 		return nil, err
@@ -42,7 +51,7 @@ func (s *Status) Backends() ([]*operatorv1.BackendSummary, error) {
 }
 
 // appendUnconfigured appends a row without a route for each drained backend that rows does not have. It is still drained when a later configuration has it.
-func (s *Status) appendUnconfigured(rows []*operatorv1.BackendSummary) []*operatorv1.BackendSummary {
+func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*operatorv1.BackendSummary {
 	entries := s.store.Entries(DrainedPrefix)
 	if len(entries) == 0 {
 		return rows
@@ -65,7 +74,7 @@ func (s *Status) appendUnconfigured(rows []*operatorv1.BackendSummary) []*operat
 }
 
 // OwnVerdicts returns the backend states that the nodes connected to this control report.
-func (s *Status) OwnVerdicts() []*replicav1.NodeVerdict {
+func (s *Backends) OwnVerdicts() []*replicav1.NodeVerdict {
 	var out []*replicav1.NodeVerdict
 	for _, verdicts := range s.fleet.Verdicts() {
 		for _, v := range verdicts {
@@ -79,7 +88,7 @@ func (s *Status) OwnVerdicts() []*replicav1.NodeVerdict {
 const verdictTimeout = 2 * time.Second
 
 // verdicts returns what the nodes of all controls report for each backend, sorted by node name.
-func (s *Status) verdicts() map[fleet.BackendKey][]fleet.Verdict {
+func (s *Backends) verdicts() map[fleet.BackendKey][]fleet.Verdict {
 	all := s.fleet.Verdicts()
 	others, peers := otherControls(s.store), s.options.Replication.Peers
 	if len(others) == 0 || peers == nil {

@@ -104,6 +104,8 @@ type Control struct {
 	Issuance     *Issuance     // certificates by ACME
 	Queries      *Queries      // explain, counters
 	Status       *Status       // of nodes, controls and backends
+	Backends     *Backends
+	Commands     nodeCommands
 
 	Leadership *Leadership // which control leads
 	Replicas   *Replicas   // streams between the controls
@@ -123,6 +125,7 @@ type Control struct {
 	store     *store.Store
 	fleet     *fleet.Fleet
 
+	activator   *Activator
 	admin       *adminContext
 	announcer   *announcer
 	epochs      *epochs
@@ -173,7 +176,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 		return errors.Join(err, c.store.Close())
 	}
 	c.revisionLog.start(o.Name, c.store.Active())
-	c.Rollouts.followStore()
+	c.activator.followStore()
 	c.Waves.followStore()
 	c.Issued.followStore()
 	loops, stop := context.WithCancel(context.Background())
@@ -247,23 +250,27 @@ func (c *Control) assemble(started time.Time) {
 
 	secrets := &controlSecrets{store: c.store, logger: o.Logger}
 	c.Revisions = &Revisions{store: c.store, secrets: secrets}
-	c.revisionLog = &revisionLog{journal: c.Journal, signsAgain: func() bool { return c.ReleaseKeys.ring().Stage == keyring.Use }}
-	c.Rollouts = &Rollouts{
-		store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership, presence: c.presence,
-		revisions: c.Revisions, epochs: c.epochs, log: c.revisionLog, lock: c.rolloutLock, secrets: secrets,
-		progress: &applyProgress{now: o.Now}, logger: o.Logger,
-	}
+	tracker := &Tracker{store: c.store, fleet: c.fleet, authority: c.authority, logger: o.Logger}
+	c.revisionLog = &revisionLog{journal: c.Journal, inWaves: tracker.hasEpoch, signsAgain: func() bool { return c.ReleaseKeys.ring().Stage == keyring.Use }}
+	c.Backends = &Backends{options: o, store: c.store, fleet: c.fleet, revisions: c.Revisions}
+	c.OutOfService = &OutOfService{store: c.store, fleet: c.fleet, backends: c.Backends.List, revisions: c.Revisions, waves: tracker, journal: c.Journal, now: o.Now}
+	c.activator = &Activator{store: c.store, fleet: c.fleet, revisions: c.Revisions, epochs: c.epochs, outOfService: c.OutOfService, log: c.revisionLog, logger: o.Logger}
 	c.Backups = &Backups{
-		store: c.store, authority: c.authority, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes,
+		store: c.store, authority: c.authority, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes, outOfService: c.OutOfService,
 		authorities: c.Authorities, admin: c.admin, lock: c.rolloutLock, dataDir: o.DataDir, logger: o.Logger,
 	}
 	c.Waves = &Waves{
-		name: o.Name, store: c.store, fleet: c.fleet, leadership: c.Leadership, presence: c.presence, epochs: c.epochs, rollouts: c.Rollouts, journal: c.Journal,
-		gossip: o.Members, logger: o.Logger, now: o.Now, interval: lookInterval, newComparison: func() func([]evidence.Sample) evidence.Result { return evidence.New().Look },
+		Tracker: tracker, name: o.Name, leadership: c.Leadership, presence: c.presence, epochs: c.epochs, activator: c.activator, journal: c.Journal,
+		gossip: func() map[string]string { return gossipStates(o.Members) }, samples: commands.samplesOf,
+		now: o.Now, interval: lookInterval, newComparison: func() func([]evidence.Sample) evidence.Result { return evidence.New().Look },
 	}
-	c.Rollouts.waves, c.revisionLog.inWaves = c.Waves, c.Waves.hasEpoch
+	c.Rollouts = &Rollouts{
+		store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership, presence: c.presence, revisions: c.Revisions,
+		epochs: c.epochs, activator: c.activator, waves: c.Waves, outOfService: c.OutOfService, lock: c.rolloutLock,
+		progress: &applyProgress{now: o.Now}, logger: o.Logger,
+	}
+	c.Commands = commands
 	c.Queries = &Queries{store: c.store, fleet: c.fleet, revisions: c.Revisions, commands: commands, waves: c.Waves}
-	c.Waves.samples = c.Queries.samplesOf
 	if o.prepareWaves != nil {
 		o.prepareWaves(c.Waves)
 	}
@@ -280,8 +287,6 @@ func (c *Control) assemble(started time.Time) {
 		options:      o, store: c.store, fleet: c.fleet, leadership: c.Leadership, presence: c.presence, announcer: c.announcer,
 		revisions: c.Revisions, nodeRecords: c.nodeRecords, waves: c.Waves,
 	}
-	c.OutOfService = &OutOfService{store: c.store, fleet: c.fleet, status: c.Status, revisions: c.Revisions, waves: c.Waves, journal: c.Journal, now: o.Now}
-	c.Rollouts.outOfService, c.Backups.outOfService = c.OutOfService, c.OutOfService
 }
 
 // retryInterval is how often followStore repeats what failed or needs a leader. A new leader is not always a change of
@@ -312,7 +317,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 		select {
 		case <-changed:
 			changed = c.store.Changed()
-			c.Rollouts.followStore()
+			c.activator.followStore()
 			c.Waves.followStore()
 			c.Issued.followStore()
 			c.Nodes.endRevokedStreams()
@@ -382,4 +387,20 @@ func (c *Control) PeerTLS() (*tls.Config, error) {
 // certificate.
 func (c *Control) Peer(state tls.ConnectionState) (identity.Peer, error) {
 	return c.authority.PeerOf(state)
+}
+
+// AuthorityHash returns the hash of the certificate authority, as it is in tokens.
+func (c *Control) AuthorityHash() [32]byte { return c.authority.AuthorityHash() }
+
+// Name returns the name of this control.
+func (c *Control) Name() string { return c.options.Name }
+
+// vacantAfter is how long a node must be gone before a process with a copy of its identity may replace it. It exceeds the
+// time of a reboot, during which the copy would otherwise take over.
+const vacantAfter = 10 * time.Minute
+
+// vacant reports whether a node has been gone for longer than vacantAfter.
+func (c *Control) vacant(name string) bool {
+	node, ok := c.store.Node(name)
+	return ok && !node.Gone.IsZero() && c.options.Now().Sub(node.Gone) > vacantAfter
 }

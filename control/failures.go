@@ -23,19 +23,19 @@ const maxListedFailures = 100
 
 // ListFailures returns the latest requests that failed, of all connected nodes. It leaves out nodes that do not respond in time, and those of
 // a version without such a list.
-func (q *Queries) ListFailures(ctx context.Context, limit uint32) *operatorv1.ListFailuresResponse {
+func (c nodeCommands) ListFailures(ctx context.Context, limit uint32) *operatorv1.ListFailuresResponse {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	limit = min(max(limit, 1), maxListedFailures)
 	m := &operatorv1.ListFailuresResponse{}
 	var mu sync.Mutex // guards m
 	var group sync.WaitGroup
-	for _, n := range q.fleet.Nodes() {
+	for _, n := range c.fleet.Nodes() {
 		if !n.Connected {
 			continue
 		}
 		group.Go(func() {
-			result, err := q.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{LatestFailures: limit})
+			result, err := c.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{LatestFailures: limit})
 			if err != nil {
 				return
 			}
@@ -61,7 +61,7 @@ func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.Fail
 }
 
 // ExplainFailure asks all connected nodes for a failed request. It fails with [ErrNoFailure].
-func (q *Queries) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
+func (c nodeCommands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
 	if id == "" || len(id) > maxRequestID {
 		return nil, fmt.Errorf("%w: a request ID has 1 to %d characters", ErrNotARequest, maxRequestID)
 	}
@@ -73,11 +73,11 @@ func (q *Queries) ExplainFailure(ctx context.Context, id string) (*operatorv1.Ex
 		err    error
 	}
 	outcomes, asked := make(chan outcome), 0
-	for _, n := range q.fleet.Nodes() {
+	for _, n := range c.fleet.Nodes() {
 		if n.Connected {
 			asked++
 			go func() {
-				result, err := q.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{FailedRequest: id})
+				result, err := c.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{FailedRequest: id})
 				outcomes <- outcome{n.Name, result, err}
 			}()
 		}

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/replication/bootstrap"
 	"github.com/pyserve/pyserve/control/store"
@@ -158,7 +157,9 @@ func (c *Control) abandonIfLost(ctx context.Context) error {
 // disk may take the majority, and this control must be able to start over with the others.
 func (c *Control) settle(ctx context.Context) {
 	b := c.options.Replication.Bootstrap
-	for led := c.options.Now(); ctx.Err() == nil; pause(ctx, time.Second) {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for led := c.options.Now(); ctx.Err() == nil; {
 		if c.describeState() != "" || len(c.store.Voters()) >= min(3, b.Expect()) {
 			b.SetState(bootstrap.Member)
 			if err := removeMarker(c.options, unsettledFile); err != nil {
@@ -170,12 +171,15 @@ func (c *Control) settle(ctx context.Context) {
 			led = c.options.Now()
 			b.SetState(bootstrap.Member)
 		}
-		if c.options.Now().Sub(led) < abandonAfter {
-			continue
+		if c.options.Now().Sub(led) >= abandonAfter {
+			if err := c.abandonIfLost(ctx); err != nil {
+				c.options.Replication.OnBroken(err)
+				return
+			}
 		}
-		if err := c.abandonIfLost(ctx); err != nil {
-			c.options.Replication.OnBroken(err)
-			return
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
 		}
 	}
 }
@@ -187,64 +191,3 @@ func (c *Control) BootstrapState() (state bootstrap.State, instance string) {
 	}
 	return bootstrap.Member, c.options.Name
 }
-
-// chosen returns the token that the user has chosen, in the form of a token file, or "" if there is none or the cluster does
-// not accept it. In the first start of a cluster it registers the token. current is the content of the token file: if it was
-// brought along with the cluster's identity, it counts as chosen too.
-func (t *Tokens) chosen(ctx context.Context, kind identity.TokenKind, current string) (string, error) {
-	first, token := hasMarker(t.options, firstStartFile), ""
-	if t.options.PresharedToken != nil {
-		chosen, err := t.options.PresharedToken(kind)
-		switch {
-		case err != nil && first:
-			return "", err
-		case err != nil:
-			t.options.Logger.Info("cannot read the chosen token; it is needed for the first start only", "kind", kind.String(), "error", err)
-		case chosen != nil:
-			authority := t.authority.AuthorityHash()
-			token = chosen.Pinned(authority[:])
-		}
-	}
-	if token == "" && first && t.authority.HasPin(current) {
-		token = current
-	}
-	if token == "" || identity.CheckToken(token, kind, t.record) == nil {
-		return token, nil
-	}
-	if !first {
-		t.options.Logger.Warn("the cluster does not know the chosen token: the file has changed since the cluster's first start, or the token was revoked. "+
-			"Tokens in use stay as they are; pyservectl token create makes further ones", "kind", kind.String())
-		return "", nil
-	}
-	record, err := identity.RecordOf(token, kind, t.options.Now())
-	if err != nil {
-		return "", nil // the file is damaged, and is replaced
-	}
-	ctx = t.atStart(ctx)
-	stored := store.Token{ID: record.ID, Kind: kind.String(), Hash: record.Hash, Created: record.Created, Author: "control " + t.options.Name}
-	audit.Describe(ctx, "%s token %s, %s", stored.Kind, stored.ID, describeLimits(stored))
-	if err := t.store.PutToken(ctx, stored); err != nil {
-		return "", fmt.Errorf("register the chosen %s token: %w", kind, err)
-	}
-	t.options.Logger.Info("registered the chosen token", "id", stored.ID, "kind", stored.Kind)
-	return token, nil
-}
-
-// Prove checks a client's proof that it knows a token, and returns the proof that this control knows it too.
-func (t *Tokens) Prove(id string, prove func(hash [32]byte) ([]byte, error)) (proof []byte, kind identity.TokenKind, err error) {
-	stored, known := t.store.Token(id)
-	if !known || !t.Valid(stored) {
-		return nil, 0, identity.ErrTokenUnknown
-	}
-	if kind, err = identity.ParseTokenKind(stored.Kind); err != nil {
-		return nil, 0, err
-	}
-	proof, err = prove(stored.Hash)
-	return proof, kind, err
-}
-
-// AuthorityHash returns the hash of the certificate authority, as it is in tokens.
-func (c *Control) AuthorityHash() [32]byte { return c.authority.AuthorityHash() }
-
-// Name returns the name of this control.
-func (c *Control) Name() string { return c.options.Name }

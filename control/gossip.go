@@ -7,16 +7,6 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Member is a node or control as gossip sees it.
-type Member struct {
-	Name    string
-	Address string
-	// State is alive, suspect, dead or left.
-	State string
-	// Endpoint is a control's host:port for nodes, operators and other controls. "": not announced.
-	Endpoint string
-}
-
 // GossipIdentity is what this control needs to join gossip.
 type GossipIdentity struct {
 	ClusterID string

@@ -10,6 +10,9 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
+// ErrNotARequest is returned for a query about a request that no client could send.
+var ErrNotARequest = errors.New("not a request")
+
 // ErrCommandFailed is returned when a node did not carry out a command.
 var ErrCommandFailed = errors.New("did not carry out the command")
 

@@ -16,8 +16,6 @@ import (
 )
 
 var (
-	// ErrInvalid is returned for a request with an invalid field.
-	ErrInvalid = errors.New("not valid")
 	// ErrNameTaken is returned when a connected node has the name.
 	ErrNameTaken = errors.New("the name is taken by a node that is connected; give each node a --name of its own")
 	// ErrNameHeld is returned when a disconnected node has the name, and the token does not allow to replace it.

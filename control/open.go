@@ -97,7 +97,7 @@ const catchUpTimeout = 5 * time.Second
 
 // awaitCaughtUp waits until the store holds every committed write. It returns false if there is no leader.
 func (c *Control) awaitCaughtUp(ctx context.Context) bool {
-	for deadline := time.Now().Add(catchUpTimeout); !c.store.CaughtUp(); pause(ctx, 10*time.Millisecond) {
+	for deadline := time.Now().Add(catchUpTimeout); !c.store.CaughtUp(); time.Sleep(10 * time.Millisecond) {
 		if _, ok := c.store.Leader(); !ok || ctx.Err() != nil || time.Now().After(deadline) {
 			return false
 		}

@@ -48,9 +48,9 @@ const (
 type OutOfService struct {
 	store     *store.Store
 	fleet     *fleet.Fleet
-	status    *Status
+	backends  func() ([]*operatorv1.BackendSummary, error)
 	revisions *Revisions
-	waves     *Waves
+	waves     *Tracker
 	journal   *journal.Journal
 	now       func() time.Time
 	draining  sync.Mutex // held from the check of a drain until it is stored, so that two drains together do not leave a route without a backend
@@ -72,7 +72,7 @@ func (o *OutOfService) DrainBackend(ctx context.Context, m *operatorv1.DrainBack
 func (o *OutOfService) storeDrain(ctx context.Context, m *operatorv1.DrainBackendRequest, author string) error {
 	o.draining.Lock()
 	defer o.draining.Unlock()
-	rows, err := o.status.Backends()
+	rows, err := o.backends()
 	if err != nil {
 		return err
 	}
@@ -274,6 +274,6 @@ func (o *OutOfService) awaitNodes(ctx context.Context, key string) *operatorv1.D
 		if len(p.Waiting) == 0 || waiting.Err() != nil {
 			return &operatorv1.Delivery{Nodes: uint32(p.Using), Waiting: p.Waiting, Unsupported: p.Unsupported}
 		}
-		pause(waiting, deliveryPoll)
+		time.Sleep(deliveryPoll)
 	}
 }

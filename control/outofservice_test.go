@@ -48,7 +48,7 @@ func TestWhatIsOutOfServiceReachesTheNodes(t *testing.T) {
 	n, old := &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "old", WithoutIssued: true}
 	join(t, c, n, old)
 	apply(t, c, document(1, 2), nil)
-	rows, err := c.Status.Backends()
+	rows, err := c.Backends.List()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 		t.Fatal(err)
 	}
 	apply(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: b, port: 1}]}")}, nil)
-	rows, err := c.Status.Backends()
+	rows, err := c.Backends.List()
 	if err != nil || len(rows) != 2 {
 		t.Fatalf("the backends are %v, %v", rows, err)
 	}
@@ -114,7 +114,7 @@ func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 	if _, err := c.OutOfService.UndrainBackend(t.Context(), "a:1", "alice"); err != nil {
 		t.Error(err)
 	}
-	if rows, err = c.Status.Backends(); err != nil || len(rows) != 1 {
+	if rows, err = c.Backends.List(); err != nil || len(rows) != 1 {
 		t.Errorf("after its return, the backends are %v, %v", rows, err)
 	}
 }

@@ -199,16 +199,6 @@ func (p *presence) await(ctx context.Context, limit time.Duration, missing func(
 	return nil
 }
 
-// vacantAfter is how long a node must be gone before a process with a copy of its identity may take its place. It is longer than a restart of
-// a machine: otherwise the copy would replace the node then.
-const vacantAfter = 10 * time.Minute
-
-// vacant reports whether a node has been gone for longer than vacantAfter.
-func (c *Control) vacant(name string) bool {
-	node, ok := c.store.Node(name)
-	return ok && !node.Gone.IsZero() && c.options.Now().Sub(node.Gone) > vacantAfter
-}
-
 // mayReconnect reports whether a registered node may still be running although this control has not seen it: since this
 // control started or became the leader, the node has neither enrolled nor connected nor disconnected.
 func (p *presence) mayReconnect(name string) bool {

@@ -7,7 +7,6 @@ import (
 	"net"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -17,8 +16,6 @@ import (
 )
 
 var (
-	// ErrNotARequest is returned for a request to explain that no client could send.
-	ErrNotARequest = errors.New("not a request")
 	// ErrNoServingNode is returned when no connected node serves a configuration.
 	ErrNoServingNode = errors.New("no connected node serves a configuration")
 )
@@ -30,12 +27,6 @@ const (
 	maxRequestHead = 64 << 10
 	// maxBackendAddress is more than a host name with a port can have, in bytes.
 	maxBackendAddress = 300
-	// sampleTimeout bounds a node's counters. The response does not include a slower node.
-	sampleTimeout = 3 * time.Second
-	// maxSampleRoutes bounds the routes in the sample of one node, and maxAllSampleRoutes those of all nodes together,
-	// so that the samples of 1,000 nodes fit into one message.
-	maxSampleRoutes    = 1000
-	maxAllSampleRoutes = 10000
 )
 
 // Queries returns information that only nodes have: how their live generation handles a request, and their counters.
@@ -207,35 +198,4 @@ func explainResponse(name string, result *fleetv1.NodeResult) *operatorv1.Explai
 		m.Reason += fmt.Sprintf("; %d more backends are not listed", more)
 	}
 	return m
-}
-
-// Samples returns the counters of all connected nodes. A node that fails has its error in the response.
-func (q *Queries) Samples(ctx context.Context, m *operatorv1.ListSamplesRequest) *operatorv1.ListSamplesResponse {
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
-	defer cancel()
-	var names []string
-	for _, n := range q.fleet.Nodes() {
-		if n.Connected {
-			names = append(names, n.Name)
-		}
-	}
-	routes := min(m.GetRoutes(), maxSampleRoutes, uint32(maxAllSampleRoutes/max(len(names), 1)))
-	samples := make([]*operatorv1.NodeSample, len(names))
-	var group sync.WaitGroup
-	for i, name := range names {
-		group.Go(func() { samples[i] = q.sample(ctx, name, routes) })
-	}
-	group.Wait()
-	return &operatorv1.ListSamplesResponse{Nodes: samples}
-}
-
-func (q *Queries) sample(ctx context.Context, name string, routes uint32) *operatorv1.NodeSample {
-	result, err := q.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: routes}})
-	switch {
-	case err != nil:
-		return &operatorv1.NodeSample{Node: name, Failure: err.Error()}
-	case result.GetSample() == nil:
-		return &operatorv1.NodeSample{Node: name, Failure: "node " + name + " is of a version that does not report its counters"}
-	}
-	return &operatorv1.NodeSample{Node: name, Sample: result.GetSample()}
 }

@@ -131,7 +131,7 @@ func TestSamplesOfEveryNode(t *testing.T) {
 		return &fleetv1.NodeResult{Reason: "the request is empty"}
 	}
 	join(t, c, &fleettest.Node{Name: "n1", HandleCommand: counts}, &fleettest.Node{Name: "n2", HandleCommand: old})
-	m := c.Queries.Samples(t.Context(), &operatorv1.ListSamplesRequest{Routes: 1 << 30})
+	m := c.Commands.Samples(t.Context(), &operatorv1.ListSamplesRequest{Routes: 1 << 30})
 	if len(m.GetNodes()) != 2 {
 		t.Fatalf("got %v", m)
 	}

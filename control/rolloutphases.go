@@ -14,7 +14,6 @@ import (
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/deploy/rollout"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
-	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -28,7 +27,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 	if err := r.outOfService.warnOfRemovedRoutes(next.resources, emit); err != nil {
 		return nil, err
 	}
-	waves, err := r.wavesFor(ctx, next, o)
+	settings, err := r.wavesFor(ctx, next, o)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +43,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		}
 		finish(result, err)
 	}()
-	if waves != nil {
+	if settings != nil {
 		if err := r.store.CheckRollout(); err != nil {
 			return r.refused(fmt.Sprintf("%v; or apply it to all nodes at once with --strategy all", err)), nil
 		}
@@ -62,36 +61,36 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		r.fleet.Withdraw(target)
 		result := r.refused(plan.Reason())
 		if !o.GetDryRun() {
-			r.log.finished(revision, next.author, result)
+			r.activator.log.finished(revision, next.author, result)
 		}
 		return result, nil
 	}
 	if o.GetDryRun() {
 		return r.endDryRun(ctx, plan, target, next.resources, o, emit)
 	}
-	if waves != nil {
-		if err := r.waves.start(ctx, target, next, waves, o.GetSkip()); err != nil {
+	if settings != nil {
+		if err := r.startWaves(ctx, target, next, settings, o.GetSkip()); err != nil {
 			return nil, err
 		}
 		return nil, errInWaves
 	}
 	if next.rollback {
-		r.log.expectRollback(revision)
+		r.activator.log.expectRollback(revision)
 	}
-	if conflict, err := r.commitToStore(ctx, target, next); conflict || err != nil {
+	if conflict, err := r.activator.commitToStore(ctx, target, next); conflict || err != nil {
 		r.fleet.Withdraw(target)
 		if conflict {
 			return r.refused("another revision was stored in the meantime"), nil
 		}
 		return nil, err
 	}
-	r.activated(ctx, target, next.resources)
+	r.activator.activated(ctx, target, next.resources)
 	r.logger.Info("new revision", "revision", revision, "digest", digest.Short(), "author", next.author, "changes", changes)
 	if o.GetDetach() {
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
 	}
 	result, err = r.commit(ctx, plan, target, o, emit)
-	r.log.finished(revision, next.author, result)
+	r.activator.log.finished(revision, next.author, result)
 	return result, err
 }
 
@@ -125,49 +124,6 @@ func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target 
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
 	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, ""), nil
-}
-
-// activated makes the nodes commit a revision that was stored.
-func (r *Rollouts) activated(ctx context.Context, target *fleet.Target, resources *config.Resources) {
-	r.fleet.SetTarget(target)
-	r.revisions.cacheActive(resources, target)
-	r.secrets.removeUnused(context.WithoutCancel(ctx))
-	r.log.activated(r.store.Active())
-}
-
-// commitToStore stores the revision of target. The end of ctx does not interrupt it: otherwise a client that
-// disconnects would leave it open whether the revision was stored.
-func (r *Rollouts) commitToStore(ctx context.Context, target *fleet.Target, next nextRevision) (conflict bool, err error) {
-	ctx = context.WithoutCancel(ctx)
-	// A crash between the two writes leaves the active revision in the new epoch: nodes return to it until the next
-	// apply.
-	epoch, revision := target.Release.GetEpoch(), target.Release.GetRevision()
-	if current, _ := r.store.Next(); epoch != current {
-		if err := r.epochs.begin(ctx, epoch); err != nil {
-			return false, fmt.Errorf("nothing was changed: %w", err)
-		}
-	}
-	if err := r.secrets.keep(ctx, next.resources.ControlSecrets); err != nil {
-		return false, fmt.Errorf("nothing was changed: %w", err)
-	}
-	renamed, err := r.outOfService.closeSuccessors(ctx, next.resources)
-	if err != nil {
-		return false, fmt.Errorf("nothing was changed: %w", err)
-	}
-	_, err = r.store.Commit(ctx, store.Proposal{
-		Release: target.Release, Parent: r.revisions.activeNumber(), Bundle: next.bundle, Document: next.document,
-		Author: next.author, Message: next.message, Request: next.request,
-	})
-	if errors.Is(err, store.ErrConflict) {
-		return true, nil
-	}
-	if err != nil {
-		return false, fmt.Errorf("store revision %d (pyservectl status shows whether it was stored): %w", revision, err)
-	}
-	if err := r.outOfService.releaseNames(ctx, renamed); err != nil {
-		r.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
-	}
-	return false, nil
 }
 
 // prepare offers the target to every connected node and waits until all have prepared it, one has refused it, or the
@@ -255,13 +211,13 @@ func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions
 		result.Reason = alreadyActive(result.GetRevision())
 		return result, nil
 	}
-	if r.waves.unrecorded.Load() == nil { // otherwise the fleet's target is the newest release
+	if !r.waves.HasUnrecordedEnd() { // otherwise the fleet's target is the newest release
 		if err := r.epochs.supersedeServed(ctx); err != nil {
 			return nil, err
 		}
 	}
-	r.followStore()        // which may hold a revision of a previous leader that the fleet does not have yet
-	r.fleet.RetryRefused() // the user may have removed the cause, such as a full disk
+	r.activator.followStore() // which may hold a revision of a previous leader that the fleet does not have yet
+	r.fleet.RetryRefused()    // the user may have removed the cause, such as a full disk
 	target := r.fleet.Target()
 	var names []string
 	for _, node := range r.fleet.Nodes() {
@@ -276,14 +232,6 @@ func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions
 		result.Outcome = operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED
 	}
 	return result, err
-}
-
-// followStore makes the active revision the one that the fleet serves.
-func (r *Rollouts) followStore() {
-	if active := r.store.Active(); active != nil {
-		r.fleet.SetTarget(&fleet.Target{Release: active.Release, Bundle: active.Bundle})
-		r.log.activated(active)
-	}
 }
 
 // batchPerNode is how long progress is collected before all nodes are looked at again, for each node of the plan.
@@ -312,7 +260,7 @@ func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *f
 		}
 		select {
 		case <-changed:
-			pause(ctx, time.Duration(len(names))*batchPerNode)
+			time.Sleep(time.Duration(len(names)) * batchPerNode)
 		case <-timer.C:
 			for _, name := range plan.Expire() {
 				state, note := plan.State(name)

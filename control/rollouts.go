@@ -29,9 +29,8 @@ type Rollouts struct {
 	presence   *presence
 	revisions  *Revisions
 	epochs     *epochs
-	log        *revisionLog
+	activator  *Activator
 	lock       *rolloutLock
-	secrets    *controlSecrets
 	progress   *applyProgress
 	waves      *Waves
 	logger     *slog.Logger
@@ -56,7 +55,7 @@ type nextRevision struct {
 func (r *Rollouts) Apply(ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	result, err := r.apply(ctx, author, document, o, emit)
 	if errors.Is(err, errInWaves) {
-		return r.waves.follow(ctx, o, emit)
+		return r.followWaves(ctx, o, emit)
 	}
 	return result, err
 }
@@ -94,7 +93,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 		// A corrected document replaces one that status warns of, even if the routes are the same.
 		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.hidesMore(resources) && r.revisions.restrictionNote() == "" {
 			if !o.GetDryRun() {
-				if err := r.secrets.keep(ctx, resources.ControlSecrets); err != nil {
+				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
 					return nil, err
 				}
 			}

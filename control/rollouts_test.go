@@ -298,7 +298,7 @@ func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Rollouts.followStore()
+		c.activator.followStore()
 	}
 	commitNewer()
 	if result, s := rollback(t, c, 1, nil); result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED || len(s.of("problem")) != 1 {

@@ -129,17 +129,6 @@ func (s *Status) versionNote() string {
 	return fmt.Sprintf("new functions wait for the upgrade of control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.store.ClusterVersion(), highest)
 }
 
-// gossipStates returns the state of each member by name. members may be nil.
-func gossipStates(members func() []Member) map[string]string {
-	states := map[string]string{}
-	if members != nil {
-		for _, m := range members() {
-			states[m.Name] = m.State
-		}
-	}
-	return states
-}
-
 // addMainListener adds the listener of a node whose version reports only its address.
 func addMainListener(row *operatorv1.NodeStatus, active *store.Snapshot) {
 	if len(row.GetListeners()) > 0 || row.GetListen() == "" || active == nil {

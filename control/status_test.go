@@ -203,7 +203,7 @@ func TestRoutesAndBackendsAreThoseOfTheActiveBundle(t *testing.T) {
 	if routes, err := c.Revisions.Routes(); err != nil || len(routes) != 0 {
 		t.Errorf("before the first apply: %v, %v", routes, err)
 	}
-	if backends, err := c.Status.Backends(); err != nil || len(backends) != 0 {
+	if backends, err := c.Backends.List(); err != nil || len(backends) != 0 {
 		t.Errorf("before the first apply: %v, %v", backends, err)
 	}
 	n := &fleettest.Node{Name: "n1"}
@@ -233,7 +233,7 @@ server:
 		{Route: "/gone", Address: "127.0.0.1:9"},
 	}}))
 	fleettest.Eventually(t, "the reports have arrived", func() bool { return len(c.fleet.Verdicts()) == 2 })
-	backends, err := c.Status.Backends()
+	backends, err := c.Backends.List()
 	if err != nil || len(backends) != 3 {
 		t.Fatalf("got %v, %v", backends, err)
 	}

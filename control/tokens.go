@@ -5,12 +5,9 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -214,111 +211,15 @@ func (t *Tokens) redeemForControl(ctx context.Context, token string, n store.Nod
 	return t.store.UseToken(ctx, id, kind, n, request)
 }
 
-// controlAuthor is the author of the tokens and of the admin context in a control's data directory.
-func controlAuthor(name string) string { return "control " + name }
-
-// ensureFiles writes a token to each token file that is missing or holds no valid token. The token is stored before its file is
-// written, so that a file never holds an unknown token.
-func (t *Tokens) ensureFiles(ctx context.Context) error {
-	for file, kind := range tokenFiles {
-		if err := t.ensureFile(ctx, filepath.Join(t.options.DataDir, file), kind); err != nil {
-			return err
-		}
+// Prove checks a client's proof that it knows a token, and returns the proof that this control knows it too.
+func (t *Tokens) Prove(id string, prove func(hash [32]byte) ([]byte, error)) (proof []byte, kind identity.TokenKind, err error) {
+	stored, known := t.store.Token(id)
+	if !known || !t.Valid(stored) {
+		return nil, 0, identity.ErrTokenUnknown
 	}
-	return nil
-}
-
-func (t *Tokens) ensureFile(ctx context.Context, path string, kind identity.TokenKind) error {
-	data, err := os.ReadFile(path)
-	exists := err == nil
-	if !exists && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("look for the token: %w", err)
+	if kind, err = identity.ParseTokenKind(stored.Kind); err != nil {
+		return nil, 0, err
 	}
-	current := strings.TrimSpace(string(data))
-	chosen, err := t.chosen(ctx, kind, current)
-	if err != nil {
-		return err
-	}
-	invalid := identity.CheckToken(current, kind, t.record)
-	if exists && invalid == nil {
-		return nil
-	}
-	token := chosen
-	if token == "" {
-		if token, _, err = t.Create(t.atStart(ctx), TokenRequest{Kind: kind, Author: controlAuthor(t.options.Name)}); err != nil {
-			return fmt.Errorf("register the token of %s: %w", path, err)
-		}
-	}
-	if exists {
-		t.setAsideIfDamaged(path, identity.TokenID(current), invalid)
-	}
-	return identity.WriteSecret(path, []byte(token+"\n"))
-}
-
-// atStart returns a context for the audit entries of what control changes by itself.
-func (t *Tokens) atStart(ctx context.Context) context.Context {
-	ctx, _ = audit.Begin(ctx, t.options.Name, identity.RoleControl.String(), "", "Start")
-	return ctx
-}
-
-// setAsideIfDamaged keeps a copy of a damaged token file before it is replaced, but not of a revoked token. It logs the
-// reason.
-func (t *Tokens) setAsideIfDamaged(path, id string, invalid error) {
-	_, known := t.store.Token(id)
-	switch {
-	case !errors.Is(invalid, identity.ErrTokenUnknown):
-		setAside(t.options.Logger, path, invalid.Error())
-	case known:
-		setAside(t.options.Logger, path, "its secret is not that of token "+id)
-	default:
-		t.options.Logger.Info("a token file of the data directory holds a revoked token; writing a new one", "file", path, "id", id)
-	}
-}
-
-// ensurePendingFiles does what ensureFiles could not do at the start, once the cluster has a leader.
-func (t *Tokens) ensurePendingFiles(ctx context.Context) {
-	if !t.filesPending.Load() || !t.store.CaughtUp() {
-		return
-	}
-	if err := t.ensureFiles(ctx); err != nil {
-		t.options.Logger.Error("cannot check the token files; trying again", "error", err)
-		return
-	}
-	t.filesPending.Store(false)
-}
-
-// repinFiles writes the hash of the current certificate authority into this control's token files.
-func (t *Tokens) repinFiles() error {
-	for file := range tokenFiles {
-		path := filepath.Join(t.options.DataDir, file)
-		data, err := os.ReadFile(path)
-		if err != nil {
-			continue // ensureFiles creates it at the next start
-		}
-		if pinned, changed := t.authority.Repin(strings.TrimSpace(string(data))); changed {
-			if err := identity.WriteSecret(path, []byte(pinned+"\n")); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// damagedSuffix is appended to the name of a damaged file. The file may still contain a secret.
-const damagedSuffix = ".damaged"
-
-// setAside renames a damaged file of the data directory, so that it can be examined, and makes it readable by its owner
-// only. It replaces an earlier copy. A failure is only logged: the file is written anew in any case.
-func setAside(logger *slog.Logger, path, reason string) {
-	aside := path + damagedSuffix
-	err := os.Chmod(path, 0o600)
-	if err == nil {
-		err = os.Rename(path, aside)
-	}
-	if err != nil {
-		logger.Warn("a damaged file of the data directory is written anew; its content cannot be kept", "file", path, "reason", reason, "error", err)
-		return
-	}
-	logger.Warn("a damaged file of the data directory is written anew; copies of it elsewhere remain valid",
-		"file", path, "reason", reason, "kept", aside)
+	proof, err = prove(stored.Hash)
+	return proof, kind, err
 }

@@ -7,9 +7,12 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -150,4 +153,30 @@ func (w *Waves) note() string {
 	}
 	return fmt.Sprintf("revision %d is being rolled out in waves: %d of %d nodes serve it, %s: pyservectl rollout status",
 		s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), stage)
+}
+
+// Start stores a revision that all nodes have prepared as a rollout in waves. The caller holds the rollout lock.
+func (w *Waves) Start(ctx context.Context, p store.Proposal, settings *resourcev1.Rollout, skip []string) error {
+	w.changing.Lock()
+	defer w.changing.Unlock()
+	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	parent := w.store.Active().Number
+	staged, err := w.store.Stage(audit.WithoutNote(ctx), store.Proposal{Parent: parent, Bundle: p.Bundle, Document: p.Document})
+	if err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	r := &storev1.Rollout{
+		Revision: &storev1.Revision{
+			Release: p.Release, Parent: parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(w.now()),
+		},
+		Staged: staged, RequestId: p.Request[:], Settings: settings, State: storev1.RolloutState_ROLLOUT_STATE_RUNNING, Skip: skip,
+	}
+	if err := w.store.PutRollout(ctx, r, w.latest()); err != nil {
+		return fmt.Errorf("begin the rollout in waves (pyservectl rollout status shows whether it has begun): %w", err)
+	}
+	w.waiting.Store("measuring the baseline")
+	w.logger.Info("began a rollout in waves", "revision", p.Release.GetRevision(), "digest", p.Bundle.Digest().Short(), "author", p.Author)
+	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/control/deploy/evidence"
@@ -16,8 +15,6 @@ import (
 const (
 	// lookInterval is the time between two samples of all nodes.
 	lookInterval = time.Second
-	// comparedRoutes is how many routes of each node are compared, those with the most requests.
-	comparedRoutes = 1000
 	// maxComparedNodes bounds each of the two groups that are compared. More nodes would hardly make the result more certain, but their samples
 	// would keep the leader busy, and have fewer routes each.
 	maxComparedNodes = 32
@@ -55,29 +52,6 @@ func comparedNodes(serving map[string]bool) (names []string) {
 		}
 	}
 	return names
-}
-
-// samplesOf returns the counters of the named nodes. A node that does not respond in time is missing.
-func (q *Queries) samplesOf(ctx context.Context, names []string) map[string]*fleetv1.Sample {
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
-	defer cancel()
-	routes := min(comparedRoutes, uint32(maxAllSampleRoutes/max(len(names), 1)))
-	results := make([]*fleetv1.NodeResult, len(names))
-	var group sync.WaitGroup
-	for i, name := range names {
-		group.Go(func() {
-			// An error only means that the node is missing; the rollout notices a node that is gone.
-			results[i], _ = q.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: routes, Recent: true}})
-		})
-	}
-	group.Wait()
-	samples := map[string]*fleetv1.Sample{}
-	for i, name := range names {
-		if sample := results[i].GetSample(); sample != nil {
-			samples[name] = sample
-		}
-	}
-	return samples
 }
 
 // servingNodes returns for each connected node whether it serves the release.

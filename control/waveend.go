@@ -70,7 +70,7 @@ func (w *Waves) returnNodes(ctx context.Context, r *storev1.Rollout) error {
 		}
 		w.unrecorded.Store(nil)
 		w.followStore()
-		w.rollouts.followStore()
+		w.activator.followStore()
 	}
 	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil { // the start of the next rollout tries again
 		w.logger.Warn("backups do not include the rolled-back revision yet",
@@ -124,17 +124,6 @@ func (w *Waves) recordEnd() error {
 		return err
 	}
 	return w.returnNodes(u.ctx, u.rollout)
-}
-
-// active returns the active revision with the release that nodes should serve, or nil.
-func (w *Waves) active() *store.Snapshot {
-	u, active := w.unrecorded.Load(), w.store.Active()
-	if u == nil || !fleet.Newer(u.release, active.Release) {
-		return active
-	}
-	signed := *active
-	signed.Release = u.release
-	return &signed
 }
 
 // unrecordedNote returns a note for the status if the end of the rollout is not stored yet.

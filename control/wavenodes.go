@@ -79,7 +79,7 @@ func (w *Waves) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (rol
 		return rollout.Gone, ""
 	case !n.Connected && isNew && alone:
 		return rollout.Gone, ""
-	case !n.Connected && isNew && gossipStates(w.gossip)[n.Name] == "alive":
+	case !n.Connected && isNew && w.gossip()[n.Name] == "alive":
 		return rollout.Failed, "disconnected from control after it received the revision, and did not return, though gossip sees it: the network between them may be cut"
 	case !n.Connected && isNew:
 		return rollout.Failed, "disconnected after it received the revision, and did not return: it may have crashed"

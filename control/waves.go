@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/deploy/evidence"
 	"github.com/pyserve/pyserve/control/deploy/rollout"
 	"github.com/pyserve/pyserve/control/journal"
@@ -23,19 +21,34 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
+// EpochSource begins epochs. Nodes follow a release of a higher epoch whatever its revision number.
+type EpochSource interface {
+	next() uint64
+	begin(ctx context.Context, epoch uint64) error
+	sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release
+	// newestServed returns the newest release that a node serves, or nil.
+	newestServed() *fleetv1.Release
+}
+
+// RevisionActivator changes the active revision.
+type RevisionActivator interface {
+	// activate makes the revision of a rollout the active one.
+	activate(ctx context.Context, r *storev1.Rollout, target *fleet.Target, document []byte) error
+	// followStore makes the nodes serve the active revision.
+	followStore()
+}
+
 // Waves continues the stored rollout in waves while this control leads. It carries out what [rollout.Waves] decides. See
 // control/deploy/rollout/DESIGN.md.
 type Waves struct {
+	*Tracker
 	name       string // of this control, in the audit trail
-	store      *store.Store
-	fleet      *fleet.Fleet
 	leadership *Leadership
 	presence   *presence
-	epochs     *epochs
-	rollouts   *Rollouts
+	epochs     EpochSource
+	activator  RevisionActivator
 	journal    *journal.Journal
-	gossip     func() []Member // nil: none
-	logger     *slog.Logger
+	gossip     func() map[string]string
 	now        func() time.Time
 	interval   time.Duration // between two samples of all nodes
 	// samples returns the counters of the named nodes.
@@ -54,98 +67,6 @@ type Waves struct {
 
 	// waiting is what the rollout waits for, a string. The status reads it while changing is held, which can take as long as a write.
 	waiting atomic.Value
-	staged  stagedTarget
-	// unrecorded is nil unless the store lacks the end of the rollout. It is written while changing is held.
-	unrecorded atomic.Pointer[unrecordedEnd]
-	// returnEpoch is the epoch of the last attempt to return the nodes. An attempt that seemed to fail may have been
-	// stored, so it is not always the first epoch after the rollout's.
-	returnEpoch atomic.Uint64
-}
-
-// stagedTarget is the content of the rollout that the fleet has as its candidate.
-type stagedTarget struct {
-	mu       sync.Mutex // guards the fields below
-	id       []byte
-	target   *fleet.Target
-	document []byte
-}
-
-// latest returns the latest rollout, or nil. One that cannot be read is reported and counts as none.
-func (w *Waves) latest() *storev1.Rollout {
-	if u := w.unrecorded.Load(); u != nil {
-		return u.rollout
-	}
-	r, err := w.store.Rollout()
-	if err != nil {
-		w.logger.Error("cannot read the state of the rollout in waves", "error", err)
-	}
-	return r
-}
-
-// running returns the rollout that has not ended, or nil.
-func (w *Waves) running() *storev1.Rollout {
-	if r := w.latest(); isOpen(r) && !w.superseded(r) {
-		return r
-	}
-	return nil
-}
-
-// superseded reports whether a later epoch has begun since the rollout did, or its revision is active already.
-func (w *Waves) superseded(r *storev1.Rollout) bool {
-	epoch, _ := w.store.Next()
-	release := r.GetRevision().GetRelease()
-	return epoch > release.GetEpoch() || epoch == release.GetEpoch() && w.store.Active().Number == release.GetRevision()
-}
-
-// hasEpoch reports whether an epoch was begun for the latest rollout: to activate its revision, or, as the first one after that, to return the
-// nodes. before is the epoch before it.
-func (w *Waves) hasEpoch(before, epoch uint64) bool {
-	if epoch == w.returnEpoch.Load() {
-		return true
-	}
-	r := w.latest()
-	if r == nil {
-		return false
-	}
-	own := r.GetRevision().GetRelease().GetEpoch()
-	return epoch == own || store.IsRolledBack(r) && before <= own && own < epoch
-}
-
-// followStore makes the fleet offer the stored rollout to its nodes. Every control calls it after each change of the store.
-func (w *Waves) followStore() {
-	r := w.running()
-	if r == nil {
-		w.fleet.DropCandidate()
-		return
-	}
-	target, _, err := w.content(r)
-	if err != nil {
-		w.logger.Error("cannot read the revision that is rolled out in waves", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
-		return
-	}
-	if r.GetWave() > 0 {
-		w.fleet.SetCandidate(target, func(node string) bool { return getsNew(r, node) })
-	}
-}
-
-// content returns the revision that a rollout has staged.
-func (w *Waves) content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
-	s := &w.staged
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	release := r.GetRevision().GetRelease()
-	if s.target != nil && string(s.id) == string(r.GetStaged()) && proto.Equal(s.target.Release, release) {
-		return s.target, s.document, nil
-	}
-	b, document, err := w.store.Staged(r.GetStaged())
-	if err != nil {
-		return nil, nil, err
-	}
-	if err := bundle.Verify(w.rollouts.authority.PublicReleaseKeys(), release, b); err != nil {
-		return nil, nil, err
-	}
-	s.id, s.target, s.document = r.GetStaged(), &fleet.Target{Release: release, Bundle: b}, document
-	return s.target, s.document, nil
 }
 
 // run continues rollouts until ctx ends.
@@ -210,15 +131,6 @@ func (w *Waves) begin(r *storev1.Rollout) {
 	if id := r.GetRevision().GetRelease().GetSignature(); string(id) != string(w.of) {
 		w.of, w.processes, w.compare, w.compared, w.served = id, processes{}, w.newComparison(), look{}, time.Time{}
 	}
-}
-
-// settled reports whether nothing is left to be done for a rollout.
-func (w *Waves) settled(r *storev1.Rollout) bool {
-	if w.unrecorded.Load() != nil {
-		return false
-	}
-	epoch, _ := w.store.Next()
-	return !isOpen(r) && (r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE || epoch > r.GetRevision().GetRelease().GetEpoch())
 }
 
 // step decides on the next action and carries it out. What fails is repeated by the next call. It reports whether to compare the nodes at once: what a
@@ -332,7 +244,7 @@ func (w *Waves) complete(ctx context.Context, r *storev1.Rollout, reason string)
 	if err != nil {
 		return err
 	}
-	if err := w.rollouts.activate(ctx, r, target, document); err != nil {
+	if err := w.activator.activate(ctx, r, target, document); err != nil {
 		return err
 	}
 	return w.put(ctx, r, func(next *storev1.Rollout) {

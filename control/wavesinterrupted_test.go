@@ -189,7 +189,7 @@ func activate(t *testing.T, c *Control, r *storev1.Rollout) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Rollouts.activate(t.Context(), r, target, document); err != nil {
+	if err := c.activator.activate(t.Context(), r, target, document); err != nil {
 		t.Fatal(err)
 	}
 }

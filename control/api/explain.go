@@ -15,9 +15,9 @@ func (o *operator) ExplainBackend(ctx context.Context, request *operatorv1.Expla
 }
 
 func (o *operator) ExplainFailure(ctx context.Context, request *operatorv1.ExplainFailureRequest) (*operatorv1.ExplainFailureResponse, error) {
-	return o.control.Queries.ExplainFailure(ctx, request.GetRequestId())
+	return o.control.Commands.ExplainFailure(ctx, request.GetRequestId())
 }
 
 func (o *operator) ListFailures(ctx context.Context, request *operatorv1.ListFailuresRequest) (*operatorv1.ListFailuresResponse, error) {
-	return o.control.Queries.ListFailures(ctx, request.GetLimit()), nil
+	return o.control.Commands.ListFailures(ctx, request.GetLimit()), nil
 }

@@ -8,5 +8,5 @@ import (
 
 // ListSamples returns the counters of the nodes.
 func (o *operator) ListSamples(ctx context.Context, request *operatorv1.ListSamplesRequest) (*operatorv1.ListSamplesResponse, error) {
-	return o.control.Queries.Samples(ctx, request), nil
+	return o.control.Commands.Samples(ctx, request), nil
 }

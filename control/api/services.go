@@ -215,7 +215,7 @@ func (o *operator) ListRoutes(_ *operatorv1.ListRoutesRequest, stream grpc.Serve
 }
 
 func (o *operator) ListBackends(_ *operatorv1.ListBackendsRequest, stream grpc.ServerStreamingServer[operatorv1.ListBackendsResponse]) error {
-	backends, err := o.control.Status.Backends()
+	backends, err := o.control.Backends.List()
 	if err != nil {
 		return err
 	}

@@ -118,7 +118,7 @@ func newPage(c *control.Control) (*page, error) {
 	if p.Routes, err = c.Revisions.Routes(); err != nil {
 		return nil, err
 	}
-	if p.Backends, err = c.Status.Backends(); err != nil {
+	if p.Backends, err = c.Backends.List(); err != nil {
 		return nil, err
 	}
 	if n := len(p.Routes) - maxRows; n > 0 {
