@@ -21,8 +21,8 @@ const (
 	ephemeralAbsence = 10 * time.Second
 )
 
-// recordAbsences stores, on the leader, which nodes are gone, and ends the registration of ephemeral ones.
-func (n *Nodes) recordAbsences(ctx context.Context) {
+// RunAbsences stores, on the leader, which nodes are gone, and ends the registration of ephemeral ones.
+func (n *Registry) RunAbsences(ctx context.Context) {
 	ticker := time.NewTicker(absenceInterval)
 	defer ticker.Stop()
 	for {
@@ -32,15 +32,15 @@ func (n *Nodes) recordAbsences(ctx context.Context) {
 			return
 		}
 		if n.store.IsLeader() {
-			n.recordCurrentAbsences(ctx)
+			n.RecordAbsences(ctx)
 		}
 	}
 }
 
-// recordCurrentAbsences stops at the first write that fails; the next pass repeats it.
-func (n *Nodes) recordCurrentAbsences(ctx context.Context) {
-	gossip := gossipStates(n.options.Members)
-	for _, node := range n.presence.registeredNodes() {
+// RecordAbsences stops at the first write that fails; the next pass repeats it.
+func (n *Registry) RecordAbsences(ctx context.Context) {
+	gossip := GossipStates(n.options.Members)
+	for _, node := range n.presence.RegisteredNodes() {
 		known, ok := n.store.Node(node.Name)
 		if !ok {
 			continue
@@ -58,8 +58,8 @@ func (n *Nodes) recordCurrentAbsences(ctx context.Context) {
 				return
 			}
 			continue
-		case known.Gone.IsZero() && n.options.Now().Sub(n.presence.goneSince(node)) > min(storedAbsence, n.options.ForgetAfter/4):
-			next.Gone = n.presence.goneSince(node)
+		case known.Gone.IsZero() && n.options.Now().Sub(n.presence.GoneSince(node)) > min(storedAbsence, n.options.ForgetAfter/4):
+			next.Gone = n.presence.GoneSince(node)
 		}
 		if next == known {
 			continue
@@ -72,18 +72,18 @@ func (n *Nodes) recordCurrentAbsences(ctx context.Context) {
 }
 
 // gone reports whether a disconnected node has ended, and not only lost its connection to control.
-func (n *Nodes) gone(node fleet.Node, gossip string) bool {
+func (n *Registry) gone(node fleet.Node, gossip string) bool {
 	if node.Left {
 		return true
 	}
-	return n.presence.nodeWait() <= 0 && n.options.Now().Sub(n.presence.goneSince(node)) > ephemeralAbsence &&
+	return n.presence.NodeWait() <= 0 && n.options.Now().Sub(n.presence.GoneSince(node)) > ephemeralAbsence &&
 		gossip != "alive" && gossip != "suspect"
 }
 
 // replaceRecord stores next unless the node's record has changed since it was read.
-func (n *Nodes) replaceRecord(ctx context.Context, known, next store.Node) error {
-	n.registry.Lock()
-	defer n.registry.Unlock()
+func (n *Registry) replaceRecord(ctx context.Context, known, next store.Node) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, departuresTimeout) // begins here: many nodes may be enrolling
 	defer cancel()
 	if now, ok := n.store.Node(known.Name); !ok || now != known {
@@ -93,9 +93,9 @@ func (n *Nodes) replaceRecord(ctx context.Context, known, next store.Node) error
 }
 
 // forget ends the registration of a node that is gone. Its name is free then.
-func (n *Nodes) forget(ctx context.Context, known store.Node) error {
-	n.registry.Lock()
-	defer n.registry.Unlock()
+func (n *Registry) forget(ctx context.Context, known store.Node) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, departuresTimeout)
 	defer cancel()
 	if now, ok := n.store.Node(known.Name); !ok || now != known || n.fleet.Connected(known.Name) {
@@ -110,8 +110,8 @@ func (n *Nodes) forget(ctx context.Context, known store.Node) error {
 	return nil
 }
 
-// dropUnregistered drops what this control remembers of nodes that are no longer registered.
-func (n *Nodes) dropUnregistered() {
+// DropUnregistered drops what this control remembers of nodes that are no longer registered.
+func (n *Registry) DropUnregistered() {
 	n.fleet.ForgetIf(func(name string) bool {
 		_, registered := n.store.Node(name)
 		return !registered

@@ -108,7 +108,7 @@ func TestEphemeralNodeIsForgottenWhenItIsGone(t *testing.T) {
 	lasting.Close()
 	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("killed") && !c.fleet.Connected("lasting") })
 	clock.advance(time.Minute)
-	c.Nodes.recordCurrentAbsences(t.Context())
+	c.Nodes.RecordAbsences(t.Context())
 	if !registered("killed") {
 		t.Fatal("a node that gossip reaches was forgotten")
 	}

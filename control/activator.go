@@ -17,7 +17,7 @@ type Activator struct {
 	store        *store.Store
 	fleet        *fleet.Fleet
 	revisions    *Revisions
-	epochs       *epochs
+	epochs       *Epochs
 	outOfService *OutOfService
 	log          *revisionLog
 	logger       *slog.Logger
@@ -31,7 +31,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 	// apply.
 	epoch, revision := target.Release.GetEpoch(), target.Release.GetRevision()
 	if current, _ := a.store.Next(); epoch != current {
-		if err := a.epochs.begin(ctx, epoch); err != nil {
+		if err := a.epochs.Begin(ctx, epoch); err != nil {
 			return false, fmt.Errorf("nothing was changed: %w", err)
 		}
 	}
@@ -52,7 +52,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 	if err != nil {
 		return false, fmt.Errorf("store revision %d (pyservectl status shows whether it was stored): %w", revision, err)
 	}
-	if err := a.outOfService.releaseNames(ctx, renamed); err != nil {
+	if err := a.outOfService.ReleaseNames(ctx, renamed); err != nil {
 		a.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
 	}
 	return false, nil
@@ -66,21 +66,21 @@ func (a *Activator) activated(ctx context.Context, target *fleet.Target, resourc
 	a.log.activated(a.store.Active())
 }
 
-// followStore makes the active revision the one that the fleet serves.
-func (a *Activator) followStore() {
+// FollowStore makes the active revision the one that the fleet serves.
+func (a *Activator) FollowStore() {
 	if active := a.store.Active(); active != nil {
 		a.fleet.SetTarget(&fleet.Target{Release: active.Release, Bundle: active.Bundle})
 		a.log.activated(active)
 	}
 }
 
-// activate makes the revision of a rollout the active one.
-func (a *Activator) activate(ctx context.Context, m *storev1.Rollout, target *fleet.Target, document []byte) error {
+// Activate makes the revision of a rollout the active one.
+func (a *Activator) Activate(ctx context.Context, m *storev1.Rollout, target *fleet.Target, document []byte) error {
 	request, err := store.ParseRequestID(m.GetRequestId())
 	if err != nil {
 		return err
 	}
-	resources, err := a.revisions.resources(&store.Snapshot{Revision: store.Revision{Number: target.Release.GetRevision()}, Bundle: target.Bundle, Document: document})
+	resources, err := a.revisions.Resources(&store.Snapshot{Revision: store.Revision{Number: target.Release.GetRevision()}, Bundle: target.Bundle, Document: document})
 	if err != nil {
 		return err
 	}

@@ -20,14 +20,14 @@ import (
 // AdminFile is the administrator's context in the data directory. The first start creates it.
 const AdminFile = "admin.yaml"
 
-// adminName is the name in the certificate of [AdminFile].
-const adminName = "admin"
+// AdminName is the name in the certificate of [AdminFile].
+const AdminName = "admin"
 
 // minAdminLifetime is how much longer an admin context must be valid at the start; otherwise it is replaced.
 const minAdminLifetime = 90 * 24 * time.Hour
 
-// adminContext keeps [AdminFile] valid.
-type adminContext struct {
+// AdminContext keeps [AdminFile] valid.
+type AdminContext struct {
 	options    Options
 	store      *store.Store
 	authority  *identity.Authority
@@ -38,11 +38,11 @@ type adminContext struct {
 	mu sync.Mutex // held while the file is written
 }
 
-func (a *adminContext) path() string { return filepath.Join(a.options.DataDir, AdminFile) }
+func (a *AdminContext) path() string { return filepath.Join(a.options.DataDir, AdminFile) }
 
-// ensure creates the file if it is missing, damaged, revoked, about to expire, or does not match the endpoints or the
+// Ensure creates the file if it is missing, damaged, revoked, about to expire, or does not match the endpoints or the
 // certificate authority.
-func (a *adminContext) ensure() error {
+func (a *AdminContext) Ensure() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	path := a.path()
@@ -54,7 +54,7 @@ func (a *adminContext) ensure() error {
 		a.options.Logger.Error("the administrator's context is left to the newer version that wrote it", "file", path, "error", damage)
 		return nil
 	}
-	admin, err := a.authority.NewContext(adminName, a.leadership.endpoints(), a.contexts.revokedUntil(adminName))
+	admin, err := a.authority.NewContext(AdminName, a.leadership.Endpoints(), a.contexts.RevokedUntil(AdminName))
 	if err != nil {
 		return err
 	}
@@ -68,17 +68,17 @@ func (a *adminContext) ensure() error {
 	return admin.Save(path)
 }
 
-func (a *adminContext) valid(admin *identity.Context) bool {
+func (a *AdminContext) valid(admin *identity.Context) bool {
 	until, err := admin.ExpiresAt()
 	issued, _, errIssued := admin.Issued()
-	return err == nil && errIssued == nil && !a.contexts.revoked(adminName, issued) &&
+	return err == nil && errIssued == nil && !a.contexts.revoked(AdminName, issued) &&
 		a.authority.IsCurrent(admin) && admin.Cluster == a.authority.ClusterID() &&
-		slices.Equal(admin.Endpoints, a.leadership.endpoints()) &&
+		slices.Equal(admin.Endpoints, a.leadership.Endpoints()) &&
 		until.Sub(a.options.Now()) > minAdminLifetime
 }
 
-// setEndpoints updates the endpoints in the file, if it exists.
-func (a *adminContext) setEndpoints(endpoints []string) {
+// SetEndpoints updates the endpoints in the file, if it exists.
+func (a *AdminContext) SetEndpoints(endpoints []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	admin, err := identity.LoadContext(a.path())
@@ -91,8 +91,8 @@ func (a *adminContext) setEndpoints(endpoints []string) {
 	}
 }
 
-// list stores a record of the context, so that it is listed and can be revoked. It does nothing when that is done.
-func (a *adminContext) list(ctx context.Context) {
+// Register stores a record of the context, so that it is listed and can be revoked. It does nothing when that is done.
+func (a *AdminContext) Register(ctx context.Context) {
 	if !a.unlisted.Load() || !a.store.CaughtUp() {
 		return
 	}
@@ -110,7 +110,7 @@ func (a *adminContext) list(ctx context.Context) {
 		return
 	}
 	record := store.Context{
-		KeyHash: hash, Name: adminName, Role: identity.RoleAdmin.String(), Issued: issued, Expires: expires, Author: controlAuthor(a.options.Name),
+		KeyHash: hash, Name: AdminName, Role: identity.RoleAdmin.String(), Issued: issued, Expires: expires, Author: ControlAuthor(a.options.Name),
 	}
 	ctx, cancel := context.WithTimeout(ctx, retryInterval)
 	defer cancel()

@@ -13,8 +13,8 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// announcer keeps the addresses of this control up to date in the store, where the other controls read them.
-type announcer struct {
+// Announcer keeps the addresses of this control up to date in the store, where the other controls read them.
+type Announcer struct {
 	options Options
 	store   *store.Store
 
@@ -23,8 +23,8 @@ type announcer struct {
 	at      time.Time // guarded by mu; when
 }
 
-// record returns the record of this control as it should be stored.
-func (a *announcer) record() store.Server {
+// Record returns the record of this control as it should be stored.
+func (a *Announcer) Record() store.Server {
 	o := a.options
 	server, _ := a.store.Server(a.store.ID())
 	if server.Joined.IsZero() {
@@ -42,8 +42,8 @@ func (a *announcer) record() store.Server {
 }
 
 // put writes this control's record if it differs from the stored one.
-func (a *announcer) put(ctx context.Context) error {
-	own := a.record()
+func (a *Announcer) put(ctx context.Context) error {
+	own := a.Record()
 	if known, ok := a.store.Server(own.ID); ok && known == own || own.RaftAddress == "" {
 		return nil
 	}
@@ -59,9 +59,9 @@ const (
 	announceTimeout = time.Second
 )
 
-// run keeps this control's record up to date until ctx ends. After a change of address the leader cannot reach this
+// Run keeps this control's record up to date until ctx ends. After a change of address the leader cannot reach this
 // control, and this control does not find the leader: then the record goes through any other control.
-func (a *announcer) run(ctx context.Context) {
+func (a *Announcer) Run(ctx context.Context) {
 	logged := false
 	for ctx.Err() == nil {
 		interval := announceInterval
@@ -75,7 +75,7 @@ func (a *announcer) run(ctx context.Context) {
 		attempt, cancel := context.WithTimeout(ctx, interval)
 		if err := a.put(attempt); err != nil && ctx.Err() == nil {
 			a.options.Logger.Debug("cannot store the addresses of this control; sending them to another control", "error", err)
-			if _, err := a.sendToOthers(ctx); err != nil && !logged {
+			if _, err := a.SendToOthers(ctx); err != nil && !logged {
 				a.options.Logger.Error("the other controls reject this control", "error", err)
 				logged = true
 			}
@@ -85,17 +85,17 @@ func (a *announcer) run(ctx context.Context) {
 	}
 }
 
-// sendToOthers sends this control's addresses to the other controls until one has stored them. The others use the
+// SendToOthers sends this control's addresses to the other controls until one has stored them. The others use the
 // addresses, too, until a leader has stored them. It returns how many responded; all of them if one stored the record,
 // since a majority is then connected. It fails with [ErrRemoved] and [ErrCopied].
-func (a *announcer) sendToOthers(ctx context.Context) (reached int, err error) {
+func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
 	if err := a.checkCopied(ctx); err != nil {
 		return 0, err
 	}
 	m := a.announcement()
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
-	others := otherControls(a.store)
+	others := a.store.OtherServers()
 	type result struct {
 		control string
 		err     error
@@ -131,14 +131,14 @@ func (a *announcer) sendToOthers(ctx context.Context) (reached int, err error) {
 
 // confirm sends this control's addresses to the other controls, although the local record has them. If another process uses this identity, they say so,
 // and this control ends.
-func (a *announcer) confirm(ctx context.Context) {
-	if _, err := a.sendToOthers(ctx); errors.Is(err, ErrCopied) {
+func (a *Announcer) confirm(ctx context.Context) {
+	if _, err := a.SendToOthers(ctx); errors.Is(err, ErrCopied) {
 		a.options.Replication.OnBroken(err)
 	}
 }
 
-func (a *announcer) announcement() *replicav1.AnnounceRequest {
-	own := a.record()
+func (a *Announcer) announcement() *replicav1.AnnounceRequest {
+	own := a.Record()
 	return &replicav1.AnnounceRequest{
 		ServerId: own.ID, Name: own.Name, RaftAddress: own.RaftAddress, Endpoint: own.Endpoint,
 		GossipAddress: own.GossipAddress, Version: own.Version, CommandVersion: own.CommandVersion, Instance: a.options.instance,
@@ -147,7 +147,7 @@ func (a *announcer) announcement() *replicav1.AnnounceRequest {
 
 // checkCopied returns [ErrCopied] if a control with this identity runs at the address that is stored for this one. It must be known
 // before the others use the new address. Usually the control has moved, and nothing responds there.
-func (a *announcer) checkCopied(ctx context.Context) error {
+func (a *Announcer) checkCopied(ctx context.Context) error {
 	stored, ok := a.store.Server(a.store.ID())
 	if !ok || stored.Endpoint == "" || stored.Endpoint == a.options.Endpoint {
 		return nil
@@ -165,7 +165,7 @@ func (a *announcer) checkCopied(ctx context.Context) error {
 
 // endpointsOf returns where other controls may be, with the name of the control that is expected there: at their last
 // known addresses, and where gossip has seen them. Those of the options have no name.
-func (a *announcer) endpointsOf(others []store.Server) map[string]string {
+func (a *Announcer) endpointsOf(others []store.Server) map[string]string {
 	endpoints := map[string]string{}
 	for _, endpoint := range a.options.Replication.Endpoints {
 		endpoints[endpoint] = ""
@@ -201,7 +201,7 @@ func memberEndpoint(member Member, last store.Server) string {
 // would delay the election.
 const checkInterval = 30 * time.Second
 
-func (a *announcer) mayCheck(endpoint string) bool {
+func (a *Announcer) mayCheck(endpoint string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.checked == endpoint && time.Since(a.at) < checkInterval {

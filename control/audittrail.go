@@ -57,8 +57,8 @@ func (a *AuditTrail) append(ctx context.Context, entry audit.Entry) {
 	}
 }
 
-// summarizeRefusals records the refusals that were above the limit, one entry for each caller that may have one again.
-func (a *AuditTrail) summarizeRefusals(ctx context.Context) {
+// SummarizeRefusals records the refusals that were above the limit, one entry for each caller that may have one again.
+func (a *AuditTrail) SummarizeRefusals(ctx context.Context) {
 	if !a.store.CaughtUp() { // there may be no leader
 		return
 	}

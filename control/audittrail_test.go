@@ -1,10 +1,8 @@
 package control
 
 import (
-	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
@@ -99,28 +97,5 @@ func TestRefusedCallsDoNotHideSuccessfulOnes(t *testing.T) {
 	record("Backup", "")
 	if all := trail(t, c, "eve"); len(all) != refusalBurst+1 || all[refusalBurst] != "Backup : done" {
 		t.Errorf("the trail holds %q", all)
-	}
-}
-
-func TestCallersBeyondTheLimitShareOneBucket(t *testing.T) {
-	var r refusalLimiter
-	now := time.Now()
-	for i := range maxRefusalKeys {
-		r.allow(fmt.Sprint(i), audit.Entry{}, now)
-	}
-	kept := 0
-	for i := range 100 {
-		if r.allow(fmt.Sprint("more", i), audit.Entry{}, now) {
-			kept++
-		}
-	}
-	if kept != refusalBurst || len(r.buckets) > maxRefusalKeys+1 {
-		t.Errorf("%d calls are allowed, with %d buckets", kept, len(r.buckets))
-	}
-	if got := r.summaries(now.Add(24 * time.Hour)); len(got) != 1 {
-		t.Errorf("there are %d summaries", len(got))
-	}
-	if !r.allow("later", audit.Entry{}, now.Add(48*time.Hour)) || len(r.buckets) > 10 {
-		t.Errorf("%d buckets are left after two days", len(r.buckets))
 	}
 }

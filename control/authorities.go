@@ -21,16 +21,16 @@ import (
 // ErrRotation is returned when the rotation of the certificate authority cannot be finished yet.
 var ErrRotation = errors.New("the rotation cannot be finished")
 
-// Authorities rotates the certificate authority. During a rotation the store has two: the new one issues certificates
+// CARotation rotates the certificate authority. During a rotation the store has two: the new one issues certificates
 // to nodes and users, and certificates of both are valid.
-type Authorities struct {
+type CARotation struct {
 	store       *store.Store
 	fleet       *fleet.Fleet
 	authority   *identity.Authority
-	presence    *presence
+	presence    *Presence
 	tokens      *Tokens
-	admin       *adminContext
-	rolloutLock *rolloutLock
+	admin       *AdminContext
+	rolloutLock *Lock
 	journal     *journal.Journal
 
 	applying  sync.Mutex // held while this control's identity is updated from the store; admin.mu is taken under it
@@ -39,14 +39,14 @@ type Authorities struct {
 
 // OnRemoved sets the function that is called after an authority was removed. It must close the connections that were
 // opened with a certificate of that authority.
-func (a *Authorities) OnRemoved(call func()) {
+func (a *CARotation) OnRemoved(call func()) {
 	a.applying.Lock()
 	defer a.applying.Unlock()
 	a.onRemoved = call
 }
 
-// AuthorityStatus is the state of a rotation.
-type AuthorityStatus struct {
+// CAStatus is the state of a rotation.
+type CAStatus struct {
 	// Hash is the SHA-256 of the issuing authority, in hex; Old that of the one being replaced, or "".
 	Hash, Old string
 	Expires   time.Time
@@ -56,15 +56,15 @@ type AuthorityStatus struct {
 }
 
 // Status returns the state of the rotation.
-func (a *Authorities) Status() AuthorityStatus {
+func (a *CARotation) Status() CAStatus {
 	hash := a.authority.AuthorityHash()
-	s := AuthorityStatus{Hash: hex.EncodeToString(hash[:]), Expires: a.authority.AuthorityExpires()}
+	s := CAStatus{Hash: hex.EncodeToString(hash[:]), Expires: a.authority.AuthorityExpires()}
 	if stored := a.store.Authorities(); len(stored) > 1 {
 		old := identity.CertificateHash(stored[1].Certificate)
 		s.Old = hex.EncodeToString(old[:])
 	}
 	connected := map[string]bool{}
-	for _, node := range a.presence.nodes() {
+	for _, node := range a.presence.Nodes() {
 		connected[node.Name] = node.Connected
 		if node.Connected && !bytes.Equal(node.Status.GetAuthority(), hash[:]) {
 			s.Pending = append(s.Pending, node.Name)
@@ -79,9 +79,9 @@ func (a *Authorities) Status() AuthorityStatus {
 }
 
 // Rotate creates a new authority, which issues certificates from now on. The old one stays valid until
-// [Authorities.Finish], and issues the controls' own certificates, because every client trusts it. Rotate changes
+// [CARotation.Finish], and issues the controls' own certificates, because every client trusts it. Rotate changes
 // nothing during a rotation.
-func (a *Authorities) Rotate(ctx context.Context) (AuthorityStatus, error) {
+func (a *CARotation) Rotate(ctx context.Context) (CAStatus, error) {
 	current := a.store.Authorities()
 	if len(current) > 1 {
 		audit.SetOutcome(ctx, "a rotation is already in progress")
@@ -89,7 +89,7 @@ func (a *Authorities) Rotate(ctx context.Context) (AuthorityStatus, error) {
 	}
 	own, err := a.authority.Issuers()
 	if err != nil {
-		return AuthorityStatus{}, err
+		return CAStatus{}, err
 	}
 	var lastIssued time.Time
 	for _, c := range a.store.Contexts() {
@@ -97,22 +97,22 @@ func (a *Authorities) Rotate(ctx context.Context) (AuthorityStatus, error) {
 	}
 	next, err := a.authority.NewIssuer(lastIssued)
 	if err != nil {
-		return AuthorityStatus{}, err
+		return CAStatus{}, err
 	}
 	hash := identity.CertificateHash(next.Certificate)
 	audit.Describe(ctx, "new authority %s", hex.EncodeToString(hash[:]))
 	both := []store.Authority{store.Authority(next), store.Authority(own[0])}
 	if err := a.store.SetAuthorities(ctx, both, current); err != nil {
-		return AuthorityStatus{}, err
+		return CAStatus{}, err
 	}
-	err = a.apply()
+	err = a.Apply()
 	return a.Status(), err
 }
 
 // Finish removes the old authority; its certificates are then invalid. It fails with [ErrRotation] if no rotation is
 // under way, and while a connected node or the caller still has a certificate by the old authority, or a control is
 // disconnected.
-func (a *Authorities) Finish(ctx context.Context, caller identity.Peer) (AuthorityStatus, error) {
+func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus, error) {
 	status, current := a.Status(), a.store.Authorities()
 	audit.Describe(ctx, "old authority %s", status.Old)
 	if len(current) < 2 {
@@ -120,13 +120,13 @@ func (a *Authorities) Finish(ctx context.Context, caller identity.Peer) (Authori
 	}
 	// A node or control that has not reconnected yet may still need the old authority.
 	missing := func() bool {
-		return len(a.presence.disconnectedNodes()) > 0 || len(a.presence.disconnectedControls()) > 0
+		return len(a.presence.DisconnectedNodes()) > 0 || len(a.presence.DisconnectedControls()) > 0
 	}
-	if err := a.presence.await(ctx, a.presence.nodeWait(), missing); err != nil {
+	if err := a.presence.Await(ctx, a.presence.NodeWait(), missing); err != nil {
 		return status, fmt.Errorf("nothing was changed: %w", err)
 	}
 	// Connections between controls are replaced afterwards, which would end an apply that a follower has forwarded.
-	release, err := a.rolloutLock.acquire(ctx)
+	release, err := a.rolloutLock.Acquire(ctx)
 	if err != nil {
 		return status, err
 	}
@@ -134,7 +134,7 @@ func (a *Authorities) Finish(ctx context.Context, caller identity.Peer) (Authori
 	status = a.Status()
 	// A disconnected control would keep certificates that no other control trusts, and could never learn of the new
 	// authority.
-	controls := a.presence.disconnectedControls()
+	controls := a.presence.DisconnectedControls()
 	switch {
 	case len(status.Pending) > 0:
 		return status, fmt.Errorf("%w: these nodes still have certificates by the old authority, and renew them automatically: %s", ErrRotation, strings.Join(status.Pending, ", "))
@@ -147,13 +147,13 @@ func (a *Authorities) Finish(ctx context.Context, caller identity.Peer) (Authori
 		return status, err
 	}
 	a.journal.Add(journal.KeyRotated, identity.CAKeyFile, fmt.Sprintf("authority %.12s has replaced authority %.12s", status.Hash, status.Old))
-	err = a.apply()
+	err = a.Apply()
 	return a.Status(), err
 }
 
-// apply updates this control's identity to the stored authorities, and with it the token files, which contain the
+// Apply updates this control's identity to the stored authorities, and with it the token files, which contain the
 // authority's hash, the admin context, and the hash sent to nodes.
-func (a *Authorities) apply() error {
+func (a *CARotation) Apply() error {
 	a.applying.Lock()
 	defer a.applying.Unlock()
 	stored, own := a.store.Authorities(), a.authority.CACertificates()
@@ -172,7 +172,7 @@ func (a *Authorities) apply() error {
 		if removed && a.onRemoved != nil {
 			a.onRemoved()
 		}
-		if err := errors.Join(a.tokens.repinFiles(), a.admin.ensure()); err != nil {
+		if err := errors.Join(a.tokens.repinFiles(), a.admin.Ensure()); err != nil {
 			return err
 		}
 	}

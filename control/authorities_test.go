@@ -26,7 +26,7 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 	var ahead atomic.Int64 // how far the clock is ahead
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	c := start(t, o)
-	ahead.Store(int64(reconnectTime)) // the time for nodes to reconnect is over
+	ahead.Store(int64(ReconnectTime)) // the time for nodes to reconnect is over
 	old := c.authority.AuthorityHash()
 	me := func() identity.Peer {
 		return identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: c.authority.AuthorityHash()}

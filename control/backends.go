@@ -30,7 +30,7 @@ type Backends struct {
 // List returns the backends of the active routes with the state that the connected nodes report.
 // Drained backends that the configuration does not have are last, without a route.
 func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
-	r, err := s.revisions.resources(s.store.Active())
+	r, err := s.revisions.Resources(s.store.Active())
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ const verdictTimeout = 2 * time.Second
 // verdicts returns what the nodes of all controls report for each backend, sorted by node name.
 func (s *Backends) verdicts() map[fleet.BackendKey][]fleet.Verdict {
 	all := s.fleet.Verdicts()
-	others, peers := otherControls(s.store), s.options.Replication.Peers
+	others, peers := s.store.OtherServers(), s.options.Replication.Peers
 	if len(others) == 0 || peers == nil {
 		return all
 	}

@@ -32,12 +32,12 @@ type Backups struct {
 	store        *store.Store
 	authority    *identity.Authority
 	leadership   *Leadership
-	epochs       *epochs
-	nodes        *Nodes
+	epochs       *Epochs
+	nodes        *Registry
 	outOfService *OutOfService
-	authorities  *Authorities
-	admin        *adminContext
-	lock         *rolloutLock
+	authorities  *CARotation
+	admin        *AdminContext
+	lock         *Lock
 	dataDir      string
 	logger       *slog.Logger
 }
@@ -45,7 +45,7 @@ type Backups struct {
 // Write writes a backup, encrypted with the cluster's key.
 func (b *Backups) Write(ctx context.Context, to io.Writer) error {
 	if b.store.IsLeader() {
-		if err := b.leadership.confirm(ctx); err != nil {
+		if err := b.leadership.Confirm(ctx); err != nil {
 			return err
 		}
 	}
@@ -153,18 +153,18 @@ func (b *Backups) hasNewerCA(r *store.Restoration) bool {
 
 // Restore merges a backup into the store and activates its revision, in a new epoch, so that all nodes follow it.
 func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv1.RestoreResult, error) {
-	release, err := b.lock.acquire(ctx)
+	release, err := b.lock.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
-	b.nodes.registry.Lock()
-	defer b.nodes.registry.Unlock()
+	b.nodes.mu.Lock()
+	defer b.nodes.mu.Unlock()
 	warnings := b.warnings(r)
 	r.UseAuthorities = r.Lost && b.hasNewerCA(r)
-	renamed, err := b.outOfService.closeSuccessorsIn(ctx, r.Bundle())
+	renamed, err := b.outOfService.CloseSuccessorsIn(ctx, r.Bundle())
 	if err == nil {
-		err = b.store.Restore(ctx, r, b.epochs.newestKnown(), b.epochs.sign)
+		err = b.store.Restore(ctx, r, b.epochs.newestKnown(), b.epochs.Sign)
 	}
 	if errors.Is(err, store.ErrNotLeader) {
 		return nil, fmt.Errorf("nothing was changed: %w", ErrNotLeader)
@@ -174,7 +174,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	}
 	epoch, _ := b.store.Next()
 	b.epochs.begun.Store(epoch)
-	if err := b.outOfService.releaseNames(ctx, renamed); err != nil {
+	if err := b.outOfService.ReleaseNames(ctx, renamed); err != nil {
 		b.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
 	}
 	result := &operatorv1.RestoreResult{Epoch: epoch}
@@ -186,7 +186,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 		b.logger.Warn("the restore may be incomplete", "reason", warning)
 	}
 	// The backup may have invalidated admin.yaml, which the operator's next command needs.
-	if err := errors.Join(b.authorities.apply(), b.admin.ensure()); err != nil {
+	if err := errors.Join(b.authorities.Apply(), b.admin.Ensure()); err != nil {
 		return nil, fmt.Errorf("the backup was restored, but the data directory cannot be updated: %w", err)
 	}
 	return result, nil

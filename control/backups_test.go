@@ -60,10 +60,10 @@ func TestRestoreWarnsAboutRetiredKeys(t *testing.T) {
 	if err := old.store.SetReleaseKeys(t.Context(), ring, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := old.GossipKeys.apply(); err != nil {
+	if err := old.GossipKeys.Apply(); err != nil {
 		t.Fatal(err)
 	}
-	if err := old.ReleaseKeys.apply(); err != nil {
+	if err := old.ReleaseKeys.Apply(); err != nil {
 		t.Fatal(err)
 	}
 	stale, current := restoreInto(t, old, start(t, outdated)), restoreInto(t, old, start(t, replacementFor(t, old)))
@@ -77,7 +77,7 @@ func TestRestoreWarnsAboutRetiredKeys(t *testing.T) {
 	}
 }
 
-// A restore parses the audit entries of Nodes.Revoke and Tokens.Revoke.
+// A restore parses the audit entries of Registry.Revoke and Tokens.Revoke.
 func TestNewerBackupRevokesWhatAnOlderOneRestored(t *testing.T) {
 	old := start(t, optionsFor(t.TempDir()))
 	enrol(t, old, "n1")
@@ -107,12 +107,12 @@ func TestNewerBackupRevokesWhatAnOlderOneRestored(t *testing.T) {
 
 func TestRestoreReplacesAnAdminContextThatTheBackupRevokes(t *testing.T) {
 	old := start(t, optionsFor(t.TempDir()))
-	if _, _, err := old.Contexts.Revoke(t.Context(), adminName); err != nil {
+	if _, _, err := old.Contexts.Revoke(t.Context(), AdminName); err != nil {
 		t.Fatal(err)
 	}
 	c := start(t, replacementFor(t, old))
 	restoreInto(t, old, c)
-	if got, want := c.Contexts.revokedUntil(adminName), old.Contexts.revokedUntil(adminName); !got.Equal(want) {
+	if got, want := c.Contexts.RevokedUntil(AdminName), old.Contexts.RevokedUntil(AdminName); !got.Equal(want) {
 		t.Errorf("admin is revoked until %v, want %v", got, want)
 	}
 	admin, err := identity.LoadContext(c.admin.path())
@@ -132,7 +132,7 @@ func TestRevokeCoversAnUnrecordedPostdatedContext(t *testing.T) {
 	if _, _, err := c.Contexts.Revoke(t.Context(), "bob"); err != nil {
 		t.Fatal(err)
 	}
-	certificate, err := c.authority.IssueUser("bob", identity.RoleAdmin, requestFor(t, newKey(t)), time.Hour, c.Contexts.revokedUntil("bob"))
+	certificate, err := c.authority.IssueUser("bob", identity.RoleAdmin, requestFor(t, newKey(t)), time.Hour, c.Contexts.RevokedUntil("bob"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ const certificateCheckInterval = time.Hour
 // Certificates reports which certificates the nodes serve, and records an event when one should have been renewed.
 type Certificates struct {
 	store    *store.Store
-	presence *presence
+	presence *Presence
 	journal  *journal.Journal
 	now      func() time.Time
 	issuance *Issuance
@@ -41,7 +41,7 @@ type Certificates struct {
 // List returns the certificates of the active revision, those that nodes still serve from another one, and the issued ones. It sorts them by
 // name. It is complete on the leader, which knows all nodes.
 func (c *Certificates) List() []*operatorv1.CertificateSummary {
-	nodes := c.presence.nodes()
+	nodes := c.presence.Nodes()
 	rows := append(c.fromFiles(nodes), c.issued(nodes)...)
 	slices.SortFunc(rows, func(a, b *operatorv1.CertificateSummary) int {
 		return cmp.Or(slices.Compare(a.GetNames(), b.GetNames()), a.GetExpires().AsTime().Compare(b.GetExpires().AsTime()), cmp.Compare(a.GetSerial(), b.GetSerial()))

@@ -27,7 +27,7 @@ type Contexts struct {
 	store      *store.Store
 	authority  *identity.Authority
 	leadership *Leadership
-	calls      sessions // of users
+	calls      Sessions // of users
 	now        func() time.Time
 	logger     *slog.Logger
 }
@@ -50,7 +50,7 @@ func (c *Contexts) Create(ctx context.Context, author, name string, role identit
 	if lifetime < time.Minute || lifetime > identity.MaxContextLifetime {
 		return nil, fmt.Errorf("%w: the lifetime of a context is 1m to %dh, not %s", ErrInvalid, int(identity.MaxContextLifetime.Hours()), lifetime)
 	}
-	certificate, err := c.authority.IssueUser(name, role, request, lifetime, c.revokedUntil(name))
+	certificate, err := c.authority.IssueUser(name, role, request, lifetime, c.RevokedUntil(name))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
@@ -73,7 +73,7 @@ func (c *Contexts) Create(ctx context.Context, author, name string, role identit
 	}
 	c.logger.Info("issued a context", "name", name, "role", role, "until", leaf.NotAfter)
 	return &IssuedContext{
-		Cluster: c.authority.ClusterID(), Endpoints: c.leadership.endpoints(),
+		Cluster: c.authority.ClusterID(), Endpoints: c.leadership.Endpoints(),
 		Certificate: certificate, Authorities: c.authority.CACertificates(), Expires: leaf.NotAfter,
 	}, nil
 }
@@ -131,7 +131,7 @@ func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextSt
 	audit.Describe(ctx, "context %q", name)
 	now := c.now()
 	// IssueUser postdates a certificate past the name's last revocation and the CA's creation.
-	until := later(now.Add(revocationSkew), later(c.revokedUntil(name).Add(time.Second), c.authority.AuthoritySince()))
+	until := later(now.Add(revocationSkew), later(c.RevokedUntil(name).Add(time.Second), c.authority.AuthoritySince()))
 	for _, issued := range c.List() {
 		if issued.Name != name {
 			continue
@@ -149,7 +149,7 @@ func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextSt
 	if err := c.store.RevokeContext(ctx, r, now); err != nil {
 		return nil, false, err
 	}
-	c.endRevokedCalls()
+	c.EndRevokedCalls()
 	c.logger.Info("revoked a context", "name", name)
 	return revoked, known, nil
 }
@@ -162,15 +162,15 @@ func (c *Contexts) RevokedNames() []string {
 	}
 	var names []string
 	for _, r := range c.store.Revocations() {
-		if !listed[r.Name] && !strings.HasPrefix(r.Name, controlRevocation("")) && c.now().Before(r.Ends) {
+		if !listed[r.Name] && !strings.HasPrefix(r.Name, ControlRevocation("")) && c.now().Before(r.Ends) {
 			names = append(names, r.Name)
 		}
 	}
 	return names
 }
 
-// revokedUntil returns the time until which the issued contexts of a name are revoked; zero: none are.
-func (c *Contexts) revokedUntil(name string) time.Time {
+// RevokedUntil returns the time until which the issued contexts of a name are revoked; zero: none are.
+func (c *Contexts) RevokedUntil(name string) time.Time {
 	r, _ := c.store.Revocation(name)
 	return r.Until
 }
@@ -193,11 +193,11 @@ func (c *Contexts) Check(peer identity.Peer) error {
 // BeginCall returns a context for a user's call that ends when the user's certificate is revoked. The caller must
 // call end when the call is over.
 func (c *Contexts) BeginCall(ctx context.Context, peer identity.Peer) (_ context.Context, end func()) {
-	ctx, end = c.calls.add(ctx, peer)
+	ctx, end = c.calls.Add(ctx, peer)
 	if c.Check(peer) != nil { // revoked after the caller was checked, before the call was added
-		c.endRevokedCalls()
+		c.EndRevokedCalls()
 	}
 	return ctx, end
 }
 
-func (c *Contexts) endRevokedCalls() { c.calls.endIf(c.Check) }
+func (c *Contexts) EndRevokedCalls() { c.calls.EndIf(c.Check) }

@@ -70,7 +70,7 @@ type Options struct {
 
 	instance string // identifies this process to other controls; New sets it
 	// prepareWaves changes Waves before its loop starts. Only tests set it.
-	prepareWaves func(*Waves)
+	prepareWaves func(*Runner)
 	// beforeWrite is [store.Options.BeforeWrite]. Only tests set it.
 	beforeWrite func() error
 }
@@ -92,11 +92,11 @@ func (o Options) validate() error {
 // Stop.
 type Control struct {
 	Rollouts  *Rollouts  // apply, rollback
-	Waves     *Waves     // rollouts in waves
+	Waves     *Runner    // rollouts in waves
 	Revisions *Revisions // history, documents, diff
 	Backups   *Backups
 
-	Nodes        *Nodes        // enrolment, streams, revocation
+	Nodes        *Registry     // enrolment, streams, revocation
 	Drains       *Drains       // drain, undrain
 	OutOfService *OutOfService // backends and routes that operators have taken out of service
 	Issued       *Issued       // delivery of issued certificates and challenges
@@ -105,7 +105,7 @@ type Control struct {
 	Queries      *Queries      // explain, counters
 	Status       *Status       // of nodes, controls and backends
 	Backends     *Backends
-	Commands     nodeCommands
+	Commands     Commands
 
 	Leadership *Leadership // which control leads
 	Replicas   *Replicas   // streams between the controls
@@ -113,7 +113,7 @@ type Control struct {
 
 	Tokens      *Tokens
 	Contexts    *Contexts    // certificates of users
-	Authorities *Authorities // rotation of the certificate authority
+	Authorities *CARotation  // rotation of the certificate authority
 	GossipKeys  *GossipKeys  // rotation of the gossip key
 	ReleaseKeys *ReleaseKeys // rotation of the key that signs revisions and vouchers
 	SealKeys    *SealKeys    // rotation of the key that encrypts the store
@@ -126,13 +126,13 @@ type Control struct {
 	fleet     *fleet.Fleet
 
 	activator   *Activator
-	admin       *adminContext
-	announcer   *announcer
-	epochs      *epochs
-	presence    *presence
+	admin       *AdminContext
+	announcer   *Announcer
+	epochs      *Epochs
+	presence    *Presence
 	nodeRecords *nodeRecords
 	revisionLog *revisionLog
-	rolloutLock *rolloutLock
+	rolloutLock *Lock
 
 	stopLoops context.CancelFunc
 	loops     sync.WaitGroup
@@ -172,24 +172,24 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.fleet = fleet.New(fleet.Options{Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal, CommandVersion: c.store.CommandVersion(), Vacant: c.vacant, Host: host})
 	c.assemble(started)
 	changed := c.store.Changed()
-	if err := errors.Join(c.Authorities.apply(), c.GossipKeys.apply(), c.ReleaseKeys.apply()); err != nil {
+	if err := errors.Join(c.Authorities.Apply(), c.GossipKeys.Apply(), c.ReleaseKeys.Apply()); err != nil {
 		return errors.Join(err, c.store.Close())
 	}
 	c.revisionLog.start(o.Name, c.store.Active())
-	c.activator.followStore()
-	c.Waves.followStore()
+	c.activator.FollowStore()
+	c.Waves.FollowStore()
 	c.Issued.followStore()
 	loops, stop := context.WithCancel(context.Background())
 	c.stopLoops = stop
 	c.loops.Go(func() { c.followStore(loops, changed) })
-	c.loops.Go(func() { c.Revisions.checkRestrictions(o.Logger) })
-	c.loops.Go(func() { c.Replicas.runLeader(loops) })
-	c.loops.Go(func() { c.Waves.run(loops) })
-	c.loops.Go(func() { c.Nodes.recordDepartures(loops) })
-	c.loops.Go(func() { c.Nodes.recordAbsences(loops) })
-	c.loops.Go(func() { c.GossipKeys.run(loops, c.GossipKeys.advanceRotation) })
-	c.loops.Go(func() { c.ReleaseKeys.run(loops, c.ReleaseKeys.advanceRotation) })
-	c.loops.Go(func() { c.SealKeys.runSteps(loops) })
+	c.loops.Go(func() { c.Revisions.CheckRestrictions(o.Logger) })
+	c.loops.Go(func() { c.Replicas.RunLeader(loops) })
+	c.loops.Go(func() { c.Waves.Run(loops) })
+	c.loops.Go(func() { c.Nodes.RunDepartures(loops) })
+	c.loops.Go(func() { c.Nodes.RunAbsences(loops) })
+	c.loops.Go(func() { c.GossipKeys.run(loops, c.GossipKeys.Advance) })
+	c.loops.Go(func() { c.ReleaseKeys.run(loops, c.ReleaseKeys.Advance) })
+	c.loops.Go(func() { c.SealKeys.Run(loops) })
 	c.loops.Go(func() { c.nodeRecords.run(loops) })
 	c.loops.Go(func() { c.Certificates.run(loops) })
 	c.loops.Go(func() { c.Issuance.run(loops) })
@@ -199,8 +199,8 @@ func (c *Control) Start(ctx context.Context) (err error) {
 		}
 	}()
 	if o.Replication.Peers != nil {
-		c.loops.Go(func() { c.Replicas.followLeader(loops) })
-		c.loops.Go(func() { c.announcer.run(loops) })
+		c.loops.Go(func() { c.Replicas.FollowLeader(loops) })
+		c.loops.Go(func() { c.announcer.Run(loops) })
 	}
 	if err := c.prepareDataDir(ctx); err != nil {
 		return err
@@ -213,35 +213,35 @@ func (c *Control) Start(ctx context.Context) (err error) {
 
 // assemble creates the parts. The store, the identity and the fleet are open.
 func (c *Control) assemble(started time.Time) {
-	o, commands := c.options, nodeCommands{fleet: c.fleet, store: c.store}
+	o, commands := c.options, Commands{fleet: c.fleet, store: c.store}
 
 	c.Leadership = &Leadership{store: c.store, endpoint: o.Endpoint, now: o.Now}
-	c.presence = &presence{store: c.store, fleet: c.fleet, leadership: c.Leadership, started: started, now: o.Now, forgetAfter: o.ForgetAfter}
-	c.announcer = &announcer{options: o, store: c.store}
-	c.rolloutLock = newRolloutLock(c.Leadership)
+	c.presence = &Presence{store: c.store, fleet: c.fleet, leadership: c.Leadership, started: started, now: o.Now, forgetAfter: o.ForgetAfter}
+	c.announcer = &Announcer{options: o, store: c.store}
+	c.rolloutLock = NewLock(c.Leadership)
 	c.Replicas = &Replicas{
 		announcer: c.announcer, store: c.store, fleet: c.fleet, leadership: c.Leadership, peers: o.Replication.Peers, now: o.Now, logger: o.Logger,
 	}
 
 	c.Tokens = &Tokens{options: o, store: c.store, authority: c.authority}
 	c.Contexts = &Contexts{store: c.store, authority: c.authority, leadership: c.Leadership, now: o.Now, logger: o.Logger}
-	c.admin = &adminContext{options: o, store: c.store, authority: c.authority, leadership: c.Leadership, contexts: c.Contexts}
+	c.admin = &AdminContext{options: o, store: c.store, authority: c.authority, leadership: c.Leadership, contexts: c.Contexts}
 	c.Audit = &AuditTrail{store: c.store, now: o.Now, logger: o.Logger}
-	c.Authorities = &Authorities{
+	c.Authorities = &CARotation{
 		store: c.store, fleet: c.fleet, authority: c.authority, presence: c.presence, tokens: c.Tokens, admin: c.admin,
 		rolloutLock: c.rolloutLock, journal: c.Journal,
 	}
-	c.epochs = &epochs{options: o, store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership}
+	c.epochs = &Epochs{options: o, store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership}
 	keys := keyRotation{options: o, store: c.store, fleet: c.fleet, leadership: c.Leadership, presence: c.presence, journal: c.Journal}
-	c.GossipKeys = newGossipKeys(keys, c.authority)
-	c.ReleaseKeys = newReleaseKeys(keys, c.authority, c.epochs, c.rolloutLock)
-	c.SealKeys = newSealKeys(keys, c.authority, c.rolloutLock)
+	c.GossipKeys = NewGossipKeys(keys, c.authority)
+	c.ReleaseKeys = NewReleaseKeys(keys, c.authority, c.epochs, c.rolloutLock)
+	c.SealKeys = NewSealKeys(keys, c.authority, c.rolloutLock)
 	c.Membership = &Membership{
 		options: o, store: c.store, fleet: c.fleet, authority: c.authority, presence: c.presence, announcer: c.announcer,
 		tokens: c.Tokens, rolloutLock: c.rolloutLock, sealKeys: c.SealKeys,
 	}
 
-	c.Nodes = &Nodes{
+	c.Nodes = &Registry{
 		options: o, store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership, presence: c.presence,
 		tokens: c.Tokens, journal: c.Journal,
 	}
@@ -251,7 +251,7 @@ func (c *Control) assemble(started time.Time) {
 	secrets := &controlSecrets{store: c.store, logger: o.Logger}
 	c.Revisions = &Revisions{store: c.store, secrets: secrets}
 	tracker := &Tracker{store: c.store, fleet: c.fleet, authority: c.authority, logger: o.Logger}
-	c.revisionLog = &revisionLog{journal: c.Journal, inWaves: tracker.hasEpoch, signsAgain: func() bool { return c.ReleaseKeys.ring().Stage == keyring.Use }}
+	c.revisionLog = &revisionLog{journal: c.Journal, inWaves: tracker.HasEpoch, signsAgain: func() bool { return c.ReleaseKeys.ring().Stage == keyring.Use }}
 	c.Backends = &Backends{options: o, store: c.store, fleet: c.fleet, revisions: c.Revisions}
 	c.OutOfService = &OutOfService{store: c.store, fleet: c.fleet, backends: c.Backends.List, revisions: c.Revisions, waves: tracker, journal: c.Journal, now: o.Now}
 	c.activator = &Activator{store: c.store, fleet: c.fleet, revisions: c.Revisions, epochs: c.epochs, outOfService: c.OutOfService, log: c.revisionLog, logger: o.Logger}
@@ -259,10 +259,10 @@ func (c *Control) assemble(started time.Time) {
 		store: c.store, authority: c.authority, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes, outOfService: c.OutOfService,
 		authorities: c.Authorities, admin: c.admin, lock: c.rolloutLock, dataDir: o.DataDir, logger: o.Logger,
 	}
-	c.Waves = &Waves{
+	c.Waves = &Runner{
 		Tracker: tracker, name: o.Name, leadership: c.Leadership, presence: c.presence, epochs: c.epochs, activator: c.activator, journal: c.Journal,
-		gossip: func() map[string]string { return gossipStates(o.Members) }, samples: commands.samplesOf,
-		now: o.Now, interval: lookInterval, newComparison: func() func([]evidence.Sample) evidence.Result { return evidence.New().Look },
+		gossip: func() map[string]string { return GossipStates(o.Members) }, samples: commands.RecentSamples,
+		now: o.Now, interval: sampleInterval, newComparison: func() func([]evidence.Sample) evidence.Result { return evidence.New().Look },
 	}
 	c.Rollouts = &Rollouts{
 		store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership, presence: c.presence, revisions: c.Revisions,
@@ -289,53 +289,53 @@ func (c *Control) assemble(started time.Time) {
 	}
 }
 
-// retryInterval is how often followStore repeats what failed or needs a leader. A new leader is not always a change of
+// retryInterval is how often FollowStore repeats what failed or needs a leader. A new leader is not always a change of
 // the store.
 const retryInterval = time.Second
 
-// followStore updates the fleet, the sessions and the files of the data directory after each change of the store,
+// FollowStore updates the fleet, the sessions and the files of the data directory after each change of the store,
 // whichever control made it.
 func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 	var endpoints, seeds []string
-	revoked := c.Contexts.revokedUntil(adminName)
+	revoked := c.Contexts.RevokedUntil(AdminName)
 	ticker := time.NewTicker(retryInterval)
 	defer ticker.Stop()
 	for {
-		c.Tokens.ensurePendingFiles(ctx)
-		c.admin.list(ctx)
-		c.GossipKeys.applyStored()
-		c.ReleaseKeys.applyStored()
-		if now := c.Leadership.endpoints(); !slices.Equal(endpoints, now) {
+		c.Tokens.EnsurePendingFiles(ctx)
+		c.admin.Register(ctx)
+		c.GossipKeys.ApplyOrLog()
+		c.ReleaseKeys.ApplyOrLog()
+		if now := c.Leadership.Endpoints(); !slices.Equal(endpoints, now) {
 			endpoints = now
 			c.fleet.SetControls(now)
-			c.admin.setEndpoints(now)
+			c.admin.SetEndpoints(now)
 		}
-		if now := c.Leadership.gossipSeeds(); c.options.Replication.Seeds != nil && !slices.Equal(seeds, now) {
+		if now := c.Leadership.GossipSeeds(); c.options.Replication.Seeds != nil && !slices.Equal(seeds, now) {
 			seeds = now
 			c.options.Replication.Seeds(now)
 		}
 		select {
 		case <-changed:
 			changed = c.store.Changed()
-			c.activator.followStore()
-			c.Waves.followStore()
+			c.activator.FollowStore()
+			c.Waves.FollowStore()
 			c.Issued.followStore()
-			c.Nodes.endRevokedStreams()
-			c.Nodes.dropUnregistered()
-			c.Contexts.endRevokedCalls()
-			if now := c.Contexts.revokedUntil(adminName); !now.Equal(revoked) {
+			c.Nodes.EndRevokedStreams()
+			c.Nodes.DropUnregistered()
+			c.Contexts.EndRevokedCalls()
+			if now := c.Contexts.RevokedUntil(AdminName); !now.Equal(revoked) {
 				revoked = now
-				if err := c.admin.ensure(); err != nil {
+				if err := c.admin.Ensure(); err != nil {
 					c.options.Logger.Error("cannot replace the revoked admin context; the next start tries again", "error", err)
 				}
 			}
-			if err := c.Authorities.apply(); err != nil {
+			if err := c.Authorities.Apply(); err != nil {
 				c.options.Logger.Error("cannot apply the cluster's certificate authorities; trying again at the next change", "error", err)
 			}
 		case <-ticker.C:
-			c.Audit.summarizeRefusals(ctx)
-			c.Nodes.endStreamsIfStalled()
-			c.epochs.correct(ctx, c.rolloutLock)
+			c.Audit.SummarizeRefusals(ctx)
+			c.Nodes.EndStreamsIfStalled()
+			c.epochs.FixFutureEpoch(ctx, c.rolloutLock)
 		case <-ctx.Done():
 			return
 		}
@@ -352,7 +352,7 @@ const redirectTimeout = time.Second
 // EndStreams redirects the nodes to other controls, if there are any, ends their streams and accepts no new ones. Call
 // it before the graceful stop of the server, which waits for every stream.
 func (c *Control) EndStreams() {
-	if len(c.Leadership.endpoints()) > 1 {
+	if len(c.Leadership.Endpoints()) > 1 {
 		ctx, cancel := context.WithTimeout(context.Background(), redirectTimeout)
 		defer cancel()
 		c.fleet.Redirect(ctx)

@@ -79,7 +79,7 @@ func TestFirstStartCreatesSecretsAndLaterStartsKeepThem(t *testing.T) {
 			t.Errorf("the second start changed %s", file)
 		}
 	}
-	if err := c.Nodes.checkRegistered(peer); err != nil {
+	if err := c.Nodes.CheckRegistered(peer); err != nil {
 		t.Errorf("after a restart the node is not registered: %v", err)
 	}
 	enrol(t, c, "n2") // the token is still valid

@@ -102,7 +102,7 @@ func TestSecretIsKeptWhileTheHistoryMayNeedIt(t *testing.T) {
 	if stored := storedSecrets(t, c); len(stored) != 2 || stored[first] != 0 || stored[second] != 3 {
 		t.Errorf("after a rollback, stored are %v", stored)
 	}
-	resources, err := c.Revisions.resources(c.store.Active())
+	resources, err := c.Revisions.Resources(c.store.Active())
 	if err != nil || len(resources.ControlSecrets) != 1 {
 		t.Errorf("the active revision has %d secrets, %v", len(resources.ControlSecrets), err)
 	}

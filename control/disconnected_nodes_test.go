@@ -60,7 +60,7 @@ func TestApplyNamesDisconnectedNodesAndDoesNotWaitForThem(t *testing.T) {
 	options := optionsFor(t.TempDir())
 	options.Now = func() time.Time {
 		if later.Load() {
-			return time.Now().Add(reconnectTime)
+			return time.Now().Add(ReconnectTime)
 		}
 		return time.Now()
 	}
@@ -167,7 +167,7 @@ func TestApplyOfARevisionThatAnotherControlStoredWaitsForNodes(t *testing.T) {
 	o := optionsFor(t.TempDir())
 	held, free := make(chan struct{}), make(chan struct{})
 	defer close(free)
-	o.Replication.Seeds = func([]string) { // called by followStore
+	o.Replication.Seeds = func([]string) { // called by FollowStore
 		close(held)
 		<-free
 	}

@@ -28,7 +28,7 @@ import (
 type nodeRecords struct {
 	store    *store.Store
 	fleet    *fleet.Fleet
-	presence *presence
+	presence *Presence
 	members  func() []Member // nil: gossip does not run
 	provider func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)
 	journal  *journal.Journal
@@ -114,7 +114,7 @@ func (r *nodeRecords) update(ctx context.Context) {
 		r.setProblem("")
 		return
 	}
-	if r.presence.nodeWait() > 0 {
+	if r.presence.NodeWait() > 0 {
 		return // after a start or an election, nodes reconnect first
 	}
 	provider, err := r.provider(&resourcev1.DnsProvider{Hook: settings.GetHook(), Rfc2136: settings.GetRfc2136()})
@@ -122,7 +122,7 @@ func (r *nodeRecords) update(ctx context.Context) {
 		r.setProblem(err.Error())
 		return
 	}
-	addresses, complete := servingAddresses(r.presence.nodes(), gossipStates(r.members), r.fleet.Silent, r.now())
+	addresses, complete := servingAddresses(r.presence.Nodes(), GossipStates(r.members), r.fleet.Silent, r.now())
 	if len(addresses) == 0 {
 		r.setProblem("no node serves at an address that can be published, so the DNS records stay as they are: see --public-address of pyserve node")
 		return

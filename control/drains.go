@@ -38,12 +38,12 @@ const (
 // Drains drains nodes: a draining node sends its clients to other nodes.
 type Drains struct {
 	fleet    *fleet.Fleet
-	presence *presence
-	commands nodeCommands
+	presence *Presence
+	commands Commands
 	journal  *journal.Journal
 	now      func() time.Time
 
-	closeTime time.Duration // for tests; 0: drainCloseTime
+	CloseTimeout time.Duration // for tests; 0: drainCloseTime
 
 	mu    sync.Mutex           // held from counting the draining nodes until one more drains
 	begun map[string]time.Time // drains begun here that the nodes may not have reported yet
@@ -168,7 +168,7 @@ func (d *Drains) blockedBy(name string) (draining []string, err error) {
 
 // watch emits the node's load until it is zero or the deadline has passed.
 func (d *Drains) watch(ctx context.Context, name string, load *fleetv1.Load, deadline time.Duration, emit func(*operatorv1.DrainEvent) error) error {
-	end := time.NewTimer(deadline + cmp.Or(d.closeTime, drainCloseTime))
+	end := time.NewTimer(deadline + cmp.Or(d.CloseTimeout, drainCloseTime))
 	defer end.Stop()
 	ticker := time.NewTicker(drainPollInterval)
 	defer ticker.Stop()
@@ -217,7 +217,7 @@ func (d *Drains) End(ctx context.Context, name string) error {
 func (d *Drains) command(ctx context.Context, name string, m *fleetv1.Drain) (*fleetv1.Load, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainCommandTimeout)
 	defer cancel()
-	result, err := d.commands.send(ctx, name, &fleetv1.NodeCommand{Drain: m})
+	result, err := d.commands.Send(ctx, name, &fleetv1.NodeCommand{Drain: m})
 	if err != nil {
 		return nil, err
 	}

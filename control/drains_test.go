@@ -106,7 +106,7 @@ func TestDrainReportsTheLoadLeftAtTheDeadline(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	nodes := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))
-	c.Drains.closeTime = time.Nanosecond
+	c.Drains.CloseTimeout = time.Nanosecond
 	nodes["n1"].tunnels = 1000
 	events, err := drain(c, "n1", func(m *operatorv1.DrainRequest) { m.Deadline = durationpb.New(0) })
 	if last := events[len(events)-1]; err != nil || !last.GetDone() || last.GetTunnels() == 0 {
@@ -228,7 +228,7 @@ func TestDrainOfANodeThatDisconnectsReportsItsLastLoad(t *testing.T) {
 	var later atomic.Bool // the time for nodes to reconnect after a start is over
 	options.Now = func() time.Time {
 		if later.Load() {
-			return time.Now().Add(reconnectTime)
+			return time.Now().Add(ReconnectTime)
 		}
 		return time.Now()
 	}

@@ -15,9 +15,9 @@ import (
 // firstEpoch is the epoch of a new store.
 const firstEpoch = 1
 
-// epochs begins a new epoch when nodes may serve revisions that this control has lost. A node follows a release of a
+// Epochs begins a new epoch when nodes may serve revisions that this control has lost. A node follows a release of a
 // higher epoch whatever its revision number.
-type epochs struct {
+type Epochs struct {
 	options    Options
 	store      *store.Store
 	fleet      *fleet.Fleet
@@ -26,8 +26,8 @@ type epochs struct {
 	begun      atomic.Uint64 // the last epoch that this process began; 0: none
 }
 
-// newestServed returns the newest release that a node serves, or nil. It ignores releases without a valid signature.
-func (e *epochs) newestServed() *fleetv1.Release {
+// NewestServed returns the newest release that a node serves, or nil. It ignores releases without a valid signature.
+func (e *Epochs) NewestServed() *fleetv1.Release {
 	var newest *fleetv1.Release
 	keys := e.authority.PublicReleaseKeys()
 	for _, n := range e.fleet.Nodes() {
@@ -41,75 +41,75 @@ func (e *epochs) newestServed() *fleetv1.Release {
 	return newest
 }
 
-// next returns an epoch that is higher than every known one.
-func (e *epochs) next() uint64 {
+// Next returns an epoch that is higher than every known one.
+func (e *Epochs) Next() uint64 {
 	current, _ := e.store.Next()
 	return store.EpochAfter(max(current, e.newestKnown()), e.options.Now())
 }
 
 // newestKnown returns the newest epoch that a node serves, or may serve because of a rollout in waves.
-func (e *epochs) newestKnown() uint64 {
+func (e *Epochs) newestKnown() uint64 {
 	r, err := e.store.Rollout()
 	if err != nil {
 		e.options.Logger.Error("cannot read the epoch of the latest rollout in waves", "error", err)
 	}
-	newest := max(e.newestServed().GetEpoch(), r.GetRevision().GetRelease().GetEpoch())
+	newest := max(e.NewestServed().GetEpoch(), r.GetRevision().GetRelease().GetEpoch())
 	if target := e.fleet.Target(); target != nil { // ahead of the store during an unrecorded rollback
 		newest = max(newest, target.Release.GetEpoch())
 	}
 	return newest
 }
 
-// sign signs the release of a revision in an epoch.
-func (e *epochs) sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release {
+// Sign signs the release of a revision in an epoch.
+func (e *Epochs) Sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release {
 	return bundle.Sign(e.authority.ReleaseKey(), epoch, revision.Number, revision.Bundle.Digest())
 }
 
-// begin begins an epoch with the active revision, which all nodes then follow.
-func (e *epochs) begin(ctx context.Context, epoch uint64) error {
-	if err := e.store.RaiseEpoch(ctx, epoch, e.sign); err != nil {
+// Begin begins an epoch with the active revision, which all nodes then follow.
+func (e *Epochs) Begin(ctx context.Context, epoch uint64) error {
+	if err := e.store.RaiseEpoch(ctx, epoch, e.Sign); err != nil {
 		return err
 	}
 	e.begun.Store(epoch)
 	return nil
 }
 
-// beginAtStart begins an epoch if this control may lack the latest revisions: because it was made the only control, or
+// BeginAtStart begins an epoch if this control may lack the latest revisions: because it was made the only control, or
 // because its store is new. A new store can belong to an old cluster whose identity files were kept.
-func (e *epochs) beginAtStart(ctx context.Context) error {
+func (e *Epochs) BeginAtStart(ctx context.Context) error {
 	if e.options.Replication.ForceSingle {
-		for _, lost := range otherControls(e.store) {
+		for _, lost := range e.store.OtherServers() {
 			if err := e.store.RemoveServerRecord(ctx, lost.ID); err != nil {
 				return err
 			}
 		}
-		return e.begin(ctx, e.next())
+		return e.Begin(ctx, e.Next())
 	}
 	epoch, revision := e.store.Next()
 	if epoch > firstEpoch || revision > 1 || e.leadership.Replicated() || !e.store.IsLeader() {
 		return nil
 	}
-	return e.begin(ctx, e.next())
+	return e.Begin(ctx, e.Next())
 }
 
 // nextRelease returns the epoch and number of the next revision. The epoch is a new one if a node serves a revision
 // that control has lost, so that the next revision replaces that one too.
-func (e *epochs) nextRelease() (epoch, revision uint64) {
+func (e *Epochs) nextRelease() (epoch, revision uint64) {
 	epoch, revision = e.store.Next()
-	if served := e.newestServed(); fleet.Newer(served, &fleetv1.Release{Epoch: epoch, Revision: revision - 1}) {
-		epoch = e.next()
+	if served := e.NewestServed(); fleet.Newer(served, &fleetv1.Release{Epoch: epoch, Revision: revision - 1}) {
+		epoch = e.Next()
 	}
 	return epoch, revision
 }
 
 // supersedeServed begins an epoch with the active revision if a node serves a revision that control has lost. The
 // caller holds the rollout lock.
-func (e *epochs) supersedeServed(ctx context.Context) error {
+func (e *Epochs) supersedeServed(ctx context.Context) error {
 	active := e.store.Active()
-	if active == nil || !fleet.Newer(e.newestServed(), active.Release) {
+	if active == nil || !fleet.Newer(e.NewestServed(), active.Release) {
 		return nil
 	}
-	if err := e.begin(ctx, e.next()); err != nil {
+	if err := e.Begin(ctx, e.Next()); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	return nil
@@ -118,15 +118,15 @@ func (e *epochs) supersedeServed(ctx context.Context) error {
 // servedTooNew reports whether a node serves an epoch that is newer than the one this process began, although it cannot
 // be: a clock was wrong. An epoch that began between that one and now is another control's; then an operator must
 // choose.
-func (e *epochs) servedTooNew() bool {
+func (e *Epochs) servedTooNew() bool {
 	active := e.store.Active()
 	if active == nil || e.begun.Load() != active.Release.GetEpoch() {
 		return false
 	}
-	if r, err := e.store.Rollout(); err != nil || isOpen(r) { // its revision has a later epoch
+	if r, err := e.store.Rollout(); err != nil || IsOpen(r) { // its revision has a later epoch
 		return false
 	}
-	served := e.newestServed()
+	served := e.NewestServed()
 	if !fleet.Newer(served, active.Release) {
 		return false
 	}
@@ -137,13 +137,13 @@ func (e *epochs) servedTooNew() bool {
 	return !later || served.GetEpoch() >= store.EpochAt(e.options.Now())
 }
 
-// correct supersedes an epoch for which servedTooNew reports true. It does nothing during an apply, which does the
+// FixFutureEpoch supersedes an epoch for which servedTooNew reports true. It does nothing during an apply, which does the
 // same.
-func (e *epochs) correct(ctx context.Context, lock *rolloutLock) {
+func (e *Epochs) FixFutureEpoch(ctx context.Context, lock *Lock) {
 	if !e.servedTooNew() {
 		return
 	}
-	release, ok := lock.tryAcquire()
+	release, ok := lock.TryAcquire()
 	if !ok {
 		return
 	}
@@ -152,7 +152,7 @@ func (e *epochs) correct(ctx context.Context, lock *rolloutLock) {
 		return
 	}
 	e.options.Logger.Warn("a node serves an epoch that lies in the future, because a clock is or was wrong; beginning a higher one",
-		"epoch", e.newestServed().GetEpoch())
+		"epoch", e.NewestServed().GetEpoch())
 	if err := e.supersedeServed(ctx); err != nil {
 		e.options.Logger.Error("cannot begin a higher epoch; trying again", "error", err)
 	}

@@ -23,7 +23,7 @@ const maxListedFailures = 100
 
 // ListFailures returns the latest requests that failed, of all connected nodes. It leaves out nodes that do not respond in time, and those of
 // a version without such a list.
-func (c nodeCommands) ListFailures(ctx context.Context, limit uint32) *operatorv1.ListFailuresResponse {
+func (c Commands) ListFailures(ctx context.Context, limit uint32) *operatorv1.ListFailuresResponse {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	limit = min(max(limit, 1), maxListedFailures)
@@ -61,9 +61,9 @@ func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.Fail
 }
 
 // ExplainFailure asks all connected nodes for a failed request. It fails with [ErrNoFailure].
-func (c nodeCommands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
+func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
 	if id == "" || len(id) > maxRequestID {
-		return nil, fmt.Errorf("%w: a request ID has 1 to %d characters", ErrNotARequest, maxRequestID)
+		return nil, fmt.Errorf("%w: a request ID has 1 to %d characters", ErrInvalidQuery, maxRequestID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()

@@ -53,7 +53,7 @@ func removeMarker(o Options, name string) error {
 // beginFirstStart is called before a new cluster is created. It checks the chosen tokens, so that a wrong one is reported
 // before anything exists.
 func beginFirstStart(o Options) error {
-	for _, kind := range tokenFiles {
+	for _, kind := range TokenFiles {
 		if o.PresharedToken == nil {
 			break
 		}

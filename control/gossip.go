@@ -25,7 +25,7 @@ func (c *Control) Gossip() (GossipIdentity, error) {
 	if err != nil {
 		return GossipIdentity{}, err
 	}
-	issuers, voucher, err := c.ReleaseKeys.vouchFor(signer.Public())
+	issuers, voucher, err := c.ReleaseKeys.IssueVoucher(signer.Public())
 	return GossipIdentity{
 		ClusterID: c.authority.ClusterID(), Keys: c.authority.GossipKeys(), Signer: signer, Voucher: voucher, Issuers: issuers,
 	}, err
@@ -37,14 +37,14 @@ const maxSeeds = 5
 // welcome returns the first message to a node.
 func (c *Control) welcome() *fleetv1.Welcome {
 	m := &fleetv1.Welcome{
-		ControlName: c.options.Name, GossipKeys: c.fleet.GossipKeys(), ReleaseKeys: c.fleet.ReleaseKeys(), Controls: c.Leadership.endpoints(),
+		ControlName: c.options.Name, GossipKeys: c.fleet.GossipKeys(), ReleaseKeys: c.fleet.ReleaseKeys(), Controls: c.Leadership.Endpoints(),
 	}
 	if c.options.GossipAddress != nil {
 		if own := c.options.GossipAddress(); own != "" {
 			m.GossipSeeds = append(m.GossipSeeds, own)
 		}
 	}
-	m.GossipSeeds = append(m.GossipSeeds, c.Leadership.gossipSeeds()...)
+	m.GossipSeeds = append(m.GossipSeeds, c.Leadership.GossipSeeds()...)
 	if c.options.Members == nil {
 		return m
 	}

@@ -20,12 +20,12 @@ var ErrGossipKey = errors.New("the gossip key was not changed")
 type GossipKeys struct {
 	keyRotation
 	authority  *identity.Authority
-	applyError string // the last error of applyStored, so that it is logged once; only its goroutine uses it
+	applyError string // the last error of ApplyOrLog, so that it is logged once; only its goroutine uses it
 
 	applying sync.Mutex // held while this control's keys are updated from the store
 }
 
-func newGossipKeys(common keyRotation, authority *identity.Authority) *GossipKeys {
+func NewGossipKeys(common keyRotation, authority *identity.Authority) *GossipKeys {
 	common.name, common.method, common.failure = "gossip key", "RotateGossipKey", ErrGossipKey
 	common.file = identity.GossipFile
 	common.first, common.stored, common.replace = authority.GossipKeys, common.store.GossipKeys, common.store.SetGossipKeys
@@ -33,13 +33,13 @@ func newGossipKeys(common keyRotation, authority *identity.Authority) *GossipKey
 	common.ofFollower = func(f fleet.Follower) []byte { return f.GossipKeys }
 	common.ofNode = (*fleetv1.Status).GetGossipKeys
 	g := &GossipKeys{keyRotation: common, authority: authority}
-	g.keyRotation.apply = g.apply
+	g.keyRotation.apply = g.Apply
 	return g
 }
 
-// apply updates this control to the stored keys: first its gossip, then its disk, and last what it sends to nodes and
+// Apply updates this control to the stored keys: first its gossip, then its disk, and last what it sends to nodes and
 // reports to the leader. So it never reports keys that it does not use.
-func (g *GossipKeys) apply() error {
+func (g *GossipKeys) Apply() error {
 	g.applying.Lock()
 	defer g.applying.Unlock()
 	ring := g.ring()
@@ -58,9 +58,9 @@ func (g *GossipKeys) apply() error {
 	return nil
 }
 
-// applyStored is apply for a caller that retries all the time: it logs the same error once.
-func (g *GossipKeys) applyStored() {
-	err := g.apply()
+// ApplyOrLog is apply for a caller that retries all the time: it logs the same error once.
+func (g *GossipKeys) ApplyOrLog() {
+	err := g.Apply()
 	if err == nil {
 		g.applyError = ""
 		return
@@ -71,8 +71,8 @@ func (g *GossipKeys) applyStored() {
 	g.applyError = err.Error()
 }
 
-// advanceRotation stores the next step if every member has applied the last one.
-func (g *GossipKeys) advanceRotation(ctx context.Context) {
+// Advance stores the next step if every member has applied the last one.
+func (g *GossipKeys) Advance(ctx context.Context) {
 	if ring := g.completed(); ring != nil {
 		g.advance(ctx, ring)
 	}

@@ -105,7 +105,7 @@ func settled(c *Control) func() bool {
 func checkStageStays(t *testing.T, c *Control, stage keyring.Stage) {
 	t.Helper()
 	for range 100 {
-		c.GossipKeys.advanceRotation(t.Context())
+		c.GossipKeys.Advance(t.Context())
 	}
 	if got := c.GossipKeys.Status(); got.Stage != stage {
 		t.Fatalf("the stage is %s, want %s: %+v", got.Stage, stage, got)

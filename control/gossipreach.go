@@ -6,14 +6,14 @@ import (
 	"slices"
 
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 // noteLoopbackGossip adds notes about nodes and controls whose gossip listens on loopback, the default, although the cluster has several machines.
 // One node alone does not need gossip.
-func (s *Status) noteLoopbackGossip(m *operatorv1.GetStatusResponse, nodes []fleet.Node) {
+func noteLoopbackGossip(m *operatorv1.GetStatusResponse, nodes []fleet.Node, controls []store.Server) {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n fleet.Node) bool { return !n.Connected || n.Host == "" })
-	controls := append(otherControls(s.store), s.announcer.record())
 	if len(nodes) < 2 && len(controls) < 2 {
 		return
 	}

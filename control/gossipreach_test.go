@@ -5,14 +5,13 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 func TestLoopbackGossipBetweenMachinesIsNoted(t *testing.T) {
-	o := optionsFor(t.TempDir())
-	o.Endpoint, o.GossipAddress = "10.0.0.1:7400", func() string { return "127.0.0.1:7402" }
-	c := start(t, o)
+	controls := []store.Server{{Name: "c1", Endpoint: "10.0.0.1:7400", GossipAddress: "127.0.0.1:7402"}}
 	for name, tt := range map[string]struct {
 		hosts, gossip string
 		nodes         string // with a note
@@ -32,7 +31,7 @@ func TestLoopbackGossipBetweenMachinesIsNoted(t *testing.T) {
 				nodes = append(nodes, fleet.Node{Name: name, Connected: true, Host: host, Status: &fleetv1.Status{GossipAddress: tt.gossip + ":7946"}})
 				m.Nodes = append(m.Nodes, &operatorv1.NodeStatus{Name: name, Note: notInGossip})
 			}
-			c.Status.noteLoopbackGossip(m, nodes)
+			noteLoopbackGossip(m, nodes, controls)
 			noted := ""
 			for _, row := range m.GetNodes() {
 				if strings.Contains(row.GetNote(), "--gossip HOST:PORT") {

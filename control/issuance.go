@@ -23,7 +23,7 @@ import (
 // Issuance gets and renews certificates while this control leads, for the names of the active revision.
 type Issuance struct {
 	store     *store.Store
-	presence  *presence
+	presence  *Presence
 	revisions *Revisions
 	provider  func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)
 	published func(name string) bool
@@ -57,7 +57,7 @@ func (i *Issuance) run(ctx context.Context) {
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		// After an election, nodes reconnect first: they must be there to respond to the authority.
-		if i.store.IsLeader() && i.presence.nodeWait() <= 0 {
+		if i.store.IsLeader() && i.presence.NodeWait() <= 0 {
 			i.lead(ctx, ticker.C)
 		}
 		select {
@@ -96,7 +96,7 @@ func (i *Issuance) settings() (acme.Settings, bool) {
 	}
 	var s acme.Settings
 	if active.Bundle.Section(config.KindACME).Len() > 0 {
-		resources, err := i.revisions.resources(active)
+		resources, err := i.revisions.Resources(active)
 		if err != nil {
 			i.logger.Error("cannot read which names need a certificate", "error", err)
 			return acme.Settings{}, false
@@ -137,7 +137,7 @@ func settingsOf(r *config.Resources, provider func(*resourcev1.DnsProvider) (dns
 // nodeAddresses returns the addresses at which the internet reaches the nodes, or nil if they are not known: a node with a private address is
 // behind a router or load balancer.
 func (i *Issuance) nodeAddresses() (all []netip.Addr) {
-	for _, n := range i.presence.nodes() {
+	for _, n := range i.presence.Nodes() {
 		own := publicAddresses(n)
 		if len(own) == 0 || slices.ContainsFunc(own, netip.Addr.IsPrivate) {
 			return nil

@@ -13,8 +13,6 @@ import (
 const (
 	CertificatePrefix = "certificate/"
 	ChallengePrefix   = "challenge/"
-	DrainedPrefix     = "drained/"
-	MaintenancePrefix = "maintenance/"
 )
 
 // Issued delivers to the nodes what they get beside the bundle. Every control sends the content of its store to the nodes that are
@@ -22,11 +20,11 @@ const (
 type Issued struct {
 	store    *store.Store
 	fleet    *fleet.Fleet
-	presence *presence
+	presence *Presence
 	sent     store.EntrySet // belongs to the goroutine that follows the store
 }
 
-// followStore gives the fleet what the store has.
+// FollowStore gives the fleet what the store has.
 func (i *Issued) followStore() {
 	set := i.store.EntrySet()
 	if set.Epoch == i.sent.Epoch && set.Changes == i.sent.Changes {
@@ -53,7 +51,7 @@ func (i *Issued) Progress(key string) fleet.IssuedProgress {
 		return fleet.IssuedProgress{}
 	}
 	p := i.fleet.IssuedProgress(set.Epoch, set.All[at].Changed)
-	p.Waiting = append(p.Waiting, i.presence.reconnecting()...)
+	p.Waiting = append(p.Waiting, i.presence.Reconnecting()...)
 	slices.Sort(p.Waiting)
 	return p
 }

@@ -60,7 +60,7 @@ func TestNodesThatMayReconnectAreWaitedFor(t *testing.T) {
 	if p := c.Issued.Progress("challenge/a"); !slices.Equal(p.Waiting, []string{"n1"}) {
 		t.Errorf("when n1 has just disconnected, the progress is %+v", p)
 	}
-	later.Store(int64(reconnectTime))
+	later.Store(int64(ReconnectTime))
 	if p := c.Issued.Progress("challenge/a"); len(p.Waiting) > 0 {
 		t.Errorf("later, the progress is %+v", p)
 	}

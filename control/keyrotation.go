@@ -36,7 +36,7 @@ type keyRotation struct {
 	store      *store.Store
 	fleet      *fleet.Fleet
 	leadership *Leadership
-	presence   *presence
+	presence   *Presence
 	journal    *journal.Journal
 
 	file    string // that has the key, in events; empty: each control reports the end of the rotation itself
@@ -125,7 +125,7 @@ func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 // members returns all controls, and the registered nodes if they have the key, with the keys that they report.
 func (r *keyRotation) members() []keyring.Member {
 	members := []keyring.Member{{Name: r.options.Name, Control: true, Connected: true, Digest: r.ofControl()}}
-	for _, other := range otherControls(r.store) {
+	for _, other := range r.store.OtherServers() {
 		m := keyring.Member{Name: other.Name, Control: true}
 		for _, f := range r.fleet.Followers() {
 			if f.ID == other.ID {
@@ -146,7 +146,7 @@ func (r *keyRotation) members() []keyring.Member {
 		node, seen := known[registered.Name]
 		since := node.Since
 		if !seen {
-			since = r.leadership.leaderSince()
+			since = r.leadership.LeaderSince()
 		}
 		members = append(members, keyring.Member{
 			Name: registered.Name, Connected: node.Connected, Digest: r.ofNode(node.Status),
@@ -172,7 +172,7 @@ const reportTime = 3 * time.Second
 // awaitControls waits, for a limited time, until every control has reported its keys.
 func (r *keyRotation) awaitControls(ctx context.Context) error {
 	missing := func() bool { return len(r.unavailable()) > 0 }
-	if err := r.presence.await(ctx, max(reportTime, r.presence.controlWait()), missing); err != nil {
+	if err := r.presence.Await(ctx, max(reportTime, r.presence.ControlWait()), missing); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	return nil
@@ -184,7 +184,7 @@ func (r *keyRotation) Rotate(ctx context.Context) (status KeyStatus, running boo
 	if err := r.awaitControls(ctx); err != nil {
 		return status, false, err
 	}
-	if err := r.leadership.confirm(ctx); err != nil {
+	if err := r.leadership.Confirm(ctx); err != nil {
 		return status, false, fmt.Errorf("nothing was changed: %w", err)
 	}
 	status, running, err = r.begin(ctx)
@@ -232,7 +232,7 @@ func (r *keyRotation) watchRunning(ctx context.Context) (KeyStatus, bool, error)
 // Cancel withdraws a new key that is not used yet, for example because a node must keep a version that cannot apply it. Each
 // member drops the key when the change reaches it. It fails with the key's error, such as [ErrGossipKey], if there is no such key.
 func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
-	if err := r.leadership.confirm(ctx); err != nil {
+	if err := r.leadership.Confirm(ctx); err != nil {
 		return KeyStatus{}, fmt.Errorf("nothing was changed: %w", err)
 	}
 	stored, ring := r.stored(), r.ring()

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +20,7 @@ type Leadership struct {
 	store    *store.Store
 	endpoint string // this control's own
 	now      func() time.Time
-	since    atomic.Pointer[time.Time] // when this control became the leader; nil: it follows, or runLeader has not run yet
+	since    atomic.Pointer[time.Time] // when this control became the leader; nil: it follows, or RunLeader has not run yet
 }
 
 // IsLeader reports whether this control is the leader, which decides every write.
@@ -40,7 +39,7 @@ func (l *Leadership) Leader() string {
 func (l *Leadership) Changed() <-chan struct{} { return l.store.Changed() }
 
 // Replicated reports whether the cluster has other controls.
-func (l *Leadership) Replicated() bool { return len(otherControls(l.store)) > 0 }
+func (l *Leadership) Replicated() bool { return len(l.store.OtherServers()) > 0 }
 
 // Sole reports whether this is the cluster's only control node. No other can then make a conflicting decision, so it may
 // roll back nodes while its disk keeps it from being the leader.
@@ -48,8 +47,8 @@ func (l *Leadership) Sole() bool {
 	return !l.Replicated() && slices.Equal(l.store.Voters(), []string{l.store.ID()})
 }
 
-// directsNodes reports whether this control node decides what the nodes serve. It may be unable to write.
-func (l *Leadership) directsNodes() bool { return l.store.IsLeader() || l.Sole() }
+// DirectsNodes reports whether this control node decides what the nodes serve. It may be unable to write.
+func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.Sole() }
 
 // Partial reports whether this control is a follower: it knows the state of its own nodes only, the leader that of all.
 func (l *Leadership) Partial() bool { return l.Replicated() && !l.store.IsLeader() }
@@ -57,22 +56,22 @@ func (l *Leadership) Partial() bool { return l.Replicated() && !l.store.IsLeader
 // DiskError returns why this control cannot write to its disk, or nil. It still serves nodes, and recovers by itself.
 func (l *Leadership) DiskError() error { return l.store.DiskError() }
 
-// stalled reports whether this control is a follower whose disk does not take the leader's writes.
-func (l *Leadership) stalled() bool { return l.store.DiskError() != nil && l.Leader() != "" }
+// Stalled reports whether this control is a follower whose disk does not take the leader's writes.
+func (l *Leadership) Stalled() bool { return l.store.DiskError() != nil && l.Leader() != "" }
 
-// leaderSince returns when this control became the leader, or now if runLeader has not recorded it yet.
-func (l *Leadership) leaderSince() time.Time {
+// LeaderSince returns when this control became the leader, or now if RunLeader has not recorded it yet.
+func (l *Leadership) LeaderSince() time.Time {
 	if since := l.since.Load(); since != nil {
 		return *since
 	}
 	return l.now()
 }
 
-// confirm returns nil once this control leads and its store holds every committed write.
-func (l *Leadership) confirm(ctx context.Context) error {
+// Confirm returns nil once this control leads and its store holds every committed write.
+func (l *Leadership) Confirm(ctx context.Context) error {
 	switch {
 	case !l.store.IsLeader():
-		return l.notLeading()
+		return l.NotLeaderError()
 	case !l.Replicated():
 		return nil // there is no other writer
 	}
@@ -82,18 +81,18 @@ func (l *Leadership) confirm(ctx context.Context) error {
 	return nil
 }
 
-// notLeading returns the reason why this control is not the leader. Without other controls it can only be the disk.
-func (l *Leadership) notLeading() error {
+// NotLeaderError returns the reason why this control is not the leader. Without other controls it can only be the disk.
+func (l *Leadership) NotLeaderError() error {
 	if problem := l.store.DiskError(); problem != nil && !l.Replicated() {
 		return problem
 	}
 	return ErrNotLeader
 }
 
-// endpoints returns the endpoints of all controls, this one first.
-func (l *Leadership) endpoints() []string {
+// Endpoints returns the endpoints of all controls, this one first.
+func (l *Leadership) Endpoints() []string {
 	out := []string{l.endpoint}
-	for _, other := range otherControls(l.store) {
+	for _, other := range l.store.OtherServers() {
 		if !slices.Contains(out, other.Endpoint) {
 			out = append(out, other.Endpoint)
 		}
@@ -101,19 +100,12 @@ func (l *Leadership) endpoints() []string {
 	return out
 }
 
-// gossipSeeds returns the gossip addresses of the other controls.
-func (l *Leadership) gossipSeeds() (seeds []string) {
-	for _, other := range otherControls(l.store) {
+// GossipSeeds returns the gossip addresses of the other controls.
+func (l *Leadership) GossipSeeds() (seeds []string) {
+	for _, other := range l.store.OtherServers() {
 		if other.GossipAddress != "" {
 			seeds = append(seeds, other.GossipAddress)
 		}
 	}
 	return seeds
-}
-
-// otherControls returns the other controls of the cluster, sorted by name.
-func otherControls(s *store.Store) []store.Server {
-	servers := slices.DeleteFunc(s.Servers(), func(server store.Server) bool { return server.ID == s.ID() })
-	slices.SortFunc(servers, func(a, b store.Server) int { return cmp.Compare(a.Name, b.Name) })
-	return servers
 }

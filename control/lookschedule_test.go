@@ -9,7 +9,7 @@ import (
 
 func TestALookFollowsTheOneDuringWhichAWaveBegan(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		s := lookSchedule{interval: time.Second}
+		s := sampleSchedule{interval: time.Second}
 		began := time.Now()
 		checkDue := func(want time.Duration) {
 			t.Helper()
@@ -22,7 +22,7 @@ func TestALookFollowsTheOneDuringWhichAWaveBegan(t *testing.T) {
 		s.end()
 		checkDue(time.Second)
 		s.begin()
-		s.hurry()
+		s.expedite()
 		if s.due() != nil {
 			t.Error("two looks run at a time")
 		}

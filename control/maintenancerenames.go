@@ -30,7 +30,7 @@ func (o *OutOfService) closedRoutes(next *config.Resources) ([]closedRoute, erro
 	if len(closed) == 0 {
 		return nil, nil
 	}
-	current, err := o.revisions.resources(o.store.Active())
+	current, err := o.revisions.Resources(o.store.Active())
 	if errors.Is(err, config.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
 		return nil, nil
 	}
@@ -84,7 +84,7 @@ func overlaps(a, b *resourcev1.Route) bool {
 }
 
 // closeSuccessors closes the routes of next that replace closed ones, and waits for the nodes. It returns the names to
-// pass to releaseNames once next is active.
+// pass to ReleaseNames once next is active.
 func (o *OutOfService) closeSuccessors(ctx context.Context, next *config.Resources) (obsolete []string, err error) {
 	closed, err := o.closedRoutes(next)
 	if err != nil {
@@ -140,20 +140,20 @@ func (o *OutOfService) checkWaves(next *config.Resources) error {
 
 // closeInRollout applies closeSuccessors to the revision that is being rolled out in waves, if there is one.
 func (o *OutOfService) closeInRollout(ctx context.Context) error {
-	r := o.waves.running()
+	r := o.waves.Running()
 	if r == nil {
 		return nil
 	}
-	target, _, err := o.waves.content(r)
+	target, _, err := o.waves.Content(r)
 	if err != nil {
 		return err
 	}
-	_, err = o.closeSuccessorsIn(ctx, target.Bundle)
+	_, err = o.CloseSuccessorsIn(ctx, target.Bundle)
 	return err
 }
 
-// closeSuccessorsIn is closeSuccessors for a bundle, which may be nil.
-func (o *OutOfService) closeSuccessorsIn(ctx context.Context, b *bundle.Bundle) (obsolete []string, err error) {
+// CloseSuccessorsIn is closeSuccessors for a bundle, which may be nil.
+func (o *OutOfService) CloseSuccessorsIn(ctx context.Context, b *bundle.Bundle) (obsolete []string, err error) {
 	if b == nil || len(o.InMaintenance()) == 0 {
 		return nil, nil
 	}
@@ -164,9 +164,9 @@ func (o *OutOfService) closeSuccessorsIn(ctx context.Context, b *bundle.Bundle) 
 	return o.closeSuccessors(ctx, next)
 }
 
-// releaseNames opens the routes that have taken over the former name of a closed route. Other former names keep their
+// ReleaseNames opens the routes that have taken over the former name of a closed route. Other former names keep their
 // entries for nodes that still serve the previous revision; they are not listed, and end with the maintenance.
-func (o *OutOfService) releaseNames(ctx context.Context, names []string) error {
+func (o *OutOfService) ReleaseNames(ctx context.Context, names []string) error {
 	for _, name := range names {
 		if !hasRoute(o.store.Active(), name) {
 			continue

@@ -10,8 +10,8 @@ type Member struct {
 	Endpoint string
 }
 
-// gossipStates returns the state of each member by name. members may be nil.
-func gossipStates(members func() []Member) map[string]string {
+// GossipStates returns the state of each member by name. members may be nil.
+func GossipStates(members func() []Member) map[string]string {
 	states := map[string]string{}
 	if members != nil {
 		for _, m := range members() {

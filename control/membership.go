@@ -28,16 +28,16 @@ type Membership struct {
 	store       *store.Store
 	fleet       *fleet.Fleet
 	authority   *identity.Authority
-	presence    *presence
-	announcer   *announcer
+	presence    *Presence
+	announcer   *Announcer
 	tokens      *Tokens
-	rolloutLock *rolloutLock
+	rolloutLock *Lock
 	sealKeys    *SealKeys
 }
 
 // Join adds a control that has a control token. The response contains the secrets of the cluster.
 func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
-	if err := identity.CheckToken(r.GetToken(), identity.TokenControl, m.tokens.record); err != nil {
+	if err := identity.CheckToken(r.GetToken(), identity.TokenControl, m.tokens.Record); err != nil {
 		audit.Describe(ctx, "control %.80q, token %.80q", r.GetName(), identity.TokenID(r.GetToken()))
 		return nil, err
 	}
@@ -48,7 +48,7 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	}
 	// The first control to join interrupts this one's leadership for a moment, which would end an apply or another
 	// join.
-	release, err := m.rolloutLock.acquire(ctx)
+	release, err := m.rolloutLock.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -59,14 +59,14 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	if err := m.store.CheckJoin(r.GetName(), r.GetCommandVersion()); err != nil {
 		return nil, err
 	}
-	if err := m.sealKeys.checkJoin(); err != nil {
+	if err := m.sealKeys.CheckJoin(); err != nil {
 		return nil, err
 	}
 	files, err := m.authority.Export()
 	if err != nil {
 		return nil, err
 	}
-	if err := m.tokens.redeemForControl(ctx, r.GetToken(), store.Node{Name: r.GetName(), Enrolled: m.options.Now()}, r.GetRequestId()); err != nil {
+	if err := m.tokens.RedeemForControl(ctx, r.GetToken(), store.Node{Name: r.GetName(), Enrolled: m.options.Now()}, r.GetRequestId()); err != nil {
 		return nil, err
 	}
 	if err := m.announcer.put(ctx); err != nil {
@@ -95,8 +95,8 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 	if name == m.options.Name {
 		return taken
 	}
-	disconnected := func() bool { return slices.Contains(m.presence.disconnectedControls(), name) }
-	if err := m.presence.await(ctx, m.presence.controlWait(), disconnected); err != nil {
+	disconnected := func() bool { return slices.Contains(m.presence.DisconnectedControls(), name) }
+	if err := m.presence.Await(ctx, m.presence.ControlWait(), disconnected); err != nil {
 		return fmt.Errorf("wait for the control that has the name: %w", err)
 	}
 	for _, f := range m.fleet.Followers() {
@@ -122,7 +122,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 		}
 	}
 	for _, t := range m.store.Tokens() {
-		if t.Author == controlAuthor(name) {
+		if t.Author == ControlAuthor(name) {
 			tokens = append(tokens, t.ID)
 		}
 	}
@@ -138,14 +138,14 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	return tokens, err
 }
 
-// controlRevocation is the name of the revocation of a removed control, which cannot be the name of a context. Controls of
+// ControlRevocation is the name of the revocation of a removed control, which cannot be the name of a context. Controls of
 // 0.1.0 store this revocation, too, and have no use for it.
-func controlRevocation(name string) string { return "control:" + name }
+func ControlRevocation(name string) string { return "control:" + name }
 
 func (m *Membership) revokeCertificate(ctx context.Context, name string) error {
 	now := m.options.Now()
 	// Its copy of the authority's key can issue certificates for as long as that authority is valid.
-	r := store.Revocation{Name: controlRevocation(name), Until: now, Ends: m.authority.AuthorityExpires()}
+	r := store.Revocation{Name: ControlRevocation(name), Until: now, Ends: m.authority.AuthorityExpires()}
 	return m.store.RevokeContext(ctx, r, now)
 }
 
@@ -155,7 +155,7 @@ func (m *Membership) Check(peer identity.Peer) error {
 	if peer.Role != identity.RoleControl {
 		return nil
 	}
-	_, removed := m.store.Revocation(controlRevocation(peer.Name))
+	_, removed := m.store.Revocation(ControlRevocation(peer.Name))
 	switch {
 	case !removed || slices.ContainsFunc(m.store.Servers(), func(s store.Server) bool { return s.Name == peer.Name }):
 		return nil
@@ -208,3 +208,6 @@ func (m *Membership) checkPrevious(ctx context.Context, endpoint string, r *repl
 	}
 	return nil
 }
+
+// ControlAuthor is the author of the tokens and of the admin context in a control's data directory.
+func ControlAuthor(name string) string { return "control " + name }

@@ -5,7 +5,7 @@ import "github.com/prometheus/client_golang/prometheus"
 // collector computes the metrics from the current status at each scrape.
 type collector struct {
 	status    *Status
-	waves     *Waves
+	waves     *Runner
 	leads     *prometheus.Desc
 	writable  *prometheus.Desc
 	controls  *prometheus.Desc
@@ -53,7 +53,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	partial, status := leadership.Partial(), c.status.Nodes()
 	gauge(c.leads, asFloat(leadership.IsLeader()))
 	gauge(c.writable, asFloat(leadership.DiskError() == nil))
-	gauge(c.controls, float64(len(otherControls(c.status.store))+1))
+	gauge(c.controls, float64(len(c.status.store.OtherServers())+1))
 	gauge(c.revision, float64(status.GetRevision()))
 	if partial {
 		return // so that sums over all controls are right
@@ -66,12 +66,12 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for state, n := range states {
 		gauge(c.nodes, n, state)
 	}
-	latest := c.waves.latest()
-	for state, name := range rolloutStates {
+	latest := c.waves.Latest()
+	for state, name := range StateNames {
 		gauge(c.rollout, asFloat(latest != nil && latest.GetState() == state), name)
 	}
 	wave := 0
-	if isOpen(latest) {
+	if IsOpen(latest) {
 		wave, _ = c.waves.progress(latest)
 	}
 	gauge(c.wave, float64(wave))

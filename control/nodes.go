@@ -31,27 +31,27 @@ var (
 	ErrNoNode = errors.New("no node of that name is registered")
 )
 
-// Nodes enrols nodes, serves their streams and revokes them. A node is registered with a name and a key; its
+// Registry enrols nodes, serves their streams and revokes them. A node is registered with a name and a key; its
 // certificate alone does not give access.
-type Nodes struct {
+type Registry struct {
 	options    Options
 	store      *store.Store
 	fleet      *fleet.Fleet
 	authority  *identity.Authority
 	leadership *Leadership
-	presence   *presence
+	presence   *Presence
 	tokens     *Tokens
 	journal    *journal.Journal
-	streams    sessions
+	streams    Sessions
 
-	registry sync.Mutex // held from reading a node's record until it is written
+	mu sync.Mutex // held from reading a node's record until it is written
 }
 
 // Enroll registers a node by a join token and issues its certificate. A name belongs to the key that was enrolled with it
 // until the node is revoked, or gone for so long that status no longer lists it. Only some tokens can replace it earlier, see
 // [identity.TokenReplaces]; the old key then has no access.
-func (n *Nodes) Enroll(ctx context.Context, token, name string, request []byte) (*fleetv1.Identity, error) {
-	if err := identity.CheckToken(token, identity.TokenJoin, n.tokens.record); err != nil {
+func (n *Registry) Enroll(ctx context.Context, token, name string, request []byte) (*fleetv1.Identity, error) {
+	if err := identity.CheckToken(token, identity.TokenJoin, n.tokens.Record); err != nil {
 		audit.Describe(ctx, "node %.80q, token %.80q", name, identity.TokenID(token))
 		return nil, err
 	}
@@ -66,7 +66,7 @@ func (n *Nodes) Enroll(ctx context.Context, token, name string, request []byte) 
 		return nil, err
 	}
 	if known, ok := n.store.Node(name); ok && known.KeyHash != hash {
-		if err := n.presence.await(ctx, n.presence.nodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
+		if err := n.presence.Await(ctx, n.presence.NodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
 			return nil, fmt.Errorf("wait for the node that has the name: %w", err)
 		}
 		if n.leadership.Partial() { // the new leader knows whether the node is connected
@@ -77,8 +77,8 @@ func (n *Nodes) Enroll(ctx context.Context, token, name string, request []byte) 
 	if known, ok := n.store.Node(name); ok && (replaces || known.Ephemeral || known.KeyHash == hash) {
 		n.fleet.AwaitSilence(ctx, name) // its machine may have vanished a moment ago
 	}
-	n.registry.Lock()
-	defer n.registry.Unlock()
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	if n.fleet.Connected(name) && !n.fleet.Silent(name) {
 		return nil, fmt.Errorf("%q: %w", name, ErrNameTaken)
 	}
@@ -100,7 +100,7 @@ func (n *Nodes) Enroll(ctx context.Context, token, name string, request []byte) 
 	if held {
 		audit.Describe(ctx, "token %s; the name passes from the key %x to %x", identity.TokenID(token), replaced.KeyHash[:6], hash[:6])
 	}
-	if err := n.tokens.redeemForNode(ctx, token, store.Node{Name: name, KeyHash: hash, Enrolled: n.options.Now()}); err != nil {
+	if err := n.tokens.RedeemForNode(ctx, token, store.Node{Name: name, KeyHash: hash, Enrolled: n.options.Now()}); err != nil {
 		return nil, err
 	}
 	n.journal.Add(journal.NodeEnrolled, name, "by the token "+identity.TokenID(token))
@@ -113,8 +113,8 @@ func (n *Nodes) Enroll(ctx context.Context, token, name string, request []byte) 
 }
 
 // Renew issues a new certificate for the key of a registered node.
-func (n *Nodes) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity, error) {
-	if err := n.checkRegistered(peer); err != nil {
+func (n *Registry) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity, error) {
+	if err := n.CheckRegistered(peer); err != nil {
 		return nil, err
 	}
 	issued, err := n.authority.IssueNode(peer.Name, request)
@@ -128,7 +128,7 @@ func (n *Nodes) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity, er
 }
 
 // Registered reports whether a node of that name is registered.
-func (n *Nodes) Registered(name string) bool {
+func (n *Registry) Registered(name string) bool {
 	_, known := n.store.Node(name)
 	return known
 }
@@ -136,10 +136,10 @@ func (n *Nodes) Registered(name string) bool {
 // Revoke removes a node's registration. Every control ends the node's stream at once and rejects its certificate, and
 // status no longer lists it. The node keeps serving its last configuration. connected reports whether it was connected
 // to this control. Revoke fails with [ErrNoNode].
-func (n *Nodes) Revoke(ctx context.Context, name string) (connected bool, err error) {
+func (n *Registry) Revoke(ctx context.Context, name string) (connected bool, err error) {
 	audit.Describe(ctx, "node %.80q", name) // a restore parses this text
-	n.registry.Lock()
-	defer n.registry.Unlock()
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	if _, known := n.store.Node(name); !known {
 		return false, fmt.Errorf("%.80q: %w", name, ErrNoNode)
 	}
@@ -147,14 +147,14 @@ func (n *Nodes) Revoke(ctx context.Context, name string) (connected bool, err er
 	if err := n.store.RemoveNode(ctx, name); err != nil {
 		return connected, err
 	}
-	n.endRevokedStreams()
+	n.EndRevokedStreams()
 	n.fleet.Forget(name)
 	n.options.Logger.Info("revoked a node", "node", name, "connected", connected)
 	return connected, nil
 }
 
-// checkRegistered returns an error unless the node's name is registered with its key.
-func (n *Nodes) checkRegistered(peer identity.Peer) error {
+// CheckRegistered returns an error unless the node's name is registered with its key.
+func (n *Registry) CheckRegistered(peer identity.Peer) error {
 	node, ok := n.store.Node(peer.Name)
 	switch {
 	case !ok && !n.store.IsLeader() && n.leadership.Leader() == "":
@@ -171,13 +171,13 @@ func (n *Nodes) checkRegistered(peer identity.Peer) error {
 // registrationDelay is how long the leader's registration of a node may take to reach this control.
 const registrationDelay = 2 * time.Second
 
-// awaitRegistered is checkRegistered for a node that may have enrolled through another control just before.
-func (n *Nodes) awaitRegistered(ctx context.Context, peer identity.Peer) error {
+// awaitRegistered is CheckRegistered for a node that may have enrolled through another control just before.
+func (n *Registry) awaitRegistered(ctx context.Context, peer identity.Peer) error {
 	timer := time.NewTimer(registrationDelay)
 	defer timer.Stop()
 	for {
 		changed := n.store.Changed()
-		err := n.checkRegistered(peer)
+		err := n.CheckRegistered(peer)
 		if err == nil || n.store.IsLeader() {
 			return err
 		}

@@ -146,7 +146,7 @@ func TestEnrolAfterAStartWaitsForTheNodeWithTheName(t *testing.T) {
 	<-connected
 	defer n.Close()
 	errorIs(t, err, ErrNameTaken)
-	if err := c.Nodes.checkRegistered(peer); err != nil {
+	if err := c.Nodes.CheckRegistered(peer); err != nil {
 		t.Errorf("the node that was there: %v", err)
 	}
 }
@@ -169,7 +169,7 @@ func TestNameBelongsToItsFirstKeyUnlessTheTokenReplacesIt(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "pyservectl node revoke n1") {
 		t.Errorf("the error does not say what to do: %v", err)
 	}
-	if err := c.Nodes.checkRegistered(old); err != nil {
+	if err := c.Nodes.CheckRegistered(old); err != nil {
 		t.Errorf("the node that is away: %v", err)
 	}
 	if _, err := c.Nodes.Enroll(t.Context(), joinToken(t, c), "n1", request); err != nil {
@@ -256,7 +256,7 @@ func TestEnrollingAgainWithTheSameKeyKeepsTheCertificateValid(t *testing.T) {
 	if _, err := c.Nodes.Enroll(t.Context(), joinToken(t, c), "n1", request); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Nodes.checkRegistered(peerOf(t, "n1", first.GetCertificate())); err != nil {
+	if err := c.Nodes.CheckRegistered(peerOf(t, "n1", first.GetCertificate())); err != nil {
 		t.Error(err)
 	}
 }
@@ -330,7 +330,7 @@ func TestDepartureDoesNotRestoreAReplacedKey(t *testing.T) {
 			return err == nil
 		})
 		leaving.Wait()
-		if err := c.Nodes.checkRegistered(replaced); err != nil {
+		if err := c.Nodes.CheckRegistered(replaced); err != nil {
 			t.Fatalf("the new machine is not registered: %v", err)
 		}
 	}

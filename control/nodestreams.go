@@ -15,17 +15,17 @@ import (
 var ErrCannotFollow = errors.New("this control's disk refuses writes, so it cannot follow the leader; connect to another control")
 
 // Serve serves the stream of a registered node until the stream ends or the node is revoked.
-func (n *Nodes) Serve(peer identity.Peer, stream fleet.Stream) error {
+func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	if err := n.awaitRegistered(stream.Context(), peer); err != nil {
 		return err
 	}
-	// Only a registered node may be added: endRevokedStreams would end the stream of any other.
-	ctx, end := n.streams.add(stream.Context(), peer)
+	// Only a registered node may be added: EndRevokedStreams would end the stream of any other.
+	ctx, end := n.streams.Add(stream.Context(), peer)
 	defer end()
-	if err := n.checkRegistered(peer); err != nil { // revoked before the stream was added
+	if err := n.CheckRegistered(peer); err != nil { // revoked before the stream was added
 		return err
 	}
-	if n.leadership.stalled() {
+	if n.leadership.Stalled() {
 		return ErrCannotFollow
 	}
 	// The stream may have ended when the node's departure is stored; the store has a deadline of its own.
@@ -65,7 +65,7 @@ func (s *nodeStream) Send(m *fleetv1.ToNode) error {
 
 // voucher returns the gossip voucher for the key that the node connected with. Without one (nil) the other members of
 // gossip ignore the node.
-func (n *Nodes) voucher(peer identity.Peer) []byte {
+func (n *Registry) voucher(peer identity.Peer) []byte {
 	raw, err := n.authority.IssueVoucher(peer.Role, peer.Name, peer.Key, peer.Expires)
 	if err != nil {
 		n.options.Logger.Error("cannot issue a gossip voucher for a node; other members will ignore it", "node", peer.Name, "error", err)
@@ -73,27 +73,27 @@ func (n *Nodes) voucher(peer identity.Peer) []byte {
 	return raw
 }
 
-// endRevokedStreams ends the streams of nodes that are no longer registered, or registered with another key.
-func (n *Nodes) endRevokedStreams() { n.streams.endIf(n.checkRegistered) }
+// EndRevokedStreams ends the streams of nodes that are no longer registered, or registered with another key.
+func (n *Registry) EndRevokedStreams() { n.streams.EndIf(n.CheckRegistered) }
 
-// endStreamsIfStalled sends this control's nodes to other controls while it cannot store the leader's writes.
-func (n *Nodes) endStreamsIfStalled() {
-	if n.leadership.stalled() {
-		n.streams.endIf(func(identity.Peer) error { return ErrCannotFollow })
+// EndStreamsIfStalled sends this control's nodes to other controls while it cannot store the leader's writes.
+func (n *Registry) EndStreamsIfStalled() {
+	if n.leadership.Stalled() {
+		n.streams.EndIf(func(identity.Peer) error { return ErrCannotFollow })
 	}
 }
 
 // setLeft stores whether a node left in an orderly way, if that has changed. Only status after a restart needs it, so a
 // disk that refuses writes does not keep a node out. It returns false if the value could not be stored.
-func (n *Nodes) setLeft(ctx context.Context, peer identity.Peer, left bool) bool {
+func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) bool {
 	if !n.store.IsLeader() {
-		return false // the leader stores it, see recordDepartures
+		return false // the leader stores it, see RunDepartures
 	}
 	if node, ok := n.store.Node(peer.Name); !ok || node.Left == left {
 		return true
 	}
-	n.registry.Lock()
-	defer n.registry.Unlock()
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	node, ok := n.store.Node(peer.Name)
 	if !ok || node.KeyHash != peer.KeyHash {
 		return true // the name was enrolled again with another key
@@ -106,9 +106,9 @@ func (n *Nodes) setLeft(ctx context.Context, peer identity.Peer, left bool) bool
 	return true
 }
 
-// recordDepartures stores, on the leader, which nodes of other controls left; Serve does so for the leader's own nodes.
+// RunDepartures stores, on the leader, which nodes of other controls left; Serve does so for the leader's own nodes.
 // It has its own goroutine, because a write blocks while most controls are unreachable.
-func (n *Nodes) recordDepartures(ctx context.Context) {
+func (n *Registry) RunDepartures(ctx context.Context) {
 	changed, stop := n.fleet.Watch()
 	defer stop()
 	for {
@@ -127,7 +127,7 @@ func (n *Nodes) recordDepartures(ctx context.Context) {
 const departuresTimeout = 2 * time.Second
 
 // recordCurrentDepartures stops at the first write that fails; the next change of any node starts another pass.
-func (n *Nodes) recordCurrentDepartures(ctx context.Context) {
+func (n *Registry) recordCurrentDepartures(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, departuresTimeout)
 	defer cancel()
 	for _, node := range n.fleet.Nodes() {

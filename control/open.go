@@ -48,7 +48,7 @@ func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID st
 			return o.Replication.Peers.Write(ctx, leader.Endpoint, command)
 		}
 		so.OnNoLeader = func(s *store.Store) (int, error) {
-			return (&announcer{options: o, store: s}).sendToOthers(ctx)
+			return (&Announcer{options: o, store: s}).SendToOthers(ctx)
 		}
 	}
 	c.store, err = store.Open(ctx, so)
@@ -71,13 +71,13 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	if err := c.awaitJoined(ctx); err != nil {
 		return err
 	}
-	if err := c.epochs.beginAtStart(ctx); err != nil {
+	if err := c.epochs.BeginAtStart(ctx); err != nil {
 		return err
 	}
 	if err := removeMarker(c.options, joiningFile); err != nil {
 		return err
 	}
-	if err := c.admin.ensure(); err != nil {
+	if err := c.admin.Ensure(); err != nil {
 		return err
 	}
 	c.admin.unlisted.Store(true)
@@ -86,7 +86,7 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 		c.Tokens.filesPending.Store(true)
 		return nil
 	}
-	if err := c.Tokens.ensureFiles(ctx); err != nil {
+	if err := c.Tokens.EnsureFiles(ctx); err != nil {
 		return err
 	}
 	return removeMarker(c.options, firstStartFile)

@@ -30,6 +30,12 @@ var (
 	ErrLastBackend = errors.New("use --force to drain it anyway")
 )
 
+// Key prefixes of the store entries that nodes receive. The values are fleet.v1 DrainedBackend and Maintenance messages.
+const (
+	DrainedPrefix     = "drained/"
+	MaintenancePrefix = "maintenance/"
+)
+
 const (
 	// deliveryTimeout bounds how long a command waits for the nodes. They usually need a few milliseconds.
 	deliveryTimeout = 10 * time.Second
@@ -140,14 +146,14 @@ func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.Begin
 	if err != nil {
 		return nil, err
 	}
-	r, err := o.revisions.resources(o.store.Active())
+	r, err := o.revisions.Resources(o.store.Active())
 	if err != nil {
 		return nil, err
 	}
 	if r.Routes[m.GetRoute()] == nil {
 		return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", m.GetRoute(), ErrNotInConfiguration)
 	}
-	o.removeEnded(ctx)
+	o.RemoveExpired(ctx)
 	if err := o.removeCopies(ctx, m.GetRoute()); err != nil { // they have the previous end
 		return nil, err
 	}
@@ -229,8 +235,8 @@ func (o *OutOfService) storedMaintenance() (all []*fleetv1.Maintenance) {
 	return all
 }
 
-// removeEnded removes the entries of maintenances that are over. Nodes ignore them, so that an error has no consequence.
-func (o *OutOfService) removeEnded(ctx context.Context) {
+// RemoveExpired removes the entries of maintenances that are over. Nodes ignore them, so that an error has no consequence.
+func (o *OutOfService) RemoveExpired(ctx context.Context) {
 	for _, e := range o.store.Entries(MaintenancePrefix) {
 		m := &fleetv1.Maintenance{}
 		if err := proto.Unmarshal(e.Value, m); err != nil || !o.now().Before(m.GetUntil().AsTime()) {
@@ -264,7 +270,7 @@ func (o *OutOfService) put(ctx context.Context, key string, m proto.Message) err
 	}
 }
 
-// awaitNodes waits until the connected nodes follow the last change of an entry, at most for deliveryTimeout.
+// AwaitNodes waits until the connected nodes follow the last change of an entry, at most for deliveryTimeout.
 func (o *OutOfService) awaitNodes(ctx context.Context, key string) *operatorv1.Delivery {
 	set := o.store.EntrySet()
 	waiting, cancel := context.WithTimeout(ctx, deliveryTimeout)

@@ -3,7 +3,6 @@ package control
 import (
 	"errors"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,32 +12,6 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
-
-func TestLastWorkingBackendIsNotDrained(t *testing.T) {
-	rows := []*operatorv1.BackendSummary{
-		{Route: "/a", Address: "a:1", Weight: 1, State: "healthy"},
-		{Route: "/a", Address: "b:1", Weight: 1, State: "unhealthy"},
-		{Route: "/b", Address: "b:1", Weight: 1, State: "unhealthy"},
-		{Route: "/b", Address: "c:1", Weight: 1, State: "unknown"},
-		{Route: "/c", Address: "d:1", Weight: 0, State: "draining"},
-		{Route: "/c", Address: "c:1", Weight: 1, State: "healthy"},
-		{Route: "/d", Address: "f:1", Weight: 1, State: "healthy"},
-		{Route: "/d", Address: "g:1", Weight: 1, State: "healthy"},
-	}
-	isDrained := func(address string) bool { return address == "g:1" } // a moment ago, so that no node has reported it
-	for address, want := range map[string]string{
-		"a:1": "/a has no other backend that works", "b:1": "", "c:1": "/b has no other", "d:1": "", "e:1": "get backends",
-		"f:1": "/d has no other", "g:1": "",
-	} {
-		err := checkDrain(rows, isDrained, address, false)
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want %q", address, err, want)
-		}
-		if err := checkDrain(rows, isDrained, address, true); (err != nil) != (address == "e:1") {
-			t.Errorf("%s, forced: %v", address, err)
-		}
-	}
-}
 
 func TestWhatIsOutOfServiceReachesTheNodes(t *testing.T) {
 	var later atomic.Int64
@@ -87,7 +60,7 @@ func TestWhatIsOutOfServiceReachesTheNodes(t *testing.T) {
 	if all := out.InMaintenance(); len(all) != 0 {
 		t.Errorf("after its end, %v is listed", all)
 	}
-	out.removeEnded(t.Context())
+	out.RemoveExpired(t.Context())
 	if _, err := out.EndMaintenance(t.Context(), route, "alice"); !errors.Is(err, ErrInService) {
 		t.Errorf("the end of a maintenance that is over: %v", err)
 	}
@@ -116,13 +89,5 @@ func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 	}
 	if rows, err = c.Backends.List(); err != nil || len(rows) != 1 {
 		t.Errorf("after its return, the backends are %v, %v", rows, err)
-	}
-}
-
-func TestBackendsAreNamedInAnyCase(t *testing.T) {
-	for typed, want := range map[string]string{"API.internal:80": "api.internal:80", "[FD00::1]:80": "[fd00::1]:80", "unix:/run/App.sock": "unix:/run/App.sock"} {
-		if got := asListed(typed); got != want {
-			t.Errorf("%s: got %s, want %s", typed, got, want)
-		}
 	}
 }

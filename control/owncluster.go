@@ -85,7 +85,7 @@ func (c *Control) describeState() string {
 		parts = append(parts, fmt.Sprintf("%d registered nodes", n))
 	}
 	for _, issued := range c.store.Contexts() {
-		if issued.Name != adminName {
+		if issued.Name != AdminName {
 			parts = append(parts, "the context of "+issued.Name)
 		}
 	}

@@ -11,9 +11,9 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// presence reports which registered nodes and controls are connected. After a start or an election it waits for those
+// Presence reports which registered nodes and controls are connected. After a start or an election it waits for those
 // that have not reconnected yet.
-type presence struct {
+type Presence struct {
 	store      *store.Store
 	fleet      *fleet.Fleet
 	leadership *Leadership
@@ -23,14 +23,14 @@ type presence struct {
 	forgetAfter time.Duration
 }
 
-// nodes returns the registered nodes that status lists, sorted by name: not those that have been gone for longer than
+// Nodes returns the registered nodes that status lists, sorted by name: not those that have been gone for longer than
 // forgetAfter. A node without a stream since this control started has a zero Since.
-func (p *presence) nodes() []fleet.Node {
-	return slices.DeleteFunc(p.registeredNodes(), p.forgotten)
+func (p *Presence) Nodes() []fleet.Node {
+	return slices.DeleteFunc(p.RegisteredNodes(), p.Forgotten)
 }
 
-// registeredNodes returns all registered nodes, sorted by name.
-func (p *presence) registeredNodes() []fleet.Node {
+// RegisteredNodes returns all registered nodes, sorted by name.
+func (p *Presence) RegisteredNodes() []fleet.Node {
 	byName := map[string]fleet.Node{}
 	for _, registered := range p.store.Nodes() {
 		byName[registered.Name] = fleet.Node{Name: registered.Name, Left: registered.Left, Since: registered.Gone}
@@ -49,42 +49,42 @@ func (p *presence) registeredNodes() []fleet.Node {
 	return slices.SortedFunc(maps.Values(byName), func(a, b fleet.Node) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// forgotten reports whether a node has been gone for longer than forgetAfter.
-func (p *presence) forgotten(n fleet.Node) bool {
-	return !n.Connected && p.now().Sub(p.goneSince(n)) > p.forgetAfter
+// Forgotten reports whether a node has been gone for longer than forgetAfter.
+func (p *Presence) Forgotten(n fleet.Node) bool {
+	return !n.Connected && p.now().Sub(p.GoneSince(n)) > p.forgetAfter
 }
 
-// goneSince returns since when a disconnected node is known to be gone: at the latest since this control could have seen
+// GoneSince returns since when a disconnected node is known to be gone: at the latest since this control could have seen
 // it.
-func (p *presence) goneSince(n fleet.Node) time.Time {
+func (p *Presence) GoneSince(n fleet.Node) time.Time {
 	if !n.Since.IsZero() {
 		return n.Since
 	}
-	return p.observingSince()
+	return p.ObservingSince()
 }
 
-// observingSince returns since when this control sees the connections of all nodes.
-func (p *presence) observingSince() time.Time {
+// ObservingSince returns since when this control sees the connections of all nodes.
+func (p *Presence) ObservingSince() time.Time {
 	if p.leadership.Replicated() {
-		return p.leadership.leaderSince()
+		return p.leadership.LeaderSince()
 	}
 	return p.started
 }
 
 // neverConnected reports whether a node has enrolled and not connected since. It returns false if this control cannot know.
-func (p *presence) neverConnected(n store.Node) bool {
+func (p *Presence) neverConnected(n store.Node) bool {
 	_, seen := p.fleet.Node(n.Name)
-	return !seen && !n.Enrolled.Before(p.observingSince())
+	return !seen && !n.Enrolled.Before(p.ObservingSince())
 }
 
 // lists reports whether status lists the node.
-func (p *presence) lists(name string) bool {
-	return slices.ContainsFunc(p.nodes(), func(n fleet.Node) bool { return n.Name == name })
+func (p *Presence) lists(name string) bool {
+	return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool { return n.Name == name })
 }
 
-// disconnectedNodes returns the names of the nodes that have no stream and did not leave.
-func (p *presence) disconnectedNodes() (names []string) {
-	for _, node := range p.nodes() {
+// DisconnectedNodes returns the names of the nodes that have no stream and did not leave.
+func (p *Presence) DisconnectedNodes() (names []string) {
+	for _, node := range p.Nodes() {
 		if !node.Connected && !node.Left {
 			names = append(names, node.Name)
 		}
@@ -92,78 +92,78 @@ func (p *presence) disconnectedNodes() (names []string) {
 	return names
 }
 
-// disconnectedControls returns the names of the controls that this one has no connection with.
-func (p *presence) disconnectedControls() (names []string) {
-	for _, other := range otherControls(p.store) {
-		if !p.controlConnected(other.ID) {
+// DisconnectedControls returns the names of the controls that this one has no connection with.
+func (p *Presence) DisconnectedControls() (names []string) {
+	for _, other := range p.store.OtherServers() {
+		if !p.ControlConnected(other.ID) {
 			names = append(names, other.Name)
 		}
 	}
 	return names
 }
 
-// controlConnected reports whether another control is the leader or a connected follower.
-func (p *presence) controlConnected(id string) bool {
+// ControlConnected reports whether another control is the leader or a connected follower.
+func (p *Presence) ControlConnected(id string) bool {
 	leader, _ := p.store.Leader()
 	return id == leader.ID || slices.ContainsFunc(p.fleet.Followers(), func(f fleet.Follower) bool { return f.ID == id })
 }
 
 const (
-	// reconnectTime is how long after its start control waits for registered nodes before it acts without them. A node
+	// ReconnectTime is how long after its start control waits for registered nodes before it acts without them. A node
 	// retries within 5 s.
-	reconnectTime = 6 * time.Second
+	ReconnectTime = 6 * time.Second
 	// electionReconnectTime is the same after an election: followers, and the nodes of the previous leader, look for
 	// another control without long pauses.
 	electionReconnectTime = 1500 * time.Millisecond
 )
 
-// nodeWait returns how much longer a node may need to reconnect.
-func (p *presence) nodeWait() time.Duration {
-	return max(reconnectTime-p.now().Sub(p.started), p.controlWait())
+// NodeWait returns how much longer a node may need to reconnect.
+func (p *Presence) NodeWait() time.Duration {
+	return max(ReconnectTime-p.now().Sub(p.started), p.ControlWait())
 }
 
-// controlWait returns how much longer a control may need to reconnect.
-func (p *presence) controlWait() time.Duration {
-	return electionReconnectTime - p.now().Sub(p.leadership.leaderSince())
+// ControlWait returns how much longer a control may need to reconnect.
+func (p *Presence) ControlWait() time.Duration {
+	return electionReconnectTime - p.now().Sub(p.leadership.LeaderSince())
 }
 
-// reconnecting returns the nodes that have been gone for only a moment, and the controls whose nodes this leader does not know yet.
-func (p *presence) reconnecting() (names []string) {
-	for _, node := range p.nodes() {
-		if !node.Connected && !node.Left && p.now().Sub(p.goneSince(node)) < reconnectTime {
+// Reconnecting returns the nodes that have been gone for only a moment, and the controls whose nodes this leader does not know yet.
+func (p *Presence) Reconnecting() (names []string) {
+	for _, node := range p.Nodes() {
+		if !node.Connected && !node.Left && p.now().Sub(p.GoneSince(node)) < ReconnectTime {
 			names = append(names, node.Name)
 		}
 	}
 	followers := p.fleet.Followers()
-	for _, other := range otherControls(p.store) {
+	for _, other := range p.store.OtherServers() {
 		at := slices.IndexFunc(followers, func(f fleet.Follower) bool { return f.ID == other.ID })
-		if at < 0 && p.controlWait() > 0 || at >= 0 && !followers[at].Complete {
+		if at < 0 && p.ControlWait() > 0 || at >= 0 && !followers[at].Complete {
 			names = append(names, "control "+other.Name)
 		}
 	}
 	return names
 }
 
-// awaitNodes waits after a start or an election until all nodes have reconnected or their time is over. An apply that
+// AwaitNodes waits after a start or an election until all nodes have reconnected or their time is over. An apply that
 // did not wait would ask only some of the nodes whether they accept the document.
-func (p *presence) awaitNodes(ctx context.Context) error {
-	return p.await(ctx, p.nodeWait(), func() bool { return len(p.disconnectedNodes()) > 0 })
+func (p *Presence) AwaitNodes(ctx context.Context) error {
+	return p.Await(ctx, p.NodeWait(), func() bool { return len(p.DisconnectedNodes()) > 0 })
 }
 
-// awaitReports is awaitNodes, and also waits for their first reports: before, it is not known which nodes are draining. Every report has a gossip
+// awaitReports is AwaitNodes, and also waits for their first reports: before, it is not known which nodes are draining. Every report has a gossip
 // address. Listen may be that of the previous connection.
-func (p *presence) awaitReports(ctx context.Context) error {
-	return p.await(ctx, p.nodeWait(), func() bool {
-		return slices.ContainsFunc(p.nodes(), func(n fleet.Node) bool {
+func (p *Presence) awaitReports(ctx context.Context) error {
+	return p.Await(ctx, p.NodeWait(), func() bool {
+		return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool {
 			return !n.Connected && !n.Left || n.Connected && n.Status.GetGossipAddress() == ""
 		})
 	})
 }
 
-// awaitMoved waits until all nodes that were connected before have reconnected, for at most reconnectTime. It reports whether
+// AwaitMoved waits until all nodes that were connected before have reconnected, for at most ReconnectTime. It reports whether
 // one of them is still the same process: then it changed the control, and did not crash.
-func (p *presence) awaitMoved(ctx context.Context, before []fleet.Node) (moved bool, err error) {
-	err = p.await(ctx, reconnectTime, func() bool {
+func (p *Presence) AwaitMoved(ctx context.Context, before []fleet.Node) (moved bool, err error) {
+	err = p.Await(ctx, ReconnectTime, func() bool {
 		now := map[string]fleet.Node{}
 		for _, n := range p.fleet.Nodes() {
 			now[n.Name] = n
@@ -179,8 +179,8 @@ func (p *presence) awaitMoved(ctx context.Context, before []fleet.Node) (moved b
 	return moved, err
 }
 
-// await waits while missing returns true, for at most limit. Running into the limit is not an error.
-func (p *presence) await(ctx context.Context, limit time.Duration, missing func() bool) error {
+// Await waits while missing returns true, for at most limit. Running into the limit is not an error.
+func (p *Presence) Await(ctx context.Context, limit time.Duration, missing func() bool) error {
 	changed, stop := p.fleet.Watch()
 	defer stop()
 	timer := time.NewTimer(limit)
@@ -201,8 +201,8 @@ func (p *presence) await(ctx context.Context, limit time.Duration, missing func(
 
 // mayReconnect reports whether a registered node may still be running although this control has not seen it: since this
 // control started or became the leader, the node has neither enrolled nor connected nor disconnected.
-func (p *presence) mayReconnect(name string) bool {
-	since := p.observingSince()
+func (p *Presence) mayReconnect(name string) bool {
+	since := p.ObservingSince()
 	known, ok := p.store.Node(name)
 	if !ok || known.Left || !known.Enrolled.Before(since) {
 		return false

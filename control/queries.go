@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"strconv"
@@ -13,11 +12,6 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
-)
-
-var (
-	// ErrNoServingNode is returned when no connected node serves a configuration.
-	ErrNoServingNode = errors.New("no connected node serves a configuration")
 )
 
 const (
@@ -34,8 +28,8 @@ type Queries struct {
 	store     *store.Store
 	fleet     *fleet.Fleet
 	revisions *Revisions
-	commands  nodeCommands
-	waves     *Waves
+	commands  Commands
+	waves     *Runner
 }
 
 // Explain returns what a node would do with a request. The node runs the code that serves requests: control knows the
@@ -50,10 +44,10 @@ func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*o
 		return nil, err
 	}
 	response := explainResponse(name, result)
-	if r := q.waves.running(); r.GetWave() > 0 {
+	if r := q.waves.Running(); r.GetWave() > 0 {
 		response.Reason = joinNotes(response.Reason, fmt.Sprintf("revision %d is being rolled out in waves, so other nodes may respond differently", r.GetRevision().GetRelease().GetRevision()))
 	}
-	q.revisions.hideSecrets(response)
+	q.revisions.HideSecrets(response)
 	return response, nil
 }
 
@@ -62,7 +56,7 @@ func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*o
 func (q *Queries) ExplainBackend(ctx context.Context, m *operatorv1.ExplainBackendRequest) (*operatorv1.ExplainBackendResponse, error) {
 	_, _, err := net.SplitHostPort(m.GetAddress())
 	if err != nil && !strings.HasPrefix(m.GetAddress(), "unix:/") || len(m.GetAddress()) > maxBackendAddress {
-		return nil, fmt.Errorf("%w: write a backend as host:port or unix:/path, as get backends shows it", ErrNotARequest)
+		return nil, fmt.Errorf("%w: write a backend as host:port or unix:/path, as get backends shows it", ErrInvalidQuery)
 	}
 	name, result, err := q.send(ctx, m.GetNode(), &fleetv1.NodeCommand{Backend: m.GetAddress()})
 	if err != nil {
@@ -87,13 +81,13 @@ func (q *Queries) send(ctx context.Context, name string, command *fleetv1.NodeCo
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	result, err := q.commands.send(ctx, name, command)
+	result, err := q.commands.Send(ctx, name, command)
 	return name, result, err
 }
 
 // servingNode returns the name of a node that serves, preferably the active revision; empty: there is none.
 func (q *Queries) servingNode() string {
-	active, name := q.waves.active(), ""
+	active, name := q.waves.Active(), ""
 	for _, n := range q.fleet.Nodes() {
 		switch {
 		case !n.Connected || n.Status.GetDraining() || n.Applied == nil:
@@ -111,13 +105,13 @@ func (q *Queries) servingNode() string {
 func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) {
 	scheme, host, target := splitURL(m.GetUrl())
 	if scheme != "http" && scheme != "https" {
-		return nil, fmt.Errorf("%w: %s:// is neither http:// nor https://", ErrNotARequest, scheme)
+		return nil, fmt.Errorf("%w: %s:// is neither http:// nor https://", ErrInvalidQuery, scheme)
 	}
 	var fields []string
 	for _, line := range m.GetHeaders() {
 		name, value, ok := strings.Cut(line, ":")
 		if !ok {
-			return nil, fmt.Errorf("%w: the header %q is not \"Name: value\"", ErrNotARequest, line)
+			return nil, fmt.Errorf("%w: the header %q is not \"Name: value\"", ErrInvalidQuery, line)
 		}
 		if strings.EqualFold(name, "Host") {
 			host = strings.TrimSpace(value)
@@ -129,12 +123,12 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 	size := 0
 	for _, line := range lines {
 		if strings.ContainsAny(line, "\r\n") {
-			return nil, fmt.Errorf("%w: method, URL and headers have no line breaks", ErrNotARequest)
+			return nil, fmt.Errorf("%w: method, URL and headers have no line breaks", ErrInvalidQuery)
 		}
 		size += len(line) + len("\r\n")
 	}
 	if size > maxRequestHead {
-		return nil, fmt.Errorf("%w: it is longer than the %d bytes that nodes accept", ErrNotARequest, maxRequestHead)
+		return nil, fmt.Errorf("%w: it is longer than the %d bytes that nodes accept", ErrInvalidQuery, maxRequestHead)
 	}
 	head := []byte(strings.Join(lines, "\r\n") + "\r\n\r\n")
 	return &fleetv1.NodeCommand{Head: head, Tls: scheme == "https", Port: portOf(m.GetUrl())}, nil

@@ -26,18 +26,18 @@ var ErrReleaseKey = errors.New("the release key was not changed")
 type ReleaseKeys struct {
 	keyRotation
 	authority   *identity.Authority
-	epochs      *epochs
-	rolloutLock *rolloutLock
+	epochs      *Epochs
+	rolloutLock *Lock
 
 	applying  sync.Mutex       // held while this control's keys are updated from the store
 	gossipKey crypto.PublicKey // of this control in gossip; nil: it has not joined yet. Guarded by applying.
 
-	applyError string // the last error of applyStored, so that it is logged once; only its goroutine uses it
-	// allSign is when every member had taken the step that began at useSince; zero: not yet. Only advanceRotation uses both.
+	applyError string // the last error of ApplyOrLog, so that it is logged once; only its goroutine uses it
+	// allSign is when every member had taken the step that began at useSince; zero: not yet. Only Advance uses both.
 	allSign, useSince time.Time
 }
 
-func newReleaseKeys(common keyRotation, authority *identity.Authority, e *epochs, lock *rolloutLock) *ReleaseKeys {
+func NewReleaseKeys(common keyRotation, authority *identity.Authority, e *Epochs, lock *Lock) *ReleaseKeys {
 	k := &ReleaseKeys{authority: authority, epochs: e, rolloutLock: lock}
 	common.name, common.method, common.failure = "release key", "RotateReleaseKey", ErrReleaseKey
 	common.file = identity.ReleaseFile
@@ -53,14 +53,14 @@ func newReleaseKeys(common keyRotation, authority *identity.Authority, e *epochs
 	common.ofControl = common.fleet.ReleaseKeysDigest
 	common.ofFollower = func(f fleet.Follower) []byte { return f.ReleaseKeys }
 	common.ofNode = (*fleetv1.Status).GetReleaseKeys
-	common.apply = k.apply
+	common.apply = k.Apply
 	k.keyRotation = common
 	return k
 }
 
-// vouchFor returns the keys that verify vouchers, and a voucher for this control's key in gossip. From then on,
+// IssueVoucher returns the keys that verify vouchers, and a voucher for this control's key in gossip. From then on,
 // [Options.GossipIssuers] receives new ones.
-func (k *ReleaseKeys) vouchFor(public crypto.PublicKey) (issuers [][]byte, voucher []byte, err error) {
+func (k *ReleaseKeys) IssueVoucher(public crypto.PublicKey) (issuers [][]byte, voucher []byte, err error) {
 	k.applying.Lock()
 	defer k.applying.Unlock()
 	k.gossipKey = public
@@ -68,9 +68,9 @@ func (k *ReleaseKeys) vouchFor(public crypto.PublicKey) (issuers [][]byte, vouch
 	return k.authority.PublicReleaseKeys(), voucher, err
 }
 
-// apply updates this control to the stored keys: first on disk, then in gossip, and last what it sends to nodes and reports to the
+// Apply updates this control to the stored keys: first on disk, then in gossip, and last what it sends to nodes and reports to the
 // leader.
-func (k *ReleaseKeys) apply() error {
+func (k *ReleaseKeys) Apply() error {
 	k.applying.Lock()
 	defer k.applying.Unlock()
 	if _, err := k.store.ReleaseKeys(); err != nil {
@@ -97,9 +97,9 @@ func (k *ReleaseKeys) apply() error {
 	return nil
 }
 
-// applyStored is apply for a caller that retries all the time: it logs the same error once.
-func (k *ReleaseKeys) applyStored() {
-	err := k.apply()
+// ApplyOrLog is apply for a caller that retries all the time: it logs the same error once.
+func (k *ReleaseKeys) ApplyOrLog() {
+	err := k.Apply()
 	if err == nil {
 		k.applyError = ""
 		return
@@ -113,15 +113,15 @@ func (k *ReleaseKeys) applyStored() {
 // voucherTime is how long the vouchers of the new key may need to reach all members of gossip, before the old key is removed.
 const voucherTime = 3 * time.Second
 
-// advanceRotation stores the next step if every member has applied the last one. It does not interrupt an apply, whose release the
+// Advance stores the next step if every member has applied the last one. It does not interrupt an apply, whose release the
 // old key may have signed.
-func (k *ReleaseKeys) advanceRotation(ctx context.Context) {
+func (k *ReleaseKeys) Advance(ctx context.Context) {
 	ring := k.completed()
 	if ring == nil {
 		k.allSign = time.Time{}
 		return
 	}
-	release, ok := k.rolloutLock.tryAcquire()
+	release, ok := k.rolloutLock.TryAcquire()
 	if !ok {
 		return
 	}
@@ -140,7 +140,7 @@ func (k *ReleaseKeys) advanceRotation(ctx context.Context) {
 	if !k.advance(ctx, ring) {
 		return
 	}
-	_ = k.apply() // before the next apply signs; applyStored logs and repeats a failure
+	_ = k.Apply() // before the next apply signs; ApplyOrLog logs and repeats a failure
 }
 
 // signAgain signs the active revision with the new key, unless that is done. This begins an epoch, so that the nodes receive the
@@ -155,7 +155,7 @@ func (k *ReleaseKeys) signAgain(ctx context.Context) bool {
 	}
 	attempt, cancel := context.WithTimeout(ctx, rotationTimeout)
 	defer cancel()
-	if err := k.epochs.begin(attempt, k.epochs.next()); err != nil {
+	if err := k.epochs.Begin(attempt, k.epochs.Next()); err != nil {
 		if ctx.Err() == nil {
 			k.options.Logger.Warn("cannot sign the active revision with the new key; trying again", "error", err)
 		}

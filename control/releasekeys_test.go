@@ -82,10 +82,10 @@ func stepByStep(t *testing.T, c *Control) (step func()) {
 	c.loops.Wait()
 	return func() {
 		t.Helper()
-		if err := c.ReleaseKeys.apply(); err != nil {
+		if err := c.ReleaseKeys.Apply(); err != nil {
 			t.Fatal(err)
 		}
-		c.ReleaseKeys.advanceRotation(t.Context())
+		c.ReleaseKeys.Advance(t.Context())
 	}
 }
 
@@ -243,7 +243,7 @@ func TestReleaseKeyRotationWaitsForAnApply(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	step := stepByStep(t, c)
 	rotateReleaseKey(t, c)
-	release, err := c.rolloutLock.acquire(t.Context())
+	release, err := c.rolloutLock.Acquire(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

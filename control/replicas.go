@@ -13,7 +13,7 @@ import (
 
 // Replicas runs the streams between the controls: each follower keeps one to the leader.
 type Replicas struct {
-	announcer  *announcer
+	announcer  *Announcer
 	store      *store.Store
 	fleet      *fleet.Fleet
 	leadership *Leadership
@@ -22,9 +22,9 @@ type Replicas struct {
 	logger     *slog.Logger
 }
 
-// runLeader notices when this control becomes the leader or stops being it, and gives followers their vote while it
+// RunLeader notices when this control becomes the leader or stops being it, and gives followers their vote while it
 // leads. It returns when ctx ends.
-func (r *Replicas) runLeader(ctx context.Context) {
+func (r *Replicas) RunLeader(ctx context.Context) {
 	fleetChanged, stop := r.fleet.Watch()
 	defer stop()
 	leads := false
@@ -101,8 +101,8 @@ func (r *Replicas) Write(ctx context.Context, command []byte) error {
 // followPause is the pause before the next attempt to reach the leader.
 const followPause = 20 * time.Millisecond
 
-// followLeader keeps a stream to the current leader, if that is another control, until ctx ends.
-func (r *Replicas) followLeader(ctx context.Context) {
+// FollowLeader keeps a stream to the current leader, if that is another control, until ctx ends.
+func (r *Replicas) FollowLeader(ctx context.Context) {
 	short := 0 // streams in succession that ended at once
 	for ctx.Err() == nil {
 		changed := r.store.Changed()

@@ -95,8 +95,8 @@ func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
 	c := start(t, o)
 	enrol(t, c, "n1")
 	fleettest.Eventually(t, "the control leads", func() bool { return log.has("this control leads") })
-	c.Nodes.registry.Lock()
-	defer c.Nodes.registry.Unlock()
+	c.Nodes.mu.Lock()
+	defer c.Nodes.mu.Unlock()
 	send := connectFollower(t, c)
 	send(leftAt("n1"))
 	send(leftAt("n1")) // the leader reads the first message

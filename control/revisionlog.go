@@ -45,7 +45,7 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	}
 	l.epoch, l.newest = epoch, active.Number
 	if before > 0 && epoch > before && again && l.signsAgain() {
-		l.journal.Add(journal.KeyRotated, revisionName(active.Number), fmt.Sprintf("it is signed with the new release key, in epoch %d", epoch))
+		l.journal.Add(journal.KeyRotated, journal.Revision(active.Number), fmt.Sprintf("it is signed with the new release key, in epoch %d", epoch))
 		return
 	}
 	inWaves := before > 0 && epoch > before && l.inWaves(before, epoch)
@@ -53,7 +53,7 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 		return
 	}
 	if before > 0 && epoch > before && !inWaves {
-		l.journal.Add(journal.RevisionRestored, revisionName(active.Number),
+		l.journal.Add(journal.RevisionRestored, journal.Revision(active.Number),
 			fmt.Sprintf("it begins epoch %d: a backup was restored, one control was made the only one, or nodes served revisions that control had lost", epoch))
 		return
 	}
@@ -65,7 +65,7 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	if active.Message != "" {
 		text += ": " + active.Message
 	}
-	l.journal.Add(kind, revisionName(active.Number), text)
+	l.journal.Add(kind, journal.Revision(active.Number), text)
 }
 
 // expectRollback marks a revision as a rollback, which the store does not record.
@@ -82,8 +82,6 @@ func (l *revisionLog) finished(revision uint64, author string, r *operatorv1.App
 		operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE: journal.RevisionIncomplete,
 	}
 	if kind, ok := kinds[r.GetOutcome()]; ok {
-		l.journal.Add(kind, revisionName(revision), fmt.Sprintf("by %s: %s", author, r.GetReason()))
+		l.journal.Add(kind, journal.Revision(revision), fmt.Sprintf("by %s: %s", author, r.GetReason()))
 	}
 }
-
-func revisionName(number uint64) string { return fmt.Sprintf("revision %d", number) }

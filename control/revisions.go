@@ -92,9 +92,9 @@ func (r *Revisions) activeNumber() uint64 {
 	return 0
 }
 
-// resources decodes a revision; nil has no resources. The active revision is decoded once: that takes most of a second
+// Resources decodes a revision; nil has no resources. The active revision is decoded once: that takes most of a second
 // for 100,000 routes, and a dashboard needs it every two seconds.
-func (r *Revisions) resources(revision *store.Snapshot) (*config.Resources, error) {
+func (r *Revisions) Resources(revision *store.Snapshot) (*config.Resources, error) {
 	if revision == nil {
 		return &config.Resources{}, nil
 	}
@@ -113,23 +113,23 @@ func (r *Revisions) resources(revision *store.Snapshot) (*config.Resources, erro
 	return decoded, nil
 }
 
-// checkRestrictions logs if the active revision lacks restrictions of access that its document asks for. Version 0.1.0 stored such
+// CheckRestrictions logs if the active revision lacks restrictions of access that its document asks for. Version 0.1.0 stored such
 // documents, and so only the revision at the start can be one.
-func (r *Revisions) checkRestrictions(logger *slog.Logger) {
+func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 	active := r.store.Active()
 	if active == nil {
 		return
 	}
-	served, err := r.resources(active)
+	served, err := r.Resources(active)
 	if err != nil || len(config.MissingRestrictions(active.Document, served)) == 0 {
 		return // the error is reported where the resources are needed
 	}
 	r.unrestricted.Store(active)
-	logger.Warn(r.restrictionNote())
+	logger.Warn(r.RestrictionNote())
 }
 
-// restrictionNote returns a warning while such a revision is active; otherwise it is empty.
-func (r *Revisions) restrictionNote() string {
+// RestrictionNote returns a warning while such a revision is active; otherwise it is empty.
+func (r *Revisions) RestrictionNote() string {
 	if one := r.unrestricted.Load(); one != nil && one == r.store.Active() {
 		return fmt.Sprintf("revision %d does not restrict access as its document asks, because an earlier version has applied it: pyservectl get config > FILE, "+
 			"change what pyservectl validate FILE reports, and apply it", one.Number)
@@ -146,7 +146,7 @@ func (r *Revisions) cacheActive(resources *config.Resources, t *fleet.Target) {
 
 // Routes returns the active routes, sorted by name.
 func (r *Revisions) Routes() ([]*operatorv1.RouteSummary, error) {
-	resources, err := r.resources(r.store.Active())
+	resources, err := r.Resources(r.store.Active())
 	if err != nil {
 		return nil, err
 	}
@@ -191,7 +191,7 @@ func (r *Revisions) Compare(from, to uint64) ([]*operatorv1.Change, error) {
 	if err != nil {
 		return nil, err
 	}
-	resources, err := r.resources(next)
+	resources, err := r.Resources(next)
 	if err != nil {
 		return nil, err
 	}
@@ -215,12 +215,12 @@ func (r *Revisions) hidesMore(next *config.Resources) bool {
 	if len(next.Secrets) == 0 {
 		return false
 	}
-	active, err := r.resources(r.store.Active())
+	active, err := r.Resources(r.store.Active())
 	return err == nil && !active.Secrets.Cover(next.Secrets)
 }
 
-// hideSecrets removes the secrets from a node's explanation: a node does not know which of the texts that it sends are secret.
-func (r *Revisions) hideSecrets(m *operatorv1.ExplainResponse) {
+// HideSecrets removes the secrets from a node's explanation: a node does not know which of the texts that it sends are secret.
+func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	secrets, err := r.secretsOf(m.GetRevision())
 	if err != nil { // control has lost the revision or no longer keeps it, so any text may be secret
 		m.Policies = nil
@@ -252,7 +252,7 @@ func (r *Revisions) secretsOf(number uint64) (config.Secrets, error) {
 			return nil, err
 		}
 	}
-	resources, err := r.resources(revision)
+	resources, err := r.Resources(revision)
 	if err != nil {
 		return nil, err
 	}
@@ -261,7 +261,7 @@ func (r *Revisions) secretsOf(number uint64) (config.Secrets, error) {
 
 // changes returns the differences between a revision and new resources.
 func (r *Revisions) changes(old *store.Snapshot, next *config.Resources) ([]*operatorv1.Change, error) {
-	current, err := r.resources(old)
+	current, err := r.Resources(old)
 	if err != nil {
 		return nil, err
 	}
@@ -293,7 +293,7 @@ func (r *Revisions) filesOf(d Document) config.Files {
 // activeFiles returns the files that the active document names.
 func (r *Revisions) activeFiles() map[string][]byte {
 	active := r.store.Active()
-	resources, err := r.resources(active)
+	resources, err := r.Resources(active)
 	if active == nil || err != nil {
 		return nil // every other use of the active revision reports the error
 	}

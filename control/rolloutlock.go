@@ -10,9 +10,9 @@ import (
 // ErrInterrupted ends a dry run because an apply has begun.
 var ErrInterrupted = errors.New("an apply has begun; try again when it has ended")
 
-// rolloutLock makes applies, restores and joins of controls exclude each other: while one holds it, the active revision
+// Lock makes applies, restores and joins of controls exclude each other: while one holds it, the active revision
 // does not change under it. A dry run holds it too, because nodes prepare one bundle at a time, but gives way to all others.
-type rolloutLock struct {
+type Lock struct {
 	held       chan struct{} // capacity 1
 	leadership *Leadership
 
@@ -21,19 +21,19 @@ type rolloutLock struct {
 	interrupt context.CancelCauseFunc // of the dry run that holds it; nil: there is none
 }
 
-func newRolloutLock(l *Leadership) *rolloutLock {
-	return &rolloutLock{held: make(chan struct{}, 1), leadership: l}
+func NewLock(l *Leadership) *Lock {
+	return &Lock{held: make(chan struct{}, 1), leadership: l}
 }
 
-// acquire waits for the lock, and until this control has confirmed that it leads. It ends a dry run. An error means that nothing was changed.
-func (l *rolloutLock) acquire(ctx context.Context) (release func(), err error) {
+// Acquire waits for the lock, and until this control has confirmed that it leads. It ends a dry run. An error means that nothing was changed.
+func (l *Lock) Acquire(ctx context.Context) (release func(), err error) {
 	l.wait(1)
 	defer l.wait(-1)
 	return l.take(ctx)
 }
 
 // wait counts who waits for the lock, and ends a dry run that holds it.
-func (l *rolloutLock) wait(more int) {
+func (l *Lock) wait(more int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.waiting += more; l.waiting > 0 && l.interrupt != nil {
@@ -41,10 +41,10 @@ func (l *rolloutLock) wait(more int) {
 	}
 }
 
-// acquireFor is acquire for an apply or its dry run. The context of a dry run ends with ErrInterrupted as soon as another call wants the lock.
-func (l *rolloutLock) acquireFor(ctx context.Context, dryRun bool) (during context.Context, release func(), err error) {
+// AcquireFor is acquire for an apply or its dry run. The context of a dry run ends with ErrInterrupted as soon as another call wants the lock.
+func (l *Lock) AcquireFor(ctx context.Context, dryRun bool) (during context.Context, release func(), err error) {
 	if !dryRun {
-		release, err = l.acquire(ctx)
+		release, err = l.Acquire(ctx)
 		return ctx, release, err
 	}
 	free, err := l.take(ctx)
@@ -66,7 +66,7 @@ func (l *rolloutLock) acquireFor(ctx context.Context, dryRun bool) (during conte
 	}, nil
 }
 
-func (l *rolloutLock) take(ctx context.Context) (release func(), err error) {
+func (l *Lock) take(ctx context.Context) (release func(), err error) {
 	select {
 	case l.held <- struct{}{}:
 		release = func() { <-l.held }
@@ -77,15 +77,15 @@ func (l *rolloutLock) take(ctx context.Context) (release func(), err error) {
 		release()
 		return nil, fmt.Errorf("nothing was changed: %w", context.Cause(ctx))
 	}
-	if err := l.leadership.confirm(ctx); err != nil {
+	if err := l.leadership.Confirm(ctx); err != nil {
 		release()
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
 	return release, nil
 }
 
-// tryAcquire takes the lock if it is free. It does not confirm that this control leads.
-func (l *rolloutLock) tryAcquire() (release func(), ok bool) {
+// TryAcquire takes the lock if it is free. It does not confirm that this control leads.
+func (l *Lock) TryAcquire() (release func(), ok bool) {
 	select {
 	case l.held <- struct{}{}:
 		return func() { <-l.held }, true

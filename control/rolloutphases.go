@@ -47,7 +47,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		if err := r.store.CheckRollout(); err != nil {
 			return r.refused(fmt.Sprintf("%v; or apply it to all nodes at once with --strategy all", err)), nil
 		}
-		epoch = r.epochs.next()
+		epoch = r.epochs.Next()
 	}
 	digest := next.bundle.Digest()
 	target := &fleet.Target{Release: bundle.Sign(r.authority.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle, Rollback: next.rollback}
@@ -114,7 +114,7 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *config.Resources, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	if o.GetReplay() {
 		result := r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))
-		if current, err := r.revisions.resources(r.store.Active()); err == nil { // emitChanges has reported the error
+		if current, err := r.revisions.Resources(r.store.Active()); err == nil { // emitChanges has reported the error
 			result.Shares, result.UnlistedShares = shareChanges(current, next)
 		}
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Replay{Replay: result}})
@@ -139,7 +139,7 @@ func (r *Rollouts) prepare(ctx context.Context, target *fleet.Target, o *operato
 		return plan, err
 	}
 	r.fleet.Withdraw(target)
-	moved, err := r.presence.awaitMoved(ctx, before)
+	moved, err := r.presence.AwaitMoved(ctx, before)
 	if err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
@@ -150,7 +150,7 @@ func (r *Rollouts) prepare(ctx context.Context, target *fleet.Target, o *operato
 }
 
 func (r *Rollouts) prepareOnce(ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*rollout.Rollout, error) {
-	if err := r.presence.awaitNodes(ctx); err != nil {
+	if err := r.presence.AwaitNodes(ctx); err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
 	changed, stop := r.fleet.Watch()
@@ -198,7 +198,7 @@ func (r *Rollouts) awaitReconnect(ctx context.Context, plan *rollout.Rollout, ta
 	}
 	names := plan.Names()
 	var seen []fleet.NodeProgress
-	return r.presence.await(ctx, reconnectTime, func() bool {
+	return r.presence.Await(ctx, ReconnectTime, func() bool {
 		seen = r.updatePlan(plan, names, target, seen, emit)
 		return len(plan.In(rollout.Committed)) == 0 && r.store.IsLeader()
 	})
@@ -216,7 +216,7 @@ func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions
 			return nil, err
 		}
 	}
-	r.activator.followStore() // which may hold a revision of a previous leader that the fleet does not have yet
+	r.activator.FollowStore() // which may hold a revision of a previous leader that the fleet does not have yet
 	r.fleet.RetryRefused()    // the user may have removed the cause, such as a full disk
 	target := r.fleet.Target()
 	var names []string
@@ -252,8 +252,8 @@ func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *f
 			return fleet.ErrClosed
 		default:
 		}
-		if !r.leadership.directsNodes() {
-			return r.leadership.notLeading()
+		if !r.leadership.DirectsNodes() {
+			return r.leadership.NotLeaderError()
 		}
 		if plan.Next() != rollout.Wait {
 			return nil
@@ -287,7 +287,7 @@ func (r *Rollouts) updatePlan(plan *rollout.Rollout, names []string, target *fle
 
 // emitDisconnected emits an event for each node that is not part of the plan because it is disconnected.
 func (r *Rollouts) emitDisconnected(plan *rollout.Rollout, emit func(*operatorv1.ApplyEvent)) {
-	for _, name := range r.presence.disconnectedNodes() {
+	for _, name := range r.presence.DisconnectedNodes() {
 		if !slices.Contains(plan.Names(), name) {
 			emit(nodeProgress(name, rollout.Away, r.fleet.DisconnectReason(name)))
 		}

@@ -26,13 +26,13 @@ type Rollouts struct {
 	fleet      *fleet.Fleet
 	authority  *identity.Authority
 	leadership *Leadership
-	presence   *presence
+	presence   *Presence
 	revisions  *Revisions
-	epochs     *epochs
+	epochs     *Epochs
 	activator  *Activator
-	lock       *rolloutLock
+	lock       *Lock
 	progress   *applyProgress
-	waves      *Waves
+	waves      *Runner
 	logger     *slog.Logger
 
 	outOfService *OutOfService
@@ -77,7 +77,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 	if err != nil {
 		return nil, fmt.Errorf("encode the document: %w", err)
 	}
-	ctx, release, err := r.lock.acquireFor(ctx, o.GetDryRun())
+	ctx, release, err := r.lock.AcquireFor(ctx, o.GetDryRun())
 	if err != nil {
 		return nil, err
 	}
@@ -86,12 +86,12 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 	if result != nil || err != nil {
 		return result, err
 	}
-	if reason := r.waves.busy(); reason != "" {
+	if reason := r.waves.BusyReason(); reason != "" {
 		return r.refused(reason), nil
 	}
 	if active := r.store.Active(); active != nil {
 		// A corrected document replaces one that status warns of, even if the routes are the same.
-		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.hidesMore(resources) && r.revisions.restrictionNote() == "" {
+		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.hidesMore(resources) && r.revisions.RestrictionNote() == "" {
 			if !o.GetDryRun() {
 				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
 					return nil, err
@@ -130,12 +130,12 @@ func (r *Rollouts) releasedControls() (names []string) {
 // active one does become a new revision, so that the history shows the rollback.
 func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	endsWaves := func() bool {
-		return r.waves.running() != nil && !o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
+		return r.waves.Running() != nil && !o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
 	}
 	if r.waves.AbortsWithoutLeader() && endsWaves() && r.unmetExpectation(o) == "" { // the lock requires a leader
-		return r.returnFromWaves(ctx, o, emit)
+		return r.abortWaves(ctx, o, emit)
 	}
-	ctx, release, err := r.lock.acquireFor(ctx, o.GetDryRun())
+	ctx, release, err := r.lock.AcquireFor(ctx, o.GetDryRun())
 	if err != nil {
 		return nil, err
 	}
@@ -146,9 +146,9 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 	}
 	active := r.store.Active()
 	if endsWaves() {
-		return r.returnFromWaves(ctx, o, emit)
+		return r.abortWaves(ctx, o, emit)
 	}
-	if reason := r.waves.busy(); reason != "" {
+	if reason := r.waves.BusyReason(); reason != "" {
 		return r.refused(reason), nil
 	}
 	if number == 0 && active != nil {
@@ -168,7 +168,7 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 	}
 	old, err := r.revisions.get(number)
 	if errors.Is(err, ErrNoRevision) {
-		if r.waves.wasRolledBack(number) {
+		if r.waves.WasRolledBack(number) {
 			return r.refused(fmt.Sprintf("revision %d was rolled back before it became active, and its config is not stored", number)), nil
 		}
 		return r.refused(err.Error()), nil
@@ -176,7 +176,7 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 	if err != nil {
 		return nil, err
 	}
-	resources, err := r.revisions.resources(old)
+	resources, err := r.revisions.Resources(old)
 	if err != nil {
 		return nil, err
 	}
@@ -194,12 +194,12 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 	return r.rollOut(ctx, nextRevision{resources, old.Bundle, old.Document, author, message, true, request}, o, emit)
 }
 
-// returnFromWaves ends the running rollout in waves, and waits until all nodes serve the active revision.
-func (r *Rollouts) returnFromWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
-	if _, err := r.waves.changeFor(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
+// abortWaves ends the running rollout in waves, and waits until all nodes serve the active revision.
+func (r *Rollouts) abortWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	if _, err := r.waves.ChangeWithID(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
 		return nil, err
 	}
-	if !r.leadership.directsNodes() {
+	if !r.leadership.DirectsNodes() {
 		return nil, ErrNotLeader // the client repeats the call at the next leader
 	}
 	result, err := r.confirmActive(ctx, o, emit)
@@ -220,11 +220,11 @@ func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions,
 		result, err := r.resume(ctx, number, o, emit)
 		return request, result, err
 	}
-	if latest := r.waves.latest(); request != (store.RequestID{}) && string(latest.GetAbortedBy()) == string(request[:]) {
+	if latest := r.waves.Latest(); request != (store.RequestID{}) && string(latest.GetAbortedBy()) == string(request[:]) {
 		result, err := r.resume(ctx, latest.GetRevision().GetParent(), o, emit)
 		return request, result, err
 	}
-	if r.waves.isRequest(request) {
+	if r.waves.StartedBy(request) {
 		return request, nil, errInWaves
 	}
 	if reason := r.unmetExpectation(o); reason != "" {
@@ -240,7 +240,7 @@ func (r *Rollouts) resume(ctx context.Context, number uint64, o *operatorv1.Appl
 		reason := fmt.Sprintf("it was stored as revision %d, and revision %d has followed since", number, active)
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, reason), nil
 	}
-	if err := r.presence.awaitNodes(ctx); err != nil {
+	if err := r.presence.AwaitNodes(ctx); err != nil {
 		return nil, fmt.Errorf("revision %d is stored and nodes follow: %w", number, err)
 	}
 	result, err := r.confirmActive(ctx, o, emit)

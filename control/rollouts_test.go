@@ -262,7 +262,7 @@ func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Revisions.checkRestrictions(slog.New(slog.DiscardHandler)); !strings.Contains(strings.Join(c.Status.Nodes().GetNotes(), "\n"), "revision 2 does not restrict access") {
+	if c.Revisions.CheckRestrictions(slog.New(slog.DiscardHandler)); !strings.Contains(strings.Join(c.Status.Nodes().GetNotes(), "\n"), "revision 2 does not restrict access") {
 		t.Errorf("the notes are %q", c.Status.Nodes().GetNotes())
 	}
 	mustApply(t, c, document(1)) // the same routes, without the restriction
@@ -298,7 +298,7 @@ func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.activator.followStore()
+		c.activator.FollowStore()
 	}
 	commitNewer()
 	if result, s := rollback(t, c, 1, nil); result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED || len(s.of("problem")) != 1 {

@@ -19,7 +19,7 @@ const (
 )
 
 // Samples returns the counters of all connected nodes. A node that fails has its error in the response.
-func (c nodeCommands) Samples(ctx context.Context, m *operatorv1.ListSamplesRequest) *operatorv1.ListSamplesResponse {
+func (c Commands) Samples(ctx context.Context, m *operatorv1.ListSamplesRequest) *operatorv1.ListSamplesResponse {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	var names []string
@@ -38,7 +38,7 @@ func (c nodeCommands) Samples(ctx context.Context, m *operatorv1.ListSamplesRequ
 	return &operatorv1.ListSamplesResponse{Nodes: samples}
 }
 
-func (c nodeCommands) sample(ctx context.Context, name string, routes uint32) *operatorv1.NodeSample {
+func (c Commands) sample(ctx context.Context, name string, routes uint32) *operatorv1.NodeSample {
 	result, err := c.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: routes}})
 	switch {
 	case err != nil:
@@ -49,8 +49,8 @@ func (c nodeCommands) sample(ctx context.Context, name string, routes uint32) *o
 	return &operatorv1.NodeSample{Node: name, Sample: result.GetSample()}
 }
 
-// samplesOf returns the counters of the named nodes. A node that does not respond in time is missing.
-func (c nodeCommands) samplesOf(ctx context.Context, names []string) map[string]*fleetv1.Sample {
+// RecentSamples returns the counters of the named nodes. A node that does not respond in time is missing.
+func (c Commands) RecentSamples(ctx context.Context, names []string) map[string]*fleetv1.Sample {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	routes := min(maxSampleRoutes, uint32(maxAllSampleRoutes/max(len(names), 1)))

@@ -23,15 +23,15 @@ var ErrSealKey = errors.New("the key that encrypts the store was not changed")
 type SealKeys struct {
 	keyRotation
 	authority   *identity.Authority
-	rolloutLock *rolloutLock
+	rolloutLock *Lock
 	logger      *slog.Logger
 
-	// The rest is used by the goroutine of runSteps only.
+	// The rest is used by the goroutine of Run only.
 	lastError string // of apply, so that it is logged once
 	padded    time.Time
 }
 
-func newSealKeys(common keyRotation, authority *identity.Authority, lock *rolloutLock) *SealKeys {
+func NewSealKeys(common keyRotation, authority *identity.Authority, lock *Lock) *SealKeys {
 	common.name, common.method, common.failure = "key", "RotateSealKey", ErrSealKey
 	common.first, common.stored, common.replace = authority.SealKeys, common.store.SealKeys, common.store.SetSealKeys
 	common.ofControl = common.fleet.SealDigest
@@ -44,7 +44,7 @@ func (k *SealKeys) Rotate(ctx context.Context) (status KeyStatus, running bool, 
 	if err := k.awaitControls(ctx); err != nil {
 		return status, false, err
 	}
-	release, err := k.rolloutLock.acquire(ctx) // a control that joins has received the keys of before
+	release, err := k.rolloutLock.Acquire(ctx) // a control that joins has received the keys of before
 	if err != nil {
 		return status, false, err
 	}
@@ -62,17 +62,17 @@ func (k *SealKeys) rotating() bool {
 	return ring.Stage != keyring.Settled || slices.ContainsFunc(pending, func(m keyring.Member) bool { return m.Connected && m.Digest != nil })
 }
 
-// checkJoin returns [ErrSealKey] during a rotation: a control that joins would miss the next step, or receive data that the
+// CheckJoin returns [ErrSealKey] during a rotation: a control that joins would miss the next step, or receive data that the
 // old key encrypts.
-func (k *SealKeys) checkJoin() error {
+func (k *SealKeys) CheckJoin() error {
 	if k.rotating() {
 		return fmt.Errorf("the key that encrypts the store is being replaced; start this control again when pyservectl seal status shows one key: %w", ErrSealKey)
 	}
 	return nil
 }
 
-// runSteps keeps this control's keys as stored, and takes the steps of a rotation while this control leads, until ctx ends.
-func (k *SealKeys) runSteps(ctx context.Context) {
+// Run keeps this control's keys as stored, and takes the steps of a rotation while this control leads, until ctx ends.
+func (k *SealKeys) Run(ctx context.Context) {
 	fleetChanged, stop := k.fleet.Watch()
 	defer stop()
 	ticker := time.NewTicker(rotationInterval)
@@ -154,7 +154,7 @@ func (k *SealKeys) use(keys [][]byte) error {
 // padInterval is how often the leader adds entries to the log for controls that wait for them.
 const padInterval = 5 * time.Second
 
-// advanceRotation stores the next step if this control leads and every control has taken the last one. After the last step it
+// Advance stores the next step if this control leads and every control has taken the last one. After the last step it
 // extends the log, so that every control can remove the old entries.
 func (k *SealKeys) advanceRotation(ctx context.Context) {
 	if ring := k.completed(); ring != nil {

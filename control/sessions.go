@@ -7,8 +7,8 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 )
 
-// sessions are the running streams or calls of peers that can be revoked. The zero value is empty and ready to use.
-type sessions struct {
+// Sessions are the running streams or calls of peers that can be revoked. The zero value is empty and ready to use.
+type Sessions struct {
 	mu   sync.Mutex // guards open
 	open map[*session]struct{}
 }
@@ -18,8 +18,8 @@ type session struct {
 	end  context.CancelCauseFunc
 }
 
-// add returns a context that endIf can end. The caller must call done when the stream or call is over.
-func (s *sessions) add(ctx context.Context, peer identity.Peer) (_ context.Context, done func()) {
+// Add returns a context that EndIf can end. The caller must call done when the stream or call is over.
+func (s *Sessions) Add(ctx context.Context, peer identity.Peer) (_ context.Context, done func()) {
 	added := &session{peer: peer}
 	ctx, added.end = context.WithCancelCause(ctx)
 	s.mu.Lock()
@@ -36,8 +36,8 @@ func (s *sessions) add(ctx context.Context, peer identity.Peer) (_ context.Conte
 	}
 }
 
-// endIf ends each session whose peer check rejects; the error becomes the cause of its context.
-func (s *sessions) endIf(check func(identity.Peer) error) {
+// EndIf ends each session whose peer check rejects; the error becomes the cause of its context.
+func (s *Sessions) EndIf(check func(identity.Peer) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for open := range s.open {

@@ -24,13 +24,13 @@ type Status struct {
 	store      *store.Store
 	fleet      *fleet.Fleet
 	leadership *Leadership
-	presence   *presence
-	announcer  *announcer
+	presence   *Presence
+	announcer  *Announcer
 	revisions  *Revisions
 
 	nodeRecords  *nodeRecords
 	certificates *Certificates
-	waves        *Waves
+	waves        *Runner
 }
 
 // Watch returns a channel that receives a value after a change of Nodes. The gossip column can change without one.
@@ -44,7 +44,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	if err := s.leadership.DiskError(); err != nil {
 		m.Notes = append(m.Notes, "control "+s.options.Name+": "+err.Error())
 	}
-	if note := s.revisions.restrictionNote(); note != "" {
+	if note := s.revisions.RestrictionNote(); note != "" {
 		m.Notes = append(m.Notes, note)
 	}
 	if problem := s.nodeRecords.Problem(); problem != "" {
@@ -57,16 +57,16 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	if note := s.versionNote(); note != "" {
 		m.Notes = append(m.Notes, note)
 	}
-	active, candidate := s.waves.active(), s.waves.running()
-	if note := s.waves.note(); note != "" {
+	active, candidate := s.waves.Active(), s.waves.Running()
+	if note := s.waves.Note(); note != "" {
 		m.Notes = append(m.Notes, note)
 	}
 	if active != nil {
 		m.Revision, m.Digest = active.Number, active.Bundle.Digest().String()
 	}
-	gossip := gossipStates(s.options.Members)
+	gossip := GossipStates(s.options.Members)
 	present, served, partial := 0, 0, s.leadership.Partial()
-	nodes := s.presence.nodes()
+	nodes := s.presence.Nodes()
 	for _, node := range nodes {
 		row := nodeStatus(node, expected(candidate, node.Name, active), gossip[node.Name])
 		addMainListener(row, active)
@@ -84,13 +84,13 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 		}
 	}
 	m.Converged = present > 0 && served == present && candidate == nil
-	s.noteLoopbackGossip(m, nodes)
+	noteLoopbackGossip(m, nodes, append(s.store.OtherServers(), s.announcer.Record()))
 	return m
 }
 
 // expected returns the revision that a node should serve, which is another one than the active one during a rollout in waves.
 func expected(r *storev1.Rollout, node string, active *store.Snapshot) *store.Snapshot {
-	if r.GetWave() == 0 || !getsNew(r, node) {
+	if r.GetWave() == 0 || !GetsNewRevision(r, node) {
 		return active
 	}
 	release := r.GetRevision().GetRelease()
@@ -100,9 +100,9 @@ func expected(r *storev1.Rollout, node string, active *store.Snapshot) *store.Sn
 // AllNodes is Nodes with the registered nodes that have been gone for longer than Options.ForgetAfter. They do not
 // count for Converged.
 func (s *Status) AllNodes() *operatorv1.GetStatusResponse {
-	m, active, gossip := s.Nodes(), s.store.Active(), gossipStates(s.options.Members)
-	for _, node := range s.presence.registeredNodes() {
-		if s.presence.forgotten(node) {
+	m, active, gossip := s.Nodes(), s.store.Active(), GossipStates(s.options.Members)
+	for _, node := range s.presence.RegisteredNodes() {
+		if s.presence.Forgotten(node) {
 			m.Nodes = append(m.Nodes, nodeStatus(node, active, gossip[node.Name]))
 		}
 	}
@@ -114,10 +114,10 @@ func (s *Status) AllNodes() *operatorv1.GetStatusResponse {
 func (s *Status) versionNote() string {
 	var old []string
 	highest := s.store.CommandVersion()
-	for _, server := range otherControls(s.store) {
+	for _, server := range s.store.OtherServers() {
 		highest = max(highest, server.CommandVersion)
 	}
-	for _, server := range append(otherControls(s.store), s.announcer.record()) {
+	for _, server := range append(s.store.OtherServers(), s.announcer.Record()) {
 		if server.CommandVersion < highest {
 			old = append(old, server.Name)
 		}
@@ -225,19 +225,19 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 // Controls returns the controls of the cluster, sorted by name, as this control sees them.
 func (s *Status) Controls() []*operatorv1.ControlSummary {
 	leader, _ := s.store.Leader()
-	voters, gossip := s.store.Voters(), gossipStates(s.options.Controls)
+	voters, gossip := s.store.Voters(), GossipStates(s.options.Controls)
 	applied, _ := s.store.Applied()
 	followers := map[string]uint64{}
 	for _, f := range s.fleet.Followers() {
 		followers[f.ID] = f.Applied
 	}
-	own := s.announcer.record()
+	own := s.announcer.Record()
 	rows := []*operatorv1.ControlSummary{}
-	for _, server := range append(otherControls(s.store), own) {
+	for _, server := range append(s.store.OtherServers(), own) {
 		row := &operatorv1.ControlSummary{
 			Name: server.Name, Address: server.Endpoint, Role: "follower", Version: server.Version,
 			Gossip: gossip[server.Name], Voter: slices.Contains(voters, server.ID), CommandVersion: server.CommandVersion,
-			Reachable: server.ID == own.ID || s.presence.controlConnected(server.ID),
+			Reachable: server.ID == own.ID || s.presence.ControlConnected(server.ID),
 		}
 		if server.ID == leader.ID {
 			row.Role = "leader"

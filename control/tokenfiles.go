@@ -15,13 +15,10 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// controlAuthor is the author of the tokens and of the admin context in a control's data directory.
-func controlAuthor(name string) string { return "control " + name }
-
-// ensureFiles writes a token to each token file that is missing or holds no valid token. The token is stored before its file is
+// EnsureFiles writes a token to each token file that is missing or holds no valid token. The token is stored before its file is
 // written, so that a file never holds an unknown token.
-func (t *Tokens) ensureFiles(ctx context.Context) error {
-	for file, kind := range tokenFiles {
+func (t *Tokens) EnsureFiles(ctx context.Context) error {
+	for file, kind := range TokenFiles {
 		if err := t.ensureFile(ctx, filepath.Join(t.options.DataDir, file), kind); err != nil {
 			return err
 		}
@@ -40,13 +37,13 @@ func (t *Tokens) ensureFile(ctx context.Context, path string, kind identity.Toke
 	if err != nil {
 		return err
 	}
-	invalid := identity.CheckToken(current, kind, t.record)
+	invalid := identity.CheckToken(current, kind, t.Record)
 	if exists && invalid == nil {
 		return nil
 	}
 	token := chosen
 	if token == "" {
-		if token, _, err = t.Create(t.atStart(ctx), TokenRequest{Kind: kind, Author: controlAuthor(t.options.Name)}); err != nil {
+		if token, _, err = t.Create(t.atStart(ctx), TokenRequest{Kind: kind, Author: ControlAuthor(t.options.Name)}); err != nil {
 			return fmt.Errorf("register the token of %s: %w", path, err)
 		}
 	}
@@ -76,12 +73,12 @@ func (t *Tokens) setAsideIfDamaged(path, id string, invalid error) {
 	}
 }
 
-// ensurePendingFiles does what ensureFiles could not do at the start, once the cluster has a leader.
-func (t *Tokens) ensurePendingFiles(ctx context.Context) {
+// EnsurePendingFiles does what EnsureFiles could not do at the start, once the cluster has a leader.
+func (t *Tokens) EnsurePendingFiles(ctx context.Context) {
 	if !t.filesPending.Load() || !t.store.CaughtUp() {
 		return
 	}
-	if err := t.ensureFiles(ctx); err != nil {
+	if err := t.EnsureFiles(ctx); err != nil {
 		t.options.Logger.Error("cannot check the token files; trying again", "error", err)
 		return
 	}
@@ -90,11 +87,11 @@ func (t *Tokens) ensurePendingFiles(ctx context.Context) {
 
 // repinFiles writes the hash of the current certificate authority into this control's token files.
 func (t *Tokens) repinFiles() error {
-	for file := range tokenFiles {
+	for file := range TokenFiles {
 		path := filepath.Join(t.options.DataDir, file)
 		data, err := os.ReadFile(path)
 		if err != nil {
-			continue // ensureFiles creates it at the next start
+			continue // EnsureFiles creates it at the next start
 		}
 		if pinned, changed := t.authority.Repin(strings.TrimSpace(string(data))); changed {
 			if err := identity.WriteSecret(path, []byte(pinned+"\n")); err != nil {
@@ -144,7 +141,7 @@ func (t *Tokens) chosen(ctx context.Context, kind identity.TokenKind, current st
 	if token == "" && first && t.authority.HasPin(current) {
 		token = current
 	}
-	if token == "" || identity.CheckToken(token, kind, t.record) == nil {
+	if token == "" || identity.CheckToken(token, kind, t.Record) == nil {
 		return token, nil
 	}
 	if !first {

@@ -23,7 +23,7 @@ const (
 	ControlTokenFile = "control-token"
 )
 
-var tokenFiles = map[string]identity.TokenKind{JoinTokenFile: identity.TokenJoin, ControlTokenFile: identity.TokenControl}
+var TokenFiles = map[string]identity.TokenKind{JoinTokenFile: identity.TokenJoin, ControlTokenFile: identity.TokenControl}
 
 // MaxTokenLifetime is the longest lifetime of a token that expires.
 const MaxTokenLifetime = 10 * 365 * 24 * time.Hour
@@ -137,7 +137,7 @@ func (t *Tokens) Revoke(ctx context.Context, id string) (revoked store.Token, fi
 		return store.Token{}, "", err
 	}
 	t.options.Logger.Info("revoked a token", "id", id, "kind", revoked.Kind)
-	for name := range tokenFiles {
+	for name := range TokenFiles {
 		path := filepath.Join(t.options.DataDir, name)
 		if data, err := os.ReadFile(path); err == nil && identity.TokenID(string(data)) == id {
 			file = path
@@ -146,8 +146,8 @@ func (t *Tokens) Revoke(ctx context.Context, id string) (revoked store.Token, fi
 	return revoked, file, nil
 }
 
-// record returns the stored record of a token, for [identity.CheckToken].
-func (t *Tokens) record(id string) (identity.TokenRecord, bool) {
+// Record returns the stored record of a token, for [identity.CheckToken].
+func (t *Tokens) Record(id string) (identity.TokenRecord, bool) {
 	stored, ok := t.store.Token(id)
 	if !ok {
 		return identity.TokenRecord{}, false
@@ -161,15 +161,15 @@ func (t *Tokens) record(id string) (identity.TokenRecord, bool) {
 // because every control repeats the check, also one of an earlier version.
 func (t *Tokens) tolerate(token store.Token, now time.Time) time.Time {
 	expired := !token.Expires.IsZero() && !now.Before(token.Expires)
-	if expired && len(otherControls(t.store)) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
+	if expired && len(t.store.OtherServers()) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
 		return token.Expires.Add(-1)
 	}
 	return now
 }
 
-// redeemForNode registers a node and counts the use of its token, whose secret the caller has checked. A token that the
+// RedeemForNode registers a node and counts the use of its token, whose secret the caller has checked. A token that the
 // store would reject is rejected here, so that it does not cost a write.
-func (t *Tokens) redeemForNode(ctx context.Context, token string, n store.Node) error {
+func (t *Tokens) RedeemForNode(ctx context.Context, token string, n store.Node) error {
 	id, kind := identity.TokenID(token), identity.TokenJoin.String()
 	known, ok := t.store.Node(n.Name)
 	retry := ok && known.KeyHash == n.KeyHash && known.Token == id // the node did not receive the first response
@@ -182,9 +182,9 @@ func (t *Tokens) redeemForNode(ctx context.Context, token string, n store.Node) 
 	return t.store.UseToken(ctx, id, kind, n, store.RequestID{})
 }
 
-// redeemForControl counts the use of a control's token, once for all attempts with the same joinID. A retry is accepted
+// RedeemForControl counts the use of a control's token, once for all attempts with the same joinID. A retry is accepted
 // even if the token has no uses left, but not if it has expired or excludes the name.
-func (t *Tokens) redeemForControl(ctx context.Context, token string, n store.Node, joinID []byte) error {
+func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Node, joinID []byte) error {
 	join, err := store.ParseRequestID(joinID)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)

@@ -168,13 +168,13 @@ func TestControlTokenDoesNotRegisterANode(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	token, _ := createToken(t, c, TokenRequest{Kind: identity.TokenControl, Uses: 1})
 	errorIs(t, enrolWith(t, c, token, "n1"), identity.ErrTokenKind)
-	if err := c.Tokens.redeemForControl(t.Context(), token, store.Node{Name: "c2", Enrolled: time.Now()}, nil); err != nil {
+	if err := c.Tokens.RedeemForControl(t.Context(), token, store.Node{Name: "c2", Enrolled: time.Now()}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if len(c.store.Nodes()) != 0 {
 		t.Error("the control is registered as a node")
 	}
-	err := c.Tokens.redeemForControl(t.Context(), token, store.Node{Name: "c3", Enrolled: time.Now()}, nil)
+	err := c.Tokens.RedeemForControl(t.Context(), token, store.Node{Name: "c3", Enrolled: time.Now()}, nil)
 	errorIs(t, err, store.ErrTokenUsedUp)
 }
 

@@ -19,25 +19,25 @@ import (
 // ErrNoRollout is returned for a change of a rollout in waves when none is running.
 var ErrNoRollout = errors.New("no revision is being rolled out in waves: pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves begins one")
 
-var rolloutStates = map[storev1.RolloutState]string{
+var StateNames = map[storev1.RolloutState]string{
 	storev1.RolloutState_ROLLOUT_STATE_RUNNING: "running", storev1.RolloutState_ROLLOUT_STATE_PAUSED: "paused",
 	storev1.RolloutState_ROLLOUT_STATE_DONE: "done", storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK: "rolled_back",
 	storev1.RolloutState_ROLLOUT_STATE_ABORTED: "aborted",
 }
 
 // Status returns the state of the latest rollout in waves. Its revision is 0 if there was none.
-func (w *Waves) Status() *operatorv1.RolloutStatus {
-	r := w.latest()
+func (w *Runner) Status() *operatorv1.RolloutStatus {
+	r := w.Latest()
 	if r == nil {
 		return &operatorv1.RolloutStatus{}
 	}
 	release := r.GetRevision().GetRelease()
 	wave, total := w.progress(r)
 	m := &operatorv1.RolloutStatus{
-		Revision: release.GetRevision(), State: rolloutStates[r.GetState()], Wave: uint32(wave), Waves: uint32(total), Reason: r.GetReason(),
+		Revision: release.GetRevision(), State: StateNames[r.GetState()], Wave: uint32(wave), Waves: uint32(total), Reason: r.GetReason(),
 	}
-	nodes := w.presence.nodes()
-	if isOpen(r) {
+	nodes := w.presence.Nodes()
+	if IsOpen(r) {
 		m.Reason = w.waitingFor()
 	} else if store.IsRolledBack(r) {
 		m.Reason = strings.Join(slices.Concat([]string{m.Reason}, stuckNodes(nodes, release), w.unrecordedNote()), "; ")
@@ -55,10 +55,10 @@ func (w *Waves) Status() *operatorv1.RolloutStatus {
 }
 
 // waitingFor returns why the running rollout does not advance.
-func (w *Waves) waitingFor() string {
+func (w *Runner) waitingFor() string {
 	reason, _ := w.waiting.Load().(string)
 	diskErr := w.store.DiskError()
-	if !w.leadership.directsNodes() {
+	if !w.leadership.DirectsNodes() {
 		reason = "no leader can be reached, so the nodes are neither compared nor rolled back"
 	} else if diskErr != nil {
 		reason = joinNotes(reason, "no further wave can begin")
@@ -70,7 +70,7 @@ func (w *Waves) waitingFor() string {
 }
 
 // progress returns the number of the current wave, 0 before the first, and the number of waves.
-func (w *Waves) progress(r *storev1.Rollout) (wave, total int) {
+func (w *Runner) progress(r *storev1.Rollout) (wave, total int) {
 	nodes := int(r.GetNodes())
 	if nodes == 0 { // before the first wave, or stored by 0.2.0
 		for _, n := range w.fleet.Nodes() {
@@ -80,28 +80,28 @@ func (w *Waves) progress(r *storev1.Rollout) (wave, total int) {
 		}
 	}
 	if r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE {
-		_, total = wavesOf(r.GetSettings()).Progress(0, nodes)
+		_, total = policyOf(r.GetSettings()).Progress(0, nodes)
 		return total, total
 	}
-	return wavesOf(r.GetSettings()).Progress(int(r.GetWave()), nodes)
+	return policyOf(r.GetSettings()).Progress(int(r.GetWave()), nodes)
 }
 
 // Change pauses, resumes, completes or ends the running rollout. It fails with [ErrNoRollout].
-func (w *Waves) Change(ctx context.Context, action operatorv1.RolloutAction) (*operatorv1.RolloutStatus, error) {
-	return w.changeFor(ctx, action, nil)
+func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*operatorv1.RolloutStatus, error) {
+	return w.ChangeWithID(ctx, action, nil)
 }
 
-// changeFor is Change for a call with a request ID.
-func (w *Waves) changeFor(ctx context.Context, action operatorv1.RolloutAction, request []byte) (*operatorv1.RolloutStatus, error) {
+// ChangeWithID is Change for a call with a request ID.
+func (w *Runner) ChangeWithID(ctx context.Context, action operatorv1.RolloutAction, request []byte) (*operatorv1.RolloutStatus, error) {
 	// confirm writes, which fails on a full disk. An abort does not need it: its write fails if the rollout has changed.
 	abort := action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
-	if !abort || !w.leadership.directsNodes() {
-		if err := w.leadership.confirm(ctx); err != nil {
+	if !abort || !w.leadership.DirectsNodes() {
+		if err := w.leadership.Confirm(ctx); err != nil {
 			return nil, err
 		}
 	}
-	if action == operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE && w.leadership.Sole() && w.running() != nil {
-		if err := w.presence.awaitNodes(ctx); err != nil { // see endedBeforeRestart
+	if action == operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE && w.leadership.Sole() && w.Running() != nil {
+		if err := w.presence.AwaitNodes(ctx); err != nil { // see endedBeforeRestart
 			return nil, err
 		}
 	}
@@ -109,16 +109,16 @@ func (w *Waves) changeFor(ctx context.Context, action operatorv1.RolloutAction, 
 		return nil, err
 	}
 	status := w.Status()
-	if abort && isOpen(w.latest()) { // the next leader has stored it, and this control node's disk has not
-		status.State, status.Reason = rolloutStates[storev1.RolloutState_ROLLOUT_STATE_ABORTED], abortReason
+	if abort && IsOpen(w.Latest()) { // the next leader has stored it, and this control node's disk has not
+		status.State, status.Reason = StateNames[storev1.RolloutState_ROLLOUT_STATE_ABORTED], abortReason
 	}
 	return status, nil
 }
 
-func (w *Waves) change(ctx context.Context, action operatorv1.RolloutAction, request []byte) error {
+func (w *Runner) change(ctx context.Context, action operatorv1.RolloutAction, request []byte) error {
 	w.changing.Lock()
 	defer w.changing.Unlock()
-	r := w.running()
+	r := w.Running()
 	if r == nil || action != operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT && w.endedBeforeRestart(r) {
 		return ErrNoRollout
 	}
@@ -140,9 +140,9 @@ func (w *Waves) change(ctx context.Context, action operatorv1.RolloutAction, req
 	return fmt.Errorf("%w: unknown action %d", ErrInvalid, action)
 }
 
-// note describes the running rollout for status; empty: there is none.
-func (w *Waves) note() string {
-	r := w.running()
+// Note describes the running rollout for status; empty: there is none.
+func (w *Runner) Note() string {
+	r := w.Running()
 	if r == nil {
 		return ""
 	}
@@ -156,7 +156,7 @@ func (w *Waves) note() string {
 }
 
 // Start stores a revision that all nodes have prepared as a rollout in waves. The caller holds the rollout lock.
-func (w *Waves) Start(ctx context.Context, p store.Proposal, settings *resourcev1.Rollout, skip []string) error {
+func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resourcev1.Rollout, skip []string) error {
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil {
@@ -173,7 +173,7 @@ func (w *Waves) Start(ctx context.Context, p store.Proposal, settings *resourcev
 		},
 		Staged: staged, RequestId: p.Request[:], Settings: settings, State: storev1.RolloutState_ROLLOUT_STATE_RUNNING, Skip: skip,
 	}
-	if err := w.store.PutRollout(ctx, r, w.latest()); err != nil {
+	if err := w.store.PutRollout(ctx, r, w.Latest()); err != nil {
 		return fmt.Errorf("begin the rollout in waves (pyservectl rollout status shows whether it has begun): %w", err)
 	}
 	w.waiting.Store("measuring the baseline")

@@ -13,22 +13,22 @@ import (
 )
 
 const (
-	// lookInterval is the time between two samples of all nodes.
-	lookInterval = time.Second
+	// sampleInterval is the time between two samples of all nodes.
+	sampleInterval = time.Second
 	// maxComparedNodes bounds each of the two groups that are compared. More nodes would hardly make the result more certain, but their samples
 	// would keep the leader busy, and have fewer routes each.
 	maxComparedNodes = 32
 )
 
-// look is the result of one comparison of the nodes.
-type look struct {
+// comparison is the result of one comparison of the nodes.
+type comparison struct {
 	of     []byte // as in Waves
 	began  time.Time
 	result evidence.Result
 }
 
 // takeSamples returns the counters of the connected nodes, by revision. It omits nodes that changed their revision meanwhile.
-func (w *Waves) takeSamples(ctx context.Context, r *storev1.Rollout) []evidence.Sample {
+func (w *Runner) takeSamples(ctx context.Context, r *storev1.Rollout) []evidence.Sample {
 	release := r.GetRevision().GetRelease()
 	before := servingNodes(w.fleet.Nodes(), release)
 	samples := w.samples(ctx, comparedNodes(before))

@@ -18,7 +18,7 @@ import (
 
 // end stores that the rollout has ended, and then returns the nodes to the active revision. The only control node returns
 // them even if it cannot write. Without a caller, the audit trail names this control node.
-func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.RolloutState, reason string) error {
+func (w *Runner) end(ctx context.Context, r *storev1.Rollout, state storev1.RolloutState, reason string) error {
 	next := proto.CloneOf(r)
 	next.State, next.Reason = state, reason
 	return w.endAs(ctx, r, next)
@@ -27,14 +27,14 @@ func (w *Waves) end(ctx context.Context, r *storev1.Rollout, state storev1.Rollo
 const abortReason = "a user has ended the rollout"
 
 // abort ends the rollout for an operator. request identifies a call that may be repeated, or is empty.
-func (w *Waves) abort(ctx context.Context, r *storev1.Rollout, request []byte) error {
+func (w *Runner) abort(ctx context.Context, r *storev1.Rollout, request []byte) error {
 	next := proto.CloneOf(r)
 	next.State, next.Reason, next.AbortedBy = storev1.RolloutState_ROLLOUT_STATE_ABORTED, abortReason, request
 	return w.endAs(ctx, r, next)
 }
 
 // endAs is end with the final state of r in next.
-func (w *Waves) endAs(ctx context.Context, r, next *storev1.Rollout) error {
+func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	number, active, reason := r.GetRevision().GetRelease().GetRevision(), w.store.Active().Number, next.GetReason()
 	if audit.FromContext(ctx) == nil {
 		ctx, _ = audit.Begin(ctx, w.name, identity.RoleControl.String(), "", "EndRollout")
@@ -45,32 +45,32 @@ func (w *Waves) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	if err == nil || !w.AbortsWithoutLeader() { // otherwise the write would only wait for a leader
 		err = w.store.PutRollout(ctx, next, r)
 	}
-	if err != nil && !w.returnUnrecorded(ctx, next, err) {
+	if err != nil && !w.rollBackUnrecorded(ctx, next, err) {
 		return err
 	}
-	w.journal.Add(journal.RolloutEnded, revisionName(number), fmt.Sprintf("nodes return to revision %d: %s", active, reason))
+	w.journal.Add(journal.RolloutEnded, journal.Revision(number), fmt.Sprintf("nodes return to revision %d: %s", active, reason))
 	w.logger.Warn("ended a rollout in waves; the nodes return to the active revision", "revision", number, "reason", reason)
-	if err != nil || !w.leadership.directsNodes() { // recordEnd or the next leader does the rest
+	if err != nil || !w.leadership.DirectsNodes() { // recordEnd or the next leader does the rest
 		return nil
 	}
-	return w.returnNodes(ctx, next)
+	return w.rollBackNodes(ctx, next)
 }
 
-// returnNodes signs the active revision for an epoch after that of the rollout, so that every node follows it, also one
+// rollBackNodes signs the active revision for an epoch after that of the rollout, so that every node follows it, also one
 // that is away.
-func (w *Waves) returnNodes(ctx context.Context, r *storev1.Rollout) error {
+func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 	if !w.settled(r) {
-		epoch := w.epochs.next()
-		w.returnEpoch.Store(epoch)
-		if err := w.epochs.begin(context.WithoutCancel(ctx), epoch); err != nil {
-			if w.returnUnrecorded(ctx, r, err) || !w.leadership.directsNodes() {
+		epoch := w.epochs.Next()
+		w.rollbackEpoch.Store(epoch)
+		if err := w.epochs.Begin(context.WithoutCancel(ctx), epoch); err != nil {
+			if w.rollBackUnrecorded(ctx, r, err) || !w.leadership.DirectsNodes() {
 				return nil
 			}
 			return fmt.Errorf("return the nodes to the active revision: %w", err)
 		}
 		w.unrecorded.Store(nil)
-		w.followStore()
-		w.activator.followStore()
+		w.FollowStore()
+		w.activator.FollowStore()
 	}
 	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil { // the start of the next rollout tries again
 		w.logger.Warn("backups do not include the rolled-back revision yet",
@@ -87,13 +87,13 @@ type unrecordedEnd struct {
 }
 
 // AbortsWithoutLeader reports whether a rollout is running that this control node can abort although it is not the leader.
-func (w *Waves) AbortsWithoutLeader() bool {
-	return !w.store.IsLeader() && w.leadership.Sole() && w.running() != nil
+func (w *Runner) AbortsWithoutLeader() bool {
+	return !w.store.IsLeader() && w.leadership.Sole() && w.Running() != nil
 }
 
-// returnUnrecorded returns the nodes to the active revision after a write has failed with cause. It reports false if that
+// rollBackUnrecorded returns the nodes to the active revision after a write has failed with cause. It reports false if that
 // is unsafe: another control node could complete the rollout meanwhile.
-func (w *Waves) returnUnrecorded(ctx context.Context, ended *storev1.Rollout, cause error) bool {
+func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout, cause error) bool {
 	if !w.leadership.Sole() || ctx.Err() != nil || errors.Is(cause, store.ErrConflict) {
 		return false
 	}
@@ -101,7 +101,7 @@ func (w *Waves) returnUnrecorded(ctx context.Context, ended *storev1.Rollout, ca
 		return true
 	}
 	active := w.store.Active()
-	release := w.epochs.sign(w.epochs.next(), active)
+	release := w.epochs.Sign(w.epochs.Next(), active)
 	audit.Skip(ctx) // recordEnd stores the entry
 	w.unrecorded.Store(&unrecordedEnd{ended, release, context.WithoutCancel(ctx)})
 	w.fleet.SetTarget(&fleet.Target{Release: release, Bundle: active.Bundle})
@@ -111,23 +111,23 @@ func (w *Waves) returnUnrecorded(ctx context.Context, ended *storev1.Rollout, ca
 }
 
 // recordEnd stores the unrecorded end of the rollout, if the store accepts writes again.
-func (w *Waves) recordEnd() error {
+func (w *Runner) recordEnd() error {
 	if !w.store.IsLeader() {
 		return nil
 	}
 	u := w.unrecorded.Load()
 	stored, err := w.store.Rollout()
-	if err == nil && isOpen(stored) {
+	if err == nil && IsOpen(stored) {
 		err = w.store.PutRollout(u.ctx, u.rollout, stored)
 	}
 	if err != nil {
 		return err
 	}
-	return w.returnNodes(u.ctx, u.rollout)
+	return w.rollBackNodes(u.ctx, u.rollout)
 }
 
 // unrecordedNote returns a note for the status if the end of the rollout is not stored yet.
-func (w *Waves) unrecordedNote() []string {
+func (w *Runner) unrecordedNote() []string {
 	if err := w.store.DiskError(); err != nil && w.unrecorded.Load() != nil {
 		return []string{"this is not recorded yet: " + err.Error()}
 	}
@@ -139,8 +139,8 @@ const lostReason = "the control node rolled back the nodes, and restarted before
 
 // endedBeforeRestart reports whether an earlier process has rolled back a rollout that the store lists as running. The
 // proof is a node that serves the active revision, signed for an epoch after the rollout's.
-func (w *Waves) endedBeforeRestart(r *storev1.Rollout) bool {
-	served, active := w.epochs.newestServed(), w.store.Active().Release
+func (w *Runner) endedBeforeRestart(r *storev1.Rollout) bool {
+	served, active := w.epochs.NewestServed(), w.store.Active().Release
 	return served.GetEpoch() > r.GetRevision().GetRelease().GetEpoch() &&
 		served.GetRevision() == active.GetRevision() && string(served.GetDigest()) == string(active.GetDigest())
 }

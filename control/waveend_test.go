@@ -40,7 +40,7 @@ func newWaveOnDisk(t *testing.T) *waveOnDisk {
 	first, _ := begin(t, w.Control, w.nodes)
 	fleettest.Eventually(t, "the control node knows that "+first.Name+" serves revision 2", func() bool {
 		n, _ := w.fleet.Node(first.Name)
-		return n.Serves(w.Waves.latest().GetRevision().GetRelease())
+		return n.Serves(w.Waves.Latest().GetRevision().GetRelease())
 	})
 	return w
 }
@@ -82,12 +82,12 @@ func (w *waveOnDisk) breakWave() {
 // checkRecorded waits until the store has the end of the rollout, and checks that the next apply works.
 func (w *waveOnDisk) checkRecorded(t *testing.T, state, reason string) {
 	t.Helper()
-	fleettest.Eventually(t, "the end is recorded", func() bool { return w.Waves.busy() == "" })
+	fleettest.Eventually(t, "the end is recorded", func() bool { return w.Waves.BusyReason() == "" })
 	stored, err := w.store.Rollout()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := rolloutStates[stored.GetState()]+": "+stored.GetReason(), state+": "+reason; got != want {
+	if got, want := StateNames[stored.GetState()]+": "+stored.GetReason(), state+": "+reason; got != want {
 		t.Errorf("stored rollout: got %q, want %q", got, want)
 	}
 	awaitReturn(t, w.Control, w.nodes...)

@@ -9,8 +9,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// returnTime is how long a node with the new revision may be gone before it counts as crashed. Nodes reconnect within 5 s.
-const returnTime = 10 * time.Second
+// reconnectGracePeriod is how long a node with the new revision may be gone before it counts as crashed. Nodes reconnect within 5 s.
+const reconnectGracePeriod = 10 * time.Second
 
 // processes remembers the process of each node, to notice one that has crashed and was started again.
 type processes map[string]process
@@ -43,14 +43,14 @@ func (p processes) observe(nodes []fleet.Node) {
 }
 
 // members returns the state of all registered nodes for the next decision.
-func (w *Waves) members(r *storev1.Rollout) []rollout.Member {
+func (w *Runner) members(r *storev1.Rollout) []rollout.Member {
 	nodes := map[string]fleet.Node{}
 	var names []string
 	connected, others := 0, 0 // of the nodes with the old revision
-	for _, n := range w.presence.registeredNodes() {
+	for _, n := range w.presence.RegisteredNodes() {
 		nodes[n.Name] = n
 		names = append(names, n.Name)
-		if !getsNew(r, n.Name) && !n.Left && !w.presence.forgotten(n) {
+		if !GetsNewRevision(r, n.Name) && !n.Left && !w.presence.Forgotten(n) {
 			others++
 			if n.Connected {
 				connected++
@@ -60,8 +60,8 @@ func (w *Waves) members(r *storev1.Rollout) []rollout.Member {
 	// If most of the others are gone too, the reason is this control or its network.
 	alone := 2*connected < others
 	out := make([]rollout.Member, 0, len(names))
-	for _, name := range byTurn(r, names) {
-		m := rollout.Member{Name: name, New: getsNew(r, name)}
+	for _, name := range rolloutOrder(r, names) {
+		m := rollout.Member{Name: name, New: GetsNewRevision(r, name)}
 		m.Health, m.Note = w.health(r, nodes[name], m.New, alone)
 		out = append(out, m)
 	}
@@ -69,13 +69,13 @@ func (w *Waves) members(r *storev1.Rollout) []rollout.Member {
 }
 
 // health returns the state of a node. alone means that this control has lost most of the nodes with the old revision.
-func (w *Waves) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (rollout.Health, string) {
+func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (rollout.Health, string) {
 	release := r.GetRevision().GetRelease()
 	active := w.store.Active()
 	switch {
 	case !n.Connected && n.Left:
 		return rollout.Excluded, ""
-	case !n.Connected && w.now().Sub(w.presence.goneSince(n)) < returnTime:
+	case !n.Connected && w.now().Sub(w.presence.GoneSince(n)) < reconnectGracePeriod:
 		return rollout.Gone, ""
 	case !n.Connected && isNew && alone:
 		return rollout.Gone, ""

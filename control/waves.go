@@ -23,28 +23,28 @@ import (
 
 // EpochSource begins epochs. Nodes follow a release of a higher epoch whatever its revision number.
 type EpochSource interface {
-	next() uint64
-	begin(ctx context.Context, epoch uint64) error
-	sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release
-	// newestServed returns the newest release that a node serves, or nil.
-	newestServed() *fleetv1.Release
+	Next() uint64
+	Begin(ctx context.Context, epoch uint64) error
+	Sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release
+	// NewestServed returns the newest release that a node serves, or nil.
+	NewestServed() *fleetv1.Release
 }
 
 // RevisionActivator changes the active revision.
 type RevisionActivator interface {
-	// activate makes the revision of a rollout the active one.
-	activate(ctx context.Context, r *storev1.Rollout, target *fleet.Target, document []byte) error
-	// followStore makes the nodes serve the active revision.
-	followStore()
+	// Activate makes the revision of a rollout the active one.
+	Activate(ctx context.Context, r *storev1.Rollout, target *fleet.Target, document []byte) error
+	// FollowStore makes the nodes serve the active revision.
+	FollowStore()
 }
 
-// Waves continues the stored rollout in waves while this control leads. It carries out what [rollout.Waves] decides. See
+// Runner continues the stored rollout in waves while this control leads. It carries out what [rollout.Policy] decides. See
 // control/deploy/rollout/DESIGN.md.
-type Waves struct {
+type Runner struct {
 	*Tracker
 	name       string // of this control, in the audit trail
 	leadership *Leadership
-	presence   *presence
+	presence   *Presence
 	epochs     EpochSource
 	activator  RevisionActivator
 	journal    *journal.Journal
@@ -61,29 +61,29 @@ type Waves struct {
 	of        []byte
 	processes processes
 	compare   func([]evidence.Sample) evidence.Result
-	compared  look
+	compared  comparison
 	served    time.Time // since when all nodes of the wave serve the revision; zero: they do not
-	lookNow   bool      // the nodes of the wave have begun to serve it
+	sampleNow bool      // the nodes of the wave have begun to serve it
 
 	// waiting is what the rollout waits for, a string. The status reads it while changing is held, which can take as long as a write.
 	waiting atomic.Value
 }
 
-// run continues rollouts until ctx ends.
-func (w *Waves) run(ctx context.Context) {
+// Run continues rollouts until ctx ends.
+func (w *Runner) Run(ctx context.Context) {
 	nodesChanged, stop := w.fleet.Watch()
 	defer stop()
-	looks := make(chan look, 1)
+	looks := make(chan comparison, 1)
 	var looking sync.WaitGroup
 	defer looking.Wait()
-	schedule := lookSchedule{interval: w.interval}
+	schedule := sampleSchedule{interval: w.interval}
 	for {
 		stored := w.store.Changed()
 		var tick <-chan time.Time
 		changed := (<-chan struct{})(nil)
-		if r := w.latest(); r != nil && w.leadership.directsNodes() && !w.settled(r) {
+		if r := w.Latest(); r != nil && w.leadership.DirectsNodes() && !w.settled(r) {
 			if w.step(ctx) {
-				schedule.hurry()
+				schedule.expedite()
 			}
 			tick, changed = schedule.due(), nodesChanged
 		}
@@ -92,12 +92,12 @@ func (w *Waves) run(ctx context.Context) {
 		case <-changed:
 		case <-tick:
 			schedule.begin()
-			r := w.running()
+			r := w.Running()
 			if r == nil {
 				schedule.end()
 				continue
 			}
-			looking.Go(func() { looks <- w.look(ctx, r) })
+			looking.Go(func() { looks <- w.sampleAndCompare(ctx, r) })
 		case found := <-looks:
 			schedule.end()
 			w.record(found)
@@ -107,18 +107,18 @@ func (w *Waves) run(ctx context.Context) {
 	}
 }
 
-// look takes one sample of all nodes and compares them.
-func (w *Waves) look(ctx context.Context, r *storev1.Rollout) look {
+// sampleAndCompare takes one sample of all nodes and compares them.
+func (w *Runner) sampleAndCompare(ctx context.Context, r *storev1.Rollout) comparison {
 	began := w.now()
 	samples := w.takeSamples(ctx, r)
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	w.begin(r)
-	return look{w.of, began, w.compare(samples)}
+	return comparison{w.of, began, w.compare(samples)}
 }
 
 // record keeps the result of a look, unless another rollout has begun meanwhile.
-func (w *Waves) record(found look) {
+func (w *Runner) record(found comparison) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	if string(found.of) == string(w.of) {
@@ -127,37 +127,37 @@ func (w *Waves) record(found look) {
 }
 
 // begin forgets what belongs to an earlier rollout. The caller holds changing.
-func (w *Waves) begin(r *storev1.Rollout) {
+func (w *Runner) begin(r *storev1.Rollout) {
 	if id := r.GetRevision().GetRelease().GetSignature(); string(id) != string(w.of) {
-		w.of, w.processes, w.compare, w.compared, w.served = id, processes{}, w.newComparison(), look{}, time.Time{}
+		w.of, w.processes, w.compare, w.compared, w.served = id, processes{}, w.newComparison(), comparison{}, time.Time{}
 	}
 }
 
 // step decides on the next action and carries it out. What fails is repeated by the next call. It reports whether to compare the nodes at once: what a
 // node counts between its update and the next sample is lost for the comparison.
-func (w *Waves) step(ctx context.Context) (lookNow bool) {
+func (w *Runner) step(ctx context.Context) (lookNow bool) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
-	r := w.latest()
+	r := w.Latest()
 	if r == nil {
 		return false
 	}
 	w.begin(r)
-	w.lookNow = false
+	w.sampleNow = false
 	err := w.advance(ctx, r)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, store.ErrConflict) && w.store.IsLeader() {
 		w.logger.Warn("cannot continue the rollout in waves yet; trying again", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
 	}
-	return w.lookNow
+	return w.sampleNow
 }
 
-func (w *Waves) advance(ctx context.Context, r *storev1.Rollout) error {
+func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 	release, active := r.GetRevision().GetRelease(), w.store.Active()
 	switch {
 	case w.unrecorded.Load() != nil:
 		return w.recordEnd()
-	case !isOpen(r):
-		return w.returnNodes(ctx, r)
+	case !IsOpen(r):
+		return w.rollBackNodes(ctx, r)
 	case active.Number == release.GetRevision() && active.Release.GetEpoch() == release.GetEpoch():
 		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_DONE })
 	case w.superseded(r):
@@ -170,37 +170,37 @@ func (w *Waves) advance(ctx context.Context, r *storev1.Rollout) error {
 	if w.compared.began.IsZero() {
 		return nil // the first look shows what is usual, before a node has the revision
 	}
-	m := w.moment(r)
-	settings := wavesOf(r.GetSettings())
+	m := w.snapshot(r)
+	settings := policyOf(r.GetSettings())
 	decision := settings.Next(m)
 	w.waiting.Store(decision.Reason)
-	if decision.Action != rollout.Return && !w.store.IsLeader() {
+	if decision.Action != rollout.RollBack && !w.store.IsLeader() {
 		return nil // only a rollback works without a write
 	}
 	switch decision.Action {
-	case rollout.Widen:
-		return w.widen(ctx, r, m, decision)
+	case rollout.Expand:
+		return w.expand(ctx, r, m, decision)
 	case rollout.Complete:
 		return w.complete(ctx, r, decision.Reason)
-	case rollout.Return:
+	case rollout.RollBack:
 		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK, decision.Reason)
 	}
 	return nil
 }
 
-// moment returns what is known about the rollout. A comparison counts only if it began after the last node of the wave had the revision.
-func (w *Waves) moment(r *storev1.Rollout) rollout.Moment {
+// snapshot returns what is known about the rollout. A comparison counts only if it began after the last node of the wave had the revision.
+func (w *Runner) snapshot(r *storev1.Rollout) rollout.Snapshot {
 	now := w.now()
-	m := rollout.Moment{Wave: int(r.GetWave()), Members: w.members(r), Paused: r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED}
+	m := rollout.Snapshot{Wave: int(r.GetWave()), Members: w.members(r), Paused: r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED}
 	began := r.GetWaveBegan().AsTime()
-	if since := w.presence.observingSince(); since.After(began) {
+	if since := w.presence.ObservingSince(); since.After(began) {
 		began = since // the comparison began again
 	}
-	m.Lasted = now.Sub(began)
+	m.Elapsed = now.Sub(began)
 	if slices.ContainsFunc(m.Members, func(n rollout.Member) bool { return n.New && n.Health == rollout.Following }) {
 		w.served = time.Time{}
 	} else if w.served.IsZero() {
-		w.served, w.lookNow = now, true
+		w.served, w.sampleNow = now, true
 	}
 	result := w.compared.result
 	m.Finding = result.Reason
@@ -215,7 +215,7 @@ func (w *Waves) moment(r *storev1.Rollout) rollout.Moment {
 	return m
 }
 
-func (w *Waves) widen(ctx context.Context, r *storev1.Rollout, m rollout.Moment, d rollout.Decision) error {
+func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m rollout.Snapshot, d rollout.Decision) error {
 	var all []string
 	chosen := slices.Clone(d.Nodes)
 	for _, n := range m.Members {
@@ -229,22 +229,22 @@ func (w *Waves) widen(ctx context.Context, r *storev1.Rollout, m rollout.Moment,
 	if err := w.store.PutRollout(ctx, next, r); err != nil {
 		return err
 	}
-	w.served, w.lookNow = time.Time{}, false
-	w.followStore()
+	w.served, w.sampleNow = time.Time{}, false
+	w.FollowStore()
 	wave, total := w.progress(next)
 	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", wave, total, len(chosen), len(all))
-	w.journal.Add(journal.RolloutWave, revisionName(r.GetRevision().GetRelease().GetRevision()), text)
+	w.journal.Add(journal.RolloutWave, journal.Revision(r.GetRevision().GetRelease().GetRevision()), text)
 	w.logger.Info("next wave of a rollout", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave, "nodes", d.Nodes)
 	return nil
 }
 
 // complete makes the revision the active one, which all nodes then commit. The reason is kept for the status.
-func (w *Waves) complete(ctx context.Context, r *storev1.Rollout, reason string) error {
-	target, document, err := w.content(r)
+func (w *Runner) complete(ctx context.Context, r *storev1.Rollout, reason string) error {
+	target, document, err := w.Content(r)
 	if err != nil {
 		return err
 	}
-	if err := w.activator.activate(ctx, r, target, document); err != nil {
+	if err := w.activator.Activate(ctx, r, target, document); err != nil {
 		return err
 	}
 	return w.put(ctx, r, func(next *storev1.Rollout) {
@@ -252,7 +252,7 @@ func (w *Waves) complete(ctx context.Context, r *storev1.Rollout, reason string)
 	})
 }
 
-func (w *Waves) put(ctx context.Context, r *storev1.Rollout, change func(*storev1.Rollout)) error {
+func (w *Runner) put(ctx context.Context, r *storev1.Rollout, change func(*storev1.Rollout)) error {
 	next := proto.CloneOf(r)
 	change(next)
 	return w.store.PutRollout(ctx, next, r)

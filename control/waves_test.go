@@ -25,7 +25,7 @@ var inWaves = &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLL
 // connected and those of the wave serve its revision, each comparison skips ten seconds. Otherwise time is real, so no
 // limit of a rollout expires.
 func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
-	o.prepareWaves = func(w *Waves) {
+	o.prepareWaves = func(w *Runner) {
 		var skipped atomic.Int64
 		w.interval = 5 * time.Millisecond
 		w.now = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
@@ -33,7 +33,7 @@ func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
 		w.newComparison = func() func([]evidence.Sample) evidence.Result {
 			return func([]evidence.Sample) evidence.Result {
 				result := *verdict.Load()
-				if result.Verdict == evidence.NotWorse && !w.served.IsZero() && len(w.presence.disconnectedNodes()) == 0 {
+				if result.Verdict == evidence.NotWorse && !w.served.IsZero() && len(w.presence.DisconnectedNodes()) == 0 {
 					skipped.Add(int64(10 * time.Second))
 				}
 				return result
@@ -84,7 +84,7 @@ func begin(t *testing.T, c *Control, nodes []*fleettest.Node) (first *fleettest.
 // awaitReturn waits until all nodes serve revision 1 in a later epoch than the rollout had.
 func awaitReturn(t *testing.T, c *Control, nodes ...*fleettest.Node) {
 	t.Helper()
-	epoch := c.Waves.latest().GetRevision().GetRelease().GetEpoch()
+	epoch := c.Waves.Latest().GetRevision().GetRelease().GetEpoch()
 	for _, n := range nodes {
 		fleettest.Eventually(t, n.Name+" returns", func() bool { return n.Applied().GetRevision() == 1 && n.Applied().GetEpoch() > epoch })
 	}
@@ -169,7 +169,7 @@ func TestApplyInWavesReportsTheReasonOfItsEnd(t *testing.T) {
 func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
 	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.TooLittle, ""))
 	prepare := o.prepareWaves
-	o.prepareWaves = func(w *Waves) {
+	o.prepareWaves = func(w *Runner) {
 		prepare(w)
 		w.interval = time.Hour
 		w.newComparison = func() func([]evidence.Sample) evidence.Result {
@@ -232,7 +232,7 @@ func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 	for _, n := range nodes {
 		n.Connect(serving(c, enrol(t, c, n.Name)))
 	}
-	fleettest.Eventually(t, "all are connected", func() bool { return len(c.presence.disconnectedNodes()) == 0 })
+	fleettest.Eventually(t, "all are connected", func() bool { return len(c.presence.DisconnectedNodes()) == 0 })
 	mustApply(t, c, document(1))
 	first, others := begin(t, c, nodes)
 	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE); err != nil || status.GetState() != "paused" {

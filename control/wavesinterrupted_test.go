@@ -64,11 +64,11 @@ func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	}
 	var late atomic.Bool
 	prepare := o.prepareWaves
-	o.prepareWaves = func(w *Waves) {
+	o.prepareWaves = func(w *Runner) {
 		prepare(w)
 		w.now = func() time.Time {
 			if late.Load() {
-				return time.Now().Add(returnTime)
+				return time.Now().Add(reconnectGracePeriod)
 			}
 			return time.Now()
 		}
@@ -103,7 +103,7 @@ func startInterrupted(t *testing.T) *interrupted {
 	for _, n := range i.nodes {
 		n.Connect(serving(i.Control, enrol(t, i.Control, n.Name)))
 	}
-	fleettest.Eventually(t, "all are connected", func() bool { return len(i.presence.disconnectedNodes()) == 0 })
+	fleettest.Eventually(t, "all are connected", func() bool { return len(i.presence.DisconnectedNodes()) == 0 })
 	mustApply(t, i.Control, document(1))
 	return i
 }
@@ -133,7 +133,7 @@ func TestWavesDoNotBeginAfterTheControlStopsDuringThePreparation(t *testing.T) {
 	errorIs(t, err, fleet.ErrClosed)
 	i.restart(t, i.options, evidence.NotWorse)
 	checkRevision(t, i.Control, 1, i.nodes...)
-	if r := i.Waves.latest(); r != nil {
+	if r := i.Waves.Latest(); r != nil {
 		t.Errorf("the rollout %v has begun", r)
 	}
 	result, _ := apply(t, i.Control, document(1, 2), inWaves)
@@ -166,7 +166,7 @@ func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
 			i := startInterrupted(t)
 			begin(t, i.Control, i.nodes)
 			i.stopSteps()
-			test.crash(t, i.Control, i.Waves.latest())
+			test.crash(t, i.Control, i.Waves.Latest())
 			i.restart(t, i.options, test.verdict)
 			fleettest.Eventually(t, "the rollout is "+test.state, func() bool { return i.Waves.Status().GetState() == test.state })
 			awaitConverged(t, i.Control)
@@ -178,18 +178,18 @@ func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
 
 func beginEpochOf(t *testing.T, c *Control, r *storev1.Rollout) {
 	t.Helper()
-	if err := c.epochs.begin(t.Context(), r.GetRevision().GetRelease().GetEpoch()); err != nil {
+	if err := c.epochs.Begin(t.Context(), r.GetRevision().GetRelease().GetEpoch()); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func activate(t *testing.T, c *Control, r *storev1.Rollout) {
 	t.Helper()
-	target, document, err := c.Waves.content(r)
+	target, document, err := c.Waves.Content(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.activator.activate(t.Context(), r, target, document); err != nil {
+	if err := c.activator.Activate(t.Context(), r, target, document); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -26,7 +26,7 @@ func (r *Rollouts) wavesFor(ctx context.Context, next nextRevision, o *operatorv
 	if active == nil || next.rollback || o.GetDryRun() || o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL {
 		return nil, nil
 	}
-	current, err := r.revisions.resources(active)
+	current, err := r.revisions.Resources(active)
 	if err != nil && !errors.Is(err, config.ErrNewerVersion) {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func (r *Rollouts) wavesFor(ctx context.Context, next nextRevision, o *operatorv
 	if settings.GetStrategy() != config.RolloutWaves && o.GetStrategy() != operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_WAVES {
 		return nil, nil
 	}
-	if err := r.presence.awaitNodes(ctx); err != nil {
+	if err := r.presence.AwaitNodes(ctx); err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
 	connected := 0
@@ -84,14 +84,14 @@ const followInterval = time.Second
 
 // followWaves emits the progress of the latest rollout until it has ended, and returns its result.
 func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
-	began := r.waves.latest()
+	began := r.waves.Latest()
 	signature := began.GetRevision().GetRelease().GetSignature()
 	ticker := time.NewTicker(followInterval)
 	defer ticker.Stop()
 	var last *operatorv1.RolloutStatus
 	for {
 		changed := r.store.Changed()
-		now := r.waves.latest()
+		now := r.waves.Latest()
 		if string(now.GetRevision().GetRelease().GetSignature()) != string(signature) {
 			return r.refused("the rollout has ended, and another one has begun: see pyservectl events"), nil
 		}
@@ -102,12 +102,12 @@ func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, 
 		switch {
 		case now.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE:
 			return r.awaitActive(ctx, began.GetRevision().GetRelease().GetRevision(), o, emit)
-		case !isOpen(now):
+		case !IsOpen(now):
 			return r.refused(now.GetReason()), nil
 		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED: // an older client would not wait for long enough
 			return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
-		case !r.leadership.directsNodes():
-			return nil, r.leadership.notLeading()
+		case !r.leadership.DirectsNodes():
+			return nil, r.leadership.NotLeaderError()
 		}
 		select {
 		case <-changed:
@@ -122,7 +122,7 @@ func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, 
 
 // awaitActive waits until the connected nodes serve a revision that a rollout in waves has activated.
 func (r *Rollouts) awaitActive(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
-	release, err := r.lock.acquire(ctx)
+	release, err := r.lock.Acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("revision %d is active and nodes follow: %w", number, err)
 	}

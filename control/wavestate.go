@@ -13,13 +13,13 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// isOpen reports whether a rollout has not ended. A nil rollout has.
-func isOpen(r *storev1.Rollout) bool {
+// IsOpen reports whether a rollout has not ended. A nil rollout has.
+func IsOpen(r *storev1.Rollout) bool {
 	return r.GetState() == storev1.RolloutState_ROLLOUT_STATE_RUNNING || r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED
 }
 
-// getsNew reports whether a node should serve the new revision.
-func getsNew(r *storev1.Rollout, node string) bool {
+// GetsNewRevision reports whether a node should serve the new revision.
+func GetsNewRevision(r *storev1.Rollout, node string) bool {
 	_, listed := slices.BinarySearch(r.GetExceptions(), node)
 	return listed != r.GetNewByDefault()
 }
@@ -39,9 +39,9 @@ func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollo
 	return next
 }
 
-// wavesOf converts the settings, which were checked with the document.
-func wavesOf(m *resourcev1.Rollout) rollout.Waves {
-	w := rollout.Waves{MaxWait: m.GetMaxWait().AsDuration(), StopOnLittleTraffic: m.GetOnLittleTraffic() == config.OnLittleTrafficStop}
+// policyOf converts the settings, which were checked with the document.
+func policyOf(m *resourcev1.Rollout) rollout.Policy {
+	w := rollout.Policy{MaxWait: m.GetMaxWait().AsDuration(), StopOnLowTraffic: m.GetOnLittleTraffic() == config.OnLittleTrafficStop}
 	for _, text := range m.GetWaves() {
 		if number, percent, ok := config.ParseWave(text); ok {
 			w.Sizes = append(w.Sizes, rollout.Size{Number: number, Percent: percent})
@@ -50,8 +50,8 @@ func wavesOf(m *resourcev1.Rollout) rollout.Waves {
 	return w
 }
 
-// byTurn orders nodes by when they get a revision: at random, and the same on every control. So another node is the first each time.
-func byTurn(r *storev1.Rollout, names []string) []string {
+// rolloutOrder orders nodes by when they get a revision: at random, and the same on every control. So another node is the first each time.
+func rolloutOrder(r *storev1.Rollout, names []string) []string {
 	turn := func(name string) string {
 		h := sha256.Sum256(append(r.GetRevision().GetRelease().GetSignature(), name...))
 		return string(h[:])

@@ -18,7 +18,7 @@ import (
 )
 
 // Tracker reads the latest rollout in waves, and offers its revision to the nodes of the current wave. Every control node has
-// one; only the leader's [Waves] advances the rollout.
+// one; only the leader's [Runner] advances the rollout.
 type Tracker struct {
 	store     *store.Store
 	fleet     *fleet.Fleet
@@ -26,11 +26,11 @@ type Tracker struct {
 	logger    *slog.Logger
 	staged    stagedTarget
 
-	// unrecorded is nil unless the store lacks the end of the rollout. It is written while Waves.changing is held.
+	// unrecorded is nil unless the store lacks the end of the rollout. It is written while Runner.changing is held.
 	unrecorded atomic.Pointer[unrecordedEnd]
-	// returnEpoch is the epoch of the last attempt to roll back the nodes. An attempt that seemed to fail may have been
+	// rollbackEpoch is the epoch of the last attempt to roll back the nodes. An attempt that seemed to fail may have been
 	// stored, so it is not always the first epoch after the rollout's.
-	returnEpoch atomic.Uint64
+	rollbackEpoch atomic.Uint64
 }
 
 // stagedTarget is the content of the rollout that the fleet has as its candidate.
@@ -41,8 +41,8 @@ type stagedTarget struct {
 	document []byte
 }
 
-// latest returns the latest rollout, or nil. One that cannot be read is reported and counts as none.
-func (t *Tracker) latest() *storev1.Rollout {
+// Latest returns the latest rollout, or nil. One that cannot be read is reported and counts as none.
+func (t *Tracker) Latest() *storev1.Rollout {
 	if u := t.unrecorded.Load(); u != nil {
 		return u.rollout
 	}
@@ -53,9 +53,9 @@ func (t *Tracker) latest() *storev1.Rollout {
 	return r
 }
 
-// running returns the rollout that has not ended, or nil.
-func (t *Tracker) running() *storev1.Rollout {
-	if r := t.latest(); isOpen(r) && !t.superseded(r) {
+// Running returns the rollout that has not ended, or nil.
+func (t *Tracker) Running() *storev1.Rollout {
+	if r := t.Latest(); IsOpen(r) && !t.superseded(r) {
 		return r
 	}
 	return nil
@@ -68,13 +68,13 @@ func (t *Tracker) superseded(r *storev1.Rollout) bool {
 	return epoch > release.GetEpoch() || epoch == release.GetEpoch() && t.store.Active().Number == release.GetRevision()
 }
 
-// hasEpoch reports whether an epoch was begun for the latest rollout: to activate its revision, or, as the first one after that, to return the
+// HasEpoch reports whether an epoch was begun for the latest rollout: to activate its revision, or, as the first one after that, to return the
 // nodes. before is the epoch before it.
-func (t *Tracker) hasEpoch(before, epoch uint64) bool {
-	if epoch == t.returnEpoch.Load() {
+func (t *Tracker) HasEpoch(before, epoch uint64) bool {
+	if epoch == t.rollbackEpoch.Load() {
 		return true
 	}
-	r := t.latest()
+	r := t.Latest()
 	if r == nil {
 		return false
 	}
@@ -82,25 +82,25 @@ func (t *Tracker) hasEpoch(before, epoch uint64) bool {
 	return epoch == own || store.IsRolledBack(r) && before <= own && own < epoch
 }
 
-// followStore makes the fleet offer the stored rollout to its nodes. Every control calls it after each change of the store.
-func (t *Tracker) followStore() {
-	r := t.running()
+// FollowStore makes the fleet offer the stored rollout to its nodes. Every control calls it after each change of the store.
+func (t *Tracker) FollowStore() {
+	r := t.Running()
 	if r == nil {
 		t.fleet.DropCandidate()
 		return
 	}
-	target, _, err := t.content(r)
+	target, _, err := t.Content(r)
 	if err != nil {
 		t.logger.Error("cannot read the revision that is rolled out in waves", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
 		return
 	}
 	if r.GetWave() > 0 {
-		t.fleet.SetCandidate(target, func(node string) bool { return getsNew(r, node) })
+		t.fleet.SetCandidate(target, func(node string) bool { return GetsNewRevision(r, node) })
 	}
 }
 
-// content returns the revision that a rollout has staged.
-func (t *Tracker) content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
+// Content returns the revision that a rollout has staged.
+func (t *Tracker) Content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
 	s := &t.staged
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,11 +125,11 @@ func (t *Tracker) settled(r *storev1.Rollout) bool {
 		return false
 	}
 	epoch, _ := t.store.Next()
-	return !isOpen(r) && (r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE || epoch > r.GetRevision().GetRelease().GetEpoch())
+	return !IsOpen(r) && (r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE || epoch > r.GetRevision().GetRelease().GetEpoch())
 }
 
-// active returns the active revision with the release that nodes should serve, or nil.
-func (t *Tracker) active() *store.Snapshot {
+// Active returns the active revision with the release that nodes should serve, or nil.
+func (t *Tracker) Active() *store.Snapshot {
 	u, active := t.unrecorded.Load(), t.store.Active()
 	if u == nil || !fleet.Newer(u.release, active.Release) {
 		return active
@@ -139,22 +139,22 @@ func (t *Tracker) active() *store.Snapshot {
 	return &signed
 }
 
-// busy returns why no other revision can be applied now; empty: one can.
-func (t *Tracker) busy() string {
-	r := t.latest()
+// BusyReason returns why no other revision can be applied now; empty: one can.
+func (t *Tracker) BusyReason() string {
+	r := t.Latest()
 	if r == nil || t.settled(r) {
 		return ""
 	}
 	number := r.GetRevision().GetRelease().GetRevision()
-	if !isOpen(r) || t.superseded(r) {
+	if !IsOpen(r) || t.superseded(r) {
 		return fmt.Sprintf("the rollout of revision %d is ending; try again in a moment", number)
 	}
 	return fmt.Sprintf("revision %d is being rolled out in waves: wait (pyservectl rollout status), or end that with pyservectl rollout abort or promote", number)
 }
 
-// isRequest reports whether a request with this id began the latest rollout.
-func (t *Tracker) isRequest(id store.RequestID) bool {
-	return id != store.RequestID{} && string(t.latest().GetRequestId()) == string(id[:])
+// StartedBy reports whether a request with this id began the latest rollout.
+func (t *Tracker) StartedBy(id store.RequestID) bool {
+	return id != store.RequestID{} && string(t.Latest().GetRequestId()) == string(id[:])
 }
 
 // RolledBack returns the revisions from oldest on whose rollouts were rolled back or aborted, newest first.
@@ -170,13 +170,13 @@ func (t *Tracker) RolledBack(oldest uint64) ([]*operatorv1.RolledBackRevision, e
 			Revision: release.GetRevision(), Digest: hex.EncodeToString(release.GetDigest()), Parent: revision.GetParent(),
 			Author: revision.GetAuthor(), Message: revision.GetMessage(), Created: revision.GetCreated(),
 		}
-		rows = append(rows, &operatorv1.RolledBackRevision{Revision: summary, State: rolloutStates[r.GetState()], Reason: r.GetReason()})
+		rows = append(rows, &operatorv1.RolledBackRevision{Revision: summary, State: StateNames[r.GetState()], Reason: r.GetReason()})
 	}
 	return rows, err
 }
 
-// wasRolledBack reports whether the history is known to have a rolled-back revision with this number.
-func (t *Tracker) wasRolledBack(number uint64) bool {
+// WasRolledBack reports whether the history is known to have a rolled-back revision with this number.
+func (t *Tracker) WasRolledBack(number uint64) bool {
 	rows, err := t.RolledBack(number)
 	return err == nil && len(rows) > 0 && rows[len(rows)-1].GetRevision().GetRevision() == number
 }

@@ -54,7 +54,7 @@ var statusCodes = []struct {
 	{identity.ErrTokenUnknown, codes.Unauthenticated},
 	{control.ErrInvalid, codes.InvalidArgument},
 	{control.ErrNoRevision, codes.NotFound},
-	{control.ErrNotARequest, codes.InvalidArgument},
+	{control.ErrInvalidQuery, codes.InvalidArgument},
 	{control.ErrNoRollout, codes.FailedPrecondition},
 	{control.ErrNoServingNode, codes.FailedPrecondition},
 	{control.ErrControlRunning, codes.AlreadyExists},

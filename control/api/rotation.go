@@ -29,7 +29,7 @@ func (a *access) GetAuthority(context.Context, *operatorv1.GetAuthorityRequest) 
 	return &operatorv1.GetAuthorityResponse{Authority: authoritySummary(a.control.Authorities.Status())}, nil
 }
 
-func authoritySummary(s control.AuthorityStatus) *operatorv1.AuthoritySummary {
+func authoritySummary(s control.CAStatus) *operatorv1.AuthoritySummary {
 	return &operatorv1.AuthoritySummary{
 		Sha256: s.Hash, Expires: timestamppb.New(s.Expires), OldSha256: s.Old, PendingNodes: s.Pending, AwayNodes: s.Away,
 	}

@@ -37,7 +37,7 @@ type method struct {
 // methods returns the methods of all services that NewServer registers.
 func methods() []method {
 	var out []method
-	for service, info := range NewServer(&control.Control{Authorities: &control.Authorities{}}, &tls.Config{}, nil, nil).GetServiceInfo() {
+	for service, info := range NewServer(&control.Control{Authorities: &control.CARotation{}}, &tls.Config{}, nil, nil).GetServiceInfo() {
 		for _, m := range info.Methods {
 			found := method{name: "/" + service + "/" + m.Name}
 			if m.IsClientStream || m.IsServerStream {

@@ -5,6 +5,7 @@
 package journal
 
 import (
+	"fmt"
 	"sync"
 	"time"
 
@@ -144,3 +145,6 @@ func (j *Journal) since(sequence uint64) []Event {
 	}
 	return events
 }
+
+// Revision returns the subject of a revision's events.
+func Revision(number uint64) string { return fmt.Sprintf("revision %d", number) }

@@ -1,10 +1,12 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -295,4 +297,11 @@ func (s *Store) asNotLeader(err error) error {
 		return fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
 	return err
+}
+
+// OtherServers returns the other control nodes of the cluster, sorted by name.
+func (s *Store) OtherServers() []Server {
+	servers := slices.DeleteFunc(s.Servers(), func(server Server) bool { return server.ID == s.ID() })
+	slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(a.Name, b.Name) })
+	return servers
 }

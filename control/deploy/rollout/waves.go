@@ -20,18 +20,18 @@ func (s Size) Of(nodes int) int {
 	return min(max(n, 1), nodes)
 }
 
-// Waves are the settings of a rollout in waves. After the last size, all nodes follow.
-type Waves struct {
+// Policy are the settings of a rollout in waves. After the last size, all nodes follow.
+type Policy struct {
 	Sizes []Size
 	// MaxWait bounds a wave with too little traffic to compare the nodes.
 	MaxWait time.Duration
-	// StopOnLittleTraffic ends the rollout after MaxWait. Otherwise it continues with the next wave.
-	StopOnLittleTraffic bool
+	// StopOnLowTraffic ends the rollout after MaxWait. Otherwise it continues with the next wave.
+	StopOnLowTraffic bool
 }
 
 // Progress converts a position in Sizes, starting at 1, to the number of its wave, and returns the number of waves for
 // this many nodes. Sizes that add no node are skipped. The last wave is the one in which all nodes commit the revision.
-func (w Waves) Progress(position, nodes int) (wave, total int) {
+func (w Policy) Progress(position, nodes int) (wave, total int) {
 	reached := 0
 	for i, s := range w.Sizes {
 		size := s.Of(nodes)
@@ -79,23 +79,23 @@ type Member struct {
 type Verdict uint8
 
 const (
-	// TooLittle: there was too little traffic to compare them.
-	TooLittle Verdict = iota
+	// Inconclusive: there was too little traffic to compare them.
+	Inconclusive Verdict = iota
 	// NotWorse: the new revision is not worse.
 	NotWorse
 	// Worse: the new revision is worse.
 	Worse
 )
 
-// Moment is the state of a rollout in waves.
-type Moment struct {
+// Snapshot is the state of a rollout in waves.
+type Snapshot struct {
 	// Wave is the position of the current wave in Sizes, starting at 1; 0: no node has received the revision yet.
 	Wave int
 	// Members are all registered nodes, in the order in which they receive the revision.
 	Members []Member
-	// Lasted is the time since the wave began.
-	Lasted time.Duration
-	Paused bool
+	// Elapsed is the time since the wave began.
+	Elapsed time.Duration
+	Paused  bool
 	// Verdict is about the time since the wave began. Finding names what is worse, with figures, or what was compared.
 	Verdict Verdict
 	Finding string
@@ -107,12 +107,12 @@ type Action uint8
 const (
 	// Hold: wait for the next moment.
 	Hold Action = iota
-	// Widen: the next wave begins.
-	Widen
+	// Expand: the next wave begins.
+	Expand
 	// Complete: the revision becomes the active one, and all nodes commit it.
 	Complete
-	// Return: all nodes go back to the active revision.
-	Return
+	// RollBack: all nodes go back to the active revision.
+	RollBack
 )
 
 // Decision is the next action of a rollout in waves.
@@ -135,57 +135,57 @@ const (
 )
 
 // Next returns the next action.
-func (w Waves) Next(m Moment) Decision {
+func (w Policy) Next(m Snapshot) Decision {
 	for _, n := range m.Members {
 		if n.New && n.Health == Failed {
-			return Decision{Action: Return, Reason: fmt.Sprintf("node %s %s", n.Name, n.Note)}
+			return Decision{Action: RollBack, Reason: fmt.Sprintf("node %s %s", n.Name, n.Note)}
 		}
 	}
 	switch {
 	case m.Verdict == Worse:
-		return Decision{Action: Return, Reason: m.Finding}
+		return Decision{Action: RollBack, Reason: m.Finding}
 	case m.Paused:
 		return Decision{Reason: "it is paused"}
 	}
 	for _, n := range m.Members {
 		switch {
-		case n.Health == Gone, n.New && n.Health == Following && m.Lasted < followTime:
+		case n.Health == Gone, n.New && n.Health == Following && m.Elapsed < followTime:
 			return Decision{Reason: "waiting for node " + n.Name}
 		case n.New && n.Health == Following:
-			return Decision{Action: Return, Reason: fmt.Sprintf("node %s did not serve the revision within %s", n.Name, followTime)}
+			return Decision{Action: RollBack, Reason: fmt.Sprintf("node %s did not serve the revision within %s", n.Name, followTime)}
 		}
 	}
 	switch {
 	case m.Available() == 0:
 		return Decision{Reason: "no node is connected"}
 	case m.count(true) == 0: // the first wave, or the nodes of this one were stopped: others take their place
-		return w.widen(m)
-	case m.Lasted < shortestWave, m.Verdict == TooLittle && m.Lasted < min(usualWave, w.MaxWait):
+		return w.expand(m)
+	case m.Elapsed < shortestWave, m.Verdict == Inconclusive && m.Elapsed < min(usualWave, w.MaxWait):
 		return Decision{Reason: "comparing the nodes" + m.details()}
-	case m.Verdict == TooLittle && m.Lasted < w.MaxWait:
+	case m.Verdict == Inconclusive && m.Elapsed < w.MaxWait:
 		next := "the next wave begins"
-		if w.StopOnLittleTraffic {
+		if w.StopOnLowTraffic {
 			next = "the nodes return to the old revision"
 		}
 		return Decision{Reason: fmt.Sprintf("waiting up to %s for more traffic, then %s%s", w.MaxWait, next, m.details())}
-	case m.Verdict == TooLittle && w.StopOnLittleTraffic:
-		return Decision{Action: Return, Reason: fmt.Sprintf("there was too little traffic within %s to compare the nodes%s", w.MaxWait, m.details())}
+	case m.Verdict == Inconclusive && w.StopOnLowTraffic:
+		return Decision{Action: RollBack, Reason: fmt.Sprintf("there was too little traffic within %s to compare the nodes%s", w.MaxWait, m.details())}
 	}
-	d := w.widen(m)
+	d := w.expand(m)
 	d.Reason = m.Finding
 	return d
 }
 
 // details returns the finding as a further clause.
-func (m Moment) details() string {
+func (m Snapshot) details() string {
 	if m.Finding == "" {
 		return ""
 	}
 	return "; " + m.Finding
 }
 
-// widen begins the next wave that has more nodes than the current one.
-func (w Waves) widen(m Moment) Decision {
+// expand begins the next wave that has more nodes than the current one.
+func (w Policy) expand(m Snapshot) Decision {
 	reached := m.count(true)
 	available := m.Available()
 	wave := m.Wave
@@ -198,17 +198,17 @@ func (w Waves) widen(m Moment) Decision {
 			break
 		}
 		if size > reached {
-			return Decision{Action: Widen, Wave: wave + 1, Nodes: m.next(size - reached)}
+			return Decision{Action: Expand, Wave: wave + 1, Nodes: m.next(size - reached)}
 		}
 	}
 	return Decision{Action: Complete}
 }
 
 // Available returns the number of nodes that the sizes of waves refer to.
-func (m Moment) Available() int { return m.count(true) + m.count(false) }
+func (m Snapshot) Available() int { return m.count(true) + m.count(false) }
 
 // count returns how many nodes serve the new revision, or the old one.
-func (m Moment) count(new bool) (n int) {
+func (m Snapshot) count(new bool) (n int) {
 	for _, node := range m.Members {
 		if node.New == new && node.Health == Serving {
 			n++
@@ -218,7 +218,7 @@ func (m Moment) count(new bool) (n int) {
 }
 
 // next returns the next n nodes that can receive the new revision.
-func (m Moment) next(n int) (names []string) {
+func (m Snapshot) next(n int) (names []string) {
 	for _, node := range m.Members {
 		if !node.New && node.Health == Serving && len(names) < n {
 			names = append(names, node.Name)
