@@ -133,7 +133,7 @@ chaos: ## kill and cut off leaders of the store for CHAOS (8m: 200 of them) and 
 
 .PHONY: evidence
 evidence: ## RUNS (2000) simulated rollouts of each kind: false alarms, and how fast a broken revision is found
-	EVIDENCE_RUNS=$(RUNS) go test -count=1 -v -timeout 1h -run TestSimulatedRollouts ./control/deploy/evidence
+	EVIDENCE_RUNS=$(RUNS) go test -count=1 -v -timeout 1h -run TestSimulatedRollouts ./control/deploy/waves/evidence
 
 .PHONY: rollouts
 rollouts: ## broken and harmless revisions in waves on 20 nodes: requests harmed, time, mistakes; table to bin/rollouts.md; ROLLOUTS="-harmless 10" are flags

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 )
@@ -33,7 +34,7 @@ func TestAuditTrailHasFirstStart(t *testing.T) {
 
 func TestAuditTrailHasEnrolmentsButNotCallersWithoutToken(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	token, stored := createToken(t, c, TokenRequest{Pattern: "edge-*"})
+	token, stored := createToken(t, c, access.TokenRequest{Pattern: "edge-*"})
 	try := func(token, name string) {
 		t.Helper()
 		ctx, note := audit.Begin(t.Context(), "", "", "192.0.2.1:5", "Enroll")

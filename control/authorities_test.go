@@ -8,8 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -26,7 +28,7 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 	var ahead atomic.Int64 // how far the clock is ahead
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	c := start(t, o)
-	ahead.Store(int64(ReconnectTime)) // the time for nodes to reconnect is over
+	ahead.Store(int64(nodes.ReconnectTime)) // the time for nodes to reconnect is over
 	old := c.authority.AuthorityHash()
 	me := func() identity.Peer {
 		return identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: c.authority.AuthorityHash()}
@@ -38,7 +40,7 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 	reportAuthority(n, old[:])
 	fleettest.Eventually(t, "the certificate's authority is reported", func() bool { return len(c.Authorities.Status().Pending) == 0 })
 	_, err := c.Authorities.Finish(t.Context(), me())
-	errorIs(t, err, ErrRotation)
+	errorIs(t, err, access.ErrRotation)
 
 	before := readAll(t, dir, JoinTokenFile, ControlTokenFile, AdminFile)
 	status, err := c.Authorities.Rotate(t.Context())
@@ -53,7 +55,7 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 		if text == before[file] {
 			t.Errorf("%s is still the old authority's", file)
 		}
-		if file != AdminFile && strings.Split(text, ".")[2] != strings.Split(before[file], ".")[2] {
+		if file != access.AdminFile && strings.Split(text, ".")[2] != strings.Split(before[file], ".")[2] {
 			t.Errorf("%s holds another token", file)
 		}
 	}
@@ -62,14 +64,14 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 		t.Errorf("a second rotation: %+v, %v", again, err)
 	}
 	_, err = c.Authorities.Finish(t.Context(), me())
-	errorIs(t, err, ErrRotation)
+	errorIs(t, err, access.ErrRotation)
 	if !strings.Contains(err.Error(), "n1") {
 		t.Errorf("the error names no node: %v", err)
 	}
 	reportAuthority(n, hash[:])
 	fleettest.Eventually(t, "renewed", func() bool { return len(c.Authorities.Status().Pending) == 0 })
 	_, err = c.Authorities.Finish(t.Context(), identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: old})
-	errorIs(t, err, ErrRotation)
+	errorIs(t, err, access.ErrRotation)
 	if !strings.Contains(err.Error(), AdminFile) {
 		t.Errorf("the error does not name the way out: %v", err)
 	}
@@ -111,7 +113,7 @@ func TestRotationWaitsForNodesToReconnectAfterAStart(t *testing.T) {
 	_, err := c.Authorities.Finish(t.Context(), identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: c.authority.AuthorityHash()})
 	<-connected
 	defer n.Close()
-	errorIs(t, err, ErrRotation)
+	errorIs(t, err, access.ErrRotation)
 	if err == nil || !strings.Contains(err.Error(), "n1") || len(c.authority.CACertificates()) != 2 {
 		t.Errorf("%d authorities, %v", len(c.authority.CACertificates()), err)
 	}

@@ -14,9 +14,13 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -31,13 +35,13 @@ const maxListedNames = 20
 type Backups struct {
 	store        *store.Store
 	authority    *identity.Authority
-	leadership   *Leadership
-	epochs       *Epochs
-	nodes        *Registry
-	outOfService *OutOfService
-	authorities  *CARotation
-	admin        *AdminContext
-	lock         *Lock
+	leadership   *replication.Leadership
+	epochs       *deploy.Epochs
+	nodes        *nodes.Registry
+	outOfService *deploy.OutOfService
+	authorities  *access.CARotation
+	admin        *access.AdminContext
+	lock         *replication.Lock
 	dataDir      string
 	logger       *slog.Logger
 }
@@ -67,7 +71,7 @@ func (b *Backups) Read(ctx context.Context, from io.ReadSeeker, size int64, seal
 	if len(sealKey) > 0 {
 		parsed, err := identity.ParseKeys(sealKey)
 		if err != nil {
-			return nil, nil, fmt.Errorf("%w: the seal.key of the backup: %w", ErrInvalid, err)
+			return nil, nil, fmt.Errorf("%w: the seal.key of the backup: %w", store.ErrInvalid, err)
 		}
 		keys = slices.Concat(parsed...)
 	}
@@ -158,22 +162,20 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 		return nil, err
 	}
 	defer release()
-	b.nodes.mu.Lock()
-	defer b.nodes.mu.Unlock()
+	defer b.nodes.Freeze()()
 	warnings := b.warnings(r)
 	r.UseAuthorities = r.Lost && b.hasNewerCA(r)
 	renamed, err := b.outOfService.CloseSuccessorsIn(ctx, r.Bundle())
+	var epoch uint64
 	if err == nil {
-		err = b.store.Restore(ctx, r, b.epochs.newestKnown(), b.epochs.Sign)
+		epoch, err = b.epochs.Restore(ctx, r)
 	}
 	if errors.Is(err, store.ErrNotLeader) {
-		return nil, fmt.Errorf("nothing was changed: %w", ErrNotLeader)
+		return nil, fmt.Errorf("nothing was changed: %w", replication.ErrNotLeader)
 	}
 	if err != nil {
 		return nil, err
 	}
-	epoch, _ := b.store.Next()
-	b.epochs.begun.Store(epoch)
 	if err := b.outOfService.ReleaseNames(ctx, renamed); err != nil {
 		b.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
@@ -107,20 +108,20 @@ func TestNewerBackupRevokesWhatAnOlderOneRestored(t *testing.T) {
 
 func TestRestoreReplacesAnAdminContextThatTheBackupRevokes(t *testing.T) {
 	old := start(t, optionsFor(t.TempDir()))
-	if _, _, err := old.Contexts.Revoke(t.Context(), AdminName); err != nil {
+	if _, _, err := old.Contexts.Revoke(t.Context(), access.AdminName); err != nil {
 		t.Fatal(err)
 	}
 	c := start(t, replacementFor(t, old))
 	restoreInto(t, old, c)
-	if got, want := c.Contexts.RevokedUntil(AdminName), old.Contexts.RevokedUntil(AdminName); !got.Equal(want) {
+	if got, want := c.Contexts.RevokedUntil(access.AdminName), old.Contexts.RevokedUntil(access.AdminName); !got.Equal(want) {
 		t.Errorf("admin is revoked until %v, want %v", got, want)
 	}
-	admin, err := identity.LoadContext(c.admin.path())
-	if err != nil {
+	restored := readAll(t, c.options.DataDir, AdminFile)[AdminFile]
+	if err := c.admin.Ensure(); err != nil {
 		t.Fatal(err)
 	}
-	if !c.admin.valid(admin) {
-		t.Error("admin.yaml is invalid after the restore")
+	if readAll(t, c.options.DataDir, AdminFile)[AdminFile] != restored {
+		t.Error("admin.yaml was invalid after the restore: Ensure replaced it")
 	}
 }
 
@@ -145,7 +146,7 @@ func TestRevokeCoversAnUnrecordedPostdatedContext(t *testing.T) {
 	if _, _, err := c.Contexts.Revoke(t.Context(), "bob"); err != nil {
 		t.Fatal(err)
 	}
-	errorIs(t, c.Contexts.Check(bob), ErrContextRevoked)
+	errorIs(t, c.Contexts.Check(bob), access.ErrContextRevoked)
 }
 
 func TestRevokeTokenDoesNotEchoASecret(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -26,7 +27,7 @@ const certificateCheckInterval = time.Hour
 // Certificates reports which certificates the nodes serve, and records an event when one should have been renewed.
 type Certificates struct {
 	store    *store.Store
-	presence *Presence
+	presence *nodes.Presence
 	journal  *journal.Journal
 	now      func() time.Time
 	issuance *Issuance

@@ -1,11 +1,11 @@
-// Package control is the assembly of a control: the process that stores the configuration of a cluster and applies it
-// to the nodes. It creates the cluster's certificate authority and tokens at the first start.
+// Package control assembles a control node: the process that stores a cluster's config and applies it to the nodes. It opens
+// the data directory, creates or joins a cluster, connects the parts and runs their loops. It also restores backups, which
+// involves most parts.
 //
-// [Control] only opens and connects the parts; each part is a type of its own, in a file of its own. The package opens
-// no socket and speaks no protocol: control/api and control/web do. It does not run gossip either: the caller passes in
-// the members.
+// The parts are in the subpackages deploy, access, nodes, replication, certs, status and store. None of them opens a socket:
+// control/api and control/web do. The caller runs gossip and passes in its members.
 //
-// The order of calls: [New], [Control.Start], then the parts from any goroutine, [Control.Stop].
+// Call [New] and [Control.Start], use the parts from any goroutine, then call [Control.Stop].
 package control
 
 import (
@@ -21,16 +21,35 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/pyserve/pyserve/control/status"
+
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
-	"github.com/pyserve/pyserve/control/access/keyring"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 )
+
+// Files that the first start creates in the data directory.
+const (
+	AdminFile        = access.AdminFile
+	JoinTokenFile    = access.JoinTokenFile
+	ControlTokenFile = access.ControlTokenFile
+)
+
+// Member is a node or control node as gossip sees it.
+type Member = replication.Member
+
+// Document is a config file with the files that it references.
+type Document = deploy.Document
 
 // Options configure a [Control].
 type Options struct {
@@ -69,8 +88,8 @@ type Options struct {
 	Now func() time.Time
 
 	instance string // identifies this process to other controls; New sets it
-	// prepareWaves changes Waves before its loop starts. Only tests set it.
-	prepareWaves func(*Runner)
+	// prepareWaves edits the options of the wave runner. Only tests set it.
+	prepareWaves func(*Control, *waves.Options)
 	// beforeWrite is [store.Options.BeforeWrite]. Only tests set it.
 	beforeWrite func() error
 }
@@ -91,33 +110,33 @@ func (o Options) validate() error {
 // Control is a control with its parts. Start sets the exported fields; their methods are safe for concurrent use until
 // Stop.
 type Control struct {
-	Rollouts  *Rollouts  // apply, rollback
-	Waves     *Runner    // rollouts in waves
-	Revisions *Revisions // history, documents, diff
+	Rollouts  *deploy.Rollouts  // apply, rollback
+	Waves     *waves.Runner     // rollouts in waves
+	Revisions *deploy.Revisions // history, documents, diff
 	Backups   *Backups
 
-	Nodes        *Registry     // enrolment, streams, revocation
-	Drains       *Drains       // drain, undrain
-	OutOfService *OutOfService // backends and routes that operators have taken out of service
-	Issued       *Issued       // delivery of issued certificates and challenges
-	Certificates *Certificates // which nodes serve them, and until when
-	Issuance     *Issuance     // certificates by ACME
-	Queries      *Queries      // explain, counters
-	Status       *Status       // of nodes, controls and backends
-	Backends     *Backends
-	Commands     Commands
+	Nodes        *nodes.Registry      // enrolment, streams, revocation
+	Drains       *nodes.Drains        // drain, undrain
+	OutOfService *deploy.OutOfService // backends and routes that operators have taken out of service
+	Issued       *Issued              // delivery of issued certificates and challenges
+	Certificates *Certificates        // which nodes serve them, and until when
+	Issuance     *Issuance            // certificates by ACME
+	Queries      *status.Queries      // explain, counters
+	Status       *status.Status       // of nodes, controls and backends
+	Backends     *status.Backends
+	Commands     nodes.Commands
 
-	Leadership *Leadership // which control leads
-	Replicas   *Replicas   // streams between the controls
-	Membership *Membership // controls join and are removed
+	Leadership *replication.Leadership // which control leads
+	Replicas   *replication.Replicas   // streams between the controls
+	Membership *replication.Membership // controls join and are removed
 
-	Tokens      *Tokens
-	Contexts    *Contexts    // certificates of users
-	Authorities *CARotation  // rotation of the certificate authority
-	GossipKeys  *GossipKeys  // rotation of the gossip key
-	ReleaseKeys *ReleaseKeys // rotation of the key that signs revisions and vouchers
-	SealKeys    *SealKeys    // rotation of the key that encrypts the store
-	Audit       *AuditTrail
+	Tokens      *access.Tokens
+	Contexts    *access.Contexts    // certificates of users
+	Authorities *access.CARotation  // rotation of the certificate authority
+	GossipKeys  *access.GossipKeys  // rotation of the gossip key
+	ReleaseKeys *access.ReleaseKeys // rotation of the key that signs revisions and vouchers
+	SealKeys    *access.SealKeys    // rotation of the key that encrypts the store
+	Audit       *access.AuditTrail
 	Journal     *journal.Journal // recent events that this control has seen
 
 	options   Options
@@ -125,14 +144,13 @@ type Control struct {
 	store     *store.Store
 	fleet     *fleet.Fleet
 
-	activator   *Activator
-	admin       *AdminContext
-	announcer   *Announcer
-	epochs      *Epochs
-	presence    *Presence
+	activator   *deploy.Activator
+	admin       *access.AdminContext
+	announcer   *replication.Announcer
+	epochs      *deploy.Epochs
+	presence    *nodes.Presence
 	nodeRecords *nodeRecords
-	revisionLog *revisionLog
-	rolloutLock *Lock
+	rolloutLock *replication.Lock
 
 	stopLoops context.CancelFunc
 	loops     sync.WaitGroup
@@ -175,7 +193,6 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	if err := errors.Join(c.Authorities.Apply(), c.GossipKeys.Apply(), c.ReleaseKeys.Apply()); err != nil {
 		return errors.Join(err, c.store.Close())
 	}
-	c.revisionLog.start(o.Name, c.store.Active())
 	c.activator.FollowStore()
 	c.Waves.FollowStore()
 	c.Issued.followStore()
@@ -187,8 +204,8 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.loops.Go(func() { c.Waves.Run(loops) })
 	c.loops.Go(func() { c.Nodes.RunDepartures(loops) })
 	c.loops.Go(func() { c.Nodes.RunAbsences(loops) })
-	c.loops.Go(func() { c.GossipKeys.run(loops, c.GossipKeys.Advance) })
-	c.loops.Go(func() { c.ReleaseKeys.run(loops, c.ReleaseKeys.Advance) })
+	c.loops.Go(func() { c.GossipKeys.Run(loops) })
+	c.loops.Go(func() { c.ReleaseKeys.Run(loops) })
 	c.loops.Go(func() { c.SealKeys.Run(loops) })
 	c.loops.Go(func() { c.nodeRecords.run(loops) })
 	c.loops.Go(func() { c.Certificates.run(loops) })
@@ -211,84 +228,6 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	return nil
 }
 
-// assemble creates the parts. The store, the identity and the fleet are open.
-func (c *Control) assemble(started time.Time) {
-	o, commands := c.options, Commands{fleet: c.fleet, store: c.store}
-
-	c.Leadership = &Leadership{store: c.store, endpoint: o.Endpoint, now: o.Now}
-	c.presence = &Presence{store: c.store, fleet: c.fleet, leadership: c.Leadership, started: started, now: o.Now, forgetAfter: o.ForgetAfter}
-	c.announcer = &Announcer{options: o, store: c.store}
-	c.rolloutLock = NewLock(c.Leadership)
-	c.Replicas = &Replicas{
-		announcer: c.announcer, store: c.store, fleet: c.fleet, leadership: c.Leadership, peers: o.Replication.Peers, now: o.Now, logger: o.Logger,
-	}
-
-	c.Tokens = &Tokens{options: o, store: c.store, authority: c.authority}
-	c.Contexts = &Contexts{store: c.store, authority: c.authority, leadership: c.Leadership, now: o.Now, logger: o.Logger}
-	c.admin = &AdminContext{options: o, store: c.store, authority: c.authority, leadership: c.Leadership, contexts: c.Contexts}
-	c.Audit = &AuditTrail{store: c.store, now: o.Now, logger: o.Logger}
-	c.Authorities = &CARotation{
-		store: c.store, fleet: c.fleet, authority: c.authority, presence: c.presence, tokens: c.Tokens, admin: c.admin,
-		rolloutLock: c.rolloutLock, journal: c.Journal,
-	}
-	c.epochs = &Epochs{options: o, store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership}
-	keys := keyRotation{options: o, store: c.store, fleet: c.fleet, leadership: c.Leadership, presence: c.presence, journal: c.Journal}
-	c.GossipKeys = NewGossipKeys(keys, c.authority)
-	c.ReleaseKeys = NewReleaseKeys(keys, c.authority, c.epochs, c.rolloutLock)
-	c.SealKeys = NewSealKeys(keys, c.authority, c.rolloutLock)
-	c.Membership = &Membership{
-		options: o, store: c.store, fleet: c.fleet, authority: c.authority, presence: c.presence, announcer: c.announcer,
-		tokens: c.Tokens, rolloutLock: c.rolloutLock, sealKeys: c.SealKeys,
-	}
-
-	c.Nodes = &Registry{
-		options: o, store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership, presence: c.presence,
-		tokens: c.Tokens, journal: c.Journal,
-	}
-	c.Issued = &Issued{store: c.store, fleet: c.fleet, presence: c.presence}
-	c.Drains = &Drains{fleet: c.fleet, presence: c.presence, commands: commands, journal: c.Journal, now: o.Now}
-
-	secrets := &controlSecrets{store: c.store, logger: o.Logger}
-	c.Revisions = &Revisions{store: c.store, secrets: secrets}
-	tracker := &Tracker{store: c.store, fleet: c.fleet, authority: c.authority, logger: o.Logger}
-	c.revisionLog = &revisionLog{journal: c.Journal, inWaves: tracker.HasEpoch, signsAgain: func() bool { return c.ReleaseKeys.ring().Stage == keyring.Use }}
-	c.Backends = &Backends{options: o, store: c.store, fleet: c.fleet, revisions: c.Revisions}
-	c.OutOfService = &OutOfService{store: c.store, fleet: c.fleet, backends: c.Backends.List, revisions: c.Revisions, waves: tracker, journal: c.Journal, now: o.Now}
-	c.activator = &Activator{store: c.store, fleet: c.fleet, revisions: c.Revisions, epochs: c.epochs, outOfService: c.OutOfService, log: c.revisionLog, logger: o.Logger}
-	c.Backups = &Backups{
-		store: c.store, authority: c.authority, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes, outOfService: c.OutOfService,
-		authorities: c.Authorities, admin: c.admin, lock: c.rolloutLock, dataDir: o.DataDir, logger: o.Logger,
-	}
-	c.Waves = &Runner{
-		Tracker: tracker, name: o.Name, leadership: c.Leadership, presence: c.presence, epochs: c.epochs, activator: c.activator, journal: c.Journal,
-		gossip: func() map[string]string { return GossipStates(o.Members) }, samples: commands.RecentSamples,
-		now: o.Now, interval: sampleInterval, newComparison: func() func([]evidence.Sample) evidence.Result { return evidence.New().Look },
-	}
-	c.Rollouts = &Rollouts{
-		store: c.store, fleet: c.fleet, authority: c.authority, leadership: c.Leadership, presence: c.presence, revisions: c.Revisions,
-		epochs: c.epochs, activator: c.activator, waves: c.Waves, outOfService: c.OutOfService, lock: c.rolloutLock,
-		progress: &applyProgress{now: o.Now}, logger: o.Logger,
-	}
-	c.Commands = commands
-	c.Queries = &Queries{store: c.store, fleet: c.fleet, revisions: c.Revisions, commands: commands, waves: c.Waves}
-	if o.prepareWaves != nil {
-		o.prepareWaves(c.Waves)
-	}
-	providers := &dnsProviders{o.DNSHook, secrets}
-	c.nodeRecords = &nodeRecords{
-		store: c.store, fleet: c.fleet, presence: c.presence, members: o.Members, provider: providers.open, journal: c.Journal, logger: o.Logger, now: o.Now,
-	}
-	c.Issuance = newIssuance(o, c.Issued, &Issuance{
-		store: c.store, presence: c.presence, revisions: c.Revisions, provider: providers.open, published: c.nodeRecords.Published, journal: c.Journal, logger: o.Logger,
-	})
-	c.Certificates = &Certificates{store: c.store, presence: c.presence, journal: c.Journal, now: o.Now, issuance: c.Issuance}
-	c.Status = &Status{
-		certificates: c.Certificates,
-		options:      o, store: c.store, fleet: c.fleet, leadership: c.Leadership, presence: c.presence, announcer: c.announcer,
-		revisions: c.Revisions, nodeRecords: c.nodeRecords, waves: c.Waves,
-	}
-}
-
 // retryInterval is how often FollowStore repeats what failed or needs a leader. A new leader is not always a change of
 // the store.
 const retryInterval = time.Second
@@ -297,7 +236,7 @@ const retryInterval = time.Second
 // whichever control made it.
 func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 	var endpoints, seeds []string
-	revoked := c.Contexts.RevokedUntil(AdminName)
+	revoked := c.Contexts.RevokedUntil(access.AdminName)
 	ticker := time.NewTicker(retryInterval)
 	defer ticker.Stop()
 	for {
@@ -323,7 +262,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 			c.Nodes.EndRevokedStreams()
 			c.Nodes.DropUnregistered()
 			c.Contexts.EndRevokedCalls()
-			if now := c.Contexts.RevokedUntil(AdminName); !now.Equal(revoked) {
+			if now := c.Contexts.RevokedUntil(access.AdminName); !now.Equal(revoked) {
 				revoked = now
 				if err := c.admin.Ensure(); err != nil {
 					c.options.Logger.Error("cannot replace the revoked admin context; the next start tries again", "error", err)
@@ -335,7 +274,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 		case <-ticker.C:
 			c.Audit.SummarizeRefusals(ctx)
 			c.Nodes.EndStreamsIfStalled()
-			c.epochs.FixFutureEpoch(ctx, c.rolloutLock)
+			c.epochs.FixFutureEpoch(ctx)
 		case <-ctx.Done():
 			return
 		}
@@ -404,3 +343,6 @@ func (c *Control) vacant(name string) bool {
 	node, ok := c.store.Node(name)
 	return ok && !node.Gone.IsZero() && c.options.Now().Sub(node.Gone) > vacantAfter
 }
+
+// Collector returns the metrics of this control node.
+func (c *Control) Collector() prometheus.Collector { return c.Status.Collector() }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -30,7 +31,7 @@ func tsigFile(fill byte) map[string][]byte {
 func storedSecrets(t *testing.T, c *Control) map[string]uint64 {
 	t.Helper()
 	out := map[string]uint64{}
-	for _, e := range c.store.Entries(secretPrefix) {
+	for _, e := range c.store.Entries("secret/") {
 		m := &storev1.Secret{}
 		if err := proto.Unmarshal(e.Value, m); err != nil {
 			t.Fatal(err)
@@ -45,7 +46,7 @@ func TestSecretOfControlsIsKeptAndHidden(t *testing.T) {
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
 	secret := tsigSecret(1)
-	document := Document{Data: []byte(withRecords), Files: tsigFile(1)}
+	document := deploy.Document{Data: []byte(withRecords), Files: tsigFile(1)}
 	result, _ := apply(t, c, document, &operatorv1.ApplyOptions{DryRun: true})
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, 0, "")
 	if stored := storedSecrets(t, c); len(stored) > 0 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -60,7 +61,7 @@ func TestApplyNamesDisconnectedNodesAndDoesNotWaitForThem(t *testing.T) {
 	options := optionsFor(t.TempDir())
 	options.Now = func() time.Time {
 		if later.Load() {
-			return time.Now().Add(ReconnectTime)
+			return time.Now().Add(nodes.ReconnectTime)
 		}
 		return time.Now()
 	}

@@ -11,8 +11,8 @@ import (
 
 // dnsProviders opens the providers of DNS records that a configuration names.
 type dnsProviders struct {
-	hook    *dnsrecords.Hook // nil: there is no --dns-hook
-	secrets *controlSecrets
+	hook   *dnsrecords.Hook // nil: there is no --dns-hook
+	secret func(sha256 []byte) []byte
 }
 
 func (p *dnsProviders) open(m *resourcev1.DnsProvider) (dnsrecords.Provider, error) {
@@ -23,7 +23,7 @@ func (p *dnsProviders) open(m *resourcev1.DnsProvider) (dnsrecords.Provider, err
 		return p.hook, nil
 	}
 	u := m.GetRfc2136()
-	key, err := config.ParseTSIGKey(p.secrets.get(u.GetSecretSha256()))
+	key, err := config.ParseTSIGKey(p.secret(u.GetSecretSha256()))
 	if err != nil {
 		return nil, fmt.Errorf("the stored key for %s %w", u.GetServer(), err)
 	}

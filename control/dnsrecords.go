@@ -15,7 +15,9 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -28,7 +30,7 @@ import (
 type nodeRecords struct {
 	store    *store.Store
 	fleet    *fleet.Fleet
-	presence *Presence
+	presence *nodes.Presence
 	members  func() []Member // nil: gossip does not run
 	provider func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)
 	journal  *journal.Journal
@@ -122,7 +124,7 @@ func (r *nodeRecords) update(ctx context.Context) {
 		r.setProblem(err.Error())
 		return
 	}
-	addresses, complete := servingAddresses(r.presence.Nodes(), GossipStates(r.members), r.fleet.Silent, r.now())
+	addresses, complete := servingAddresses(r.presence.Nodes(), replication.GossipStates(r.members), r.fleet.Silent, r.now())
 	if len(addresses) == 0 {
 		r.setProblem("no node serves at an address that can be published, so the DNS records stay as they are: see --public-address of pyserve node")
 		return
@@ -261,7 +263,7 @@ func (r *nodeRecords) remember(ctx context.Context, entry string, stored []byte,
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, rotationTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	return value, r.store.PutEntry(ctx, entry, value, stored)
 }

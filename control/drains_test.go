@@ -11,8 +11,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -78,17 +80,17 @@ func drain(c *Control, name string, change func(*operatorv1.DrainRequest)) ([]*o
 func TestDrainWaitsUntilTheNodeHasNoClients(t *testing.T) {
 	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
-	nodes := joinDrainable(t, c, "n1", "n2")
+	drainable := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))
-	nodes["n1"].tunnels = 2
+	drainable["n1"].tunnels = 2
 	events, err := drain(c, "n1", nil)
 	if err != nil || len(events) != 3 || events[0].GetTunnels() != 2 || !events[0].GetNoRoom() || events[1].GetTunnels() != 1 || events[1].GetNoRoom() || !events[2].GetDone() || events[2].GetTunnels() != 0 {
 		t.Fatalf("got %v, %v", events, err)
 	}
-	if !nodes["n1"].drains() {
+	if !drainable["n1"].drains() {
 		t.Error("the node does not drain")
 	}
-	if err := c.Drains.End(t.Context(), "n1"); err != nil || nodes["n1"].drains() {
+	if err := c.Drains.End(t.Context(), "n1"); err != nil || drainable["n1"].drains() {
 		t.Errorf("undrain: %v", err)
 	}
 	for _, force := range []bool{false, true} {
@@ -99,15 +101,15 @@ func TestDrainWaitsUntilTheNodeHasNoClients(t *testing.T) {
 		}
 	}
 	_, err = drain(c, "n1", func(m *operatorv1.DrainRequest) { m.Deadline = durationpb.New(-time.Second) })
-	errorIs(t, err, ErrInvalid)
+	errorIs(t, err, store.ErrInvalid)
 }
 
 func TestDrainReportsTheLoadLeftAtTheDeadline(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	nodes := joinDrainable(t, c, "n1", "n2")
+	drainable := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))
 	c.Drains.CloseTimeout = time.Nanosecond
-	nodes["n1"].tunnels = 1000
+	drainable["n1"].tunnels = 1000
 	events, err := drain(c, "n1", func(m *operatorv1.DrainRequest) { m.Deadline = durationpb.New(0) })
 	if last := events[len(events)-1]; err != nil || !last.GetDone() || last.GetTunnels() == 0 {
 		t.Errorf("got %v, %v", events, err)
@@ -118,9 +120,9 @@ func TestDrainAfterAStartWaitsForTheReportsOfAllNodes(t *testing.T) {
 	options, began := optionsFor(t.TempDir()), time.Now()
 	options.Now = func() time.Time { return began } // the start is never long ago, however busy the machine is
 	c := start(t, options)
-	nodes := joinDrainable(t, c, "n1", "n2", "n3")
+	drainable := joinDrainable(t, c, "n1", "n2", "n3")
 	mustApply(t, c, document(1))
-	others := []*drainableNode{nodes["n2"], nodes["n3"]}
+	others := []*drainableNode{drainable["n2"], drainable["n3"]}
 	for _, n := range others {
 		n.Close()
 		fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected(n.Name) })
@@ -136,7 +138,7 @@ func TestDrainAfterAStartWaitsForTheReportsOfAllNodes(t *testing.T) {
 	for _, n := range others {
 		n.reports(n.Name == "n2")
 	}
-	if err := <-ended; !errors.Is(err, ErrDrainRefused) || !strings.Contains(err.Error(), "n2 is draining") {
+	if err := <-ended; !errors.Is(err, nodes.ErrDrainRefused) || !strings.Contains(err.Error(), "n2 is draining") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -144,15 +146,15 @@ func TestDrainAfterAStartWaitsForTheReportsOfAllNodes(t *testing.T) {
 func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
-	nodes := joinDrainable(t, c, "n1", "n2", "n3")
+	drainable := joinDrainable(t, c, "n1", "n2", "n3")
 	mustApply(t, c, document(1))
 	detached := func(m *operatorv1.DrainRequest) { m.Detach = true }
 	if _, err := drain(c, "n1", detached); err != nil {
 		t.Fatal(err)
 	}
 	events, err := drain(c, "n2", detached)
-	errorIs(t, err, ErrDrainRefused)
-	if len(events) != 1 || strings.Join(events[0].GetWaitingFor(), ",") != "n1" || nodes["n2"].drains() {
+	errorIs(t, err, nodes.ErrDrainRefused)
+	if len(events) != 1 || strings.Join(events[0].GetWaitingFor(), ",") != "n1" || drainable["n2"].drains() {
 		t.Errorf("got %v", events)
 	}
 	if !strings.Contains(err.Error(), "node n2 is not drained: n1 is draining, until it is restarted or undrained") {
@@ -167,7 +169,7 @@ func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 		t.Error(err)
 	}
 	_, err = drain(c, "n3", detached)
-	errorIs(t, err, ErrDrainRefused)
+	errorIs(t, err, nodes.ErrDrainRefused)
 	if !strings.Contains(err.Error(), "no other node serves") {
 		t.Errorf("got %v", err)
 	}
@@ -191,7 +193,7 @@ func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 	if err := c.Drains.End(t.Context(), "n1"); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-done; err != nil || !nodes["n3"].drains() {
+	if err := <-done; err != nil || !drainable["n3"].drains() {
 		t.Errorf("got %v", err)
 	}
 }
@@ -211,13 +213,13 @@ func TestDrainOfANodeThatDoesNotSupportIt(t *testing.T) {
 
 func TestDrainContinuesAfterItsCallerDisconnects(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	nodes := joinDrainable(t, c, "n1", "n2")
+	drainable := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))
 	gone := errors.New("gone")
-	nodes["n1"].tunnels = 5
+	drainable["n1"].tunnels = 5
 	err := c.Drains.Start(t.Context(), &operatorv1.DrainRequest{Node: "n1", Deadline: durationpb.New(time.Hour)}, func(*operatorv1.DrainEvent) error { return gone })
 	errorIs(t, err, gone)
-	if !nodes["n1"].drains() {
+	if !drainable["n1"].drains() {
 		t.Error("the drain was not begun")
 	}
 }
@@ -228,16 +230,16 @@ func TestDrainOfANodeThatDisconnectsReportsItsLastLoad(t *testing.T) {
 	var later atomic.Bool // the time for nodes to reconnect after a start is over
 	options.Now = func() time.Time {
 		if later.Load() {
-			return time.Now().Add(ReconnectTime)
+			return time.Now().Add(nodes.ReconnectTime)
 		}
 		return time.Now()
 	}
 	c := start(t, options)
-	nodes := joinDrainable(t, c, "n1", "n2")
+	drainable := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))
-	nodes["n1"].tunnels = 5
+	drainable["n1"].tunnels = 5
 	err := c.Drains.Start(t.Context(), &operatorv1.DrainRequest{Node: "n1", Deadline: durationpb.New(time.Hour)}, func(*operatorv1.DrainEvent) error {
-		nodes["n1"].Close()
+		drainable["n1"].Close()
 		fleettest.Eventually(t, "n1 is disconnected", func() bool { return !c.fleet.Connected("n1") })
 		return nil
 	})

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/replication/bootstrap"
 	"github.com/pyserve/pyserve/control/store"
@@ -53,7 +54,7 @@ func removeMarker(o Options, name string) error {
 // beginFirstStart is called before a new cluster is created. It checks the chosen tokens, so that a wrong one is reported
 // before anything exists.
 func beginFirstStart(o Options) error {
-	for _, kind := range TokenFiles {
+	for _, kind := range access.TokenFiles {
 		if o.PresharedToken == nil {
 			break
 		}

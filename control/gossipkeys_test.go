@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
@@ -84,7 +85,7 @@ func registeredPeer(t *testing.T, c *Control, name string) identity.Peer {
 	return identity.Peer{Role: identity.RoleNode, Name: name, KeyHash: registered.KeyHash}
 }
 
-func rotateKey(t *testing.T, c *Control) KeyStatus {
+func rotateKey(t *testing.T, c *Control) access.KeyStatus {
 	t.Helper()
 	status, running, err := c.GossipKeys.Rotate(t.Context())
 	if err != nil || running {
@@ -291,7 +292,7 @@ func TestPendingGossipKeyRotationCanBeCancelled(t *testing.T) {
 	n2.unwilling.Store(true)
 	join(t, c, n1.Node, n2.Node)
 	fleettest.Eventually(t, "n1 follows", func() bool { return slices.Equal(c.GossipKeys.Status().PendingNodes, []string{"n2"}) })
-	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, ErrGossipKey) {
+	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) {
 		t.Errorf("without a change: %v", err)
 	}
 	before := c.GossipKeys.Status()
@@ -330,7 +331,7 @@ func TestGossipKeyInUseCannotBeCancelled(t *testing.T) {
 	fleettest.Eventually(t, "n1 follows", settled(c))
 	rotateKey(t, c)
 	fleettest.Eventually(t, "it is used", func() bool { return c.GossipKeys.Status().Stage == keyring.Use })
-	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, ErrGossipKey) || !strings.Contains(err.Error(), "not used yet") {
+	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) || !strings.Contains(err.Error(), "not used yet") {
 		t.Errorf("got %v", err)
 	}
 	checkStageStays(t, c, keyring.Use)

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -104,7 +105,7 @@ func enrol(t *testing.T, c *Control, name string) identity.Peer {
 	t.Helper()
 	token := joinToken(t, c)
 	if _, known := c.store.Node(name); known {
-		token, _ = createToken(t, c, TokenRequest{Replace: true})
+		token, _ = createToken(t, c, access.TokenRequest{Replace: true})
 	}
 	issued, err := c.Nodes.Enroll(t.Context(), token, name, requestFor(t, newKey(t)))
 	if err != nil {
@@ -241,3 +242,13 @@ func awaitNothingPrepared(t *testing.T, nodes ...*fleettest.Node) {
 		})
 	}
 }
+
+// Limits of the parts that the tests rely on.
+const (
+	refusalBurst      = 10
+	refusalInterval   = 10 * time.Minute
+	reconnectGrace    = 30 * time.Second
+	maxMaintenance    = 30 * 24 * time.Hour
+	maxBackendAddress = 300
+	maxSampleRoutes   = 1000
+)

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -14,7 +15,7 @@ const secured = "# kept\nserver:\n  reverse_proxy:\n    - {path: /, port: 443, s
 func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	pair := certtest.New(t).Issue(t, "a.example.com")
-	d := Document{Data: []byte(secured), Files: map[string][]byte{"./cert.pem": pair.ChainPEM, "./key.pem": pair.KeyPEM, "ca.pem": pair.ChainPEM}}
+	d := deploy.Document{Data: []byte(secured), Files: map[string][]byte{"./cert.pem": pair.ChainPEM, "./key.pem": pair.KeyPEM, "ca.pem": pair.ChainPEM}}
 	if held := c.Revisions.HeldFiles([]string{"./cert.pem"}); len(held) > 0 {
 		t.Errorf("before the first apply %v are held", held)
 	}

@@ -15,7 +15,9 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/store"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -23,8 +25,8 @@ import (
 // Issuance gets and renews certificates while this control leads, for the names of the active revision.
 type Issuance struct {
 	store     *store.Store
-	presence  *Presence
-	revisions *Revisions
+	presence  *nodes.Presence
+	revisions *deploy.Revisions
 	provider  func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)
 	published func(name string) bool
 	journal   *journal.Journal

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 )
@@ -20,7 +22,7 @@ const (
 type Issued struct {
 	store    *store.Store
 	fleet    *fleet.Fleet
-	presence *Presence
+	presence *nodes.Presence
 	sent     store.EntrySet // belongs to the goroutine that follows the store
 }
 
@@ -32,7 +34,7 @@ func (i *Issued) followStore() {
 	}
 	i.sent = set
 	next := fleet.Issued{Epoch: set.Epoch}
-	for _, prefix := range []string{CertificatePrefix, ChallengePrefix, DrainedPrefix, MaintenancePrefix} { // in the order of the keys
+	for _, prefix := range []string{CertificatePrefix, ChallengePrefix, deploy.DrainedPrefix, deploy.MaintenancePrefix} { // in the order of the keys
 		removals := set.Removals(strings.TrimSuffix(prefix, "/"))
 		next.Removed, next.Removals = max(next.Removed, removals.Last), next.Removals+removals.Count
 		for _, e := range set.WithPrefix(prefix) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
@@ -60,7 +61,7 @@ func TestNodesThatMayReconnectAreWaitedFor(t *testing.T) {
 	if p := c.Issued.Progress("challenge/a"); !slices.Equal(p.Waiting, []string{"n1"}) {
 		t.Errorf("when n1 has just disconnected, the progress is %+v", p)
 	}
-	later.Store(int64(ReconnectTime))
+	later.Store(int64(nodes.ReconnectTime))
 	if p := c.Issued.Progress("challenge/a"); len(p.Waiting) > 0 {
 		t.Errorf("later, the progress is %+v", p)
 	}

@@ -8,8 +8,9 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -135,7 +136,7 @@ func TestWavesDoNotMoveTheNameOfAClosedRoute(t *testing.T) {
 		routesDocument("name: store, path: /shop", "name: shop, path: /blog"),
 	} {
 		_, err := c.Rollouts.Apply(t.Context(), "admin", next, o, new(story).emit)
-		errorIs(t, err, ErrInvalid)
+		errorIs(t, err, store.ErrInvalid)
 		checkClosed(t, c, "after the refusal", "shop")
 	}
 }

@@ -7,8 +7,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 )
@@ -55,7 +57,7 @@ func TestEnrolWithAnInvalidRequest(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := c.Nodes.Enroll(t.Context(), joinToken(t, c), tt.node, tt.request)
-			errorIs(t, err, ErrInvalid)
+			errorIs(t, err, store.ErrInvalid)
 		})
 	}
 	if len(c.store.Nodes()) != 0 {
@@ -68,7 +70,7 @@ func TestEnrolWithTheNameOfAConnectedNode(t *testing.T) {
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
 	_, err := c.Nodes.Enroll(t.Context(), joinToken(t, c), "n1", requestFor(t, newKey(t)))
-	errorIs(t, err, ErrNameTaken)
+	errorIs(t, err, nodes.ErrNameTaken)
 	if !strings.Contains(err.Error(), `"n1"`) {
 		t.Errorf("the error does not name the node: %v", err)
 	}
@@ -79,10 +81,10 @@ func TestEnrolWithTheNameOfAConnectedNode(t *testing.T) {
 func TestEnrolWithANameThatDiffersInCaseOnly(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	enrol(t, c, "Edge-1")
-	token, stored := createToken(t, c, TokenRequest{Uses: 1})
+	token, stored := createToken(t, c, access.TokenRequest{Uses: 1})
 	for _, name := range []string{"edge-1", "EDGE-1"} {
 		err := enrolWith(t, c, token, name)
-		errorIs(t, err, ErrSimilarName)
+		errorIs(t, err, nodes.ErrSimilarName)
 		if !strings.Contains(err.Error(), `"`+name+`": there is a node "Edge-1" already`) || !strings.Contains(err.Error(), "pyservectl node revoke") {
 			t.Errorf("the error is %v", err)
 		}
@@ -145,7 +147,7 @@ func TestEnrolAfterAStartWaitsForTheNodeWithTheName(t *testing.T) {
 	_, err := c.Nodes.Enroll(t.Context(), token, "n1", requestFor(t, newKey(t)))
 	<-connected
 	defer n.Close()
-	errorIs(t, err, ErrNameTaken)
+	errorIs(t, err, nodes.ErrNameTaken)
 	if err := c.Nodes.CheckRegistered(peer); err != nil {
 		t.Errorf("the node that was there: %v", err)
 	}
@@ -165,7 +167,7 @@ func TestNameBelongsToItsFirstKeyUnlessTheTokenReplacesIt(t *testing.T) {
 	away.Close()
 	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
 	err = enrolWith(t, c, joinToken(t, c), "n1")
-	errorIs(t, err, ErrNameHeld)
+	errorIs(t, err, nodes.ErrNameHeld)
 	if err == nil || !strings.Contains(err.Error(), "pyservectl node revoke n1") {
 		t.Errorf("the error does not say what to do: %v", err)
 	}
@@ -176,7 +178,7 @@ func TestNameBelongsToItsFirstKeyUnlessTheTokenReplacesIt(t *testing.T) {
 		t.Errorf("the same node again: %v", err)
 	}
 
-	token, _ := createToken(t, c, TokenRequest{Replace: true})
+	token, _ := createToken(t, c, access.TokenRequest{Replace: true})
 	ctx, _ := audit.Begin(t.Context(), "", "", "", "Enroll")
 	if issued, err = c.Nodes.Enroll(ctx, token, "n1", requestFor(t, newKey(t))); err != nil {
 		t.Fatal(err)
@@ -190,9 +192,9 @@ func TestNameBelongsToItsFirstKeyUnlessTheTokenReplacesIt(t *testing.T) {
 	}
 
 	conn := fleettest.Open(serving(c, old))
-	errorIs(t, conn.Wait(), ErrNotRegistered)
+	errorIs(t, conn.Wait(), nodes.ErrNotRegistered)
 	_, err = c.Nodes.Renew(old, request)
-	errorIs(t, err, ErrNotRegistered)
+	errorIs(t, err, nodes.ErrNotRegistered)
 	n := &fleettest.Node{Name: "n1"}
 	connect(t, c, replaced, n)
 }
@@ -218,10 +220,10 @@ func TestReplacementOfAVanishedNode(t *testing.T) {
 	vanished.Send(fleettest.Hello("n1", nil))
 	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 
-	token, _ := createToken(t, c, TokenRequest{Replace: true})
-	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), ErrNameTaken)
+	token, _ := createToken(t, c, access.TokenRequest{Replace: true})
+	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), nodes.ErrNameTaken)
 	clock.advance(10 * time.Second)
-	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), ErrNameHeld)
+	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), nodes.ErrNameHeld)
 	if err := enrolWith(t, c, token, "n1"); err != nil {
 		t.Error(err)
 	}
@@ -274,11 +276,11 @@ func TestRenewRequiresTheRegisteredKey(t *testing.T) {
 		t.Fatalf("renewed for another identity (%v)", err)
 	}
 	_, err = c.Nodes.Renew(peer, requestFor(t, newKey(t)))
-	errorIs(t, err, ErrNotRegistered)
+	errorIs(t, err, nodes.ErrNotRegistered)
 	_, err = c.Nodes.Renew(peer, []byte("nonsense"))
-	errorIs(t, err, ErrInvalid)
+	errorIs(t, err, store.ErrInvalid)
 	_, err = c.Nodes.Renew(identity.Peer{Role: identity.RoleNode, Name: "stranger"}, requestFor(t, key))
-	errorIs(t, err, ErrRevoked)
+	errorIs(t, err, nodes.ErrRevoked)
 }
 
 func TestLeftNodeStaysLeftAfterARestart(t *testing.T) {
@@ -312,7 +314,7 @@ func TestLeftNodeStaysLeftAfterARestart(t *testing.T) {
 func TestDepartureDoesNotRestoreAReplacedKey(t *testing.T) {
 	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
-	token, _ := createToken(t, c, TokenRequest{Replace: true})
+	token, _ := createToken(t, c, access.TokenRequest{Replace: true})
 	for range 20 {
 		peer := enrol(t, c, "n1")
 		n := &fleettest.Node{Name: "n1"}
@@ -333,9 +335,5 @@ func TestDepartureDoesNotRestoreAReplacedKey(t *testing.T) {
 		if err := c.Nodes.CheckRegistered(replaced); err != nil {
 			t.Fatalf("the new machine is not registered: %v", err)
 		}
-	}
-	c.Nodes.setLeft(t.Context(), identity.Peer{Name: "n1"}, true) // with an older key
-	if node, _ := c.store.Node("n1"); node.Left {
-		t.Error("an older key's leaving counts for the newer")
 	}
 }

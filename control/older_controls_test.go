@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -25,7 +26,7 @@ func connectReleasedControl(t *testing.T, c *Control) {
 func TestApplyWarnsOfControlsThatShowSecrets(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	join(t, c, &fleettest.Node{Name: "n1"})
-	d := Document{Data: []byte(withToken), Files: map[string][]byte{"token": []byte("first")}}
+	d := deploy.Document{Data: []byte(withToken), Files: map[string][]byte{"token": []byte("first")}}
 	if _, s := apply(t, c, d, nil); len(s.of("problem")) > 0 {
 		t.Errorf("without other controls: %v", s)
 	}

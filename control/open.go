@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 )
 
@@ -48,7 +49,7 @@ func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID st
 			return o.Replication.Peers.Write(ctx, leader.Endpoint, command)
 		}
 		so.OnNoLeader = func(s *store.Store) (int, error) {
-			return (&Announcer{options: o, store: s}).SendToOthers(ctx)
+			return replication.NewAnnouncer(c.replicationOptions(s)).SendToOthers(ctx)
 		}
 	}
 	c.store, err = store.Open(ctx, so)
@@ -71,19 +72,18 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	if err := c.awaitJoined(ctx); err != nil {
 		return err
 	}
-	if err := c.epochs.BeginAtStart(ctx); err != nil {
+	if err := c.epochs.BeginAtStart(ctx, c.options.Replication.ForceSingle); err != nil {
 		return err
 	}
 	if err := removeMarker(c.options, joiningFile); err != nil {
 		return err
 	}
-	if err := c.admin.Ensure(); err != nil {
+	if err := c.admin.Init(); err != nil {
 		return err
 	}
-	c.admin.unlisted.Store(true)
 	// A cluster may have no leader for a long time. Without one, the store may not know the tokens in the files yet.
 	if len(c.store.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
-		c.Tokens.filesPending.Store(true)
+		c.Tokens.DeferFiles()
 		return nil
 	}
 	if err := c.Tokens.EnsureFiles(ctx); err != nil {

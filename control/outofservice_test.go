@@ -9,7 +9,9 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -35,18 +37,18 @@ func TestWhatIsOutOfServiceReachesTheNodes(t *testing.T) {
 	if _, err := out.UndrainBackend(t.Context(), address, "alice"); err != nil || len(n.Issued()) != 0 {
 		t.Errorf("undrain: %v; the node has %v", err, n.Issued())
 	}
-	if _, err := out.UndrainBackend(t.Context(), address, "alice"); !errors.Is(err, ErrInService) {
+	if _, err := out.UndrainBackend(t.Context(), address, "alice"); !errors.Is(err, deploy.ErrInService) {
 		t.Errorf("a second undrain: %v", err)
 	}
 
 	for _, wrong := range []*operatorv1.BeginMaintenanceRequest{
 		{Route: route}, {Route: route, Lasts: durationpb.New(time.Hour), Allow: []string{"office"}}, {Route: route, Lasts: durationpb.New(maxMaintenance + 1)},
 	} {
-		if _, err := out.BeginMaintenance(t.Context(), wrong, "alice"); !errors.Is(err, ErrInvalid) {
+		if _, err := out.BeginMaintenance(t.Context(), wrong, "alice"); !errors.Is(err, store.ErrInvalid) {
 			t.Errorf("%v: %v", wrong, err)
 		}
 	}
-	if _, err := out.BeginMaintenance(t.Context(), &operatorv1.BeginMaintenanceRequest{Route: "/missing", Lasts: durationpb.New(time.Hour)}, "a"); !errors.Is(err, ErrNotInConfiguration) {
+	if _, err := out.BeginMaintenance(t.Context(), &operatorv1.BeginMaintenanceRequest{Route: "/missing", Lasts: durationpb.New(time.Hour)}, "a"); !errors.Is(err, deploy.ErrNotInConfiguration) {
 		t.Errorf("a route that does not exist: %v", err)
 	}
 	m := &operatorv1.BeginMaintenanceRequest{Route: route, Lasts: durationpb.New(time.Hour), Allow: []string{"::ffff:10.1.2.3", "::ffff:10.1.0.0/104", "2001:db8::1/32"}}
@@ -61,7 +63,7 @@ func TestWhatIsOutOfServiceReachesTheNodes(t *testing.T) {
 		t.Errorf("after its end, %v is listed", all)
 	}
 	out.RemoveExpired(t.Context())
-	if _, err := out.EndMaintenance(t.Context(), route, "alice"); !errors.Is(err, ErrInService) {
+	if _, err := out.EndMaintenance(t.Context(), route, "alice"); !errors.Is(err, deploy.ErrInService) {
 		t.Errorf("the end of a maintenance that is over: %v", err)
 	}
 }
@@ -81,7 +83,7 @@ func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 	if got := rows[1]; got.GetAddress() != "a:1" || got.GetRoute() != "" || got.GetState() != "draining" || got.GetReason() != "not in the configuration; drained by alice: new disk" {
 		t.Errorf("the drained one is %v", got)
 	}
-	if _, err := c.OutOfService.DrainBackend(t.Context(), &operatorv1.DrainBackendRequest{Address: "a:1"}, "alice"); !errors.Is(err, ErrNotInConfiguration) {
+	if _, err := c.OutOfService.DrainBackend(t.Context(), &operatorv1.DrainBackendRequest{Address: "a:1"}, "alice"); !errors.Is(err, deploy.ErrNotInConfiguration) {
 		t.Errorf("drained again: %v", err)
 	}
 	if _, err := c.OutOfService.UndrainBackend(t.Context(), "a:1", "alice"); err != nil {

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -14,7 +15,7 @@ func TestExplainReturnsTheResultOfANode(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	request := &operatorv1.ExplainRequest{Method: "GET", Url: "http://a/p1/x"}
 	_, err := c.Queries.Explain(t.Context(), request)
-	errorIs(t, err, ErrNoServingNode)
+	errorIs(t, err, nodes.ErrNoServingNode)
 	answer := func(reason string) func(*fleetv1.NodeCommand) *fleetv1.NodeResult {
 		return func(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 			return &fleetv1.NodeResult{
@@ -28,7 +29,7 @@ func TestExplainReturnsTheResultOfANode(t *testing.T) {
 	n1, n2 := &fleettest.Node{Name: "n1", HandleCommand: answer("n1")}, &fleettest.Node{Name: "n2", HandleCommand: answer("n2")}
 	join(t, c, n1, n2)
 	_, err = c.Queries.Explain(t.Context(), request)
-	errorIs(t, err, ErrNoServingNode)
+	errorIs(t, err, nodes.ErrNoServingNode)
 	mustApply(t, c, document(1))
 	m, err := c.Queries.Explain(t.Context(), request)
 	if err != nil || m.GetNode() != "n1" || m.GetRoute() != "/p1" || m.GetForward().GetHost() != "b:1" || m.GetRevision() != 1 ||
@@ -44,14 +45,14 @@ func TestExplainReturnsTheResultOfANode(t *testing.T) {
 	errorIs(t, err, fleet.ErrNotConnected)
 	request.Url = "ftp://a"
 	_, err = c.Queries.Explain(t.Context(), request)
-	errorIs(t, err, ErrInvalidQuery)
+	errorIs(t, err, nodes.ErrInvalidQuery)
 }
 
 func TestExplainBackendReturnsTheResultOfANode(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	request := &operatorv1.ExplainBackendRequest{Address: "b:1"}
 	_, err := c.Queries.ExplainBackend(t.Context(), request)
-	errorIs(t, err, ErrNoServingNode)
+	errorIs(t, err, nodes.ErrNoServingNode)
 	knows := &fleettest.Node{Name: "n1", HandleCommand: func(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		return &fleetv1.NodeResult{Revision: 1, Verdicts: &fleetv1.Verdicts{Evidence: []*fleetv1.Evidence{{DecidedBy: "asked about " + q.GetBackend()}}}}
 	}}
@@ -63,30 +64,13 @@ func TestExplainBackendReturnsTheResultOfANode(t *testing.T) {
 		t.Errorf("got %v, %v", m, err)
 	}
 	_, err = c.Queries.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: "b:1", Node: "n2"})
-	errorIs(t, err, ErrCommandFailed)
+	errorIs(t, err, nodes.ErrCommandFailed)
 	for _, address := range []string{"", "b", strings.Repeat("b", maxBackendAddress) + ":1"} {
 		_, err = c.Queries.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: address})
-		errorIs(t, err, ErrInvalidQuery)
+		errorIs(t, err, nodes.ErrInvalidQuery)
 	}
 }
 
-// Every command holds exactly one request, no longer than nodes accept.
-func FuzzExplainCommand(f *testing.F) {
-	f.Add("GET", "http://a/x?y#z", "Host: b")
-	f.Add("G\r\nET", "://", ":")
-	f.Add("", "https://[::1]:1", "X: \r\n\r\n")
-	f.Fuzz(func(t *testing.T, method, url, header string) {
-		q, err := explainCommand(&operatorv1.ExplainRequest{Method: method, Url: url, Headers: []string{header}})
-		if err != nil {
-			return
-		}
-		head, ended := strings.CutSuffix(string(q.GetHead()), "\r\n\r\n")
-		lines := strings.Split(head, "\r\n")
-		if !ended || len(lines) < 2 || len(lines) > 3 || strings.ContainsAny(strings.Join(lines, ""), "\r\n") || len(head) > maxRequestHead {
-			t.Errorf("%q %q %q became %q", method, url, header, q.GetHead())
-		}
-	})
-}
 func TestSamplesOfEveryNode(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	counts := func(q *fleetv1.NodeCommand) *fleetv1.NodeResult {

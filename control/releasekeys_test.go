@@ -13,6 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
@@ -89,7 +90,7 @@ func stepByStep(t *testing.T, c *Control) (step func()) {
 	}
 }
 
-func rotateReleaseKey(t *testing.T, c *Control) KeyStatus {
+func rotateReleaseKey(t *testing.T, c *Control) access.KeyStatus {
 	t.Helper()
 	status, running, err := c.ReleaseKeys.Rotate(t.Context())
 	if err != nil || running {
@@ -152,7 +153,7 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"RotateReleaseKey new key " + begun.New + " is distributed: done"}) {
 		t.Errorf("the audit trail has %q", got)
 	}
-	if _, err := c.ReleaseKeys.Cancel(t.Context()); !errors.Is(err, ErrReleaseKey) {
+	if _, err := c.ReleaseKeys.Cancel(t.Context()); !errors.Is(err, access.ErrReleaseKey) {
 		t.Errorf("a key in use is withdrawn: %v", err)
 	}
 	var events []string

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/replication"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -94,7 +95,7 @@ func TestApplyEndsAPlan(t *testing.T) {
 		}
 		applied <- result
 	}()
-	if err := <-planned; !errors.Is(err, ErrInterrupted) { // although the node is still comparing
+	if err := <-planned; !errors.Is(err, replication.ErrInterrupted) { // although the node is still comparing
 		t.Errorf("the plan ended with %v", err)
 	}
 	finish()

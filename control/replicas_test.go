@@ -95,8 +95,7 @@ func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
 	c := start(t, o)
 	enrol(t, c, "n1")
 	fleettest.Eventually(t, "the control leads", func() bool { return log.has("this control leads") })
-	c.Nodes.mu.Lock()
-	defer c.Nodes.mu.Unlock()
+	defer c.Nodes.Freeze()()
 	send := connectFollower(t, c)
 	send(leftAt("n1"))
 	send(leftAt("n1")) // the leader reads the first message

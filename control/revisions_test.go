@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -138,7 +139,7 @@ func TestOldRevisionsKeepOnlyTheirHistoryEntry(t *testing.T) {
 	if _, _, _, err := c.Revisions.Document(1); err == nil {
 		t.Error("a line has a document")
 	} else {
-		errorIs(t, err, ErrNoRevision)
+		errorIs(t, err, deploy.ErrNoRevision)
 	}
 	result, _ = rollback(t, c, 2, nil)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, store.MaxFullRevisions+2, "")
@@ -174,7 +175,7 @@ func TestDiffWithAnEarlierRevision(t *testing.T) {
 		t.Errorf("got %v, %v", m, err)
 	}
 	_, err := c.Revisions.Diff(document(1), 3)
-	errorIs(t, err, ErrNoRevision)
+	errorIs(t, err, deploy.ErrNoRevision)
 }
 
 // Such a message made `history -o yaml` fail for everybody.

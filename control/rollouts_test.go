@@ -327,7 +327,7 @@ func TestSameRequestMakesOneRevision(t *testing.T) {
 	result, _ = apply(t, c, document(1), once)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "it was stored as revision 1, and revision 2 has followed since")
 	checkRevision(t, c, 2, n)
-	if _, err := c.Rollouts.Apply(t.Context(), "admin", document(3), &operatorv1.ApplyOptions{RequestId: []byte("short")}, s.emit); !errors.Is(err, ErrInvalid) {
+	if _, err := c.Rollouts.Apply(t.Context(), "admin", document(3), &operatorv1.ApplyOptions{RequestId: []byte("short")}, s.emit); !errors.Is(err, store.ErrInvalid) {
 		t.Errorf("a request id of 5 bytes: %v", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
@@ -54,7 +55,7 @@ func TestSealKeyRotationLeavesOneNewKey(t *testing.T) {
 	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"RotateSealKey new key " + begun.New + " is distributed: done"}) {
 		t.Errorf("the audit trail has %q", got)
 	}
-	if _, err := c.SealKeys.Cancel(t.Context()); !errors.Is(err, ErrSealKey) {
+	if _, err := c.SealKeys.Cancel(t.Context()); !errors.Is(err, access.ErrSealKey) {
 		t.Errorf("a key in use is withdrawn: %v", err)
 	}
 	if err := c.Stop(); err != nil {

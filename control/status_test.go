@@ -20,7 +20,9 @@ func TestStatusConvergesWhenEveryNodeServesTheActiveRevision(t *testing.T) {
 	clock := newClock()
 	o := optionsFor(t.TempDir())
 	o.Now = clock.Now
-	o.Members = func() []Member { return []Member{{Name: "n1", Address: "127.0.0.1:1", State: "alive"}} }
+	o.Members = func() []Member {
+		return []Member{{Name: "n1", Address: "127.0.0.1:1", State: "alive"}}
+	}
 	c := start(t, o)
 	check := func(converged bool, want ...string) {
 		t.Helper()
@@ -136,19 +138,19 @@ func TestCachedResourcesEqualTheDecodedBundle(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	mustApply(t, c, document(1, 2))
 	active := c.store.Active()
-	kept := c.Revisions.decoded.Load()
-	if kept == nil || kept.revision != active {
-		t.Fatalf("the active revision is not cached: %+v", kept)
+	kept, err := c.Revisions.Resources(active)
+	if err != nil {
+		t.Fatal(err)
 	}
 	want, err := active.Bundle.Decode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	again, err := bundle.Encode(kept.resources)
+	again, err := bundle.Encode(kept)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if changes := config.Diff(want, kept.resources); len(changes) > 0 || again.Digest() != active.Bundle.Digest() {
+	if changes := config.Diff(want, kept); len(changes) > 0 || again.Digest() != active.Bundle.Digest() {
 		t.Errorf("it means something else: %v", changes)
 	}
 	result, s := apply(t, c, document(1, 3), nil)

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 )
@@ -32,7 +34,7 @@ func (c *testClock) advance(by time.Duration) {
 	c.now.Store(&next)
 }
 
-func createToken(t *testing.T, c *Control, r TokenRequest) (string, store.Token) {
+func createToken(t *testing.T, c *Control, r access.TokenRequest) (string, store.Token) {
 	t.Helper()
 	if r.Kind == 0 {
 		r.Kind = identity.TokenJoin
@@ -53,7 +55,7 @@ func enrolWith(t *testing.T, c *Control, token, name string) error {
 
 func TestTokenIsValidForItsNumberOfUses(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	token, stored := createToken(t, c, TokenRequest{Uses: 2})
+	token, stored := createToken(t, c, access.TokenRequest{Uses: 2})
 	for _, name := range []string{"n1", "n2"} {
 		if err := enrolWith(t, c, token, name); err != nil {
 			t.Fatal(err)
@@ -71,7 +73,7 @@ func TestTokenIsValidForItsNumberOfUses(t *testing.T) {
 
 func TestTokenForOneUseAdmitsOneOfManyConcurrentNodes(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	token, _ := createToken(t, c, TokenRequest{Uses: 1})
+	token, _ := createToken(t, c, access.TokenRequest{Uses: 1})
 	var let atomic.Int32
 	var all sync.WaitGroup
 	for i := range 16 {
@@ -90,7 +92,7 @@ func TestTokenForOneUseAdmitsOneOfManyConcurrentNodes(t *testing.T) {
 
 func TestRetryAfterALostResponseCostsNoSecondUse(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	token, stored := createToken(t, c, TokenRequest{Uses: 1})
+	token, stored := createToken(t, c, access.TokenRequest{Uses: 1})
 	request := requestFor(t, newKey(t))
 	for range 3 {
 		if _, err := c.Nodes.Enroll(t.Context(), token, "n1", request); err != nil {
@@ -108,7 +110,7 @@ func TestTokenExpires(t *testing.T) {
 	o := optionsFor(t.TempDir())
 	o.Now = clock.Now
 	c := start(t, o)
-	token, stored := createToken(t, c, TokenRequest{TTL: time.Hour})
+	token, stored := createToken(t, c, access.TokenRequest{TTL: time.Hour})
 	clock.advance(time.Hour - time.Second)
 	if err := enrolWith(t, c, token, "n1"); err != nil {
 		t.Fatal(err)
@@ -120,7 +122,7 @@ func TestTokenExpires(t *testing.T) {
 		t.Errorf("the error has no time: %v", err)
 	}
 	clock.advance(8 * 24 * time.Hour)
-	createToken(t, c, TokenRequest{})
+	createToken(t, c, access.TokenRequest{})
 	if _, known := c.store.Token(stored.ID); known {
 		t.Error("a token that expired long ago is still remembered")
 	}
@@ -140,7 +142,7 @@ func TestTokenOfAnotherClockExpiresLater(t *testing.T) {
 	if err := c.store.PutServer(t.Context(), other); err != nil {
 		t.Fatal(err)
 	}
-	token, _ := createToken(t, c, TokenRequest{TTL: time.Minute})
+	token, _ := createToken(t, c, access.TokenRequest{TTL: time.Minute})
 	clock.advance(time.Minute + skew.Tolerance - time.Second)
 	if err := enrolWith(t, c, token, "n1"); err != nil {
 		t.Error(err)
@@ -151,7 +153,7 @@ func TestTokenOfAnotherClockExpiresLater(t *testing.T) {
 
 func TestTokenAdmitsOnlyNamesOfItsPattern(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	token, _ := createToken(t, c, TokenRequest{Pattern: "edge-*"})
+	token, _ := createToken(t, c, access.TokenRequest{Pattern: "edge-*"})
 	for _, name := range []string{"n1", "edge", "xedge-1"} {
 		err := enrolWith(t, c, token, name)
 		errorIs(t, err, store.ErrTokenName)
@@ -166,7 +168,7 @@ func TestTokenAdmitsOnlyNamesOfItsPattern(t *testing.T) {
 
 func TestControlTokenDoesNotRegisterANode(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	token, _ := createToken(t, c, TokenRequest{Kind: identity.TokenControl, Uses: 1})
+	token, _ := createToken(t, c, access.TokenRequest{Kind: identity.TokenControl, Uses: 1})
 	errorIs(t, enrolWith(t, c, token, "n1"), identity.ErrTokenKind)
 	if err := c.Tokens.RedeemForControl(t.Context(), token, store.Node{Name: "c2", Enrolled: time.Now()}, nil); err != nil {
 		t.Fatal(err)
@@ -180,7 +182,7 @@ func TestControlTokenDoesNotRegisterANode(t *testing.T) {
 
 func TestRevokedTokenIsRefused(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	token, stored := createToken(t, c, TokenRequest{})
+	token, stored := createToken(t, c, access.TokenRequest{})
 	if err := enrolWith(t, c, token, "n1"); err != nil {
 		t.Fatal(err)
 	}
@@ -223,7 +225,7 @@ func TestRevokedTokenOfAFileIsReplacedAtTheNextStart(t *testing.T) {
 func TestSecretOfATokenIsNotStored(t *testing.T) {
 	dir := t.TempDir()
 	c := start(t, optionsFor(dir))
-	token, _ := createToken(t, c, TokenRequest{})
+	token, _ := createToken(t, c, access.TokenRequest{})
 	secret := strings.Split(token, ".")[2]
 	err := filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
@@ -252,19 +254,19 @@ func TestRevokedNodeIsDisconnectedAndNotListed(t *testing.T) {
 	if err != nil || !connected {
 		t.Fatalf("%t, %v", connected, err)
 	}
-	errorIs(t, n.Wait(), ErrRevoked)
+	errorIs(t, n.Wait(), nodes.ErrRevoked)
 	if rows := c.Status.Nodes().GetNodes(); len(rows) != 1 || rows[0].GetName() != "n2" || !c.Status.Nodes().GetConverged() {
 		t.Errorf("status shows %v", rows)
 	}
-	errorIs(t, fleettest.Open(serving(c, peer)).Wait(), ErrRevoked)
+	errorIs(t, fleettest.Open(serving(c, peer)).Wait(), nodes.ErrRevoked)
 	_, err = c.Nodes.Renew(peer, requestFor(t, newKey(t)))
-	errorIs(t, err, ErrRevoked)
+	errorIs(t, err, nodes.ErrRevoked)
 	if err := enrolWith(t, c, joinToken(t, c), "n1"); err != nil {
 		t.Errorf("the name is not free: %v", err)
 	}
-	errorIs(t, fleettest.Open(serving(c, peer)).Wait(), ErrNotRegistered)
+	errorIs(t, fleettest.Open(serving(c, peer)).Wait(), nodes.ErrNotRegistered)
 	_, err = c.Nodes.Revoke(t.Context(), "n9")
-	errorIs(t, err, ErrNoNode)
+	errorIs(t, err, nodes.ErrNoNode)
 }
 
 // A node that was killed prevents convergence for a day, unless it is revoked.
@@ -297,5 +299,5 @@ func TestNodeRevokedByAnotherControlIsDisconnected(t *testing.T) {
 	if err := c.store.RemoveNode(t.Context(), "n1"); err != nil {
 		t.Fatal(err)
 	}
-	errorIs(t, n.Wait(), ErrRevoked)
+	errorIs(t, n.Wait(), nodes.ErrRevoked)
 }

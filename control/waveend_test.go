@@ -8,7 +8,8 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/control/access/audit"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
@@ -87,7 +88,7 @@ func (w *waveOnDisk) checkRecorded(t *testing.T, state, reason string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := StateNames[stored.GetState()]+": "+stored.GetReason(), state+": "+reason; got != want {
+	if got, want := waves.StateNames[stored.GetState()]+": "+stored.GetReason(), state+": "+reason; got != want {
 		t.Errorf("stored rollout: got %q, want %q", got, want)
 	}
 	awaitReturn(t, w.Control, w.nodes...)
@@ -168,8 +169,7 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 	with[0].Close() // the node of the wave misses the rollback
 	w.breakWave()
 	fleettest.Eventually(t, "the other nodes follow", func() bool {
-		u := w.Waves.unrecorded.Load()
-		return u != nil && others[0].Applied().GetEpoch() == u.release.GetEpoch()
+		return w.Waves.HasUnrecordedEnd() && others[0].Applied().GetEpoch() == w.Waves.Active().Release.GetEpoch()
 	})
 	want := "node " + with[0].Name + " is disconnected and may still serve it"
 	fleettest.Eventually(t, "the reason has: "+want, func() bool { return strings.Contains(w.Waves.Status().GetReason(), want) })
@@ -187,8 +187,8 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 		connect(t, w.Control, registeredPeer(t, w.Control, n.Name), n)
 	}
 	_, err := w.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE)
-	errorIs(t, err, ErrNoRollout)
-	w.checkRecorded(t, "rolled_back", lostReason)
+	errorIs(t, err, waves.ErrNoRollout)
+	w.checkRecorded(t, "rolled_back", "the control node rolled back the nodes, and restarted before it could record why")
 }
 
 // Nodes before 0.3.0 refuse a rollback that they cannot save.

@@ -11,8 +11,10 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/control/access/audit"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -25,15 +27,15 @@ var inWaves = &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLL
 // connected and those of the wave serve its revision, each comparison skips ten seconds. Otherwise time is real, so no
 // limit of a rollout expires.
 func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
-	o.prepareWaves = func(w *Runner) {
+	o.prepareWaves = func(c *Control, w *waves.Options) {
 		var skipped atomic.Int64
-		w.interval = 5 * time.Millisecond
-		w.now = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
-		w.samples = func(context.Context, []string) map[string]*fleetv1.Sample { return nil }
-		w.newComparison = func() func([]evidence.Sample) evidence.Result {
+		w.Interval = 5 * time.Millisecond
+		w.Now = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
+		w.Samples = func(context.Context, []string) map[string]*fleetv1.Sample { return nil }
+		w.NewComparison = func() func([]evidence.Sample) evidence.Result {
 			return func([]evidence.Sample) evidence.Result {
 				result := *verdict.Load()
-				if result.Verdict == evidence.NotWorse && !w.served.IsZero() && len(w.presence.DisconnectedNodes()) == 0 {
+				if result.Verdict == evidence.NotWorse && waveIsServed(c) && len(c.presence.DisconnectedNodes()) == 0 {
 					skipped.Add(int64(10 * time.Second))
 				}
 				return result
@@ -41,6 +43,15 @@ func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
 		}
 	}
 	return o
+}
+
+// waveIsServed reports whether no node of the current wave is still switching to its revision.
+func waveIsServed(c *Control) bool {
+	r := c.Waves.Latest()
+	return !slices.ContainsFunc(c.fleet.Nodes(), func(n fleet.Node) bool {
+		excluded := !n.Connected || n.Rejected || n.Status.GetDraining() || n.Status.GetStopping()
+		return waves.GetsNewRevision(r, n.Name) && !excluded && !n.Serves(r.GetRevision().GetRelease())
+	})
 }
 
 func verdictOf(v evidence.Verdict, reason string) *atomic.Pointer[evidence.Result] {
@@ -169,10 +180,10 @@ func TestApplyInWavesReportsTheReasonOfItsEnd(t *testing.T) {
 func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
 	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.TooLittle, ""))
 	prepare := o.prepareWaves
-	o.prepareWaves = func(w *Runner) {
-		prepare(w)
-		w.interval = time.Hour
-		w.newComparison = func() func([]evidence.Sample) evidence.Result {
+	o.prepareWaves = func(c *Control, w *waves.Options) {
+		prepare(c, w)
+		w.Interval = time.Hour
+		w.NewComparison = func() func([]evidence.Sample) evidence.Result {
 			looks := 0
 			return func([]evidence.Sample) evidence.Result {
 				if looks++; looks == 1 { // before a node has the revision
@@ -214,7 +225,7 @@ func TestRollbackEndsARolloutInWaves(t *testing.T) {
 	}
 	checkOutcome(t, result, appliedOutcome, 1, "")
 	awaitReturn(t, c, nodes...)
-	if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); !errors.Is(err, ErrNoRollout) || !strings.Contains(err.Error(), "pyservectl rollout status") {
+	if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); !errors.Is(err, waves.ErrNoRollout) || !strings.Contains(err.Error(), "pyservectl rollout status") {
 		t.Errorf("aborting a rollout that has ended: %v", err)
 	}
 }
@@ -283,11 +294,32 @@ func TestServerRolloutOfTheActiveOrTheNextConfiguration(t *testing.T) {
 }
 
 func TestStatusDoesNotWaitForAWrite(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	var block atomic.Bool
+	blocked, resume := make(chan struct{}), make(chan struct{})
+	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.TooLittle, ""))
+	prepare := o.prepareWaves
+	o.prepareWaves = func(c *Control, w *waves.Options) {
+		prepare(c, w)
+		// A comparison holds the runner's lock, as a write without a quorum does.
+		w.NewComparison = func() func([]evidence.Sample) evidence.Result {
+			return func([]evidence.Sample) evidence.Result {
+				if block.CompareAndSwap(true, false) {
+					close(blocked)
+					<-resume
+				}
+				return evidence.Result{}
+			}
+		}
+	}
+	c := start(t, o)
+	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}}
+	join(t, c, nodes...)
+	mustApply(t, c, document(1))
 	begin(t, c, nodes)
 	fleettest.Eventually(t, "the status has a reason", func() bool { return c.Waves.Status().GetReason() != "" })
-	c.Waves.changing.Lock() // as during a write without a majority of the controls
-	defer c.Waves.changing.Unlock()
+	block.Store(true)
+	<-blocked
+	defer close(resume)
 	done := make(chan string, 1)
 	go func() { done <- c.Waves.Status().GetReason() }()
 	select {

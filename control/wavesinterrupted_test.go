@@ -6,7 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
@@ -64,11 +65,11 @@ func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	}
 	var late atomic.Bool
 	prepare := o.prepareWaves
-	o.prepareWaves = func(w *Runner) {
-		prepare(w)
-		w.now = func() time.Time {
+	o.prepareWaves = func(c *Control, w *waves.Options) {
+		prepare(c, w)
+		w.Now = func() time.Time {
 			if late.Load() {
-				return time.Now().Add(reconnectGracePeriod)
+				return time.Now().Add(10 * time.Second)
 			}
 			return time.Now()
 		}

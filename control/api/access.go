@@ -7,13 +7,14 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// access serves the calls on tokens, contexts, keys and backups.
-type access struct {
+// accessServer serves the calls on tokens, contexts, keys and backups.
+type accessServer struct {
 	operatorv1.UnimplementedAccessServer
 	control *control.Control
 }
@@ -23,8 +24,8 @@ var tokenKinds = map[operatorv1.TokenKind]identity.TokenKind{
 	operatorv1.TokenKind_TOKEN_KIND_CONTROL: identity.TokenControl,
 }
 
-func (a *access) CreateToken(ctx context.Context, m *operatorv1.CreateTokenRequest) (*operatorv1.CreateTokenResponse, error) {
-	token, made, err := a.control.Tokens.Create(ctx, control.TokenRequest{
+func (a *accessServer) CreateToken(ctx context.Context, m *operatorv1.CreateTokenRequest) (*operatorv1.CreateTokenResponse, error) {
+	token, made, err := a.control.Tokens.Create(ctx, access.TokenRequest{
 		Kind: tokenKinds[m.GetKind()], TTL: m.GetTtl().AsDuration(), Uses: m.GetUses(), Pattern: m.GetNodePattern(),
 		Replace: m.GetReplace(), Author: caller(ctx).Name,
 	})
@@ -34,7 +35,7 @@ func (a *access) CreateToken(ctx context.Context, m *operatorv1.CreateTokenReque
 	return &operatorv1.CreateTokenResponse{Token: token, Summary: a.summary(made)}, nil
 }
 
-func (a *access) ListTokens(context.Context, *operatorv1.ListTokensRequest) (*operatorv1.ListTokensResponse, error) {
+func (a *accessServer) ListTokens(context.Context, *operatorv1.ListTokensRequest) (*operatorv1.ListTokensResponse, error) {
 	m := &operatorv1.ListTokensResponse{}
 	for _, t := range a.control.Tokens.List() {
 		m.Tokens = append(m.Tokens, a.summary(t))
@@ -42,7 +43,7 @@ func (a *access) ListTokens(context.Context, *operatorv1.ListTokensRequest) (*op
 	return m, nil
 }
 
-func (a *access) RevokeToken(ctx context.Context, m *operatorv1.RevokeTokenRequest) (*operatorv1.RevokeTokenResponse, error) {
+func (a *accessServer) RevokeToken(ctx context.Context, m *operatorv1.RevokeTokenRequest) (*operatorv1.RevokeTokenResponse, error) {
 	revoked, file, err := a.control.Tokens.Revoke(ctx, m.GetId())
 	if err != nil {
 		return nil, err
@@ -50,7 +51,7 @@ func (a *access) RevokeToken(ctx context.Context, m *operatorv1.RevokeTokenReque
 	return &operatorv1.RevokeTokenResponse{Summary: a.summary(revoked), File: file}, nil
 }
 
-func (a *access) summary(t store.Token) *operatorv1.TokenSummary {
+func (a *accessServer) summary(t store.Token) *operatorv1.TokenSummary {
 	m := &operatorv1.TokenSummary{
 		Id: t.ID, Created: timestamppb.New(t.Created), Uses: t.Uses, MaxUses: t.MaxUses, NodePattern: t.Pattern, Author: t.Author,
 		Valid: a.control.Tokens.Valid(t), Replace: identity.TokenReplaces(t.ID),
@@ -66,7 +67,7 @@ func (a *access) summary(t store.Token) *operatorv1.TokenSummary {
 	return m
 }
 
-func (a *access) RevokeNode(ctx context.Context, m *operatorv1.RevokeNodeRequest) (*operatorv1.RevokeNodeResponse, error) {
+func (a *accessServer) RevokeNode(ctx context.Context, m *operatorv1.RevokeNodeRequest) (*operatorv1.RevokeNodeResponse, error) {
 	connected, err := a.control.Nodes.Revoke(ctx, m.GetName())
 	if err != nil {
 		return nil, err
@@ -74,10 +75,10 @@ func (a *access) RevokeNode(ctx context.Context, m *operatorv1.RevokeNodeRequest
 	return &operatorv1.RevokeNodeResponse{Connected: connected}, nil
 }
 
-func (a *access) CreateContext(ctx context.Context, m *operatorv1.CreateContextRequest) (*operatorv1.CreateContextResponse, error) {
+func (a *accessServer) CreateContext(ctx context.Context, m *operatorv1.CreateContextRequest) (*operatorv1.CreateContextResponse, error) {
 	role, err := identity.ParseUserRole(m.GetRole())
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", control.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
 	issued, err := a.control.Contexts.Create(ctx, caller(ctx).Name, m.GetName(), role, m.GetCertificateRequest(), m.GetTtl().AsDuration())
 	if err != nil {
@@ -89,13 +90,13 @@ func (a *access) CreateContext(ctx context.Context, m *operatorv1.CreateContextR
 	}, nil
 }
 
-func (a *access) ListContexts(context.Context, *operatorv1.ListContextsRequest) (*operatorv1.ListContextsResponse, error) {
+func (a *accessServer) ListContexts(context.Context, *operatorv1.ListContextsRequest) (*operatorv1.ListContextsResponse, error) {
 	return &operatorv1.ListContextsResponse{
 		Contexts: contextSummaries(a.control.Contexts.List()), RevokedNames: a.control.Contexts.RevokedNames(),
 	}, nil
 }
 
-func (a *access) RevokeContext(ctx context.Context, m *operatorv1.RevokeContextRequest) (*operatorv1.RevokeContextResponse, error) {
+func (a *accessServer) RevokeContext(ctx context.Context, m *operatorv1.RevokeContextRequest) (*operatorv1.RevokeContextResponse, error) {
 	revoked, known, err := a.control.Contexts.Revoke(ctx, m.GetName())
 	if err != nil {
 		return nil, err
@@ -103,7 +104,7 @@ func (a *access) RevokeContext(ctx context.Context, m *operatorv1.RevokeContextR
 	return &operatorv1.RevokeContextResponse{Revoked: contextSummaries(revoked), Unknown: !known}, nil
 }
 
-func contextSummaries(all []control.ContextState) []*operatorv1.ContextSummary {
+func contextSummaries(all []access.ContextState) []*operatorv1.ContextSummary {
 	var out []*operatorv1.ContextSummary
 	for _, c := range all {
 		out = append(out, &operatorv1.ContextSummary{

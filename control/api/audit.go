@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -43,7 +43,7 @@ func (i interceptor) beginNote(ctx context.Context, from identity.Peer, method s
 			reason = status.Convert(err).Message() // without the gRPC prefix
 		}
 		if !note.Identified() { // neither a certificate nor a token
-			key = control.UnknownCaller
+			key = access.UnknownCaller
 		}
 		i.control.Audit.Record(ctx, note, key, reason)
 	}
@@ -60,7 +60,7 @@ func addressOf(ctx context.Context) string {
 	return ""
 }
 
-func (a *access) ListAudit(_ *operatorv1.ListAuditRequest, stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse]) error {
+func (a *accessServer) ListAudit(_ *operatorv1.ListAuditRequest, stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse]) error {
 	anchor, entries := a.control.Audit.Entries()
 	first := &operatorv1.ListAuditResponse{AnchorSequence: anchor.Sequence, AnchorHash: anchor.Hash[:]}
 	if err := stream.Send(first); err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 // Backup streams a backup of the store.
-func (a *access) Backup(_ *operatorv1.BackupRequest, stream grpc.ServerStreamingServer[operatorv1.BackupResponse]) error {
+func (a *accessServer) Backup(_ *operatorv1.BackupRequest, stream grpc.ServerStreamingServer[operatorv1.BackupResponse]) error {
 	w := bufio.NewWriterSize(backupWriter{stream}, partBytes)
 	if err := a.control.Backups.Write(stream.Context(), w); err != nil {
 		return err
@@ -39,7 +39,7 @@ func (w backupWriter) Write(p []byte) (int, error) {
 }
 
 // Restore receives a backup, sends the plan of the restore, and restores it after the caller's confirmation.
-func (a *access) Restore(stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, operatorv1.RestoreResponse]) error {
+func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, operatorv1.RestoreResponse]) error {
 	file, err := a.control.Backups.TempFile()
 	if err != nil {
 		return err

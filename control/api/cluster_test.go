@@ -22,6 +22,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -234,9 +235,9 @@ func TestControlsThatHaveAllMovedFindEachOther(t *testing.T) {
 		m.stop()
 	}
 	var mu sync.Mutex
-	var seen []control.Member
+	var seen []replication.Member
 	gossip := func(o *control.Options) {
-		o.Controls = func() []control.Member {
+		o.Controls = func() []replication.Member {
 			mu.Lock()
 			defer mu.Unlock()
 			return slices.Clone(seen)
@@ -253,7 +254,7 @@ func TestControlsThatHaveAllMovedFindEachOther(t *testing.T) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			seen = append(seen, control.Member{Name: m.name, Endpoint: m.address, State: "alive"})
+			seen = append(seen, replication.Member{Name: m.name, Endpoint: m.address, State: "alive"})
 			moved[i] = m
 		})
 	}
@@ -348,7 +349,7 @@ func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
 	behind.Store(int64(time.Minute))
 	for _, m := range []*member{c1, c2, c3} {
 		_, err := leader.control.Membership.Remove(deadline(t), m.name)
-		if !errors.Is(err, control.ErrControlRunning) {
+		if !errors.Is(err, replication.ErrControlRunning) {
 			t.Errorf("removing %s: %v", m.name, err)
 		}
 	}

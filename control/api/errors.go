@@ -7,9 +7,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 )
 
@@ -26,18 +30,18 @@ var statusCodes = []struct {
 }{
 	{context.Canceled, codes.Canceled},
 	{context.DeadlineExceeded, codes.DeadlineExceeded},
-	{control.ErrInterrupted, codes.Aborted},
-	{control.ErrNameTaken, codes.AlreadyExists},
-	{control.ErrNameHeld, codes.AlreadyExists},
-	{control.ErrSimilarName, codes.AlreadyExists},
-	{control.ErrNotRegistered, codes.PermissionDenied},
-	{control.ErrRevoked, codes.PermissionDenied},
-	{control.ErrNoNode, codes.NotFound},
-	{control.ErrContextRevoked, codes.Unauthenticated},
-	{control.ErrRotation, codes.FailedPrecondition},
-	{control.ErrGossipKey, codes.FailedPrecondition},
-	{control.ErrReleaseKey, codes.FailedPrecondition},
-	{control.ErrSealKey, codes.FailedPrecondition},
+	{replication.ErrInterrupted, codes.Aborted},
+	{nodes.ErrNameTaken, codes.AlreadyExists},
+	{nodes.ErrNameHeld, codes.AlreadyExists},
+	{nodes.ErrSimilarName, codes.AlreadyExists},
+	{nodes.ErrNotRegistered, codes.PermissionDenied},
+	{nodes.ErrRevoked, codes.PermissionDenied},
+	{nodes.ErrNoNode, codes.NotFound},
+	{access.ErrContextRevoked, codes.Unauthenticated},
+	{access.ErrRotation, codes.FailedPrecondition},
+	{access.ErrGossipKey, codes.FailedPrecondition},
+	{access.ErrReleaseKey, codes.FailedPrecondition},
+	{access.ErrSealKey, codes.FailedPrecondition},
 	{store.ErrTokenNotFound, codes.NotFound},
 	{store.ErrTokenExpired, codes.PermissionDenied},
 	{store.ErrTokenUsedUp, codes.PermissionDenied},
@@ -52,27 +56,27 @@ var statusCodes = []struct {
 	{identity.ErrTokenMalformed, codes.InvalidArgument},
 	{identity.ErrTokenKind, codes.PermissionDenied},
 	{identity.ErrTokenUnknown, codes.Unauthenticated},
-	{control.ErrInvalid, codes.InvalidArgument},
-	{control.ErrNoRevision, codes.NotFound},
-	{control.ErrInvalidQuery, codes.InvalidArgument},
-	{control.ErrNoRollout, codes.FailedPrecondition},
-	{control.ErrNoServingNode, codes.FailedPrecondition},
-	{control.ErrControlRunning, codes.AlreadyExists},
+	{store.ErrInvalid, codes.InvalidArgument},
+	{deploy.ErrNoRevision, codes.NotFound},
+	{nodes.ErrInvalidQuery, codes.InvalidArgument},
+	{waves.ErrNoRollout, codes.FailedPrecondition},
+	{nodes.ErrNoServingNode, codes.FailedPrecondition},
+	{replication.ErrControlRunning, codes.AlreadyExists},
 	{store.ErrInvalidBackup, codes.InvalidArgument},
 	{store.ErrForeignBackup, codes.InvalidArgument},
 	{store.ErrBackupKey, codes.InvalidArgument},
-	{control.ErrRemoved, codes.FailedPrecondition}, // Peers.Announce relies on it
-	{control.ErrCopied, codes.AlreadyExists},       // so does it on this
-	{control.ErrNoControl, codes.NotFound},
+	{replication.ErrRemoved, codes.FailedPrecondition}, // Peers.Announce relies on it
+	{replication.ErrCopied, codes.AlreadyExists},       // so does it on this
+	{replication.ErrNoControl, codes.NotFound},
 	{store.ErrTooOld, codes.FailedPrecondition},
-	{control.ErrDrainRefused, codes.FailedPrecondition},
-	{control.ErrLastBackend, codes.FailedPrecondition},
-	{control.ErrNotInConfiguration, codes.NotFound},
-	{control.ErrInService, codes.NotFound},
-	{control.ErrNoFailure, codes.NotFound},
-	{control.ErrCommandFailed, codes.FailedPrecondition},
-	{control.ErrNotLeader, codes.Unavailable},
-	{control.ErrCannotFollow, codes.Unavailable},
+	{nodes.ErrDrainRefused, codes.FailedPrecondition},
+	{deploy.ErrLastBackend, codes.FailedPrecondition},
+	{deploy.ErrNotInConfiguration, codes.NotFound},
+	{deploy.ErrInService, codes.NotFound},
+	{nodes.ErrNoFailure, codes.NotFound},
+	{nodes.ErrCommandFailed, codes.FailedPrecondition},
+	{replication.ErrNotLeader, codes.Unavailable},
+	{nodes.ErrCannotFollow, codes.Unavailable},
 	{store.ErrNotLeader, codes.Unavailable},
 	{store.ErrOutcomeUnknown, codes.Unavailable},
 	{fleet.ErrLeadershipLost, codes.Unavailable},

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -170,7 +171,7 @@ func (i interceptor) stream(server any, stream grpc.ServerStream, info *grpc.Str
 	if from := caller(ctx); from.Role.IsUser() {
 		call, end := i.control.Contexts.BeginCall(ctx, from)
 		defer func() {
-			if cause := context.Cause(call); errors.Is(cause, control.ErrContextRevoked) {
+			if cause := context.Cause(call); errors.Is(cause, access.ErrContextRevoked) {
 				err = statusError(cause)
 			}
 			end()

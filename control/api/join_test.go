@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/replication"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
@@ -72,11 +73,11 @@ func TestStoppedControlIsRemoved(t *testing.T) {
 	_, err = c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
 	checkCode(t, err, codes.NotFound, "there is no control of that name")
 	removed := identity.Peer{Role: identity.RoleControl, Name: "c3"}
-	if err := c1.control.Membership.Check(removed); !errors.Is(err, control.ErrRemoved) {
+	if err := c1.control.Membership.Check(removed); !errors.Is(err, replication.ErrRemoved) {
 		t.Errorf("the leader returns %v", err)
 	}
 	fleettest.Eventually(t, "the follower refuses it, and leaves the reason to the leader", func() bool {
-		return errors.Is(c2.control.Membership.Check(removed), control.ErrNotLeader)
+		return errors.Is(c2.control.Membership.Check(removed), replication.ErrNotLeader)
 	})
 	if n := len(c1.control.Status.Controls()); n != 2 {
 		t.Errorf("there are %d controls", n)
@@ -96,7 +97,7 @@ func TestRemovedControlFailsToStart(t *testing.T) {
 		if err == nil { // it did not reach the other controls in time
 			again.stop()
 		}
-		return errors.Is(err, control.ErrRemoved) && strings.Contains(err.Error(), "--join")
+		return errors.Is(err, replication.ErrRemoved) && strings.Contains(err.Error(), "--join")
 	})
 }
 

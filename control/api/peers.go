@@ -20,9 +20,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
-	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
@@ -188,11 +188,11 @@ func (p *Peers) Announce(ctx context.Context, endpoint string, m *replicav1.Anno
 	case err == nil:
 		return nil
 	case status.Code(err) == codes.FailedPrecondition:
-		return control.ErrRemoved
+		return replication.ErrRemoved
 	case status.Code(err) == codes.AlreadyExists:
-		return control.ErrCopied
+		return replication.ErrCopied
 	case conn.GetState() != connectivity.Ready:
-		return fmt.Errorf("%w: %s", control.ErrUnreachable, status.Convert(err).Message())
+		return fmt.Errorf("%w: %s", replication.ErrUnreachable, status.Convert(err).Message())
 	}
 	return err
 }

@@ -5,11 +5,11 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/access"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func (a *access) RotateAuthority(ctx context.Context, _ *operatorv1.RotateAuthorityRequest) (*operatorv1.RotateAuthorityResponse, error) {
+func (a *accessServer) RotateAuthority(ctx context.Context, _ *operatorv1.RotateAuthorityRequest) (*operatorv1.RotateAuthorityResponse, error) {
 	status, err := a.control.Authorities.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -17,7 +17,7 @@ func (a *access) RotateAuthority(ctx context.Context, _ *operatorv1.RotateAuthor
 	return &operatorv1.RotateAuthorityResponse{Authority: authoritySummary(status)}, nil
 }
 
-func (a *access) FinishRotation(ctx context.Context, _ *operatorv1.FinishRotationRequest) (*operatorv1.FinishRotationResponse, error) {
+func (a *accessServer) FinishRotation(ctx context.Context, _ *operatorv1.FinishRotationRequest) (*operatorv1.FinishRotationResponse, error) {
 	status, err := a.control.Authorities.Finish(ctx, caller(ctx))
 	if err != nil {
 		return nil, err
@@ -25,17 +25,17 @@ func (a *access) FinishRotation(ctx context.Context, _ *operatorv1.FinishRotatio
 	return &operatorv1.FinishRotationResponse{Authority: authoritySummary(status)}, nil
 }
 
-func (a *access) GetAuthority(context.Context, *operatorv1.GetAuthorityRequest) (*operatorv1.GetAuthorityResponse, error) {
+func (a *accessServer) GetAuthority(context.Context, *operatorv1.GetAuthorityRequest) (*operatorv1.GetAuthorityResponse, error) {
 	return &operatorv1.GetAuthorityResponse{Authority: authoritySummary(a.control.Authorities.Status())}, nil
 }
 
-func authoritySummary(s control.CAStatus) *operatorv1.AuthoritySummary {
+func authoritySummary(s access.CAStatus) *operatorv1.AuthoritySummary {
 	return &operatorv1.AuthoritySummary{
 		Sha256: s.Hash, Expires: timestamppb.New(s.Expires), OldSha256: s.Old, PendingNodes: s.Pending, AwayNodes: s.Away,
 	}
 }
 
-func (a *access) RotateGossipKey(ctx context.Context, _ *operatorv1.RotateGossipKeyRequest) (*operatorv1.RotateGossipKeyResponse, error) {
+func (a *accessServer) RotateGossipKey(ctx context.Context, _ *operatorv1.RotateGossipKeyRequest) (*operatorv1.RotateGossipKeyResponse, error) {
 	status, running, err := a.control.GossipKeys.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func (a *access) RotateGossipKey(ctx context.Context, _ *operatorv1.RotateGossip
 	return &operatorv1.RotateGossipKeyResponse{Key: gossipKeySummary(status), Running: running}, nil
 }
 
-func (a *access) CancelGossipKey(ctx context.Context, _ *operatorv1.CancelGossipKeyRequest) (*operatorv1.CancelGossipKeyResponse, error) {
+func (a *accessServer) CancelGossipKey(ctx context.Context, _ *operatorv1.CancelGossipKeyRequest) (*operatorv1.CancelGossipKeyResponse, error) {
 	status, err := a.control.GossipKeys.Cancel(ctx)
 	if err != nil {
 		return nil, err
@@ -51,18 +51,18 @@ func (a *access) CancelGossipKey(ctx context.Context, _ *operatorv1.CancelGossip
 	return &operatorv1.CancelGossipKeyResponse{Key: gossipKeySummary(status)}, nil
 }
 
-func (a *access) GetGossipKey(context.Context, *operatorv1.GetGossipKeyRequest) (*operatorv1.GetGossipKeyResponse, error) {
+func (a *accessServer) GetGossipKey(context.Context, *operatorv1.GetGossipKeyRequest) (*operatorv1.GetGossipKeyResponse, error) {
 	return &operatorv1.GetGossipKeyResponse{Key: gossipKeySummary(a.control.GossipKeys.Status())}, nil
 }
 
-func gossipKeySummary(s control.KeyStatus) *operatorv1.GossipKeySummary {
+func gossipKeySummary(s access.KeyStatus) *operatorv1.GossipKeySummary {
 	return &operatorv1.GossipKeySummary{
 		Key: s.Key, OldKey: s.Old, NewKey: s.New, Stage: s.Stage.String(), Since: sinceOf(s),
 		PendingNodes: s.PendingNodes, PendingControls: s.PendingControls, AwayNodes: s.AwayNodes,
 	}
 }
 
-func (a *access) RotateReleaseKey(ctx context.Context, _ *operatorv1.RotateReleaseKeyRequest) (*operatorv1.RotateReleaseKeyResponse, error) {
+func (a *accessServer) RotateReleaseKey(ctx context.Context, _ *operatorv1.RotateReleaseKeyRequest) (*operatorv1.RotateReleaseKeyResponse, error) {
 	status, running, err := a.control.ReleaseKeys.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func (a *access) RotateReleaseKey(ctx context.Context, _ *operatorv1.RotateRelea
 	return &operatorv1.RotateReleaseKeyResponse{Key: releaseKeySummary(status), Running: running}, nil
 }
 
-func (a *access) CancelReleaseKey(ctx context.Context, _ *operatorv1.CancelReleaseKeyRequest) (*operatorv1.CancelReleaseKeyResponse, error) {
+func (a *accessServer) CancelReleaseKey(ctx context.Context, _ *operatorv1.CancelReleaseKeyRequest) (*operatorv1.CancelReleaseKeyResponse, error) {
 	status, err := a.control.ReleaseKeys.Cancel(ctx)
 	if err != nil {
 		return nil, err
@@ -78,18 +78,18 @@ func (a *access) CancelReleaseKey(ctx context.Context, _ *operatorv1.CancelRelea
 	return &operatorv1.CancelReleaseKeyResponse{Key: releaseKeySummary(status)}, nil
 }
 
-func (a *access) GetReleaseKey(context.Context, *operatorv1.GetReleaseKeyRequest) (*operatorv1.GetReleaseKeyResponse, error) {
+func (a *accessServer) GetReleaseKey(context.Context, *operatorv1.GetReleaseKeyRequest) (*operatorv1.GetReleaseKeyResponse, error) {
 	return &operatorv1.GetReleaseKeyResponse{Key: releaseKeySummary(a.control.ReleaseKeys.Status())}, nil
 }
 
-func releaseKeySummary(s control.KeyStatus) *operatorv1.ReleaseKeySummary {
+func releaseKeySummary(s access.KeyStatus) *operatorv1.ReleaseKeySummary {
 	return &operatorv1.ReleaseKeySummary{
 		Key: s.Key, OldKey: s.Old, NewKey: s.New, Stage: s.Stage.String(), Since: sinceOf(s),
 		PendingNodes: s.PendingNodes, PendingControls: s.PendingControls, AwayNodes: s.AwayNodes,
 	}
 }
 
-func (a *access) RotateSealKey(ctx context.Context, _ *operatorv1.RotateSealKeyRequest) (*operatorv1.RotateSealKeyResponse, error) {
+func (a *accessServer) RotateSealKey(ctx context.Context, _ *operatorv1.RotateSealKeyRequest) (*operatorv1.RotateSealKeyResponse, error) {
 	status, running, err := a.control.SealKeys.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func (a *access) RotateSealKey(ctx context.Context, _ *operatorv1.RotateSealKeyR
 	return &operatorv1.RotateSealKeyResponse{Key: sealKeySummary(status), Running: running}, nil
 }
 
-func (a *access) CancelSealKey(ctx context.Context, _ *operatorv1.CancelSealKeyRequest) (*operatorv1.CancelSealKeyResponse, error) {
+func (a *accessServer) CancelSealKey(ctx context.Context, _ *operatorv1.CancelSealKeyRequest) (*operatorv1.CancelSealKeyResponse, error) {
 	status, err := a.control.SealKeys.Cancel(ctx)
 	if err != nil {
 		return nil, err
@@ -105,18 +105,18 @@ func (a *access) CancelSealKey(ctx context.Context, _ *operatorv1.CancelSealKeyR
 	return &operatorv1.CancelSealKeyResponse{Key: sealKeySummary(status)}, nil
 }
 
-func (a *access) GetSealKey(context.Context, *operatorv1.GetSealKeyRequest) (*operatorv1.GetSealKeyResponse, error) {
+func (a *accessServer) GetSealKey(context.Context, *operatorv1.GetSealKeyRequest) (*operatorv1.GetSealKeyResponse, error) {
 	return &operatorv1.GetSealKeyResponse{Key: sealKeySummary(a.control.SealKeys.Status())}, nil
 }
 
-func sealKeySummary(s control.KeyStatus) *operatorv1.SealKeySummary {
+func sealKeySummary(s access.KeyStatus) *operatorv1.SealKeySummary {
 	return &operatorv1.SealKeySummary{
 		Key: s.Key, OldKey: s.Old, NewKey: s.New, Stage: s.Stage.String(), Since: sinceOf(s), PendingControls: s.PendingControls,
 	}
 }
 
 // sinceOf returns when the stage of a key began, or nil for the cluster's first key.
-func sinceOf(s control.KeyStatus) *timestamppb.Timestamp {
+func sinceOf(s access.KeyStatus) *timestamppb.Timestamp {
 	if s.Since.IsZero() {
 		return nil
 	}

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/grpc/connectivity"
 
-	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/replication"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
@@ -114,7 +114,7 @@ func (i interceptor) untilOtherLeads(ctx context.Context) (_ context.Context, st
 		for {
 			changed := i.control.Leadership.Changed()
 			if leader := i.control.Leadership.Leader(); leader != "" && i.reaches(leader) {
-				end(control.ErrNotLeader)
+				end(replication.ErrNotLeader)
 				return
 			}
 			select {

@@ -61,7 +61,7 @@ func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *
 	fleetv1.RegisterEnrollmentServer(s, &enrollment{control: c})
 	fleetv1.RegisterFleetServer(s, &fleetService{control: c})
 	operatorv1.RegisterOperatorServer(s, &operator{control: c})
-	operatorv1.RegisterAccessServer(s, &access{control: c})
+	operatorv1.RegisterAccessServer(s, &accessServer{control: c})
 	replicav1.RegisterReplicaServer(s, &replica{control: c})
 	return s
 }

@@ -21,7 +21,9 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -37,7 +39,7 @@ type method struct {
 // methods returns the methods of all services that NewServer registers.
 func methods() []method {
 	var out []method
-	for service, info := range NewServer(&control.Control{Authorities: &control.CARotation{}}, &tls.Config{}, nil, nil).GetServiceInfo() {
+	for service, info := range NewServer(&control.Control{Authorities: &access.CARotation{}}, &tls.Config{}, nil, nil).GetServiceInfo() {
 		for _, m := range info.Methods {
 			found := method{name: "/" + service + "/" + m.Name}
 			if m.IsClientStream || m.IsServerStream {
@@ -204,20 +206,20 @@ func TestStatusCodeOfAnError(t *testing.T) {
 		{nil, codes.OK},
 		{context.Canceled, codes.Canceled},
 		{context.DeadlineExceeded, codes.DeadlineExceeded},
-		{control.ErrNameTaken, codes.AlreadyExists},
-		{control.ErrNameHeld, codes.AlreadyExists},
-		{control.ErrSimilarName, codes.AlreadyExists},
-		{control.ErrNotRegistered, codes.PermissionDenied},
-		{control.ErrRevoked, codes.PermissionDenied},
-		{control.ErrNoNode, codes.NotFound},
-		{control.ErrRotation, codes.FailedPrecondition},
-		{control.ErrGossipKey, codes.FailedPrecondition},
+		{nodes.ErrNameTaken, codes.AlreadyExists},
+		{nodes.ErrNameHeld, codes.AlreadyExists},
+		{nodes.ErrSimilarName, codes.AlreadyExists},
+		{nodes.ErrNotRegistered, codes.PermissionDenied},
+		{nodes.ErrRevoked, codes.PermissionDenied},
+		{nodes.ErrNoNode, codes.NotFound},
+		{access.ErrRotation, codes.FailedPrecondition},
+		{access.ErrGossipKey, codes.FailedPrecondition},
 		{store.ErrTokenNotFound, codes.NotFound},
 		{store.ErrTokenExpired, codes.PermissionDenied},
 		{store.ErrTokenUsedUp, codes.PermissionDenied},
 		{store.ErrTokenName, codes.PermissionDenied},
 		{store.ErrTokenKind, codes.PermissionDenied},
-		{control.ErrInvalid, codes.InvalidArgument},
+		{store.ErrInvalid, codes.InvalidArgument},
 		{fleet.ErrClosed, codes.Unavailable},
 		{fleet.ErrStalled, codes.Unavailable},
 		{fleet.ErrReplaced, codes.Aborted},

@@ -2,6 +2,7 @@ package store
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -72,3 +73,6 @@ func (s *Store) Result(id RequestID) (revision uint64, done bool) {
 	revision, done = s.machine.state.results.known[id]
 	return revision, done
 }
+
+// ErrInvalid is returned for a request with an invalid argument.
+var ErrInvalid = errors.New("not valid")

@@ -1,0 +1,159 @@
+package access
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// AuditTrail reads the audit trail, and records the calls that changed nothing. The entry of a change is part of its
+// write.
+type AuditTrail struct {
+	store   *store.Store
+	now     func() time.Time
+	logger  *slog.Logger
+	limiter refusalLimiter
+}
+
+// NewAuditTrail returns an AuditTrail.
+func NewAuditTrail(o Options) *AuditTrail {
+	return &AuditTrail{store: o.Store, now: o.Now, logger: o.Logger}
+}
+
+// Entries returns the entries, oldest first, and the anchor that the first one follows.
+func (a *AuditTrail) Entries() (audit.Anchor, []audit.Entry) { return a.store.Audit() }
+
+// recordTimeout bounds the write of an entry.
+const recordTimeout = 5 * time.Second
+
+// UnknownCaller is the key of all callers without a certificate or token of the cluster.
+const UnknownCaller = "unknown"
+
+// Record stores an entry for a call that has no entry from a write: because it was refused or failed, or because it changes
+// nothing in the store. reason may be empty if the note has one. Successful calls are always recorded. Of the others, the
+// number of entries for each caller, by key, is limited, and the rest is summarized: otherwise refused calls could push
+// the changes out of the trail.
+func (a *AuditTrail) Record(ctx context.Context, n *audit.Note, key, reason string) {
+	now := a.now()
+	entry, wanted := n.Refused(now, reason)
+	if !wanted {
+		return
+	}
+	if entry.Outcome != audit.Done {
+		if !a.limiter.allow(key, entry, now) {
+			return
+		}
+		if key == UnknownCaller {
+			a.logger.Warn("refused a caller without a valid certificate or token", "address", entry.Address, "method", entry.Method, "outcome", entry.Outcome)
+		}
+	}
+	a.append(ctx, entry)
+}
+
+func (a *AuditTrail) append(ctx context.Context, entry audit.Entry) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
+	defer cancel()
+	if err := a.store.AppendAudit(ctx, entry); err != nil {
+		a.logger.Warn("cannot record a call in the audit trail", "actor", entry.Actor, "method", entry.Method, "outcome", entry.Outcome, "error", err)
+	}
+}
+
+// SummarizeRefusals records the refusals that were above the limit, one entry for each caller that may have one again.
+func (a *AuditTrail) SummarizeRefusals(ctx context.Context) {
+	if !a.store.CaughtUp() { // there may be no leader
+		return
+	}
+	for _, entry := range a.limiter.summaries(a.now()) {
+		a.append(ctx, entry)
+	}
+}
+
+const (
+	// refusalBurst is how many refused calls of a caller are recorded at once, then one every refusalInterval.
+	refusalBurst    = 10
+	refusalInterval = 10 * time.Minute
+	// maxRefusalKeys bounds the number of buckets; all further callers share one.
+	maxRefusalKeys = 10_000
+)
+
+// refusalLimiter limits the recorded refusals of each caller with a leaky bucket. The zero value is ready to use.
+type refusalLimiter struct {
+	mu      sync.Mutex // guards buckets
+	buckets map[string]bucket
+}
+
+// bucket leaks one call every refusalInterval.
+type bucket struct {
+	level float64
+	at    time.Time
+	// omitted counts the refusals without an entry, of which last is the newest.
+	omitted int
+	last    *audit.Entry
+}
+
+// allow reports whether another refusal of the caller may be recorded, and counts it.
+func (l *refusalLimiter) allow(key string, e audit.Entry, now time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.buckets == nil {
+		l.buckets = map[string]bucket{}
+	}
+	if _, known := l.buckets[key]; !known && len(l.buckets) >= maxRefusalKeys {
+		l.dropEmpty(now)
+		if len(l.buckets) >= maxRefusalKeys {
+			key = ""
+		}
+	}
+	b := l.buckets[key].leaked(now)
+	allowed := b.level <= refusalBurst-1 && b.omitted == 0 // the summary is next
+	if allowed {
+		b.level++
+	} else {
+		b.omitted++
+		b.last = &e
+	}
+	l.buckets[key] = b
+	return allowed
+}
+
+// summaries returns an entry for each caller that has refusals without an entry, and may have another entry.
+func (l *refusalLimiter) summaries(now time.Time) (out []audit.Entry) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for key, b := range l.buckets {
+		if b.omitted == 0 {
+			continue
+		}
+		if b = b.leaked(now); b.level > refusalBurst-1 {
+			continue
+		}
+		e := *b.last
+		if b.omitted > 1 {
+			e.Outcome = audit.Summary(b.omitted, e.Outcome)
+		}
+		out = append(out, e)
+		b.level++
+		b.omitted, b.last = 0, nil
+		l.buckets[key] = b
+	}
+	return out
+}
+
+func (b bucket) leaked(now time.Time) bucket {
+	level := b.level - float64(now.Sub(b.at))/float64(refusalInterval)
+	b.level, b.at = max(0, level), now
+	return b
+}
+
+// dropEmpty removes the empty buckets. The caller holds mu.
+func (l *refusalLimiter) dropEmpty(now time.Time) {
+	for key, b := range l.buckets {
+		if b.omitted == 0 && b.leaked(now).level == 0 {
+			delete(l.buckets, key)
+		}
+	}
+}

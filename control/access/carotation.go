@@ -1,0 +1,192 @@
+package access
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// ErrRotation is returned when the rotation of the certificate authority cannot be finished yet.
+var ErrRotation = errors.New("the rotation cannot be finished")
+
+// CARotation rotates the certificate authority. During a rotation the store has two: the new one issues certificates
+// to nodes and users, and certificates of both are valid.
+type CARotation struct {
+	store       *store.Store
+	fleet       *fleet.Fleet
+	authority   *identity.Authority
+	presence    *nodes.Presence
+	tokens      *Tokens
+	admin       *AdminContext
+	rolloutLock *replication.Lock
+	journal     *journal.Journal
+
+	applying  sync.Mutex // held while this control's identity is updated from the store; admin.mu is taken under it
+	onRemoved func()     // guarded by applying; nil: none
+}
+
+// NewCARotation returns a CARotation, which also updates the token files and the admin context.
+func NewCARotation(o Options, t *Tokens, admin *AdminContext) *CARotation {
+	return &CARotation{
+		store: o.Store, fleet: o.Fleet, authority: o.CA, presence: o.Presence, tokens: t, admin: admin, rolloutLock: o.Lock,
+		journal: o.Journal,
+	}
+}
+
+// OnRemoved sets the function that is called after an authority was removed. It must close the connections that were
+// opened with a certificate of that authority.
+func (a *CARotation) OnRemoved(call func()) {
+	a.applying.Lock()
+	defer a.applying.Unlock()
+	a.onRemoved = call
+}
+
+// CAStatus is the state of a rotation.
+type CAStatus struct {
+	// Hash is the SHA-256 of the issuing authority, in hex; Old that of the one being replaced, or "".
+	Hash, Old string
+	Expires   time.Time
+	// Pending are the connected nodes whose certificate is by another authority. Away are the registered nodes that are
+	// not connected: one with a certificate by the old authority must enrol again after the rotation has finished.
+	Pending, Away []string
+}
+
+// Status returns the state of the rotation.
+func (a *CARotation) Status() CAStatus {
+	hash := a.authority.AuthorityHash()
+	s := CAStatus{Hash: hex.EncodeToString(hash[:]), Expires: a.authority.AuthorityExpires()}
+	if stored := a.store.Authorities(); len(stored) > 1 {
+		old := identity.CertificateHash(stored[1].Certificate)
+		s.Old = hex.EncodeToString(old[:])
+	}
+	connected := map[string]bool{}
+	for _, node := range a.presence.Nodes() {
+		connected[node.Name] = node.Connected
+		if node.Connected && !bytes.Equal(node.Status.GetAuthority(), hash[:]) {
+			s.Pending = append(s.Pending, node.Name)
+		}
+	}
+	for _, node := range a.store.Nodes() {
+		if !connected[node.Name] {
+			s.Away = append(s.Away, node.Name)
+		}
+	}
+	return s
+}
+
+// Rotate creates a new authority, which issues certificates from now on. The old one stays valid until
+// [CARotation.Finish], and issues the controls' own certificates, because every client trusts it. Rotate changes
+// nothing during a rotation.
+func (a *CARotation) Rotate(ctx context.Context) (CAStatus, error) {
+	current := a.store.Authorities()
+	if len(current) > 1 {
+		audit.SetOutcome(ctx, "a rotation is already in progress")
+		return a.Status(), nil
+	}
+	own, err := a.authority.Issuers()
+	if err != nil {
+		return CAStatus{}, err
+	}
+	var lastIssued time.Time
+	for _, c := range a.store.Contexts() {
+		lastIssued = later(lastIssued, c.Issued)
+	}
+	next, err := a.authority.NewIssuer(lastIssued)
+	if err != nil {
+		return CAStatus{}, err
+	}
+	hash := identity.CertificateHash(next.Certificate)
+	audit.Describe(ctx, "new authority %s", hex.EncodeToString(hash[:]))
+	both := []store.Authority{store.Authority(next), store.Authority(own[0])}
+	if err := a.store.SetAuthorities(ctx, both, current); err != nil {
+		return CAStatus{}, err
+	}
+	err = a.Apply()
+	return a.Status(), err
+}
+
+// Finish removes the old authority; its certificates are then invalid. It fails with [ErrRotation] if no rotation is
+// under way, and while a connected node or the caller still has a certificate by the old authority, or a control is
+// disconnected.
+func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus, error) {
+	status, current := a.Status(), a.store.Authorities()
+	audit.Describe(ctx, "old authority %s", status.Old)
+	if len(current) < 2 {
+		return status, fmt.Errorf("%w: none is in progress", ErrRotation)
+	}
+	// A node or control that has not reconnected yet may still need the old authority.
+	missing := func() bool {
+		return len(a.presence.DisconnectedNodes()) > 0 || len(a.presence.DisconnectedControls()) > 0
+	}
+	if err := a.presence.Await(ctx, a.presence.NodeWait(), missing); err != nil {
+		return status, fmt.Errorf("nothing was changed: %w", err)
+	}
+	// Connections between controls are replaced afterwards, which would end an apply that a follower has forwarded.
+	release, err := a.rolloutLock.Acquire(ctx)
+	if err != nil {
+		return status, err
+	}
+	defer release()
+	status = a.Status()
+	// A disconnected control would keep certificates that no other control trusts, and could never learn of the new
+	// authority.
+	controls := a.presence.DisconnectedControls()
+	switch {
+	case len(status.Pending) > 0:
+		return status, fmt.Errorf("%w: these nodes still have certificates by the old authority, and renew them automatically: %s", ErrRotation, strings.Join(status.Pending, ", "))
+	case len(controls) > 0:
+		return status, fmt.Errorf("%w: these controls are disconnected and could not reconnect afterwards: %s; start them, or remove them with pyservectl control remove", ErrRotation, strings.Join(controls, ", "))
+	case caller.Authority != a.authority.AuthorityHash():
+		return status, fmt.Errorf("%w: your context was issued by the old authority and would become invalid; finish with %s from a control's data directory, or with a new context (pyservectl context create)", ErrRotation, AdminFile)
+	}
+	if err := a.store.SetAuthorities(ctx, current[:1], current); err != nil {
+		return status, err
+	}
+	a.journal.Add(journal.KeyRotated, identity.CAKeyFile, fmt.Sprintf("authority %.12s has replaced authority %.12s", status.Hash, status.Old))
+	err = a.Apply()
+	return a.Status(), err
+}
+
+// Apply updates this control's identity to the stored authorities, and with it the token files, which contain the
+// authority's hash, the admin context, and the hash sent to nodes.
+func (a *CARotation) Apply() error {
+	a.applying.Lock()
+	defer a.applying.Unlock()
+	stored, own := a.store.Authorities(), a.authority.CACertificates()
+	same := slices.EqualFunc(stored, own, func(s store.Authority, der []byte) bool { return bytes.Equal(s.Certificate, der) })
+	if len(stored) > 0 && !same {
+		var all []identity.Issuer
+		for _, s := range stored {
+			all = append(all, identity.Issuer(s))
+		}
+		if err := a.authority.Install(all); err != nil {
+			return err
+		}
+		removed := slices.ContainsFunc(own, func(der []byte) bool {
+			return !slices.ContainsFunc(stored, func(s store.Authority) bool { return bytes.Equal(s.Certificate, der) })
+		})
+		if removed && a.onRemoved != nil {
+			a.onRemoved()
+		}
+		if err := errors.Join(a.tokens.repinFiles(), a.admin.Ensure()); err != nil {
+			return err
+		}
+	}
+	hash := a.authority.AuthorityHash()
+	a.fleet.SetAuthority(hash[:])
+	return nil
+}

@@ -1,0 +1,73 @@
+package access
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/access/keyring"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// ErrGossipKey is returned when the gossip key cannot be rotated now.
+var ErrGossipKey = errors.New("the gossip key was not changed")
+
+// GossipKeys rotates the key that encrypts gossip, which every node and control has.
+type GossipKeys struct {
+	keyRotation
+	authority *identity.Authority
+
+	applying sync.Mutex // held while this control's keys are updated from the store
+}
+
+// NewGossipKeys returns a GossipKeys.
+func NewGossipKeys(o Options) *GossipKeys {
+	common, authority := newKeyRotation(o), o.CA
+	common.name, common.method, common.failure = "gossip key", "RotateGossipKey", ErrGossipKey
+	common.file = identity.GossipFile
+	common.first, common.stored, common.replace = authority.GossipKeys, common.store.GossipKeys, common.store.SetGossipKeys
+	common.ofControl = func() []byte { return keyring.Ring{Keys: common.fleet.GossipKeys()}.Digest() }
+	common.ofFollower = func(f fleet.Follower) []byte { return f.GossipKeys }
+	common.ofNode = (*fleetv1.Status).GetGossipKeys
+	g := &GossipKeys{keyRotation: common, authority: authority}
+	g.keyRotation.apply = g.Apply
+	return g
+}
+
+// Apply updates this control to the stored keys: first its gossip, then its disk, and last what it sends to nodes and
+// reports to the leader. So it never reports keys that it does not use.
+func (g *GossipKeys) Apply() error {
+	g.applying.Lock()
+	defer g.applying.Unlock()
+	ring := g.ring()
+	if current := g.fleet.GossipKeys(); bytes.Equal(ring.Digest(), keyring.Ring{Keys: current}.Digest()) {
+		return nil
+	}
+	if use := g.options.GossipKeys; use != nil {
+		if err := use(ring.Keys); err != nil {
+			return fmt.Errorf("set the keys of gossip: %w", err)
+		}
+	}
+	if err := g.authority.SetGossipKeys(ring.Keys); err != nil {
+		return err
+	}
+	g.fleet.SetGossipKeys(ring.Keys)
+	return nil
+}
+
+// ApplyOrLog calls Apply and logs a failure once. The caller retries periodically.
+func (g *GossipKeys) ApplyOrLog() { g.logOnce("cannot apply the gossip keys; trying again", g.Apply()) }
+
+// Run advances rotations until ctx is done.
+func (g *GossipKeys) Run(ctx context.Context) { g.run(ctx, g.Advance) }
+
+// Advance stores the next step if every member has applied the last one.
+func (g *GossipKeys) Advance(ctx context.Context) {
+	if ring := g.completed(); ring != nil {
+		g.advance(ctx, ring)
+	}
+}

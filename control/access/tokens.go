@@ -1,0 +1,228 @@
+package access
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/cluster/trust/skew"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// Files in the data directory that hold a token. The first start creates them.
+const (
+	JoinTokenFile    = "join-token"
+	ControlTokenFile = "control-token"
+)
+
+var TokenFiles = map[string]identity.TokenKind{JoinTokenFile: identity.TokenJoin, ControlTokenFile: identity.TokenControl}
+
+// MaxTokenLifetime is the longest lifetime of a token that expires.
+const MaxTokenLifetime = 10 * 365 * 24 * time.Hour
+
+// Tokens manages the tokens with which nodes and controls join the cluster.
+type Tokens struct {
+	options      Options
+	store        *store.Store
+	authority    *identity.Authority
+	filesPending atomic.Bool // the token files could not be checked yet, because the cluster had no leader
+}
+
+// NewTokens returns a Tokens.
+func NewTokens(o Options) *Tokens { return &Tokens{options: o, store: o.Store, authority: o.CA} }
+
+// TokenRequest describes a token to create.
+type TokenRequest struct {
+	Kind identity.TokenKind
+	// TTL is the lifetime; 0: the token does not expire.
+	TTL time.Duration
+	// Uses is how often the token can be used; 0: without limit.
+	Uses uint64
+	// Pattern restricts the names that can join, as in "edge-*"; empty: any name.
+	Pattern string
+	// Replace lets a node take over the name of a disconnected one.
+	Replace bool
+	// Author is the name of the caller.
+	Author string
+}
+
+func (r TokenRequest) check() error {
+	if r.TTL < 0 || r.TTL > MaxTokenLifetime || r.TTL > 0 && r.TTL < time.Second {
+		return fmt.Errorf("%w: the lifetime of a token is 1s to %s, or 0 for a token that does not expire", store.ErrInvalid, MaxTokenLifetime)
+	}
+	if err := store.CheckTokenPattern(r.Pattern); err != nil {
+		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	if r.Replace && r.Kind != identity.TokenJoin {
+		return fmt.Errorf("%w: only a token for nodes can replace one", store.ErrInvalid)
+	}
+	return nil
+}
+
+// Create creates a token. Only the returned string contains its secret; the store keeps a hash.
+func (t *Tokens) Create(ctx context.Context, r TokenRequest) (string, store.Token, error) {
+	if err := r.check(); err != nil {
+		return "", store.Token{}, err
+	}
+	token, record, err := t.authority.NewToken(r.Kind)
+	if r.Replace {
+		token, record, err = t.authority.NewReplaceToken()
+	}
+	if err != nil {
+		return "", store.Token{}, fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	stored := store.Token{
+		ID: record.ID, Kind: record.Kind.String(), Hash: record.Hash, Created: record.Created,
+		MaxUses: r.Uses, Pattern: r.Pattern, Author: r.Author,
+	}
+	if r.TTL > 0 {
+		stored.Expires = record.Created.Add(r.TTL)
+	}
+	audit.Describe(ctx, "%s token %s, %s", stored.Kind, stored.ID, describeLimits(stored))
+	if err := t.store.PutToken(ctx, stored); err != nil {
+		return "", store.Token{}, err
+	}
+	t.options.Logger.Info("created a token", "id", stored.ID, "kind", stored.Kind, "author", r.Author)
+	return token, stored, nil
+}
+
+// describeLimits describes the limits of a token for the audit trail.
+func describeLimits(t store.Token) string {
+	text := "for any name"
+	if t.Pattern != "" {
+		text = fmt.Sprintf("for names like %s", t.Pattern)
+	}
+	if t.MaxUses > 0 {
+		text += fmt.Sprintf(", %d uses", t.MaxUses)
+	}
+	if t.Expires.IsZero() {
+		return text + ", never expires"
+	}
+	return text + ", until " + t.Expires.UTC().Format(time.RFC3339)
+}
+
+// List returns all tokens, sorted by id.
+func (t *Tokens) List() []store.Token { return t.store.Tokens() }
+
+// Valid reports whether a token can still be used, by some name.
+func (t *Tokens) Valid(token store.Token) bool {
+	err := token.Admits(token.Kind, "", t.tolerate(token, t.options.Now()))
+	return err == nil || errors.Is(err, store.ErrTokenName)
+}
+
+// Exists reports whether there is a token with this id.
+func (t *Tokens) Exists(id string) bool {
+	_, known := t.store.Token(id)
+	return known
+}
+
+// Revoke revokes a token. file is the file of this control that holds it, if any; the next start writes a new token
+// there. It fails with [store.ErrTokenNotFound].
+func (t *Tokens) Revoke(ctx context.Context, id string) (revoked store.Token, file string, err error) {
+	if len(id) > identity.MaxTokenID { // possibly a secret, which must reach neither the error nor the audit trail
+		return store.Token{}, "", fmt.Errorf("pass the token's ID, as shown by pyservectl token list: %w", store.ErrTokenNotFound)
+	}
+	audit.Describe(ctx, "token %.80q", id)
+	revoked, known := t.store.Token(id)
+	if !known {
+		return store.Token{}, "", fmt.Errorf("token %.80q: %w", id, store.ErrTokenNotFound)
+	}
+	audit.Describe(ctx, "%s token %s", revoked.Kind, id) // a restore parses this text
+	if err := t.store.RemoveToken(ctx, id); err != nil {
+		return store.Token{}, "", err
+	}
+	t.options.Logger.Info("revoked a token", "id", id, "kind", revoked.Kind)
+	for name := range TokenFiles {
+		path := filepath.Join(t.options.DataDir, name)
+		if data, err := os.ReadFile(path); err == nil && identity.TokenID(string(data)) == id {
+			file = path
+		}
+	}
+	return revoked, file, nil
+}
+
+// Record returns the stored record of a token, for [identity.CheckToken].
+func (t *Tokens) Record(id string) (identity.TokenRecord, bool) {
+	stored, ok := t.store.Token(id)
+	if !ok {
+		return identity.TokenRecord{}, false
+	}
+	kind, err := identity.ParseTokenKind(stored.Kind)
+	return identity.TokenRecord{ID: stored.ID, Kind: kind, Hash: stored.Hash, Created: stored.Created}, err == nil
+}
+
+// tolerate returns the time at which to check a token that is used now. With several controls, another clock than this one may
+// have set its expiry, so the last moment before counts for [skew.Tolerance] longer. The time is changed instead of the check,
+// because every control repeats the check, also one of an earlier version.
+func (t *Tokens) tolerate(token store.Token, now time.Time) time.Time {
+	expired := !token.Expires.IsZero() && !now.Before(token.Expires)
+	if expired && len(t.store.OtherServers()) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
+		return token.Expires.Add(-1)
+	}
+	return now
+}
+
+// RedeemForNode registers a node and counts the use of its token, whose secret the caller has checked. A token that the
+// store would reject is rejected here, so that it does not cost a write.
+func (t *Tokens) RedeemForNode(ctx context.Context, token string, n store.Node) error {
+	id, kind := identity.TokenID(token), identity.TokenJoin.String()
+	known, ok := t.store.Node(n.Name)
+	retry := ok && known.KeyHash == n.KeyHash && known.Token == id // the node did not receive the first response
+	if stored, ok := t.store.Token(id); ok && !retry {
+		n.Enrolled = t.tolerate(stored, n.Enrolled)
+		if err := stored.Admits(kind, n.Name, n.Enrolled); err != nil {
+			return err
+		}
+	}
+	return t.store.UseToken(ctx, id, kind, n, store.RequestID{})
+}
+
+// RedeemForControl counts the use of a control's token, once for all attempts with the same joinID. A retry is accepted
+// even if the token has no uses left, but not if it has expired or excludes the name.
+func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Node, joinID []byte) error {
+	join, err := store.ParseRequestID(joinID)
+	if err != nil {
+		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	id, kind := identity.TokenID(token), identity.TokenControl.String()
+	stored, ok := t.store.Token(id)
+	if !ok {
+		return fmt.Errorf("token %.80q: %w", id, store.ErrTokenNotFound)
+	}
+	n.Enrolled = t.tolerate(stored, n.Enrolled)
+	var request store.RequestID
+	if join != (store.RequestID{}) {
+		// Operators choose the request ids of applies. The token's hash, which they do not know, keeps the two apart.
+		sum := sha256.Sum256(slices.Concat([]byte("join"), []byte(id), stored.Hash[:], join[:]))
+		copy(request[:], sum[:])
+		if _, retry := t.store.Result(request); retry {
+			stored.MaxUses = 0
+			return stored.Admits(kind, n.Name, n.Enrolled)
+		}
+	}
+	if err := stored.Admits(kind, n.Name, n.Enrolled); err != nil {
+		return err
+	}
+	return t.store.UseToken(ctx, id, kind, n, request)
+}
+
+// Prove checks a client's proof that it knows a token, and returns the proof that this control knows it too.
+func (t *Tokens) Prove(id string, prove func(hash [32]byte) ([]byte, error)) (proof []byte, kind identity.TokenKind, err error) {
+	stored, known := t.store.Token(id)
+	if !known || !t.Valid(stored) {
+		return nil, 0, identity.ErrTokenUnknown
+	}
+	if kind, err = identity.ParseTokenKind(stored.Kind); err != nil {
+		return nil, 0, err
+	}
+	proof, err = prove(stored.Hash)
+	return proof, kind, err
+}

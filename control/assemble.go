@@ -1,0 +1,126 @@
+package control
+
+import (
+	"time"
+
+	"github.com/pyserve/pyserve/control/status"
+
+	"github.com/pyserve/pyserve/control/access"
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// assemble creates the parts, each after those that it depends on. The store, the identity and the fleet are open.
+func (c *Control) assemble(started time.Time) {
+	o := c.options
+
+	ro := c.replicationOptions(c.store)
+	ro.Fleet = c.fleet
+	c.Leadership = replication.NewLeadership(ro)
+	c.announcer = replication.NewAnnouncer(ro)
+	c.rolloutLock = replication.NewLock(c.Leadership)
+	c.Replicas = replication.NewReplicas(ro, c.Leadership, c.announcer)
+
+	no := nodes.Options{
+		Store: c.store, Fleet: c.fleet, Leadership: c.Leadership, Journal: c.Journal, Members: o.Members,
+		Started: started, ForgetAfter: o.ForgetAfter, Logger: o.Logger, Now: o.Now,
+	}
+	c.presence = nodes.NewPresence(no)
+	c.Commands = nodes.NewCommands(no)
+	c.Drains = nodes.NewDrains(no, c.presence)
+
+	c.assembleDeploy()
+	c.assembleAccess()
+	c.assembleCerts()
+
+	c.Nodes = nodes.NewRegistry(no, c.authority, c.presence, c.Tokens)
+	c.Membership = replication.NewMembership(ro, c.authority, c.announcer, c.rolloutLock, c.presence, c.Tokens, c.SealKeys.CheckJoin)
+	c.Backups = &Backups{
+		store: c.store, authority: c.authority, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes,
+		outOfService: c.OutOfService, authorities: c.Authorities, admin: c.admin, lock: c.rolloutLock,
+		dataDir: o.DataDir, logger: o.Logger,
+	}
+	c.Queries = status.NewQueries(c.fleet, c.Commands, c.Revisions, c.Waves.Tracker)
+	c.Status = status.New(status.Options{
+		Name: o.Name, Store: c.store, Fleet: c.fleet, Leadership: c.Leadership, Announcer: c.announcer, Presence: c.presence,
+		Revisions: c.Revisions, Waves: c.Waves, Members: o.Members, Controls: o.Controls, Notes: c.certNotes,
+	})
+}
+
+// replicationOptions takes the store as an argument, because the store announces this control node while it is still opening.
+func (c *Control) replicationOptions(s *store.Store) replication.Options {
+	o, r := c.options, c.options.Replication
+	return replication.Options{
+		Store: s, Name: o.Name, Version: o.Version, Instance: o.instance,
+		Endpoint: o.Endpoint, RaftAddress: r.Address, GossipAddress: o.GossipAddress, Controls: o.Controls,
+		Peers: r.Peers, JoinEndpoints: r.Endpoints, OnBroken: r.OnBroken, Logger: o.Logger, Now: o.Now,
+	}
+}
+
+func (c *Control) assembleDeploy() {
+	o := c.options
+	do := deploy.Options{
+		Store: c.store, Fleet: c.fleet, CA: c.authority, Leadership: c.Leadership, Lock: c.rolloutLock, Presence: c.presence,
+		Journal: c.Journal, Logger: o.Logger, Now: o.Now,
+	}
+	tracker := waves.NewTracker(c.store, c.fleet, c.authority, o.Logger)
+	c.epochs = deploy.NewEpochs(do)
+	c.Revisions = deploy.NewRevisions(do)
+	c.Backends = status.NewBackends(c.store, c.fleet, c.Revisions, o.Replication.Peers, o.Logger)
+	c.OutOfService = deploy.NewOutOfService(do, c.Revisions, tracker, c.Backends.List)
+	c.activator = deploy.NewActivator(do, o.Name, c.Revisions, c.epochs, c.OutOfService, tracker)
+	wo := waves.Options{
+		Name: o.Name, Leadership: c.Leadership, Presence: c.presence, Epochs: c.epochs, Activator: c.activator,
+		Journal: c.Journal, Members: o.Members, Samples: c.Commands.RecentSamples, Now: o.Now,
+	}
+	if o.prepareWaves != nil {
+		o.prepareWaves(c, &wo)
+	}
+	c.Waves = waves.NewRunner(tracker, wo)
+	c.Rollouts = deploy.NewRollouts(do, c.activator, c.Waves)
+}
+
+func (c *Control) assembleAccess() {
+	o := c.options
+	ao := access.Options{
+		DataDir: o.DataDir, Name: o.Name, Store: c.store, Fleet: c.fleet, CA: c.authority, Leadership: c.Leadership,
+		Lock: c.rolloutLock, Presence: c.presence, Journal: c.Journal,
+		PresharedToken: o.PresharedToken, FirstStart: func() bool { return hasMarker(o, firstStartFile) },
+		GossipKeys: o.GossipKeys, GossipIssuers: o.GossipIssuers, Logger: o.Logger, Now: o.Now,
+	}
+	c.Tokens = access.NewTokens(ao)
+	c.Contexts = access.NewContexts(ao)
+	c.admin = access.NewAdminContext(ao, c.Contexts)
+	c.Audit = access.NewAuditTrail(ao)
+	c.Authorities = access.NewCARotation(ao, c.Tokens, c.admin)
+	c.GossipKeys = access.NewGossipKeys(ao)
+	c.ReleaseKeys = access.NewReleaseKeys(ao, c.epochs)
+	c.SealKeys = access.NewSealKeys(ao)
+}
+
+func (c *Control) assembleCerts() {
+	o := c.options
+	c.Issued = &Issued{store: c.store, fleet: c.fleet, presence: c.presence}
+	providers := &dnsProviders{o.DNSHook, c.Revisions.Secret}
+	c.nodeRecords = &nodeRecords{
+		store: c.store, fleet: c.fleet, presence: c.presence, members: o.Members, provider: providers.open, journal: c.Journal, logger: o.Logger, now: o.Now,
+	}
+	c.Issuance = newIssuance(o, c.Issued, &Issuance{
+		store: c.store, presence: c.presence, revisions: c.Revisions, provider: providers.open, published: c.nodeRecords.Published, journal: c.Journal, logger: o.Logger,
+	})
+	c.Certificates = &Certificates{store: c.store, presence: c.presence, journal: c.Journal, now: o.Now, issuance: c.Issuance}
+}
+
+// certNotes returns the status notes about DNS records and certificates.
+func (c *Control) certNotes() (notes []string) {
+	if problem := c.nodeRecords.Problem(); problem != "" {
+		notes = append(notes, "DNS: "+problem)
+	}
+	if note := c.Certificates.note(); note != "" {
+		notes = append(notes, note)
+	}
+	return notes
+}

@@ -1,0 +1,107 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/control/access/keyring"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// Activator stores a prepared revision as the active one, and makes the nodes commit it. Both rollout strategies end here.
+type Activator struct {
+	store        *store.Store
+	fleet        *fleet.Fleet
+	revisions    *Revisions
+	epochs       *Epochs
+	outOfService *OutOfService
+	log          *revisionLog
+	logger       *slog.Logger
+}
+
+// NewActivator returns an Activator, and journals the start of the named control node.
+func NewActivator(o Options, name string, r *Revisions, e *Epochs, out *OutOfService, w *waves.Tracker) *Activator {
+	log := &revisionLog{journal: o.Journal, inWaves: w.HasEpoch, signsAgain: func() bool {
+		ring, err := o.Store.ReleaseKeys()
+		return err == nil && ring != nil && ring.Stage == keyring.Use
+	}}
+	log.start(name, o.Store.Active())
+	return &Activator{store: o.Store, fleet: o.Fleet, revisions: r, epochs: e, outOfService: out, log: log, logger: o.Logger}
+}
+
+// commitToStore stores the revision of target. The end of ctx does not interrupt it: otherwise a client that
+// disconnects would leave it open whether the revision was stored.
+func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, next nextRevision) (conflict bool, err error) {
+	ctx = context.WithoutCancel(ctx)
+	// A crash between the two writes leaves the active revision in the new epoch: nodes return to it until the next
+	// apply.
+	epoch, revision := target.Release.GetEpoch(), target.Release.GetRevision()
+	if current, _ := a.store.Next(); epoch != current {
+		if err := a.epochs.Begin(ctx, epoch); err != nil {
+			return false, fmt.Errorf("nothing was changed: %w", err)
+		}
+	}
+	if err := a.revisions.secrets.keep(ctx, next.resources.ControlSecrets); err != nil {
+		return false, fmt.Errorf("nothing was changed: %w", err)
+	}
+	renamed, err := a.outOfService.closeSuccessors(ctx, next.resources)
+	if err != nil {
+		return false, fmt.Errorf("nothing was changed: %w", err)
+	}
+	_, err = a.store.Commit(ctx, store.Proposal{
+		Release: target.Release, Parent: a.revisions.activeNumber(), Bundle: next.bundle, Document: next.document,
+		Author: next.author, Message: next.message, Request: next.request,
+	})
+	if errors.Is(err, store.ErrConflict) {
+		return true, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("store revision %d (pyservectl status shows whether it was stored): %w", revision, err)
+	}
+	if err := a.outOfService.ReleaseNames(ctx, renamed); err != nil {
+		a.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
+	}
+	return false, nil
+}
+
+// activated makes the nodes commit a revision that was stored.
+func (a *Activator) activated(ctx context.Context, target *fleet.Target, resources *config.Resources) {
+	a.fleet.SetTarget(target)
+	a.revisions.cacheActive(resources, target)
+	a.revisions.secrets.removeUnused(context.WithoutCancel(ctx))
+	a.log.activated(a.store.Active())
+}
+
+// FollowStore makes the active revision the one that the fleet serves.
+func (a *Activator) FollowStore() {
+	if active := a.store.Active(); active != nil {
+		a.fleet.SetTarget(&fleet.Target{Release: active.Release, Bundle: active.Bundle})
+		a.log.activated(active)
+	}
+}
+
+// Activate makes the revision of a rollout the active one.
+func (a *Activator) Activate(ctx context.Context, m *storev1.Rollout, target *fleet.Target, document []byte) error {
+	request, err := store.ParseRequestID(m.GetRequestId())
+	if err != nil {
+		return err
+	}
+	resources, err := a.revisions.Resources(&store.Snapshot{Revision: store.Revision{Number: target.Release.GetRevision()}, Bundle: target.Bundle, Document: document})
+	if err != nil {
+		return err
+	}
+	next := nextRevision{
+		resources: resources, bundle: target.Bundle, document: document, author: m.GetRevision().GetAuthor(), message: m.GetRevision().GetMessage(), request: request,
+	}
+	if conflict, err := a.commitToStore(ctx, target, next); conflict || err != nil {
+		return errors.Join(err, ctx.Err())
+	}
+	a.activated(ctx, target, resources)
+	return nil
+}

@@ -1,0 +1,37 @@
+// Package deploy turns a config into the revision that nodes serve: apply, rollback, the revision history and epochs. It also
+// holds the overrides that outlast revisions: backend drains and route maintenance.
+//
+// [Rollouts] drives the two phases that control/deploy/rollout decides. It then either activates the revision at once or hands
+// it to control/deploy/waves. Both paths end in [Activator].
+package deploy
+
+import (
+	"log/slog"
+	"time"
+
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// Options are shared by all parts of the package.
+type Options struct {
+	Store      *store.Store
+	Fleet      *fleet.Fleet
+	CA         *identity.Authority
+	Leadership *replication.Leadership
+	Lock       *replication.Lock
+	Presence   *nodes.Presence
+	Journal    *journal.Journal
+	Logger     *slog.Logger
+	Now        func() time.Time
+}
+
+// Document is a config file with the files that it references.
+type Document struct {
+	Data  []byte
+	Files map[string][]byte
+}

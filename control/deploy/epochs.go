@@ -1,0 +1,176 @@
+package deploy
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// firstEpoch is the epoch of a new store.
+const firstEpoch = 1
+
+// Epochs begins a new epoch when nodes may serve revisions that this control has lost. A node follows a release of a
+// higher epoch whatever its revision number.
+type Epochs struct {
+	options    Options
+	store      *store.Store
+	fleet      *fleet.Fleet
+	authority  *identity.Authority
+	leadership *replication.Leadership
+	begun      atomic.Uint64 // the last epoch that this process began; 0: none
+}
+
+// NewEpochs returns an Epochs.
+func NewEpochs(o Options) *Epochs {
+	return &Epochs{options: o, store: o.Store, fleet: o.Fleet, authority: o.CA, leadership: o.Leadership}
+}
+
+// NewestServed returns the newest release that a node serves, or nil. It ignores releases without a valid signature.
+func (e *Epochs) NewestServed() *fleetv1.Release {
+	var newest *fleetv1.Release
+	keys := e.authority.PublicReleaseKeys()
+	for _, n := range e.fleet.Nodes() {
+		if newest != nil && !n.Ahead(newest) || n.Applied == nil {
+			continue
+		}
+		if _, err := bundle.VerifyRelease(keys, n.Applied); err == nil {
+			newest = n.Applied
+		}
+	}
+	return newest
+}
+
+// Next returns an epoch that is higher than every known one.
+func (e *Epochs) Next() uint64 {
+	current, _ := e.store.Next()
+	return store.EpochAfter(max(current, e.newestKnown()), e.options.Now())
+}
+
+// newestKnown returns the newest epoch that a node serves, or may serve because of a rollout in waves.
+func (e *Epochs) newestKnown() uint64 {
+	r, err := e.store.Rollout()
+	if err != nil {
+		e.options.Logger.Error("cannot read the epoch of the latest rollout in waves", "error", err)
+	}
+	newest := max(e.NewestServed().GetEpoch(), r.GetRevision().GetRelease().GetEpoch())
+	if target := e.fleet.Target(); target != nil { // ahead of the store during an unrecorded rollback
+		newest = max(newest, target.Release.GetEpoch())
+	}
+	return newest
+}
+
+// Sign signs the release of a revision in an epoch.
+func (e *Epochs) Sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release {
+	return bundle.Sign(e.authority.ReleaseKey(), epoch, revision.Number, revision.Bundle.Digest())
+}
+
+// Begin begins an epoch with the active revision, which all nodes then follow.
+func (e *Epochs) Begin(ctx context.Context, epoch uint64) error {
+	if err := e.store.RaiseEpoch(ctx, epoch, e.Sign); err != nil {
+		return err
+	}
+	e.begun.Store(epoch)
+	return nil
+}
+
+// Restore merges a backup into the store and begins an epoch with its revision.
+func (e *Epochs) Restore(ctx context.Context, r *store.Restoration) (epoch uint64, err error) {
+	if err := e.store.Restore(ctx, r, e.newestKnown(), e.Sign); err != nil {
+		return 0, err
+	}
+	epoch, _ = e.store.Next()
+	e.begun.Store(epoch)
+	return epoch, nil
+}
+
+// BeginAtStart begins an epoch if this control may lack the latest revisions: because it was made the only control, or
+// because its store is new. A new store can belong to an old cluster whose identity files were kept.
+func (e *Epochs) BeginAtStart(ctx context.Context, forceSingle bool) error {
+	if forceSingle {
+		for _, lost := range e.store.OtherServers() {
+			if err := e.store.RemoveServerRecord(ctx, lost.ID); err != nil {
+				return err
+			}
+		}
+		return e.Begin(ctx, e.Next())
+	}
+	epoch, revision := e.store.Next()
+	if epoch > firstEpoch || revision > 1 || e.leadership.Replicated() || !e.store.IsLeader() {
+		return nil
+	}
+	return e.Begin(ctx, e.Next())
+}
+
+// nextRelease returns the epoch and number of the next revision. The epoch is a new one if a node serves a revision
+// that control has lost, so that the next revision replaces that one too.
+func (e *Epochs) nextRelease() (epoch, revision uint64) {
+	epoch, revision = e.store.Next()
+	if served := e.NewestServed(); fleet.Newer(served, &fleetv1.Release{Epoch: epoch, Revision: revision - 1}) {
+		epoch = e.Next()
+	}
+	return epoch, revision
+}
+
+// supersedeServed begins an epoch with the active revision if a node serves a revision that control has lost. The
+// caller holds the rollout lock.
+func (e *Epochs) supersedeServed(ctx context.Context) error {
+	active := e.store.Active()
+	if active == nil || !fleet.Newer(e.NewestServed(), active.Release) {
+		return nil
+	}
+	if err := e.Begin(ctx, e.Next()); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	return nil
+}
+
+// servedTooNew reports whether a node serves an epoch that is newer than the one this process began, although it cannot
+// be: a clock was wrong. An epoch that began between that one and now is another control's; then an operator must
+// choose.
+func (e *Epochs) servedTooNew() bool {
+	active := e.store.Active()
+	if active == nil || e.begun.Load() != active.Release.GetEpoch() {
+		return false
+	}
+	if r, err := e.store.Rollout(); err != nil || waves.IsOpen(r) { // its revision has a later epoch
+		return false
+	}
+	served := e.NewestServed()
+	if !fleet.Newer(served, active.Release) {
+		return false
+	}
+	if target := e.fleet.Target(); target != nil && !fleet.Newer(served, target.Release) {
+		return false // our own unrecorded rollback, whose epoch is about to be stored
+	}
+	later := store.BeganLater(served.GetEpoch(), active.Release.GetEpoch())
+	return !later || served.GetEpoch() >= store.EpochAt(e.options.Now())
+}
+
+// FixFutureEpoch supersedes an epoch for which servedTooNew reports true. It does nothing during an apply, which does the
+// same.
+func (e *Epochs) FixFutureEpoch(ctx context.Context) {
+	if !e.servedTooNew() {
+		return
+	}
+	release, ok := e.options.Lock.TryAcquire()
+	if !ok {
+		return
+	}
+	defer release()
+	if !e.store.IsLeader() {
+		return
+	}
+	e.options.Logger.Warn("a node serves an epoch that lies in the future, because a clock is or was wrong; beginning a higher one",
+		"epoch", e.NewestServed().GetEpoch())
+	if err := e.supersedeServed(ctx); err != nil {
+		e.options.Logger.Error("cannot begin a higher epoch; trying again", "error", err)
+	}
+}

@@ -1,0 +1,207 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Nodes look up a maintenance by route name. When a revision renames a closed route, the entry is copied to the new name
+// before any node commits the revision, so that the route is never open. Copies share the Since of their original.
+
+// closedRoute is an active route in maintenance, with the names that it has in the next revision.
+type closedRoute struct {
+	maintenance *fleetv1.Maintenance
+	successors  []string
+}
+
+func (o *OutOfService) closedRoutes(next *config.Resources) ([]closedRoute, error) {
+	closed := o.InMaintenance()
+	if len(closed) == 0 {
+		return nil, nil
+	}
+	current, err := o.revisions.Resources(o.store.Active())
+	if errors.Is(err, config.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	before, after := routeNamesByKey(current), routeNamesByKey(next)
+	added := map[string]*resourcev1.Route{} // the routes with a match that is new
+	for key, name := range after {
+		if before[key] == "" {
+			added[name] = next.Routes[name]
+		}
+	}
+	var all []closedRoute
+	for _, m := range closed {
+		route, c := current.Routes[m.GetRoute()], closedRoute{maintenance: m}
+		if name := after[config.RouteKey(route)]; name != "" {
+			c.successors = append(c.successors, name)
+		}
+		if added[m.GetRoute()] != nil {
+			c.successors = append(c.successors, m.GetRoute())
+		}
+		if c.successors == nil { // a generated name also changes with the hosts and conditions
+			for name, other := range added {
+				if overlaps(route, other) {
+					c.successors = append(c.successors, name)
+				}
+			}
+		}
+		all = append(all, c)
+	}
+	return all, nil
+}
+
+func routeNamesByKey(r *config.Resources) map[string]string {
+	names := make(map[string]string, len(r.Routes))
+	for name, route := range r.Routes {
+		names[config.RouteKey(route)] = name
+	}
+	return names
+}
+
+// overlaps reports whether route b can be the successor of a: it has the same path and a host in common. The
+// catch-all route does not succeed the route of one site, because that would close every site.
+func overlaps(a, b *resourcev1.Route) bool {
+	if a.GetPath() != b.GetPath() {
+		return false
+	}
+	shared := func(host string) bool { return slices.Contains(b.GetHosts(), host) }
+	return len(a.GetHosts()) == 0 || len(b.GetHosts()) == 0 && b.GetPath() != "/" || slices.ContainsFunc(a.GetHosts(), shared)
+}
+
+// closeSuccessors closes the routes of next that replace closed ones, and waits for the nodes. It returns the names to
+// pass to ReleaseNames once next is active.
+func (o *OutOfService) closeSuccessors(ctx context.Context, next *config.Resources) (obsolete []string, err error) {
+	closed, err := o.closedRoutes(next)
+	if err != nil {
+		return nil, err
+	}
+	needed, lastKey := map[string]bool{}, ""
+	for _, c := range closed {
+		if len(c.successors) > 0 { // a removed route keeps its entry, so that a rollback does not open it
+			obsolete = append(obsolete, c.maintenance.GetRoute())
+		}
+		for _, name := range c.successors {
+			needed[name] = true
+			if name == c.maintenance.GetRoute() {
+				continue
+			}
+			m := proto.CloneOf(c.maintenance)
+			m.Route, lastKey = name, MaintenancePrefix+name
+			if err := o.put(audit.WithoutNote(ctx), lastKey, m); err != nil {
+				return nil, fmt.Errorf("keep route %q in maintenance: %w", name, err)
+			}
+		}
+	}
+	for _, m := range o.storedMaintenance() { // next may give a former name of a closed route to another route
+		name := m.GetRoute()
+		isCopy := func(c closedRoute) bool { return proto.Equal(c.maintenance.GetSince(), m.GetSince()) }
+		if next.Routes[name] != nil && !needed[name] && !hasRoute(o.store.Active(), name) && slices.ContainsFunc(closed, isCopy) {
+			lastKey = MaintenancePrefix + name
+			if err := o.put(audit.WithoutNote(ctx), lastKey, nil); err != nil {
+				return nil, fmt.Errorf("open route %q: %w", name, err)
+			}
+		}
+	}
+	if lastKey != "" {
+		o.awaitNodes(ctx, lastKey)
+	}
+	return slices.DeleteFunc(obsolete, func(name string) bool { return needed[name] }), nil
+}
+
+// checkWaves refuses to roll out next in waves if the name of a closed route would denote another route on some nodes.
+func (o *OutOfService) checkWaves(next *config.Resources) error {
+	closed, err := o.closedRoutes(next)
+	for _, c := range closed {
+		name := c.maintenance.GetRoute()
+		takenOver := next.Routes[name] != nil && !slices.Contains(c.successors, name)
+		takesOver := slices.ContainsFunc(c.successors, func(s string) bool { return s != name && hasRoute(o.store.Active(), s) })
+		if takenOver || takesOver {
+			return fmt.Errorf("%w: route %q is in maintenance and this config swaps its name with another route's: "+
+				"end the maintenance, or use --strategy all", store.ErrInvalid, name)
+		}
+	}
+	return err
+}
+
+// closeInRollout applies closeSuccessors to the revision that is being rolled out in waves, if there is one.
+func (o *OutOfService) closeInRollout(ctx context.Context) error {
+	r := o.waves.Running()
+	if r == nil {
+		return nil
+	}
+	target, _, err := o.waves.Content(r)
+	if err != nil {
+		return err
+	}
+	_, err = o.CloseSuccessorsIn(ctx, target.Bundle)
+	return err
+}
+
+// CloseSuccessorsIn is closeSuccessors for a bundle, which may be nil.
+func (o *OutOfService) CloseSuccessorsIn(ctx context.Context, b *bundle.Bundle) (obsolete []string, err error) {
+	if b == nil || len(o.InMaintenance()) == 0 {
+		return nil, nil
+	}
+	next, err := b.Decode()
+	if err != nil {
+		return nil, err
+	}
+	return o.closeSuccessors(ctx, next)
+}
+
+// ReleaseNames opens the routes that have taken over the former name of a closed route. Other former names keep their
+// entries for nodes that still serve the previous revision; they are not listed, and end with the maintenance.
+func (o *OutOfService) ReleaseNames(ctx context.Context, names []string) error {
+	for _, name := range names {
+		if !hasRoute(o.store.Active(), name) {
+			continue
+		}
+		if err := o.put(audit.WithoutNote(ctx), MaintenancePrefix+name, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeCopies removes the copies of a route's entry whose names the active config does not have.
+func (o *OutOfService) removeCopies(ctx context.Context, route string) error {
+	all, active := o.storedMaintenance(), o.store.Active()
+	at := slices.IndexFunc(all, func(m *fleetv1.Maintenance) bool { return m.GetRoute() == route })
+	for i, m := range all {
+		if at >= 0 && i != at && proto.Equal(m.GetSince(), all[at].GetSince()) && !hasRoute(active, m.GetRoute()) {
+			if err := o.put(audit.WithoutNote(ctx), MaintenancePrefix+m.GetRoute(), nil); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// warnOfRemovedRoutes emits a warning for each closed route that next removes.
+func (o *OutOfService) warnOfRemovedRoutes(next *config.Resources, emit func(*operatorv1.ApplyEvent)) error {
+	closed, err := o.closedRoutes(next)
+	for _, c := range closed {
+		if len(c.successors) == 0 {
+			message := fmt.Sprintf("route %q is in maintenance and this config removes it: its requests go to other routes or get 404",
+				c.maintenance.GetRoute())
+			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{Warning: true, Message: message}}})
+		}
+	}
+	return err
+}

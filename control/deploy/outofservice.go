@@ -1,0 +1,293 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+var (
+	// ErrNotInConfiguration is returned for a backend or route that the active configuration does not have.
+	ErrNotInConfiguration = errors.New("the active configuration does not have it")
+	// ErrInService is returned if a backend is not drained, or a route not in maintenance.
+	ErrInService = errors.New("nothing was changed")
+	// ErrLastBackend is returned if a drain would leave a route without a backend that works.
+	ErrLastBackend = errors.New("use --force to drain it anyway")
+)
+
+// Key prefixes of the store entries that nodes receive. The values are fleet.v1 DrainedBackend and Maintenance messages.
+const (
+	DrainedPrefix     = "drained/"
+	MaintenancePrefix = "maintenance/"
+)
+
+const (
+	// deliveryTimeout bounds how long a command waits for the nodes. They usually need a few milliseconds.
+	deliveryTimeout = 10 * time.Second
+	// deliveryPoll is how often the nodes' confirmations are looked at meanwhile.
+	deliveryPoll = 20 * time.Millisecond
+	// maxDrainMessage bounds an operator's message, in bytes.
+	maxDrainMessage = 1 << 10
+	// maxMaintenance is the longest maintenance. A longer one is a change of the configuration.
+	maxMaintenance = 30 * 24 * time.Hour
+	// maxAllowed bounds the networks that are served during a maintenance.
+	maxAllowed = 100
+)
+
+// OutOfService takes backends and routes out of service on every node, without a change of the configuration. This lasts across applies and
+// restarts. It is safe for concurrent use.
+type OutOfService struct {
+	store     *store.Store
+	fleet     *fleet.Fleet
+	backends  func() ([]*operatorv1.BackendSummary, error)
+	revisions *Revisions
+	waves     *waves.Tracker
+	journal   *journal.Journal
+	now       func() time.Time
+	draining  sync.Mutex // held from the check of a drain until it is stored, so that two drains together do not leave a route without a backend
+}
+
+// NewOutOfService returns an OutOfService. backends lists the backends with their reported states.
+func NewOutOfService(
+	o Options, r *Revisions, w *waves.Tracker, backends func() ([]*operatorv1.BackendSummary, error),
+) *OutOfService {
+	return &OutOfService{store: o.Store, fleet: o.Fleet, backends: backends, revisions: r, waves: w, journal: o.Journal, now: o.Now}
+}
+
+// DrainBackend takes a backend out of rotation. It fails with [ErrNotInConfiguration], and with [ErrLastBackend] unless the request forces it.
+func (o *OutOfService) DrainBackend(ctx context.Context, m *operatorv1.DrainBackendRequest, author string) (*operatorv1.Delivery, error) {
+	m.Address = asListed(m.GetAddress())
+	if len(m.GetMessage()) > maxDrainMessage {
+		return nil, fmt.Errorf("%w: the message has more than %d bytes", store.ErrInvalid, maxDrainMessage)
+	}
+	if err := o.storeDrain(ctx, m, author); err != nil {
+		return nil, err
+	}
+	o.journal.Add(journal.BackendDrained, m.GetAddress(), strings.TrimSuffix("by "+author+": "+m.GetMessage(), ": "))
+	return o.awaitNodes(ctx, DrainedPrefix+m.GetAddress()), nil
+}
+
+func (o *OutOfService) storeDrain(ctx context.Context, m *operatorv1.DrainBackendRequest, author string) error {
+	o.draining.Lock()
+	defer o.draining.Unlock()
+	rows, err := o.backends()
+	if err != nil {
+		return err
+	}
+	isDrained := func(address string) bool { return o.store.Entry(DrainedPrefix+address) != nil }
+	if err := checkDrain(rows, isDrained, m.GetAddress(), m.GetForce()); err != nil {
+		return err
+	}
+	return o.put(ctx, DrainedPrefix+m.GetAddress(), &fleetv1.DrainedBackend{
+		Address: m.GetAddress(), Author: author, Since: timestamppb.New(o.now()), Message: m.GetMessage(),
+	})
+}
+
+// checkDrain returns why a backend must not be drained. rows has the states that nodes report, which may not show the last drains yet.
+func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string) bool, address string, force bool) error {
+	routes, works := map[string]bool{}, map[string]bool{}
+	for _, row := range rows {
+		if row.GetRoute() == "" { // drained, and not in the configuration
+			continue
+		}
+		if row.GetAddress() == address {
+			routes[row.GetRoute()] = true
+		} else if row.GetWeight() > 0 && (row.GetState() == "healthy" || row.GetState() == "unknown") && !isDrained(row.GetAddress()) {
+			works[row.GetRoute()] = true
+		}
+	}
+	if len(routes) == 0 {
+		return fmt.Errorf("backend %.300q: %w; to list the backends, run: pyservectl get backends", address, ErrNotInConfiguration)
+	}
+	for _, row := range rows { // in the order in which people see the routes
+		if route := row.GetRoute(); routes[route] && !works[route] && !force {
+			return fmt.Errorf("backend %s is not drained: %s has no other backend that works, so its requests would get 503: %w", address, route, ErrLastBackend)
+		}
+	}
+	return nil
+}
+
+// asListed returns a backend's address as the resources have it: a host name in lower case. The path of a socket stays as written.
+func asListed(address string) string {
+	if strings.HasPrefix(address, "unix:") {
+		return address
+	}
+	return strings.ToLower(address)
+}
+
+// UndrainBackend returns a backend to rotation. It fails with [ErrInService].
+func (o *OutOfService) UndrainBackend(ctx context.Context, address, author string) (*operatorv1.Delivery, error) {
+	address = asListed(address)
+	if o.store.Entry(DrainedPrefix+address) == nil {
+		return nil, fmt.Errorf("backend %.300q is not drained: %w", address, ErrInService)
+	}
+	delivery, err := o.deliver(ctx, DrainedPrefix+address, nil)
+	if err == nil {
+		o.journal.Add(journal.BackendUndrained, address, "by "+author)
+	}
+	return delivery, err
+}
+
+// BeginMaintenance closes a route and returns until when. It fails with [ErrNotInConfiguration].
+func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.BeginMaintenanceRequest, author string) (*operatorv1.BeginMaintenanceResponse, error) {
+	lasts := m.GetLasts().AsDuration()
+	if lasts <= 0 || lasts > maxMaintenance {
+		return nil, fmt.Errorf("%w: a maintenance lasts up to %s, not %s", store.ErrInvalid, maxMaintenance, lasts)
+	}
+	allow, err := networks(m.GetAllow())
+	if err != nil {
+		return nil, err
+	}
+	r, err := o.revisions.Resources(o.store.Active())
+	if err != nil {
+		return nil, err
+	}
+	if r.Routes[m.GetRoute()] == nil {
+		return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", m.GetRoute(), ErrNotInConfiguration)
+	}
+	o.RemoveExpired(ctx)
+	if err := o.removeCopies(ctx, m.GetRoute()); err != nil { // they have the previous end
+		return nil, err
+	}
+	now := o.now()
+	until := timestamppb.New(now.Add(lasts))
+	delivery, err := o.deliver(ctx, MaintenancePrefix+m.GetRoute(), &fleetv1.Maintenance{
+		Route: m.GetRoute(), Author: author, Since: timestamppb.New(now), Until: until, Allow: allow,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := o.closeInRollout(ctx); err != nil {
+		return nil, err
+	}
+	o.journal.Add(journal.MaintenanceBegun, m.GetRoute(), fmt.Sprintf("by %s, until %s", author, until.AsTime().Format(time.RFC3339)))
+	return &operatorv1.BeginMaintenanceResponse{Delivery: delivery, Until: until}, nil
+}
+
+// networks parses addresses and networks, and returns them as networks.
+func networks(texts []string) (out []string, err error) {
+	if len(texts) > maxAllowed {
+		return nil, fmt.Errorf("%w: more than %d networks are allowed", store.ErrInvalid, maxAllowed)
+	}
+	for _, text := range texts {
+		network, err := netip.ParsePrefix(text)
+		if address, wrong := netip.ParseAddr(text); wrong == nil {
+			address = address.Unmap().WithZone("")
+			network, err = address.Prefix(address.BitLen())
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%w: %.100q is neither an IP address nor a network such as 10.0.0.0/8", store.ErrInvalid, text)
+		}
+		if network.Addr().Is4In6() && network.Bits() >= 96 { // clients are compared as IPv4
+			network = netip.PrefixFrom(network.Addr().Unmap(), network.Bits()-96)
+		}
+		out = append(out, network.Masked().String())
+	}
+	return out, nil
+}
+
+// EndMaintenance opens a route again. It fails with [ErrInService].
+func (o *OutOfService) EndMaintenance(ctx context.Context, route, author string) (*operatorv1.Delivery, error) {
+	if o.store.Entry(MaintenancePrefix+route) == nil {
+		return nil, fmt.Errorf("route %.300q is not in maintenance: %w", route, ErrInService)
+	}
+	if err := o.removeCopies(ctx, route); err != nil {
+		return nil, err
+	}
+	delivery, err := o.deliver(ctx, MaintenancePrefix+route, nil)
+	if err == nil {
+		o.journal.Add(journal.MaintenanceEnded, route, "by "+author)
+	}
+	return delivery, err
+}
+
+// InMaintenance returns the active routes that are in maintenance, sorted by name.
+func (o *OutOfService) InMaintenance() []*fleetv1.Maintenance {
+	all := o.storedMaintenance()
+	active := o.store.Active()
+	return slices.DeleteFunc(all, func(m *fleetv1.Maintenance) bool { return !hasRoute(active, m.GetRoute()) })
+}
+
+func hasRoute(revision *store.Snapshot, name string) bool {
+	if revision == nil {
+		return false
+	}
+	_, ok := revision.Bundle.Section(config.KindRoute).Find(name)
+	return ok
+}
+
+// storedMaintenance returns the unexpired entries, including those of routes that the active config does not have.
+func (o *OutOfService) storedMaintenance() (all []*fleetv1.Maintenance) {
+	for _, e := range o.store.Entries(MaintenancePrefix) {
+		m := &fleetv1.Maintenance{}
+		if err := proto.Unmarshal(e.Value, m); err == nil && o.now().Before(m.GetUntil().AsTime()) {
+			all = append(all, m)
+		}
+	}
+	return all
+}
+
+// RemoveExpired removes the entries of maintenances that are over. Nodes ignore them, so that an error has no consequence.
+func (o *OutOfService) RemoveExpired(ctx context.Context) {
+	for _, e := range o.store.Entries(MaintenancePrefix) {
+		m := &fleetv1.Maintenance{}
+		if err := proto.Unmarshal(e.Value, m); err != nil || !o.now().Before(m.GetUntil().AsTime()) {
+			_ = o.store.PutEntry(ctx, e.Key, nil, e.Value)
+		}
+	}
+}
+
+// deliver stores an entry, or removes it if m is nil, and waits until the connected nodes follow it.
+func (o *OutOfService) deliver(ctx context.Context, key string, m proto.Message) (*operatorv1.Delivery, error) {
+	if err := o.put(ctx, key, m); err != nil {
+		return nil, err
+	}
+	return o.awaitNodes(ctx, key), nil
+}
+
+// put stores an entry, or removes it if m is nil.
+func (o *OutOfService) put(ctx context.Context, key string, m proto.Message) error {
+	var value []byte
+	if m != nil {
+		var err error
+		if value, err = proto.Marshal(m); err != nil {
+			return fmt.Errorf("encode %s: %w", key, err)
+		}
+	}
+	for {
+		err := o.store.PutEntry(ctx, key, value, o.store.Entry(key))
+		if !errors.Is(err, store.ErrConflict) || ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+// AwaitNodes waits until the connected nodes follow the last change of an entry, at most for deliveryTimeout.
+func (o *OutOfService) awaitNodes(ctx context.Context, key string) *operatorv1.Delivery {
+	set := o.store.EntrySet()
+	waiting, cancel := context.WithTimeout(ctx, deliveryTimeout)
+	defer cancel()
+	for {
+		p := o.fleet.IssuedProgress(set.Epoch, set.LastChange(key))
+		if len(p.Waiting) == 0 || waiting.Err() != nil {
+			return &operatorv1.Delivery{Nodes: uint32(p.Using), Waiting: p.Waiting, Unsupported: p.Unsupported}
+		}
+		time.Sleep(deliveryPoll)
+	}
+}

@@ -1,0 +1,119 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+const (
+	// replaysAtOnce is how many nodes compare at the same time. Each response can be as large as maxReplayed entries.
+	replaysAtOnce = 16
+	// maxReplayed is how many kinds of moved requests are returned. The others are added up.
+	maxReplayed = 1000
+)
+
+// replay lets nodes compare a target, which they have prepared, with what they serve, and adds up their results.
+func (r *Rollouts) replay(ctx context.Context, target *fleet.Target, names []string, timeout time.Duration) *operatorv1.ReplayResult {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	sum, nodes := replaySum{}, make([]*operatorv1.NodeReplay, len(names))
+	var (
+		mu      sync.Mutex // guards sum
+		group   sync.WaitGroup
+		running = make(chan struct{}, replaysAtOnce)
+	)
+	for i, name := range names {
+		running <- struct{}{}
+		group.Go(func() {
+			defer func() { <-running }()
+			result, err := r.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Replay: target.Release})
+			one := &operatorv1.NodeReplay{Name: name, Sampled: result.GetReplay().GetSampled(), Off: result.GetReplay().GetOff()}
+			switch {
+			case err != nil:
+				one.Failure = err.Error()
+			case result.GetReplay() == nil:
+				one.Failure = "its version does not sample requests"
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			nodes[i] = one
+			sum.add(result.GetReplay())
+		})
+	}
+	group.Wait()
+	return &operatorv1.ReplayResult{Sum: sum.result(), Nodes: nodes}
+}
+
+// replaySum adds up the results of nodes.
+type replaySum struct {
+	total fleetv1.Replay
+	moved map[movedKind]*fleetv1.MovedRequests
+}
+
+type movedKind struct {
+	method, host, path, from, to string
+	effect                       fleetv1.ReplayEffect
+}
+
+func (s *replaySum) add(m *fleetv1.Replay) {
+	t := &s.total
+	t.Sampled += m.GetSampled()
+	t.Weight += m.GetWeight()
+	t.Undecided += m.GetUndecided()
+	t.UndecidedWeight += m.GetUndecidedWeight()
+	if m.GetSpan().AsDuration() > t.GetSpan().AsDuration() {
+		t.Span = m.GetSpan()
+	}
+	s.addRest(m.GetRest())
+	for _, one := range m.GetMoved() {
+		kind := movedKind{one.GetMethod(), one.GetHost(), one.GetPath(), one.GetFrom(), one.GetTo(), one.GetEffect()}
+		if known := s.moved[kind]; known != nil {
+			known.Count += one.GetCount()
+			known.Weight += one.GetWeight()
+			continue
+		}
+		if s.moved == nil {
+			s.moved = make(map[movedKind]*fleetv1.MovedRequests)
+		}
+		s.moved[kind] = one
+	}
+}
+
+func (s *replaySum) addRest(m *fleetv1.MovedRequests) {
+	if m.GetCount() == 0 {
+		return
+	}
+	if s.total.Rest == nil {
+		s.total.Rest = &fleetv1.MovedRequests{}
+	}
+	s.total.Rest.Count += m.GetCount()
+	s.total.Rest.Weight += m.GetWeight()
+}
+
+// result returns the sum, with the largest entries first.
+func (s *replaySum) result() *fleetv1.Replay {
+	for _, one := range s.moved {
+		s.total.Moved = append(s.total.Moved, one)
+	}
+	slices.SortFunc(s.total.Moved, func(a, b *fleetv1.MovedRequests) int {
+		return cmp.Or(cmp.Compare(b.GetWeight(), a.GetWeight()), cmp.Compare(a.GetPath(), b.GetPath()), cmp.Compare(a.GetMethod(), b.GetMethod()),
+			cmp.Compare(a.GetHost(), b.GetHost()), cmp.Compare(a.GetFrom(), b.GetFrom()), cmp.Compare(a.GetTo(), b.GetTo()), cmp.Compare(a.GetEffect(), b.GetEffect()))
+	})
+	for _, one := range s.total.Moved[min(len(s.total.Moved), maxReplayed):] {
+		s.addRest(one)
+	}
+	s.total.Moved = s.total.Moved[:min(len(s.total.Moved), maxReplayed)]
+	if s.total.Span == nil {
+		s.total.Span = durationpb.New(0)
+	}
+	return &s.total
+}

@@ -1,0 +1,87 @@
+package deploy
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/store"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// revisionLog writes the events of revisions to the journal, each revision once.
+type revisionLog struct {
+	journal *journal.Journal
+	// signsAgain reports whether a new epoch only has a new signature: see [ReleaseKeys].
+	signsAgain func() bool
+	// inWaves reports whether an epoch that follows before belongs to a rollout in waves, which has events of its own.
+	inWaves func(before, epoch uint64) bool
+
+	mu       sync.Mutex // guards the fields below
+	epoch    uint64     // of the newest logged revision
+	newest   uint64     // its number
+	rollback uint64     // the revision that is a rollback, if it becomes active
+}
+
+// start logs the start of this control with its active revision. Call it before the other methods.
+func (l *revisionLog) start(controlName string, active *store.Snapshot) {
+	text := "nothing was applied yet"
+	if active != nil {
+		l.epoch, l.newest = active.Release.GetEpoch(), active.Number
+		text = fmt.Sprintf("revision %d is active", active.Number)
+	}
+	l.journal.Add(journal.ControlStarted, controlName, text)
+}
+
+// activated logs that a revision became active. Both the apply that made it and the loop that follows the store report
+// it. A new epoch may begin with any revision number.
+func (l *revisionLog) activated(active *store.Snapshot) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	epoch, before := active.Release.GetEpoch(), l.epoch
+	again := active.Number == l.newest
+	if epoch < before || epoch == before && active.Number <= l.newest {
+		return
+	}
+	l.epoch, l.newest = epoch, active.Number
+	if before > 0 && epoch > before && again && l.signsAgain() {
+		l.journal.Add(journal.KeyRotated, journal.Revision(active.Number), fmt.Sprintf("it is signed with the new release key, in epoch %d", epoch))
+		return
+	}
+	inWaves := before > 0 && epoch > before && l.inWaves(before, epoch)
+	if inWaves && again {
+		return
+	}
+	if before > 0 && epoch > before && !inWaves {
+		l.journal.Add(journal.RevisionRestored, journal.Revision(active.Number),
+			fmt.Sprintf("it begins epoch %d: a backup was restored, one control was made the only one, or nodes served revisions that control had lost", epoch))
+		return
+	}
+	kind := journal.RevisionApplied
+	if l.rollback == active.Number {
+		kind = journal.RevisionRolledBack
+	}
+	text := "by " + active.Author
+	if active.Message != "" {
+		text += ": " + active.Message
+	}
+	l.journal.Add(kind, journal.Revision(active.Number), text)
+}
+
+// expectRollback marks a revision as a rollback, which the store does not record.
+func (l *revisionLog) expectRollback(revision uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.rollback = revision
+}
+
+// finished logs a rollout that was refused, or that did not reach every node in time.
+func (l *revisionLog) finished(revision uint64, author string, r *operatorv1.ApplyResult) {
+	kinds := map[operatorv1.ApplyOutcome]journal.Kind{
+		operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:    journal.RevisionRefused,
+		operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE: journal.RevisionIncomplete,
+	}
+	if kind, ok := kinds[r.GetOutcome()]; ok {
+		l.journal.Add(kind, journal.Revision(revision), fmt.Sprintf("by %s: %s", author, r.GetReason()))
+	}
+}

@@ -1,0 +1,322 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// rollOut makes next the active revision: prepare, store, commit. The caller holds the rollout lock.
+func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (result *operatorv1.ApplyResult, err error) {
+	next.message = visible.Text(next.message) // older controls and clients show it as it is stored
+	changes, err := r.emitChanges(next, emit)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.outOfService.warnOfRemovedRoutes(next.resources, emit); err != nil {
+		return nil, err
+	}
+	settings, err := r.wavesFor(ctx, next, o)
+	if err != nil {
+		return nil, err
+	}
+	epoch, revision := r.epochs.nextRelease()
+	if revision, err = r.store.SkipRolledBack(revision); err != nil {
+		return nil, err
+	}
+	emit, finish := r.progress.begin(&operatorv1.ApplyProgress{Revision: revision, Author: next.author, Message: next.message, DryRun: o.GetDryRun()}, emit)
+	defer func() {
+		if errors.Is(err, errInWaves) {
+			finish(r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, "it is rolled out in waves"), nil)
+			return
+		}
+		finish(result, err)
+	}()
+	if settings != nil {
+		if err := r.store.CheckRollout(); err != nil {
+			return r.refused(fmt.Sprintf("%v; or apply it to all nodes at once with --strategy all", err)), nil
+		}
+		epoch = r.epochs.Next()
+	}
+	digest := next.bundle.Digest()
+	target := &fleet.Target{Release: bundle.Sign(r.authority.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle, Rollback: next.rollback}
+
+	audit.Describe(ctx, "revision %d, digest %s", revision, digest)
+	plan, err := r.prepare(ctx, target, o, emit)
+	if err != nil {
+		return nil, err
+	}
+	if plan.Next() == rollout.Abort {
+		r.fleet.Withdraw(target)
+		result := r.refused(plan.Reason())
+		if !o.GetDryRun() {
+			r.activator.log.finished(revision, next.author, result)
+		}
+		return result, nil
+	}
+	if o.GetDryRun() {
+		return r.endDryRun(ctx, plan, target, next.resources, o, emit)
+	}
+	if settings != nil {
+		if err := r.startWaves(ctx, target, next, settings, o.GetSkip()); err != nil {
+			return nil, err
+		}
+		return nil, errInWaves
+	}
+	if next.rollback {
+		r.activator.log.expectRollback(revision)
+	}
+	if conflict, err := r.activator.commitToStore(ctx, target, next); conflict || err != nil {
+		r.fleet.Withdraw(target)
+		if conflict {
+			return r.refused("another revision was stored in the meantime"), nil
+		}
+		return nil, err
+	}
+	r.activator.activated(ctx, target, next.resources)
+	r.logger.Info("new revision", "revision", revision, "digest", digest.Short(), "author", next.author, "changes", changes)
+	if o.GetDetach() {
+		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
+	}
+	result, err = r.commit(ctx, plan, target, o, emit)
+	r.activator.log.finished(revision, next.author, result)
+	return result, err
+}
+
+// emitChanges emits an event for each difference to the active revision, and returns how many there are.
+func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) (count int, err error) {
+	changes, err := r.revisions.changes(r.store.Active(), next.resources)
+	if errors.Is(err, config.ErrNewerVersion) { // this control has been downgraded, and must be able to replace the revision
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
+			Warning: true, Message: "the changes are not listed: " + err.Error(),
+		}}})
+	} else if err != nil {
+		return 0, err
+	}
+	for _, change := range changes {
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Change{Change: change}})
+	}
+	return len(changes), nil
+}
+
+// endDryRun withdraws a target that was prepared for a dry run, after the replay of recent requests if that was asked for.
+func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *config.Resources, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	if o.GetReplay() {
+		result := r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))
+		if current, err := r.revisions.Resources(r.store.Active()); err == nil { // emitChanges has reported the error
+			result.Shares, result.UnlistedShares = shareChanges(current, next)
+		}
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Replay{Replay: result}})
+	}
+	r.fleet.Withdraw(target)
+	if err := context.Cause(ctx); err != nil {
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, ""), nil
+}
+
+// prepare offers the target to every connected node and waits until all have prepared it, one has refused it, or the
+// timeout has passed. A control whose disk is full sends its nodes to other controls. If the apply lost all of its nodes
+// that way, prepare offers the target once more.
+func (r *Rollouts) prepare(ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*rollout.Rollout, error) {
+	if !r.leadership.Replicated() {
+		return r.prepareOnce(ctx, target, o, emit)
+	}
+	before := r.fleet.Nodes()
+	plan, err := r.prepareOnce(ctx, target, o, emit)
+	if err != nil || plan.Next() != rollout.Abort || !plan.AllAway() {
+		return plan, err
+	}
+	r.fleet.Withdraw(target)
+	moved, err := r.presence.AwaitMoved(ctx, before)
+	if err != nil {
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	if !moved {
+		return plan, nil
+	}
+	return r.prepareOnce(ctx, target, o, emit)
+}
+
+func (r *Rollouts) prepareOnce(ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*rollout.Rollout, error) {
+	if err := r.presence.AwaitNodes(ctx); err != nil {
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	changed, stop := r.fleet.Watch()
+	defer stop()
+	plan := rollout.New(r.fleet.Propose(target), o.GetSkip())
+	for _, name := range plan.Names() {
+		emit(nodeProgress(name, rollout.Offered, ""))
+	}
+	r.emitDisconnected(plan, emit)
+	// No node commits before SetTarget, so observe returns at the end of this phase.
+	if err := r.observe(ctx, plan, target, changed, phaseTimeout(o), emit); err != nil {
+		r.fleet.Withdraw(target)
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	return plan, nil
+}
+
+// commit waits until every node of the plan serves the target.
+func (r *Rollouts) commit(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	changed, stop := r.fleet.Watch()
+	defer stop()
+	for _, name := range plan.BeginCommit() {
+		emit(nodeProgress(name, rollout.Skipped, ""))
+	}
+	if err := r.observe(ctx, plan, target, changed, phaseTimeout(o), emit); err != nil {
+		return nil, fmt.Errorf("revision %d is stored and nodes follow: %w", target.Release.GetRevision(), err)
+	}
+	if err := r.awaitReconnect(ctx, plan, target, emit); err != nil {
+		return nil, fmt.Errorf("revision %d is stored and nodes follow: %w", target.Release.GetRevision(), err)
+	}
+	if !plan.Complete() {
+		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE, plan.Reason()), nil
+	}
+	if len(plan.In(rollout.Committed)) == 0 && len(plan.In(rollout.Skipped)) > 0 {
+		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE, "every connected node is skipped"), nil
+	}
+	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, ""), nil
+}
+
+// awaitReconnect waits for a first node to commit if every node disconnected meanwhile, as after a failure of the control
+// that they were connected to.
+func (r *Rollouts) awaitReconnect(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, emit func(*operatorv1.ApplyEvent)) error {
+	if len(plan.In(rollout.Away)) == 0 {
+		return nil
+	}
+	names := plan.Names()
+	var seen []fleet.NodeProgress
+	return r.presence.Await(ctx, nodes.ReconnectTime, func() bool {
+		seen = r.updatePlan(plan, names, target, seen, emit)
+		return len(plan.In(rollout.Committed)) == 0 && r.store.IsLeader()
+	})
+}
+
+// confirmActive waits, without a new revision, until the connected nodes serve the active one.
+func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	if o.GetDetach() || o.GetDryRun() { // the caller does not wait for nodes
+		result := r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, "")
+		result.Reason = alreadyActive(result.GetRevision())
+		return result, nil
+	}
+	if !r.waves.HasUnrecordedEnd() { // otherwise the fleet's target is the newest release
+		if err := r.epochs.supersedeServed(ctx); err != nil {
+			return nil, err
+		}
+	}
+	r.activator.FollowStore() // which may hold a revision of a previous leader that the fleet does not have yet
+	r.fleet.RetryRefused()    // the user may have removed the cause, such as a full disk
+	target := r.fleet.Target()
+	var names []string
+	for _, node := range r.fleet.Nodes() {
+		if node.Connected {
+			names = append(names, node.Name)
+		}
+	}
+	plan := rollout.New(names, o.GetSkip())
+	r.emitDisconnected(plan, emit)
+	result, err := r.commit(ctx, plan, target, o, emit)
+	if err == nil && result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED {
+		result.Outcome = operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED
+	}
+	return result, err
+}
+
+// batchPerNode is how long progress is collected before all nodes are looked at again, for each node of the plan.
+// Looking at 1,000 nodes after each single report would keep one core busy.
+const batchPerNode = 2 * time.Microsecond
+
+// observe updates the plan with the state of the nodes until the phase is over.
+func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, changed <-chan struct{}, timeout time.Duration, emit func(*operatorv1.ApplyEvent)) error {
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	names := plan.Names()
+	var seen []fleet.NodeProgress
+	for {
+		seen = r.updatePlan(plan, names, target, seen, emit)
+		// When this control stops or loses the lead, nodes disappear from its fleet without being disconnected.
+		select {
+		case <-r.fleet.Closed():
+			return fleet.ErrClosed
+		default:
+		}
+		if !r.leadership.DirectsNodes() {
+			return r.leadership.NotLeaderError()
+		}
+		if plan.Next() != rollout.Wait {
+			return nil
+		}
+		select {
+		case <-changed:
+			time.Sleep(time.Duration(len(names)) * batchPerNode)
+		case <-timer.C:
+			for _, name := range plan.Expire() {
+				state, note := plan.State(name)
+				emit(nodeProgress(name, state, note))
+			}
+		case <-r.fleet.Closed():
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// updatePlan records the state of the named nodes in the plan and emits what changed. It reuses the memory of seen.
+func (r *Rollouts) updatePlan(plan *rollout.Rollout, names []string, target *fleet.Target, seen []fleet.NodeProgress, emit func(*operatorv1.ApplyEvent)) []fleet.NodeProgress {
+	seen = r.fleet.AppendProgress(names, target, seen[:0])
+	for _, n := range seen {
+		if plan.Observe(n.Name, n.State, n.Note) {
+			state, note := plan.State(n.Name)
+			emit(nodeProgress(n.Name, state, note))
+		}
+	}
+	return seen
+}
+
+// emitDisconnected emits an event for each node that is not part of the plan because it is disconnected.
+func (r *Rollouts) emitDisconnected(plan *rollout.Rollout, emit func(*operatorv1.ApplyEvent)) {
+	for _, name := range r.presence.DisconnectedNodes() {
+		if !slices.Contains(plan.Names(), name) {
+			emit(nodeProgress(name, rollout.Away, r.fleet.DisconnectReason(name)))
+		}
+	}
+}
+
+var nodePhases = map[rollout.State]operatorv1.NodePhase{
+	rollout.Offered:   operatorv1.NodePhase_NODE_PHASE_OFFERED,
+	rollout.Prepared:  operatorv1.NodePhase_NODE_PHASE_PREPARED,
+	rollout.Committed: operatorv1.NodePhase_NODE_PHASE_COMMITTED,
+	rollout.Refused:   operatorv1.NodePhase_NODE_PHASE_REFUSED,
+	rollout.Away:      operatorv1.NodePhase_NODE_PHASE_AWAY,
+	rollout.TimedOut:  operatorv1.NodePhase_NODE_PHASE_TIMED_OUT,
+	rollout.Stopping:  operatorv1.NodePhase_NODE_PHASE_AWAY,
+	rollout.Skipped:   operatorv1.NodePhase_NODE_PHASE_SKIPPED,
+}
+
+func nodeProgress(name string, state rollout.State, note string) *operatorv1.ApplyEvent {
+	return &operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Node{
+		Node: &operatorv1.NodeProgress{Name: name, Phase: nodePhases[state], Note: note},
+	}}
+}
+
+// problemMessage converts a problem. Its texts may quote bytes of the document that are not valid UTF-8, as protobuf
+// requires.
+func problemMessage(p config.Problem) *operatorv1.Problem {
+	return &operatorv1.Problem{
+		Line: uint32(max(p.Line, 0)), Path: strings.ToValidUTF8(p.Path, "\uFFFD"),
+		Message: strings.ToValidUTF8(p.Message, "\uFFFD"), Warning: p.Warning,
+	}
+}

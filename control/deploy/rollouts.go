@@ -1,0 +1,308 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Rollouts applies documents to the cluster, one at a time and in two phases: every connected node prepares the new
+// revision, then it is stored, then the nodes commit it.
+//
+// Its methods call emit with progress events, on the caller's goroutine. A rejected change is a result, not an error,
+// and changes nothing. An error means that the call could not be completed; it states whether the revision was stored.
+type Rollouts struct {
+	store      *store.Store
+	fleet      *fleet.Fleet
+	authority  *identity.Authority
+	leadership *replication.Leadership
+	presence   *nodes.Presence
+	revisions  *Revisions
+	epochs     *Epochs
+	activator  *Activator
+	lock       *replication.Lock
+	progress   *applyProgress
+	waves      *waves.Runner
+	logger     *slog.Logger
+
+	outOfService *OutOfService
+}
+
+// NewRollouts returns a Rollouts.
+func NewRollouts(o Options, a *Activator, w *waves.Runner) *Rollouts {
+	return &Rollouts{
+		store: o.Store, fleet: o.Fleet, authority: o.CA, leadership: o.Leadership, presence: o.Presence, lock: o.Lock,
+		revisions: a.revisions, epochs: a.epochs, outOfService: a.outOfService, activator: a, waves: w,
+		progress: &applyProgress{now: o.Now}, logger: o.Logger,
+	}
+}
+
+// Progress returns what the running apply or rollback has reported, or the last one; nil: there was none since this control leads.
+func (r *Rollouts) Progress() *operatorv1.ApplyProgress { return r.progress.get() }
+
+// nextRevision is the content of the next revision.
+type nextRevision struct {
+	resources       *config.Resources
+	bundle          *bundle.Bundle
+	document        []byte
+	author, message string
+	rollback        bool
+	request         store.RequestID // zero: the call is not retried
+}
+
+// Apply rolls a document out to every connected node, at once or in waves.
+func (r *Rollouts) Apply(ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	result, err := r.apply(ctx, author, document, o, emit)
+	if errors.Is(err, errInWaves) {
+		return r.followWaves(ctx, o, emit)
+	}
+	return result, err
+}
+
+// apply is Apply for a rollout to all nodes at once. It fails with errInWaves after it has begun one in waves.
+func (r *Rollouts) apply(ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	var tolerate []config.Tolerance
+	if o.GetAllowEmpty() {
+		tolerate = append(tolerate, config.AllowEmpty)
+	}
+	resources, problems := config.Parse(document.Data, r.revisions.filesOf(document), tolerate...)
+	for _, p := range problems {
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
+	}
+	if resources == nil {
+		return r.refused("the document has errors"), nil
+	}
+	encoded, err := bundle.Encode(resources)
+	if err != nil {
+		return nil, fmt.Errorf("encode the document: %w", err)
+	}
+	ctx, release, err := r.lock.AcquireFor(ctx, o.GetDryRun())
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	request, result, err := r.checkRequest(ctx, o, emit)
+	if result != nil || err != nil {
+		return result, err
+	}
+	if reason := r.waves.BusyReason(); reason != "" {
+		return r.refused(reason), nil
+	}
+	if active := r.store.Active(); active != nil {
+		// A corrected document replaces one that status warns of, even if the routes are the same.
+		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.hidesMore(resources) && r.revisions.RestrictionNote() == "" {
+			if !o.GetDryRun() {
+				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
+					return nil, err
+				}
+			}
+			return r.confirmActive(ctx, o, emit)
+		}
+		encoded = encoded.ShareBodies(active.Bundle) // saves memory: the fleet keeps recent bundles to compute deltas
+	}
+	if old := strings.Join(r.releasedControls(), ", "); old != "" {
+		if options := encoded.MissingOptions(nil); options != nil && !r.revisions.activeHasNewerOptions() {
+			return r.refused(fmt.Sprintf("control %s has an older version. As the leader, it could not replace a revision with `%s`: upgrade it, or apply without that",
+				old, strings.Join(options, "`, `"))), nil
+		}
+		if len(resources.Secrets) > 0 {
+			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
+				Warning: true, Message: fmt.Sprintf("control %s has an older version, and its explain shows texts from files to every viewer: upgrade it", old),
+			}}})
+		}
+	}
+	return r.rollOut(ctx, nextRevision{resources, encoded, document.Data, author, o.GetMessage(), false, request}, o, emit)
+}
+
+// releasedControls returns the names of the connected controls that run 0.1.0, which knows neither newer options nor secrets.
+func (r *Rollouts) releasedControls() (names []string) {
+	for _, f := range r.fleet.Followers() {
+		if server, ok := r.store.Server(f.ID); ok && f.CommandVersion == 0 {
+			names = append(names, server.Name)
+		}
+	}
+	return names
+}
+
+// Rollback makes a new revision with the content of an earlier one; number 0 means the revision before the active one.
+// It changes nothing if the number is that of the active revision. An earlier revision with the same content as the
+// active one does become a new revision, so that the history shows the rollback.
+func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	endsWaves := func() bool {
+		return r.waves.Running() != nil && !o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
+	}
+	if r.waves.AbortsWithoutLeader() && endsWaves() && r.unmetExpectation(o) == "" { // the lock requires a leader
+		return r.abortWaves(ctx, o, emit)
+	}
+	ctx, release, err := r.lock.AcquireFor(ctx, o.GetDryRun())
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	request, result, err := r.checkRequest(ctx, o, emit)
+	if result != nil || err != nil {
+		return result, err
+	}
+	active := r.store.Active()
+	if endsWaves() {
+		return r.abortWaves(ctx, o, emit)
+	}
+	if reason := r.waves.BusyReason(); reason != "" {
+		return r.refused(reason), nil
+	}
+	if number == 0 && active != nil {
+		number = active.Parent
+	}
+	switch {
+	case active == nil:
+		return r.refused("nothing was applied yet"), nil
+	case number == 0:
+		return r.refused(fmt.Sprintf("there is no revision before revision %d", active.Number)), nil
+	case number == active.Number:
+		result, err := r.confirmActive(ctx, o, emit)
+		if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
+			result.Reason = alreadyActive(number)
+		}
+		return result, err
+	}
+	old, err := r.revisions.get(number)
+	if errors.Is(err, ErrNoRevision) {
+		if r.waves.WasRolledBack(number) {
+			return r.refused(fmt.Sprintf("revision %d was rolled back before it became active, and its config is not stored", number)), nil
+		}
+		return r.refused(err.Error()), nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	resources, err := r.revisions.Resources(old)
+	if err != nil {
+		return nil, err
+	}
+	if problems := config.MissingRestrictions(old.Document, resources); len(problems) > 0 {
+		for _, p := range problems {
+			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
+		}
+		return r.refused(fmt.Sprintf("revision %d restricts access in its document, and was applied without that: pyservectl get config --revision %d > FILE, "+
+			"change what pyservectl validate FILE reports, and apply it", old.Number, old.Number)), nil
+	}
+	message := o.GetMessage()
+	if message == "" {
+		message = fmt.Sprintf("rollback to revision %d", old.Number)
+	}
+	return r.rollOut(ctx, nextRevision{resources, old.Bundle, old.Document, author, message, true, request}, o, emit)
+}
+
+// abortWaves ends the running rollout in waves, and waits until all nodes serve the active revision.
+func (r *Rollouts) abortWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	if _, err := r.waves.ChangeWithID(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
+		return nil, err
+	}
+	if !r.leadership.DirectsNodes() {
+		return nil, replication.ErrNotLeader // the client repeats the call at the next leader
+	}
+	result, err := r.confirmActive(ctx, o, emit)
+	if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
+		result.Outcome = operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED
+	}
+	return result, err
+}
+
+// checkRequest returns a result if the call must not make a new revision: because an earlier attempt with the same
+// request id has made one, or because the cluster is not as the options expect.
+func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (store.RequestID, *operatorv1.ApplyResult, error) {
+	request, err := store.ParseRequestID(o.GetRequestId())
+	if err != nil {
+		return request, nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	if number, done := r.store.Result(request); done && request != (store.RequestID{}) {
+		result, err := r.resume(ctx, number, o, emit)
+		return request, result, err
+	}
+	if latest := r.waves.Latest(); request != (store.RequestID{}) && string(latest.GetAbortedBy()) == string(request[:]) {
+		result, err := r.resume(ctx, latest.GetRevision().GetParent(), o, emit)
+		return request, result, err
+	}
+	if r.waves.StartedBy(request) {
+		return request, nil, errInWaves
+	}
+	if reason := r.unmetExpectation(o); reason != "" {
+		return request, r.refused(reason), nil
+	}
+	return request, nil, nil
+}
+
+// resume completes a call whose first attempt has stored a revision: it waits for the nodes, as the first attempt would
+// have.
+func (r *Rollouts) resume(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	if active := r.revisions.activeNumber(); number != active {
+		reason := fmt.Sprintf("it was stored as revision %d, and revision %d has followed since", number, active)
+		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, reason), nil
+	}
+	if err := r.presence.AwaitNodes(ctx); err != nil {
+		return nil, fmt.Errorf("revision %d is stored and nodes follow: %w", number, err)
+	}
+	result, err := r.confirmActive(ctx, o, emit)
+	switch {
+	case err != nil:
+	case o.GetDetach():
+		result.Outcome = operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED
+	case result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED:
+		result.Outcome = operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED
+	}
+	return result, err
+}
+
+// unmetExpectation returns how the cluster differs from what the options expect, or "".
+func (r *Rollouts) unmetExpectation(o *operatorv1.ApplyOptions) string {
+	for _, name := range o.GetSkip() {
+		if _, registered := r.store.Node(name); !registered {
+			return fmt.Sprintf("there is no node %q to skip", name)
+		}
+	}
+	expected, active := o.GetExpectRevision(), r.revisions.activeNumber()
+	if expected == 0 || expected == active {
+		return ""
+	}
+	return fmt.Sprintf("revision %d is active, not %d as expected", active, expected)
+}
+
+func alreadyActive(revision uint64) string {
+	return fmt.Sprintf("revision %d is active already", revision)
+}
+
+func (r *Rollouts) refused(reason string) *operatorv1.ApplyResult {
+	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, reason)
+}
+
+// result returns the result of a call, with the revision that is active now.
+func (r *Rollouts) result(outcome operatorv1.ApplyOutcome, reason string) *operatorv1.ApplyResult {
+	result := &operatorv1.ApplyResult{Outcome: outcome, Reason: reason}
+	if active := r.store.Active(); active != nil {
+		result.Revision, result.Digest = active.Number, active.Bundle.Digest().String()
+	}
+	return result
+}
+
+// defaultPhaseTimeout bounds each of the two phases if the request names no timeout.
+const defaultPhaseTimeout = 60 * time.Second
+
+func phaseTimeout(o *operatorv1.ApplyOptions) time.Duration {
+	if d := o.GetTimeout().AsDuration(); d > 0 {
+		return d
+	}
+	return defaultPhaseTimeout
+}

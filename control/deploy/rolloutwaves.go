@@ -1,0 +1,132 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// errInWaves means that the revision of a call is rolled out in waves. The call then follows the rollout, without the lock.
+var errInWaves = errors.New("the revision is rolled out in waves")
+
+// wavesFor returns the settings with which next is rolled out, or nil if all nodes receive it at once. Waves are used if the active or the next
+// configuration asks for them, so that a file without server.rollout cannot skip them. The active settings take precedence.
+func (r *Rollouts) wavesFor(ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions) (*resourcev1.Rollout, error) {
+	active := r.store.Active()
+	if active == nil || next.rollback || o.GetDryRun() || o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL {
+		return nil, nil
+	}
+	current, err := r.revisions.Resources(active)
+	if err != nil && !errors.Is(err, config.ErrNewerVersion) {
+		return nil, err
+	}
+	settings := config.DefaultRollout()
+	known := []*resourcev1.Rollout{next.resources.Rollout}
+	if current != nil {
+		known = append(known, current.Rollout)
+	}
+	for _, found := range known {
+		if found != nil && (found.GetStrategy() == config.RolloutWaves || settings.GetStrategy() != config.RolloutWaves) {
+			settings = found
+		}
+	}
+	if settings.GetStrategy() != config.RolloutWaves && o.GetStrategy() != operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_WAVES {
+		return nil, nil
+	}
+	if err := r.presence.AwaitNodes(ctx); err != nil {
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	connected := 0
+	for _, n := range r.fleet.Nodes() {
+		if n.Connected {
+			connected++
+		}
+	}
+	if connected < 2 {
+		return nil, nil // there is no other node to compare with
+	}
+	return settings, nil
+}
+
+// startWaves hands a revision that all nodes have prepared to the wave runner. The caller holds the rollout lock.
+func (r *Rollouts) startWaves(
+	ctx context.Context, target *fleet.Target, next nextRevision, settings *resourcev1.Rollout, skip []string,
+) error {
+	r.fleet.Withdraw(target)
+	ctx = context.WithoutCancel(ctx)
+	if err := r.revisions.secrets.keep(ctx, next.resources.ControlSecrets); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	if err := r.outOfService.checkWaves(next.resources); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	if _, err := r.outOfService.closeSuccessors(ctx, next.resources); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	return r.waves.Start(ctx, store.Proposal{
+		Release: target.Release, Bundle: next.bundle, Document: next.document,
+		Author: next.author, Message: next.message, Request: next.request,
+	}, settings, skip)
+}
+
+// followInterval is how often followWaves reports a rollout whose nodes have changed.
+const followInterval = time.Second
+
+// followWaves emits the progress of the latest rollout until it has ended, and returns its result.
+func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	began := r.waves.Latest()
+	signature := began.GetRevision().GetRelease().GetSignature()
+	ticker := time.NewTicker(followInterval)
+	defer ticker.Stop()
+	var last *operatorv1.RolloutStatus
+	for {
+		changed := r.store.Changed()
+		now := r.waves.Latest()
+		if string(now.GetRevision().GetRelease().GetSignature()) != string(signature) {
+			return r.refused("the rollout has ended, and another one has begun: see pyservectl events"), nil
+		}
+		if status := r.waves.Status(); !proto.Equal(status, last) {
+			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Rollout{Rollout: status}})
+			last = status
+		}
+		switch {
+		case now.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE:
+			return r.awaitActive(ctx, began.GetRevision().GetRelease().GetRevision(), o, emit)
+		case !waves.IsOpen(now):
+			return r.refused(now.GetReason()), nil
+		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED: // an older client would not wait for long enough
+			return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
+		case !r.leadership.DirectsNodes():
+			return nil, r.leadership.NotLeaderError()
+		}
+		select {
+		case <-changed:
+		case <-ticker.C:
+		case <-r.fleet.Closed():
+			return nil, fleet.ErrClosed
+		case <-ctx.Done():
+			return nil, fmt.Errorf("revision %d is still being rolled out in waves: %w", began.GetRevision().GetRelease().GetRevision(), context.Cause(ctx))
+		}
+	}
+}
+
+// awaitActive waits until the connected nodes serve a revision that a rollout in waves has activated.
+func (r *Rollouts) awaitActive(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+	release, err := r.lock.Acquire(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("revision %d is active and nodes follow: %w", number, err)
+	}
+	defer release()
+	return r.resume(ctx, number, o, emit)
+}

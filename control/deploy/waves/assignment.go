@@ -1,0 +1,63 @@
+package waves
+
+import (
+	"crypto/sha256"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// IsOpen reports whether a rollout has not ended. A nil rollout has.
+func IsOpen(r *storev1.Rollout) bool {
+	return r.GetState() == storev1.RolloutState_ROLLOUT_STATE_RUNNING || r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED
+}
+
+// GetsNewRevision reports whether a node should serve the new revision.
+func GetsNewRevision(r *storev1.Rollout, node string) bool {
+	_, listed := slices.BinarySearch(r.GetExceptions(), node)
+	return listed != r.GetNewByDefault()
+}
+
+// withWave returns the rollout after a wave has begun. all are the registered nodes, and chosen those with the new revision. The smaller
+// group is listed, so that a node that joins gets the revision of most.
+func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollout {
+	next := proto.CloneOf(r)
+	next.Wave, next.NewByDefault = uint32(wave), 2*len(chosen) > len(all)
+	next.Exceptions = nil
+	for _, name := range all {
+		if slices.Contains(chosen, name) != next.GetNewByDefault() {
+			next.Exceptions = append(next.Exceptions, name)
+		}
+	}
+	slices.Sort(next.Exceptions)
+	return next
+}
+
+// policyOf converts the settings, which were checked with the document.
+func policyOf(m *resourcev1.Rollout) Policy {
+	w := Policy{MaxWait: m.GetMaxWait().AsDuration(), StopOnLowTraffic: m.GetOnLittleTraffic() == config.OnLittleTrafficStop}
+	for _, text := range m.GetWaves() {
+		if number, percent, ok := config.ParseWave(text); ok {
+			w.Sizes = append(w.Sizes, Size{Number: number, Percent: percent})
+		}
+	}
+	return w
+}
+
+// rolloutOrder orders nodes by when they get a revision: at random, and the same on every control. So another node is the first each time.
+func rolloutOrder(r *storev1.Rollout, names []string) []string {
+	turn := func(name string) string {
+		h := sha256.Sum256(append(r.GetRevision().GetRelease().GetSignature(), name...))
+		return string(h[:])
+	}
+	turns := make(map[string]string, len(names))
+	for _, name := range names {
+		turns[name] = turn(name)
+	}
+	return slices.SortedFunc(slices.Values(names), func(a, b string) int { return strings.Compare(turns[a], turns[b]) })
+}

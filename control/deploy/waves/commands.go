@@ -1,0 +1,182 @@
+package waves
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/store"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// ErrNoRollout is returned for a change of a rollout in waves when none is running.
+var ErrNoRollout = errors.New("no revision is being rolled out in waves: pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves begins one")
+
+var StateNames = map[storev1.RolloutState]string{
+	storev1.RolloutState_ROLLOUT_STATE_RUNNING: "running", storev1.RolloutState_ROLLOUT_STATE_PAUSED: "paused",
+	storev1.RolloutState_ROLLOUT_STATE_DONE: "done", storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK: "rolled_back",
+	storev1.RolloutState_ROLLOUT_STATE_ABORTED: "aborted",
+}
+
+// Status returns the state of the latest rollout in waves. Its revision is 0 if there was none.
+func (w *Runner) Status() *operatorv1.RolloutStatus {
+	r := w.Latest()
+	if r == nil {
+		return &operatorv1.RolloutStatus{}
+	}
+	release := r.GetRevision().GetRelease()
+	wave, total := w.progress(r)
+	m := &operatorv1.RolloutStatus{
+		Revision: release.GetRevision(), State: StateNames[r.GetState()], Wave: uint32(wave), Waves: uint32(total), Reason: r.GetReason(),
+	}
+	nodes := w.options.Presence.Nodes()
+	if IsOpen(r) {
+		m.Reason = w.waitingFor()
+	} else if store.IsRolledBack(r) {
+		m.Reason = strings.Join(slices.Concat([]string{m.Reason}, stuckNodes(nodes, release), w.unrecordedNote()), "; ")
+	}
+	for _, n := range nodes {
+		switch {
+		case !n.Connected:
+		case n.Serves(release):
+			m.New++
+		default:
+			m.Old++
+		}
+	}
+	return m
+}
+
+// waitingFor returns why the running rollout does not advance.
+func (w *Runner) waitingFor() string {
+	reason, _ := w.waiting.Load().(string)
+	diskErr := w.store.DiskError()
+	if !w.options.Leadership.DirectsNodes() {
+		reason = "no leader can be reached, so the nodes are neither compared nor rolled back"
+	} else if diskErr != nil {
+		reason = strings.TrimPrefix(reason+"; "+"no further wave can begin", "; ")
+	}
+	if diskErr != nil {
+		reason = strings.TrimPrefix(reason+"; "+diskErr.Error(), "; ")
+	}
+	return reason
+}
+
+// progress returns the number of the current wave, 0 before the first, and the number of waves.
+func (w *Runner) progress(r *storev1.Rollout) (wave, total int) {
+	nodes := int(r.GetNodes())
+	if nodes == 0 { // before the first wave, or stored by 0.2.0
+		for _, n := range w.fleet.Nodes() {
+			if n.Connected && !n.Status.GetDraining() && !slices.Contains(r.GetSkip(), n.Name) {
+				nodes++
+			}
+		}
+	}
+	if r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE {
+		_, total = policyOf(r.GetSettings()).Progress(0, nodes)
+		return total, total
+	}
+	return policyOf(r.GetSettings()).Progress(int(r.GetWave()), nodes)
+}
+
+// Change pauses, resumes, completes or ends the running rollout. It fails with [ErrNoRollout].
+func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*operatorv1.RolloutStatus, error) {
+	return w.ChangeWithID(ctx, action, nil)
+}
+
+// ChangeWithID is Change for a call with a request ID.
+func (w *Runner) ChangeWithID(ctx context.Context, action operatorv1.RolloutAction, request []byte) (*operatorv1.RolloutStatus, error) {
+	// confirm writes, which fails on a full disk. An abort does not need it: its write fails if the rollout has changed.
+	abort := action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
+	if !abort || !w.options.Leadership.DirectsNodes() {
+		if err := w.options.Leadership.Confirm(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if action == operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE && w.options.Leadership.Sole() && w.Running() != nil {
+		if err := w.options.Presence.AwaitNodes(ctx); err != nil { // see endedBeforeRestart
+			return nil, err
+		}
+	}
+	if err := w.change(ctx, action, request); err != nil {
+		return nil, err
+	}
+	status := w.Status()
+	if abort && IsOpen(w.Latest()) { // the next leader has stored it, and this control node's disk has not
+		status.State, status.Reason = StateNames[storev1.RolloutState_ROLLOUT_STATE_ABORTED], abortReason
+	}
+	return status, nil
+}
+
+func (w *Runner) change(ctx context.Context, action operatorv1.RolloutAction, request []byte) error {
+	w.changing.Lock()
+	defer w.changing.Unlock()
+	r := w.Running()
+	if r == nil || action != operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT && w.endedBeforeRestart(r) {
+		return ErrNoRollout
+	}
+	w.begin(r)
+	wave, _ := w.progress(r)
+	audit.Describe(ctx, "revision %d, wave %d", r.GetRevision().GetRelease().GetRevision(), wave)
+	switch action {
+	case operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE:
+		w.waiting.Store("it is paused")
+		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_PAUSED })
+	case operatorv1.RolloutAction_ROLLOUT_ACTION_RESUME:
+		w.waiting.Store("")
+		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_RUNNING })
+	case operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE:
+		return w.complete(ctx, r, "a user has promoted it")
+	case operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT:
+		return w.abort(ctx, r, request)
+	}
+	return fmt.Errorf("%w: unknown action %d", store.ErrInvalid, action)
+}
+
+// Note describes the running rollout for status; empty: there is none.
+func (w *Runner) Note() string {
+	r := w.Running()
+	if r == nil {
+		return ""
+	}
+	s := w.Status()
+	stage := fmt.Sprintf("wave %d of %d", s.GetWave(), s.GetWaves())
+	if s.GetWave() == 0 {
+		stage = "before the first wave"
+	}
+	return fmt.Sprintf("revision %d is being rolled out in waves: %d of %d nodes serve it, %s: pyservectl rollout status",
+		s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), stage)
+}
+
+// Start stores a revision that all nodes have prepared as a rollout in waves. The caller holds the rollout lock.
+func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resourcev1.Rollout, skip []string) error {
+	w.changing.Lock()
+	defer w.changing.Unlock()
+	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	parent := w.store.Active().Number
+	staged, err := w.store.Stage(audit.WithoutNote(ctx), store.Proposal{Parent: parent, Bundle: p.Bundle, Document: p.Document})
+	if err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	r := &storev1.Rollout{
+		Revision: &storev1.Revision{
+			Release: p.Release, Parent: parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(w.options.Now()),
+		},
+		Staged: staged, RequestId: p.Request[:], Settings: settings, State: storev1.RolloutState_ROLLOUT_STATE_RUNNING, Skip: skip,
+	}
+	if err := w.store.PutRollout(ctx, r, w.Latest()); err != nil {
+		return fmt.Errorf("begin the rollout in waves (pyservectl rollout status shows whether it has begun): %w", err)
+	}
+	w.waiting.Store("measuring the baseline")
+	w.logger.Info("began a rollout in waves", "revision", p.Release.GetRevision(), "digest", p.Bundle.Digest().Short(), "author", p.Author)
+	return nil
+}

@@ -1,0 +1,103 @@
+package waves
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// reconnectGracePeriod is how long a node with the new revision may be gone before it counts as crashed. Nodes reconnect within 5 s.
+const reconnectGracePeriod = 10 * time.Second
+
+// processes remembers the process of each node, to notice one that has crashed and was started again.
+type processes map[string]process
+
+type process struct {
+	bootID string
+	// stopped means that the process has announced its end, so that its successor is no sign of a crash.
+	stopped bool
+	// crashed means that the process before this one has not.
+	crashed bool
+}
+
+// observe records the current state of the nodes.
+func (p processes) observe(nodes []fleet.Node) {
+	for _, n := range nodes {
+		known, seen := p[n.Name]
+		switch {
+		case !n.Connected:
+			known.stopped = known.stopped || n.Left
+		case !seen || n.BootID == "":
+			known.bootID = n.BootID
+		case known.bootID != n.BootID:
+			known = process{bootID: n.BootID, crashed: !known.stopped}
+		}
+		if n.Connected && n.Status.GetStopping() {
+			known.stopped = true
+		}
+		p[n.Name] = known
+	}
+}
+
+// members returns the state of all registered nodes for the next decision.
+func (w *Runner) members(r *storev1.Rollout) []Member {
+	nodes := map[string]fleet.Node{}
+	var names []string
+	connected, others := 0, 0 // of the nodes with the old revision
+	for _, n := range w.options.Presence.RegisteredNodes() {
+		nodes[n.Name] = n
+		names = append(names, n.Name)
+		if !GetsNewRevision(r, n.Name) && !n.Left && !w.options.Presence.Forgotten(n) {
+			others++
+			if n.Connected {
+				connected++
+			}
+		}
+	}
+	// If most of the others are gone too, the reason is this control or its network.
+	alone := 2*connected < others
+	out := make([]Member, 0, len(names))
+	for _, name := range rolloutOrder(r, names) {
+		m := Member{Name: name, New: GetsNewRevision(r, name)}
+		m.Health, m.Note = w.health(r, nodes[name], m.New, alone)
+		out = append(out, m)
+	}
+	return out
+}
+
+// health returns the state of a node. alone means that this control has lost most of the nodes with the old revision.
+func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (Health, string) {
+	release := r.GetRevision().GetRelease()
+	active := w.store.Active()
+	switch {
+	case !n.Connected && n.Left:
+		return Excluded, ""
+	case !n.Connected && w.options.Now().Sub(w.options.Presence.GoneSince(n)) < reconnectGracePeriod:
+		return Gone, ""
+	case !n.Connected && isNew && alone:
+		return Gone, ""
+	case !n.Connected && isNew && replication.GossipStates(w.options.Members)[n.Name] == "alive":
+		return Failed, "disconnected from control after it received the revision, and did not return, though gossip sees it: the network between them may be cut"
+	case !n.Connected && isNew:
+		return Failed, "disconnected after it received the revision, and did not return: it may have crashed"
+	case !n.Connected:
+		return Excluded, ""
+	case isNew && w.processes[n.Name].crashed:
+		return Failed, "crashed after it received the revision"
+	case isNew && n.Rejected && n.Refused == release.GetRevision() && slices.Contains(r.GetSkip(), n.Name):
+		return Excluded, ""
+	case isNew && n.Rejected && n.Refused == release.GetRevision():
+		return Failed, "refuses it: " + n.Reason()
+	case n.Status.GetStopping() || n.Status.GetDraining():
+		return Excluded, ""
+	case isNew && n.Serves(release), !isNew && active != nil && n.Serves(active.Release):
+		if !isNew && slices.Contains(r.GetSkip(), n.Name) {
+			return Excluded, "" // it gets the revision last, and may refuse it
+		}
+		return Serving, ""
+	}
+	return Following, ""
+}

@@ -1,0 +1,166 @@
+package waves
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// end stores that the rollout has ended, and then returns the nodes to the active revision. The only control node returns
+// them even if it cannot write. Without a caller, the audit trail names this control node.
+func (w *Runner) end(ctx context.Context, r *storev1.Rollout, state storev1.RolloutState, reason string) error {
+	next := proto.CloneOf(r)
+	next.State, next.Reason = state, reason
+	return w.endAs(ctx, r, next)
+}
+
+const abortReason = "a user has ended the rollout"
+
+// abort ends the rollout for an operator. request identifies a call that may be repeated, or is empty.
+func (w *Runner) abort(ctx context.Context, r *storev1.Rollout, request []byte) error {
+	next := proto.CloneOf(r)
+	next.State, next.Reason, next.AbortedBy = storev1.RolloutState_ROLLOUT_STATE_ABORTED, abortReason, request
+	return w.endAs(ctx, r, next)
+}
+
+// endAs is end with the final state of r in next.
+func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
+	number, active, reason := r.GetRevision().GetRelease().GetRevision(), w.store.Active().Number, next.GetReason()
+	if audit.FromContext(ctx) == nil {
+		ctx, _ = audit.Begin(ctx, w.options.Name, identity.RoleControl.String(), "", "EndRollout")
+		wave, _ := w.progress(r)
+		audit.Describe(ctx, "revision %d, wave %d: nodes return to revision %d: %s", number, wave, active, reason)
+	}
+	err := w.store.DiskError()
+	if err == nil || !w.AbortsWithoutLeader() { // otherwise the write would only wait for a leader
+		err = w.store.PutRollout(ctx, next, r)
+	}
+	if err != nil && !w.rollBackUnrecorded(ctx, next, err) {
+		return err
+	}
+	w.options.Journal.Add(journal.RolloutEnded, journal.Revision(number), fmt.Sprintf("nodes return to revision %d: %s", active, reason))
+	w.logger.Warn("ended a rollout in waves; the nodes return to the active revision", "revision", number, "reason", reason)
+	if err != nil || !w.options.Leadership.DirectsNodes() { // recordEnd or the next leader does the rest
+		return nil
+	}
+	return w.rollBackNodes(ctx, next)
+}
+
+// rollBackNodes signs the active revision for an epoch after that of the rollout, so that every node follows it, also one
+// that is away.
+func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
+	if !w.settled(r) {
+		epoch := w.options.Epochs.Next()
+		w.rollbackEpoch.Store(epoch)
+		if err := w.options.Epochs.Begin(context.WithoutCancel(ctx), epoch); err != nil {
+			if w.rollBackUnrecorded(ctx, r, err) || !w.options.Leadership.DirectsNodes() {
+				return nil
+			}
+			return fmt.Errorf("return the nodes to the active revision: %w", err)
+		}
+		w.unrecorded.Store(nil)
+		w.FollowStore()
+		w.options.Activator.FollowStore()
+	}
+	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil { // the start of the next rollout tries again
+		w.logger.Warn("backups do not include the rolled-back revision yet",
+			"revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
+	}
+	return nil
+}
+
+// unrecordedEnd is the end of a rollout that was carried out but could not be stored.
+type unrecordedEnd struct {
+	rollout *storev1.Rollout
+	release *fleetv1.Release // the active revision, in an epoch that the store does not have
+	ctx     context.Context  // carries the audit entry
+}
+
+// AbortsWithoutLeader reports whether a rollout is running that this control node can abort although it is not the leader.
+func (w *Runner) AbortsWithoutLeader() bool {
+	return !w.store.IsLeader() && w.options.Leadership.Sole() && w.Running() != nil
+}
+
+// rollBackUnrecorded returns the nodes to the active revision after a write has failed with cause. It reports false if that
+// is unsafe: another control node could complete the rollout meanwhile.
+func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout, cause error) bool {
+	if !w.options.Leadership.Sole() || ctx.Err() != nil || errors.Is(cause, store.ErrConflict) {
+		return false
+	}
+	if w.unrecorded.Load() != nil {
+		return true
+	}
+	active := w.store.Active()
+	release := w.options.Epochs.Sign(w.options.Epochs.Next(), active)
+	audit.Skip(ctx) // recordEnd stores the entry
+	w.unrecorded.Store(&unrecordedEnd{ended, release, context.WithoutCancel(ctx)})
+	w.fleet.SetTarget(&fleet.Target{Release: release, Bundle: active.Bundle})
+	w.fleet.DropCandidate()
+	w.logger.Warn("rolling back the nodes now, and recording it when writes succeed again", "error", cause)
+	return true
+}
+
+// recordEnd stores the unrecorded end of the rollout, if the store accepts writes again.
+func (w *Runner) recordEnd() error {
+	if !w.store.IsLeader() {
+		return nil
+	}
+	u := w.unrecorded.Load()
+	stored, err := w.store.Rollout()
+	if err == nil && IsOpen(stored) {
+		err = w.store.PutRollout(u.ctx, u.rollout, stored)
+	}
+	if err != nil {
+		return err
+	}
+	return w.rollBackNodes(u.ctx, u.rollout)
+}
+
+// unrecordedNote returns a note for the status if the end of the rollout is not stored yet.
+func (w *Runner) unrecordedNote() []string {
+	if err := w.store.DiskError(); err != nil && w.unrecorded.Load() != nil {
+		return []string{"this is not recorded yet: " + err.Error()}
+	}
+	return nil
+}
+
+// lostReason is the reason of a rollout for which endedBeforeRestart reports true.
+const lostReason = "the control node rolled back the nodes, and restarted before it could record why"
+
+// endedBeforeRestart reports whether an earlier process has rolled back a rollout that the store lists as running. The
+// proof is a node that serves the active revision, signed for an epoch after the rollout's.
+func (w *Runner) endedBeforeRestart(r *storev1.Rollout) bool {
+	served, active := w.options.Epochs.NewestServed(), w.store.Active().Release
+	return served.GetEpoch() > r.GetRevision().GetRelease().GetEpoch() &&
+		served.GetRevision() == active.GetRevision() && string(served.GetDigest()) == string(active.GetDigest())
+}
+
+// maxStuckNodes is how many nodes stuckNodes names.
+const maxStuckNodes = 3
+
+// stuckNodes describes the nodes that still serve a rolled-back release and are not about to replace it.
+func stuckNodes(nodes []fleet.Node, release *fleetv1.Release) (notes []string) {
+	for _, n := range nodes {
+		switch {
+		case !n.Serves(release) || n.Left:
+		case !n.Connected:
+			notes = append(notes, fmt.Sprintf("node %s is disconnected and may still serve it", n.Name))
+		case n.Rejected:
+			notes = append(notes, fmt.Sprintf("node %s refuses the rollback and still serves it: %s", n.Name, n.Reason()))
+		}
+	}
+	if more := len(notes) - maxStuckNodes; more > 0 {
+		return append(notes[:maxStuckNodes], fmt.Sprintf("and %d more: pyservectl status", more))
+	}
+	return notes
+}

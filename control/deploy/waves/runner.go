@@ -1,0 +1,236 @@
+package waves
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/store"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// Runner advances the stored rollout while this control node leads. It carries out what [Policy.Next] decides.
+type Runner struct {
+	*Tracker
+	options Options
+
+	changing sync.Mutex // held while a step is decided and stored; guards the fields below
+	// processes, compare, compared and served are about the rollout that began with the release in of.
+	of        []byte
+	processes processes
+	compare   func([]evidence.Sample) evidence.Result
+	compared  comparison
+	served    time.Time // since when all nodes of the wave serve the revision; zero: they do not
+	sampleNow bool      // the nodes of the wave have begun to serve it
+
+	// waiting is what the rollout waits for, a string. The status reads it while changing is held, which can take as long as a write.
+	waiting atomic.Value
+}
+
+// NewRunner returns a Runner for the rollouts of t. The caller runs Run.
+func NewRunner(t *Tracker, o Options) *Runner {
+	o.Interval = cmp.Or(o.Interval, sampleInterval)
+	if o.NewComparison == nil {
+		o.NewComparison = func() func([]evidence.Sample) evidence.Result { return evidence.New().Look }
+	}
+	return &Runner{Tracker: t, options: o}
+}
+
+// Run continues rollouts until ctx ends.
+func (w *Runner) Run(ctx context.Context) {
+	nodesChanged, stop := w.fleet.Watch()
+	defer stop()
+	looks := make(chan comparison, 1)
+	var looking sync.WaitGroup
+	defer looking.Wait()
+	schedule := sampleSchedule{interval: w.options.Interval}
+	for {
+		stored := w.store.Changed()
+		var tick <-chan time.Time
+		changed := (<-chan struct{})(nil)
+		if r := w.Latest(); r != nil && w.options.Leadership.DirectsNodes() && !w.settled(r) {
+			if w.step(ctx) {
+				schedule.expedite()
+			}
+			tick, changed = schedule.due(), nodesChanged
+		}
+		select {
+		case <-stored:
+		case <-changed:
+		case <-tick:
+			schedule.begin()
+			r := w.Running()
+			if r == nil {
+				schedule.end()
+				continue
+			}
+			looking.Go(func() { looks <- w.sampleAndCompare(ctx, r) })
+		case found := <-looks:
+			schedule.end()
+			w.record(found)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// sampleAndCompare takes one sample of all nodes and compares them.
+func (w *Runner) sampleAndCompare(ctx context.Context, r *storev1.Rollout) comparison {
+	began := w.options.Now()
+	samples := w.takeSamples(ctx, r)
+	w.changing.Lock()
+	defer w.changing.Unlock()
+	w.begin(r)
+	return comparison{w.of, began, w.compare(samples)}
+}
+
+// record keeps the result of a look, unless another rollout has begun meanwhile.
+func (w *Runner) record(found comparison) {
+	w.changing.Lock()
+	defer w.changing.Unlock()
+	if string(found.of) == string(w.of) {
+		w.compared = found
+	}
+}
+
+// begin forgets what belongs to an earlier rollout. The caller holds changing.
+func (w *Runner) begin(r *storev1.Rollout) {
+	if id := r.GetRevision().GetRelease().GetSignature(); string(id) != string(w.of) {
+		w.of, w.processes, w.compare, w.compared, w.served = id, processes{}, w.options.NewComparison(), comparison{}, time.Time{}
+	}
+}
+
+// step decides on the next action and carries it out. What fails is repeated by the next call. It reports whether to compare the nodes at once: what a
+// node counts between its update and the next sample is lost for the comparison.
+func (w *Runner) step(ctx context.Context) (lookNow bool) {
+	w.changing.Lock()
+	defer w.changing.Unlock()
+	r := w.Latest()
+	if r == nil {
+		return false
+	}
+	w.begin(r)
+	w.sampleNow = false
+	err := w.advance(ctx, r)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, store.ErrConflict) && w.store.IsLeader() {
+		w.logger.Warn("cannot continue the rollout in waves yet; trying again", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
+	}
+	return w.sampleNow
+}
+
+func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
+	release, active := r.GetRevision().GetRelease(), w.store.Active()
+	switch {
+	case w.unrecorded.Load() != nil:
+		return w.recordEnd()
+	case !IsOpen(r):
+		return w.rollBackNodes(ctx, r)
+	case active.Number == release.GetRevision() && active.Release.GetEpoch() == release.GetEpoch():
+		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_DONE })
+	case w.superseded(r):
+		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ABORTED, "a backup was restored, or another epoch has begun for a different reason")
+	case w.endedBeforeRestart(r):
+		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK, lostReason)
+	}
+	nodes := w.fleet.Nodes()
+	w.processes.observe(nodes)
+	if w.compared.began.IsZero() {
+		return nil // the first look shows what is usual, before a node has the revision
+	}
+	m := w.snapshot(r)
+	settings := policyOf(r.GetSettings())
+	decision := settings.Next(m)
+	w.waiting.Store(decision.Reason)
+	if decision.Action != RollBack && !w.store.IsLeader() {
+		return nil // only a rollback works without a write
+	}
+	switch decision.Action {
+	case Expand:
+		return w.expand(ctx, r, m, decision)
+	case Complete:
+		return w.complete(ctx, r, decision.Reason)
+	case RollBack:
+		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK, decision.Reason)
+	}
+	return nil
+}
+
+// snapshot returns what is known about the rollout. A comparison counts only if it began after the last node of the wave had the revision.
+func (w *Runner) snapshot(r *storev1.Rollout) Snapshot {
+	now := w.options.Now()
+	m := Snapshot{Wave: int(r.GetWave()), Members: w.members(r), Paused: r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED}
+	began := r.GetWaveBegan().AsTime()
+	if since := w.options.Presence.ObservingSince(); since.After(began) {
+		began = since // the comparison began again
+	}
+	m.Elapsed = now.Sub(began)
+	if slices.ContainsFunc(m.Members, func(n Member) bool { return n.New && n.Health == Following }) {
+		w.served = time.Time{}
+	} else if w.served.IsZero() {
+		w.served, w.sampleNow = now, true
+	}
+	result := w.compared.result
+	m.Finding = result.Reason
+	switch {
+	case result.Verdict == evidence.Worse:
+		m.Verdict = Worse
+	case result.Verdict == evidence.NotWorse && !w.served.IsZero() && w.compared.began.After(w.served):
+		m.Verdict = NotWorse
+	case result.Verdict == evidence.NotWorse:
+		m.Finding = "" // it describes the previous wave
+	}
+	return m
+}
+
+func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m Snapshot, d Decision) error {
+	var all []string
+	chosen := slices.Clone(d.Nodes)
+	for _, n := range m.Members {
+		all = append(all, n.Name)
+		if n.New {
+			chosen = append(chosen, n.Name)
+		}
+	}
+	next := withWave(r, d.Wave, all, chosen)
+	next.WaveBegan, next.Nodes = timestamppb.New(w.options.Now()), uint32(m.Available())
+	if err := w.store.PutRollout(ctx, next, r); err != nil {
+		return err
+	}
+	w.served, w.sampleNow = time.Time{}, false
+	w.FollowStore()
+	wave, total := w.progress(next)
+	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", wave, total, len(chosen), len(all))
+	w.options.Journal.Add(journal.RolloutWave, journal.Revision(r.GetRevision().GetRelease().GetRevision()), text)
+	w.logger.Info("next wave of a rollout", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave, "nodes", d.Nodes)
+	return nil
+}
+
+// complete makes the revision the active one, which all nodes then commit. The reason is kept for the status.
+func (w *Runner) complete(ctx context.Context, r *storev1.Rollout, reason string) error {
+	target, document, err := w.Content(r)
+	if err != nil {
+		return err
+	}
+	if err := w.options.Activator.Activate(ctx, r, target, document); err != nil {
+		return err
+	}
+	return w.put(ctx, r, func(next *storev1.Rollout) {
+		next.State, next.Reason = storev1.RolloutState_ROLLOUT_STATE_DONE, reason
+	})
+}
+
+func (w *Runner) put(ctx context.Context, r *storev1.Rollout, change func(*storev1.Rollout)) error {
+	next := proto.CloneOf(r)
+	change(next)
+	return w.store.PutRollout(ctx, next, r)
+}

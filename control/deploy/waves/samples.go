@@ -1,0 +1,87 @@
+package waves
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+const (
+	// sampleInterval is the time between two samples of all nodes.
+	sampleInterval = time.Second
+	// maxComparedNodes bounds each of the two groups that are compared. More nodes would hardly make the result more certain, but their samples
+	// would keep the leader busy, and have fewer routes each.
+	maxComparedNodes = 32
+)
+
+// comparison is the result of one comparison of the nodes.
+type comparison struct {
+	of     []byte // as in Waves
+	began  time.Time
+	result evidence.Result
+}
+
+// takeSamples returns the counters of the connected nodes, by revision. It omits nodes that changed their revision meanwhile.
+func (w *Runner) takeSamples(ctx context.Context, r *storev1.Rollout) []evidence.Sample {
+	release := r.GetRevision().GetRelease()
+	before := servingNodes(w.fleet.Nodes(), release)
+	samples := w.options.Samples(ctx, comparedNodes(before))
+	after := servingNodes(w.fleet.Nodes(), release)
+	var out []evidence.Sample
+	for name, updated := range before {
+		if still, connected := after[name]; samples[name] != nil && connected && still == updated {
+			out = append(out, evidenceOf(name, updated, samples[name]))
+		}
+	}
+	return out
+}
+
+// comparedNodes returns the names of the nodes to sample: the same ones at each look, as long as their revision stays.
+func comparedNodes(serving map[string]bool) (names []string) {
+	chosen := map[bool]int{}
+	for _, name := range slices.Sorted(maps.Keys(serving)) {
+		if updated := serving[name]; chosen[updated] < maxComparedNodes {
+			chosen[updated]++
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// servingNodes returns for each connected node whether it serves the release.
+func servingNodes(nodes []fleet.Node, release *fleetv1.Release) map[string]bool {
+	out := map[string]bool{}
+	for _, n := range nodes {
+		if n.Connected {
+			out[n.Name] = n.Serves(release)
+		}
+	}
+	return out
+}
+
+func evidenceOf(node string, updated bool, m *fleetv1.Sample) evidence.Sample {
+	s := evidence.Sample{
+		Node: node, Updated: updated, Uptime: m.GetAt().AsDuration(), All: countsOf(m.GetAll()), Routes: make(map[string]evidence.Counts, len(m.GetRoutes())),
+		Partial: int(m.GetRouteCount()) > len(m.GetRoutes()),
+	}
+	for _, route := range m.GetRoutes() {
+		s.Routes[route.GetRoute()] = countsOf(route.GetCounts())
+	}
+	return s
+}
+
+func countsOf(m *fleetv1.Counts) evidence.Counts {
+	c := evidence.Counts{
+		Requests: m.GetRequests(), Errors: m.GetErrors(), NoResponse: m.GetWithoutResponse(), ClientErrors: m.GetRefused(), Durations: m.GetBuckets(),
+	}
+	if m != nil && m.Failures != nil { // otherwise the node's version also counts what clients cancelled
+		c.Errors = m.GetFailures()
+	}
+	return c
+}

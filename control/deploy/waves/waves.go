@@ -1,0 +1,57 @@
+// Package waves rolls a revision out to a growing share of the nodes, and rolls it back if they do worse than the others.
+//
+// [Policy.Next] makes every decision, as a pure function of a [Snapshot]. [Runner] builds the snapshots and carries out the
+// decisions on the leader. [Tracker] exposes the stored rollout on every control node. The statistical comparison of the nodes
+// is in control/deploy/waves/evidence.
+package waves
+
+import (
+	"context"
+	"time"
+
+	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// Epochs begins epochs. Nodes follow a release of a higher epoch whatever its revision number.
+type Epochs interface {
+	Next() uint64
+	Begin(ctx context.Context, epoch uint64) error
+	Sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release
+	// NewestServed returns the newest release that a node serves, or nil.
+	NewestServed() *fleetv1.Release
+}
+
+// Activator changes the active revision.
+type Activator interface {
+	// Activate makes the revision of a rollout the active one.
+	Activate(ctx context.Context, r *storev1.Rollout, target *fleet.Target, document []byte) error
+	// FollowStore makes the nodes serve the active revision.
+	FollowStore()
+}
+
+// Options configure a [Runner].
+type Options struct {
+	// Name identifies this control node in the audit trail.
+	Name       string
+	Leadership *replication.Leadership
+	Presence   *nodes.Presence
+	Epochs     Epochs
+	Activator  Activator
+	Journal    *journal.Journal
+	// Members returns the nodes in gossip; nil if gossip does not run.
+	Members func() []replication.Member
+	// Samples returns the counters of the named nodes.
+	Samples func(ctx context.Context, names []string) map[string]*fleetv1.Sample
+	// Interval is the time between samples. Zero means one second.
+	Interval time.Duration
+	// NewComparison returns a function that accumulates and judges the samples of one rollout. Nil means package evidence.
+	NewComparison func() func([]evidence.Sample) evidence.Result
+	Now           func() time.Time
+}

@@ -1,0 +1,235 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// ErrDrainRefused is returned when a drain would leave too few nodes. The error names the nodes that are draining.
+var ErrDrainRefused = errors.New("use --force to drain it anyway")
+
+const (
+	// drainShare limits how many nodes drain at the same time: one in drainShare of the connected nodes, and at least
+	// one. The clients of a draining node move to the others at once.
+	drainShare = 4
+	// drainReportDelay is how long the first Status of a draining node may take to arrive.
+	drainReportDelay = 5 * time.Second
+	// drainPollInterval is how often a draining node is asked for its load.
+	drainPollInterval = time.Second
+	// drainCloseTime is how long a node may need after its deadline to close the last tunnels, and to report that.
+	drainCloseTime = 10 * time.Second
+	// drainCommandTimeout bounds one command to the node.
+	drainCommandTimeout = 10 * time.Second
+	// maxDrainDeadline bounds the deadline of a drain.
+	maxDrainDeadline = 24 * time.Hour
+)
+
+// Drains drains nodes: a draining node sends its clients to other nodes.
+type Drains struct {
+	fleet    *fleet.Fleet
+	presence *Presence
+	commands Commands
+	journal  *journal.Journal
+	now      func() time.Time
+
+	// CloseTimeout is how long Start waits for the last report after the deadline. Zero means 10 s.
+	CloseTimeout time.Duration
+
+	mu    sync.Mutex           // held from counting the draining nodes until one more drains
+	begun map[string]time.Time // drains begun here that the nodes may not have reported yet
+}
+
+// NewDrains returns a Drains.
+func NewDrains(o Options, p *Presence) *Drains {
+	return &Drains{fleet: o.Fleet, presence: p, commands: NewCommands(o), journal: o.Journal, now: o.Now}
+}
+
+// Start drains a node. Unless the request forces it, at most one in four connected nodes drains at the same time,
+// including nodes that drain because they stop, and the last serving node does not drain; Start waits for the others as
+// long as the request's patience. It calls emit with progress events, on the caller's goroutine. An error of emit ends
+// the call, but not the drain. Start fails with [ErrDrainRefused], or as [fleet.Fleet.SendCommand] does.
+func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit func(*operatorv1.DrainEvent) error) error {
+	deadline := m.GetDeadline().AsDuration()
+	if deadline < 0 || deadline > maxDrainDeadline {
+		return fmt.Errorf("%w: the deadline %s of a drain is not between 0 and %s", store.ErrInvalid, deadline, maxDrainDeadline)
+	}
+	if err := d.presence.awaitReports(ctx); err != nil {
+		return fmt.Errorf("node %s is not drained: %w", m.GetNode(), err)
+	}
+	load, err := d.begin(ctx, m, emit)
+	if err != nil {
+		return err
+	}
+	d.journal.Add(journal.NodeDraining, m.GetNode(), fmt.Sprintf("%d WebSockets and other tunnels are ended over %s", load.GetTunnels(), deadline))
+	if m.GetDetach() {
+		return emit(drainEvent(load, true))
+	}
+	return d.watch(ctx, m.GetNode(), load, deadline, emit)
+}
+
+// begin waits until the node may drain, and sends it the command.
+func (d *Drains) begin(ctx context.Context, m *operatorv1.DrainRequest, emit func(*operatorv1.DrainEvent) error) (*fleetv1.Load, error) {
+	waiting, cancel := context.WithTimeout(ctx, m.GetPatience().AsDuration())
+	defer cancel()
+	changed, stop := d.fleet.Watch()
+	defer stop()
+	ticker := time.NewTicker(drainPollInterval) // entries of begun expire without a change of the fleet
+	defer ticker.Stop()
+	var emitted []string
+	for {
+		load, draining, err := d.tryBegin(ctx, m)
+		if err != nil || draining == nil {
+			return load, err
+		}
+		if !slices.Equal(emitted, draining) {
+			emitted = draining
+			if err := emit(&operatorv1.DrainEvent{WaitingFor: draining}); err != nil {
+				return nil, err
+			}
+		}
+		select {
+		case <-changed:
+		case <-ticker.C:
+		case <-waiting.Done():
+			if ctx.Err() != nil {
+				return nil, context.Cause(ctx)
+			}
+			return nil, fmt.Errorf("node %s is not drained: %s, and no more nodes may drain at the same time: %w", m.GetNode(), alreadyDraining(draining), ErrDrainRefused)
+		}
+	}
+}
+
+func alreadyDraining(nodes []string) string {
+	if len(nodes) == 1 {
+		return nodes[0] + " is draining, until it is restarted or undrained"
+	}
+	return strings.Join(nodes, ", ") + " are draining, until they are restarted or undrained"
+}
+
+// tryBegin sends the command if the node may drain now. Otherwise it returns the nodes that are draining.
+func (d *Drains) tryBegin(ctx context.Context, m *operatorv1.DrainRequest) (load *fleetv1.Load, draining []string, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !m.GetForce() {
+		if draining, err = d.blockedBy(m.GetNode()); err != nil || draining != nil {
+			return nil, draining, err
+		}
+	}
+	load, err = d.command(ctx, m.GetNode(), &fleetv1.Drain{What: fleetv1.Drain_WHAT_BEGIN, Over: m.GetDeadline()})
+	if err == nil {
+		if d.begun == nil {
+			d.begun = map[string]time.Time{}
+		}
+		d.begun[m.GetNode()] = d.now()
+	}
+	return load, nil, err
+}
+
+// blockedBy returns the draining nodes if no other node may drain, and nil if the node may. It returns an error if the
+// node is not connected, or no other node serves. The caller holds mu.
+func (d *Drains) blockedBy(name string) (draining []string, err error) {
+	connected, serving, found := 0, 0, false
+	for _, n := range d.fleet.Nodes() {
+		if !n.Connected {
+			continue
+		}
+		connected++
+		begun, known := d.begun[n.Name]
+		if known && d.now().Sub(begun) > drainReportDelay {
+			delete(d.begun, n.Name)
+			known = false
+		}
+		switch {
+		case n.Name == name && n.Status.GetDraining():
+			return nil, nil // the command only changes its deadline
+		case n.Name == name:
+			found = true
+		case n.Status.GetDraining() || known:
+			draining = append(draining, n.Name)
+		case n.Applied != nil:
+			serving++
+		}
+	}
+	switch {
+	case !found:
+		return nil, d.commands.withReason(name, fmt.Errorf("node %s %w", name, fleet.ErrNotConnected))
+	case serving == 0:
+		return nil, fmt.Errorf("node %s is not drained: no other node serves, so its clients would have no node: %w", name, ErrDrainRefused)
+	case len(draining) < max(1, connected/drainShare):
+		return nil, nil
+	}
+	return draining, nil
+}
+
+// watch emits the node's load until it is zero or the deadline has passed.
+func (d *Drains) watch(ctx context.Context, name string, load *fleetv1.Load, deadline time.Duration, emit func(*operatorv1.DrainEvent) error) error {
+	end := time.NewTimer(deadline + cmp.Or(d.CloseTimeout, drainCloseTime))
+	defer end.Stop()
+	ticker := time.NewTicker(drainPollInterval)
+	defer ticker.Stop()
+	for {
+		if load.GetRequests() == 0 && load.GetTunnels() == 0 {
+			return emit(drainEvent(load, true))
+		}
+		if err := emit(drainEvent(load, false)); err != nil {
+			return err
+		}
+		last := false
+		select {
+		case <-ticker.C:
+		case <-end.C:
+			last = true
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		now, err := d.command(ctx, name, &fleetv1.Drain{What: fleetv1.Drain_WHAT_ASK})
+		if err != nil {
+			return fmt.Errorf("%s had %d requests and %d WebSockets left in its last report: %w", name, load.GetRequests(), load.GetTunnels(), err)
+		}
+		load = now
+		if last {
+			return emit(drainEvent(load, true))
+		}
+	}
+}
+
+func drainEvent(load *fleetv1.Load, done bool) *operatorv1.DrainEvent {
+	return &operatorv1.DrainEvent{Requests: load.GetRequests(), Tunnels: load.GetTunnels(), NoRoom: load.GetNoRoom(), Done: done}
+}
+
+// End makes a draining node accept clients again. It fails as [fleet.Fleet.SendCommand] does.
+func (d *Drains) End(ctx context.Context, name string) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if _, err := d.command(ctx, name, &fleetv1.Drain{What: fleetv1.Drain_WHAT_END}); err != nil {
+		return err
+	}
+	delete(d.begun, name)
+	d.journal.Add(journal.NodeUndrained, name, "")
+	return nil
+}
+
+func (d *Drains) command(ctx context.Context, name string, m *fleetv1.Drain) (*fleetv1.Load, error) {
+	ctx, cancel := context.WithTimeout(ctx, drainCommandTimeout)
+	defer cancel()
+	result, err := d.commands.Send(ctx, name, &fleetv1.NodeCommand{Drain: m})
+	if err != nil {
+		return nil, err
+	}
+	if result.GetLoad() == nil { // a node of an older version takes the command for one that explains a request
+		return nil, fmt.Errorf("node %s %w: %s", name, ErrCommandFailed, result.GetReason())
+	}
+	return result.GetLoad(), nil
+}

@@ -1,0 +1,107 @@
+package nodes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// ErrNoFailure is returned for a request ID that no node knows.
+var ErrNoFailure = errors.New("nodes keep the last 1,000 requests that failed, until they restart")
+
+// maxRequestID is more than the longest request ID that nodes accept, in bytes.
+const maxRequestID = 200
+
+// maxListedFailures bounds ListFailures, so that the failures of all nodes fit into one message.
+const maxListedFailures = 100
+
+// ListFailures returns the latest requests that failed, of all connected nodes. It leaves out nodes that do not respond in time, and those of
+// a version without such a list.
+func (c Commands) ListFailures(ctx context.Context, limit uint32) *operatorv1.ListFailuresResponse {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	limit = min(max(limit, 1), maxListedFailures)
+	m := &operatorv1.ListFailuresResponse{}
+	var mu sync.Mutex // guards m
+	var group sync.WaitGroup
+	for _, n := range c.fleet.Nodes() {
+		if !n.Connected {
+			continue
+		}
+		group.Go(func() {
+			result, err := c.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{LatestFailures: limit})
+			if err != nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			m.Failed = latestOf(m.GetFailed(), n.Name, result.GetFailure().GetFailed(), limit)
+			m.Refused = latestOf(m.GetRefused(), n.Name, result.GetFailure().GetRefused(), limit)
+		})
+	}
+	group.Wait()
+	return m
+}
+
+// latestOf adds the failures of a node to those of others, and keeps the newest.
+func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.FailedRequest, limit uint32) []*operatorv1.ListedFailure {
+	for _, r := range more {
+		all = append(all, &operatorv1.ListedFailure{Node: node, Request: r})
+	}
+	slices.SortStableFunc(all, func(a, b *operatorv1.ListedFailure) int {
+		return b.GetRequest().GetBegun().AsTime().Compare(a.GetRequest().GetBegun().AsTime())
+	})
+	return all[:min(len(all), int(limit))]
+}
+
+// ExplainFailure asks all connected nodes for a failed request. It fails with [ErrNoFailure].
+func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
+	if id == "" || len(id) > maxRequestID {
+		return nil, fmt.Errorf("%w: a request ID has 1 to %d characters", ErrInvalidQuery, maxRequestID)
+	}
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	type outcome struct {
+		node   string
+		result *fleetv1.NodeResult
+		err    error
+	}
+	outcomes, asked := make(chan outcome), 0
+	for _, n := range c.fleet.Nodes() {
+		if n.Connected {
+			asked++
+			go func() {
+				result, err := c.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{FailedRequest: id})
+				outcomes <- outcome{n.Name, result, err}
+			}()
+		}
+	}
+	var found *operatorv1.ExplainFailureResponse
+	var silent []string
+	for range asked { // all, so that no goroutine is left
+		switch o := <-outcomes; {
+		case o.err != nil || o.result.GetFailure() == nil:
+			if found == nil {
+				silent = append(silent, o.node)
+			}
+		case o.result.GetFailure().GetRequest() != nil:
+			found = &operatorv1.ExplainFailureResponse{Node: o.node, Request: o.result.GetFailure().GetRequest()}
+			cancel()
+		}
+	}
+	if found != nil {
+		return found, nil
+	}
+	also := ""
+	if len(silent) > 0 {
+		slices.Sort(silent)
+		also = "; these could not be asked: " + strings.Join(silent, ", ")
+	}
+	return nil, fmt.Errorf("no node knows the request %q%s: %w", id, also, ErrNoFailure)
+}

@@ -1,0 +1,220 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// Presence reports which registered nodes and controls are connected. After a start or an election it waits for those
+// that have not reconnected yet.
+type Presence struct {
+	store      *store.Store
+	fleet      *fleet.Fleet
+	leadership *replication.Leadership
+	started    time.Time
+	now        func() time.Time
+
+	forgetAfter time.Duration
+}
+
+// NewPresence returns a Presence.
+func NewPresence(o Options) *Presence {
+	return &Presence{
+		store: o.Store, fleet: o.Fleet, leadership: o.Leadership, started: o.Started, now: o.Now, forgetAfter: o.ForgetAfter,
+	}
+}
+
+// Nodes returns the registered nodes that status lists, sorted by name: not those that have been gone for longer than
+// forgetAfter. A node without a stream since this control started has a zero Since.
+func (p *Presence) Nodes() []fleet.Node {
+	return slices.DeleteFunc(p.RegisteredNodes(), p.Forgotten)
+}
+
+// RegisteredNodes returns all registered nodes, sorted by name.
+func (p *Presence) RegisteredNodes() []fleet.Node {
+	byName := map[string]fleet.Node{}
+	for _, registered := range p.store.Nodes() {
+		byName[registered.Name] = fleet.Node{Name: registered.Name, Left: registered.Left, Since: registered.Gone}
+	}
+	for _, node := range p.fleet.Nodes() {
+		if _, registered := byName[node.Name]; registered { // otherwise it was revoked, and its stream is ending
+			byName[node.Name] = node
+		}
+	}
+	for name, address := range p.fleet.Copies() {
+		if node, registered := byName[name]; registered {
+			node.Copy = fleet.CopyNote(address)
+			byName[name] = node
+		}
+	}
+	return slices.SortedFunc(maps.Values(byName), func(a, b fleet.Node) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+// Forgotten reports whether a node has been gone for longer than forgetAfter.
+func (p *Presence) Forgotten(n fleet.Node) bool {
+	return !n.Connected && p.now().Sub(p.GoneSince(n)) > p.forgetAfter
+}
+
+// GoneSince returns since when a disconnected node is known to be gone: at the latest since this control could have seen
+// it.
+func (p *Presence) GoneSince(n fleet.Node) time.Time {
+	if !n.Since.IsZero() {
+		return n.Since
+	}
+	return p.ObservingSince()
+}
+
+// ObservingSince returns since when this control sees the connections of all nodes.
+func (p *Presence) ObservingSince() time.Time {
+	if p.leadership.Replicated() {
+		return p.leadership.LeaderSince()
+	}
+	return p.started
+}
+
+// neverConnected reports whether a node has enrolled and not connected since. It returns false if this control cannot know.
+func (p *Presence) neverConnected(n store.Node) bool {
+	_, seen := p.fleet.Node(n.Name)
+	return !seen && !n.Enrolled.Before(p.ObservingSince())
+}
+
+// lists reports whether status lists the node.
+func (p *Presence) lists(name string) bool {
+	return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool { return n.Name == name })
+}
+
+// DisconnectedNodes returns the names of the nodes that have no stream and did not leave.
+func (p *Presence) DisconnectedNodes() (names []string) {
+	for _, node := range p.Nodes() {
+		if !node.Connected && !node.Left {
+			names = append(names, node.Name)
+		}
+	}
+	return names
+}
+
+// DisconnectedControls returns the names of the controls that this one has no connection with.
+func (p *Presence) DisconnectedControls() (names []string) {
+	for _, other := range p.store.OtherServers() {
+		if !p.ControlConnected(other.ID) {
+			names = append(names, other.Name)
+		}
+	}
+	return names
+}
+
+// ControlConnected reports whether another control is the leader or a connected follower.
+func (p *Presence) ControlConnected(id string) bool {
+	leader, _ := p.store.Leader()
+	return id == leader.ID || slices.ContainsFunc(p.fleet.Followers(), func(f fleet.Follower) bool { return f.ID == id })
+}
+
+const (
+	// ReconnectTime is how long after its start control waits for registered nodes before it acts without them. A node
+	// retries within 5 s.
+	ReconnectTime = 6 * time.Second
+	// electionReconnectTime is the same after an election: followers, and the nodes of the previous leader, look for
+	// another control without long pauses.
+	electionReconnectTime = 1500 * time.Millisecond
+)
+
+// NodeWait returns how much longer a node may need to reconnect.
+func (p *Presence) NodeWait() time.Duration {
+	return max(ReconnectTime-p.now().Sub(p.started), p.ControlWait())
+}
+
+// ControlWait returns how much longer a control may need to reconnect.
+func (p *Presence) ControlWait() time.Duration {
+	return electionReconnectTime - p.now().Sub(p.leadership.LeaderSince())
+}
+
+// Reconnecting returns the nodes that have been gone for only a moment, and the controls whose nodes this leader does not know yet.
+func (p *Presence) Reconnecting() (names []string) {
+	for _, node := range p.Nodes() {
+		if !node.Connected && !node.Left && p.now().Sub(p.GoneSince(node)) < ReconnectTime {
+			names = append(names, node.Name)
+		}
+	}
+	followers := p.fleet.Followers()
+	for _, other := range p.store.OtherServers() {
+		at := slices.IndexFunc(followers, func(f fleet.Follower) bool { return f.ID == other.ID })
+		if at < 0 && p.ControlWait() > 0 || at >= 0 && !followers[at].Complete {
+			names = append(names, "control "+other.Name)
+		}
+	}
+	return names
+}
+
+// AwaitNodes waits after a start or an election until all nodes have reconnected or their time is over. An apply that
+// did not wait would ask only some of the nodes whether they accept the document.
+func (p *Presence) AwaitNodes(ctx context.Context) error {
+	return p.Await(ctx, p.NodeWait(), func() bool { return len(p.DisconnectedNodes()) > 0 })
+}
+
+// awaitReports is AwaitNodes, and also waits for their first reports: before, it is not known which nodes are draining. Every report has a gossip
+// address. Listen may be that of the previous connection.
+func (p *Presence) awaitReports(ctx context.Context) error {
+	return p.Await(ctx, p.NodeWait(), func() bool {
+		return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool {
+			return !n.Connected && !n.Left || n.Connected && n.Status.GetGossipAddress() == ""
+		})
+	})
+}
+
+// AwaitMoved waits until all nodes that were connected before have reconnected, for at most ReconnectTime. It reports whether
+// one of them is still the same process: then it changed the control, and did not crash.
+func (p *Presence) AwaitMoved(ctx context.Context, before []fleet.Node) (moved bool, err error) {
+	err = p.Await(ctx, ReconnectTime, func() bool {
+		now := map[string]fleet.Node{}
+		for _, n := range p.fleet.Nodes() {
+			now[n.Name] = n
+		}
+		missing := false
+		for _, old := range before {
+			n := now[old.Name]
+			missing = missing || old.Connected && !n.Connected
+			moved = moved || old.Connected && n.Connected && n.BootID == old.BootID
+		}
+		return missing
+	})
+	return moved, err
+}
+
+// Await waits while missing returns true, for at most limit. Running into the limit is not an error.
+func (p *Presence) Await(ctx context.Context, limit time.Duration, missing func() bool) error {
+	changed, stop := p.fleet.Watch()
+	defer stop()
+	timer := time.NewTimer(limit)
+	defer timer.Stop()
+	for missing() {
+		select {
+		case <-changed:
+		case <-timer.C:
+			return nil
+		case <-p.fleet.Closed():
+			return fleet.ErrClosed
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// mayReconnect reports whether a registered node may still be running although this control has not seen it: since this
+// control started or became the leader, the node has neither enrolled nor connected nor disconnected.
+func (p *Presence) mayReconnect(name string) bool {
+	since := p.ObservingSince()
+	known, ok := p.store.Node(name)
+	if !ok || known.Left || !known.Enrolled.Before(since) {
+		return false
+	}
+	node, seen := p.fleet.Node(name)
+	return !seen || !node.Connected && node.Since.Before(since)
+}

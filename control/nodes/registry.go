@@ -1,0 +1,213 @@
+package nodes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+var (
+	// ErrNameTaken is returned when a connected node has the name.
+	ErrNameTaken = errors.New("the name is taken by a node that is connected; give each node a --name of its own")
+	// ErrNameHeld is returned when a disconnected node has the name, and the token does not allow to replace it.
+	ErrNameHeld = errors.New("the name belongs to a node that is away")
+	// ErrSimilarName is returned when the name of a registered node differs in case only. Names become names of files
+	// and hosts, which may ignore case.
+	ErrSimilarName = errors.New("names that differ only in case are the same for some file systems and for DNS; give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
+	// ErrRevoked is returned to a node that has a valid certificate and is no longer registered.
+	ErrRevoked = errors.New("the node's registration was revoked; to enrol it again, remove identity.json from its data directory and start it with a join token")
+	// ErrNotRegistered is returned to a node whose name was enrolled again with another key.
+	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; remove this node's data directory and enrol it under a --name of its own")
+	// ErrNoNode is returned for a name that no registered node has.
+	ErrNoNode = errors.New("no node of that name is registered")
+)
+
+// Tokens looks up and redeems join tokens.
+type Tokens interface {
+	Record(id string) (identity.TokenRecord, bool)
+	RedeemForNode(ctx context.Context, token string, n store.Node) error
+}
+
+// Registry enrols nodes, serves their streams and revokes them. A node is registered with a name and a key; its
+// certificate alone does not give access.
+type Registry struct {
+	options    Options
+	store      *store.Store
+	fleet      *fleet.Fleet
+	authority  *identity.Authority
+	leadership *replication.Leadership
+	presence   *Presence
+	tokens     Tokens
+	journal    *journal.Journal
+	streams    identity.Sessions
+
+	mu sync.Mutex // held from reading a node's record until it is written
+}
+
+// NewRegistry returns a Registry. The caller runs RunAbsences and RunDepartures.
+func NewRegistry(o Options, ca *identity.Authority, p *Presence, t Tokens) *Registry {
+	return &Registry{
+		options: o, store: o.Store, fleet: o.Fleet, authority: ca, leadership: o.Leadership, presence: p, tokens: t,
+		journal: o.Journal,
+	}
+}
+
+// Freeze blocks changes to node records until resume is called.
+func (n *Registry) Freeze() (resume func()) {
+	n.mu.Lock()
+	return n.mu.Unlock
+}
+
+// Enroll registers a node by a join token and issues its certificate. A name belongs to the key that was enrolled with it
+// until the node is revoked, or gone for so long that status no longer lists it. Only some tokens can replace it earlier, see
+// [identity.TokenReplaces]; the old key then has no access.
+func (n *Registry) Enroll(ctx context.Context, token, name string, request []byte) (*fleetv1.Identity, error) {
+	if err := identity.CheckToken(token, identity.TokenJoin, n.tokens.Record); err != nil {
+		audit.Describe(ctx, "node %.80q, token %.80q", name, identity.TokenID(token))
+		return nil, err
+	}
+	audit.SetActor(ctx, name, identity.RoleNode.String())
+	audit.Describe(ctx, "token %s", identity.TokenID(token))
+	issued, err := n.authority.IssueNode(name, request)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	hash, err := identity.KeyHash(issued.GetCertificate())
+	if err != nil {
+		return nil, err
+	}
+	if known, ok := n.store.Node(name); ok && known.KeyHash != hash {
+		if err := n.presence.Await(ctx, n.presence.NodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
+			return nil, fmt.Errorf("wait for the node that has the name: %w", err)
+		}
+		if n.leadership.Partial() { // the new leader knows whether the node is connected
+			return nil, replication.ErrNotLeader
+		}
+	}
+	replaces := identity.TokenReplaces(identity.TokenID(token))
+	if known, ok := n.store.Node(name); ok && (replaces || known.Ephemeral || known.KeyHash == hash) {
+		n.fleet.AwaitSilence(ctx, name) // its machine may have vanished a moment ago
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.fleet.Connected(name) && !n.fleet.Silent(name) {
+		return nil, fmt.Errorf("%q: %w", name, ErrNameTaken)
+	}
+	replaced, held := n.store.Node(name)
+	held = held && replaced.KeyHash != hash
+	// A container that restarts with an empty disk has the name of the ephemeral node that it was. A node that was stopped before
+	// it could save its identity has no key any more.
+	free := replaced.Ephemeral || n.presence.neverConnected(replaced) || !n.presence.lists(name)
+	if held && !free && !replaces {
+		return nil, fmt.Errorf("%q: %w. If this machine replaces that node, or lost its data directory, run this and start the node again: pyservectl node revoke %s. "+
+			"A token of `pyservectl token create --replace` needs no revocation. Otherwise give this node another --name", name, ErrNameHeld, name)
+	}
+	// Not for registered nodes: two whose names differ in case only may be older than this check.
+	if _, known := n.store.Node(name); !known {
+		if other := n.store.SimilarNodeName(name); other != "" {
+			return nil, fmt.Errorf("%q: there is a node %q already: %w", name, other, ErrSimilarName)
+		}
+	}
+	if held {
+		audit.Describe(ctx, "token %s; the name passes from the key %x to %x", identity.TokenID(token), replaced.KeyHash[:6], hash[:6])
+	}
+	if err := n.tokens.RedeemForNode(ctx, token, store.Node{Name: name, KeyHash: hash, Enrolled: n.options.Now()}); err != nil {
+		return nil, err
+	}
+	n.journal.Add(journal.NodeEnrolled, name, "by the token "+identity.TokenID(token))
+	if held {
+		n.journal.Add(journal.NodeReplaced, name, "another machine has the name now; the one before has no access")
+		n.options.Logger.Warn("another machine took over the name of a node", "node", name, "token", identity.TokenID(token))
+	}
+	n.options.Logger.Info("node enrolled", "node", name, "token", identity.TokenID(token))
+	return issued, nil
+}
+
+// Renew issues a new certificate for the key of a registered node.
+func (n *Registry) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity, error) {
+	if err := n.CheckRegistered(peer); err != nil {
+		return nil, err
+	}
+	issued, err := n.authority.IssueNode(peer.Name, request)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	if hash, err := identity.KeyHash(issued.GetCertificate()); err != nil || hash != peer.KeyHash {
+		return nil, fmt.Errorf("%q: a certificate can only be renewed for its own key: %w", peer.Name, ErrNotRegistered)
+	}
+	return issued, nil
+}
+
+// Registered reports whether a node of that name is registered.
+func (n *Registry) Registered(name string) bool {
+	_, known := n.store.Node(name)
+	return known
+}
+
+// Revoke removes a node's registration. Every control ends the node's stream at once and rejects its certificate, and
+// status no longer lists it. The node keeps serving its last configuration. connected reports whether it was connected
+// to this control. Revoke fails with [ErrNoNode].
+func (n *Registry) Revoke(ctx context.Context, name string) (connected bool, err error) {
+	audit.Describe(ctx, "node %.80q", name) // a restore parses this text
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if _, known := n.store.Node(name); !known {
+		return false, fmt.Errorf("%.80q: %w", name, ErrNoNode)
+	}
+	connected = n.fleet.Connected(name)
+	if err := n.store.RemoveNode(ctx, name); err != nil {
+		return connected, err
+	}
+	n.EndRevokedStreams()
+	n.fleet.Forget(name)
+	n.options.Logger.Info("revoked a node", "node", name, "connected", connected)
+	return connected, nil
+}
+
+// CheckRegistered returns an error unless the node's name is registered with its key.
+func (n *Registry) CheckRegistered(peer identity.Peer) error {
+	node, ok := n.store.Node(peer.Name)
+	switch {
+	case !ok && !n.store.IsLeader() && n.leadership.Leader() == "":
+		// Without a leader, this control does not see the writes that it had not applied yet.
+		return fmt.Errorf("%q: there is no leader, and this one cannot tell whether the node is registered: %w", peer.Name, replication.ErrNotLeader)
+	case !ok:
+		return fmt.Errorf("%q: %w", peer.Name, ErrRevoked)
+	case node.KeyHash != peer.KeyHash:
+		return fmt.Errorf("%q: %w", peer.Name, ErrNotRegistered)
+	}
+	return nil
+}
+
+// registrationDelay is how long the leader's registration of a node may take to reach this control.
+const registrationDelay = 2 * time.Second
+
+// awaitRegistered is CheckRegistered for a node that may have enrolled through another control just before.
+func (n *Registry) awaitRegistered(ctx context.Context, peer identity.Peer) error {
+	timer := time.NewTimer(registrationDelay)
+	defer timer.Stop()
+	for {
+		changed := n.store.Changed()
+		err := n.CheckRegistered(peer)
+		if err == nil || n.store.IsLeader() {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-timer.C:
+			return err
+		case <-ctx.Done():
+			return err
+		}
+	}
+}

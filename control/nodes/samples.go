@@ -1,0 +1,73 @@
+package nodes
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+const (
+	// sampleTimeout bounds the wait for a node's counters. Slower nodes are omitted.
+	sampleTimeout = 3 * time.Second
+	// maxSampleRoutes bounds the routes in one node's sample, and maxAllSampleRoutes the total, so that the samples of
+	// 1,000 nodes fit into one message. Nodes report their busiest routes.
+	maxSampleRoutes    = 1000
+	maxAllSampleRoutes = 10000
+)
+
+// Samples returns the counters of all connected nodes. A node that fails has its error in the response.
+func (c Commands) Samples(ctx context.Context, m *operatorv1.ListSamplesRequest) *operatorv1.ListSamplesResponse {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	var names []string
+	for _, n := range c.fleet.Nodes() {
+		if n.Connected {
+			names = append(names, n.Name)
+		}
+	}
+	routes := min(m.GetRoutes(), maxSampleRoutes, uint32(maxAllSampleRoutes/max(len(names), 1)))
+	samples := make([]*operatorv1.NodeSample, len(names))
+	var group sync.WaitGroup
+	for i, name := range names {
+		group.Go(func() { samples[i] = c.sample(ctx, name, routes) })
+	}
+	group.Wait()
+	return &operatorv1.ListSamplesResponse{Nodes: samples}
+}
+
+func (c Commands) sample(ctx context.Context, name string, routes uint32) *operatorv1.NodeSample {
+	result, err := c.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: routes}})
+	switch {
+	case err != nil:
+		return &operatorv1.NodeSample{Node: name, Failure: err.Error()}
+	case result.GetSample() == nil:
+		return &operatorv1.NodeSample{Node: name, Failure: "node " + name + " is of a version that does not report its counters"}
+	}
+	return &operatorv1.NodeSample{Node: name, Sample: result.GetSample()}
+}
+
+// RecentSamples returns the counters of the named nodes. A node that does not respond in time is missing.
+func (c Commands) RecentSamples(ctx context.Context, names []string) map[string]*fleetv1.Sample {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	routes := min(maxSampleRoutes, uint32(maxAllSampleRoutes/max(len(names), 1)))
+	results := make([]*fleetv1.NodeResult, len(names))
+	var group sync.WaitGroup
+	for i, name := range names {
+		group.Go(func() {
+			// An error only means that the node is missing; the rollout notices a node that is gone.
+			results[i], _ = c.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: routes, Recent: true}})
+		})
+	}
+	group.Wait()
+	samples := map[string]*fleetv1.Sample{}
+	for i, name := range names {
+		if sample := results[i].GetSample(); sample != nil {
+			samples[name] = sample
+		}
+	}
+	return samples
+}

@@ -1,0 +1,142 @@
+package nodes
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// ErrCannotFollow ends the node streams of a follower whose disk refuses writes: its nodes would prepare a revision
+// and never be told to commit it.
+var ErrCannotFollow = errors.New("this control's disk refuses writes, so it cannot follow the leader; connect to another control")
+
+// Serve serves the stream of a registered node until the stream ends or the node is revoked.
+func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
+	if err := n.awaitRegistered(stream.Context(), peer); err != nil {
+		return err
+	}
+	// Only a registered node may be added: EndRevokedStreams would end the stream of any other.
+	ctx, end := n.streams.Add(stream.Context(), peer)
+	defer end()
+	if err := n.CheckRegistered(peer); err != nil { // revoked before the stream was added
+		return err
+	}
+	if n.leadership.Stalled() {
+		return ErrCannotFollow
+	}
+	// The stream may have ended when the node's departure is stored; the store has a deadline of its own.
+	writing := context.WithoutCancel(stream.Context())
+	n.setLeft(writing, peer, false)
+	left, err := n.fleet.Serve(peer.Name, &nodeStream{stream, ctx, func() []byte { return n.voucher(peer) }})
+	if left {
+		n.setLeft(writing, peer, true)
+	}
+	if errors.Is(err, ErrRevoked) {
+		n.fleet.Forget(peer.Name)
+	}
+	return err
+}
+
+// nodeStream is a node's stream that ends when the node is revoked. It adds the node's gossip voucher to Welcome, and to new release
+// keys, which make the voucher before useless.
+type nodeStream struct {
+	fleet.Stream
+	ctx     context.Context
+	voucher func() []byte
+}
+
+// Context implements [fleet.Stream].
+func (s *nodeStream) Context() context.Context { return s.ctx }
+
+// Send implements [fleet.Stream].
+func (s *nodeStream) Send(m *fleetv1.ToNode) error {
+	if welcome := m.GetWelcome(); welcome != nil {
+		welcome.Voucher = s.voucher()
+	}
+	if keys := m.GetReleaseKeys(); keys != nil {
+		keys.Voucher = s.voucher()
+	}
+	return s.Stream.Send(m)
+}
+
+// voucher returns the gossip voucher for the key that the node connected with. Without one (nil) the other members of
+// gossip ignore the node.
+func (n *Registry) voucher(peer identity.Peer) []byte {
+	raw, err := n.authority.IssueVoucher(peer.Role, peer.Name, peer.Key, peer.Expires)
+	if err != nil {
+		n.options.Logger.Error("cannot issue a gossip voucher for a node; other members will ignore it", "node", peer.Name, "error", err)
+	}
+	return raw
+}
+
+// EndRevokedStreams ends the streams of nodes that are no longer registered, or registered with another key.
+func (n *Registry) EndRevokedStreams() { n.streams.EndIf(n.CheckRegistered) }
+
+// EndStreamsIfStalled sends this control's nodes to other controls while it cannot store the leader's writes.
+func (n *Registry) EndStreamsIfStalled() {
+	if n.leadership.Stalled() {
+		n.streams.EndIf(func(identity.Peer) error { return ErrCannotFollow })
+	}
+}
+
+// setLeft stores whether a node left in an orderly way, if that has changed. Only status after a restart needs it, so a
+// disk that refuses writes does not keep a node out. It returns false if the value could not be stored.
+func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) bool {
+	if !n.store.IsLeader() {
+		return false // the leader stores it, see RunDepartures
+	}
+	if node, ok := n.store.Node(peer.Name); !ok || node.Left == left {
+		return true
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	node, ok := n.store.Node(peer.Name)
+	if !ok || node.KeyHash != peer.KeyHash {
+		return true // the name was enrolled again with another key
+	}
+	node.Left = left
+	if err := n.store.PutNode(ctx, node); err != nil {
+		n.options.Logger.Warn("cannot store whether a node left; status may be wrong about it after a restart", "node", peer.Name, "left", left, "error", err)
+		return false
+	}
+	return true
+}
+
+// RunDepartures stores, on the leader, which nodes of other controls left; Serve does so for the leader's own nodes.
+// It has its own goroutine, because a write blocks while most controls are unreachable.
+func (n *Registry) RunDepartures(ctx context.Context) {
+	changed, stop := n.fleet.Watch()
+	defer stop()
+	for {
+		if n.store.IsLeader() && len(n.fleet.Followers()) > 0 {
+			n.recordCurrentDepartures(ctx)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// departuresTimeout bounds the writes of one pass over all nodes.
+const departuresTimeout = 2 * time.Second
+
+// recordCurrentDepartures stops at the first write that fails; the next change of any node starts another pass.
+func (n *Registry) recordCurrentDepartures(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, departuresTimeout)
+	defer cancel()
+	for _, node := range n.fleet.Nodes() {
+		known, ok := n.store.Node(node.Name)
+		if !ok || known.Left == node.Left || !node.Left && !node.Connected {
+			continue
+		}
+		if !n.setLeft(ctx, identity.Peer{Name: node.Name, KeyHash: known.KeyHash}, node.Left) {
+			return
+		}
+	}
+}

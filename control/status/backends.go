@@ -1,0 +1,163 @@
+package status
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
+)
+
+// Backends reports the backend states that the nodes of all control nodes see.
+type Backends struct {
+	peers     replication.Peers // nil without other control nodes
+	logger    *slog.Logger
+	store     *store.Store
+	fleet     *fleet.Fleet
+	revisions *deploy.Revisions
+}
+
+// NewBackends returns a Backends.
+func NewBackends(s *store.Store, f *fleet.Fleet, r *deploy.Revisions, peers replication.Peers, logger *slog.Logger) *Backends {
+	return &Backends{store: s, fleet: f, revisions: r, peers: peers, logger: logger}
+}
+
+// List returns the backends of the active routes with the state that the connected nodes report.
+// Drained backends that the configuration does not have are last, without a route.
+func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
+	r, err := s.revisions.Resources(s.store.Active())
+	if err != nil {
+		return nil, err
+	}
+	verdicts := s.verdicts()
+	var out []*operatorv1.BackendSummary
+	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
+		for part, pool := range r.PoolsOf(r.Routes[name]) {
+			for _, b := range pool.GetBackends() {
+				row := &operatorv1.BackendSummary{
+					Route: name, Part: uint32(part), Address: config.BackendAddress(b), Weight: b.GetWeight(), State: "unknown",
+				}
+				summarize(row, verdicts[fleet.BackendKey{Route: name, Address: row.Address}])
+				out = append(out, row)
+			}
+		}
+	}
+	return s.appendUnconfigured(out), nil
+}
+
+// appendUnconfigured appends a row without a route for each drained backend that rows does not have. It is still drained when a later configuration has it.
+func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*operatorv1.BackendSummary {
+	entries := s.store.Entries(deploy.DrainedPrefix)
+	if len(entries) == 0 {
+		return rows
+	}
+	configured := make(map[string]bool, len(rows))
+	for _, row := range rows {
+		configured[row.GetAddress()] = true
+	}
+	for _, e := range entries {
+		m := &fleetv1.DrainedBackend{}
+		if err := proto.Unmarshal(e.Value, m); err != nil || configured[m.GetAddress()] {
+			continue
+		}
+		reason := "not in the configuration; drained by " + m.GetAuthor()
+		rows = append(rows, &operatorv1.BackendSummary{
+			Address: m.GetAddress(), State: "draining", Reason: strings.TrimSuffix(reason+": "+m.GetMessage(), ": "), Since: m.GetSince(),
+		})
+	}
+	return rows
+}
+
+// OwnVerdicts returns the backend states that the nodes connected to this control report.
+func (s *Backends) OwnVerdicts() []*replicav1.NodeVerdict {
+	var out []*replicav1.NodeVerdict
+	for _, verdicts := range s.fleet.Verdicts() {
+		for _, v := range verdicts {
+			out = append(out, &replicav1.NodeVerdict{Node: v.Node, Status: v.Status})
+		}
+	}
+	return out
+}
+
+// verdictTimeout bounds the responses of the other controls. The reports of a slower control's nodes are missing.
+const verdictTimeout = 2 * time.Second
+
+// verdicts returns what the nodes of all controls report for each backend, sorted by node name.
+func (s *Backends) verdicts() map[fleet.BackendKey][]fleet.Verdict {
+	all := s.fleet.Verdicts()
+	others, peers := s.store.OtherServers(), s.peers
+	if len(others) == 0 || peers == nil {
+		return all
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), verdictTimeout)
+	defer cancel()
+	responses := make([][]*replicav1.NodeVerdict, len(others))
+	var group sync.WaitGroup
+	for i, other := range others {
+		group.Go(func() {
+			var err error
+			if responses[i], err = peers.Verdicts(ctx, other.Endpoint); err != nil {
+				s.logger.Debug("cannot get the backend states from another control", "control", other.Name, "error", err)
+			}
+		})
+	}
+	group.Wait()
+	for _, verdicts := range responses {
+		for _, v := range verdicts {
+			key := fleet.BackendKey{Route: v.GetStatus().GetRoute(), Address: v.GetStatus().GetAddress()}
+			all[key] = append(all[key], fleet.Verdict{Node: v.GetNode(), Status: v.GetStatus()})
+		}
+	}
+	for _, verdicts := range all {
+		slices.SortStableFunc(verdicts, func(a, b fleet.Verdict) int { return cmp.Compare(a.Node, b.Node) })
+	}
+	return all
+}
+
+var backendStates = map[fleetv1.BackendState]string{
+	fleetv1.BackendState_BACKEND_STATE_UNSPECIFIED: "unknown",
+	fleetv1.BackendState_BACKEND_STATE_UNKNOWN:     "unknown",
+	fleetv1.BackendState_BACKEND_STATE_HEALTHY:     "healthy",
+	fleetv1.BackendState_BACKEND_STATE_UNHEALTHY:   "unhealthy",
+	fleetv1.BackendState_BACKEND_STATE_DRAINING:    "draining",
+	fleetv1.BackendState_BACKEND_STATE_EJECTED:     "ejected",
+}
+
+// summarize sets the row's state to the one that most nodes report; of two with as many nodes, to the worse one. If
+// nodes differ, the row also has the state for each node.
+func summarize(row *operatorv1.BackendSummary, verdicts []fleet.Verdict) {
+	byState := map[string][]fleet.Verdict{}
+	for _, v := range verdicts {
+		state := backendStates[v.Status.GetState()]
+		byState[state] = append(byState[state], v)
+		row.FailOpen = row.FailOpen || v.Status.GetFailOpen()
+	}
+	most := 0
+	for _, state := range []string{"unhealthy", "ejected", "draining", "unknown", "healthy"} {
+		if same := byState[state]; len(same) > most {
+			most = len(same)
+			row.State, row.Reason, row.Since = state, same[0].Status.GetReason(), same[0].Status.GetSince()
+		}
+	}
+	if len(byState) < 2 {
+		return
+	}
+	row.Nodes = map[string]string{}
+	for _, v := range verdicts {
+		row.Nodes[v.Node] = strings.TrimSuffix(backendStates[v.Status.GetState()]+": "+v.Status.GetReason(), ": ")
+	}
+}

@@ -1,0 +1,201 @@
+package status
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+const (
+	// explainTimeout bounds a node's result. A node responds at once, unless it is compiling a bundle.
+	explainTimeout = 15 * time.Second
+	// maxRequestHead is the size of the longest request head that nodes accept, in bytes.
+	maxRequestHead = 64 << 10
+	// maxBackendAddress is more than a host name with a port can have, in bytes.
+	maxBackendAddress = 300
+)
+
+// Queries returns information that only nodes have: how their live generation handles a request or judges a backend.
+type Queries struct {
+	fleet     *fleet.Fleet
+	revisions *deploy.Revisions
+	commands  nodes.Commands
+	waves     *waves.Tracker
+}
+
+// NewQueries returns a Queries.
+func NewQueries(f *fleet.Fleet, c nodes.Commands, r *deploy.Revisions, w *waves.Tracker) *Queries {
+	return &Queries{fleet: f, commands: c, revisions: r, waves: w}
+}
+
+// Explain returns what a node would do with a request. The node runs the code that serves requests: control knows the
+// routes, but a second implementation of their rules would differ some day.
+func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*operatorv1.ExplainResponse, error) {
+	command, err := explainCommand(m)
+	if err != nil {
+		return nil, err
+	}
+	name, result, err := q.send(ctx, m.GetNode(), command)
+	if err != nil {
+		return nil, err
+	}
+	response := explainResponse(name, result)
+	if r := q.waves.Running(); r.GetWave() > 0 {
+		response.Reason = joinNotes(response.Reason, fmt.Sprintf("revision %d is being rolled out in waves, so other nodes may respond differently", r.GetRevision().GetRelease().GetRevision()))
+	}
+	q.revisions.HideSecrets(response)
+	return response, nil
+}
+
+// ExplainBackend returns the evidence for a node's verdict on a backend. Control has the verdicts, but not the
+// evidence.
+func (q *Queries) ExplainBackend(ctx context.Context, m *operatorv1.ExplainBackendRequest) (*operatorv1.ExplainBackendResponse, error) {
+	_, _, err := net.SplitHostPort(m.GetAddress())
+	if err != nil && !strings.HasPrefix(m.GetAddress(), "unix:/") || len(m.GetAddress()) > maxBackendAddress {
+		return nil, fmt.Errorf("%w: write a backend as host:port or unix:/path, as get backends shows it", nodes.ErrInvalidQuery)
+	}
+	name, result, err := q.send(ctx, m.GetNode(), &fleetv1.NodeCommand{Backend: m.GetAddress()})
+	if err != nil {
+		return nil, err
+	}
+	if result.GetVerdicts() == nil {
+		return nil, fmt.Errorf("node %s %w: its version does not support it", name, nodes.ErrCommandFailed)
+	}
+	return &operatorv1.ExplainBackendResponse{Node: name, Revision: result.GetRevision(), Backends: result.GetVerdicts().GetEvidence()}, nil
+}
+
+// send sends a command to the named node, or to any serving node if name is empty. It returns the node's name.
+func (q *Queries) send(ctx context.Context, name string, command *fleetv1.NodeCommand) (string, *fleetv1.NodeResult, error) {
+	if name == "" {
+		if name = q.servingNode(); name == "" {
+			return "", nil, nodes.ErrNoServingNode
+		}
+	}
+	timeout := explainTimeout
+	if deadline, ok := ctx.Deadline(); ok { // leave time to report the error before the caller gives up
+		timeout = min(timeout, time.Until(deadline)*9/10)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	result, err := q.commands.Send(ctx, name, command)
+	return name, result, err
+}
+
+// servingNode returns the name of a node that serves, preferably the active revision; empty: there is none.
+func (q *Queries) servingNode() string {
+	active, name := q.waves.Active(), ""
+	for _, n := range q.fleet.Nodes() {
+		switch {
+		case !n.Connected || n.Status.GetDraining() || n.Applied == nil:
+		case active != nil && n.Serves(active.Release):
+			return n.Name
+		case name == "":
+			name = n.Name
+		}
+	}
+	return name
+}
+
+// explainCommand encodes the request as a client would send it. It rejects only what would turn it into another
+// request; the node finds any other error, as in every request.
+func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) {
+	scheme, host, target := splitURL(m.GetUrl())
+	if scheme != "http" && scheme != "https" {
+		return nil, fmt.Errorf("%w: %s:// is neither http:// nor https://", nodes.ErrInvalidQuery, scheme)
+	}
+	var fields []string
+	for _, line := range m.GetHeaders() {
+		name, value, ok := strings.Cut(line, ":")
+		if !ok {
+			return nil, fmt.Errorf("%w: the header %q is not \"Name: value\"", nodes.ErrInvalidQuery, line)
+		}
+		if strings.EqualFold(name, "Host") {
+			host = strings.TrimSpace(value)
+			continue
+		}
+		fields = append(fields, name+": "+strings.TrimSpace(value))
+	}
+	lines := append([]string{m.GetMethod() + " " + target + " HTTP/1.1", "Host: " + host}, fields...)
+	size := 0
+	for _, line := range lines {
+		if strings.ContainsAny(line, "\r\n") {
+			return nil, fmt.Errorf("%w: method, URL and headers have no line breaks", nodes.ErrInvalidQuery)
+		}
+		size += len(line) + len("\r\n")
+	}
+	if size > maxRequestHead {
+		return nil, fmt.Errorf("%w: it is longer than the %d bytes that nodes accept", nodes.ErrInvalidQuery, maxRequestHead)
+	}
+	head := []byte(strings.Join(lines, "\r\n") + "\r\n\r\n")
+	return &fleetv1.NodeCommand{Head: head, Tls: scheme == "https", Port: portOf(m.GetUrl())}, nil
+}
+
+// splitURL splits a URL without decoding or normalizing it, unlike net/url. The scheme defaults to http. A URL that
+// begins with a slash, and "*", has no host. The fragment is not part of a request (RFC 9110, section 7.1).
+func splitURL(url string) (scheme, host, target string) {
+	url, _, _ = strings.Cut(url, "#")
+	scheme, rest, ok := strings.Cut(url, "://")
+	if !ok || strings.ContainsAny(scheme, "/?") {
+		scheme, rest = "http", url
+	}
+	if strings.HasPrefix(rest, "/") || rest == "*" {
+		return scheme, "", rest
+	}
+	end := len(rest)
+	if i := strings.IndexAny(rest, "/?"); i >= 0 {
+		end = i
+	}
+	host, target = rest[:end], rest[end:]
+	if !strings.HasPrefix(target, "/") {
+		target = "/" + target
+	}
+	return strings.ToLower(scheme), host, target
+}
+
+// portOf returns the port that a client of the URL connects to, or 0 if the URL has no scheme or no host.
+func portOf(url string) uint32 {
+	scheme, host, _ := splitURL(url)
+	if host == "" || !strings.Contains(url, "://") {
+		return 0
+	}
+	if colon := strings.LastIndexByte(host, ':'); colon > strings.LastIndexByte(host, ']') {
+		port, err := strconv.ParseUint(host[colon+1:], 10, 16)
+		if err == nil {
+			return uint32(port)
+		}
+	}
+	if scheme == "https" {
+		return 443
+	}
+	return 80
+}
+
+// explainResponse converts a node's result; the backend states are those of status.
+func explainResponse(name string, result *fleetv1.NodeResult) *operatorv1.ExplainResponse {
+	m := &operatorv1.ExplainResponse{
+		Route: result.GetRoute(), Reason: result.GetReason(), Status: result.GetStatus(), Node: name, Revision: result.GetRevision(),
+		Policies: result.GetPolicies(), Part: result.GetPart(), Listener: result.GetListener(),
+	}
+	if f := result.GetForward(); f != nil {
+		m.Forward = &operatorv1.ExplainedForward{Method: f.GetMethod(), Path: f.GetPath(), Host: f.GetHost(), Headers: f.GetHeaders()}
+	}
+	for _, b := range result.GetBackends() {
+		m.Backends = append(m.Backends, &operatorv1.ExplainedBackend{
+			Address: b.GetAddress(), State: backendStates[b.GetState()], Reason: b.GetReason(),
+		})
+	}
+	if more := int(result.GetBackendCount()) - len(m.GetBackends()); more > 0 {
+		m.Reason += fmt.Sprintf("; %d more backends are not listed", more)
+	}
+	return m
+}

@@ -1,0 +1,87 @@
+package status
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pyserve/pyserve/control/deploy/waves"
+)
+
+// collector computes the metrics from the current status at each scrape.
+type collector struct {
+	status    *Status
+	leads     *prometheus.Desc
+	writable  *prometheus.Desc
+	controls  *prometheus.Desc
+	revision  *prometheus.Desc
+	converged *prometheus.Desc
+	nodes     *prometheus.Desc
+	rollout   *prometheus.Desc
+	wave      *prometheus.Desc
+}
+
+// Collector returns the metrics of this control.
+func (s *Status) Collector() prometheus.Collector {
+	return &collector{
+		status:    s,
+		leads:     prometheus.NewDesc("pyserve_control_leads", "1 if this control is the leader, otherwise 0.", nil, nil),
+		writable:  prometheus.NewDesc("pyserve_control_disk_writable", "1 if this control can write to its disk, otherwise 0.", nil, nil),
+		controls:  prometheus.NewDesc("pyserve_control_controls", "Controls of the cluster, including this one.", nil, nil),
+		revision:  prometheus.NewDesc("pyserve_control_revision", "The active revision, or 0 before the first apply.", nil, nil),
+		converged: prometheus.NewDesc("pyserve_control_converged", "1 if every node serves the active revision, otherwise 0. Only the leader reports it.", nil, nil),
+		nodes:     prometheus.NewDesc("pyserve_control_nodes", "Nodes by state. Only the leader reports it.", []string{"state"}, nil),
+		rollout:   prometheus.NewDesc("pyserve_control_rollout", "1 for the state of the latest rollout in waves, 0 for the other states. Only the leader reports it.", []string{"state"}, nil),
+		wave:      prometheus.NewDesc("pyserve_control_rollout_wave", "The current wave of the running rollout, or 0 without one. Only the leader reports it.", nil, nil),
+	}
+}
+
+// Describe implements [prometheus.Collector].
+func (c *collector) Describe(ch chan<- *prometheus.Desc) {
+	ch <- c.leads
+	ch <- c.writable
+	ch <- c.controls
+	ch <- c.revision
+	ch <- c.converged
+	ch <- c.nodes
+	ch <- c.rollout
+	ch <- c.wave
+}
+
+// Collect implements [prometheus.Collector].
+func (c *collector) Collect(ch chan<- prometheus.Metric) {
+	gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
+	}
+	leadership := c.status.options.Leadership
+	partial, status := leadership.Partial(), c.status.Nodes()
+	gauge(c.leads, asFloat(leadership.IsLeader()))
+	gauge(c.writable, asFloat(leadership.DiskError() == nil))
+	gauge(c.controls, float64(len(c.status.options.Store.OtherServers())+1))
+	gauge(c.revision, float64(status.GetRevision()))
+	if partial {
+		return // so that sums over all controls are right
+	}
+	gauge(c.converged, asFloat(status.GetConverged()))
+	states := map[string]float64{"joining": 0, "ready": 0, "draining": 0, "rejected": 0, "disconnected": 0, "left": 0}
+	for _, node := range status.GetNodes() {
+		states[node.GetState()]++
+	}
+	for state, n := range states {
+		gauge(c.nodes, n, state)
+	}
+	latest := c.status.options.Waves.Status()
+	for _, name := range waves.StateNames {
+		gauge(c.rollout, asFloat(latest.GetState() == name), name)
+	}
+	wave := uint32(0)
+	if latest.GetState() == "running" || latest.GetState() == "paused" {
+		wave = latest.GetWave()
+	}
+	gauge(c.wave, float64(wave))
+}
+
+func asFloat(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,261 @@
+// Package status answers read-only questions about a cluster: the state of its nodes, control nodes and backends, what a node
+// would do with a request, and the control node's metrics.
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// Options configure a [Status].
+type Options struct {
+	// Name is the name of this control node.
+	Name       string
+	Store      *store.Store
+	Fleet      *fleet.Fleet
+	Leadership *replication.Leadership
+	Announcer  *replication.Announcer
+	Presence   *nodes.Presence
+	Revisions  *deploy.Revisions
+	Waves      *waves.Runner
+	// Members and Controls return the nodes and the other control nodes in gossip; nil if gossip does not run.
+	Members, Controls func() []replication.Member
+	// Notes returns additional warnings, such as those about certificates.
+	Notes func() []string
+}
+
+// Status reports the state of the nodes and the control nodes.
+type Status struct{ options Options }
+
+// New returns a Status.
+func New(o Options) *Status { return &Status{o} }
+
+// Watch returns a channel that receives a value after a change of Nodes. The gossip column can change without one.
+func (s *Status) Watch() (changed <-chan struct{}, stop func()) { return s.options.Fleet.Watch() }
+
+// Nodes returns the active revision and the state of each node. The cluster has converged when there is an active
+// revision, at least one node has not left, and every such node is connected and serves the revision; a draining node
+// does. A node that is stopping counts only while it serves the revision. Nodes that have been gone for longer than Options.ForgetAfter are missing, and do not count.
+func (s *Status) Nodes() *operatorv1.GetStatusResponse {
+	m := &operatorv1.GetStatusResponse{}
+	if err := s.options.Leadership.DiskError(); err != nil {
+		m.Notes = append(m.Notes, "control "+s.options.Name+": "+err.Error())
+	}
+	if note := s.options.Revisions.RestrictionNote(); note != "" {
+		m.Notes = append(m.Notes, note)
+	}
+	m.Notes = append(m.Notes, s.options.Notes()...)
+	m.ClusterVersion = s.options.Store.ClusterVersion()
+	if note := s.versionNote(); note != "" {
+		m.Notes = append(m.Notes, note)
+	}
+	active, candidate := s.options.Waves.Active(), s.options.Waves.Running()
+	if note := s.options.Waves.Note(); note != "" {
+		m.Notes = append(m.Notes, note)
+	}
+	if active != nil {
+		m.Revision, m.Digest = active.Number, active.Bundle.Digest().String()
+	}
+	gossip := replication.GossipStates(s.options.Members)
+	present, served, partial := 0, 0, s.options.Leadership.Partial()
+	nodes := s.options.Presence.Nodes()
+	for _, node := range nodes {
+		row := nodeStatus(node, expected(candidate, node.Name, active), gossip[node.Name])
+		addMainListener(row, active)
+		if partial && row.State == "disconnected" {
+			row.Note = "not connected to this control; only the leader knows the nodes of other controls"
+		}
+		m.Nodes = append(m.Nodes, row)
+		serves := active != nil && (row.State == "ready" || row.State == "draining") && node.Serves(active.Release)
+		if row.State == "left" || node.Status.GetStopping() && !serves {
+			continue
+		}
+		present++
+		if serves {
+			served++
+		}
+	}
+	m.Converged = present > 0 && served == present && candidate == nil
+	noteLoopbackGossip(m, nodes, append(s.options.Store.OtherServers(), s.options.Announcer.Record()))
+	return m
+}
+
+// expected returns the revision that a node should serve, which is another one than the active one during a rollout in waves.
+func expected(r *storev1.Rollout, node string, active *store.Snapshot) *store.Snapshot {
+	if r.GetWave() == 0 || !waves.GetsNewRevision(r, node) {
+		return active
+	}
+	release := r.GetRevision().GetRelease()
+	return &store.Snapshot{Revision: store.Revision{Number: release.GetRevision(), Release: release}, Bundle: active.Bundle}
+}
+
+// AllNodes is Nodes with the registered nodes that have been gone for longer than Options.ForgetAfter. They do not
+// count for Converged.
+func (s *Status) AllNodes() *operatorv1.GetStatusResponse {
+	m, active, gossip := s.Nodes(), s.options.Store.Active(), replication.GossipStates(s.options.Members)
+	for _, node := range s.options.Presence.RegisteredNodes() {
+		if s.options.Presence.Forgotten(node) {
+			m.Nodes = append(m.Nodes, nodeStatus(node, active, gossip[node.Name]))
+		}
+	}
+	slices.SortFunc(m.Nodes, func(a, b *operatorv1.NodeStatus) int { return cmp.Compare(a.GetName(), b.GetName()) })
+	return m
+}
+
+// versionNote names the controls that are to be upgraded before new functions can be used; empty: none.
+func (s *Status) versionNote() string {
+	var old []string
+	highest := s.options.Store.CommandVersion()
+	for _, server := range s.options.Store.OtherServers() {
+		highest = max(highest, server.CommandVersion)
+	}
+	for _, server := range append(s.options.Store.OtherServers(), s.options.Announcer.Record()) {
+		if server.CommandVersion < highest {
+			old = append(old, server.Name)
+		}
+	}
+	if old == nil {
+		return ""
+	}
+	slices.Sort(old)
+	return fmt.Sprintf("new functions wait for the upgrade of control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.options.Store.ClusterVersion(), highest)
+}
+
+// addMainListener adds the listener of a node whose version reports only its address.
+func addMainListener(row *operatorv1.NodeStatus, active *store.Snapshot) {
+	if len(row.GetListeners()) > 0 || row.GetListen() == "" || active == nil {
+		return
+	}
+	listener := &resourcev1.Listener{}
+	listeners := active.Bundle.Section(config.KindListener)
+	if at, ok := listeners.Find(config.ListenerName); !ok || listeners.At(at).Decode(listener) != nil {
+		return
+	}
+	row.Listeners = []*fleetv1.ListenerStatus{{Name: config.MainListener, Listen: row.GetListen(), Tls: config.HasTLS(listener)}}
+}
+
+func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1.NodeStatus {
+	state, note := nodeState(n, active)
+	if n.Connected && len(n.Status.GetNotes()) > 0 {
+		note = joinNotes(note, strings.Join(n.Status.GetNotes(), "; "))
+	}
+	if n.Copy != "" {
+		note = joinNotes(note, n.Copy)
+	}
+	row := &operatorv1.NodeStatus{
+		Name: n.Name, State: state, Revision: n.Applied.GetRevision(), Listen: n.Status.GetListen(), Listeners: n.Status.GetListeners(),
+		Gossip: gossip, Note: note, Version: n.Version,
+	}
+	if !n.Since.IsZero() {
+		row.Since = timestamppb.New(n.Since)
+	}
+	if digest, err := bundle.ParseDigest(n.Applied.GetDigest()); err == nil {
+		row.Digest = digest.String()
+	}
+	switch {
+	case gossip == "":
+		row.Gossip, row.Note = withoutGossip(n, note)
+	case gossip == "dead" && n.Connected:
+		row.Note = joinNotes(note, fmt.Sprintf("gossip at %s does not respond: open that port for TCP and UDP, and behind NAT set --advertise-gossip",
+			n.Status.GetGossipAddress()))
+	}
+	return row
+}
+
+// joinNotes returns two notes as one. The first may be empty.
+func joinNotes(note, more string) string { return strings.TrimPrefix(note+"; "+more, "; ") }
+
+const notInGossip = "gossip has not seen it yet"
+
+// withoutGossip returns the gossip state of a node that is not a member of gossip. A connected one may still be
+// joining, or its gossip port may be blocked.
+func withoutGossip(n fleet.Node, note string) (gossip, withNote string) {
+	switch {
+	case n.Connected && note == "":
+		return "suspect", notInGossip
+	case n.Connected:
+		return "suspect", note
+	case n.Left:
+		return "left", note
+	}
+	return "dead", note
+}
+
+func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
+	behind := active != nil && !n.Serves(active.Release)
+	switch {
+	case !n.Connected && n.Left:
+		return "left", ""
+	case !n.Connected && n.Since.IsZero():
+		return "disconnected", "not connected since this control started"
+	case !n.Connected:
+		return "disconnected", "its connection ended"
+	case n.Rejected || behind && len(n.Refusals) > 0:
+		return "rejected", n.Reason()
+	case n.Status.GetStopping():
+		return "draining", "stopping"
+	case n.Status.GetDraining():
+		return "draining", ""
+	case n.Applied == nil && active == nil:
+		return "joining", "no configuration yet: pyservectl apply FILE"
+	case n.Applied == nil:
+		return "joining", "receiving its first configuration"
+	case active == nil && n.Applied.GetRevision() > 0:
+		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: control has lost its revisions; restore a backup, or apply a configuration",
+			n.Applied.GetRevision(), n.Applied.GetEpoch())
+	case n.Refused != 0:
+		return "ready", fmt.Sprintf("refused revision %d, which no node serves: %s", n.Refused, n.Reason())
+	case behind && n.Ahead(active.Release):
+		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: control has lost the revisions after %d; restore a newer backup, or apply a configuration",
+			n.Applied.GetRevision(), n.Applied.GetEpoch(), active.Number)
+	case behind:
+		return "ready", fmt.Sprintf("on its way to revision %d", active.Number)
+	}
+	return "ready", ""
+}
+
+// Controls returns the controls of the cluster, sorted by name, as this control sees them.
+func (s *Status) Controls() []*operatorv1.ControlSummary {
+	leader, _ := s.options.Store.Leader()
+	voters, gossip := s.options.Store.Voters(), replication.GossipStates(s.options.Controls)
+	applied, _ := s.options.Store.Applied()
+	followers := map[string]uint64{}
+	for _, f := range s.options.Fleet.Followers() {
+		followers[f.ID] = f.Applied
+	}
+	own := s.options.Announcer.Record()
+	rows := []*operatorv1.ControlSummary{}
+	for _, server := range append(s.options.Store.OtherServers(), own) {
+		row := &operatorv1.ControlSummary{
+			Name: server.Name, Address: server.Endpoint, Role: "follower", Version: server.Version,
+			Gossip: gossip[server.Name], Voter: slices.Contains(voters, server.ID), CommandVersion: server.CommandVersion,
+			Reachable: server.ID == own.ID || s.options.Presence.ControlConnected(server.ID),
+		}
+		if server.ID == leader.ID {
+			row.Role = "leader"
+		}
+		if index, ok := followers[server.ID]; ok && index < applied {
+			row.Lag = applied - index
+		}
+		rows = append(rows, row)
+	}
+	slices.SortFunc(rows, func(a, b *operatorv1.ControlSummary) int { return cmp.Compare(a.GetName(), b.GetName()) })
+	return rows
+}
