@@ -28,7 +28,7 @@ func traced(b *nodetest.Build, c *nodetest.Collector) *nodetest.Build {
 
 // parentOf returns the traceparent that makes a span the parent.
 func parentOf(s *tracev1.Span) string {
-	return "00-" + hex.EncodeToString(s.TraceId) + "-" + hex.EncodeToString(s.SpanId) + "-03"
+	return "00-" + hex.EncodeToString(s.TraceId) + "-" + hex.EncodeToString(s.SpanId) + "-01"
 }
 
 // A client sees one request, and the trace shows both attempts. The backend gets the span of its own attempt as the parent.

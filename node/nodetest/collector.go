@@ -1,6 +1,8 @@
 package nodetest
 
 import (
+	"bytes"
+	"compress/gzip"
 	"encoding/binary"
 	"io"
 	"net/http"
@@ -68,8 +70,19 @@ func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	calls := r.URL.Path == "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
+	compressed := r.Header.Get("Content-Encoding") == "gzip"
 	if calls && len(body) >= 5 {
-		body = body[5:] // the length of a gRPC message
+		compressed, body = body[0] == 1, body[5:] // the gRPC message prefix
+	}
+	if compressed {
+		z, err := gzip.NewReader(bytes.NewReader(body))
+		if err == nil {
+			body, err = io.ReadAll(z)
+		}
+		if err != nil {
+			w.WriteHeader(http.StatusBadRequest)
+			return
+		}
 	}
 	export := &collectorv1.ExportTraceServiceRequest{}
 	if !calls && r.URL.Path != "/v1/traces" || proto.Unmarshal(body, export) != nil {

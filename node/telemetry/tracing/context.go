@@ -12,7 +12,7 @@ type TraceID [16]byte
 // spanID identifies a span in its trace. The zero value is invalid.
 type spanID [8]byte
 
-// newTraceID returns 128 random bits. They have to be unique, not secret, so that the runtime's generator suffices.
+// newTraceID returns 128 random bits. IDs must be unique but not secret, so math/rand suffices.
 func newTraceID() (id TraceID) {
 	binary.BigEndian.PutUint64(id[:8], rand.Uint64())
 	binary.BigEndian.PutUint64(id[8:], rand.Uint64()|1) // never zero
@@ -24,24 +24,26 @@ func newSpanID() (id spanID) {
 	return id
 }
 
-// spanContext is what traceparent says about the caller's span.
+// spanContext is the content of a traceparent header.
 type spanContext struct {
 	trace   TraceID
 	span    spanID
 	sampled bool
+	random  bool
 }
 
-// The parts of a traceparent of version 00: "00-" trace-id "-" parent-id "-" flags.
+// Layout of a version 00 traceparent: "00-" trace-id "-" parent-id "-" flags.
 const (
 	traceAt, spanAt, flagsAt = 3, 36, 53
 	parentLength             = 55
 
 	sampledFlag = 1
-	// randomFlag says that the trace ID has random bits, by which others can sample (Trace Context Level 2).
+	// randomFlag marks a random trace ID (Trace Context Level 2). It is propagated but never set on new traces, because
+	// OpenTelemetry for Go up to 1.41 discards a traceparent with flags 03.
 	randomFlag = 2
 )
 
-// parseParent reads a traceparent. It accepts later versions, which may only append to the format of version 00.
+// parseParent parses a traceparent. It accepts later versions, which may only append to the version 00 format.
 func parseParent(b []byte) (c spanContext, ok bool) {
 	if len(b) < parentLength || b[traceAt-1] != '-' || b[spanAt-1] != '-' || b[flagsAt-1] != '-' {
 		return c, false
@@ -55,11 +57,11 @@ func parseParent(b []byte) (c spanContext, ok bool) {
 	case len(b) > parentLength && (version[0] == 0 || b[parentLength] != '-'):
 		return spanContext{}, false
 	}
-	c.sampled = flags[0]&sampledFlag != 0
+	c.sampled, c.random = flags[0]&sampledFlag != 0, flags[0]&randomFlag != 0
 	return c, true
 }
 
-// decodeHex decodes lower-case digits, the only ones that traceparent may have.
+// decodeHex decodes lowercase hex. Uppercase is invalid in traceparent.
 func decodeHex(into, digits []byte) bool {
 	for _, c := range digits {
 		if 'A' <= c && c <= 'F' {
@@ -73,7 +75,10 @@ func decodeHex(into, digits []byte) bool {
 func appendParent(out []byte, c spanContext) []byte {
 	out = append(hex.AppendEncode(append(out, "00-"...), c.trace[:]), '-')
 	out = append(hex.AppendEncode(out, c.span[:]), "-0"...)
-	flags := byte('0' + randomFlag)
+	flags := byte('0')
+	if c.random {
+		flags += randomFlag
+	}
 	if c.sampled {
 		flags += sampledFlag
 	}

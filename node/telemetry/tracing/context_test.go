@@ -9,17 +9,20 @@ const parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
 func TestParentIsRead(t *testing.T) {
 	for given, want := range map[string]string{
-		parent:                                "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-03",
-		strings.TrimSuffix(parent, "1") + "0": "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-02",
-		"cc" + parent[2:]:                     "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-03",
-		"cc" + parent[2:] + "-later":          "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-03",
-		"":                                    "",
-		parent[1:]:                            "",
-		parent + "-more":                      "", // version 00 has nothing behind the flags
-		"cc" + parent[2:] + "later":           "",
-		"ff" + parent[2:]:                     "",
-		strings.ToUpper(parent):               "",
-		"0x" + parent[2:]:                     "",
+		parent:                       parent,
+		parent[:flagsAt] + "00":      parent[:flagsAt] + "00",
+		parent[:flagsAt] + "02":      parent[:flagsAt] + "02",
+		parent[:flagsAt] + "03":      parent[:flagsAt] + "03",
+		parent[:flagsAt] + "f1":      parent, // unknown flags are cleared
+		"cc" + parent[2:]:            parent,
+		"cc" + parent[2:] + "-later": parent,
+		"":                           "",
+		parent[1:]:                   "",
+		parent + "-more":             "", // version 00 has nothing behind the flags
+		"cc" + parent[2:] + "later":  "",
+		"ff" + parent[2:]:            "",
+		strings.ToUpper(parent):      "",
+		"0x" + parent[2:]:            "",
 		"00-00000000000000000000000000000000-00f067aa0ba902b7-01": "",
 		"00-4bf92f3577b34da6a3ce929d0e0e4736-0000000000000000-01": "",
 		"00_4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01": "",
@@ -30,6 +33,21 @@ func TestParentIsRead(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("%q: %q, want %q", given, got, want)
+		}
+	}
+}
+
+func TestOutgoingFlags(t *testing.T) {
+	random := parent[:flagsAt] + "03"
+	for _, c := range []struct {
+		parent  string
+		ratio   float64
+		trusted bool
+		want    string
+	}{{"", 1, true, "01"}, {"", 0, true, "00"}, {parent, 0, true, "01"}, {random, 0, true, "03"}, {random, 1, false, "01"}} {
+		r := NewPolicy(nil, c.ratio, true).Begin(begun, []byte(c.parent), c.trusted)
+		if got := string(r.AppendParent(nil)[flagsAt:]); got != c.want {
+			t.Errorf("%+v: got flags %s, want %s", c, got, c.want)
 		}
 	}
 }

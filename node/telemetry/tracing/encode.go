@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// The messages of OTLP are written by hand: generated code would allocate some thirty objects for a span,
-// and the size of the queue would be unknown.
-// Field numbers are those of opentelemetry/proto/trace/v1/trace.proto; the tests decode them with the generated code.
+// OTLP messages are encoded by hand: generated code would allocate about thirty objects per span, and the queue's
+// size would be unknown.
+// Field numbers come from opentelemetry/proto/trace/v1/trace.proto. The tests decode with the generated code.
 
 const (
 	resourceSpansField = 1 // of an ExportTraceServiceRequest
@@ -23,10 +23,11 @@ const (
 	scopeNameField     = 1 // of an InstrumentationScope
 
 	// of a Span
-	traceField, spanField, parentField, nameField, kindField, startField, endField, spanAttributesField, linksField, statusField = 1, 2, 4, 5, 6, 7, 8, 9, 13, 15
+	traceField, spanField, parentField, nameField, kindField           = 1, 2, 4, 5, 6
+	startField, endField, spanAttributesField, linksField, statusField = 7, 8, 9, 13, 15
 )
 
-// maxText is the longest value of an attribute, in bytes.
+// maxText is the maximum length of an attribute value, in bytes.
 const maxText = 1024
 
 func appendMessage(b []byte, field protowire.Number, message []byte) []byte {
@@ -55,7 +56,7 @@ func appendSpanHead(b []byte, trace TraceID, id, parent spanID, name string, kin
 
 func appendEnd(b []byte, at time.Time) []byte { return appendTime(b, endField, at) }
 
-// appendText appends an attribute, unless the value is empty. One invalid character would make the collector refuse all spans of a message.
+// appendText appends a non-empty string attribute. It replaces invalid UTF-8, for which a collector rejects the whole batch.
 func appendText[T string | []byte](b []byte, key string, value T) []byte {
 	return appendKeyText(b, spanAttributesField, key, value)
 }
@@ -69,7 +70,8 @@ func appendKeyText[T string | []byte](b []byte, field protowire.Number, key stri
 	}
 	// KeyValue: key = 1, value = 2. AnyValue: string_value = 1.
 	inner := 1 + protowire.SizeBytes(len(value))
-	b = protowire.AppendVarint(protowire.AppendTag(b, field, protowire.BytesType), uint64(1+protowire.SizeBytes(len(key))+1+protowire.SizeBytes(inner)))
+	outer := 1 + protowire.SizeBytes(len(key)) + 1 + protowire.SizeBytes(inner)
+	b = protowire.AppendVarint(protowire.AppendTag(b, field, protowire.BytesType), uint64(outer))
 	b = protowire.AppendVarint(protowire.AppendTag(appendString(b, 1, key), 2, protowire.BytesType), uint64(inner))
 	b = protowire.AppendVarint(protowire.AppendTag(b, 1, protowire.BytesType), uint64(len(value)))
 	return append(b, value...)
@@ -90,7 +92,8 @@ func appendNumber(b []byte, key string, value int) []byte {
 		return b
 	}
 	inner := 1 + protowire.SizeVarint(uint64(value)) // AnyValue: int_value = 3
-	b = protowire.AppendVarint(protowire.AppendTag(b, spanAttributesField, protowire.BytesType), uint64(1+protowire.SizeBytes(len(key))+1+protowire.SizeBytes(inner)))
+	outer := 1 + protowire.SizeBytes(len(key)) + 1 + protowire.SizeBytes(inner)
+	b = protowire.AppendVarint(protowire.AppendTag(b, spanAttributesField, protowire.BytesType), uint64(outer))
 	b = protowire.AppendVarint(protowire.AppendTag(appendString(b, 1, key), 2, protowire.BytesType), uint64(inner))
 	return appendVarint(b, 3, uint64(value))
 }
@@ -127,5 +130,6 @@ func appendExport(b, resource, spans []byte) []byte {
 
 // newResource encodes the Resource that all spans of this process belong to.
 func newResource(service, instance string) []byte {
-	return appendKeyText(appendKeyText(nil, attributesField, "service.name", service), attributesField, "service.instance.id", instance)
+	b := appendKeyText(nil, attributesField, "service.name", service)
+	return appendKeyText(b, attributesField, "service.instance.id", instance)
 }

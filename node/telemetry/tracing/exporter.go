@@ -2,91 +2,75 @@ package tracing
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net"
 	"sync"
 	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 const (
-	// maxWaiting is the size of the spans that wait for the collector, in bytes. A message to a collector can have 4 MiB.
-	maxWaiting = 2 << 20
-	// interval is how long a span waits, so that many are sent together. They are sent earlier when half of maxWaiting is used.
+	// maxQueued limits the queued spans, in bytes.
+	maxQueued = 2 << 20
+	// maxBatch limits the uncompressed spans of one request, in bytes. Some vendors reject requests of 1 MB or more.
+	maxBatch = 900 << 10
+	// interval is the batching delay. A full batch is sent immediately.
 	interval = time.Second
-	// exportTimeout is for one message.
-	exportTimeout = 10 * time.Second
-	// closeTimeout is for the last spans when the node stops.
+	// closeTimeout is the grace period for exporting the remaining spans at shutdown.
 	closeTimeout = 3 * time.Second
-	// The pause after a failure doubles up to maxPause.
-	minPause, maxPause = time.Second, 30 * time.Second
-	// steady is how long exports have to succeed before another failure is logged.
-	steady = time.Minute
-	// maxAttempts is how long a message is sent again. One that a collector never accepts, such as a too long one, must not block the others.
-	maxAttempts = 5 * time.Minute
 )
 
-// sender sends messages to a collector.
-type sender interface {
-	// send sends an ExportTraceServiceRequest. The error is errRefused if the same message would fail again. rejected is how many spans the
-	// collector did not accept.
-	send(ctx context.Context, message []byte) (rejected int64, err error)
-	close()
-}
-
-// errRefused means that the collector will not accept a message later either.
-var errRefused = errors.New("the collector refused the spans")
-
-// Exporter sends spans to a collector. Its methods may be called concurrently.
+// Exporter sends spans to a collector. It is safe for concurrent use.
 type Exporter struct {
-	resource func(service string) []byte
-	dial     DialFunc
-	logger   *slog.Logger
-	wake     chan struct{}   // capacity 1
-	closing  context.Context // ended by Close
-	endQueue context.CancelFunc
-	done     chan struct{} // closed when the goroutine has ended; nil: it was not started
+	instance  string
+	dial      DialFunc
+	newClient func(*Collector, DialFunc) client
+	logger    *slog.Logger
+	wake      chan struct{}   // capacity 1
+	closing   context.Context // canceled by Close
+	cancel    context.CancelFunc
 
-	mu      sync.Mutex
-	to      *destination // nil: spans are dropped
-	waiting []byte
-	count   int // of the spans in waiting
+	mu      sync.Mutex    // guards the fields below
+	done    chan struct{} // closed when run returns; nil before SetCollector
+	to      *destination  // nil before SetCollector
+	queue   []byte        // encoded ScopeSpans.spans fields
+	count   int           // spans in queue
 	sent    uint64
 	dropped uint64
 }
 
-// destination is a collector, and the service whose spans it gets.
+// destination is a collector and the encoded Resource to report to it.
 type destination struct {
 	*Collector
 	resource []byte
 }
 
-// batch is a message that was not sent yet.
+// batch is an encoded ExportTraceServiceRequest.
 type batch struct {
 	message []byte
-	count   int
-	taken   time.Time // from the queue
+	count   int       // spans
+	taken   time.Time // when it left the queue
 }
 
-// NewExporter returns an exporter without a collector. instance is the name of the node.
+// NewExporter returns an exporter without a collector. instance is the node's name.
 func NewExporter(instance string, logger *slog.Logger) *Exporter {
 	e := &Exporter{
-		resource: func(service string) []byte { return newResource(service, instance) }, logger: logger, wake: make(chan struct{}, 1),
-		dial: (&net.Dialer{}).DialContext,
+		instance: instance, logger: logger, wake: make(chan struct{}, 1), dial: (&net.Dialer{}).DialContext, newClient: newClient,
 	}
-	e.closing, e.endQueue = context.WithCancel(context.Background())
+	e.closing, e.cancel = context.WithCancel(context.Background())
 	return e
 }
 
 // UseDialer makes the exporter open its connections with dial, which may limit them. Call it before SetCollector.
 func (e *Exporter) UseDialer(dial DialFunc) { e.dial = dial }
 
-// SetCollector makes the exporter send all further spans, and those that wait, to another collector. The first call starts a goroutine, which Close
-// ends. It must not be called after Close.
+// SetCollector directs queued and future spans to c. The first call starts a goroutine, which Close stops. It must not
+// be called after Close.
 func (e *Exporter) SetCollector(c *Collector) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.to = &destination{c, e.resource(c.Service)}
+	e.to = &destination{c, newResource(c.Service, e.instance)}
 	if e.done == nil {
 		e.done = make(chan struct{})
 		go e.run()
@@ -97,18 +81,18 @@ func (e *Exporter) SetCollector(c *Collector) {
 func (e *Exporter) add(spans []byte, count int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.to == nil || len(e.waiting)+len(spans) > maxWaiting {
+	if e.to == nil || len(e.queue)+len(spans) > maxQueued {
 		e.dropped += uint64(count)
 		return
 	}
-	before := len(e.waiting)
-	e.waiting, e.count = append(e.waiting, spans...), e.count+count
-	if before < maxWaiting/2 && len(e.waiting) >= maxWaiting/2 {
+	before := len(e.queue)
+	e.queue, e.count = append(e.queue, spans...), e.count+count
+	if before < maxBatch && len(e.queue) >= maxBatch {
 		e.signal()
 	}
 }
 
-// Flush sends the waiting spans soon. It does not wait.
+// Flush triggers an export without waiting for it.
 func (e *Exporter) Flush() { e.signal() }
 
 func (e *Exporter) signal() {
@@ -125,9 +109,9 @@ func (e *Exporter) Counts() (sent, dropped uint64) {
 	return e.sent, e.dropped
 }
 
-// Close sends the waiting spans, for at most three seconds, and ends the goroutine.
+// Close exports the queued spans for at most three seconds, and stops the goroutine.
 func (e *Exporter) Close() {
-	e.endQueue()
+	e.cancel()
 	e.mu.Lock()
 	done := e.done
 	e.mu.Unlock()
@@ -136,28 +120,33 @@ func (e *Exporter) Close() {
 	}
 }
 
-// run sends the queue until Close.
+// run exports the queue until Close.
 func (e *Exporter) run() {
 	defer close(e.done)
 	lifetime, end := context.WithCancel(context.Background())
 	defer end()
 	defer context.AfterFunc(e.closing, func() { time.AfterFunc(closeTimeout, end) })()
-	c := courier{exporter: e}
-	defer c.change(nil)
+	s := batchSender{exporter: e}
+	defer s.setDestination(nil)
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
+	var retry <-chan time.Time
 	for {
 		select {
 		case <-ticker.C:
+		case <-retry:
 		case <-e.wake:
 		case <-e.closing.Done():
-			c.pausedUntil = time.Time{}
-			for c.deliver(lifetime) {
+			s.retryAt = s.throttledUntil // skip the backoff, but obey the collector
+			for s.sendNext(lifetime) {
 			}
-			c.drop()
+			s.drop()
 			return
 		}
-		c.deliver(lifetime)
+		s.sendNext(lifetime)
+		if delay := time.Until(s.retryAt); delay > 0 {
+			retry = time.After(delay)
+		}
 	}
 }
 
@@ -167,19 +156,36 @@ func (e *Exporter) destination() *destination {
 	return e.to
 }
 
-// take returns the waiting spans as a message; its count is 0 if there are none.
+// take dequeues up to maxBatch bytes of spans. The batch's count is 0 if the queue is empty.
 func (e *Exporter) take(resource []byte) batch {
 	e.mu.Lock()
-	waiting, count := e.waiting, e.count
-	e.waiting, e.count = nil, 0
+	spans, count := e.queue, e.count
+	e.queue, e.count = nil, 0
+	if len(spans) > maxBatch {
+		size, n := splitSpans(spans)
+		e.queue, e.count = spans[size:], count-n
+		spans, count = spans[:size], n
+		e.signal()
+	}
 	e.mu.Unlock()
 	if count == 0 {
 		return batch{}
 	}
-	return batch{appendExport(make([]byte, 0, len(waiting)+len(resource)+64), resource, waiting), count, time.Now()}
+	return batch{appendExport(make([]byte, 0, len(spans)+len(resource)+64), resource, spans), count, time.Now()}
 }
 
-func (e *Exporter) counted(sent, dropped int) {
+// splitSpans returns the size and number of the leading spans that fit in maxBatch. maxText keeps each span far smaller.
+func splitSpans(spans []byte) (size, count int) {
+	for {
+		_, _, n := protowire.ConsumeField(spans[size:])
+		if n < 0 || size+n > maxBatch {
+			return size, count
+		}
+		size, count = size+n, count+1
+	}
+}
+
+func (e *Exporter) addCounts(sent, dropped int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.sent, e.dropped = e.sent+uint64(sent), e.dropped+uint64(dropped)

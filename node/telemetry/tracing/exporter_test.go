@@ -110,13 +110,13 @@ func TestFailureIsLoggedOnce(t *testing.T) {
 	collector, log := nodetest.NewCollector(t), &journal{}
 	collector.Refuse(http.StatusUnauthorized)
 	e := newExporter(t, log, collectorAt(t, collector.URL, true))
-	c := courier{exporter: NewExporter("", e.logger)} // without a goroutine, so that no pause has to pass
+	c := batchSender{exporter: NewExporter("", e.logger)} // without a goroutine, so that no pause has to pass
 	c.exporter.to = e.to
-	defer c.change(nil)
+	defer c.setDestination(nil)
 	for range 3 {
 		record(c.exporter, &RequestSpan{Method: []byte("GET")})
-		c.pausedUntil = time.Time{}
-		c.deliver(t.Context())
+		c.retryAt = time.Time{}
+		c.sendNext(t.Context())
 	}
 	if _, dropped := c.exporter.Counts(); dropped != 9 || log.count("cannot export") != 1 {
 		t.Errorf("dropped %d spans, logged %d times", dropped, log.count("cannot export"))
@@ -124,8 +124,8 @@ func TestFailureIsLoggedOnce(t *testing.T) {
 	collector.Refuse(0)
 	collector.Reject(2)
 	record(c.exporter, &RequestSpan{Method: []byte("GET")})
-	c.pausedUntil = time.Time{}
-	c.deliver(t.Context())
+	c.retryAt = time.Time{}
+	c.sendNext(t.Context())
 	if sent, dropped := c.exporter.Counts(); sent != 1 || dropped != 11 {
 		t.Errorf("sent %d and dropped %d spans after a partial success, want 1 and 11", sent, dropped)
 	}
@@ -136,24 +136,24 @@ func TestSpansWaitForACollectorThatIsAway(t *testing.T) {
 	collector.Refuse(http.StatusServiceUnavailable)
 	e := NewExporter("", slog.New(slog.DiscardHandler))
 	e.to = &destination{Collector: collectorAt(t, collector.URL, true)}
-	c := courier{exporter: e}
-	defer c.change(nil)
+	c := batchSender{exporter: e}
+	defer c.setDestination(nil)
 	record(e, &RequestSpan{Method: []byte("GET")})
-	c.deliver(t.Context())
-	if c.deliver(t.Context()); len(collector.Exports) != 0 || c.held.count != 3 || !c.pausedUntil.After(time.Now()) {
+	c.sendNext(t.Context())
+	if c.sendNext(t.Context()); len(collector.Exports) != 0 || c.held.count != 3 || !c.retryAt.After(time.Now()) {
 		t.Error("the spans are not held for a pause")
 	}
 	collector.Refuse(0)
-	c.pausedUntil = time.Time{}
-	c.deliver(t.Context())
+	c.retryAt = time.Time{}
+	c.sendNext(t.Context())
 	if sent, dropped := e.Counts(); sent != 3 || dropped != 0 {
 		t.Errorf("sent %d, dropped %d", sent, dropped)
 	}
 	collector.Refuse(http.StatusBadGateway)
 	record(e, &RequestSpan{Method: []byte("GET")})
-	c.deliver(t.Context())
-	c.held.taken, c.pausedUntil = time.Now().Add(-maxAttempts), time.Time{}
-	c.deliver(t.Context())
+	c.sendNext(t.Context())
+	c.held.taken, c.retryAt = time.Now().Add(-maxBatchAge), time.Time{}
+	c.sendNext(t.Context())
 	if _, dropped := e.Counts(); dropped != 3 || c.held.count != 0 {
 		t.Errorf("dropped %d spans that the collector does not accept, and holds %d", dropped, c.held.count)
 	}
@@ -165,13 +165,13 @@ func TestCollectorIsReplacedWhileItIsAway(t *testing.T) {
 	away.Refuse(http.StatusServiceUnavailable)
 	e := NewExporter("", slog.New(slog.DiscardHandler))
 	e.to = &destination{Collector: collectorAt(t, away.URL, true)}
-	c := courier{exporter: e}
-	defer c.change(nil)
+	c := batchSender{exporter: e}
+	defer c.setDestination(nil)
 	record(e, &RequestSpan{Method: []byte("GET")})
-	c.deliver(t.Context())
+	c.sendNext(t.Context())
 	e.to = &destination{Collector: collectorAt(t, collector.URL, true)}
 	record(e, &RequestSpan{Method: []byte("GET")})
-	for c.deliver(t.Context()) {
+	for c.sendNext(t.Context()) {
 	}
 	if sent, dropped := e.Counts(); sent != 6 || dropped != 0 || len(collector.Exports) != 2 {
 		t.Errorf("sent %d spans in %d messages, dropped %d", sent, len(collector.Exports), dropped)
@@ -185,8 +185,8 @@ func TestQueueIsBounded(t *testing.T) {
 	for range added {
 		e.add(span, 1)
 	}
-	if _, dropped := e.Counts(); len(e.waiting) > maxWaiting || dropped != added-uint64(e.count) || dropped == 0 {
-		t.Errorf("%d bytes are waiting, %d spans dropped", len(e.waiting), dropped)
+	if _, dropped := e.Counts(); len(e.queue) > maxQueued || dropped != added-uint64(e.count) || dropped == 0 {
+		t.Errorf("%d bytes are waiting, %d spans dropped", len(e.queue), dropped)
 	}
 }
 
@@ -216,7 +216,7 @@ func BenchmarkSampledRequest(b *testing.B) {
 		r.EndAttempt(attempt)
 		r.End(request)
 		if e.count > 1000 {
-			e.waiting, e.count = e.waiting[:0], 0
+			e.queue, e.count = e.queue[:0], 0
 		}
 	}
 }

@@ -7,68 +7,71 @@ import (
 	"time"
 )
 
-// Policy decides which requests are traced. It does not change, and its methods may be called concurrently.
+// Policy decides which requests are traced. It is immutable and safe for concurrent use.
 type Policy struct {
 	exporter *Exporter
-	// below is the bound for the second half of a trace ID, without its last bit. Sampling by the ID, as OpenTelemetry's TraceIdRatioBased does,
-	// makes services with the same ratio choose the same traces.
-	below uint64
-	// continues is whether traces of trusted proxies are continued.
+	// threshold is the exclusive upper bound for sampled values of the trace ID's low 64 bits, shifted right by one.
+	// Sampling by ID, like OpenTelemetry's TraceIdRatioBased, makes services with equal ratios select the same traces.
+	threshold uint64
+	// continues enables continuing the traces of trusted proxies.
 	continues bool
 	requests  sync.Pool // of *Request
 }
 
-// NewPolicy returns a policy that samples a part of the new traces, from 0 to 1. If continues is true, a trusted proxy's traceparent has its
-// trace continued, and decides whether it is sampled.
-func NewPolicy(e *Exporter, part float64, continues bool) *Policy {
-	return &Policy{exporter: e, below: uint64(part * (1 << 63)), continues: continues, requests: sync.Pool{New: func() any { return &Request{} }}}
+// NewPolicy returns a policy that samples new traces with a ratio from 0 to 1. If continues is true, requests from
+// trusted proxies keep their trace and sampling decision.
+func NewPolicy(e *Exporter, ratio float64, continues bool) *Policy {
+	return &Policy{
+		exporter: e, threshold: uint64(ratio * (1 << 63)), continues: continues,
+		requests: sync.Pool{New: func() any { return &Request{} }},
+	}
 }
 
-// Request holds the trace of a request until End. One goroutine may use it.
+// Request holds a request's trace until End. It is not safe for concurrent use.
 type Request struct {
 	policy *Policy
-	// spanContext is that of the request's own span.
+	// spanContext identifies the server span.
 	spanContext
-	parent spanID // zero: the request begins a trace
+	parent spanID // zero for a root span
 	// linked is the caller's span, if the trace is not continued.
 	linked  spanContext
 	begun   time.Time
 	attempt attempt
-	spans   []byte // encoded, of earlier attempts
+	spans   []byte // encoded spans of earlier attempts
 	count   int
-	body    []byte // for encoding a span
+	body    []byte // scratch buffer for one span
 	id      [2 * len(TraceID{})]byte
 }
 
 type attempt struct {
-	id    spanID // zero: there is none, or it has ended
+	id    spanID // zero between attempts
 	begun time.Time
 }
 
-// Begin begins the span of a request. parent is its traceparent, or nil. A client that is not trusted begins a new trace, so that it cannot decide
-// what is sampled, nor add to other traces; the new trace has a link to its span.
+// Begin starts the server span. parent is the request's traceparent, or nil. An untrusted client gets a new trace that
+// links to its span, so it can neither force sampling nor add spans to other traces.
 func (p *Policy) Begin(begun time.Time, parent []byte, trusted bool) *Request {
 	r := p.requests.Get().(*Request)
 	*r = Request{policy: p, begun: begun, spans: r.spans[:0], body: r.body[:0]}
 	from, ok := parseParent(parent)
 	if ok && trusted && p.continues {
-		r.trace, r.parent, r.sampled = from.trace, from.span, from.sampled
+		r.spanContext, r.parent = from, from.span
 	} else {
 		r.trace, r.linked = newTraceID(), from
-		r.sampled = binary.BigEndian.Uint64(r.trace[8:])>>1 < p.below
+		r.sampled = binary.BigEndian.Uint64(r.trace[8:])>>1 < p.threshold
 	}
 	r.span = newSpanID()
 	hex.Encode(r.id[:], r.trace[:])
 	return r
 }
 
-// Continues reports whether the trace began before this request. Its tracestate is forwarded then.
+// Continues reports whether the trace began before this request. If so, tracestate is forwarded.
 func (r *Request) Continues() bool { return r.parent != spanID{} }
 
 // Sampled reports whether the spans are exported.
 func (r *Request) Sampled() bool { return r.sampled }
 
-// TraceID returns the ID of the trace in hexadecimal. It is valid until End.
+// TraceID returns the trace ID in hex. It is valid until End.
 func (r *Request) TraceID() []byte { return r.id[:] }
 
 // AppendParent appends the traceparent for the backend of the current attempt.
@@ -80,7 +83,7 @@ func (r *Request) AppendParent(out []byte) []byte {
 	return appendParent(out, c)
 }
 
-// BeginAttempt begins the span of an attempt.
+// BeginAttempt starts a client span.
 func (r *Request) BeginAttempt() {
 	r.attempt = attempt{id: newSpanID()}
 	if r.sampled {
@@ -88,7 +91,7 @@ func (r *Request) BeginAttempt() {
 	}
 }
 
-// InAttempt reports whether an attempt has not ended.
+// InAttempt reports whether an attempt is in progress.
 func (r *Request) InAttempt() bool { return r.attempt.id != spanID{} }
 
 // EndAttempt ends the span of the current attempt.
@@ -100,7 +103,7 @@ func (r *Request) EndAttempt(s *AttemptSpan) {
 	r.attempt = attempt{}
 }
 
-// End ends the span of the request and queues all spans. s may be nil if the request is not sampled. The request must not be used afterwards.
+// End ends the server span and queues all spans. s may be nil if the request is not sampled. r must not be used afterwards.
 func (r *Request) End(s *RequestSpan) {
 	if r.sampled {
 		r.body = s.append(r.body[:0], r)
@@ -112,7 +115,7 @@ func (r *Request) End(s *RequestSpan) {
 	}
 }
 
-// maxPooled is the size of the spans above which a Request is not used again. Requests with many attempts have more.
+// maxPooled keeps the large buffers of requests with many attempts out of the pool.
 const maxPooled = 16 << 10
 
 // add appends the span in body.

@@ -5,23 +5,23 @@ import (
 	"time"
 )
 
-// RequestSpan describes a request, with the attributes of OpenTelemetry's conventions for HTTP servers. Empty values are left out.
+// RequestSpan holds the attributes of OpenTelemetry's HTTP server conventions. Empty values are omitted.
 type RequestSpan struct {
 	Method, Scheme, Host, Path, UserAgent, RequestID []byte
-	// Version is that of HTTP, such as "1.1".
+	// Version is the HTTP version, such as "1.1".
 	Version string
 	Client  string
-	// Rule is the path that the route matches, Route its name. Both are empty if there was none.
+	// Rule is the route's path and Route is its name. Both are empty if no route matched.
 	Rule, Route, Listener string
 	// Status is 0 if no response was sent.
 	Status int
-	// GRPCStatus is the name of the status of a gRPC call.
+	// GRPCStatus is the name of the gRPC status code.
 	GRPCStatus string
-	// Failure is the kind of the failure, and Message its cause.
+	// Failure is the error.type attribute, and Message is the status message.
 	Failure, Message string
 }
 
-// AttemptSpan describes an attempt at a backend, with the attributes of the conventions for HTTP clients.
+// AttemptSpan describes a backend attempt with the attributes of OpenTelemetry's HTTP client conventions.
 type AttemptSpan struct {
 	// Number is 1 for the first attempt.
 	Number       int
@@ -36,7 +36,7 @@ type AttemptSpan struct {
 	Failure, Message string
 }
 
-// Kinds of spans.
+// SpanKind values.
 const (
 	kindServer = 2
 	kindClient = 3
@@ -98,7 +98,7 @@ func (s *AttemptSpan) append(b []byte, r *Request) []byte {
 	return appendOutcome(b, s.Status, 400, s.Failure, s.Message)
 }
 
-// version returns a version of HTTP as the conventions have it: 2 and not 2.0.
+// version formats network.protocol.version: "2" rather than "2.0".
 func version(v string) string {
 	if v >= "2" {
 		return strings.TrimSuffix(v, ".0")
@@ -106,7 +106,7 @@ func version(v string) string {
 	return v
 }
 
-// knownMethod returns the method, or _OTHER for one that the conventions do not have, since clients can send any.
+// knownMethod returns the method, or _OTHER for a nonstandard method, which bounds cardinality.
 func knownMethod(method []byte) (name string, known bool) {
 	for _, name := range [...]string{"GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "QUERY", "TRACE", "CONNECT"} {
 		if string(method) == name {
@@ -123,9 +123,9 @@ func appendGRPC(b []byte, status string) []byte {
 	return appendText(appendText(b, "rpc.system.name", "grpc"), "rpc.response.status_code", status)
 }
 
-// appendOutcome appends the end and the status of a span. A response with a status from leastError on is an error, too.
-func appendOutcome(b []byte, status, leastError int, failure, message string) []byte {
-	if failure == "" && status >= leastError {
+// appendOutcome appends a span's status and end time. An HTTP status of minError or above also counts as an error.
+func appendOutcome(b []byte, status, minError int, failure, message string) []byte {
+	if failure == "" && status >= minError {
 		failure = statusText(status)
 	}
 	if failure != "" {
