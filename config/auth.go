@@ -9,7 +9,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// authSettings is the auth section as written. One of the methods is set.
+// authSettings is the auth section as written. Exactly one method must be set.
 type authSettings struct {
 	basic   option[*resourcev1.BasicAuth]
 	forward option[*resourcev1.ForwardAuth]
@@ -20,18 +20,19 @@ type authSettings struct {
 var authSection = section[authSettings]{
 	form: "a mapping such as {basic: {users_file: htpasswd}}",
 	keys: []key[authSettings]{
-		{name: "basic", form: "section", about: "clients send a name and a password",
+		{name: "basic", form: "section", about: "HTTP basic authentication",
 			read: func(r *reader, v value, s *authSettings) { take(&s.basic, v, r.basicAuth) }},
-		{name: "forward", form: "section", about: "an authentication service decides about each request, such as oauth2-proxy, Authelia or Authentik",
-			read: func(r *reader, v value, s *authSettings) { take(&s.forward, v, r.forwardAuth) }},
-		{name: "jwt", form: "section", about: "clients send a signed token in `Authorization: Bearer`",
+		{name: "forward", form: "section",
+			about: "an external service authenticates each request, such as oauth2-proxy, Authelia or Authentik",
+			read:  func(r *reader, v value, s *authSettings) { take(&s.forward, v, r.forwardAuth) }},
+		{name: "jwt", form: "section", about: "clients send a JWT in `Authorization: Bearer`",
 			read: func(r *reader, v value, s *authSettings) { take(&s.jwt, v, r.jwtAuth) }},
-		{name: "api_key", form: "section", about: "clients send a key",
+		{name: "api_key", form: "section", about: "clients send an API key",
 			read: func(r *reader, v value, s *authSettings) { take(&s.apiKey, v, r.apiKeyAuth) }},
 	},
 }
 
-// auth reads how the clients of a route authenticate.
+// auth reads a route's authentication method.
 func (r *reader) auth(v value) (*resourcev1.Auth, bool) {
 	before := r.errorCount()
 	var s authSettings
@@ -64,9 +65,9 @@ type basicSettings struct{ usersFile, realm option[string] }
 var basicAuthSection = section[basicSettings]{
 	form: "a mapping such as {users_file: htpasswd}",
 	keys: []key[basicSettings]{
-		{name: "users_file", form: "file name", about: "the users, as `htpasswd -B` writes them; required",
+		{name: "users_file", form: "file name", about: "an htpasswd file, as created by `htpasswd -B`; required",
 			read: func(r *reader, v value, s *basicSettings) { take(&s.usersFile, v, r.listFileName) }},
-		{name: "realm", form: "text", about: "what browsers may show when they ask for the password",
+		{name: "realm", form: "text", about: "the realm that browsers may show in the login prompt",
 			read: func(r *reader, v value, s *basicSettings) { take(&s.realm, v, r.realm) }},
 	},
 }
@@ -78,9 +79,10 @@ func (r *reader) basicAuth(v value) (*resourcev1.BasicAuth, bool) {
 		return nil, false
 	}
 	if !s.usersFile.isSet() && r.errorCount() == before {
-		r.errorf(v, "users_file is missing: write the name of a file that htpasswd -B -c has created")
+		r.errorf(v, "users_file is missing: write the name of an htpasswd file")
 	}
-	return &resourcev1.BasicAuth{UsersFile: r.nodeFile(s.usersFile, "users", r.users), Realm: s.realm.value}, r.errorCount() == before
+	out := &resourcev1.BasicAuth{UsersFile: r.nodeFile(s.usersFile, "users", r.users), Realm: s.realm.value}
+	return out, r.errorCount() == before
 }
 
 // users checks an htpasswd file.
@@ -101,8 +103,9 @@ func (r *reader) users(file option[string], data []byte) []byte {
 
 func (r *reader) realm(v value) (string, bool) {
 	text, ok := r.text(v, "a text such as Staff")
-	if ok && (len(text) > 128 || strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' })) {
-		r.errorf(v, "%s cannot be a realm: write at most 128 letters, digits and spaces", quote(text))
+	invalid := func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }
+	if ok && (len(text) > 128 || strings.ContainsFunc(text, invalid)) {
+		r.errorf(v, "%s is not a valid realm: write at most 128 letters, digits and spaces", quote(text))
 		return "", false
 	}
 	return text, ok
@@ -116,15 +119,17 @@ const defaultKeyHeader = "X-API-Key"
 var apiKeySection = section[apiKeySettings]{
 	form: "a mapping such as {header: X-API-Key, keys_file: keys}",
 	keys: []key[apiKeySettings]{
-		{name: "header", form: "name of a header field, or empty", initial: defaultKeyHeader, about: "the field with the key",
+		{name: "header", form: "header name, or empty", initial: defaultKeyHeader, about: "the header that carries the key",
 			read: func(r *reader, v value, s *apiKeySettings) {
 				take(&s.header, v, func(v value) (string, bool) { return r.nameOrNone(v, defaultKeyHeader) })
 			}},
-		{name: "query", form: "name of a parameter", about: "a query parameter that can have the key instead; it is hidden in the access log, but browsers and other servers may keep URLs",
+		{name: "query", form: "parameter name",
+			about: "a query parameter that can carry the key instead; it is redacted in the access log, " +
+				"but browsers and other servers may record URLs",
 			read: func(r *reader, v value, s *apiKeySettings) {
 				take(&s.query, v, func(v value) (string, bool) { return r.nameOrNone(v, "api_key") })
 			}},
-		{name: "keys_file", form: "file name", about: "a line `NAME:KEY` for each key; nodes get only the hashes of the keys; required",
+		{name: "keys_file", form: "file name", about: "one `NAME:KEY` line per key; nodes receive only key hashes; required",
 			read: func(r *reader, v value, s *apiKeySettings) { take(&s.keysFile, v, r.listFileName) }},
 	},
 }
@@ -143,21 +148,26 @@ func (r *reader) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
 	if !apiKeySection.read(r, v, &s) {
 		return nil, false
 	}
-	out := &resourcev1.ApiKeyAuth{Header: s.header.or(defaultKeyHeader), Query: s.query.value, KeysFile: r.nodeFile(s.keysFile, "API keys", r.apiKeys)}
+	out := &resourcev1.ApiKeyAuth{
+		Header: s.header.or(defaultKeyHeader), Query: s.query.value, KeysFile: r.nodeFile(s.keysFile, "API keys", r.apiKeys),
+	}
 	switch {
 	case r.errorCount() > before:
 	case !s.keysFile.isSet():
 		r.errorf(v, "keys_file is missing: write the name of a file with a line NAME:KEY for each key")
 	case out.Header == "" && out.Query == "":
-		r.errorf(v, "says nowhere to find the key: write header or query")
+		r.errorf(v, "header and query are both empty: set at least one")
 	}
 	return out, r.errorCount() == before
 }
 
-// apiKeys checks a file with API keys, and replaces the keys with their hashes.
+// apiKeys validates an API key file and replaces the keys with their hashes.
 func (r *reader) apiKeys(file option[string], data []byte) []byte {
-	keys, wrong := credentials.ParseAPIKeys(data)
+	keys, warnings, wrong := credentials.ParseAPIKeys(data)
 	r.refuseLines(file, wrong)
+	for _, warning := range warnings {
+		r.warnf(file.at, "%s, %s", quote(file.value), warning)
+	}
 	if wrong != nil {
 		return nil
 	}
@@ -170,14 +180,19 @@ func (r *reader) apiKeys(file option[string], data []byte) []byte {
 var forwardAuthSection = section[resourcev1.ForwardAuth]{
 	form: `a mapping such as {url: "http://127.0.0.1:4180/"}`,
 	keys: []key[resourcev1.ForwardAuth]{
-		{name: "url", form: "URL", about: "where the service checks requests; any status but 2xx goes to the client, with header and body; required",
-			read: func(r *reader, v value, s *resourcev1.ForwardAuth) { s.Url, _ = r.webURL(v) }},
-		{name: "response_headers", form: "list of header fields", initial: "[]", about: "fields of the service's response that the backend gets, such as the user's name; those that a client sends are removed",
+		{name: "url", form: "URL",
+			about: "the service's verification URL; a non-2xx response is relayed to the client with its headers and body; required",
+			read:  func(r *reader, v value, s *resourcev1.ForwardAuth) { s.Url, _ = r.webURL(v) }},
+		{name: "response_headers", form: "list of headers", initial: "[]",
+			about: "headers to copy from the service's response to the backend request, such as the user name; " +
+				"client headers with these names are removed",
 			read: func(r *reader, v value, s *resourcev1.ForwardAuth) { s.ResponseHeaders = r.identityFields(v) }},
-		{name: "request_headers", form: "list of header fields", initial: "[]", about: "the only fields of the client that the service gets; without them, all",
+		{name: "request_headers", form: "list of headers", initial: "[]",
+			about: "the only client headers to send to the service; if empty, most headers are sent",
 			read: func(r *reader, v value, s *resourcev1.ForwardAuth) {
 				r.list(r.words(v), "a list such as [Cookie, Authorization]", func(item value) {
 					if name, ok := r.token(item, "a name such as Cookie"); ok {
+						r.checkServiceHeader(item, name)
 						s.RequestHeaders = append(s.RequestHeaders, name)
 					}
 				})
@@ -186,6 +201,45 @@ var forwardAuthSection = section[resourcev1.ForwardAuth]{
 	},
 }
 
+var (
+	// unsentServiceHeaders never reach an authentication service, because they describe the client's connection or body.
+	unsentServiceHeaders = strings.Fields(`connection content-length expect host http2-settings keep-alive proxy-authenticate
+		proxy-authentication-info proxy-connection te trailer transfer-encoding upgrade`)
+	// proxyServiceHeaders always reach an authentication service, with the proxy's value.
+	proxyServiceHeaders = strings.Fields(`x-forwarded-for x-forwarded-host x-forwarded-method x-forwarded-proto x-forwarded-uri
+		x-original-method x-original-uri x-original-url x-real-ip x-request-id`)
+)
+
+// checkServiceHeader warns about a name in forward.request_headers that nodes do not send.
+func (r *reader) checkServiceHeader(v value, name string) {
+	folded := foldHeaderName(name)
+	switch {
+	case folded == "host":
+		r.warnf(v, "%s is never sent to the service, which receives X-Forwarded-Host instead: delete it", name)
+	case slices.Contains(unsentServiceHeaders, folded):
+		r.warnf(v, "%s describes the client's connection or body and is never sent to the service: delete it", name)
+	case slices.Contains(proxyServiceHeaders, folded), folded == "proxy-authorization":
+		if strings.Contains(name, "_") {
+			r.warnf(v, "%s is never sent to the service: write it with hyphens", name)
+		}
+	case folded == "forwarded", strings.HasPrefix(folded, "x-forwarded-"):
+		r.trustedHeaders = append(r.trustedHeaders, v.where())
+	}
+}
+
+// warnUntrustedHeaders warns about names in forward.request_headers that require trusted proxies, if there are none.
+func (r *reader) warnUntrustedHeaders(trustedProxies int) {
+	if trustedProxies > 0 {
+		return
+	}
+	for _, at := range r.trustedHeaders {
+		r.warnf(at, "this header is sent to the service only if it comes from a trusted proxy: write server.trusted_proxies")
+	}
+}
+
+// foldHeaderName maps header names that CGI and WSGI applications cannot distinguish to the same string.
+func foldHeaderName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "-") }
+
 func (r *reader) forwardAuth(v value) (*resourcev1.ForwardAuth, bool) {
 	before := r.errorCount()
 	out := &resourcev1.ForwardAuth{}
@@ -193,7 +247,7 @@ func (r *reader) forwardAuth(v value) (*resourcev1.ForwardAuth, bool) {
 		return nil, false
 	}
 	if out.Url == "" && r.errorCount() == before {
-		r.errorf(v, "url is missing: write where the service checks requests, such as http://127.0.0.1:4180/")
+		r.errorf(v, "url is missing: write the service's verification URL, such as http://127.0.0.1:4180/")
 	}
 	return out, r.errorCount() == before
 }
@@ -206,13 +260,13 @@ func (r *reader) webURL(v value) (string, bool) {
 	}
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Scheme != "https" && u.Scheme != "http" || u.Fragment != "" || u.User != nil {
-		r.errorf(v, "%s is not a complete URL: write one such as http://127.0.0.1:4180/", quote(text))
+		r.errorf(v, "%s is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/", quote(text))
 		return "", false
 	}
 	return text, true
 }
 
-// identityFields reads the names of fields that describe the client to the backend. They are sorted, because their order has no meaning.
+// identityFields reads the names of identity headers for the backend, and sorts them because order is irrelevant.
 func (r *reader) identityFields(v value) (names []string) {
 	r.list(r.words(v), "a list such as [X-User]", func(item value) {
 		if name, ok := r.identityField(item); ok && !slices.Contains(names, name) {
@@ -224,11 +278,9 @@ func (r *reader) identityFields(v value) (names []string) {
 	return names
 }
 
-// refuseSameField reports a name that applications cannot tell from one in others, because they get header fields as environment variables (CGI, WSGI). Nodes would
-// send only one of the two.
+// refuseSameField rejects a name that collides with another name in CGI and WSGI. Nodes would send only one of the two.
 func (r *reader) refuseSameField(v value, name string, others []string) {
-	variable := func(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "-") }
-	i := slices.IndexFunc(others, func(other string) bool { return variable(other) == variable(name) })
+	i := slices.IndexFunc(others, func(other string) bool { return foldHeaderName(other) == foldHeaderName(name) })
 	if i >= 0 {
 		r.refusef(v, "%s and %s are the same header for CGI and WSGI applications: write one of them", others[i], name)
 	}
@@ -239,7 +291,7 @@ func (r *reader) identityField(v value) (string, bool) {
 	if !ok {
 		return "", false
 	}
-	lower := strings.ReplaceAll(strings.ToLower(name), "_", "-")
+	lower := foldHeaderName(name)
 	why := fixedFields[lower]
 	if why == "" {
 		why = requestFields[lower]

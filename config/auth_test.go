@@ -53,22 +53,22 @@ func TestUnusableAuth(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].auth"
 	for written, want := range map[string]string{
 		"{}":                                   at + ": has 0 methods: write one of basic, forward, jwt and api_key, or auth: off",
-		"{basic: {}}":                          at + ".basic: users_file is missing: write the name of a file that htpasswd -B -c has created",
+		"{basic: {}}":                          at + ".basic: users_file is missing: write the name of an htpasswd file",
 		"{basic: {users_file: ./keys}}":        at + `.basic.users_file: "./keys", line 1: the password is not hashed, or with an old method that only its first 8 characters count for: run htpasswd -B for this user`,
 		"{basic: {users_file: ./blocked.txt}}": at + `.basic.users_file: "./blocked.txt" has no user: add one with htpasswd -B`,
-		"{basic: {users_file: ./htpasswd, realm: 'a\"'}}":                                           at + `.basic.realm: "a\"" cannot be a realm: write at most 128 letters, digits and spaces`,
+		"{basic: {users_file: ./htpasswd, realm: 'a\"'}}":                                           at + `.basic.realm: "a\"" is not a valid realm: write at most 128 letters, digits and spaces`,
 		"{basic: {users_file: ./htpasswd}, api_key: {keys_file: ./keys}}":                           at + ": has 2 methods: write one of basic, forward, jwt and api_key, or auth: off",
-		"{api_key: {header: '', keys_file: ./keys}}":                                                at + ".api_key: says nowhere to find the key: write header or query",
+		"{api_key: {header: '', keys_file: ./keys}}":                                                at + ".api_key: header and query are both empty: set at least one",
 		"{api_key: {keys_file: ./blocked.txt}}":                                                     at + `.api_key.keys_file: "./blocked.txt" has no key: write a line NAME:KEY for each one`,
-		"{forward: {}}":                                                                             at + ".forward: url is missing: write where the service checks requests, such as http://127.0.0.1:4180/",
-		"{forward: {url: 127.0.0.1:4180}}":                                                          at + `.forward.url: "127.0.0.1:4180" is not a complete URL: write one such as http://127.0.0.1:4180/`,
+		"{forward: {}}":                                                                             at + ".forward: url is missing: write the service's verification URL, such as http://127.0.0.1:4180/",
+		"{forward: {url: 127.0.0.1:4180}}":                                                          at + `.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/`,
 		"{forward: {url: 'http://a/', response_headers: [X-User, X-User, x_user]}}":                 at + ".forward.response_headers[2]: X-User and x_user are the same header for CGI and WSGI applications: write one of them",
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {X-User: sub, x_user: email}}}": at + ".jwt.claim_headers.x_user: X-User and x_user are the same header for CGI and WSGI applications: write one of them",
 		"{forward: {url: 'http://a/', response_headers: [Host]}}":                                   at + ".forward.response_headers[0]: Host is set by the proxy: write another name",
-		"{jwt: {audience: a}}":                                                                      at + ".jwt: needs the keys that sign the tokens: write either jwks_url or jwks_file",
-		"{jwt: {jwks_url: 'https://id/'}}":                                                          at + ".jwt: warning: accepts tokens for every application of the issuer: write audience",
+		"{jwt: {audience: a}}":                                                                      at + ".jwt: needs exactly one key source: write discovery_url, jwks_url or jwks_file",
+		"{jwt: {jwks_url: 'https://id/'}}":                                                          at + ".jwt: warning: accepts tokens for every application of the issuer: write audience, or require client_id in claims",
 		"{jwt: {audience: a, jwks_file: ./keys}}":                                                   at + `.jwt.jwks_file: "./keys" is not a key set: write JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
-		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}":                             at + ".jwt.claims.a: the list has no value, so no token would be valid: write one, or delete the claim",
+		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}":                             at + ".jwt.claims.a: the list is empty, so no token would be valid: add a value, or delete the key",
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {Content-Length: a}}}":          at + ".jwt.claim_headers.Content-Length: Content-Length describes the length of the body, which the proxy does not change: write another name",
 	} {
 		wantProblems(t, routeEntry("auth: "+written), accessFiles(), want)
@@ -76,6 +76,45 @@ func TestUnusableAuth(t *testing.T) {
 	files := map[string][]byte{"f": []byte("ann:$apr1$abc$PZF73YJz5hJ9yyI.7OP.R.")}
 	wantProblems(t, routeEntry("auth: {basic: {users_file: f}}"), files,
 		at+`.basic.users_file: warning: "f", line 1: the hash is MD5, which is fast to guess: run htpasswd -B for this user`)
+}
+
+func TestJWTIssuersAndDiscovery(t *testing.T) {
+	const discovery = "https://id/.well-known/openid-configuration"
+	for written, want := range map[string]*resourcev1.JwtAuth{
+		"issuer: [b, a, b], jwks_url: 'https://id/'": {Issuers: []string{"a", "b"}, JwksUrl: "https://id/"},
+		"issuer: [a], jwks_url: 'https://id/'":       {Issuer: "a", JwksUrl: "https://id/"},
+		"discovery_url: '" + discovery + "'":         {DiscoveryUrl: discovery},
+	} {
+		want.Audience = "shop"
+		got := mustParse(t, routeEntry("auth: {jwt: {audience: shop, "+written+"}}"), nil).Routes["/"].GetAuth().GetJwt()
+		if !proto.Equal(got, want) {
+			t.Errorf("%s: got %v, want %v", written, got, want)
+		}
+	}
+	for written, want := range map[string]string{
+		"issuer: [], jwks_url: 'https://id/'":   ".issuer: the list is empty, so no token would be valid: add a value, or delete the key",
+		"issuer: [''], jwks_url: 'https://id/'": ".issuer: the list contains an empty issuer: delete it",
+		"jwks_url: '" + discovery + "'": ".jwks_url: warning: is a discovery URL, not a key set: " +
+			"write discovery_url instead of jwks_url",
+		"discovery_url: 'https://id/'": ".discovery_url: warning: does not look like a discovery URL: " +
+			"write the issuer's URL followed by /.well-known/openid-configuration",
+		"jwks_url: 'https://id/', discovery_url: '" + discovery + "'": ": needs exactly one key source: " +
+			"write discovery_url, jwks_url or jwks_file",
+	} {
+		wantProblems(t, routeEntry("auth: {jwt: {audience: shop, "+written+"}}"), nil, "3: server.reverse_proxy[0].auth.jwt"+want)
+	}
+}
+
+func TestClientClaimReplacesAudience(t *testing.T) {
+	for _, claim := range []string{"client_id", "azp", "aud"} {
+		wantProblems(t, routeEntry("auth: {jwt: {jwks_url: 'https://id/', claims: {"+claim+": app}}}"), nil)
+	}
+}
+
+func TestQuotedAPIKeyWarning(t *testing.T) {
+	wantProblems(t, routeEntry("auth: {api_key: {keys_file: f}}"), map[string][]byte{"f": []byte(`shop: "3f2a9b1c77d04e5f"`)},
+		`3: server.reverse_proxy[0].auth.api_key.keys_file: warning: "f", line 1: the key is quoted, `+
+			`but clients must send it exactly as written: write only the key, or sha256: and the key's SHA-256`)
 }
 
 const accessDocument = `

@@ -306,6 +306,7 @@ func (r *reader) document(top value) *Resources {
 	for _, network := range d.server.trustedProxies.value {
 		out.Listener.TrustedProxies = append(out.Listener.TrustedProxies, network.String())
 	}
+	r.warnUntrustedHeaders(len(d.server.trustedProxies.value))
 	if d.server.proxyProtocol.value && len(d.server.trustedProxies.value) == 0 {
 		r.errorf(d.server.proxyProtocol.at, "needs trusted_proxies: write the addresses of the proxies that send the header")
 	}

@@ -90,6 +90,8 @@ type reader struct {
 	texts map[string]*resourcev1.Text
 	// advised are the routes that problems advise to write with an expression.
 	advised []*entry
+	// trustedHeaders are the entries of forward.request_headers that only trusted proxies can supply.
+	trustedHeaders []place
 }
 
 // spot is a line and a column.

@@ -4,62 +4,94 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
 
-// APIKeys are the keys of a file, by their hashes. They are immutable and safe for concurrent use.
+// APIKeys maps key hashes to client names. It is immutable and safe for concurrent use.
 type APIKeys struct {
 	names map[[sha256.Size]byte]string
 }
 
 const (
-	// hashedKey begins a key that is already hashed.
+	// hashedKey is the prefix of a pre-hashed key.
 	hashedKey = "sha256:"
-	// leastKey is the minimum length of a key. A plain hash only protects keys that cannot be guessed.
-	leastKey = 16
-	maxKey   = 1024
+	// minKey is the minimum key length. An unsalted hash protects only high-entropy keys.
+	minKey = 16
+	maxKey = 1024
+
+	generateKey = "generate a key with openssl rand -hex 24"
 )
 
-// ParseAPIKeys reads a file with a line NAME:KEY for each key. In place of the key there can be sha256: and its hash in hexadecimal. A name can have
-// several keys, so that a client can change its key. Each problem names its line.
-func ParseAPIKeys(file []byte) (*APIKeys, []error) {
-	keys := &APIKeys{make(map[[sha256.Size]byte]string)}
-	var wrong problems
+// ParseAPIKeys parses lines of the form NAME:KEY or NAME:sha256:HEX. A name can have multiple keys, which allows
+// rotation. Warnings report keys that are probably not meant literally. Warnings and errors include the line number.
+func ParseAPIKeys(file []byte) (keys *APIKeys, warnings, errors []error) {
+	keys = &APIKeys{make(map[[sha256.Size]byte]string)}
+	var suspect, wrong problems
 	for number, line := range lines(file) {
 		name, key, ok := strings.Cut(line, ":")
 		name, key = strings.TrimSpace(name), strings.TrimSpace(key)
 		var sum [sha256.Size]byte
 		switch digits, isHashed := strings.CutPrefix(key, hashedKey); {
 		case !ok || name == "" || !isVisible(name) || len(name) > maxUserName:
-			wrong.add(number, "is not a key with its name: write NAME:KEY, with a name without spaces")
+			wrong.add(number, "malformed entry: write NAME:KEY, without spaces in the name")
 			continue
 		case isHashed:
 			decoded, err := hex.DecodeString(digits)
 			if err != nil || len(decoded) != len(sum) {
-				wrong.add(number, "has no SHA-256 after %s: write 64 hexadecimal digits, or the key itself", hashedKey)
+				wrong.add(number, "invalid hash after %s: write 64 hexadecimal digits, or the key itself", hashedKey)
 				continue
 			}
 			sum = [sha256.Size]byte(decoded)
-		case len(key) < leastKey:
-			wrong.add(number, "the key has %d characters, which can be guessed: write one of at least %d, such as openssl rand -hex 24 prints", len(key), leastKey)
+		case len(key) < minKey:
+			wrong.add(number, "the key has only %d characters, and the minimum is %d: %s", len(key), minKey, generateKey)
 			continue
 		case len(key) > maxKey || !isVisible(key):
-			wrong.add(number, "the key has a space or a special character, or more than %d characters: write one such as openssl rand -hex 24 prints", maxKey)
+			wrong.add(number, "the key must be at most %d printable ASCII characters without spaces: %s", maxKey, generateKey)
 			continue
 		default:
 			sum = sha256.Sum256([]byte(key))
+			if mistake := keyMistake(key); mistake != "" {
+				suspect.add(number, "%s, but clients must send it exactly as written: write only the key, "+
+					"or %s and the key's SHA-256", mistake, hashedKey)
+			}
 		}
 		if other, known := keys.names[sum]; known {
-			wrong.add(number, "is the same key as that of %s: write another one", other)
+			wrong.add(number, "duplicate of the key for %s: use a different key", other)
 			continue
 		}
 		keys.names[sum] = name
 	}
 	if len(wrong) > 0 {
-		return nil, wrong
+		return nil, suspect, wrong
 	}
-	return keys, nil
+	return keys, suspect, nil
+}
+
+var (
+	passwordHash = regexp.MustCompile(`^(\$[0-9a-z-]+\$|\{[A-Z0-9-]+\})`)
+	hashPrefix   = regexp.MustCompile(`^(?i:sha-?[0-9]+|md5)[:=]`)
+	placeholder  = regexp.MustCompile(`^(\$\{.*\}|\$[A-Z_][A-Z0-9_]*|\{\{.*\}\}|<.*>)$`)
+)
+
+// keyMistake explains why key is probably not meant literally, or returns "".
+func keyMistake(key string) string {
+	switch {
+	case strings.ContainsAny(key[:1], "\"'`"):
+		return "the key is quoted"
+	case passwordHash.MatchString(key):
+		return "the key looks like an htpasswd hash"
+	case hashPrefix.MatchString(key):
+		return "the key looks like a hash with an unsupported prefix"
+	case placeholder.MatchString(key):
+		return "the key looks like a variable or placeholder"
+	case strings.ContainsAny(key, ":#"):
+		return "the key seems to include a comment"
+	case strings.ContainsAny(key, ",;"):
+		return "the key contains a list separator"
+	}
+	return ""
 }
 
 func isVisible(text string) bool {
@@ -79,7 +111,7 @@ func (k *APIKeys) Text() []byte {
 	return []byte(strings.Join(texts, ""))
 }
 
-// Name returns the name of a key; ok is false if the key is unknown. Its time depends on the hash of the key only, which tells a client nothing.
+// Name returns the client name for key. The lookup time depends only on the key's hash, so it leaks nothing useful.
 func (k *APIKeys) Name(key []byte) (name string, ok bool) {
 	name, ok = k.names[sha256.Sum256(key)]
 	return name, ok

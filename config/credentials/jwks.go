@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
@@ -15,18 +16,18 @@ import (
 	"strings"
 )
 
-// TokenKey is a key that verifies the signatures of tokens. Exactly one of Public and Secret is set.
+// TokenKey verifies JWT signatures. Exactly one of Public and Secret is set.
 type TokenKey struct {
-	// ID is empty for a key without one.
+	// ID is the kid, or empty.
 	ID string
-	// Algorithms are those that the key can be used with, such as "RS256" (RFC 7518 section 3.1). They depend on the key, never on a token.
+	// Algorithms lists the key's algorithms, such as "RS256" (RFC 7518 section 3.1).
 	Algorithms []string
 	// Public is a *rsa.PublicKey, *ecdsa.PublicKey or ed25519.PublicKey.
 	Public crypto.PublicKey
 	Secret []byte
 }
 
-// jwk is a key as written (RFC 7517). Parameters of private keys are not read.
+// jwk is a JSON Web Key (RFC 7517) without private key parameters. Its encoding is part of the bundle digest.
 type jwk struct {
 	Kind       string   `json:"kty"`
 	ID         string   `json:"kid,omitempty"`
@@ -43,104 +44,109 @@ type jwk struct {
 
 const (
 	maxTokenKeys = 100
-	leastRSABits = 2048
-	maxRSABits   = 8192 // larger keys would make a signature slow to verify
+	minRSABits   = 2048
+	maxRSABits   = 8192 // bounds the verification time
 )
 
 var errNoKeySet = errors.New(`is not a key set: write JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`)
 
-// ParseTokenKeys reads a JSON Web Key Set. Keys of unknown types and those for encryption are ignored (RFC 7517 section 5). In a published set, so are
-// shared secrets, which anyone could use to sign, and invalid keys, so that the others work. text is the normalized set, without private keys.
+// curves maps crv to its curve and algorithm.
+var curves = map[string]struct {
+	elliptic.Curve
+	algorithm string
+}{"P-256": {elliptic.P256(), "ES256"}, "P-384": {elliptic.P384(), "ES384"}, "P-521": {elliptic.P521(), "ES512"}}
+
+// ParseTokenKeys parses a JSON Web Key Set, or one of the variants that splitKeySet accepts. It skips encryption keys and
+// unknown key types (RFC 7517 section 5). In a published set it also skips invalid keys, and HMAC secrets, with which
+// anyone could sign. text is the normalized set without private keys. Errors read as predicates of the file name.
 func ParseTokenKeys(file []byte, published bool) (keys []TokenKey, text []byte, err error) {
-	var set struct {
-		Keys []jwk `json:"keys"`
-	}
-	if err := json.Unmarshal([]byte(strings.TrimPrefix(string(file), "\uFEFF")), &set); err != nil || set.Keys == nil {
+	entries, ok := splitKeySet(bytes.TrimPrefix(file, []byte("\uFEFF")))
+	if !ok {
 		return nil, nil, errNoKeySet
 	}
-	if len(set.Keys) > maxTokenKeys {
-		return nil, nil, fmt.Errorf("has %d keys: write at most %d", len(set.Keys), maxTokenKeys)
+	if len(entries) > maxTokenKeys {
+		return nil, nil, fmt.Errorf("has %d keys: write at most %d", len(entries), maxTokenKeys)
 	}
-	used := set.Keys[:0]
-	for i, k := range set.Keys {
-		if k.Use != "" && k.Use != "sig" || k.Operations != nil && !slices.Contains(k.Operations, "verify") && !slices.Contains(k.Operations, "sign") {
-			continue
+	var normalized []jwk
+	reason := errors.New("write RSA, EC or Ed25519 keys")
+	for i, entry := range entries {
+		var key TokenKey
+		k, err := decodeJWK(entry)
+		if err == nil && k.isForSignatures() {
+			key, err = k.parse()
 		}
-		key, err := k.parse()
-		if published && (err != nil || key.Secret != nil) {
-			continue
-		}
-		if err != nil {
-			return nil, nil, fmt.Errorf("key %d %w", i+1, err)
-		}
-		if k.Algorithm != "" {
-			key.Algorithms = slices.DeleteFunc(key.Algorithms, func(a string) bool { return a != k.Algorithm })
-		}
-		if len(key.Algorithms) > 0 {
-			keys, used = append(keys, key), append(used, k)
+		switch {
+		case err != nil:
+			if reason = fmt.Errorf("key %d %w", i+1, err); !published {
+				return nil, nil, reason
+			}
+		case len(key.Algorithms) > 0 && (key.Secret == nil || !published):
+			keys, normalized = append(keys, key), append(normalized, k)
 		}
 	}
 	if len(keys) == 0 {
-		return nil, nil, errors.New("has no key for signatures of a supported type: write RSA, EC or Ed25519 keys")
+		return nil, nil, fmt.Errorf("has no usable signing key: %w", reason)
 	}
-	set.Keys = used
-	text, err = json.Marshal(set)
+	text, err = json.Marshal(map[string][]jwk{"keys": normalized})
 	return keys, text, err
 }
 
-// parse returns a key without algorithms if its type is unknown.
+func (k *jwk) isForSignatures() bool {
+	return (k.Use == "" || k.Use == "sig") &&
+		(len(k.Operations) == 0 || slices.Contains(k.Operations, "verify") || slices.Contains(k.Operations, "sign"))
+}
+
+// parse returns a key without algorithms if its type or alg is unsupported.
 func (k *jwk) parse() (TokenKey, error) {
 	key := TokenKey{ID: k.ID}
-	switch k.Kind + " " + k.Curve {
-	case "RSA ":
-		modulus, exponent := number(k.Modulus), number(k.Exponent)
-		if modulus == nil || exponent == nil || !exponent.IsInt64() || exponent.Int64() < 3 || exponent.Int64() > 1<<31-1 || exponent.Bit(0) == 0 {
+	switch curve := curves[k.Curve]; {
+	case k.Kind == "RSA":
+		n, e := number(k.Modulus), number(k.Exponent)
+		if n == nil || e == nil || e.BitLen() > 31 || e.Int64() < 3 || e.Bit(0) == 0 {
 			return key, errors.New("has an invalid n or e")
 		}
-		if bits := modulus.BitLen(); bits < leastRSABits || bits > maxRSABits {
-			return key, fmt.Errorf("has %d bits: use a key of %d to %d", bits, leastRSABits, maxRSABits)
+		if bits := n.BitLen(); bits < minRSABits || bits > maxRSABits {
+			return key, fmt.Errorf("has %d bits: use a key of %d to %d", bits, minRSABits, maxRSABits)
 		}
-		key.Public = &rsa.PublicKey{N: modulus, E: int(exponent.Int64())}
+		key.Public = &rsa.PublicKey{N: n, E: int(e.Int64())}
 		key.Algorithms = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512"}
-	case "EC P-256":
-		return k.ellipticKey(key, elliptic.P256(), "ES256")
-	case "EC P-384":
-		return k.ellipticKey(key, elliptic.P384(), "ES384")
-	case "EC P-521":
-		return k.ellipticKey(key, elliptic.P521(), "ES512")
-	case "OKP Ed25519":
+	case k.Kind == "EC" && curve.Curve != nil:
+		x, errX := decode(k.X)
+		y, errY := decode(k.Y)
+		if size := coordinateSize(curve); errX != nil || errY != nil || len(x) != size || len(y) != size {
+			return key, errors.New("has an invalid x or y")
+		}
+		const uncompressed = 4 // SEC 1 section 2.3.4
+		public, err := ecdsa.ParseUncompressedPublicKey(curve.Curve, slices.Concat([]byte{uncompressed}, x, y))
+		if err != nil {
+			return key, errors.New("is not a point on its curve")
+		}
+		key.Public, key.Algorithms = public, []string{curve.algorithm}
+	case k.Kind == "OKP" && k.Curve == "Ed25519":
 		x, err := decode(k.X)
 		if err != nil || len(x) != ed25519.PublicKeySize {
 			return key, errors.New("has an invalid x")
 		}
 		key.Public, key.Algorithms = ed25519.PublicKey(x), []string{"EdDSA", "Ed25519"}
-	case "oct ":
+		if slices.Contains(key.Algorithms, k.Algorithm) {
+			return key, nil // two names for one algorithm (RFC 9864)
+		}
+	case k.Kind == "oct":
 		secret, err := decode(k.Secret)
 		if err != nil || len(secret) < 32 { // RFC 7518 section 3.2
-			return key, errors.New("has an invalid or short k: a shared secret has at least 32 bytes")
+			return key, errors.New("has an invalid or short k: an HMAC secret needs at least 32 bytes")
 		}
 		key.Secret, key.Algorithms = secret, []string{"HS256", "HS384", "HS512"}
 	}
+	if k.Algorithm != "" {
+		key.Algorithms = slices.DeleteFunc(key.Algorithms, func(a string) bool { return a != k.Algorithm })
+	}
 	return key, nil
 }
 
-func (k *jwk) ellipticKey(key TokenKey, curve elliptic.Curve, algorithm string) (TokenKey, error) {
-	x, errX := decode(k.X)
-	y, errY := decode(k.Y)
-	size := (curve.Params().BitSize + 7) / 8
-	if errX != nil || errY != nil || len(x) != size || len(y) != size {
-		return key, errors.New("has an invalid x or y")
-	}
-	const uncompressed = 4 // SEC 1 section 2.3.4
-	public, err := ecdsa.ParseUncompressedPublicKey(curve, slices.Concat([]byte{uncompressed}, x, y))
-	if err != nil {
-		return key, errors.New("is not a point of its curve")
-	}
-	key.Public, key.Algorithms = public, []string{algorithm}
-	return key, nil
-}
+func coordinateSize(c elliptic.Curve) int { return (c.Params().BitSize + 7) / 8 }
 
-// number decodes a positive number, or returns nil.
+// number decodes an unsigned big-endian integer, or returns nil.
 func number(text string) *big.Int {
 	data, err := decode(text)
 	if err != nil || len(data) == 0 || len(data) > maxRSABits/8+1 {
@@ -149,7 +155,7 @@ func number(text string) *big.Int {
 	return new(big.Int).SetBytes(data)
 }
 
-// decode reads base64url. Some issuers add padding, although RFC 7515 section 2 excludes it.
+// decode decodes base64url. Some issuers add padding, although RFC 7515 section 2 forbids it.
 func decode(text string) ([]byte, error) {
 	return base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
 }

@@ -71,13 +71,15 @@ func TestUnusableTokenKeys(t *testing.T) {
 	for set, want := range map[string]string{
 		"":                           "is not a key set",
 		"-----BEGIN PUBLIC KEY-----": "is not a key set",
-		`{"kty": "RSA"}`:             "is not a key set",
-		`{"keys": []}`:               "has no key for signatures",
-		`{"keys": [{"kty": "RSA", "use": "enc"}]}`:                                                                                          "has no key for signatures",
+		`{"kty": "RSA"}`:             "key 1 has an invalid n or e",
+		`{"error": "not found"}`:     "is not a key set",
+		`{"keys": [{"n": 1}]}`:       "key 1 is malformed",
+		`{"keys": []}`:               "has no usable signing key",
+		`{"keys": [{"kty": "RSA", "use": "enc"}]}`:                                                                                          "has no usable signing key",
 		`{"keys": [{"kty": "RSA", "n": "", "e": "AQAB"}]}`:                                                                                  "key 1 has an invalid n or e",
 		`{"keys": [{"kty": "RSA", "e": "AQAB", "n": "` + short + `"}]}`:                                                                     "key 1 has 1017 bits: use a key of 2048",
 		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}]}`:                                                                   "key 1 has an invalid x or y",
-		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "` + base64url(make([]byte, 32)) + `", "y": "` + base64url(make([]byte, 32)) + `"}]}`: "key 1 is not a point of its curve",
+		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "` + base64url(make([]byte, 32)) + `", "y": "` + base64url(make([]byte, 32)) + `"}]}`: "key 1 is not a point on its curve",
 		`{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "AA"}]}`:                                                                           "key 1 has an invalid x",
 		`{"keys": [{"kty": "oct", "k": "aHVudGVyMg"}]}`:                                                                                     "key 1 has an invalid or short k",
 		`{"keys": [` + strings.Repeat(`{},`, maxTokenKeys) + `{}]}`:                                                                         "has 101 keys",
@@ -90,6 +92,7 @@ func TestUnusableTokenKeys(t *testing.T) {
 
 func FuzzParseTokenKeys(f *testing.F) {
 	f.Add([]byte(`{"keys": [{"kty": "oct", "k": "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}, {"kty": "OKP", "crv": "Ed25519", "x": ""}]}`))
+	f.Add([]byte(`[{"kty": "EC", "kid": 1, "crv": "P-256", "x": "+w", "key_ops": "verify"}, {"x5c": ["AA"]}]`))
 	f.Fuzz(func(t *testing.T, set []byte) {
 		for _, published := range []bool{false, true} {
 			keys, text, err := ParseTokenKeys(set, published)

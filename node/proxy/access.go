@@ -141,9 +141,9 @@ func (x *Exchange) sendRefusal(f *Failure, response *auth.Response) *Failure {
 	return x.respond(f.Status, header, response.Body)
 }
 
-// appendAccessFields appends what the route's policy adds to a response: the challenge of a 401, and cookies of the authentication service.
+// appendAccessFields appends what the route's policy adds to a response: the challenge of a 401 or 403, and cookies of the authentication service.
 func (x *Exchange) appendAccessFields(out []byte, status int) []byte {
-	if x.challenge != "" && status == http.StatusUnauthorized {
+	if x.challenge != "" && (status == http.StatusUnauthorized || status == http.StatusForbidden) {
 		out = append(append(append(out, "WWW-Authenticate: "...), x.challenge...), "\r\n"...)
 	}
 	for _, cookie := range x.identity.Cookies {

@@ -9,22 +9,26 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// apiKey checks a key in a header field or a query parameter.
+// apiKey checks a key in a header or a query parameter.
 type apiKey struct {
 	keys          *credentials.APIKeys
-	header, query string // one of them can be empty
+	header, query string // at least one is set
 	challenge     string
 }
 
 func (s *Set) newAPIKey(m *resourcev1.ApiKeyAuth, file func(string) ([]byte, error)) (*apiKey, error) {
-	keys, err := s.apiKeys.load(m.GetKeysFile(), file, func(text []byte) (*credentials.APIKeys, error) {
-		keys, problems := credentials.ParseAPIKeys(text)
+	keys, err := s.apiKeys.get(m.GetKeysFile(), func() (*credentials.APIKeys, error) {
+		text, err := file(m.GetKeysFile())
+		if err != nil {
+			return nil, err
+		}
+		keys, _, problems := credentials.ParseAPIKeys(text)
 		return keys, errors.Join(problems...)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("keys_file: %w", err)
 	}
-	// RFC 9110 section 11.6.1 requires a challenge, although no scheme is registered for such keys.
+	// RFC 9110 section 11.6.1 requires a challenge, although no scheme is registered for API keys.
 	challenge := fmt.Sprintf("ApiKey header=%q", m.GetHeader())
 	if m.GetHeader() == "" {
 		challenge = fmt.Sprintf("ApiKey query=%q", m.GetQuery())
@@ -44,12 +48,12 @@ func (a *apiKey) authenticate(r *Request) (Identity, *Refusal) {
 	return Identity{User: name}, nil
 }
 
-// find returns the key of a request. The header field takes precedence.
+// find returns the request's key. The header takes precedence.
 func (a *apiKey) find(r *Request) ([]byte, error) {
 	if a.header != "" {
 		if at := r.Lookup(a.header, 0); at >= 0 {
 			if r.Lookup(a.header, at+1) >= 0 {
-				return nil, errors.New("the request has several API keys")
+				return nil, errors.New("the request has multiple API keys")
 			}
 			return r.Value(at), nil
 		}

@@ -1,10 +1,11 @@
-// Package auth finds out who sends a request, by the `auth` option of its route: a name and password, an API key, a signed token, or the response of an
-// authentication service.
+// Package auth authenticates requests according to a route's auth option: basic auth, an API key, a JWT or an
+// external authentication service.
 //
-// A [Policy] returns the client's identity, or the refusal that the client gets. Without a clear result the client is refused: no failure of a service, a
-// file or this package lets a request in. The package reads parsed heads and writes nothing to clients or backends. It does not choose the routes.
+// A [Policy] returns either the client's identity or a refusal. It fails closed: no error in a service, a file or this
+// package admits a request. The package reads parsed request headers; routing and writing responses are left to the
+// caller.
 //
-// Order of calls: NewSet once, Set.New for each new setting, Policy.Authenticate for each request, and Set.Close.
+// Call NewSet once, Set.New for each distinct setting, Policy.Authenticate for each request, and finally Set.Close.
 package auth
 
 import (
@@ -13,6 +14,8 @@ import (
 	"log/slog"
 	"net/http"
 
+	"github.com/golang-jwt/jwt/v5"
+
 	"github.com/pyserve/pyserve/config/credentials"
 	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
@@ -20,76 +23,76 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Request is what policies read of a request. They do not keep it.
+// Request is the input to a policy, which does not retain it.
 type Request struct {
 	*http1.Request
 	Client *forwarded.Client
-	// Path is in normal form, as routes match it and backends get it.
+	// Path is the normalized path that routes match and backends receive.
 	Path []byte
-	// Via is the proxy's own element of Via, by which it finds loops.
+	// Via is the proxy's Via element, used for loop detection.
 	Via string
-	// Trace has the span that a service gets as its parent. Nil: the request is not traced.
+	// Trace supplies the parent span for an authentication service. It is nil if the request is not traced.
 	Trace *tracing.Request
 }
 
-// Identity is what a policy knows about the client of a request.
+// Identity describes an authenticated client.
 type Identity struct {
 	// User is the client's name, for logs.
 	User string
-	// Fields are header fields for the backend. The client's own fields with these names must be removed.
+	// Fields are headers for the backend. The caller must remove client headers with the same names.
 	Fields []Field
 	// Cookies are Set-Cookie values for the client.
 	Cookies []string
 }
 
-// Field is a header field. A nil value means that the backend gets no such field.
+// Field is a header. A nil Value omits the header.
 type Field struct {
 	Name  string
 	Value []byte
 }
 
-// Refusal is the response to a client that is not let in.
+// Refusal is the response to a rejected request.
 type Refusal struct {
 	// Status is 401, 403 or, if the policy could not decide, 502, 503 or 504.
 	Status int
 	// Sentence is for the client, and Err for the log. Err may be nil.
 	Sentence string
 	Err      error
-	// Challenge is the WWW-Authenticate field of a 401.
+	// Challenge is the WWW-Authenticate value of a 401 or 403, or empty.
 	Challenge string
-	// Response replaces the proxy's own error response. Nil: there is none.
+	// Response, if non-nil, replaces the proxy's error response.
 	Response *Response
 }
 
-// Response is a response of an authentication service.
+// Response is an authentication service's response.
 type Response struct {
-	// Fields are header lines, without those about the connection and the length.
+	// Fields are header lines, excluding hop-by-hop headers and Content-Length.
 	Fields []byte
 	Body   []byte
 }
 
-// Policy is the auth option of one or several routes. It is safe for concurrent use.
+// Policy is the auth option of one or more routes. It is safe for concurrent use.
 type Policy struct {
 	method
 	queryKey string
 }
 
-// method is one of the ways to authenticate.
+// method is an authentication method.
 type method interface {
 	authenticate(*Request) (Identity, *Refusal)
 }
 
-// Authenticate returns the client's identity, or why it is refused.
+// Authenticate returns the client's identity or a refusal.
 func (p *Policy) Authenticate(r *Request) (Identity, *Refusal) { return p.authenticate(r) }
 
-// QueryKey returns the name of the query parameter that has a secret, which must not be logged. Empty: there is none.
+// QueryKey returns the name of the query parameter to redact from logs, or "".
 func (p *Policy) QueryKey() string { return p.queryKey }
 
-// Lacks reports whether a request has certainly no credentials. hasField and hasParameter report whether it may have a header field or a query
-// parameter.
+// Lacks reports whether a request definitely has no credentials. hasField and hasParameter report whether the request
+// may have the named header or query parameter.
 func (p *Policy) Lacks(hasField, hasParameter func(name string) bool) bool {
 	switch m := p.method.(type) {
-	case *basic, *jwt:
+	case *basic, *jwtAuth:
 		return !hasField("authorization")
 	case *apiKey:
 		return !(m.header != "" && hasField(m.header)) && !(m.query != "" && hasParameter(m.query))
@@ -103,65 +106,70 @@ func (p *Policy) UsesService() bool {
 	return ok
 }
 
-// Set makes policies. They share its limit on password checks and its connections. Its methods may be called concurrently.
+// Set creates policies, which share its files, key sets, connections and password hashing limit. It is safe for
+// concurrent use.
 type Set struct {
-	users     parsedFiles[userFile]
-	apiKeys   parsedFiles[credentials.APIKeys]
-	tokenKeys parsedFiles[[]credentials.TokenKey]
+	// File resources are named by their content hash, so the name is a sufficient key.
+	users   shared[string, userFile]
+	apiKeys shared[string, credentials.APIKeys]
+	keySets shared[keySource, keySet]
 
-	hashes  *hashLimit
-	fetcher *fetcher
-	service *http.Transport
+	hashes      *hashLimit
+	tokenParser *jwt.Parser
+	fetcher     *fetcher
+	service     *http.Transport
 }
 
-// NewSet returns a Set. Close it when no request uses its policies any more.
+// NewSet returns a Set. Close it after the last request.
 func NewSet(logger *slog.Logger) *Set {
-	return &Set{hashes: newHashLimit(), fetcher: newFetcher(logger), service: newServiceTransport()}
+	return &Set{
+		hashes: newHashLimit(), tokenParser: newTokenParser(), fetcher: newFetcher(logger), service: newServiceTransport(),
+	}
 }
 
-// Close ends what runs in the background. Policies refuse clients afterwards if they need more than they have.
+// Close stops background fetches. Afterwards, policies reject requests that would need a fetch.
 func (s *Set) Close() {
 	s.fetcher.close()
 	s.service.CloseIdleConnections()
 }
 
-// New returns the policy for the settings. file returns a resource of kind file by its name. The error names the key that is invalid.
+// New returns the policy for settings. file looks up a file resource by name. Errors name the invalid config key.
 func (s *Set) New(settings *resourcev1.Auth, file func(name string) ([]byte, error)) (*Policy, error) {
-	made := &Policy{}
+	policy := &Policy{}
 	var err error
 	switch m := settings.GetMethod().(type) {
 	case *resourcev1.Auth_Basic:
-		made.method, err = s.newBasic(m.Basic, file)
+		policy.method, err = s.newBasic(m.Basic, file)
 	case *resourcev1.Auth_Forward:
-		made.method, err = newForwardAuth(m.Forward, s.service)
+		policy.method, err = newForwardAuth(m.Forward, s.service)
 	case *resourcev1.Auth_Jwt:
-		made.method, err = s.newJWT(m.Jwt, file)
+		policy.method, err = s.newJWT(m.Jwt, file)
 	case *resourcev1.Auth_ApiKey:
-		made.method, err = s.newAPIKey(m.ApiKey, file)
-		made.queryKey = m.ApiKey.GetQuery()
+		policy.method, err = s.newAPIKey(m.ApiKey, file)
+		policy.queryKey = m.ApiKey.GetQuery()
 	default:
 		err = errors.New("no method is set")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("auth: %w", err)
 	}
-	return made, nil
+	return policy, nil
 }
 
-// unauthorized is the refusal of a client without valid credentials.
+// unauthorized returns the refusal for missing or invalid credentials.
 func unauthorized(sentence, challenge string, err error) *Refusal {
 	return &Refusal{Status: http.StatusUnauthorized, Sentence: sentence, Challenge: challenge, Err: err}
 }
 
-// authorization returns the credentials in the Authorization field if it has this scheme. Several such fields are ambiguous: the backend might
-// read another one than this package.
+// authorization returns the credentials of the Authorization header if it uses scheme. Duplicate headers are rejected,
+// because the backend might read a different one.
 func authorization(r *Request, scheme string) (credentials []byte, err error) {
 	at := r.Lookup("authorization", 0)
 	if at < 0 {
 		return nil, errNoCredentials
 	}
 	if r.Lookup("authorization", at+1) >= 0 {
-		return nil, errors.New("the request has several Authorization fields")
+		return nil, errors.New("the request has multiple Authorization headers")
 	}
 	value := r.Value(at)
 	if len(value) <= len(scheme) || !http1.EqualFold(value[:len(scheme)], scheme) || value[len(scheme)] != ' ' {

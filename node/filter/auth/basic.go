@@ -11,21 +11,25 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// basic checks names and passwords (RFC 7617).
+// basic implements basic authentication (RFC 7617).
 type basic struct {
 	*userFile
 	challenge string
 	hashes    *hashLimit
 }
 
-// userFile is a users_file. The routes that name it share it, whatever their realms.
+// userFile is a parsed users_file, shared across routes regardless of realm.
 type userFile struct {
 	users *credentials.Users
-	valid *cache[string] // the names of valid credentials
+	valid *cache[string] // user names by verified credentials
 }
 
 func (s *Set) newBasic(m *resourcev1.BasicAuth, file func(string) ([]byte, error)) (*basic, error) {
-	users, err := s.users.load(m.GetUsersFile(), file, func(text []byte) (*userFile, error) {
+	users, err := s.users.get(m.GetUsersFile(), func() (*userFile, error) {
+		text, err := file(m.GetUsersFile())
+		if err != nil {
+			return nil, err
+		}
 		users, _, problems := credentials.ParseUsers(text)
 		return &userFile{users, newCache[string]()}, errors.Join(problems...)
 	})
@@ -47,13 +51,14 @@ func (b *basic) authenticate(r *Request) (Identity, *Refusal) {
 	decoded, err := base64.StdEncoding.AppendDecode(nil, sent)
 	name, password, ok := bytes.Cut(decoded, []byte(":"))
 	if err != nil || !ok {
-		return Identity{}, unauthorized(loginRequired, b.challenge, errors.New("the credentials are not NAME:PASSWORD in base64"))
+		return Identity{}, unauthorized(loginRequired, b.challenge, errors.New("malformed basic credentials"))
 	}
 	if !b.hashes.acquire(r.Client.RealIP) {
-		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Sentence: "Too many logins at the same time.", Err: errHashesBusy}
+		const message = "Too many logins at the same time."
+		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Sentence: message, Err: errHashesBusy}
 	}
 	defer b.hashes.release()
-	if user, ok := b.valid.get(hash); ok { // a browser sends several requests at once, and one of them was checked meanwhile
+	if user, ok := b.valid.get(hash); ok { // a concurrent request may have verified these credentials
 		return Identity{User: user}, nil
 	}
 	user := string(name)
@@ -65,6 +70,6 @@ func (b *basic) authenticate(r *Request) (Identity, *Refusal) {
 }
 
 var (
-	errWrongPassword = errors.New("the name or the password is wrong")
-	errHashesBusy    = errors.New("too many passwords are being checked")
+	errWrongPassword = errors.New("wrong user name or password")
+	errHashesBusy    = errors.New("too many concurrent password checks")
 )

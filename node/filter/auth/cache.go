@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// cache remembers what valid credentials belong to, so that a request does not pay for checking them again. It never has the credentials themselves,
-// only a hash with a key that exists only in this cache. Invalid credentials are not remembered: clients could fill the cache with them.
+// cache stores the results of successful verifications. It indexes them by a keyed hash and never holds the credentials.
+// Failures are not cached, because any client could then fill the cache.
 type cache[V any] struct {
 	key     [32]byte
 	mu      sync.RWMutex
@@ -16,7 +16,7 @@ type cache[V any] struct {
 
 type credentialsHash [sha256.Size]byte
 
-// maxCached is the number of entries of a cache, about 1 MiB. Another one replaces any of them.
+// maxCached is the capacity of a cache, about 1 MiB. A full cache evicts a random entry.
 const maxCached = 10_000
 
 func newCache[V any]() *cache[V] {
@@ -25,9 +25,9 @@ func newCache[V any]() *cache[V] {
 	return c
 }
 
-// hash returns the key of credentials.
+// hash returns the cache key for credentials.
 func (c *cache[V]) hash(credentials []byte) credentialsHash {
-	var space [2048]byte // longer than most tokens, so that nothing is allocated
+	var space [2048]byte // longer than most tokens, to avoid an allocation
 	return sha256.Sum256(append(append(space[:0], c.key[:]...), credentials...))
 }
 
@@ -48,11 +48,4 @@ func (c *cache[V]) put(h credentialsHash, v V) {
 		}
 	}
 	c.entries[h] = v
-}
-
-// clear forgets all entries.
-func (c *cache[V]) clear() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	clear(c.entries)
 }

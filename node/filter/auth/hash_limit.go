@@ -8,31 +8,31 @@ import (
 	"time"
 )
 
-// hashLimit limits how many passwords are checked at once, so that clients with wrong ones cannot use all processors: half of them, at least one. Others
-// wait for their turn. Clients take turns, so that one with many wrong passwords delays the login of another by one check, and not by all of its own.
+// hashLimit limits concurrent password checks to half of the CPUs, so that wrong passwords cannot starve other requests.
+// Waiting clients are served round-robin: a flood from one address delays another client's login by a single check.
 type hashLimit struct {
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	free    int        // 0 while requests wait
-	waiting int        // requests of all clients
+	waiting int        // queued requests across all clients
 	clients []*waitingClient
 }
 
-// waitingClient is an address with requests that wait. The first one in the list is next.
+// waitingClient is the FIFO queue of one address.
 type waitingClient struct {
 	address  netip.Addr
-	requests []chan bool // each gets one value: true for a turn, false if the request is refused
+	requests []chan bool // each receives true when admitted, or false when evicted
 }
 
 const (
-	// maxWaiting is the number of requests that wait. Beyond it, the client with the most of them has one refused.
+	// maxWaiting limits queued requests. At the limit, the longest queue loses its newest request.
 	maxWaiting = 200
-	// maxWait is how long a request waits.
+	// maxWait is the queue timeout.
 	maxWait = 5 * time.Second
 )
 
 func newHashLimit() *hashLimit { return &hashLimit{free: max(1, runtime.GOMAXPROCS(0)/2)} }
 
-// acquire reports whether a request from address may check a password, and must call release then.
+// acquire waits for a slot. If it returns true, the caller must call release.
 func (l *hashLimit) acquire(address netip.Addr) bool {
 	if address = address.Unmap(); address.Is6() { // one site can have a whole /48 (RFC 6177)
 		address = netip.PrefixFrom(address, 48).Masked().Addr()
@@ -58,7 +58,7 @@ func (l *hashLimit) acquire(address netip.Addr) bool {
 	}
 }
 
-// release gives the turn to the next client.
+// release passes the slot to the next client.
 func (l *hashLimit) release() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -73,7 +73,7 @@ func (l *hashLimit) release() {
 	turn <- true
 }
 
-// enqueue adds a request. It returns nil if too many wait and no other client has more of them.
+// enqueue queues a request. It returns nil if the limit is reached and no other client has a longer queue.
 func (l *hashLimit) enqueue(address netip.Addr) chan bool {
 	own := l.client(address)
 	if l.waiting == maxWaiting {
@@ -95,7 +95,7 @@ func (l *hashLimit) enqueue(address netip.Addr) chan bool {
 	return turn
 }
 
-// leave removes a request that has waited for too long. It returns false if the request got its value meanwhile.
+// leave removes a timed-out request. It returns false if the request was already admitted or evicted.
 func (l *hashLimit) leave(address netip.Addr, turn chan bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,7 +110,7 @@ func (l *hashLimit) leave(address netip.Addr, turn chan bool) bool {
 	return i >= 0
 }
 
-// client returns the client with an address, or nil if none of its requests waits.
+// client returns the queue for address, or nil.
 func (l *hashLimit) client(address netip.Addr) *waitingClient {
 	i := slices.IndexFunc(l.clients, func(c *waitingClient) bool { return c.address == address })
 	if i < 0 {
@@ -119,7 +119,7 @@ func (l *hashLimit) client(address netip.Addr) *waitingClient {
 	return l.clients[i]
 }
 
-// remove removes a request, and its client if that was the last one.
+// remove removes request i, and also c if its queue becomes empty.
 func (l *hashLimit) remove(c *waitingClient, i int) {
 	l.waiting--
 	if c.requests = slices.Delete(c.requests, i, i+1); len(c.requests) == 0 {

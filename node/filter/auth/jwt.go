@@ -9,103 +9,125 @@ import (
 	"strings"
 	"time"
 
+	"github.com/golang-jwt/jwt/v5"
+
 	"github.com/pyserve/pyserve/config/credentials"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// leeway is how much the clocks of an issuer and this node may differ. It covers a minute, and the time that the token was on its way.
+// leeway is the tolerated clock skew between an issuer and this node: one minute plus the token's transit time.
 const leeway = 90 * time.Second
 
-// jwt checks signed tokens (RFC 7519), which clients send as Bearer (RFC 6750).
-//
-// The tokens are read with the standard library. What the node needs of a library for them are two hundred lines, and the rest of one, such as encrypted
-// tokens and keys that tokens bring along, would be reachable for everyone before a client is known.
-type jwt struct {
+// bearerChallenge starts each WWW-Authenticate value (RFC 6750 section 3).
+const bearerChallenge = `Bearer realm=""`
+
+// jwtAuth validates JWTs (RFC 7519) sent as bearer tokens (RFC 6750).
+type jwtAuth struct {
 	settings *resourcev1.JwtAuth
-	keys     *keySet
-	file     *[]credentials.TokenKey // keeps the keys of jwks_file available to other policies
+	issuers  []string // empty if unset
+	parser   *jwt.Parser
+	keys     *keySet            // shared by policies with the same key source
+	valid    *cache[validToken] // not shared, because the result depends on settings
 }
 
-// validToken is what a token that was checked says. It is valid until a time.
+// validToken is a cached validation result.
 type validToken struct {
-	identity Identity
-	until    time.Time
+	identity   Identity
+	expires    time.Time
+	keyVersion uint64 // fetchedKeys.version at validation
 }
 
-func (s *Set) newJWT(m *resourcev1.JwtAuth, file func(string) ([]byte, error)) (*jwt, error) {
-	if m.GetJwksUrl() != "" {
-		return &jwt{settings: m, keys: s.fetcher.keySet(m.GetJwksUrl())}, nil
-	}
-	keys, err := s.tokenKeys.load(m.GetJwksFile(), file, func(text []byte) (*[]credentials.TokenKey, error) {
+func (s *Set) newJWT(m *resourcev1.JwtAuth, file func(string) ([]byte, error)) (*jwtAuth, error) {
+	source := keySource{jwksURL: m.GetJwksUrl(), discoveryURL: m.GetDiscoveryUrl(), file: m.GetJwksFile()}
+	keys, err := s.keySets.get(source, func() (*keySet, error) {
+		if source.isRemote() {
+			return &keySet{source: source, fetcher: s.fetcher}, nil
+		}
+		text, err := file(source.file)
+		if err != nil {
+			return nil, err
+		}
 		keys, _, err := credentials.ParseTokenKeys(text, false)
-		return &keys, err
+		return staticKeySet(keys), err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("jwks_file: %w", err)
 	}
-	return &jwt{m, fixedKeySet(*keys), keys}, nil
+	j := &jwtAuth{settings: m, issuers: m.GetIssuers(), parser: s.tokenParser, keys: keys, valid: newCache[validToken]()}
+	if m.GetIssuer() != "" {
+		j.issuers = []string{m.GetIssuer()}
+	}
+	return j, nil
 }
 
-func (j *jwt) authenticate(r *Request) (Identity, *Refusal) {
-	sent, err := authorization(r, "bearer")
+func (j *jwtAuth) authenticate(r *Request) (Identity, *Refusal) {
+	token, err := authorization(r, "bearer")
 	if err != nil {
-		return Identity{}, unauthorized("A token is required.", `Bearer realm=""`, err)
+		return Identity{}, unauthorized("A token is required.", bearerChallenge, err)
 	}
 	now := time.Now()
 	keys, err := j.keys.get(now)
 	if err != nil {
 		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Sentence: "The token cannot be checked.", Err: err}
 	}
-	hash := keys.valid.hash(sent)
-	if known, ok := keys.valid.get(hash); ok && now.Before(known.until) {
-		return known.identity, nil
+	hash := j.valid.hash(token)
+	if cached, ok := j.valid.get(hash); ok && cached.keyVersion == keys.version && now.Before(cached.expires) {
+		return cached.identity, nil
 	}
-	t, err := parseToken(sent)
-	if err == nil {
-		if err = t.verify(keys.keys); err != nil {
-			if newer := j.keys.renew(keys, now); newer != keys { // the issuer may have a new key, also without an id or with that of an old one
-				keys, err = newer, t.verify(newer.keys)
-			}
+	claims, err := j.verify(token, keys.keys)
+	// A rotated key can have no kid, or reuse an old kid, so a bad signature also triggers a refresh.
+	if errors.Is(err, errUnknownKey) || errors.Is(err, errBadSignature) {
+		if latest := j.keys.refresh(now); latest.version != keys.version {
+			keys = latest
+			claims, err = j.verify(token, keys.keys)
 		}
 	}
-	var until time.Time
+	var expires time.Time
 	if err == nil {
-		until, err = j.check(t.claims, now)
+		expires, err = j.validate(claims, keys.issuer, now)
 	}
 	if err != nil {
-		return Identity{}, unauthorized("The token is not valid.", `Bearer realm="", error="invalid_token"`, err)
+		return Identity{}, unauthorized("The token is not valid.", bearerChallenge+`, error="invalid_token"`, err)
 	}
-	identity, err := j.identity(t.claims)
-	if err != nil {
-		return Identity{}, &Refusal{Status: http.StatusForbidden, Sentence: "The token does not allow this.", Err: err}
+	identity, refusal := j.authorize(claims)
+	if refusal == nil {
+		j.valid.put(hash, validToken{identity, expires, keys.version})
 	}
-	keys.valid.put(hash, validToken{identity, until})
-	return identity, nil
+	return identity, refusal
 }
 
-// check checks for whom and for which time the token is. It returns the end of that time.
-func (j *jwt) check(claims map[string]any, now time.Time) (until time.Time, err error) {
-	expires, ok := seconds(claims["exp"])
-	begins, hasBegin := seconds(claims["nbf"])
-	_, saysBegin := claims["nbf"]
+// validate checks iss, aud, exp and nbf, and returns how long the result may be cached. discovered is the issuer
+// from the discovery document, or empty.
+func (j *jwtAuth) validate(claims map[string]any, discovered string, now time.Time) (until time.Time, err error) {
+	issuers, audience := j.issuers, j.settings.GetAudience()
+	if len(issuers) == 0 && discovered != "" {
+		issuers = []string{discovered}
+	}
+	iss, _ := claims["iss"].(string)
+	exp, validExp := numericDate(claims["exp"])
+	nbf, validNbf := numericDate(claims["nbf"])
+	_, hasNbf := claims["nbf"]
 	at := float64(now.Unix())
 	switch {
-	case !ok:
-		return until, errors.New("the token has no valid exp, and would never expire")
-	case at >= expires+leeway.Seconds():
+	case !validExp:
+		return until, errors.New("missing or invalid exp claim")
+	case at >= exp+leeway.Seconds():
 		return until, errors.New("the token has expired")
-	case saysBegin && (!hasBegin || at < begins-leeway.Seconds()):
-		return until, errors.New("the token is not valid yet: compare the clocks")
-	case j.settings.GetIssuer() != "" && claims["iss"] != any(j.settings.GetIssuer()):
-		return until, fmt.Errorf("the token is from the issuer %.100q", claims["iss"])
-	case j.settings.GetAudience() != "" && !slices.Contains(texts(claims["aud"]), j.settings.GetAudience()):
-		return until, fmt.Errorf("the token is for the audience %.100q", texts(claims["aud"]))
+	case hasNbf && !validNbf:
+		return until, errors.New("invalid nbf claim")
+	case hasNbf && at < nbf-leeway.Seconds():
+		return until, errors.New("the token is not valid yet: check for clock skew")
+	case len(issuers) > 0 && !slices.Contains(issuers, iss):
+		return until, fmt.Errorf("the token's issuer is %.100q, want one of %.100q", iss, issuers)
+	case audience != "" && !slices.Contains(claimStrings(claims["aud"]), audience):
+		return until, fmt.Errorf("the token's audience is %.100q, want %.100q", claimStrings(claims["aud"]), audience)
 	}
-	return now.Add(time.Duration(min(expires+leeway.Seconds()-at, time.Hour.Seconds()) * float64(time.Second))), nil
+	return now.Add(time.Duration(min(exp+leeway.Seconds()-at, time.Hour.Seconds()) * float64(time.Second))), nil
 }
 
-func seconds(claim any) (float64, bool) {
+// numericDate returns a time claim in Unix seconds.
+func numericDate(claim any) (float64, bool) {
 	number, ok := claim.(json.Number)
 	if !ok {
 		return 0, false
@@ -114,51 +136,76 @@ func seconds(claim any) (float64, bool) {
 	return n, err == nil
 }
 
-// identity checks the conditions on claims, and returns what the backend gets.
-func (j *jwt) identity(claims map[string]any) (Identity, error) {
+// authorize checks the required claims and builds the claim headers.
+func (j *jwtAuth) authorize(claims map[string]any) (Identity, *Refusal) {
 	for _, c := range j.settings.GetClaims() {
-		if !slices.ContainsFunc(values(claims, c.GetName()), func(value string) bool { return slices.Contains(c.GetValues(), value) }) {
-			return Identity{}, fmt.Errorf("the claim %s of the token has none of the required values", c.GetName())
+		accepted := func(value string) bool { return slices.Contains(c.GetValues(), value) }
+		if !slices.ContainsFunc(claimValues(claims, c.GetName()), accepted) {
+			return Identity{}, forbidden(scopeChallenge(c), fmt.Errorf("claim %s has none of the required values", c.GetName()))
 		}
 	}
 	subject, _ := claims["sub"].(string)
 	identity := Identity{User: subject}
 	for _, h := range j.settings.GetClaimHeaders() {
 		field := Field{Name: h.GetHeader()}
-		if sent := values(claims, h.GetClaim()); len(sent) > 0 {
-			field.Value = []byte(strings.Join(sent, ","))
+		if values := claimValues(claims, h.GetClaim()); len(values) > 0 {
+			field.Value = []byte(strings.Join(values, ","))
 		}
 		if http1.CheckValue(field.Value) != nil {
-			return Identity{}, fmt.Errorf("the claim %s of the token cannot be sent in a header field", h.GetClaim())
+			return Identity{}, forbidden(bearerChallenge, fmt.Errorf("claim %s is not a valid header value", h.GetClaim()))
 		}
 		identity.Fields = append(identity.Fields, field)
 	}
 	return identity, nil
 }
 
-// find returns a claim. A name with dots leads into nested claims, as in realm_access.roles, if no claim has the whole name.
-func find(claims map[string]any, name string) any {
+func forbidden(challenge string, err error) *Refusal {
+	return &Refusal{Status: http.StatusForbidden, Sentence: "The token does not allow this.", Challenge: challenge, Err: err}
+}
+
+// scopeChallenge returns the challenge for a token that fails c (RFC 6750 section 3.1). Clients request every scope
+// in the scope attribute, so it is omitted if c lists alternatives.
+func scopeChallenge(c *resourcev1.ClaimMatch) string {
+	const challenge = bearerChallenge + `, error="insufficient_scope"`
+	invalid := func(r rune) bool { return r <= ' ' || r > '~' || r == '"' || r == '\\' }
+	if scopes := c.GetValues(); isScope(c.GetName()) && len(scopes) == 1 && !strings.ContainsFunc(scopes[0], invalid) {
+		return challenge + `, scope="` + scopes[0] + `"`
+	}
+	return challenge
+}
+
+func isScope(claim string) bool { return claim == "scope" || claim == "scp" }
+
+// findClaim returns the named claim, or nil. Each dot either separates nested claims (realm_access.roles) or is
+// part of a name (kubernetes.io.namespace). An exact match wins, then the shortest outer name.
+func findClaim(claims map[string]any, name string) any {
 	if claim, ok := claims[name]; ok {
 		return claim
 	}
-	outer, inner, isPath := strings.Cut(name, ".")
-	if within, ok := claims[outer].(map[string]any); ok && isPath {
-		return find(within, inner)
+	for i := range len(name) {
+		if name[i] != '.' {
+			continue
+		}
+		if nested, ok := claims[name[:i]].(map[string]any); ok {
+			if claim := findClaim(nested, name[i+1:]); claim != nil {
+				return claim
+			}
+		}
 	}
 	return nil
 }
 
-// values returns the values of a claim. The claims scope and scp are lists in one text (RFC 8693 section 4.2).
-func values(claims map[string]any, name string) []string {
-	claim := find(claims, name)
-	if text, isText := claim.(string); isText && (name == "scope" || name == "scp") {
+// claimValues returns the values of the named claim. Scopes are space-separated (RFC 8693 section 4.2).
+func claimValues(claims map[string]any, name string) []string {
+	claim := findClaim(claims, name)
+	if text, ok := claim.(string); ok && isScope(name) {
 		return strings.Fields(text)
 	}
-	return texts(claim)
+	return claimStrings(claim)
 }
 
-// texts returns the values of a claim that is a list, or the only one.
-func texts(claim any) []string {
+// claimStrings converts a scalar claim, or the scalar elements of an array claim, to strings.
+func claimStrings(claim any) []string {
 	switch claim := claim.(type) {
 	case string:
 		return []string{claim}
@@ -168,9 +215,9 @@ func texts(claim any) []string {
 		return []string{fmt.Sprint(claim)}
 	case []any:
 		var all []string
-		for _, one := range claim {
-			if _, isList := one.([]any); !isList {
-				all = append(all, texts(one)...)
+		for _, element := range claim {
+			if _, nested := element.([]any); !nested {
+				all = append(all, claimStrings(element)...)
 			}
 		}
 		return all

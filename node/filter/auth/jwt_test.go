@@ -123,6 +123,7 @@ func jwtPolicy(t testing.TB, change func(*resourcev1.JwtAuth)) *Policy {
 const (
 	rs256        = `{"alg":"RS256","kid":"rsa","typ":"JWT"}`
 	invalidToken = `Bearer realm="", error="invalid_token"`
+	lowScope     = `Bearer realm="", error="insufficient_scope"`
 )
 
 func TestSignedTokens(t *testing.T) {
@@ -133,6 +134,8 @@ func TestSignedTokens(t *testing.T) {
 		`{"alg":"RS256"}`:             byRSA, // every key that fits is tried
 		`{"alg":"PS256","kid":"rsa"}`: byPSS, `{"alg":"ES256","kid":"ec"}`: byEC, `{"alg":"EdDSA","kid":"ed"}`: byEd,
 		`{"alg":"HS256","kid":"hmac"}`: byHMAC(issuerKeys().hmac),
+		`{"alg":"Ed25519","kid":"ed"}`: byEd,
+		`{"alg":"RS256","kid":null}`:   byRSA,
 	} {
 		r := request(t, signed(t, header, claims(), sign))
 		wantUser(t, header, p, r, "ann")
@@ -229,22 +232,74 @@ func TestClaims(t *testing.T) {
 	if got != "X-Level: \"7\" false\nX-Mail: \"\" true\nX-Roles: \"user,staff\" false\n" {
 		t.Errorf("the backend gets\n%s", got)
 	}
-	for what, change := range map[string][]any{
-		"another value": {"email_verified", false}, "no claim": {"email_verified", nil}, "another role": {"realm_access", roles("user")},
-		"no roles": {"realm_access", "staff"}, "another scope": {"scope", "reading"}, "a second line": {"email", "a\r\nX-Mail: b"},
+	for what, c := range map[string]struct {
+		claim     string
+		value     any
+		challenge string
+	}{
+		"another value": {"email_verified", false, lowScope},
+		"no claim":      {"email_verified", nil, lowScope},
+		"another role":  {"realm_access", roles("user"), lowScope},
+		"no roles":      {"realm_access", "staff", lowScope},
+		"another scope": {"scope", "reading", lowScope + `, scope="read"`},
+		"a second line": {"email", "a\r\nX-Mail: b", `Bearer realm=""`},
 	} {
-		wantRefusal(t, what, p, request(t, signed(t, rs256, claims(append(full, change...)...), byRSA)), http.StatusForbidden, "")
+		r := request(t, signed(t, rs256, claims(append(full, c.claim, c.value)...), byRSA))
+		wantRefusal(t, what, p, r, http.StatusForbidden, c.challenge)
+	}
+}
+
+func TestChallengeOmitsAmbiguousOrInvalidScopes(t *testing.T) {
+	for _, scopes := range [][]string{{"admin", "write"}, {`a"b`}, {"a\r\nb"}} {
+		p := jwtPolicy(t, func(j *resourcev1.JwtAuth) { j.Claims = []*resourcev1.ClaimMatch{{Name: "scp", Values: scopes}} })
+		wantRefusal(t, fmt.Sprint(scopes), p, request(t, signed(t, rs256, claims(), byRSA)), http.StatusForbidden, lowScope)
+	}
+}
+
+func TestClaimNamesWithDots(t *testing.T) {
+	type object = map[string]any
+	r := request(t, signed(t, rs256, claims(
+		"kubernetes.io", object{"namespace": "shop", "pod": object{"name": "web", "app.kubernetes.io/name": "cart"}},
+		"kubernetes", object{"io": object{"node": "n1"}},
+		"https://id.example/claims", object{"role": "admin"},
+		"a.b", "exact", "a", object{"b": "nested"},
+	), byRSA))
+	for name, want := range map[string]string{
+		"kubernetes.io.namespace":                  "shop",
+		"kubernetes.io.pod.name":                   "web",
+		"kubernetes.io.pod.app.kubernetes.io/name": "cart",
+		"kubernetes.io.node":                       "n1",
+		"https://id.example/claims.role":           "admin",
+		"a.b":                                      "exact",
+		"kubernetes.io.":                           "",
+		"kubernetes.io.namespace.x":                "",
+	} {
+		p := jwtPolicy(t, func(j *resourcev1.JwtAuth) { j.ClaimHeaders = []*resourcev1.ClaimHeader{{Header: "X", Claim: name}} })
+		if got := string(wantUser(t, name, p, r, "ann").Fields[0].Value); got != want {
+			t.Errorf("%s = %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestIssuerList(t *testing.T) {
+	issuers := []string{"accounts.google.com", "https://accounts.google.com"}
+	p := jwtPolicy(t, func(j *resourcev1.JwtAuth) { j.Issuer, j.Issuers = "", issuers })
+	for _, iss := range issuers {
+		wantUser(t, iss, p, request(t, signed(t, rs256, claims("iss", iss), byRSA)), "ann")
+	}
+	for _, iss := range []any{"google.com", "", nil, issuers} {
+		r := request(t, signed(t, rs256, claims("iss", iss), byRSA))
+		wantRefusal(t, fmt.Sprint(iss), p, r, http.StatusUnauthorized, invalidToken)
 	}
 }
 
 func FuzzToken(f *testing.F) {
-	keys := jwtPolicy(f, nil).method.(*jwt).keys.current.Load().keys
+	j := jwtPolicy(f, nil).method.(*jwtAuth)
 	valid := strings.TrimPrefix(signed(f, rs256, claims(), byRSA), "Authorization: Bearer ")
 	f.Add([]byte(valid))
 	f.Add([]byte(encode([]byte(`{"alg":"HS256","kid":""}`)) + "." + encode([]byte(`{"exp":1e400}`)) + "."))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		parsed, err := parseToken(text)
-		if err == nil && parsed.verify(keys) == nil && string(text) != valid {
+		if _, err := j.verify(text, j.keys.current.Load().keys); err == nil && string(text) != valid {
 			t.Errorf("%s is accepted", text)
 		}
 	})
@@ -259,7 +314,7 @@ func BenchmarkToken(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
 					if !known {
-						p.method.(*jwt).keys.current.Load().valid.clear()
+						clear(p.method.(*jwtAuth).valid.entries)
 					}
 					if _, refusal := p.Authenticate(r); refusal != nil {
 						b.Fatal(refusal.Err)

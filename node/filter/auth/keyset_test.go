@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/big"
 	"net/http"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -19,30 +20,104 @@ import (
 type issuer struct {
 	set     string // empty: the issuer does not respond
 	fetches int
+	// metadata is served at discoveryURL.
+	metadata string
 }
+
+const (
+	keysURL      = "https://id.example.com/keys"
+	discoveryURL = "https://id.internal/.well-known/openid-configuration"
+)
 
 func (i *issuer) RoundTrip(r *http.Request) (*http.Response, error) {
 	i.fetches++
 	if i.set == "" {
 		return nil, errors.New("connection refused")
 	}
-	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(i.set)), Request: r}, nil
+	body := i.set
+	if r.URL.String() == discoveryURL {
+		body = i.metadata
+	}
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(body)), Request: r}, nil
 }
 
 // withIssuer runs a test in virtual time, with a policy that fetches its keys.
 func withIssuer(t *testing.T, test func(t *testing.T, p *Policy, i *issuer)) {
+	withPolicies(t, func(t *testing.T, policy func(*resourcev1.JwtAuth) *Policy, i *issuer) {
+		test(t, policy(&resourcev1.JwtAuth{JwksUrl: keysURL}), i)
+	})
+}
+
+// withPolicies runs a test in virtual time. All of its policies belong to one Set.
+func withPolicies(t *testing.T, test func(t *testing.T, policy func(*resourcev1.JwtAuth) *Policy, i *issuer)) {
 	issuerKeys() // outside of virtual time
 	testenv.Bubble(t, func(t *testing.T) {
-		i := &issuer{set: issuerKeys().set}
+		i := &issuer{set: issuerKeys().set, metadata: `{"issuer": "https://id.example.com/", "jwks_uri": "` + keysURL + `"}`}
 		set := NewSet(slog.New(slog.DiscardHandler))
 		defer set.Close()
 		set.fetcher.client.Transport = i
-		p, err := set.New(&resourcev1.Auth{Method: &resourcev1.Auth_Jwt{Jwt: &resourcev1.JwtAuth{JwksUrl: "https://id.example.com/keys"}}}, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		test(t, p, i)
+		test(t, func(settings *resourcev1.JwtAuth) *Policy {
+			p, err := set.New(&resourcev1.Auth{Method: &resourcev1.Auth_Jwt{Jwt: settings}}, filesOf(nil))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return p
+		}, i)
 	})
+}
+
+func TestPoliciesShareKeysButNotResults(t *testing.T) {
+	withPolicies(t, func(t *testing.T, policy func(*resourcev1.JwtAuth) *Policy, i *issuer) {
+		r := request(t, signed(t, rs256, claims(), byRSA))
+		first := policy(&resourcev1.JwtAuth{JwksUrl: keysURL})
+		wantUser(t, "first route", first, r, "ann")
+		i.set = ""
+		runtime.GC()
+		wantUser(t, "second route", policy(&resourcev1.JwtAuth{JwksUrl: keysURL, Audience: "shop"}), r, "ann")
+		mail := policy(&resourcev1.JwtAuth{JwksUrl: keysURL, Audience: "mail"})
+		wantRefusal(t, "another audience", mail, r, http.StatusUnauthorized, invalidToken)
+		other := policy(&resourcev1.JwtAuth{JwksUrl: keysURL + "2"})
+		wantRefusal(t, "another URL", other, r, http.StatusServiceUnavailable, "")
+		runtime.KeepAlive(first)
+	})
+}
+
+func TestDiscovery(t *testing.T) {
+	withPolicies(t, func(t *testing.T, policy func(*resourcev1.JwtAuth) *Policy, i *issuer) {
+		own := request(t, signed(t, rs256, claims(), byRSA))
+		other := request(t, signed(t, rs256, claims("iss", "other"), byRSA))
+		p := policy(&resourcev1.JwtAuth{DiscoveryUrl: discoveryURL})
+		wantUser(t, "discovered issuer", p, own, "ann")
+		wantRefusal(t, "another issuer", p, other, http.StatusUnauthorized, invalidToken)
+
+		explicit := policy(&resourcev1.JwtAuth{DiscoveryUrl: discoveryURL, Issuer: "other"})
+		wantUser(t, "configured issuer", explicit, other, "ann")
+		wantRefusal(t, "overridden issuer", explicit, own, http.StatusUnauthorized, invalidToken)
+		if i.fetches != 2 {
+			t.Errorf("got %d fetches, want 2", i.fetches)
+		}
+
+		i.metadata = `{"issuer": "other", "jwks_uri": "` + keysURL + `"}`
+		time.Sleep(refreshAfter)
+		use(t, p) // starts the refresh
+		wantRefusal(t, "cached token of the former issuer", p, own, http.StatusUnauthorized, invalidToken)
+	})
+}
+
+func TestInvalidDiscoveryMetadata(t *testing.T) {
+	for _, metadata := range []string{
+		"<html>",
+		`{"jwks_uri": "` + keysURL + `"}`,
+		`{"issuer": "https://id.example.com/"}`,
+		`{"issuer": "https://id.example.com/", "jwks_uri": "/keys"}`,
+		`{"issuer": "https://id.example.com/", "jwks_uri": "http://id.example.com/keys"}`,
+	} {
+		withPolicies(t, func(t *testing.T, policy func(*resourcev1.JwtAuth) *Policy, i *issuer) {
+			i.metadata = metadata
+			p, r := policy(&resourcev1.JwtAuth{DiscoveryUrl: discoveryURL}), request(t, signed(t, rs256, claims(), byRSA))
+			wantRefusal(t, metadata, p, r, http.StatusServiceUnavailable, "")
+		})
+	}
 }
 
 // use sends a token that is signed now.

@@ -21,16 +21,17 @@ import (
 )
 
 const (
-	// serviceTimeout is for the whole request to an authentication service, with its response.
+	// serviceTimeout covers the whole exchange with an authentication service.
 	serviceTimeout = 10 * time.Second
-	// serviceConnectTimeout is for DNS, TCP and TLS, each.
+	// serviceConnectTimeout applies separately to the dial and the TLS handshake.
 	serviceConnectTimeout = 5 * time.Second
-	// maxServiceBody is the maximum length of a response that the client gets, in bytes. It is in memory until it is sent.
+	// maxServiceBody limits the buffered response body, in bytes.
 	maxServiceBody = 1 << 20
 	maxServiceHead = 64 << 10
 )
 
-// newServiceTransport returns the connections to authentication services. It uses no proxy of the environment, which does not reach internal addresses.
+// newServiceTransport returns the transport for authentication services. It ignores HTTP_PROXY, because such proxies
+// rarely reach internal addresses.
 func newServiceTransport() *http.Transport {
 	return &http.Transport{
 		DialContext:         (&net.Dialer{Timeout: serviceConnectTimeout}).DialContext,
@@ -39,23 +40,23 @@ func newServiceTransport() *http.Transport {
 		MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute,
 		MaxConnsPerHost:        1000, // further requests wait; Set.UseDialer can set a lower limit
 		MaxResponseHeaderBytes: maxServiceHead,
-		DisableCompression:     true, // the client gets the body as it comes
+		DisableCompression:     true, // the body is relayed unchanged
 		ForceAttemptHTTP2:      true,
 	}
 }
 
-// forwardAuth sends a request to an authentication service for each request of a client, as Traefik's forwardAuth and nginx's auth_request do.
+// forwardAuth delegates each request to an authentication service, like Traefik's forwardAuth and nginx's auth_request.
 type forwardAuth struct {
 	url        *url.URL
-	sent       []string // names of the client's fields for the service; nil: all
-	kept       []string // names of the service's fields for the backend
+	sent       []string // request_headers; nil selects the default set
+	kept       []string // response_headers
 	connection http.RoundTripper
 }
 
 func newForwardAuth(m *resourcev1.ForwardAuth, connection http.RoundTripper) (*forwardAuth, error) {
 	u, err := url.Parse(m.GetUrl())
 	if err != nil || u.Host == "" {
-		return nil, errors.New("url: it is not an absolute URL")
+		return nil, errors.New("url: not an absolute URL")
 	}
 	return &forwardAuth{url: u, sent: m.GetRequestHeaders(), kept: m.GetResponseHeaders(), connection: connection}, nil
 }
@@ -63,8 +64,10 @@ func newForwardAuth(m *resourcev1.ForwardAuth, connection http.RoundTripper) (*f
 func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 	ctx, cancel := context.WithTimeout(context.Background(), serviceTimeout)
 	defer cancel()
-	request := (&http.Request{Method: http.MethodGet, URL: f.url, Host: f.url.Host, Header: f.header(r), Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1}).WithContext(ctx)
-	response, err := f.connection.RoundTrip(request)
+	request := &http.Request{
+		Method: http.MethodGet, URL: f.url, Host: f.url.Host, Header: f.header(r), Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
+	}
+	response, err := f.connection.RoundTrip(request.WithContext(ctx))
 	if err != nil {
 		return Identity{}, serviceFailure(err)
 	}
@@ -76,48 +79,72 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 	case response.StatusCode/100 == 2:
 		return f.identity(response.Header)
 	case len(body) > maxServiceBody:
-		return Identity{}, serviceFailure(fmt.Errorf("the response has more than %d bytes", maxServiceBody))
+		return Identity{}, serviceFailure(fmt.Errorf("response larger than %d bytes", maxServiceBody))
 	case response.StatusCode < 300 || response.StatusCode > 599:
-		return Identity{}, serviceFailure(fmt.Errorf("the response has status %d", response.StatusCode))
+		return Identity{}, serviceFailure(fmt.Errorf("unexpected status %d", response.StatusCode))
 	}
 	return Identity{}, &Refusal{
-		Status: response.StatusCode, Sentence: loginRequired, Err: fmt.Errorf("the authentication service has responded with %d", response.StatusCode),
-		Response: &Response{responseLines(response.Header), body},
+		Status: response.StatusCode, Sentence: loginRequired, Response: &Response{responseLines(response.Header), body},
+		Err: fmt.Errorf("the authentication service responded with %d", response.StatusCode),
 	}
 }
 
-// serviceFailure is the refusal if there is no valid response of the service.
+// serviceFailure returns the refusal for a missing or invalid service response.
 func serviceFailure(err error) *Refusal {
-	refusal := &Refusal{Status: http.StatusBadGateway, Sentence: "The authentication service has failed.", Err: fmt.Errorf("send a request to the authentication service: %w", err)}
-	var network net.Error
-	if errors.Is(err, syscall.EMFILE) {
-		refusal.Status, refusal.Sentence = http.StatusServiceUnavailable, "The proxy has no free connection to the authentication service."
-	} else if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &network) && network.Timeout() {
-		refusal.Status, refusal.Sentence = http.StatusGatewayTimeout, "The authentication service did not respond in time."
+	status, message := http.StatusBadGateway, "The authentication service has failed."
+	var netErr net.Error
+	switch {
+	case errors.Is(err, syscall.EMFILE):
+		status, message = http.StatusServiceUnavailable, "The proxy has no free connection to the authentication service."
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded),
+		errors.As(err, &netErr) && netErr.Timeout():
+		status, message = http.StatusGatewayTimeout, "The authentication service did not respond in time."
 	}
-	return refusal
+	return &Refusal{Status: status, Sentence: message, Err: fmt.Errorf("send a request to the authentication service: %w", err)}
 }
 
-// notForService are fields about the body, which the service does not get, and conditions and ranges, which are about the backend's response.
-var notForService = []string{"Content-Length", "Content-Type", "Content-Encoding", "Expect", "If-Match", "If-None-Match", "If-Modified-Since",
-	"If-Unmodified-Since", "If-Range", "Range", "Max-Forwards", "Host"}
+var (
+	// neverForwarded are the end-to-end headers that frame the client's request or that the proxy sets itself. The config
+	// parser warns if request_headers lists a header that is never sent.
+	neverForwarded = []string{
+		"content-length", "expect", "host", "trailer", "x-forwarded-for", "x-forwarded-host", "x-forwarded-method",
+		"x-forwarded-proto", "x-forwarded-uri", "x-original-method", "x-original-uri", "x-original-url", "x-real-ip",
+		"x-request-id",
+	}
+	// forwardedIfListed describe the request body or the backend's response, neither of which the service sees.
+	forwardedIfListed = []string{
+		"content-encoding", "content-type", "if-match", "if-modified-since", "if-none-match", "if-range",
+		"if-unmodified-since", "max-forwards", "range",
+	}
+)
 
-// header returns the fields for the service. Those that describe the request are always the proxy's own.
+// forwards reports whether the service receives header i of r.
+func (f *forwardAuth) forwards(r *Request, i int) bool {
+	field, name := r.List()[i], strings.ToLower(string(r.Name(i)))
+	folded := strings.ReplaceAll(name, "_", "-") // CGI and WSGI applications cannot tell the two apart
+	fromProxy := folded == "forwarded" || strings.HasPrefix(folded, "x-forwarded-")
+	switch {
+	case field.ID == http1.Via:
+		return true
+	case field.Hop && field.ID != http1.ProxyAuthorization: // the service authenticates on the proxy's behalf
+		return false
+	case slices.Contains(neverForwarded, folded), fromProxy && !r.Client.Trusted:
+		return false
+	case f.sent != nil:
+		return slices.ContainsFunc(f.sent, func(listed string) bool { return strings.EqualFold(listed, name) })
+	}
+	return name == folded && !fromProxy && !strings.HasPrefix(name, "x-original-") && !slices.Contains(forwardedIfListed, name)
+}
+
+// header returns the headers for the service.
 func (f *forwardAuth) header(r *Request) http.Header {
 	h := make(http.Header, r.Len()+12)
-	for i, field := range r.List() {
-		name := http.CanonicalHeaderKey(string(r.Name(i)))
-		switch {
-		case field.ID == http1.Via:
-			h[name] = append(h[name], string(r.Value(i))) // also the fields that f.sent has, see below
-		case field.Hop || field.ID == http1.Lookalike || strings.HasPrefix(name, "X-Forwarded-") || strings.HasPrefix(name, "X-Original-"):
-		case slices.Contains(notForService, name) || name == "Forwarded" || strings.Contains(name, "_"):
-		case f.sent != nil && !slices.ContainsFunc(f.sent, func(sent string) bool { return strings.EqualFold(sent, name) }):
-		default:
-			h[name] = append(h[name], string(r.Value(i)))
+	for i := range r.List() {
+		if f.forwards(r, i) {
+			h.Add(string(r.Name(i)), string(r.Value(i)))
 		}
 	}
-	// The service can be behind this proxy, on a route that sends its requests to the service. Via ends that loop.
+	// Via breaks the loop that forms if the service is behind a route that it protects.
 	h["Via"] = append(h["Via"], r.Via)
 	for line := range strings.Lines(string(r.Client.Append(nil, r.Request, nil))) {
 		name, value, _ := strings.Cut(strings.TrimRight(line, "\r\n"), ": ")
@@ -139,12 +166,12 @@ func (f *forwardAuth) header(r *Request) http.Header {
 		}
 	}
 	if h["User-Agent"] == nil {
-		h["User-Agent"] = nil // otherwise the library sends its own
+		h["User-Agent"] = nil // suppresses net/http's default
 	}
 	return h
 }
 
-// identity reads the response to a client that may come in.
+// identity extracts the identity from the headers of a 2xx response.
 func (f *forwardAuth) identity(h http.Header) (Identity, *Refusal) {
 	identity := Identity{Cookies: h["Set-Cookie"], Fields: make([]Field, 0, len(f.kept))}
 	for _, name := range f.kept {
@@ -153,7 +180,7 @@ func (f *forwardAuth) identity(h http.Header) (Identity, *Refusal) {
 			field.Value = []byte(strings.Join(values, ", "))
 		}
 		if http1.CheckValue(field.Value) != nil {
-			return Identity{}, serviceFailure(fmt.Errorf("the field %s has an invalid value", name))
+			return Identity{}, serviceFailure(fmt.Errorf("invalid value for header %s", name))
 		}
 		if identity.User == "" && namesUser(name) {
 			identity.User = string(field.Value)
@@ -163,17 +190,20 @@ func (f *forwardAuth) identity(h http.Header) (Identity, *Refusal) {
 	return identity, nil
 }
 
-// namesUser reports whether a field has the user's name by the conventions of authentication services: Remote-User, X-Auth-Request-User,
+// namesUser reports whether a header conventionally holds the user name, such as Remote-User, X-Auth-Request-User or
 // X-authentik-username.
 func namesUser(field string) bool {
 	field = strings.ToLower(field)
 	return strings.HasSuffix(field, "-user") || strings.HasSuffix(field, "-username")
 }
 
-// notFromService are fields that the proxy writes itself, or that are about the connection to the service.
-var notFromService = []string{"Connection", "Content-Length", "Date", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Alt-Svc"}
+// notFromService are hop-by-hop response headers and headers that the proxy sets itself.
+var notFromService = []string{
+	"Alt-Svc", "Connection", "Content-Length", "Date", "Keep-Alive", "Proxy-Connection", "Te", "Trailer",
+	"Transfer-Encoding", "Upgrade",
+}
 
-// responseLines returns the fields of a response for the client.
+// responseLines encodes the service's response headers for the client.
 func responseLines(h http.Header) (out []byte) {
 	for _, name := range slices.Sorted(maps.Keys(h)) {
 		if slices.Contains(notFromService, name) {

@@ -3,6 +3,7 @@ package auth
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"net"
@@ -13,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -71,6 +73,53 @@ func TestServiceGetsOnlyChosenFields(t *testing.T) {
 	wantUser(t, "200", newPolicy(t, settings, nil), request(t, "Cookie: a=1", "Authorization: x", "Via: 1.1 pyserve"), "")
 	if got := (<-requests).Header; got.Get("Cookie") != "a=1" || got.Get("Authorization") != "" || got.Get("X-Forwarded-Uri") == "" || len(got["Via"]) != 2 {
 		t.Errorf("the service got %v", got)
+	}
+}
+
+func TestServiceGetsProxyAuthorizationByDefault(t *testing.T) {
+	url, requests := serve(t, func(http.ResponseWriter, *http.Request) {})
+	wantUser(t, "200", newPolicy(t, serviceSettings(url), nil), request(t, "Proxy-Authorization: Basic eA=="), "")
+	if got, want := (<-requests).Header.Get("Proxy-Authorization"), "Basic eA=="; got != want {
+		t.Errorf("Proxy-Authorization = %q, want %q", got, want)
+	}
+}
+
+// A header in request_headers either reaches the service or causes a config warning.
+func TestListedRequestHeaders(t *testing.T) {
+	url, requests := serve(t, func(http.ResponseWriter, *http.Request) {})
+	const value = "0"
+	for want, names := range map[string]string{
+		"the client's value": "X-Token api_key Proxy-Authorization Content-Type Content-Encoding Range If-None-Match " +
+			"Max-Forwards X-Original-Token User_Agent Sec-WebSocket-Key",
+		"a trusted proxy's value": "X-Forwarded-Access-Token X_Forwarded_User X-Forwarded-Port Forwarded",
+		"the proxy's value":       "X-Forwarded-Uri X-Forwarded-Method X-Original-URL X-Real-IP",
+		"nothing": "Keep-Alive Proxy-Connection TE Upgrade HTTP2-Settings Content-Length Trailer Proxy-Authenticate " +
+			"Proxy_Authorization X_Forwarded_For X_Forwarded_Uri X_Original_URL Content_Length",
+	} {
+		for name := range strings.FieldsSeq(names) {
+			for _, trusted := range []bool{false, true} {
+				const format = "server: {reverse_proxy: [{path: /, port: 1, auth: {forward: {url: %q, request_headers: [%s]}}}]"
+				text := fmt.Sprintf(format, url, name)
+				if trusted {
+					text += ", trusted_proxies: [192.0.2.7]"
+				}
+				resources, problems := config.Parse([]byte(text+"}"), nil)
+				if resources == nil {
+					t.Fatalf("%s: %v", name, problems)
+				}
+				r := request(t, name+": "+value)
+				r.Client.Trusted = trusted
+				wantUser(t, name, newPolicy(t, resources.Routes["/"].GetAuth(), nil), r, "")
+				got := (<-requests).Header.Get(name)
+				dropped := want == "nothing" || want == "a trusted proxy's value" && !trusted
+				if (got == "") != dropped || (got == value) != (!dropped && want != "the proxy's value") {
+					t.Errorf("%s, trusted %t: the service got %q, want %s", name, trusted, got, want)
+				}
+				if warned := strings.Contains(fmt.Sprint(problems), "request_headers"); warned != dropped {
+					t.Errorf("%s, trusted %t: got problems %v, want a warning: %t", name, trusted, problems, dropped)
+				}
+			}
+		}
 	}
 }
 

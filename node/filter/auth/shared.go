@@ -1,40 +1,32 @@
 package auth
 
 import (
+	"maps"
 	"sync"
 	"weak"
 )
 
-// parsedFiles shares the parsed content of files among policies, without keeping it alive. The name of a file resource
-// is the hash of its content. The zero value is ready to use.
-type parsedFiles[V any] struct {
-	mu     sync.Mutex // guards byName
-	byName map[string]weak.Pointer[V]
+// shared lets policies share values without keeping the values alive. The zero value is ready to use.
+type shared[K comparable, V any] struct {
+	mu     sync.Mutex // guards values
+	values map[K]weak.Pointer[V]
 }
 
-// load returns the parsed file. It reads and parses the file only if no policy uses it yet.
-func (p *parsedFiles[V]) load(name string, read func(string) ([]byte, error), parse func([]byte) (*V, error)) (*V, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if v := p.byName[name].Value(); v != nil {
+// get returns the value for key. It calls create only if no policy references such a value.
+func (s *shared[K, V]) get(key K, create func() (*V, error)) (*V, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if v := s.values[key].Value(); v != nil {
 		return v, nil
 	}
-	text, err := read(name)
+	v, err := create()
 	if err != nil {
 		return nil, err
 	}
-	v, err := parse(text)
-	if err != nil {
-		return nil, err
+	if s.values == nil {
+		s.values = map[K]weak.Pointer[V]{}
 	}
-	if p.byName == nil {
-		p.byName = map[string]weak.Pointer[V]{}
-	}
-	for other, w := range p.byName {
-		if w.Value() == nil {
-			delete(p.byName, other)
-		}
-	}
-	p.byName[name] = weak.Make(v)
+	maps.DeleteFunc(s.values, func(_ K, p weak.Pointer[V]) bool { return p.Value() == nil })
+	s.values[key] = weak.Make(v)
 	return v, nil
 }

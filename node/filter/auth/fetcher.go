@@ -1,0 +1,142 @@
+package auth
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/credentials"
+)
+
+const (
+	// fetchTimeout covers discovery and the key set together.
+	fetchTimeout = 10 * time.Second
+	maxFetchSize = 1 << 20 // bytes per response
+	maxRedirects = 5
+)
+
+// fetcher downloads key sets in the background.
+type fetcher struct {
+	client *http.Client
+	logger *slog.Logger
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	mu      sync.Mutex // orders start and close
+	running sync.WaitGroup
+}
+
+// newFetcher returns a fetcher that honors HTTPS_PROXY, because issuers are often on the internet.
+func newFetcher(logger *slog.Logger) *fetcher {
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	f := &fetcher{logger: logger, client: &http.Client{Transport: transport, CheckRedirect: checkRedirect}}
+	f.ctx, f.cancel = context.WithCancel(context.Background())
+	return f
+}
+
+func checkRedirect(next *http.Request, via []*http.Request) error {
+	switch {
+	case len(via) > maxRedirects:
+		return errors.New("too many redirects")
+	case via[0].URL.Scheme == "https" && next.URL.Scheme != "https":
+		return errors.New("redirect from https to http")
+	}
+	return nil
+}
+
+func (f *fetcher) close() {
+	f.mu.Lock()
+	f.cancel()
+	f.mu.Unlock()
+	f.running.Wait()
+	f.client.CloseIdleConnections()
+}
+
+// start runs work in a goroutine. It returns false after close.
+func (f *fetcher) start(work func()) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.ctx.Err() != nil {
+		return false
+	}
+	f.running.Go(work)
+	return true
+}
+
+// fetch downloads the keys of a remote source.
+func (f *fetcher) fetch(source keySource) (_ *fetchedKeys, err error) {
+	ctx, cancel := context.WithTimeout(f.ctx, fetchTimeout)
+	defer cancel()
+	result, jwksURL := &fetchedKeys{}, source.jwksURL
+	if source.discoveryURL != "" {
+		if result.issuer, jwksURL, err = f.discover(ctx, source.discoveryURL); err != nil {
+			return nil, fmt.Errorf("OIDC discovery: %w", err)
+		}
+	}
+	body, err := f.get(ctx, jwksURL, "application/jwk-set+json, application/json")
+	if err != nil {
+		return nil, fmt.Errorf("fetch key set: %w", err)
+	}
+	if result.keys, result.text, err = credentials.ParseTokenKeys(body, true); err != nil {
+		return nil, fmt.Errorf("the response %w", err)
+	}
+	result.fetched = time.Now()
+	return result, nil
+}
+
+// discover reads provider metadata (OpenID Connect Discovery 1.0 section 3). The issuer need not be a prefix of the
+// configured URL: nodes often reach a provider at an internal address.
+func (f *fetcher) discover(ctx context.Context, discoveryURL string) (issuer, jwksURL string, err error) {
+	body, err := f.get(ctx, discoveryURL, "application/json")
+	if err != nil {
+		return "", "", err
+	}
+	var metadata struct {
+		Issuer  string `json:"issuer"`
+		JWKSURI string `json:"jwks_uri"`
+	}
+	if err := json.Unmarshal(bytes.TrimPrefix(body, []byte("\uFEFF")), &metadata); err != nil {
+		return "", "", fmt.Errorf("invalid metadata: %w", err)
+	}
+	u, err := url.Parse(metadata.JWKSURI)
+	switch {
+	case metadata.Issuer == "":
+		return "", "", errors.New("the metadata has no issuer")
+	case err != nil || u.Host == "":
+		return "", "", errors.New("missing or invalid jwks_uri")
+	case u.Scheme != "https" && strings.HasPrefix(strings.ToLower(discoveryURL), "https:"):
+		return "", "", fmt.Errorf("jwks_uri %.200q does not use https", u.Redacted())
+	}
+	return metadata.Issuer, metadata.JWKSURI, nil
+}
+
+// get returns the body of a 200 response.
+func (f *fetcher) get(ctx context.Context, url, accept string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	request.Header.Set("Accept", accept)
+	response, err := f.client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("unexpected status %d", response.StatusCode)
+	}
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxFetchSize+1))
+	if len(body) > maxFetchSize {
+		return nil, fmt.Errorf("response larger than %d bytes", maxFetchSize)
+	}
+	return body, err
+}
