@@ -41,6 +41,7 @@ var fieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.FieldReplacement.name":   "regex", // a replacement has both
 	"pyserve.resource.v1.Route.respond_variables": "respond.body: variables",
 	"pyserve.resource.v1.Route.strip_prefix":      "rules of rate_limiting",
+	"pyserve.resource.v1.JwtAuth.issuers":         "issuer: list",
 
 	// These have keys of the user's choice.
 	"pyserve.resource.v1.ClaimMatch.name":    "name",
