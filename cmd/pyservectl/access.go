@@ -15,19 +15,19 @@ import (
 
 // withAccess connects to a control node's Access service and calls run, all within --timeout.
 func (s *settings) withAccess(cmd *cobra.Command, run func(context.Context, operatorv1.AccessClient) error) error {
-	ctx, cancel := s.withTimeout(cmd.Context())
+	ctx, cancel := s.dialer.withTimeout(cmd.Context())
 	defer cancel()
 	return s.withAccessContext(ctx, cmd, func(c operatorv1.AccessClient) error { return run(ctx, c) })
 }
 
 // withAccessContext is withAccess without --timeout: ctx bounds the call.
 func (s *settings) withAccessContext(ctx context.Context, cmd *cobra.Command, run func(operatorv1.AccessClient) error) error {
-	c, err := s.connect(ctx, cmd.ErrOrStderr())
+	c, err := s.dialer.connect(ctx, cmd.ErrOrStderr())
 	if err != nil {
 		return err
 	}
 	defer c.close()
-	return run(operatorv1.NewAccessClient(c.conn))
+	return run(c.access())
 }
 
 // revocationAttempt bounds one revocation attempt when other control nodes are available.
@@ -36,16 +36,16 @@ const revocationAttempt = 10 * time.Second
 // revoke makes a revocation call. Revocations are idempotent, so it fails over to other control nodes until
 // --timeout expires. repeated tells run that an earlier attempt may have succeeded.
 func (s *settings) revoke(cmd *cobra.Command, run func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error) error {
-	ctx, cancel := s.withTimeout(cmd.Context())
+	ctx, cancel := s.dialer.withTimeout(cmd.Context())
 	defer cancel()
 	repeated := false
-	err := s.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
+	err := s.dialer.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
 		attempt, end := ctx, func() {}
-		if len(s.knownControls) > 1 {
+		if s.dialer.canFailOver() {
 			attempt, end = context.WithTimeout(ctx, revocationAttempt)
 		}
 		defer end()
-		err := run(attempt, operatorv1.NewAccessClient(c.conn), repeated)
+		err := run(attempt, c.access(), repeated)
 		repeated = true
 		if err != nil && attempt.Err() != nil {
 			return connectionError{fmt.Sprintf("%s did not respond in time", c.address)}
@@ -96,8 +96,8 @@ func lostSecret(kind, name string, cause error) error {
 // printDone reports a completed action on an object.
 func (s *settings) printDone(cmd *cobra.Command, kind, name, what string) error {
 	out := cmd.OutOrStdout()
-	if s.structured() {
-		return s.print(out, map[string]any{"kind": kind, "name": name, "done": what})
+	if s.output.structured() {
+		return s.output.print(out, map[string]any{"kind": kind, "name": name, "done": what})
 	}
 	if s.output == "name" {
 		_, err := fmt.Fprintln(out, name)

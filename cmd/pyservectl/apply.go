@@ -101,7 +101,7 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 	rand.Read(request) // never returns an error
 	return &operatorv1.ApplyOptions{
 		Message: flags.message, DryRun: flags.dryRun, ExpectRevision: flags.expect, Detach: flags.detach,
-		Timeout: durationpb.New(s.timeout), RequestId: request, Skip: flags.skip, AllowEmpty: flags.allowEmpty,
+		Timeout: durationpb.New(s.dialer.timeout), RequestId: request, Skip: flags.skip, AllowEmpty: flags.allowEmpty,
 		Strategy: strategies[flags.strategy],
 	}
 }
@@ -111,7 +111,7 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 //
 // Calling unlimited removes the deadline, for a rollout in waves.
 func (s *settings) withRolloutTimeout(ctx context.Context) (_ context.Context, unlimited, cancel func()) {
-	limit := 2*s.timeout + 5*time.Second
+	limit := 2*s.dialer.timeout + 5*time.Second
 	ctx, end := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(limit, func() { end(fmt.Errorf("the control node did not finish within %s", limit)) })
 	return ctx, func() { timer.Stop() }, func() {
@@ -149,13 +149,9 @@ type nodeProgress struct {
 func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) error {
 	ctx, unlimited, cancel := s.withRolloutTimeout(cmd.Context())
 	defer cancel()
-	requests := []*operatorv1.ApplyRequest{{Message: &operatorv1.ApplyRequest_Options{Options: s.applyOptions(flags)}}}
-	for _, part := range d.parts() {
-		requests = append(requests, &operatorv1.ApplyRequest{Message: &operatorv1.ApplyRequest_Part{Part: part}})
-	}
-	v := s.newApplyView(cmd, d.name)
-	v.onWaves = unlimited
-	err := s.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
+	requests := d.requests(s.applyOptions(flags))
+	v := NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, unlimited)
+	err := s.dialer.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
 		v.restart()
 		stream, err := c.Apply(ctx)
 		if err != nil {
@@ -164,7 +160,7 @@ func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) erro
 		if err := send(stream, requests); err != nil {
 			return err
 		}
-		return s.follow(cmd, stream, v)
+		return follow(cmd.Context(), s.output, stream, v)
 	})
 	err = timeoutError(cmd, ctx, err)
 	if errors.As(err, new(connectionError)) {
@@ -192,14 +188,14 @@ type applyStream interface {
 }
 
 // follow shows events until the result, which decides the exit code.
-func (s *settings) follow(cmd *cobra.Command, stream applyStream, v *applyView) error {
+func follow(ctx context.Context, f format, stream applyStream, v *applyView) error {
 	defer v.changes.end() // also if the stream fails
 	for {
 		event, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return errors.New("the control node closed the stream without a result")
 		}
-		if cmd.Context().Err() != nil {
+		if ctx.Err() != nil {
 			if v.result.Rollout != nil {
 				return errors.New("interrupted; the rollout continues: see pyservectl rollout status, or stop it with pyservectl rollout abort")
 			}
@@ -209,7 +205,7 @@ func (s *settings) follow(cmd *cobra.Command, stream applyStream, v *applyView) 
 			return rpcError(err)
 		}
 		if result := event.GetResult(); result != nil {
-			return s.applyResult(v, result)
+			return applyResult(f, v, result)
 		}
 		v.handle(event)
 	}
@@ -224,11 +220,11 @@ var outcomes = map[operatorv1.ApplyOutcome]string{
 	operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:   "detached",
 }
 
-func (s *settings) applyResult(v *applyView, r *operatorv1.ApplyResult) error {
+func applyResult(f format, v *applyView, r *operatorv1.ApplyResult) error {
 	no := r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED || r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE
-	if s.structured() {
+	if f.structured() {
 		v.result.Outcome, v.result.Revision, v.result.Digest, v.result.Reason = v.outcome(r), r.GetRevision(), r.GetDigest(), r.GetReason()
-		if err := s.print(v.out, v.result); err != nil {
+		if err := f.print(v.out, v.result); err != nil {
 			return err
 		}
 	} else {

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -96,8 +94,8 @@ func TestApplyOutput(t *testing.T) {
 			for _, e := range tt.events {
 				v.handle(e)
 			}
-			s := &settings{output: "table"}
-			err := s.applyResult(v, &operatorv1.ApplyResult{Outcome: tt.outcome, Revision: 4, Digest: digest, Reason: tt.reason})
+			f := format("table")
+			err := applyResult(f, v, &operatorv1.ApplyResult{Outcome: tt.outcome, Revision: 4, Digest: digest, Reason: tt.reason})
 			if out.String() != tt.out || !strings.HasPrefix(errs.String(), tt.err) || tt.err == "" && errs.Len() > 0 || errors.Is(err, errNo) != tt.no {
 				t.Errorf("printed\n%s\nand\n%s\nwith %v", out.String(), errs.String(), err)
 			}
@@ -156,9 +154,7 @@ func (b *brokenStream) Recv() (*operatorv1.ApplyEvent, error) {
 
 func TestBrokenApplyPrintsItsChanges(t *testing.T) {
 	var out bytes.Buffer
-	cmd := &cobra.Command{}
-	cmd.SetContext(t.Context())
-	err := (&settings{output: "table"}).follow(cmd, &brokenStream{}, newApplyView(&out, io.Discard, "f", false))
+	err := follow(t.Context(), "table", &brokenStream{}, newApplyView(&out, io.Discard, "f", false))
 	if err == nil || out.String() != "+ route /x created\n" {
 		t.Errorf("printed %q, %v", out.String(), err)
 	}
@@ -177,7 +173,7 @@ func TestApplyJSON(t *testing.T) {
 	v := newApplyView(&out, &errs, "f", true)
 	v.handle(nodeEvent("n1", offered, ""))
 	v.handle(nodeEvent("n1", committed, ""))
-	if err := (&settings{output: "json"}).applyResult(v, &operatorv1.ApplyResult{Outcome: 1, Revision: 1, Digest: "d"}); err != nil {
+	if err := applyResult("json", v, &operatorv1.ApplyResult{Outcome: 1, Revision: 1, Digest: "d"}); err != nil {
 		t.Fatal(err)
 	}
 	if keys := keysOf(t, out.Bytes()); !slices.Equal(keys, []string{"outcome", "revision", "digest", "reason", "problems", "changes", "nodes", "name", "phase", "note"}) || errs.Len() > 0 {
@@ -235,7 +231,7 @@ func TestApplyInWaves(t *testing.T) {
 		v.handle(progress("running", 1, 1, "comparing the nodes"))
 		v.handle(progress("running", 2, 2, ""))
 		v.handle(progress("rolled_back", 2, 0, "route /api: 100% failed"))
-		err := (&settings{output: output}).applyResult(v, &operatorv1.ApplyResult{
+		err := applyResult(format(output), v, &operatorv1.ApplyResult{
 			Outcome: operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, Revision: 7, Digest: "0123456789abcdef", Reason: "route /api: 100% failed",
 		})
 		if !errors.Is(err, errNo) || unlimited != 1 {

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -41,10 +39,11 @@ func newApplyView(out, errors io.Writer, file string, quiet bool) *applyView {
 	}
 }
 
-// newApplyView returns the view for a command's output flags.
-func (s *settings) newApplyView(cmd *cobra.Command, file string) *applyView {
-	v := newApplyView(cmd.OutOrStdout(), cmd.ErrOrStderr(), file, s.structured())
-	v.changes.all = s.output == "wide"
+// NewApplyView returns a view that prints in the format f. file names the config in problem messages. onWaves,
+// which may be nil, is called if the apply turns out to be a rollout in waves.
+func NewApplyView(f format, out, errors io.Writer, file string, onWaves func()) *applyView {
+	v := newApplyView(out, errors, file, f.structured())
+	v.changes.all, v.onWaves = f.wide(), onWaves
 	return v
 }
 

@@ -38,7 +38,7 @@ the chain up to that entry was not rewritten.`,
 				if err != nil {
 					return err
 				}
-				return s.printAudit(cmd, anchor, entries, limit)
+				return printAudit(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), anchor, entries, limit)
 			})
 		},
 	}
@@ -107,7 +107,7 @@ type auditEntryOutput struct {
 }
 
 // printAudit prints the newest entries, and the result of verifying all of them.
-func (s *settings) printAudit(cmd *cobra.Command, anchor audit.Anchor, entries []audit.Entry, limit int) error {
+func printAudit(f format, w, notes io.Writer, anchor audit.Anchor, entries []audit.Entry, limit int) error {
 	broken := audit.Verify(anchor, entries)
 	out := auditOutput{Verified: broken == nil, First: anchor.Sequence + 1, Last: anchor.Sequence, Hash: hex.EncodeToString(anchor.Hash[:]), Entries: []auditEntryOutput{}}
 	if n := len(entries); n > 0 {
@@ -128,34 +128,34 @@ func (s *settings) printAudit(cmd *cobra.Command, anchor audit.Anchor, entries [
 			hex.EncodeToString(e.Previous[:]), hex.EncodeToString(e.Hash[:]), serial,
 		})
 	}
-	if err := s.printAuditOutput(cmd, out); err != nil {
+	if err := printAuditOutput(f, w, notes, out); err != nil {
 		return err
 	}
 	if broken != nil {
-		fmt.Fprintln(cmd.ErrOrStderr(), broken)
+		fmt.Fprintln(notes, broken)
 		return errNo
 	}
 	return nil
 }
 
-func (s *settings) printAuditOutput(cmd *cobra.Command, a auditOutput) error {
-	return s.show(cmd.OutOrStdout(), view{
+func printAuditOutput(f format, w, notes io.Writer, a auditOutput) error {
+	return f.show(w, view{
 		value: a,
 		names: namesOf(a.Entries, func(e auditEntryOutput) string { return strconv.FormatUint(e.Sequence, 10) }),
-		text:  func(out io.Writer) error { return s.auditTable(out, cmd.ErrOrStderr(), a) },
+		text:  func(out io.Writer) error { return auditTable(f, out, notes, a) },
 	})
 }
 
 // auditTable prints the entries to out and, if the chain is intact, its newest hash to notes.
-func (s *settings) auditTable(out, notes io.Writer, a auditOutput) error {
+func auditTable(f format, out, notes io.Writer, a auditOutput) error {
 	head := []string{"ENTRY", "TIME", "ACTOR", "ROLE", "FROM", "METHOD", "WHAT", "OUTCOME"}
-	if s.output == "wide" {
+	if f.wide() {
 		head = append(head, "CERTIFICATE", "HASH")
 	}
 	var rows [][]string
 	for _, e := range a.Entries {
 		row := []string{strconv.FormatUint(e.Sequence, 10), e.Time, e.Actor, e.Role, e.Address, e.Method, e.What, e.Outcome}
-		if s.output == "wide" {
+		if f.wide() {
 			row = append(row, e.Certificate, e.Hash)
 		}
 		rows = append(rows, row)

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/pyserve/pyserve/control/access/audit"
 )
 
@@ -24,12 +22,9 @@ func sampleTrail() (audit.Anchor, []audit.Entry) {
 }
 
 // auditOutputOf prints a trail and returns standard output and standard error.
-func auditOutputOf(output string, limit int, anchor audit.Anchor, entries []audit.Entry) (out, errs string, err error) {
+func auditOutputOf(f format, limit int, anchor audit.Anchor, entries []audit.Entry) (out, errs string, err error) {
 	var o, e bytes.Buffer
-	cmd := &cobra.Command{}
-	cmd.SetOut(&o)
-	cmd.SetErr(&e)
-	err = (&settings{output: output}).printAudit(cmd, anchor, entries, limit)
+	err = printAudit(f, &o, &e, anchor, entries, limit)
 	return o.String(), e.String(), err
 }
 

@@ -38,8 +38,8 @@ without it. After "pyservectl seal rotate", make a new copy and keep the old cop
 				if err != nil {
 					return err
 				}
-				if s.structured() {
-					return s.print(cmd.OutOrStdout(), map[string]any{"file": args[0], "bytes": size})
+				if s.output.structured() {
+					return s.output.print(cmd.OutOrStdout(), map[string]any{"file": args[0], "bytes": size})
 				}
 				_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s, %d bytes; restoring it requires a control node's identity/seal.key\n", args[0], size)
 				return err
@@ -127,7 +127,7 @@ matching identity/seal.key with --seal-key; it is used only for this restore.`,
 					return err
 				}
 				r := restoreCall{settings: s, timer: timer, sealKey: key, result: cmd.OutOrStdout(), messages: cmd.OutOrStdout()}
-				if s.structured() {
+				if s.output.structured() {
 					r.messages = cmd.ErrOrStderr()
 				}
 				if !yes {
@@ -176,9 +176,9 @@ type pausableTimer struct {
 // startTimer starts a timer that cancels the returned context after --timeout.
 func (s *settings) startTimer(parent context.Context) (context.Context, *pausableTimer) {
 	ctx, cancel := context.WithCancelCause(parent)
-	late := fmt.Errorf("the control node did not respond within %s (--timeout)", s.timeout)
-	timer := time.AfterFunc(s.timeout, func() { cancel(late) })
-	return ctx, &pausableTimer{s.timeout, timer, func() {
+	late := fmt.Errorf("the control node did not respond within %s (--timeout)", s.dialer.timeout)
+	timer := time.AfterFunc(s.dialer.timeout, func() { cancel(late) })
+	return ctx, &pausableTimer{s.dialer.timeout, timer, func() {
 		timer.Stop()
 		cancel(nil)
 	}}
@@ -242,8 +242,8 @@ func (r *restoreCall) waitForConfirmation() (bool, error) {
 }
 
 func (r *restoreCall) printResult(m *operatorv1.RestoreResult, warnings []string) error {
-	if r.structured() {
-		return r.print(r.result, map[string]any{
+	if r.output.structured() {
+		return r.output.print(r.result, map[string]any{
 			"revision": m.GetRevision(), "digest": m.GetDigest(), "epoch": m.GetEpoch(), "warnings": warnings,
 		})
 	}

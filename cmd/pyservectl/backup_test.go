@@ -108,7 +108,7 @@ func runRestore(t *testing.T, control *fakeRestore, confirm func() (bool, error)
 		t.Fatal(err)
 	}
 	testenv.Bubble(t, func(t *testing.T) {
-		s := &settings{timeout: time.Minute, output: "table"}
+		s := &settings{dialer: connector{timeout: time.Minute}, output: "table"}
 		ctx, timer := s.startTimer(t.Context())
 		defer timer.end()
 		var out bytes.Buffer

@@ -46,7 +46,7 @@ func certificateNames(ctx context.Context, c *client) (names []string, err error
 	return slices.Compact(names), err
 }
 
-func (s *settings) getCertificates(ctx context.Context, c *client, names []string) (view, error) {
+func getCertificates(ctx context.Context, f format, c *client, names []string) (view, error) {
 	all, err := listCertificates(ctx, c)
 	if err != nil {
 		return view{}, err
@@ -61,7 +61,7 @@ func (s *settings) getCertificates(ctx context.Context, c *client, names []strin
 		all = []certificateOutput{}
 	}
 	v := view{value: map[string]any{"certificates": all}}
-	head, wide := []string{"NAMES", "ISSUER", "EXPIRES", "SOURCE", "STATE", "NODES", "REASON"}, s.output == "wide"
+	head, wide := []string{"NAMES", "ISSUER", "EXPIRES", "SOURCE", "STATE", "NODES", "REASON"}, f.wide()
 	if wide {
 		head = append(head, "SERIAL")
 	}

@@ -109,3 +109,30 @@ func (l *changeList) end() {
 	}
 	clear(l.omitted)
 }
+
+// PrintDiff prints the result of a diff. It returns errNo if there are changes or errors.
+func PrintDiff(f format, out, errs io.Writer, file string, response *operatorv1.DiffResponse) error {
+	problems := problemsOf(response.GetProblems())
+	changes := make([]change, 0, len(response.GetChanges()))
+	for _, m := range response.GetChanges() {
+		changes = append(changes, changeOf(m))
+	}
+	var err error
+	if f.structured() {
+		err = f.print(out, map[string]any{"revision": response.GetRevision(), "problems": problems, "changes": changes})
+	} else {
+		printProblems(errs, file, problems)
+		list := newChangeList(out, f.wide())
+		for _, change := range changes {
+			list.add(change)
+		}
+		list.end()
+		if len(changes) == 0 {
+			fmt.Fprintf(out, "no difference from revision %d\n", response.GetRevision())
+		}
+	}
+	if err == nil && (len(changes) > 0 || hasErrors(problems)) {
+		return errNo
+	}
+	return err
+}

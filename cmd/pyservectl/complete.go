@@ -104,10 +104,10 @@ func (s *settings) complete(cmd *cobra.Command, list completion) ([]string, cobr
 	if parent == nil {
 		parent = context.Background()
 	}
-	s.readOnly = true // nodes can list names too
+	s.dialer.readOnly = true // nodes can list names too
 	ctx, cancel := context.WithTimeout(parent, completionTimeout)
 	defer cancel()
-	c, err := s.connect(ctx, io.Discard)
+	c, err := s.dialer.connect(ctx, io.Discard)
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}

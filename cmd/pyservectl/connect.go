@@ -24,11 +24,31 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
+// connector finds and connects to the cluster's control nodes. It remembers what it learns about them, so it is
+// not safe for concurrent use; copy it instead.
+type connector struct {
+	context  string        // path of the context file; empty selects the default
+	controls []string      // overrides the context's endpoints
+	timeout  time.Duration // bounds connecting and each call
+	readOnly bool          // a node is acceptable in place of a control node
+
+	usingNode     bool
+	knownControls []string // addresses reported by the server
+	lastFailed    string   // address of the last lost connection
+
+	pipedContext func() (*identity.Context, error) // nil unless the context is a pipe, which can be read only once
+}
+
+// withTimeout returns a context that expires after the timeout.
+func (d *connector) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, d.timeout)
+}
+
 // contextFile returns the context file's path: --context, PYSERVE_CONTEXT, or the first default path that
 // exists.
-func (s *settings) contextFile(warnings io.Writer) (string, error) {
-	if s.context != "" {
-		return s.context, nil
+func (d *connector) contextFile(warnings io.Writer) (string, error) {
+	if d.context != "" {
+		return d.context, nil
 	}
 	if named := os.Getenv("PYSERVE_CONTEXT"); named != "" {
 		return named, arguments.CheckInput("PYSERVE_CONTEXT", named)
@@ -51,25 +71,25 @@ func (s *settings) contextFile(warnings io.Writer) (string, error) {
 
 // loadContext rereads a regular file for each connection, so that long-running commands pick up a renewed
 // context.
-func (s *settings) loadContext(file string) (*identity.Context, error) {
-	if s.pipedContext == nil {
+func (d *connector) loadContext(file string) (*identity.Context, error) {
+	if d.pipedContext == nil {
 		if info, err := os.Stat(file); err != nil || info.Mode().IsRegular() {
 			return identity.LoadContext(file)
 		}
-		s.pipedContext = sync.OnceValues(func() (*identity.Context, error) { return identity.LoadContext(file) })
+		d.pipedContext = sync.OnceValues(func() (*identity.Context, error) { return identity.LoadContext(file) })
 	}
-	return s.pipedContext()
+	return d.pipedContext()
 }
 
 // connect loads the context and connects to the first control node that responds. It sends nothing until
 // the server has authenticated as a member of the cluster. Read-only commands also accept a node's gossip
 // address.
-func (s *settings) connect(ctx context.Context, warnings io.Writer) (*client, error) {
-	file, err := s.contextFile(warnings)
+func (d *connector) connect(ctx context.Context, warnings io.Writer) (*client, error) {
+	file, err := d.contextFile(warnings)
 	if err != nil {
 		return nil, err
 	}
-	operator, err := s.loadContext(file)
+	operator, err := d.loadContext(file)
 	if err != nil {
 		return nil, err
 	}
@@ -80,12 +100,12 @@ func (s *settings) connect(ctx context.Context, warnings io.Writer) (*client, er
 	if err != nil {
 		return nil, err
 	}
-	found := search{settings: s, warnings: warnings, file: file, tls: tlsConfig, remaining: s.addresses(operator.Endpoints), tried: map[string]bool{}}
+	found := search{connector: d, warnings: warnings, file: file, tls: tlsConfig, remaining: d.addresses(operator.Endpoints), tried: map[string]bool{}}
 	c, err := found.run(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if fresh := s.updatedEndpoints(operator.Endpoints, c.address); fresh != nil && s.pipedContext == nil {
+	if fresh := d.updatedEndpoints(operator.Endpoints, c.address); fresh != nil && d.pipedContext == nil {
 		// Ignore the error: a read-only context, such as a mounted secret, still works.
 		_ = identity.SaveEndpoints(file, fresh)
 	}
@@ -100,16 +120,16 @@ func (e controlRequiredError) Error() string {
 }
 
 // checkServer returns an error if the server is a node and the command requires a control node.
-func (s *settings) checkServer(address string, server peer.Peer, warnings io.Writer) error {
+func (d *connector) checkServer(address string, server peer.Peer, warnings io.Writer) error {
 	secured, ok := server.AuthInfo.(credentials.TLSInfo)
 	if !ok || !identity.IsNode(secured.State) {
 		return nil
 	}
-	if !s.readOnly {
+	if !d.readOnly {
 		return controlRequiredError{address}
 	}
-	if !s.usingNode {
-		s.usingNode = true
+	if !d.usingNode {
+		d.usingNode = true
 		fmt.Fprintf(warnings, "using the node at %s: it reports its own state, and other members' state from gossip\n", address)
 	}
 	return nil
@@ -117,27 +137,27 @@ func (s *settings) checkServer(address string, server peer.Peer, warnings io.Wri
 
 // addresses returns the addresses to try, in order: --control or the context's endpoints, then discovered
 // control nodes. The address that failed most recently comes last.
-func (s *settings) addresses(endpoints []string) []string {
-	if len(s.controls) > 0 {
-		endpoints = s.controls
+func (d *connector) addresses(endpoints []string) []string {
+	if len(d.controls) > 0 {
+		endpoints = d.controls
 	}
 	all := slices.Clone(endpoints)
-	for _, address := range s.knownControls {
+	for _, address := range d.knownControls {
 		if !slices.Contains(all, address) {
 			all = append(all, address)
 		}
 	}
-	if at := slices.Index(all, s.lastFailed); at >= 0 {
-		all = append(slices.Delete(all, at, at+1), s.lastFailed)
+	if at := slices.Index(all, d.lastFailed); at >= 0 {
+		all = append(slices.Delete(all, at, at+1), d.lastFailed)
 	}
 	return all
 }
 
-func (s *settings) rememberControls(controls []*operatorv1.ControlSummary) {
-	s.knownControls = nil
+func (d *connector) rememberControls(controls []*operatorv1.ControlSummary) {
+	d.knownControls = nil
 	for _, c := range controls {
 		if c.GetAddress() != "" {
-			s.knownControls = append(s.knownControls, c.GetAddress())
+			d.knownControls = append(d.knownControls, c.GetAddress())
 		}
 	}
 }
@@ -147,12 +167,12 @@ const maxEndpoints = 16
 
 // updatedEndpoints returns the context's new endpoint list after a successful connection, or nil if it is
 // up to date. Unknown endpoints are kept at the end, because a tunnel or VPN may be down only temporarily.
-func (s *settings) updatedEndpoints(endpoints []string, responded string) []string {
-	if s.usingNode {
+func (d *connector) updatedEndpoints(endpoints []string, responded string) []string {
+	if d.usingNode {
 		return nil
 	}
-	complete := !slices.ContainsFunc(s.knownControls, func(address string) bool { return !slices.Contains(endpoints, address) })
-	if complete && (len(s.controls) > 0 || endpoints[0] == responded) {
+	complete := !slices.ContainsFunc(d.knownControls, func(address string) bool { return !slices.Contains(endpoints, address) })
+	if complete && (len(d.controls) > 0 || endpoints[0] == responded) {
 		return nil
 	}
 	var fresh []string
@@ -161,10 +181,10 @@ func (s *settings) updatedEndpoints(endpoints []string, responded string) []stri
 			fresh = append(fresh, address)
 		}
 	}
-	if len(s.controls) == 0 {
+	if len(d.controls) == 0 {
 		add(responded)
 	}
-	for _, address := range s.knownControls {
+	for _, address := range d.knownControls {
 		add(address)
 	}
 	for _, address := range endpoints {
@@ -181,23 +201,26 @@ func (e connectionError) Error() string {
 	return "lost the connection to the control node: " + e.reason
 }
 
+// canFailOver reports whether more than one control node is known.
+func (d *connector) canFailOver() bool { return len(d.knownControls) > 1 }
+
 // retryDelay is the delay between attempts.
 const retryDelay = 100 * time.Millisecond
 
 // retryOnOtherControls makes an idempotent call, failing over to other control nodes on connection errors.
-func (s *settings) retryOnOtherControls(ctx context.Context, warnings io.Writer, call func(*client) error) error {
+func (d *connector) retryOnOtherControls(ctx context.Context, warnings io.Writer, call func(*client) error) error {
 	for again := false; ; again = true {
-		c, err := s.connect(ctx, warnings)
+		c, err := d.connect(ctx, warnings)
 		if err != nil && !again {
 			return err
 		}
 		if err == nil {
 			err = call(c)
 			c.close()
-			if !errors.As(err, new(connectionError)) || len(s.knownControls) < 2 {
+			if !errors.As(err, new(connectionError)) || !d.canFailOver() {
 				return err
 			}
-			s.lastFailed = c.address
+			d.lastFailed = c.address
 			fmt.Fprintf(warnings, "%v; retrying with another control node\n", err)
 		}
 		timer := time.NewTimer(retryDelay)

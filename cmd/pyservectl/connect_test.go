@@ -26,12 +26,12 @@ func TestContextEndpointsAreUpdated(t *testing.T) {
 		"--control does not go first": {file: []string{"a:1"}, known: []string{"a:1", "b:1"}, flag: []string{"x:1"}, responded: "x:1", want: "a:1 b:1"},
 		"--control, all known":        {file: []string{"a:1", "b:1"}, known: []string{"a:1", "b:1"}, flag: []string{"b:1"}, responded: "b:1"},
 	} {
-		s := &settings{knownControls: tt.known, controls: tt.flag}
+		s := &connector{knownControls: tt.known, controls: tt.flag}
 		if got := strings.Join(s.updatedEndpoints(tt.file, tt.responded), " "); got != tt.want {
 			t.Errorf("%s: %q, want %q", name, got, tt.want)
 		}
 	}
-	s := &settings{knownControls: []string{"b:1"}, usingNode: true}
+	s := &connector{knownControls: []string{"b:1"}, usingNode: true}
 	if got := s.updatedEndpoints([]string{"a:1"}, "node:1"); got != nil {
 		t.Errorf("the response of a node changes the context to %v", got)
 	}
@@ -39,7 +39,7 @@ func TestContextEndpointsAreUpdated(t *testing.T) {
 	for i := range 30 {
 		many = append(many, strings.Repeat("x", i+1)+":1")
 	}
-	s = &settings{knownControls: []string{"new:1"}}
+	s = &connector{knownControls: []string{"new:1"}}
 	if got := s.updatedEndpoints(many, "a:1"); len(got) != maxEndpoints || got[1] != "new:1" {
 		t.Errorf("of many: %v", got)
 	}
@@ -50,7 +50,7 @@ func TestContextFileOrder(t *testing.T) {
 	t.Setenv("HOME", home)
 	t.Setenv("PYSERVE_CONTEXT", "")
 	t.Chdir(here)
-	s := &settings{}
+	s := &connector{}
 	var warnings strings.Builder
 	if _, err := s.contextFile(&warnings); err == nil || !strings.Contains(err.Error(), "--context FILE") {
 		t.Errorf("the error is %v", err)

@@ -98,14 +98,14 @@ func newContextListCommand(s *settings) *cobra.Command {
 						EndsWithRotation: c.GetEndsWithRotation(), Refused: c.GetRefused(),
 					})
 				}
-				return s.printContexts(cmd.OutOrStdout(), contexts, m.GetRevokedNames())
+				return printContexts(s.output, cmd.OutOrStdout(), contexts, m.GetRevokedNames())
 			})
 		},
 	}
 }
 
-func (s *settings) printContexts(out io.Writer, contexts []contextOutput, revokedNames []string) error {
-	return s.show(out, view{
+func printContexts(f format, out io.Writer, contexts []contextOutput, revokedNames []string) error {
+	return f.show(out, view{
 		value: map[string]any{"contexts": contexts, "revoked_names": append([]string{}, revokedNames...)},
 		names: namesOf(contexts, func(c contextOutput) string { return c.Name }),
 		text:  func(out io.Writer) error { return contextTable(out, contexts, revokedNames) },
@@ -172,7 +172,7 @@ func (s *settings) printContext(out io.Writer, c *identity.Context) error {
 		return errors.New("-o name is not supported by context create")
 	}
 	if s.output == "json" {
-		return s.print(out, map[string]any{
+		return s.output.print(out, map[string]any{
 			"cluster": c.Cluster, "endpoints": c.Endpoints, "ca": c.CA, "certificate": c.Certificate, "key": c.Key,
 		})
 	}

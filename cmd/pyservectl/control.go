@@ -37,8 +37,8 @@ If the machine may have been compromised, rotate the keys as described in docs/s
 				if err != nil {
 					return rpcError(err)
 				}
-				if s.structured() {
-					return s.print(cmd.OutOrStdout(), map[string]string{"removed": args[0]})
+				if s.output.structured() {
+					return s.output.print(cmd.OutOrStdout(), map[string]string{"removed": args[0]})
 				}
 				if _, err := fmt.Fprintf(cmd.OutOrStdout(), "removed control %s\n", args[0]); err != nil {
 					return err

@@ -45,8 +45,8 @@ Exit code 0 means that everything was converted, 1 that lines are listed, 2 that
 			problems := checkConverted(result.Document)
 			printProblems(errs, "written configuration", problems)
 			fmt.Fprintf(errs, "%s: %d of %s converted, %s\n", printable(args[0]), result.Settings-result.Listed, count(result.Settings, "setting"), count(result.Routes, "route"))
-			if s.structured() {
-				err = s.print(cmd.OutOrStdout(), convertedJSON(result))
+			if s.output.structured() {
+				err = s.output.print(cmd.OutOrStdout(), convertedJSON(result))
 			} else {
 				_, err = cmd.OutOrStdout().Write(result.Document)
 			}
@@ -130,7 +130,7 @@ func checkConverted(document []byte) []problem {
 	var problems []problem
 	for _, p := range found {
 		if !p.Warning {
-			problems = append(problems, problem{p.Line, p.Path, p.Message, false})
+			problems = append(problems, problem{Line: p.Line, Path: p.Path, Message: p.Message})
 		}
 	}
 	return problems

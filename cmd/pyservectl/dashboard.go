@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net"
 	"net/http"
@@ -53,31 +54,37 @@ from a control node using your context.`,
 			if err := s.withClient(cmd, func(context.Context, *client) error { return nil }); err != nil {
 				return err // fail here rather than in the browser
 			}
-			l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", fmt.Sprint(port)))
-			if err != nil {
-				return fmt.Errorf("--port: %w", err)
-			}
-			key, once := rand.Text(), rand.Text()
-			address := fmt.Sprintf("http://%s/?key=", l.Addr())
-			fmt.Fprintf(cmd.OutOrStdout(), "%s\nPress Ctrl-C to stop.\n", address+key)
-			if open {
-				openBrowser(address + once)
-			}
-			server := &http.Server{
-				Handler: s.dashboardHandler(key, once), ReadHeaderTimeout: 10 * time.Second,
-				BaseContext: func(net.Listener) context.Context { return cmd.Context() },
-			}
-			stopped := context.AfterFunc(cmd.Context(), func() { server.Close() })
-			defer stopped()
-			if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-				return err
-			}
-			return nil
+			return serveDashboard(cmd.Context(), s.dialer, port, open, cmd.OutOrStdout())
 		},
 	}
 	cmd.Flags().IntVar(&port, "port", 0, "port to listen on at 127.0.0.1; 0 picks a free port")
 	cmd.Flags().BoolVar(&open, "browser", true, "open the page in your browser")
 	return cmd
+}
+
+// serveDashboard serves the dashboard on a loopback port until ctx is done. It prints the URL to out and, if
+// open is set, opens it in a browser.
+func serveDashboard(ctx context.Context, d connector, port int, open bool, out io.Writer) error {
+	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", fmt.Sprint(port)))
+	if err != nil {
+		return fmt.Errorf("--port: %w", err)
+	}
+	key, once := rand.Text(), rand.Text()
+	address := fmt.Sprintf("http://%s/?key=", l.Addr())
+	fmt.Fprintf(out, "%s\nPress Ctrl-C to stop.\n", address+key)
+	if open {
+		openBrowser(address + once)
+	}
+	server := &http.Server{
+		Handler: dashboardHandler(d, key, once), ReadHeaderTimeout: 10 * time.Second,
+		BaseContext: func(net.Listener) context.Context { return ctx },
+	}
+	stopped := context.AfterFunc(ctx, func() { server.Close() })
+	defer stopped()
+	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
 }
 
 // openBrowser tries to open url in a browser. On failure, the user can open the printed URL.
@@ -96,15 +103,15 @@ func openBrowser(url string) {
 
 // dashboardHandler serves the page and its data to browsers that present key. once is a single-use key for
 // launching a browser, whose command line all local users can read.
-func (s *settings) dashboardHandler(key, once string) http.Handler {
+func dashboardHandler(d connector, key, once string) http.Handler {
 	files, err := fs.Sub(dashboardFiles, "dashboard")
 	if err != nil {
 		panic(err) // the directory is embedded
 	}
 	mux := http.NewServeMux()
 	mux.Handle("GET /", http.FileServerFS(files))
-	mux.HandleFunc("GET /live", s.sendLive)
-	mux.HandleFunc("GET /changes", s.sendChanges)
+	mux.HandleFunc("GET /live", func(w http.ResponseWriter, r *http.Request) { sendLive(d, w, r) })
+	mux.HandleFunc("GET /changes", func(w http.ResponseWriter, r *http.Request) { sendChanges(d, w, r) })
 	var used atomic.Bool
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()
@@ -133,8 +140,7 @@ func (s *settings) dashboardHandler(key, once string) http.Handler {
 func same(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
 
 // sendLive sends the state of the cluster as server-sent events until the page is closed.
-func (s *settings) sendLive(w http.ResponseWriter, r *http.Request) {
-	own := *s // connecting mutates it
+func sendLive(d connector, w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	out := http.NewResponseController(w)
 	var writing sync.Mutex
@@ -150,13 +156,13 @@ func (s *settings) sendLive(w http.ResponseWriter, r *http.Request) {
 		}
 		return out.Flush()
 	}
-	err := own.keepConnected(r.Context(), lost(func(line string) { _ = send("lost", line) }), func(c *client) error {
+	err := d.keepConnected(r.Context(), lost(func(line string) { _ = send("lost", line) }), func(c *client) error {
 		ctx, end := context.WithCancel(r.Context())
 		var group sync.WaitGroup
 		defer group.Wait()
 		defer end()
 		group.Go(func() { followApply(ctx, c, send) })
-		live := liveView{settings: &own, client: c}
+		live := liveView{dialer: &d, client: c}
 		for {
 			began := time.Now()
 			state, err := live.next(r.Context())

@@ -48,7 +48,7 @@ func applyOf(ctx context.Context, c *client) (*liveApply, error) {
 	for _, n := range m.GetNodes() {
 		phase := phases[n.GetPhase()]
 		a.Phases[phase]++
-		a.Nodes = append(a.Nodes, nodeProgress{n.GetName(), phase, n.GetNote()})
+		a.Nodes = append(a.Nodes, nodeProgress{Name: n.GetName(), Phase: phase, Note: n.GetNote()})
 	}
 	slices.SortStableFunc(a.Nodes, func(x, y nodeProgress) int {
 		return cmp.Compare(slices.Index(phaseOrder, x.Phase), slices.Index(phaseOrder, y.Phase))
@@ -78,17 +78,16 @@ func followApply(ctx context.Context, c *client, send func(event string, value a
 }
 
 // sendChanges serves the diff between the revisions "from" and "to".
-func (s *settings) sendChanges(w http.ResponseWriter, r *http.Request) {
+func sendChanges(d connector, w http.ResponseWriter, r *http.Request) {
 	from, wrongFrom := strconv.ParseUint(r.FormValue("from"), 10, 64)
 	to, wrongTo := strconv.ParseUint(r.FormValue("to"), 10, 64)
 	if wrongFrom != nil || wrongTo != nil {
 		http.Error(w, "from and to must be revision numbers", http.StatusBadRequest)
 		return
 	}
-	own := *s // connecting mutates it
-	ctx, cancel := own.withTimeout(r.Context())
+	ctx, cancel := d.withTimeout(r.Context())
 	defer cancel()
-	c, err := own.connect(ctx, io.Discard)
+	c, err := d.connect(ctx, io.Discard)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadGateway)
 		return

@@ -49,13 +49,13 @@ type liveBackend struct {
 
 // liveView polls the cluster's state and computes rates between consecutive polls.
 type liveView struct {
-	settings *settings
-	client   *client
-	before   map[string]*operatorv1.NodeSample
+	dialer *connector
+	client *client
+	before map[string]*operatorv1.NodeSample
 }
 
 func (v *liveView) next(ctx context.Context) (*liveState, error) {
-	ctx, cancel := v.settings.withTimeout(ctx)
+	ctx, cancel := v.dialer.withTimeout(ctx)
 	defer cancel()
 	c, state := v.client, &liveState{Time: time.Now().UTC(), Control: v.client.address, Events: []eventOutput{}}
 	nodes, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{})
@@ -84,7 +84,7 @@ func (v *liveView) next(ctx context.Context) (*liveState, error) {
 	if err != nil {
 		return nil, err
 	}
-	state.Backends = withRates(backends, state.Top.Backends, before, after)
+	state.Backends = withRates(backends, state.Top.Backends, before, after, liveBackends)
 	state.MoreBackends = len(backends) - len(state.Backends)
 	state.Top.Routes, state.Top.Backends = state.Top.Routes[:min(len(state.Top.Routes), liveRoutes)], nil
 	if state.Certificates, err = listCertificates(ctx, c); err != nil {
@@ -117,8 +117,8 @@ func (v *liveView) next(ctx context.Context) (*liveState, error) {
 	return state, err
 }
 
-// withRates returns the backends with their rates, least healthy first.
-func withRates(backends []backendOutput, busy []topBackend, before, after map[string]*operatorv1.NodeSample) []liveBackend {
+// withRates returns up to limit backends with their rates, least healthy first.
+func withRates(backends []backendOutput, busy []topBackend, before, after map[string]*operatorv1.NodeSample, limit int) []liveBackend {
 	slices.SortStableFunc(backends, func(a, b backendOutput) int { return cmp.Compare(severity(a.State), severity(b.State)) })
 	rates := map[string]*backendRates{}
 	for i := range busy {
@@ -131,7 +131,7 @@ func withRates(backends []backendOutput, busy []topBackend, before, after map[st
 		}
 	}
 	out := []liveBackend{}
-	for _, b := range backends[:min(len(backends), liveBackends)] {
+	for _, b := range backends[:min(len(backends), limit)] {
 		out = append(out, liveBackend{b, cmp.Or(rates[b.Address], idle)})
 	}
 	return out

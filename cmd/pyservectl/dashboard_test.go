@@ -11,7 +11,7 @@ import (
 // TestDashboardIsForBrowsersWithItsKey has one browser with two dashboards, of two clusters.
 func TestDashboardIsForBrowsersWithItsKey(t *testing.T) {
 	serve := func(key, once string) string {
-		server := httptest.NewServer(new(settings).dashboardHandler(key, once))
+		server := httptest.NewServer(dashboardHandler(connector{}, key, once))
 		t.Cleanup(server.Close)
 		return server.URL
 	}

@@ -69,7 +69,7 @@ func (d *document) check(tolerate ...config.Tolerance) (*config.Resources, []pro
 	resources, found := config.Parse(d.data, d.file, tolerate...)
 	problems := make([]problem, 0, len(found))
 	for _, p := range found {
-		problems = append(problems, problem{p.Line, p.Path, p.Message, p.Warning})
+		problems = append(problems, problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning})
 	}
 	return resources, problems
 }
@@ -88,6 +88,15 @@ func (d *document) parts() []*operatorv1.FilePart {
 		out = append(out, &operatorv1.FilePart{Data: part})
 	}
 	return out
+}
+
+// requests returns the messages of an Apply call for the config.
+func (d *document) requests(options *operatorv1.ApplyOptions) []*operatorv1.ApplyRequest {
+	requests := []*operatorv1.ApplyRequest{{Message: &operatorv1.ApplyRequest_Options{Options: options}}}
+	for _, part := range d.parts() {
+		requests = append(requests, &operatorv1.ApplyRequest{Message: &operatorv1.ApplyRequest_Part{Part: part}})
+	}
+	return requests
 }
 
 // printProblems prints a line FILE:LINE: path: message for each problem.
@@ -119,8 +128,8 @@ Exit code 1 means that there are errors. Warnings do not affect the exit code.`,
 			}
 			resources, problems := d.check(tolerance(allowEmpty)...)
 			out := cmd.OutOrStdout()
-			if s.structured() {
-				err = s.print(out, map[string]any{"valid": resources != nil, "problems": problems})
+			if s.output.structured() {
+				err = s.output.print(out, map[string]any{"valid": resources != nil, "problems": problems})
 			} else {
 				printProblems(out, d.name, problems)
 				if resources != nil {
@@ -242,29 +251,7 @@ func (s *settings) diff(cmd *cobra.Command, d *document, revision uint64) error 
 	if err != nil {
 		return err
 	}
-	problems := problemsOf(response.GetProblems())
-	changes := make([]change, 0, len(response.GetChanges()))
-	for _, m := range response.GetChanges() {
-		changes = append(changes, changeOf(m))
-	}
-	out := cmd.OutOrStdout()
-	if s.structured() {
-		err = s.print(out, map[string]any{"revision": response.GetRevision(), "problems": problems, "changes": changes})
-	} else {
-		printProblems(cmd.ErrOrStderr(), d.name, problems)
-		list := newChangeList(out, s.output == "wide")
-		for _, change := range changes {
-			list.add(change)
-		}
-		list.end()
-		if len(changes) == 0 {
-			fmt.Fprintf(out, "no difference from revision %d\n", response.GetRevision())
-		}
-	}
-	if err == nil && (len(changes) > 0 || hasErrors(problems)) {
-		return errNo
-	}
-	return err
+	return PrintDiff(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, response)
 }
 
 func sendDiff(ctx context.Context, c *client, d *document, revision uint64) (*operatorv1.DiffResponse, error) {

@@ -52,7 +52,7 @@ turn.`,
 				return fmt.Errorf("--deadline must not be negative: %s", deadline)
 			}
 			request.Node = args[0]
-			request.Deadline, request.Patience = durationpb.New(deadline), durationpb.New(s.timeout)
+			request.Deadline, request.Patience = durationpb.New(deadline), durationpb.New(s.dialer.timeout)
 			return s.drain(cmd, request)
 		},
 	}
@@ -67,9 +67,9 @@ turn.`,
 const drainSlack = 15 * time.Second
 
 func (s *settings) drain(cmd *cobra.Command, request *operatorv1.DrainRequest) error {
-	ctx, cancel := context.WithTimeout(cmd.Context(), s.timeout+request.GetDeadline().AsDuration()+drainSlack)
+	ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.timeout+request.GetDeadline().AsDuration()+drainSlack)
 	defer cancel()
-	c, err := s.connect(ctx, cmd.ErrOrStderr())
+	c, err := s.dialer.connect(ctx, cmd.ErrOrStderr())
 	if err != nil {
 		return err
 	}
@@ -120,8 +120,8 @@ func openWork(m *operatorv1.DrainEvent) string {
 // drained prints the result. Remaining requests and WebSockets are a failure unless --detach is set.
 func (s *settings) drained(out io.Writer, request *operatorv1.DrainRequest, m *operatorv1.DrainEvent) error {
 	left := m.GetRequests() > 0 || m.GetTunnels() > 0
-	if s.structured() {
-		if err := s.print(out, drainOutput{request.GetNode(), m.GetRequests(), m.GetTunnels()}); err != nil {
+	if s.output.structured() {
+		if err := s.output.print(out, drainOutput{request.GetNode(), m.GetRequests(), m.GetTunnels()}); err != nil {
 			return err
 		}
 	} else {
@@ -153,8 +153,8 @@ func newUndrainCommand(s *settings) *cobra.Command {
 				if _, err := c.Undrain(ctx, &operatorv1.UndrainRequest{Node: args[0]}); err != nil {
 					return rpcError(err)
 				}
-				if s.structured() {
-					return s.print(cmd.OutOrStdout(), map[string]string{"undrained": args[0]})
+				if s.output.structured() {
+					return s.output.print(cmd.OutOrStdout(), map[string]string{"undrained": args[0]})
 				}
 				_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s: accepts clients again\n", args[0])
 				return err

@@ -49,7 +49,7 @@ With -o json, each event is one line; with -o yaml, one document.`,
 
 // events prints events as they arrive. With --follow, --timeout applies only to connecting.
 func (s *settings) events(cmd *cobra.Command, request *operatorv1.WatchEventsRequest) error {
-	p := &eventPrinter{settings: s, out: cmd.OutOrStdout()}
+	p := NewEventPrinter(s.output, cmd.OutOrStdout())
 	if !request.GetFollow() {
 		return s.withClient(cmd, func(ctx context.Context, c *client) error {
 			stream, err := c.WatchEvents(ctx, request)
@@ -59,13 +59,9 @@ func (s *settings) events(cmd *cobra.Command, request *operatorv1.WatchEventsReq
 		})
 	}
 	defer endWithReader(cmd)()
-	return s.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
-		if p.last != nil {
-			p.reconnected, request.Limit = true, 0 // print skips duplicates
-			var err error
-			if p.recorded, err = newestEvent(cmd.Context(), c); err != nil {
-				return followError(err)
-			}
+	return s.dialer.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
+		if err := p.Resume(cmd.Context(), c, request); err != nil {
+			return followError(err)
 		}
 		stream, err := c.WatchEvents(cmd.Context(), request)
 		for err == nil {
@@ -98,13 +94,27 @@ func newestEvent(ctx context.Context, c *client) (sequence uint64, err error) {
 
 // eventPrinter prints events one by one.
 type eventPrinter struct {
-	*settings
-	out   io.Writer
-	begun bool
+	output format
+	out    io.Writer
+	begun  bool
 
 	last        *operatorv1.Event // last event printed, or nil
 	reconnected bool              // nothing printed since the last reconnect
 	recorded    uint64            // sequence number of the newest event at the reconnect
+}
+
+// NewEventPrinter returns a printer that writes to out in the format f.
+func NewEventPrinter(f format, out io.Writer) *eventPrinter {
+	return &eventPrinter{output: f, out: out}
+}
+
+// Resume prepares p and request for a new connection. It does nothing before the first event.
+func (p *eventPrinter) Resume(ctx context.Context, c *client, request *operatorv1.WatchEventsRequest) (err error) {
+	if p.last != nil {
+		p.reconnected, request.Limit = true, 0 // Print skips duplicates
+		p.recorded, err = newestEvent(ctx, c)
+	}
+	return err
 }
 
 // after reports whether e is new after a reconnect, and whether events before it may have been lost. A
@@ -160,7 +170,7 @@ func (p *eventPrinter) event(e eventOutput) error {
 		if _, err := fmt.Fprintln(p.out, "---"); err != nil {
 			return err
 		}
-		return p.settings.print(p.out, e)
+		return p.output.print(p.out, e)
 	case "name":
 		_, err := fmt.Fprintln(p.out, e.Kind)
 		return err

@@ -16,7 +16,7 @@ import (
 func printEvents(t *testing.T, output string) string {
 	t.Helper()
 	var out bytes.Buffer
-	p := &eventPrinter{settings: &settings{output: output}, out: &out}
+	p := &eventPrinter{output: format(output), out: &out}
 	at := timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
 	for _, m := range []*operatorv1.WatchEventsResponse{
 		{Events: []*operatorv1.Event{{Sequence: 1, Time: at, Kind: "node-connected", Subject: "n1", Message: "version\x1b v1"}}},
@@ -76,7 +76,7 @@ func TestEventsAfterAReconnect(t *testing.T) {
 		{"nothing new", 7, []*operatorv1.Event{event(7, 2, "n7")}, "n7"},
 	} {
 		var out bytes.Buffer
-		p := &eventPrinter{settings: &settings{output: "json"}, out: &out}
+		p := &eventPrinter{output: "json", out: &out}
 		if err := p.print(&operatorv1.WatchEventsResponse{Events: []*operatorv1.Event{event(7, 2, "n7")}}); err != nil {
 			t.Fatal(err)
 		}

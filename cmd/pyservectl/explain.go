@@ -61,7 +61,7 @@ Exit code 1 means that no route matches; the reason then names the closest route
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request.Method, request.Url = args[0], args[1]
 			return s.withClient(cmd, func(ctx context.Context, c *client) error {
-				return s.explain(ctx, c, request, cmd.OutOrStdout())
+				return explain(ctx, s.output, c, request, cmd.OutOrStdout())
 			})
 		},
 	}
@@ -72,13 +72,13 @@ Exit code 1 means that no route matches; the reason then names the closest route
 	return cmd
 }
 
-func (s *settings) explain(ctx context.Context, c *client, request *operatorv1.ExplainRequest, out io.Writer) error {
+func explain(ctx context.Context, f format, c *client, request *operatorv1.ExplainRequest, out io.Writer) error {
 	m, err := c.Explain(ctx, request)
 	if err != nil {
 		return rpcError(err)
 	}
 	e := explainOf(m)
-	if err := s.printExplain(out, e); err != nil {
+	if err := printExplain(f, out, e); err != nil {
 		return err
 	}
 	if e.Route == "" && e.Status != http.StatusPermanentRedirect {
@@ -106,31 +106,27 @@ func explainOf(m *operatorv1.ExplainResponse) explainOutput {
 	return e
 }
 
-func (s *settings) printExplain(out io.Writer, e explainOutput) error {
+func printExplain(f format, out io.Writer, e explainOutput) error {
 	switch {
-	case s.structured():
-		return s.print(out, e)
-	case s.output == "name":
+	case f.structured():
+		return f.print(out, e)
+	case f == "name":
 		if e.Route != "" {
 			fmt.Fprintln(out, printable(e.Route))
 		}
 		return nil
 	}
-	line := func(name, value string) {
-		if value != "" {
-			fmt.Fprintf(out, "%-10s%s\n", name, printable(value))
-		}
-	}
+	line := fieldPrinter(out)
 	if e.Listener != config.MainListener {
 		line("listener", e.Listener)
 	}
 	line("route", e.Route)
 	line("reason", e.Reason)
-	if f := e.Forward; f != nil {
-		line("forward", fmt.Sprintf("%s %s, Host: %s", f.Method, f.Path, f.Host))
-		if s.output == "wide" {
-			for i, field := range f.Headers {
-				line(strings.Repeat("headers", 1-min(i, 1)), field)
+	if r := e.Forward; r != nil {
+		line("forward", fmt.Sprintf("%s %s, Host: %s", r.Method, r.Path, r.Host))
+		if f.wide() {
+			for i, header := range r.Headers {
+				line(strings.Repeat("headers", 1-min(i, 1)), header)
 			}
 		}
 	}

@@ -21,7 +21,7 @@ func sampleExplain() explainOutput {
 
 func TestExplainTable(t *testing.T) {
 	var out bytes.Buffer
-	if err := (&settings{output: "table"}).printExplain(&out, sampleExplain()); err != nil {
+	if err := printExplain("table", &out, sampleExplain()); err != nil {
 		t.Fatal(err)
 	}
 	want := "route     /api\nreason    because\nforward   GET /users?x=1, Host: api.internal:8000\n" +
@@ -30,7 +30,7 @@ func TestExplainTable(t *testing.T) {
 		t.Errorf("printed\n%s\nwant\n%s", out.String(), want)
 	}
 	out.Reset()
-	if err := (&settings{output: "table"}).printExplain(&out, explainOutput{Reason: "no route", Node: "n1"}); err != nil || out.String() != "reason    no route\nnode      n1, revision 0\n" {
+	if err := printExplain("table", &out, explainOutput{Reason: "no route", Node: "n1"}); err != nil || out.String() != "reason    no route\nnode      n1, revision 0\n" {
 		t.Errorf("without a route: %q, %v", out.String(), err)
 	}
 }
@@ -38,15 +38,15 @@ func TestExplainTable(t *testing.T) {
 // Scripts parse these keys.
 func TestExplainJSON(t *testing.T) {
 	var out bytes.Buffer
-	s := &settings{output: "json"}
-	if err := s.printExplain(&out, sampleExplain()); err != nil {
+	f := format("json")
+	if err := printExplain(f, &out, sampleExplain()); err != nil {
 		t.Fatal(err)
 	}
 	if keys := keysOf(t, out.Bytes()); !slices.Equal(keys, []string{"route", "forward", "method", "path", "host", "headers", "backends", "reason", "status", "node", "revision", "policies", "part", "listener"}) {
 		t.Errorf("the keys are %v", keys)
 	}
 	out.Reset()
-	if err := s.printExplain(&out, explainOf(&operatorv1.ExplainResponse{})); err != nil || !bytes.Contains(out.Bytes(), []byte(`"forward": null`)) || !bytes.Contains(out.Bytes(), []byte(`"backends": []`)) {
+	if err := printExplain(f, &out, explainOf(&operatorv1.ExplainResponse{})); err != nil || !bytes.Contains(out.Bytes(), []byte(`"forward": null`)) || !bytes.Contains(out.Bytes(), []byte(`"backends": []`)) {
 		t.Errorf("for an empty input: %s, %v", out.String(), err)
 	}
 }

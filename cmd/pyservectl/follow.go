@@ -16,18 +16,18 @@ const maxFollowDelay = 2 * time.Second
 
 // keepConnected runs a long-lived call until ctx is done, reconnecting to any control node whenever the
 // connection is lost. It fails if the first connection attempt fails or the call is rejected.
-func (s *settings) keepConnected(ctx context.Context, warnings io.Writer, call func(*client) error) error {
+func (d *connector) keepConnected(ctx context.Context, warnings io.Writer, call func(*client) error) error {
 	delay := retryDelay
 	for connected := false; ; {
-		connecting, cancel := s.withTimeout(ctx)
-		c, err := s.connect(connecting, warnings)
+		connecting, cancel := d.withTimeout(ctx)
+		c, err := d.connect(connecting, warnings)
 		cancel()
 		if err == nil {
 			connected, delay = true, retryDelay
 			err = call(c)
 			c.close()
 			if errors.As(err, new(connectionError)) && ctx.Err() == nil {
-				s.lastFailed = c.address
+				d.lastFailed = c.address
 				fmt.Fprintf(warnings, "%v; reconnecting\n", err)
 			}
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // getter fetches the named objects of one kind, or all of them if names is empty.
-type getter func(s *settings, ctx context.Context, c *client, names []string) (view, error)
+type getter func(ctx context.Context, f format, c *client, names []string) (view, error)
 
 func newGetCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
@@ -34,17 +34,21 @@ func newGetCommand(s *settings) *cobra.Command {
 		},
 	}
 	cmd.AddCommand(newGetConfigCommand(s))
+	allNodes := false
+	nodes := func(ctx context.Context, f format, c *client, names []string) (view, error) {
+		return getNodes(ctx, f, c, names, allNodes)
+	}
 	for _, kind := range []struct {
 		name, singular, short string
 		get                   getter
 		complete              completion
 	}{
-		{"routes", "route", "Show the active routes", (*settings).getRoutes, routeNames},
-		{"backends", "backend", "Show the backends and their health", (*settings).getBackends, backendAddresses},
-		{"certificates", "certificate", "Show the certificates that nodes serve", (*settings).getCertificates, certificateNames},
-		{"nodes", "node", "Show the nodes", (*settings).getNodes, nodeNames},
-		{"controls", "control", "Show the control nodes", (*settings).getControls, controlNames},
-		{"listeners", "listener", "Show the addresses that nodes listen on", (*settings).getListeners, listenerNames},
+		{"routes", "route", "Show the active routes", getRoutes, routeNames},
+		{"backends", "backend", "Show the backends and their health", getBackends, backendAddresses},
+		{"certificates", "certificate", "Show the certificates that nodes serve", getCertificates, certificateNames},
+		{"nodes", "node", "Show the nodes", nodes, nodeNames},
+		{"controls", "control", "Show the control nodes", getControls, controlNames},
+		{"listeners", "listener", "Show the addresses that nodes listen on", getListeners, listenerNames},
 	} {
 		sub := &cobra.Command{
 			Use: kind.name + " [NAME...]", Aliases: []string{kind.singular}, Short: kind.short,
@@ -53,7 +57,7 @@ func newGetCommand(s *settings) *cobra.Command {
 		}
 		s.runGetter(sub, kind.get)
 		if kind.name == "nodes" {
-			sub.Flags().BoolVar(&s.allNodes, "all", false, "also show nodes that disconnected long ago")
+			sub.Flags().BoolVar(&allNodes, "all", false, "also show nodes that disconnected long ago")
 		}
 		cmd.AddCommand(sub)
 	}
@@ -69,8 +73,8 @@ func newGetConfigCommand(s *settings) *cobra.Command {
   pyservectl get config --revision 7`,
 		Args: cobra.NoArgs,
 	}
-	s.runGetter(cmd, func(s *settings, ctx context.Context, c *client, _ []string) (view, error) {
-		return s.getConfig(ctx, c, revision)
+	s.runGetter(cmd, func(ctx context.Context, _ format, c *client, _ []string) (view, error) {
+		return getConfig(ctx, c, revision)
 	})
 	cmd.Flags().Uint64Var(&revision, "revision", 0, "revision to print (default: the active revision)")
 	s.completeFlag(cmd, "revision", revisions)
@@ -86,7 +90,7 @@ func (s *settings) runGetter(cmd *cobra.Command, get getter) {
 			return s.watch(cmd, get, names)
 		}
 		return s.withClient(cmd, func(ctx context.Context, c *client) error {
-			v, err := get(s, ctx, c, names)
+			v, err := get(ctx, s.output, c, names)
 			if errors.As(err, new(notFoundError)) {
 				fmt.Fprintln(cmd.ErrOrStderr(), "pyservectl:", err)
 				return errNo
@@ -94,7 +98,7 @@ func (s *settings) runGetter(cmd *cobra.Command, get getter) {
 			if err != nil {
 				return err
 			}
-			return s.show(cmd.OutOrStdout(), v)
+			return s.output.show(cmd.OutOrStdout(), v)
 		})
 	}
 }
@@ -107,10 +111,10 @@ func (s *settings) watch(cmd *cobra.Command, get getter, names []string) error {
 	defer endWithReader(cmd)()
 	var shown []byte
 	out := cmd.OutOrStdout()
-	return s.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
+	return s.dialer.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
 		for {
-			ctx, cancel := s.withTimeout(cmd.Context())
-			v, err := get(s, ctx, c, names)
+			ctx, cancel := s.dialer.withTimeout(cmd.Context())
+			v, err := get(ctx, s.output, c, names)
 			cancel()
 			if cmd.Context().Err() != nil {
 				return nil
@@ -123,10 +127,8 @@ func (s *settings) watch(cmd *cobra.Command, get getter, names []string) error {
 				return err
 			}
 			if canRedraw(out) || !bytes.Equal(value, shown) {
-				if !s.structured() {
-					s.startScreen(out, shown == nil)
-				}
-				if err := s.show(out, v); err != nil {
+				s.output.startScreen(out, shown == nil)
+				if err := s.output.show(out, v); err != nil {
 					return err
 				}
 				shown = value
@@ -162,9 +164,9 @@ func selectByName[T any](kind string, items []T, names []string, has func(T, str
 
 // withClient connects to a control node and calls run, all within --timeout.
 func (s *settings) withClient(cmd *cobra.Command, run func(context.Context, *client) error) error {
-	ctx, cancel := s.withTimeout(cmd.Context())
+	ctx, cancel := s.dialer.withTimeout(cmd.Context())
 	defer cancel()
-	c, err := s.connect(ctx, cmd.ErrOrStderr())
+	c, err := s.dialer.connect(ctx, cmd.ErrOrStderr())
 	if err != nil {
 		return err
 	}
@@ -189,7 +191,7 @@ func receiveAll[M any](stream grpc.ServerStreamingClient[M], err error, take fun
 	}
 }
 
-func (s *settings) getConfig(ctx context.Context, c *client, wanted uint64) (view, error) {
+func getConfig(ctx context.Context, c *client, wanted uint64) (view, error) {
 	var document bytes.Buffer
 	var revision uint64
 	var digest string

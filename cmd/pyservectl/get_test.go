@@ -30,7 +30,7 @@ func TestControlsThatANodeListsAreNotCalledUnreachable(t *testing.T) {
 		{&operatorv1.ControlSummary{Address: "10.0.0.1:7400", Reachable: true}, "- 10.0.0.1:7400 - yes - -"},
 		{&operatorv1.ControlSummary{Name: "c1", Address: "10.0.0.1:7400", Role: "follower"}, "c1 10.0.0.1:7400 follower no 0 -"},
 	} {
-		v, err := (&settings{}).getControls(t.Context(), &client{OperatorClient: controlsOnly{controls: []*operatorv1.ControlSummary{tt.control}}}, nil)
+		v, err := getControls(t.Context(), "", &client{OperatorClient: controlsOnly{controls: []*operatorv1.ControlSummary{tt.control}}}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -26,7 +26,7 @@ type routeOutput struct {
 	Conditions []string `json:"conditions"`
 }
 
-func (s *settings) getRoutes(ctx context.Context, c *client, names []string) (view, error) {
+func getRoutes(ctx context.Context, f format, c *client, names []string) (view, error) {
 	routes := []routeOutput{}
 	stream, err := c.ListRoutes(ctx, &operatorv1.ListRoutesRequest{})
 	err = receiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) {
@@ -48,7 +48,7 @@ func (s *settings) getRoutes(ctx context.Context, c *client, names []string) (vi
 	var rows [][]string
 	for _, r := range routes {
 		v.names = append(v.names, r.Name)
-		row := []string{r.Name, r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), yesNo(r.StripPath), yesNo(r.PreserveHost), joinList(r.Backends, s.output == "wide")}
+		row := []string{r.Name, r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), yesNo(r.StripPath), yesNo(r.PreserveHost), joinList(r.Backends, f.wide())}
 		if r.Response != "" {
 			row[len(row)-1] = r.Response
 		}
@@ -129,7 +129,7 @@ func listBackends(ctx context.Context, c *client) ([]backendOutput, error) {
 	return backends, err
 }
 
-func (s *settings) getBackends(ctx context.Context, c *client, names []string) (view, error) {
+func getBackends(ctx context.Context, _ format, c *client, names []string) (view, error) {
 	backends, err := listBackends(ctx, c)
 	if err != nil {
 		return view{}, err
@@ -154,9 +154,9 @@ func (s *settings) getBackends(ctx context.Context, c *client, names []string) (
 	return v, nil
 }
 
-func (s *settings) getNodes(ctx context.Context, c *client, names []string) (view, error) {
+func getNodes(ctx context.Context, f format, c *client, names []string, all bool) (view, error) {
 	// A named node is shown even if it disconnected long ago.
-	m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{All: s.allNodes || len(names) > 0})
+	m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{All: all || len(names) > 0})
 	if err != nil {
 		return view{}, rpcError(err)
 	}
@@ -164,7 +164,7 @@ func (s *settings) getNodes(ctx context.Context, c *client, names []string) (vie
 	if err != nil {
 		return view{}, err
 	}
-	v := view{value: map[string]any{"nodes": nodes}, text: func(out io.Writer) error { return s.nodeTable(out, nodes) }}
+	v := view{value: map[string]any{"nodes": nodes}, text: func(out io.Writer) error { return nodeTable(f, out, nodes) }}
 	for _, n := range nodes {
 		v.names = append(v.names, n.Name)
 	}
@@ -186,7 +186,7 @@ type controlOutput struct {
 	CommandVersion uint32 `json:"command_version"`
 }
 
-func (s *settings) getControls(ctx context.Context, c *client, names []string) (view, error) {
+func getControls(ctx context.Context, f format, c *client, names []string) (view, error) {
 	m, err := c.ListControls(ctx, &operatorv1.ListControlsRequest{})
 	if err != nil {
 		return view{}, rpcError(err)
@@ -203,7 +203,7 @@ func (s *settings) getControls(ctx context.Context, c *client, names []string) (
 		return view{}, err
 	}
 	v := view{value: map[string]any{"controls": controls}}
-	head, wide := []string{"NAME", "ADDRESS", "ROLE", "REACHABLE", "LAG", "GOSSIP", "VERSION"}, s.output == "wide"
+	head, wide := []string{"NAME", "ADDRESS", "ROLE", "REACHABLE", "LAG", "GOSSIP", "VERSION"}, f.wide()
 	if wide {
 		head = append(head, "COMMANDS")
 	}

@@ -55,7 +55,7 @@ under "rolled_back". It never became active, so you cannot roll back to it.`,
   pyservectl history --limit 10 -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return s.withClient(cmd, func(ctx context.Context, c *client) error { return s.history(ctx, c, limit, cmd.OutOrStdout()) })
+			return s.withClient(cmd, func(ctx context.Context, c *client) error { return history(ctx, s.output, c, limit, cmd.OutOrStdout()) })
 		},
 	}
 	cmd.Flags().Uint32Var(&limit, "limit", 0, "show only the last `N` revisions; 0 shows all")
@@ -83,23 +83,23 @@ func revisionOf(r *operatorv1.RevisionSummary) revisionOutput {
 	}
 }
 
-func (s *settings) history(ctx context.Context, c *client, limit uint32, out io.Writer) error {
+func history(ctx context.Context, f format, c *client, limit uint32, out io.Writer) error {
 	h, err := listRevisions(ctx, c, limit)
 	if err != nil {
 		return err
 	}
-	return s.printHistory(out, h)
+	return printHistory(f, out, h)
 }
 
-func (s *settings) printHistory(out io.Writer, h historyOutput) error {
-	return s.show(out, view{
+func printHistory(f format, out io.Writer, h historyOutput) error {
+	return f.show(out, view{
 		value: h,
 		names: namesOf(h.Revisions, func(r revisionOutput) string { return strconv.FormatUint(r.Revision, 10) }),
-		text:  func(out io.Writer) error { return s.historyTable(out, h) },
+		text:  func(out io.Writer) error { return historyTable(f, out, h) },
 	})
 }
 
-func (s *settings) historyTable(out io.Writer, h historyOutput) error {
+func historyTable(f format, out io.Writer, h historyOutput) error {
 	if len(h.Revisions) == 0 {
 		_, err := fmt.Fprintln(out, "nothing was applied yet: pyservectl apply FILE")
 		return err
@@ -107,7 +107,7 @@ func (s *settings) historyTable(out io.Writer, h historyOutput) error {
 	var rows [][]string
 	add := func(r revisionOutput, label, message string) {
 		digest := short(r.Digest)
-		if s.output == "wide" {
+		if f.wide() {
 			digest = r.Digest
 		}
 		rows = append(rows, []string{label, digest, r.Author, r.Created, message})
@@ -186,14 +186,15 @@ func revisionArgument(args []string) (uint64, error) {
 func (s *settings) rollback(cmd *cobra.Command, revision uint64, flags applyFlags) error {
 	ctx, _, cancel := s.withRolloutTimeout(cmd.Context())
 	defer cancel()
-	request, v := &operatorv1.RollbackRequest{Revision: revision, Options: s.applyOptions(flags)}, s.newApplyView(cmd, "stored config")
-	err := s.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
+	request := &operatorv1.RollbackRequest{Revision: revision, Options: s.applyOptions(flags)}
+	v := NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), "stored config", nil)
+	err := s.dialer.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
 		v.restart()
 		stream, err := c.Rollback(ctx, request)
 		if err != nil {
 			return rpcError(err)
 		}
-		return s.follow(cmd, stream, v)
+		return follow(cmd.Context(), s.output, stream, v)
 	})
 	return timeoutError(cmd, ctx, err)
 }

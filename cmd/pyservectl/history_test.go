@@ -26,16 +26,16 @@ func TestHistoryTable(t *testing.T) {
 		"name": "300\n299\n1\n",
 	} {
 		var out bytes.Buffer
-		if err := (&settings{output: output}).printHistory(&out, historyOutput{Revisions: sampleHistory()}); err != nil || out.String() != want {
+		if err := printHistory(format(output), &out, historyOutput{Revisions: sampleHistory()}); err != nil || out.String() != want {
 			t.Errorf("%s: %v\n%s\nwant\n%s", output, err, out.String(), want)
 		}
 	}
 	var out bytes.Buffer
-	if err := (&settings{output: "wide"}).printHistory(&out, historyOutput{Revisions: sampleHistory()}); err != nil || !strings.Contains(out.String(), strings.Repeat("ab", 32)) {
+	if err := printHistory("wide", &out, historyOutput{Revisions: sampleHistory()}); err != nil || !strings.Contains(out.String(), strings.Repeat("ab", 32)) {
 		t.Errorf("wide: %v\n%s", err, out.String())
 	}
 	out.Reset()
-	if err := (&settings{output: "table"}).printHistory(&out, historyOutput{}); err != nil || out.String() != "nothing was applied yet: pyservectl apply FILE\n" {
+	if err := printHistory("table", &out, historyOutput{}); err != nil || out.String() != "nothing was applied yet: pyservectl apply FILE\n" {
 		t.Errorf("for an empty input: %q, %v", out.String(), err)
 	}
 }
@@ -43,7 +43,7 @@ func TestHistoryTable(t *testing.T) {
 // Scripts parse these keys.
 func TestHistoryJSON(t *testing.T) {
 	var out bytes.Buffer
-	if err := (&settings{output: "json"}).printHistory(&out, historyOutput{Revisions: sampleHistory()[:1]}); err != nil {
+	if err := printHistory("json", &out, historyOutput{Revisions: sampleHistory()[:1]}); err != nil {
 		t.Fatal(err)
 	}
 	want := []string{"revisions", "revision", "digest", "parent", "author", "message", "created", "active", "whole", "rolled_back"}
@@ -51,7 +51,7 @@ func TestHistoryJSON(t *testing.T) {
 		t.Errorf("the keys are %v", keys)
 	}
 	out.Reset()
-	if err := (&settings{output: "json"}).printHistory(&out, historyOutput{Revisions: []revisionOutput{}}); err != nil || !strings.Contains(out.String(), `"revisions": []`) {
+	if err := printHistory("json", &out, historyOutput{Revisions: []revisionOutput{}}); err != nil || !strings.Contains(out.String(), `"revisions": []`) {
 		t.Errorf("for an empty input: %q, %v", out.String(), err)
 	}
 }

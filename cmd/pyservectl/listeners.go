@@ -55,7 +55,7 @@ func (l listenerOutput) rows(wide bool) (rows [][]string) {
 	return rows
 }
 
-func (s *settings) getListeners(ctx context.Context, c *client, names []string) (view, error) {
+func getListeners(ctx context.Context, f format, c *client, names []string) (view, error) {
 	m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{})
 	if err != nil {
 		return view{}, rpcError(err)
@@ -68,7 +68,7 @@ func (s *settings) getListeners(ctx context.Context, c *client, names []string) 
 	var rows [][]string
 	for _, l := range listeners {
 		v.names = append(v.names, l.Name)
-		rows = append(rows, l.rows(s.output == "wide")...)
+		rows = append(rows, l.rows(f.wide())...)
 	}
 	v.text = func(out io.Writer) error { return table(out, []string{"NAME", "TLS", "LISTEN", "NODES"}, rows) }
 	return v, nil

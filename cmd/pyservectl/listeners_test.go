@@ -40,13 +40,13 @@ func TestGetListeners(t *testing.T) {
 		{"name", nil, "main\nhttp\n"},
 		{"json", []string{"main"}, `{"listeners":[{"name":"main","tls":true,"nodes":[{"name":"n1","listen":"[::]:443"},{"name":"n2","listen":"[::]:443"}]}]}`},
 	} {
-		s := &settings{output: tt.output}
-		v, err := s.getListeners(t.Context(), c, tt.names)
+		f := format(tt.output)
+		v, err := getListeners(t.Context(), f, c, tt.names)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var out bytes.Buffer
-		if err := s.show(&out, v); err != nil {
+		if err := f.show(&out, v); err != nil {
 			t.Fatal(err)
 		}
 		got := out.String()

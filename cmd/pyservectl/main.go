@@ -21,7 +21,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/manual"
 	"github.com/pyserve/pyserve/cmd/internal/release"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/control/access/identity"
 )
 
 // version is set by the linker. If it is empty, main fills it in.
@@ -52,20 +51,10 @@ func main() {
 	os.Exit(exitCannot)
 }
 
-// settings are the global flags.
+// settings holds the global flags.
 type settings struct {
-	context  string
-	controls []string
-	output   string
-	timeout  time.Duration
-
-	allNodes      bool     // of get nodes
-	readOnly      bool     // a node can serve the command as well as a control
-	usingNode     bool     // a node serves the command
-	knownControls []string // addresses that a control reported
-	lastFailed    string   // the control whose connection broke last
-
-	pipedContext func() (*identity.Context, error) // nil unless the context is a pipe, which can be read only once
+	dialer connector
+	output format
 }
 
 // readOnlyCommands can be served by a node, from its own state and from gossip.
@@ -104,16 +93,16 @@ Exit codes:
 			for _, name := range arguments.Repeated(cmd) {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is given more than once; using the last value\n", name)
 			}
-			s.readOnly = readOnlyCommands[cmd.CommandPath()]
+			s.dialer.readOnly = readOnlyCommands[cmd.CommandPath()]
 			return s.validate()
 		},
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	f := root.PersistentFlags()
-	f.StringVar(&s.context, "context", "", "context `FILE` with the cluster's address and your credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
-	f.StringSliceVar(&s.controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
-	f.StringVarP(&s.output, "output", "o", "table", "output `FORMAT`: table, wide, json, yaml or name")
-	f.DurationVar(&s.timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")
+	f.StringVar(&s.dialer.context, "context", "", "context `FILE` with the cluster's address and your credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
+	f.StringSliceVar(&s.dialer.controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
+	f.StringVarP((*string)(&s.output), "output", "o", "table", "output `FORMAT`: table, wide, json, yaml or name")
+	f.DurationVar(&s.dialer.timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")
 	root.AddCommand(requireOutput(newValidateCommand(s)), newSchemaCommand(), newConvertCommand(s), newApplyCommand(s), requireOutput(newDiffCommand(s)), requireOutput(newPlanCommand(s)), newStatusCommand(s), newGetCommand(s), newControlCommand(s), newBackupCommand(s), newRestoreCommand(s), newVersionCommand(s))
 	root.AddCommand(newHistoryCommand(s), newRollbackCommand(s), newRolloutCommand(s), requireOutput(newExplainCommand(s)), requireOutput(newWhyCommand(s)), newEventsCommand(s))
 	root.AddCommand(newDrainCommand(s), newUndrainCommand(s), newBackendCommand(s), newMaintenanceCommand(s), newTopCommand(s), newDashboardCommand(s))
@@ -130,7 +119,7 @@ func (s *settings) validate() error {
 		return fmt.Errorf("--output must be table, wide, json, yaml or name, not %q", s.output)
 	}
 	var controls []string
-	for _, address := range s.controls {
+	for _, address := range s.dialer.controls {
 		if address = strings.TrimSpace(address); address == "" {
 			continue // trailing comma
 		}
@@ -139,9 +128,9 @@ func (s *settings) validate() error {
 		}
 		controls = append(controls, address)
 	}
-	s.controls = controls
-	if s.timeout <= 0 {
-		return fmt.Errorf("--timeout must be positive, not %s", s.timeout)
+	s.dialer.controls = controls
+	if s.dialer.timeout <= 0 {
+		return fmt.Errorf("--timeout must be positive, not %s", s.dialer.timeout)
 	}
 	return nil
 }
@@ -150,8 +139,8 @@ func newVersionCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if s.structured() {
-				return s.print(cmd.OutOrStdout(), map[string]string{"version": version})
+			if s.output.structured() {
+				return s.output.print(cmd.OutOrStdout(), map[string]string{"version": version})
 			}
 			_, err := fmt.Fprintln(cmd.OutOrStdout(), "pyservectl", version)
 			return err

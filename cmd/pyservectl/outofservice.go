@@ -92,7 +92,9 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 			case len(args) == 0 && (cmd.Flags().Changed("for") || cmd.Flags().Changed("allow")):
 				return errors.New("a route is required; to list the routes, run: pyservectl get routes")
 			case len(args) == 0:
-				return s.withClient(cmd, func(ctx context.Context, c *client) error { return s.listMaintenance(ctx, c, cmd.OutOrStdout()) })
+				return s.withClient(cmd, func(ctx context.Context, c *client) error {
+					return listMaintenance(ctx, s.output, c, cmd.OutOrStdout())
+				})
 			case lasts <= 0:
 				return errors.New("a duration is required, for example --for 30m")
 			}
@@ -161,9 +163,9 @@ func (s *settings) delivered(cmd *cobra.Command, value map[string]any, lines []s
 	if err != nil {
 		return rpcError(err)
 	}
-	if s.structured() {
+	if s.output.structured() {
 		value["nodes"], value["waiting"], value["unsupported"] = d.GetNodes(), orEmpty(d.GetWaiting()), orEmpty(d.GetUnsupported())
-		err = s.print(cmd.OutOrStdout(), value)
+		err = s.output.print(cmd.OutOrStdout(), value)
 	} else {
 		for _, line := range lines {
 			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s, on %s\n", printable(line), count(int(d.GetNodes()), "node"))
@@ -201,13 +203,13 @@ func maintenanceRows(m *operatorv1.ListMaintenanceResponse) []maintenanceRow {
 	return rows
 }
 
-func (s *settings) listMaintenance(ctx context.Context, c *client, out io.Writer) error {
+func listMaintenance(ctx context.Context, f format, c *client, out io.Writer) error {
 	m, err := c.ListMaintenance(ctx, &operatorv1.ListMaintenanceRequest{})
 	if err != nil {
 		return rpcError(err)
 	}
 	rows := maintenanceRows(m)
-	return s.show(out, view{
+	return f.show(out, view{
 		value: map[string]any{"maintenance": rows},
 		names: namesOf(rows, func(r maintenanceRow) string { return r.Route }),
 		text: func(out io.Writer) error {

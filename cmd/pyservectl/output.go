@@ -26,11 +26,17 @@ type view struct {
 	text  func(io.Writer) error // for -o table and wide
 }
 
-// show prints a view in the format of --output.
-func (s *settings) show(out io.Writer, v view) error {
-	switch s.output {
+// format is the value of --output: table, wide, json, yaml or name.
+type format string
+
+// wide reports whether tables include all columns and rows.
+func (f format) wide() bool { return f == "wide" }
+
+// show prints a view in the format f.
+func (f format) show(out io.Writer, v view) error {
+	switch f {
 	case "json", "yaml":
-		return s.print(out, v.value)
+		return f.print(out, v.value)
 	case "name":
 		for _, name := range v.names {
 			if _, err := fmt.Fprintln(out, printable(name)); err != nil {
@@ -52,15 +58,15 @@ func namesOf[T any](items []T, name func(T) string) []string {
 }
 
 // structured reports whether the output is JSON or YAML.
-func (s *settings) structured() bool { return s.output == "json" || s.output == "yaml" }
+func (f format) structured() bool { return f == "json" || f == "yaml" }
 
 // print writes a value as JSON or YAML, with the same keys in the same order.
-func (s *settings) print(to io.Writer, value any) error {
+func (f format) print(to io.Writer, value any) error {
 	data, err := json.MarshalIndent(value, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode the output: %w", err)
 	}
-	if s.output == "yaml" {
+	if f == "yaml" {
 		var node yaml.Node
 		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil { // the parser rejects some raw characters
 			return fmt.Errorf("encode the output: %w", err)
@@ -200,3 +206,23 @@ func (p painter) paint(colour, text string) string {
 }
 
 func short(digest string) string { return digest[:min(len(digest), 12)] }
+
+// startScreen separates successive tables: it clears a terminal, and otherwise prints an empty line.
+func (f format) startScreen(out io.Writer, first bool) {
+	switch {
+	case f.structured():
+	case canRedraw(out):
+		fmt.Fprint(out, "\x1b[H\x1b[2J")
+	case !first:
+		fmt.Fprintln(out)
+	}
+}
+
+// fieldPrinter returns a function that prints an aligned name and value, omitting empty values.
+func fieldPrinter(out io.Writer) func(name, value string) {
+	return func(name, value string) {
+		if value != "" {
+			fmt.Fprintf(out, "%-10s%s\n", name, printable(value))
+		}
+	}
+}

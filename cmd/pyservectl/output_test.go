@@ -45,7 +45,7 @@ func keysOf(t *testing.T, data []byte) (keys []string) {
 func TestYAMLPreservesStrings(t *testing.T) {
 	texts := []string{"true", "3", "null", "~", "", "a: b", "# c", "é\tx", "two\nlines\n", "yes", "1e3", "- x", "'", `"`, "\u009b31m \u202e\ufeff\U000e0041\uffff", strings.Repeat("long \u202e ", 50)}
 	var out bytes.Buffer
-	if err := (&settings{output: "yaml"}).print(&out, map[string]any{"texts": texts, "number": 3, "none": nil, "flag": true}); err != nil {
+	if err := format("yaml").print(&out, map[string]any{"texts": texts, "number": 3, "none": nil, "flag": true}); err != nil {
 		t.Fatal(err)
 	}
 	var got struct {
@@ -102,7 +102,7 @@ func TestJoinList(t *testing.T) {
 func TestOutputHasNoDeceptiveCharacters(t *testing.T) {
 	const text = "a\u009b31m\u202eb\x1b[31m"
 	var out bytes.Buffer
-	if err := (&settings{output: "json"}).print(&out, []string{text}); err != nil {
+	if err := format("json").print(&out, []string{text}); err != nil {
 		t.Fatal(err)
 	}
 	var back []string

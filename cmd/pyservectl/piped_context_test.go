@@ -32,7 +32,7 @@ func TestPipedContextServesSeveralConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.Close()
-	s := &settings{}
+	s := &connector{}
 	for i := range 2 {
 		if _, err := s.loadContext(fmt.Sprintf("/dev/fd/%d", r.Fd())); err != nil {
 			t.Errorf("connection %d: got %v, want the context", i+1, err)

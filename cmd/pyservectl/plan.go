@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"io"
 
@@ -50,26 +49,24 @@ func (s *settings) plan(cmd *cobra.Command, d *document) error {
 	defer cancel()
 	options := s.applyOptions(applyFlags{dryRun: true, allowEmpty: true})
 	options.Replay = true
-	requests := []*operatorv1.ApplyRequest{{Message: &operatorv1.ApplyRequest_Options{Options: options}}}
-	for _, part := range d.parts() {
-		requests = append(requests, &operatorv1.ApplyRequest{Message: &operatorv1.ApplyRequest_Part{Part: part}})
-	}
-	v := newPlanView(s.newApplyView(cmd, d.name))
-	return s.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
+	requests := d.requests(options)
+	v := newPlanView(NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, nil))
+	return s.dialer.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
 		v.restart()
-		return s.receivePlan(ctx, c, requests, v)
+		stream, err := c.Apply(ctx)
+		if err != nil {
+			return rpcError(err)
+		}
+		if err := send(stream, requests); err != nil {
+			return err
+		}
+		return FollowPlan(s.output, stream, v)
 	})
 }
 
-func (s *settings) receivePlan(ctx context.Context, c *client, requests []*operatorv1.ApplyRequest, v *planView) error {
+// FollowPlan shows the events of a plan until the result arrives.
+func FollowPlan(f format, stream applyStream, v *planView) error {
 	defer v.changes.end() // also if the stream fails
-	stream, err := c.Apply(ctx)
-	if err != nil {
-		return rpcError(err)
-	}
-	if err := send(stream, requests); err != nil {
-		return err
-	}
 	for {
 		event, err := stream.Recv()
 		switch {
@@ -78,20 +75,20 @@ func (s *settings) receivePlan(ctx context.Context, c *client, requests []*opera
 		case err != nil:
 			return rpcError(err)
 		case event.GetResult() != nil:
-			return s.showPlan(v, event.GetResult())
+			return showPlan(f, v, event.GetResult())
 		}
 		v.handle(event)
 	}
 }
 
 // showPlan prints the plan. The result decides the exit code.
-func (s *settings) showPlan(v *planView, r *operatorv1.ApplyResult) error {
+func showPlan(f format, v *planView, r *operatorv1.ApplyResult) error {
 	var err error
-	if s.structured() {
-		err = s.print(v.out, v.plan(r))
+	if f.structured() {
+		err = f.print(v.out, v.plan(r))
 	} else {
 		v.changes.end()
-		v.finish(r, s.output == "wide")
+		v.finish(r, f.wide())
 	}
 	if err == nil && r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
 		return errNo

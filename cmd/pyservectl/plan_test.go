@@ -20,16 +20,15 @@ func replayEvent(sum *fleetv1.Replay, nodes ...*operatorv1.NodeReplay) *operator
 }
 
 // planOf returns the output for the events of a plan, and whether the exit code is 1.
-func planOf(t *testing.T, format string, outcome operatorv1.ApplyOutcome, reason string, events ...*operatorv1.ApplyEvent) (out, errs string, no bool) {
+func planOf(t *testing.T, f format, outcome operatorv1.ApplyOutcome, reason string, events ...*operatorv1.ApplyEvent) (out, errs string, no bool) {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
-	s := &settings{output: format}
-	v := newPlanView(newApplyView(&stdout, &stderr, "config.yaml", s.structured()))
-	v.changes.all = format == "wide"
+	v := newPlanView(newApplyView(&stdout, &stderr, "config.yaml", f.structured()))
+	v.changes.all = f.wide()
 	for _, e := range events {
 		v.handle(e)
 	}
-	err := s.showPlan(v, &operatorv1.ApplyResult{Outcome: outcome, Revision: 4, Reason: reason})
+	err := showPlan(f, v, &operatorv1.ApplyResult{Outcome: outcome, Revision: 4, Reason: reason})
 	if err != nil && !errors.Is(err, errNo) {
 		t.Fatal(err)
 	}

@@ -40,7 +40,7 @@ func newRolloutCommand(s *settings) *cobra.Command {
 				if err != nil {
 					return rpcError(err)
 				}
-				return s.showRollout(cmd.OutOrStdout(), m.GetRollout())
+				return showRollout(s.output, cmd.OutOrStdout(), m.GetRollout())
 			})
 		},
 	}
@@ -61,7 +61,7 @@ func (s *settings) rolloutAction(name, about string, action operatorv1.RolloutAc
 				if err != nil {
 					return rpcError(err)
 				}
-				return s.showRollout(cmd.OutOrStdout(), m.GetRollout())
+				return showRollout(s.output, cmd.OutOrStdout(), m.GetRollout())
 			}))
 		},
 	}
@@ -76,8 +76,8 @@ func changeError(err error) error {
 	return err
 }
 
-func (s *settings) showRollout(out io.Writer, m *operatorv1.RolloutStatus) error {
-	return s.show(out, view{
+func showRollout(f format, out io.Writer, m *operatorv1.RolloutStatus) error {
+	return f.show(out, view{
 		value: rolloutOf(m),
 		names: []string{fmt.Sprint(m.GetRevision())},
 		text: func(out io.Writer) error {

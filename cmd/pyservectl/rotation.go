@@ -87,8 +87,8 @@ func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.A
 
 // printRotation prints a state in the format of --output. text prints the table.
 func (s *settings) printRotation(out io.Writer, state any, name string, text func() error) error {
-	if s.structured() {
-		return s.print(out, state)
+	if s.output.structured() {
+		return s.output.print(out, state)
 	}
 	if s.output == "name" {
 		_, err := fmt.Fprintln(out, name)

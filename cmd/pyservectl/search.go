@@ -27,11 +27,15 @@ type client struct {
 	address string
 }
 
+// access returns a client of the Access service on the same connection.
+func (c *client) access() operatorv1.AccessClient { return operatorv1.NewAccessClient(c.conn) }
+
+// close closes the connection.
 func (c *client) close() { c.conn.Close() }
 
 // search finds a responsive control node.
 type search struct {
-	*settings
+	*connector
 	warnings  io.Writer
 	file      string // context file
 	tls       *tls.Config

@@ -106,10 +106,6 @@ hour, are shown only with --all. They can reconnect at any time.`,
 	return cmd
 }
 
-func (s *settings) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, s.timeout)
-}
-
 func (s *settings) status(cmd *cobra.Command, all, strict bool) error {
 	return s.withClient(cmd, func(ctx context.Context, c *client) error {
 		m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{All: all})
@@ -118,7 +114,7 @@ func (s *settings) status(cmd *cobra.Command, all, strict bool) error {
 		}
 		status := statusOf(m)
 		status.addProblems(ctx, c)
-		if err := s.printStatus(cmd.OutOrStdout(), status); err != nil {
+		if err := printStatus(s.output, cmd.OutOrStdout(), status); err != nil {
 			return err
 		}
 		return status.exitError(strict)
@@ -139,13 +135,11 @@ func (s *settings) watchStatus(cmd *cobra.Command, strict bool) error {
 	defer endWithReader(cmd)()
 	var last *statusOutput
 	out := cmd.OutOrStdout()
-	err := s.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
-		return s.followStatus(cmd.Context(), c, func(status statusOutput) error {
-			if !s.structured() {
-				s.startScreen(out, last == nil)
-			}
+	err := s.dialer.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
+		return followStatus(cmd.Context(), c, s.dialer.timeout, func(status statusOutput) error {
+			s.output.startScreen(out, last == nil)
 			last = &status
-			return s.printStatus(out, status)
+			return printStatus(s.output, out, status)
 		})
 	})
 	if err != nil {
@@ -158,7 +152,8 @@ func (s *settings) watchStatus(cmd *cobra.Command, strict bool) error {
 const problemInterval = 2 * time.Second
 
 // followStatus calls show with the initial status and after each change, until ctx is done.
-func (s *settings) followStatus(ctx context.Context, c operatorv1.OperatorClient, show func(statusOutput) error) error {
+// timeout bounds each problem check.
+func followStatus(ctx context.Context, c operatorv1.OperatorClient, timeout time.Duration, show func(statusOutput) error) error {
 	var receiver sync.WaitGroup
 	defer receiver.Wait()
 	streaming, stop := context.WithCancel(ctx)
@@ -199,7 +194,7 @@ func (s *settings) followStatus(ctx context.Context, c operatorv1.OperatorClient
 			return followError(err)
 		}
 		status := statusOf(latest)
-		checking, cancel := s.withTimeout(ctx)
+		checking, cancel := context.WithTimeout(ctx, timeout)
 		status.addProblems(checking, c)
 		cancel()
 		if ctx.Err() != nil {
@@ -214,27 +209,17 @@ func (s *settings) followStatus(ctx context.Context, c operatorv1.OperatorClient
 	}
 }
 
-// startScreen separates two outputs: on a terminal it clears the screen, elsewhere it prints an empty line.
-func (s *settings) startScreen(out io.Writer, first bool) {
-	switch {
-	case canRedraw(out):
-		fmt.Fprint(out, "\x1b[H\x1b[2J")
-	case !first:
-		fmt.Fprintln(out)
-	}
-}
-
-func (s *settings) printStatus(out io.Writer, status statusOutput) error {
-	return s.show(out, view{
+func printStatus(f format, out io.Writer, status statusOutput) error {
+	return f.show(out, view{
 		value: status,
 		names: namesOf(status.Nodes, func(n nodeOutput) string { return n.Name }),
-		text:  func(out io.Writer) error { return s.statusTable(out, status) },
+		text:  func(out io.Writer) error { return statusTable(f, out, status) },
 	})
 }
 
-func (s *settings) statusTable(out io.Writer, status statusOutput) error {
+func statusTable(f format, out io.Writer, status statusOutput) error {
 	if len(status.Nodes) > 0 {
-		if err := s.nodeTable(out, status.Nodes); err != nil {
+		if err := nodeTable(f, out, status.Nodes); err != nil {
 			return err
 		}
 		fmt.Fprintln(out)
@@ -283,11 +268,11 @@ func (n nodeOutput) revision() string {
 	return strconv.FormatUint(n.Revision, 10)
 }
 
-func (s *settings) nodeTable(out io.Writer, nodes []nodeOutput) error {
+func nodeTable(f format, out io.Writer, nodes []nodeOutput) error {
 	var head []string
 	rows := make([][]string, len(nodes))
 	for _, column := range nodeColumns {
-		if column.wide && s.output != "wide" {
+		if column.wide && !f.wide() {
 			continue
 		}
 		head = append(head, column.head)

@@ -30,7 +30,7 @@ func TestStatusOfNodeUnknownToControl(t *testing.T) {
 		{Name: "n2", State: "left", Gossip: "left"},
 	}})
 	var out bytes.Buffer
-	if err := (&settings{output: "table"}).printStatus(&out, status); err != nil {
+	if err := printStatus("table", &out, status); err != nil {
 		t.Fatal(err)
 	}
 	for _, row := range []string{
@@ -49,11 +49,11 @@ func TestStatusOfNodeUnknownToControl(t *testing.T) {
 func TestStatusShowsNotesOfControl(t *testing.T) {
 	status := statusOf(&operatorv1.GetStatusResponse{Revision: 3, Digest: strings.Repeat("ab", 32), Notes: []string{"control c1: its disk is full"}})
 	var out bytes.Buffer
-	if err := (&settings{output: "table"}).printStatus(&out, status); err != nil || !strings.HasPrefix(out.String(), "control c1: its disk is full\n") {
+	if err := printStatus("table", &out, status); err != nil || !strings.HasPrefix(out.String(), "control c1: its disk is full\n") {
 		t.Errorf("%v, printed\n%s", err, out.String())
 	}
 	out.Reset()
-	if err := (&settings{output: "json"}).printStatus(&out, status); err != nil || !strings.Contains(out.String(), `"notes"`) {
+	if err := printStatus("json", &out, status); err != nil || !strings.Contains(out.String(), `"notes"`) {
 		t.Errorf("%v, printed\n%s", err, out.String())
 	}
 }
@@ -61,8 +61,8 @@ func TestStatusShowsNotesOfControl(t *testing.T) {
 // Scripts parse these keys.
 func TestStatusJSONAndYAML(t *testing.T) {
 	var out bytes.Buffer
-	s := &settings{output: "json"}
-	if err := s.printStatus(&out, sampleStatus()); err != nil {
+	f := format("json")
+	if err := printStatus(f, &out, sampleStatus()); err != nil {
 		t.Fatal(err)
 	}
 	if keys := keysOf(t, out.Bytes()); !slices.Equal(keys, []string{"revision", "digest", "converged", "nodes", "name", "state", "revision", "digest", "listen", "gossip", "note", "since", "version", "listeners", "cluster", "problems"}) {
@@ -73,8 +73,8 @@ func TestStatusJSONAndYAML(t *testing.T) {
 		t.Fatal(err)
 	}
 	out.Reset()
-	s.output = "yaml"
-	if err := s.printStatus(&out, sampleStatus()); err != nil {
+	f = "yaml"
+	if err := printStatus(f, &out, sampleStatus()); err != nil {
 		t.Fatal(err)
 	}
 	if err := yaml.Unmarshal(out.Bytes(), &asYAML); err != nil {
@@ -87,7 +87,7 @@ func TestStatusJSONAndYAML(t *testing.T) {
 		t.Errorf("YAML says %s, JSON %s", b, a)
 	}
 	out.Reset()
-	if err := s.printStatus(&out, statusOf(&operatorv1.GetStatusResponse{})); err != nil || !strings.Contains(out.String(), "nodes: []") {
+	if err := printStatus(f, &out, statusOf(&operatorv1.GetStatusResponse{})); err != nil || !strings.Contains(out.String(), "nodes: []") {
 		t.Errorf("for an empty input: %q, %v", out.String(), err)
 	}
 }
@@ -102,7 +102,7 @@ func TestStatusTable(t *testing.T) {
 		"name":  "n1\nn2\n",
 	} {
 		var out bytes.Buffer
-		if err := (&settings{output: output}).printStatus(&out, status); err != nil {
+		if err := printStatus(format(output), &out, status); err != nil {
 			t.Fatal(err)
 		}
 		if out.String() != want {

@@ -165,7 +165,7 @@ func TestStatusProblemsAreBounded(t *testing.T) {
 		t.Errorf("got %d problems, want %d", got, want)
 	}
 	var out bytes.Buffer
-	if err := (&settings{output: "table"}).printStatus(&out, o); err != nil {
+	if err := printStatus("table", &out, o); err != nil {
 		t.Fatal(err)
 	}
 	want := `problem (route_down): and 9,980 more: pyservectl get backends
@@ -184,7 +184,7 @@ func TestStatusWatchShowsNewProblems(t *testing.T) {
 		server := &listingServer{}
 		time.AfterFunc(11*time.Second, func() { server.closed.Store("shop") })
 		var got []int
-		err := (&settings{timeout: time.Minute}).followStatus(ctx, server, func(o statusOutput) error {
+		err := followStatus(ctx, server, time.Minute, func(o statusOutput) error {
 			got = append(got, len(o.Problems))
 			return nil
 		})

@@ -143,9 +143,9 @@ func (s *settings) printNewToken(cmd *cobra.Command, m *operatorv1.CreateTokenRe
 		return err
 	}
 	t := tokenOf(m.GetSummary())
-	if s.structured() {
+	if s.output.structured() {
 		t.Token = m.GetToken()
-		return s.print(out, t)
+		return s.output.print(out, t)
 	}
 	if _, err := fmt.Fprintln(out, m.GetToken()); err != nil {
 		return err
@@ -167,23 +167,23 @@ func newTokenListCommand(s *settings) *cobra.Command {
 				for _, t := range m.GetTokens() {
 					tokens = append(tokens, tokenOf(t))
 				}
-				return s.printTokens(cmd.OutOrStdout(), tokens)
+				return printTokens(s.output, cmd.OutOrStdout(), tokens)
 			})
 		},
 	}
 }
 
-func (s *settings) printTokens(out io.Writer, tokens []tokenOutput) error {
-	return s.show(out, view{
+func printTokens(f format, out io.Writer, tokens []tokenOutput) error {
+	return f.show(out, view{
 		value: map[string]any{"tokens": tokens},
 		names: namesOf(tokens, func(t tokenOutput) string { return t.ID }),
-		text:  func(out io.Writer) error { return s.tokenTable(out, tokens) },
+		text:  func(out io.Writer) error { return tokenTable(f, out, tokens) },
 	})
 }
 
-func (s *settings) tokenTable(out io.Writer, tokens []tokenOutput) error {
+func tokenTable(f format, out io.Writer, tokens []tokenOutput) error {
 	head := []string{"ID", "KIND", "CREATED", "EXPIRES", "USES", "PATTERN"}
-	if s.output == "wide" {
+	if f.wide() {
 		head = []string{"ID", "KIND", "CREATED", "EXPIRES", "USES", "AUTHOR", "PATTERN"}
 	}
 	var rows [][]string
@@ -202,7 +202,7 @@ func (s *settings) tokenTable(out io.Writer, tokens []tokenOutput) error {
 			pattern = "*"
 		}
 		row := []string{t.ID, t.Kind, t.Created, expires, uses, pattern}
-		if s.output == "wide" {
+		if f.wide() {
 			row = []string{t.ID, t.Kind, t.Created, expires, uses, t.Author, pattern}
 		}
 		rows = append(rows, row)

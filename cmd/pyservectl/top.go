@@ -114,11 +114,11 @@ const sampledRoutes = 500
 func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 	first := true
 	if o.watch {
-		return s.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error { return s.compareSamples(cmd, c, o, &first) })
+		return s.dialer.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error { return s.compareSamples(cmd, c, o, &first) })
 	}
-	connecting, cancel := s.withTimeout(cmd.Context())
+	connecting, cancel := s.dialer.withTimeout(cmd.Context())
 	defer cancel()
-	c, err := s.connect(connecting, cmd.ErrOrStderr())
+	c, err := s.dialer.connect(connecting, cmd.ErrOrStderr())
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 // compareSamples prints the rates between two samples, once or until interrupted.
 func (s *settings) compareSamples(cmd *cobra.Command, c *client, o topFlags, first *bool) error {
 	look := func() (map[string]*operatorv1.NodeSample, error) {
-		ctx, cancel := s.withTimeout(cmd.Context())
+		ctx, cancel := s.dialer.withTimeout(cmd.Context())
 		defer cancel()
 		m, err := c.ListSamples(ctx, &operatorv1.ListSamplesRequest{Routes: sampledRoutes})
 		if err != nil {
@@ -153,10 +153,10 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client, o topFlags, fir
 		if err != nil {
 			return ignoreInterrupt(cmd.Context(), err)
 		}
-		if o.watch && !s.structured() {
-			s.startScreen(cmd.OutOrStdout(), *first)
+		if o.watch {
+			s.output.startScreen(cmd.OutOrStdout(), *first)
 		}
-		if err := s.printTop(cmd.OutOrStdout(), topOf(before, after, o.limit)); err != nil || !o.watch {
+		if err := printTop(s.output, cmd.OutOrStdout(), topOf(before, after, o.limit)); err != nil || !o.watch {
 			return err
 		}
 		before = after
@@ -171,8 +171,8 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 	return err
 }
 
-func (s *settings) printTop(out io.Writer, t topOutput) error {
-	return s.show(out, view{
+func printTop(f format, out io.Writer, t topOutput) error {
+	return f.show(out, view{
 		value: t,
 		names: namesOf(t.Nodes, func(n topNode) string { return n.Name }),
 		text:  func(out io.Writer) error { return topTable(out, t) },

@@ -79,14 +79,14 @@ func TestTopRatesOfBackends(t *testing.T) {
 		t.Errorf("got %+v, want %+v", top, want)
 	}
 	backends := []backendOutput{{Address: "c:1", State: "healthy"}, {Address: "a:1", State: "unhealthy"}}
-	if rows := withRates(backends, top, before, after); rows[0].Rates.Requests != 30 || *rows[1].Rates != (backendRates{}) {
+	if rows := withRates(backends, top, before, after, 10); rows[0].Rates.Requests != 30 || *rows[1].Rates != (backendRates{}) {
 		t.Errorf("got %+v and %+v", rows[0].Rates, rows[1].Rates)
 	}
-	if rows := withRates(backends, nil, nil, after); rows[0].Rates != nil {
+	if rows := withRates(backends, nil, nil, after, 10); rows[0].Rates != nil {
 		t.Errorf("with the first samples, got %+v", rows[0].Rates)
 	}
 	before["old"], after["old"] = sampleAt(0, 0), sampleAt(time.Second, 0)
-	if rows := withRates(backends, top, before, after); rows[0].Rates.Requests != 30 || rows[1].Rates != nil {
+	if rows := withRates(backends, top, before, after, 10); rows[0].Rates.Requests != 30 || rows[1].Rates != nil {
 		t.Errorf("with an old node, got %+v and %+v", rows[0].Rates, rows[1].Rates)
 	}
 }
@@ -113,8 +113,8 @@ func TestQuantiles(t *testing.T) {
 
 func TestTopTable(t *testing.T) {
 	var out strings.Builder
-	s := &settings{output: "table"}
-	err := s.printTop(&out, topOutput{
+	f := format("table")
+	err := printTop(f, &out, topOutput{
 		Nodes:  []topNode{{Name: "n1", Connections: 2, topRates: topRates{Requests: 1234.4, Errors: 0.5, Sent: 2.5e6, P50: 0.42, P99: 2500}}},
 		Routes: []topRoute{{"/a", topRates{Requests: 3}}}, Backends: []topBackend{{"10.0.0.1:80", backendRates{Requests: 4}}},
 	})
@@ -131,7 +131,7 @@ func TestTopTable(t *testing.T) {
 func TestTopNodeWithoutSample(t *testing.T) {
 	looks := map[string]*operatorv1.NodeSample{"n1": {Failure: "gossip has lost it"}}
 	var out bytes.Buffer
-	if err := (&settings{output: "table"}).printTop(&out, topOf(looks, looks, 10)); err != nil {
+	if err := printTop("table", &out, topOf(looks, looks, 10)); err != nil {
 		t.Fatal(err)
 	}
 	if _, row, _ := strings.Cut(out.String(), "\n"); strings.Contains(strings.TrimPrefix(row, "n1"), "0") || !strings.Contains(row, "gossip has lost it") {

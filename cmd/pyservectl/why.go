@@ -77,9 +77,9 @@ Exit code 1 means that no node knows the request, or that no route has this back
 			request.Address = args[0]
 			return s.withClient(cmd, func(ctx context.Context, c *client) error {
 				if !isBackend(args[0]) {
-					return s.whyFailed(ctx, c, args[0], cmd.OutOrStdout(), cmd.ErrOrStderr())
+					return whyFailed(ctx, s.output, c, args[0], cmd.OutOrStdout(), cmd.ErrOrStderr())
 				}
-				return s.why(ctx, c, request, cmd.OutOrStdout(), cmd.ErrOrStderr())
+				return why(ctx, s.output, c, request, cmd.OutOrStdout(), cmd.ErrOrStderr())
 			})
 		},
 	}
@@ -88,7 +88,7 @@ Exit code 1 means that no node knows the request, or that no route has this back
 	return cmd
 }
 
-func (s *settings) why(ctx context.Context, c *client, request *operatorv1.ExplainBackendRequest, out, notes io.Writer) error {
+func why(ctx context.Context, f format, c *client, request *operatorv1.ExplainBackendRequest, out, notes io.Writer) error {
 	m, err := c.ExplainBackend(ctx, request)
 	if err != nil {
 		return rpcError(err)
@@ -96,10 +96,10 @@ func (s *settings) why(ctx context.Context, c *client, request *operatorv1.Expla
 	w := whyOf(m)
 	if len(w.Backends) == 0 { // trusted proxies supply request IDs, which may look like HOST:PORT
 		if m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: request.GetAddress()}); err == nil {
-			return s.showFailed(out, m)
+			return showFailed(f, out, m)
 		}
 	}
-	if err := s.printWhy(out, w); err != nil {
+	if err := printWhy(f, out, w); err != nil {
 		return err
 	}
 	if len(w.Backends) == 0 {
@@ -143,8 +143,8 @@ func rfc3339(t *timestamppb.Timestamp) string {
 	return t.AsTime().UTC().Format(time.RFC3339)
 }
 
-func (s *settings) printWhy(out io.Writer, w whyOutput) error {
-	return s.show(out, view{
+func printWhy(f format, out io.Writer, w whyOutput) error {
+	return f.show(out, view{
 		value: w,
 		names: namesOf(w.Backends, func(b whyBackend) string { return b.Address }),
 		text:  func(out io.Writer) error { return whyText(out, w) },
@@ -164,11 +164,7 @@ func whyText(out io.Writer, w whyOutput) error {
 }
 
 func printWhyBackend(out io.Writer, w whyOutput, b whyBackend) error {
-	line := func(name, value string) {
-		if value != "" {
-			fmt.Fprintf(out, "%-10s%s\n", name, printable(value))
-		}
-	}
+	line := fieldPrinter(out)
 	line("backend", b.Address)
 	line("routes", strings.Join(b.Routes, ", "))
 	line("check", b.Check)
@@ -188,11 +184,7 @@ func printWhyBackend(out io.Writer, w whyOutput, b whyBackend) error {
 	}
 	var rows [][]string
 	for _, v := range b.Votes {
-		counts := "no"
-		if v.Counted {
-			counts = "yes"
-		}
-		rows = append(rows, []string{v.Node, v.State, v.Since, v.Age, counts, v.Reason})
+		rows = append(rows, []string{v.Node, v.State, v.Since, v.Age, yesNo(v.Counted), v.Reason})
 	}
 	fmt.Fprintln(out)
 	return table(out, []string{"PROBER", "SAYS", "SINCE", "AGE", "COUNTED", "REASON"}, rows)

@@ -50,7 +50,7 @@ type failedAttempt struct {
 	Error   string `json:"error"`
 }
 
-func (s *settings) whyFailed(ctx context.Context, c *client, id string, out, notes io.Writer) error {
+func whyFailed(ctx context.Context, f format, c *client, id string, out, notes io.Writer) error {
 	m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: id})
 	if status.Code(err) == codes.NotFound {
 		fmt.Fprintf(notes, "pyservectl: %v; for a backend, pass HOST:PORT\n", rpcError(err))
@@ -59,12 +59,12 @@ func (s *settings) whyFailed(ctx context.Context, c *client, id string, out, not
 	if err != nil {
 		return rpcError(err)
 	}
-	return s.showFailed(out, m)
+	return showFailed(f, out, m)
 }
 
-func (s *settings) showFailed(out io.Writer, m *operatorv1.ExplainFailureResponse) error {
-	f := failedRequestOf(m.GetNode(), m.GetRequest())
-	return s.show(out, view{value: f, names: []string{f.RequestID}, text: func(out io.Writer) error { return f.print(out) }})
+func showFailed(f format, out io.Writer, m *operatorv1.ExplainFailureResponse) error {
+	r := failedRequestOf(m.GetNode(), m.GetRequest())
+	return f.show(out, view{value: r, names: []string{r.RequestID}, text: r.print})
 }
 
 func failedRequestOf(node string, m *fleetv1.FailedRequest) failedRequest {
@@ -87,11 +87,7 @@ func shortDuration(d time.Duration) string {
 }
 
 func (f failedRequest) print(out io.Writer) error {
-	line := func(name, value string) {
-		if value != "" {
-			fmt.Fprintf(out, "%-10s%s\n", name, printable(value))
-		}
-	}
+	line := fieldPrinter(out)
 	line("request", fmt.Sprintf("%s %s%s from %s", f.Method, f.Host, f.Path, f.Client))
 	line("time", fmt.Sprintf("%s, %s", f.Time, f.Took))
 	line("node", f.Node)

@@ -34,7 +34,7 @@ func sampleWhy() whyOutput {
 
 func TestWhyTable(t *testing.T) {
 	var out bytes.Buffer
-	if err := (&settings{output: "table"}).printWhy(&out, sampleWhy()); err != nil {
+	if err := printWhy("table", &out, sampleWhy()); err != nil {
 		t.Fatal(err)
 	}
 	want := `backend   10.0.0.1:80
@@ -58,8 +58,8 @@ n3      unsure     2026-01-02T03:04:05Z  2s    no
 
 func TestWhyJSON(t *testing.T) {
 	var out bytes.Buffer
-	s := &settings{output: "json"}
-	if err := s.printWhy(&out, sampleWhy()); err != nil {
+	f := format("json")
+	if err := printWhy(f, &out, sampleWhy()); err != nil {
 		t.Fatal(err)
 	}
 	keys := keysOf(t, out.Bytes())
@@ -69,7 +69,7 @@ func TestWhyJSON(t *testing.T) {
 		}
 	}
 	out.Reset()
-	if err := s.printWhy(&out, whyOf(&operatorv1.ExplainBackendResponse{})); err != nil || !strings.Contains(out.String(), `"backends": []`) {
+	if err := printWhy(f, &out, whyOf(&operatorv1.ExplainBackendResponse{})); err != nil || !strings.Contains(out.String(), `"backends": []`) {
 		t.Errorf("for an empty input: %s, %v", out.String(), err)
 	}
 }
@@ -95,10 +95,10 @@ func (k knowsRequest) ExplainFailure(_ context.Context, m *operatorv1.ExplainFai
 func TestWhyFindsRequestsWithIDsLikeBackends(t *testing.T) {
 	c := &client{OperatorClient: knowsRequest{id: "abc:42"}}
 	var out, notes bytes.Buffer
-	if err := (&settings{}).why(t.Context(), c, &operatorv1.ExplainBackendRequest{Address: "abc:42"}, &out, &notes); err != nil || !strings.Contains(out.String(), "502") {
+	if err := why(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:42"}, &out, &notes); err != nil || !strings.Contains(out.String(), "502") {
 		t.Errorf("%v: %s%s", err, out.String(), notes.String())
 	}
-	if err := (&settings{}).why(t.Context(), c, &operatorv1.ExplainBackendRequest{Address: "abc:43"}, &out, &notes); err != errNo || !strings.Contains(notes.String(), "no route with the backend abc:43") {
+	if err := why(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:43"}, &out, &notes); err != errNo || !strings.Contains(notes.String(), "no route with the backend abc:43") {
 		t.Errorf("an unknown one: %v: %s", err, notes.String())
 	}
 }
