@@ -10,24 +10,26 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 // withAccess connects to a control node's Access service and calls run, all within --timeout.
 func (s *settings) withAccess(cmd *cobra.Command, run func(context.Context, operatorv1.AccessClient) error) error {
-	ctx, cancel := s.dialer.withTimeout(cmd.Context())
+	ctx, cancel := s.dialer.WithTimeout(cmd.Context())
 	defer cancel()
 	return s.withAccessContext(ctx, cmd, func(c operatorv1.AccessClient) error { return run(ctx, c) })
 }
 
 // withAccessContext is withAccess without --timeout: ctx bounds the call.
 func (s *settings) withAccessContext(ctx context.Context, cmd *cobra.Command, run func(operatorv1.AccessClient) error) error {
-	c, err := s.dialer.connect(ctx, cmd.ErrOrStderr())
+	c, err := s.dialer.Connect(ctx, cmd.ErrOrStderr())
 	if err != nil {
 		return err
 	}
-	defer c.close()
-	return run(c.access())
+	defer c.Close()
+	return run(c.Access())
 }
 
 // revocationAttempt bounds one revocation attempt when other control nodes are available.
@@ -36,23 +38,23 @@ const revocationAttempt = 10 * time.Second
 // revoke makes a revocation call. Revocations are idempotent, so it fails over to other control nodes until
 // --timeout expires. repeated tells run that an earlier attempt may have succeeded.
 func (s *settings) revoke(cmd *cobra.Command, run func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error) error {
-	ctx, cancel := s.dialer.withTimeout(cmd.Context())
+	ctx, cancel := s.dialer.WithTimeout(cmd.Context())
 	defer cancel()
 	repeated := false
-	err := s.dialer.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
+	err := s.dialer.Retry(ctx, cmd.ErrOrStderr(), func(c *client.Conn) error {
 		attempt, end := ctx, func() {}
-		if s.dialer.canFailOver() {
+		if s.dialer.CanFailOver() {
 			attempt, end = context.WithTimeout(ctx, revocationAttempt)
 		}
 		defer end()
-		err := run(attempt, c.access(), repeated)
+		err := run(attempt, c.Access(), repeated)
 		repeated = true
 		if err != nil && attempt.Err() != nil {
-			return connectionError{fmt.Sprintf("%s did not respond in time", c.address)}
+			return client.ConnectionError{Reason: fmt.Sprintf("%s did not respond in time", c.Address)}
 		}
 		return err
 	})
-	if errors.As(err, new(connectionError)) {
+	if errors.As(err, new(client.ConnectionError)) {
 		return fmt.Errorf("%w; the revocation may not have taken effect: repeat the command", err)
 	}
 	return err
@@ -90,19 +92,19 @@ func restrictToOwner(out io.Writer) error {
 
 // lostSecret returns the error for a token or context that was created, and is valid, but could not be printed.
 func lostSecret(kind, name string, cause error) error {
-	return fmt.Errorf("%s %s was created, but cannot be written: %w; to revoke it, run: pyservectl %[1]s revoke %[2]s", kind, printable(name), cause)
+	return fmt.Errorf("%s %s was created, but cannot be written: %w; to revoke it, run: pyservectl %[1]s revoke %[2]s", kind, output.Printable(name), cause)
 }
 
 // printDone reports a completed action on an object.
 func (s *settings) printDone(cmd *cobra.Command, kind, name, what string) error {
 	out := cmd.OutOrStdout()
-	if s.output.structured() {
-		return s.output.print(out, map[string]any{"kind": kind, "name": name, "done": what})
+	if s.output.Structured() {
+		return s.output.Print(out, map[string]any{"kind": kind, "name": name, "done": what})
 	}
 	if s.output == "name" {
 		_, err := fmt.Fprintln(out, name)
 		return err
 	}
-	_, err := fmt.Fprintf(out, "%s %s %s\n", kind, printable(name), what)
+	_, err := fmt.Fprintf(out, "%s %s %s\n", kind, output.Printable(name), what)
 	return err
 }

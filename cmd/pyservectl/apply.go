@@ -11,6 +11,8 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -101,7 +103,7 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 	rand.Read(request) // never returns an error
 	return &operatorv1.ApplyOptions{
 		Message: flags.message, DryRun: flags.dryRun, ExpectRevision: flags.expect, Detach: flags.detach,
-		Timeout: durationpb.New(s.dialer.timeout), RequestId: request, Skip: flags.skip, AllowEmpty: flags.allowEmpty,
+		Timeout: durationpb.New(s.dialer.Timeout), RequestId: request, Skip: flags.skip, AllowEmpty: flags.allowEmpty,
 		Strategy: strategies[flags.strategy],
 	}
 }
@@ -111,7 +113,7 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 //
 // Calling unlimited removes the deadline, for a rollout in waves.
 func (s *settings) withRolloutTimeout(ctx context.Context) (_ context.Context, unlimited, cancel func()) {
-	limit := 2*s.dialer.timeout + 5*time.Second
+	limit := 2*s.dialer.Timeout + 5*time.Second
 	ctx, end := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(limit, func() { end(fmt.Errorf("the control node did not finish within %s", limit)) })
 	return ctx, func() { timer.Stop() }, func() {
@@ -122,48 +124,30 @@ func (s *settings) withRolloutTimeout(ctx context.Context) (_ context.Context, u
 
 // timeoutError replaces err with the timeout's cause if ctx, from withRolloutTimeout, has expired.
 func timeoutError(cmd *cobra.Command, ctx context.Context, err error) error {
-	if err != nil && !errors.Is(err, errNo) && ctx.Err() != nil && cmd.Context().Err() == nil {
+	if err != nil && !errors.Is(err, report.ErrNegative) && ctx.Err() != nil && cmd.Context().Err() == nil {
 		return context.Cause(ctx)
 	}
 	return err
-}
-
-// applied is the JSON output of apply and rollback.
-type applied struct {
-	Outcome  string         `json:"outcome"`
-	Revision uint64         `json:"revision"`
-	Digest   string         `json:"digest"`
-	Reason   string         `json:"reason"`
-	Problems []problem      `json:"problems"`
-	Changes  []change       `json:"changes"`
-	Nodes    []nodeProgress `json:"nodes"`
-	Rollout  *rolloutOutput `json:"rollout,omitempty"`
-}
-
-type nodeProgress struct {
-	Name  string `json:"name"`
-	Phase string `json:"phase"`
-	Note  string `json:"note"`
 }
 
 func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) error {
 	ctx, unlimited, cancel := s.withRolloutTimeout(cmd.Context())
 	defer cancel()
 	requests := d.requests(s.applyOptions(flags))
-	v := NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, unlimited)
-	err := s.dialer.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
-		v.restart()
+	v := report.NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, unlimited)
+	err := s.dialer.Retry(ctx, cmd.ErrOrStderr(), func(c *client.Conn) error {
+		v.Restart()
 		stream, err := c.Apply(ctx)
 		if err != nil {
-			return rpcError(err)
+			return client.RPCError(err)
 		}
 		if err := send(stream, requests); err != nil {
 			return err
 		}
-		return follow(cmd.Context(), s.output, stream, v)
+		return report.FollowApply(cmd.Context(), s.output, stream, v)
 	})
 	err = timeoutError(cmd, ctx, err)
-	if errors.As(err, new(connectionError)) {
+	if errors.As(err, new(client.ConnectionError)) {
 		return fmt.Errorf("%w; pyservectl status shows whether the revision was stored", err)
 	}
 	return err
@@ -173,65 +157,11 @@ func send(stream operatorv1.Operator_ApplyClient, requests []*operatorv1.ApplyRe
 	for _, request := range requests {
 		// On io.EOF the server has closed the stream, and Recv returns the reason.
 		if err := stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
-			return rpcError(err)
+			return client.RPCError(err)
 		}
 	}
 	if err := stream.CloseSend(); err != nil {
-		return rpcError(err)
-	}
-	return nil
-}
-
-// applyStream is the response stream of Apply and Rollback: events, then one result.
-type applyStream interface {
-	Recv() (*operatorv1.ApplyEvent, error)
-}
-
-// follow shows events until the result, which decides the exit code.
-func follow(ctx context.Context, f format, stream applyStream, v *applyView) error {
-	defer v.changes.end() // also if the stream fails
-	for {
-		event, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return errors.New("the control node closed the stream without a result")
-		}
-		if ctx.Err() != nil {
-			if v.result.Rollout != nil {
-				return errors.New("interrupted; the rollout continues: see pyservectl rollout status, or stop it with pyservectl rollout abort")
-			}
-			return errors.New("interrupted; pyservectl status shows which revision is active")
-		}
-		if err != nil {
-			return rpcError(err)
-		}
-		if result := event.GetResult(); result != nil {
-			return applyResult(f, v, result)
-		}
-		v.handle(event)
-	}
-}
-
-var outcomes = map[operatorv1.ApplyOutcome]string{
-	operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED:    "applied",
-	operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED:  "unchanged",
-	operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:    "refused",
-	operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE: "incomplete",
-	operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN:    "dry-run",
-	operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:   "detached",
-}
-
-func applyResult(f format, v *applyView, r *operatorv1.ApplyResult) error {
-	no := r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED || r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE
-	if f.structured() {
-		v.result.Outcome, v.result.Revision, v.result.Digest, v.result.Reason = v.outcome(r), r.GetRevision(), r.GetDigest(), r.GetReason()
-		if err := f.print(v.out, v.result); err != nil {
-			return err
-		}
-	} else {
-		v.finish(r)
-	}
-	if no {
-		return errNo
+		return client.RPCError(err)
 	}
 	return nil
 }

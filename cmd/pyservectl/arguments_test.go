@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/cmd/internal/arguments/argumentstest"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 )
 
 func TestPathsAreGuarded(t *testing.T) {
@@ -49,7 +50,7 @@ func TestSeveralConfigFilesAreRefused(t *testing.T) {
 			"-f a -f b -f a": "more than once", "a -f b": "not both", "-f a b": "not both", "a b": "wrong number",
 		} {
 			_, _, err := run(t, "", strings.Fields(command+" "+args)...)
-			if err == nil || errors.Is(err, errNo) || !strings.Contains(err.Error(), want) {
+			if err == nil || errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s %s: got %v, want an error with %q", command, args, err, want)
 			}
 		}

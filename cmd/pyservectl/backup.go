@@ -13,6 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/config/bundle"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -38,8 +40,8 @@ without it. After "pyservectl seal rotate", make a new copy and keep the old cop
 				if err != nil {
 					return err
 				}
-				if s.output.structured() {
-					return s.output.print(cmd.OutOrStdout(), map[string]any{"file": args[0], "bytes": size})
+				if s.output.Structured() {
+					return s.output.Print(cmd.OutOrStdout(), map[string]any{"file": args[0], "bytes": size})
 				}
 				_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s, %d bytes; restoring it requires a control node's identity/seal.key\n", args[0], size)
 				return err
@@ -58,7 +60,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 	}
 	stream, err := c.Backup(ctx, &operatorv1.BackupRequest{})
 	if err != nil {
-		return 0, rpcError(err)
+		return 0, client.RPCError(err)
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*.tmp") // mode 0600
 	if err != nil {
@@ -79,7 +81,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 			break
 		}
 		if err != nil {
-			return 0, rpcError(err)
+			return 0, client.RPCError(err)
 		}
 		if _, err := f.Write(m.GetData()); err != nil {
 			return 0, fmt.Errorf("write the backup: %w", err)
@@ -127,7 +129,7 @@ matching identity/seal.key with --seal-key; it is used only for this restore.`,
 					return err
 				}
 				r := restoreCall{settings: s, timer: timer, sealKey: key, result: cmd.OutOrStdout(), messages: cmd.OutOrStdout()}
-				if s.output.structured() {
+				if s.output.Structured() {
 					r.messages = cmd.ErrOrStderr()
 				}
 				if !yes {
@@ -176,9 +178,9 @@ type pausableTimer struct {
 // startTimer starts a timer that cancels the returned context after --timeout.
 func (s *settings) startTimer(parent context.Context) (context.Context, *pausableTimer) {
 	ctx, cancel := context.WithCancelCause(parent)
-	late := fmt.Errorf("the control node did not respond within %s (--timeout)", s.dialer.timeout)
-	timer := time.AfterFunc(s.dialer.timeout, func() { cancel(late) })
-	return ctx, &pausableTimer{s.dialer.timeout, timer, func() {
+	late := fmt.Errorf("the control node did not respond within %s (--timeout)", s.dialer.Timeout)
+	timer := time.AfterFunc(s.dialer.Timeout, func() { cancel(late) })
+	return ctx, &pausableTimer{s.dialer.Timeout, timer, func() {
 		timer.Stop()
 		cancel(nil)
 	}}
@@ -226,7 +228,7 @@ func (r *restoreCall) restore(ctx context.Context, c operatorv1.AccessClient, pa
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w; the restore may still have completed: see pyservectl audit", callError(ctx, err))
 		}
-		return rpcError(err)
+		return client.RPCError(err)
 	}
 	return r.printResult(response.GetResult(), restoreWarnings(plan))
 }
@@ -242,12 +244,12 @@ func (r *restoreCall) waitForConfirmation() (bool, error) {
 }
 
 func (r *restoreCall) printResult(m *operatorv1.RestoreResult, warnings []string) error {
-	if r.output.structured() {
-		return r.output.print(r.result, map[string]any{
+	if r.output.Structured() {
+		return r.output.Print(r.result, map[string]any{
 			"revision": m.GetRevision(), "digest": m.GetDigest(), "epoch": m.GetEpoch(), "warnings": warnings,
 		})
 	}
-	_, err := fmt.Fprintf(r.messages, "restored: revision %d (%s) is active, epoch %d; nodes are updating: see pyservectl status -w\n", m.GetRevision(), short(m.GetDigest()), m.GetEpoch())
+	_, err := fmt.Fprintf(r.messages, "restored: revision %d (%s) is active, epoch %d; nodes are updating: see pyservectl status -w\n", m.GetRevision(), output.ShortDigest(m.GetDigest()), m.GetEpoch())
 	return err
 }
 
@@ -256,7 +258,7 @@ func callError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return rpcError(err)
+	return client.RPCError(err)
 }
 
 var errNotConfirmed = errors.New("not restored: nothing was changed")
@@ -284,7 +286,7 @@ func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []b
 			return nil // the server closed the stream; Recv returns the reason
 		}
 		if err != nil {
-			return rpcError(err)
+			return client.RPCError(err)
 		}
 	}
 	return nil
@@ -328,12 +330,12 @@ func revisionText(revision uint64, digest string) string {
 	if revision == 0 {
 		return "no config"
 	}
-	return fmt.Sprintf("revision %d (%s)", revision, short(digest))
+	return fmt.Sprintf("revision %d (%s)", revision, output.ShortDigest(digest))
 }
 
 // confirm asks for confirmation at the terminal. Without a terminal it returns an error that names --yes.
 func confirm(in io.Reader, out io.Writer, question string) (bool, error) {
-	if !isTerminal(in) {
+	if !output.IsTerminal(in) {
 		return false, errors.New("without a terminal, confirm with --yes")
 	}
 	fmt.Fprint(out, question+" Type yes: ")

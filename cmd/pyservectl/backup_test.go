@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -108,7 +109,7 @@ func runRestore(t *testing.T, control *fakeRestore, confirm func() (bool, error)
 		t.Fatal(err)
 	}
 	testenv.Bubble(t, func(t *testing.T) {
-		s := &settings{dialer: connector{timeout: time.Minute}, output: "table"}
+		s := &settings{dialer: client.Dialer{Timeout: time.Minute}, output: "table"}
 		ctx, timer := s.startTimer(t.Context())
 		defer timer.end()
 		var out bytes.Buffer

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -65,20 +66,20 @@ type authorityOutput struct {
 
 func (s *settings) printAuthority(out io.Writer, m *operatorv1.AuthoritySummary) error {
 	a := authorityOutput{
-		m.GetSha256(), m.GetExpires().AsTime().Format(time.RFC3339), m.GetOldSha256(), orEmpty(m.GetPendingNodes()), orEmpty(m.GetAwayNodes()),
+		m.GetSha256(), m.GetExpires().AsTime().Format(time.RFC3339), m.GetOldSha256(), output.OrEmpty(m.GetPendingNodes()), output.OrEmpty(m.GetAwayNodes()),
 	}
 	return s.printRotation(out, a, a.SHA256, func() error { return a.table(out) })
 }
 
 func (a authorityOutput) table(out io.Writer) error {
-	lines := []string{fmt.Sprintf("CA %s issues certificates; it expires %s", short(a.SHA256), a.Expires)}
+	lines := []string{fmt.Sprintf("CA %s issues certificates; it expires %s", output.ShortDigest(a.SHA256), a.Expires)}
 	if a.Old != "" {
-		lines = append(lines, fmt.Sprintf("CA %s is still trusted", short(a.Old)))
+		lines = append(lines, fmt.Sprintf("CA %s is still trusted", output.ShortDigest(a.Old)))
 		if len(a.Pending) > 0 {
-			lines = append(lines, "these nodes still have certificates from it: "+printable(strings.Join(a.Pending, ", ")))
+			lines = append(lines, "these nodes still have certificates from it: "+output.Printable(strings.Join(a.Pending, ", ")))
 		}
 		if len(a.Away) > 0 {
-			lines = append(lines, "these nodes are disconnected and must rejoin after --finish: "+printable(strings.Join(a.Away, ", ")))
+			lines = append(lines, "these nodes are disconnected and must rejoin after --finish: "+output.Printable(strings.Join(a.Away, ", ")))
 		}
 		if len(a.Pending) == 0 {
 			lines = append(lines, "after replacing contexts and tokens, run: pyservectl ca rotate --finish")

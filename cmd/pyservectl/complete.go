@@ -3,21 +3,35 @@ package main
 import (
 	"context"
 	"io"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
+
+// certificateNames returns the host names for completion.
+func certificateNames(ctx context.Context, c *client.Conn) (names []string, err error) {
+	all, err := report.ListCertificates(ctx, c)
+	for _, c := range all {
+		names = append(names, c.Names...)
+	}
+	slices.Sort(names)
+	return slices.Compact(names), err
+}
 
 // completionTimeout bounds shell completion.
 const completionTimeout = 2 * time.Second
 
 // completion returns the possible values of an argument or flag.
-type completion func(ctx context.Context, c *client) ([]string, error)
+type completion func(ctx context.Context, c *client.Conn) ([]string, error)
 
-func nodeNames(ctx context.Context, c *client) (names []string, err error) {
+func nodeNames(ctx context.Context, c *client.Conn) (names []string, err error) {
 	m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{})
 	for _, n := range m.GetNodes() {
 		names = append(names, n.GetName())
@@ -25,7 +39,7 @@ func nodeNames(ctx context.Context, c *client) (names []string, err error) {
 	return names, err
 }
 
-func controlNames(ctx context.Context, c *client) (names []string, err error) {
+func controlNames(ctx context.Context, c *client.Conn) (names []string, err error) {
 	m, err := c.ListControls(ctx, &operatorv1.ListControlsRequest{})
 	for _, control := range m.GetControls() {
 		names = append(names, control.GetName())
@@ -33,27 +47,27 @@ func controlNames(ctx context.Context, c *client) (names []string, err error) {
 	return names, err
 }
 
-func listenerNames(ctx context.Context, c *client) (names []string, err error) {
+func listenerNames(ctx context.Context, c *client.Conn) (names []string, err error) {
 	m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{})
-	for _, l := range listenersOf(statusOf(m).Nodes) {
+	for _, l := range report.ListenersOf(report.StatusOf(m).Nodes) {
 		names = append(names, l.Name)
 	}
 	return names, err
 }
 
-func routeNames(ctx context.Context, c *client) (names []string, err error) {
+func routeNames(ctx context.Context, c *client.Conn) (names []string, err error) {
 	stream, err := c.ListRoutes(ctx, &operatorv1.ListRoutesRequest{})
-	return names, receiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) {
+	return names, client.ReceiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) {
 		for _, r := range m.GetRoutes() {
 			names = append(names, r.GetName())
 		}
 	})
 }
 
-func backendAddresses(ctx context.Context, c *client) (addresses []string, err error) {
+func backendAddresses(ctx context.Context, c *client.Conn) (addresses []string, err error) {
 	seen := map[string]bool{}
 	stream, err := c.ListBackends(ctx, &operatorv1.ListBackendsRequest{})
-	return addresses, receiveAll(stream, err, func(m *operatorv1.ListBackendsResponse) {
+	return addresses, client.ReceiveAll(stream, err, func(m *operatorv1.ListBackendsResponse) {
 		for _, b := range m.GetBackends() {
 			if !seen[b.GetAddress()] {
 				seen[b.GetAddress()] = true
@@ -64,12 +78,12 @@ func backendAddresses(ctx context.Context, c *client) (addresses []string, err e
 }
 
 // revisions returns the rollback targets, newest first, with their messages.
-func revisions(ctx context.Context, c *client) (numbers []string, err error) {
+func revisions(ctx context.Context, c *client.Conn) (numbers []string, err error) {
 	stream, err := c.ListRevisions(ctx, &operatorv1.ListRevisionsRequest{})
-	return numbers, receiveAll(stream, err, func(m *operatorv1.ListRevisionsResponse) {
+	return numbers, client.ReceiveAll(stream, err, func(m *operatorv1.ListRevisionsResponse) {
 		for _, r := range m.GetRevisions() {
 			if r.GetWhole() {
-				numbers = append(numbers, cobra.CompletionWithDesc(strconv.FormatUint(r.GetRevision(), 10), printable(r.GetMessage())))
+				numbers = append(numbers, cobra.CompletionWithDesc(strconv.FormatUint(r.GetRevision(), 10), output.Printable(r.GetMessage())))
 			}
 		}
 	})
@@ -104,14 +118,14 @@ func (s *settings) complete(cmd *cobra.Command, list completion) ([]string, cobr
 	if parent == nil {
 		parent = context.Background()
 	}
-	s.dialer.readOnly = true // nodes can list names too
+	s.dialer.ReadOnly = true // nodes can list names too
 	ctx, cancel := context.WithTimeout(parent, completionTimeout)
 	defer cancel()
-	c, err := s.dialer.connect(ctx, io.Discard)
+	c, err := s.dialer.Connect(ctx, io.Discard)
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	defer c.close()
+	defer c.Close()
 	names, err := list(ctx, c)
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp

@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/control/access/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -45,7 +47,7 @@ Each role includes the permissions of the roles listed above it:
 					Name: args[0], Role: role, Ttl: durationpb.New(ttl), CertificateRequest: request.DER,
 				})
 				if err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
 				made, err := request.Context(m.GetCluster(), m.GetEndpoints(), m.GetCertificate(), m.GetCaCertificates())
 				if err != nil {
@@ -67,20 +69,6 @@ Each role includes the permissions of the roles listed above it:
   pyservectl context revoke alice`, create, newContextListCommand(s), newContextRevokeCommand(s))
 }
 
-// contextOutput is the JSON form of a context, without its credentials.
-type contextOutput struct {
-	Name    string `json:"name"`
-	Role    string `json:"role"`
-	Issued  string `json:"issued"`
-	Expires string `json:"expires"`
-	Author  string `json:"author"`
-	Revoked bool   `json:"revoked"`
-	// EndsWithRotation is set if "ca rotate --finish" will invalidate the context, and Refused if it
-	// already has.
-	EndsWithRotation bool `json:"ends_with_rotation"`
-	Refused          bool `json:"refused"`
-}
-
 func newContextListCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List unexpired contexts", Example: "  pyservectl context list", Args: cobra.NoArgs,
@@ -88,48 +76,20 @@ func newContextListCommand(s *settings) *cobra.Command {
 			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
 				m, err := c.ListContexts(ctx, &operatorv1.ListContextsRequest{})
 				if err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
-				contexts := []contextOutput{}
+				contexts := []report.Context{}
 				for _, c := range m.GetContexts() {
-					contexts = append(contexts, contextOutput{
+					contexts = append(contexts, report.Context{
 						Name: c.GetName(), Role: c.GetRole(), Issued: c.GetIssued().AsTime().Format(time.RFC3339),
 						Expires: c.GetExpires().AsTime().Format(time.RFC3339), Author: c.GetAuthor(), Revoked: c.GetRevoked(),
 						EndsWithRotation: c.GetEndsWithRotation(), Refused: c.GetRefused(),
 					})
 				}
-				return printContexts(s.output, cmd.OutOrStdout(), contexts, m.GetRevokedNames())
+				return report.PrintContexts(s.output, cmd.OutOrStdout(), contexts, m.GetRevokedNames())
 			})
 		},
 	}
-}
-
-func printContexts(f format, out io.Writer, contexts []contextOutput, revokedNames []string) error {
-	return f.show(out, view{
-		value: map[string]any{"contexts": contexts, "revoked_names": append([]string{}, revokedNames...)},
-		names: namesOf(contexts, func(c contextOutput) string { return c.Name }),
-		text:  func(out io.Writer) error { return contextTable(out, contexts, revokedNames) },
-	})
-}
-
-func contextTable(out io.Writer, contexts []contextOutput, revokedNames []string) error {
-	var rows [][]string
-	for _, c := range contexts {
-		state := "good"
-		switch {
-		case c.Revoked:
-			state = "revoked"
-		case c.Refused:
-			state = "ended by ca rotate"
-		case c.EndsWithRotation:
-			state = "good until ca rotate --finish"
-		}
-		rows = append(rows, []string{c.Name, c.Role, c.Issued, c.Expires, state, c.Author})
-	}
-	for _, name := range revokedNames {
-		rows = append(rows, []string{name, "-", "-", "-", "revoked", "-"})
-	}
-	return table(out, []string{"NAME", "ROLE", "ISSUED", "EXPIRES", "STATE", "AUTHOR"}, rows)
 }
 
 func newContextRevokeCommand(s *settings) *cobra.Command {
@@ -149,7 +109,7 @@ directory still grants access to the cluster. Copies of the old admin.yaml stop 
 			return s.revoke(cmd, func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error {
 				m, err := c.RevokeContext(ctx, &operatorv1.RevokeContextRequest{Name: args[0]})
 				if err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
 				what := "revoked"
 				if m.GetUnknown() {
@@ -172,7 +132,7 @@ func (s *settings) printContext(out io.Writer, c *identity.Context) error {
 		return errors.New("-o name is not supported by context create")
 	}
 	if s.output == "json" {
-		return s.output.print(out, map[string]any{
+		return s.output.Print(out, map[string]any{
 			"cluster": c.Cluster, "endpoints": c.Endpoints, "ca": c.CA, "certificate": c.Certificate, "key": c.Key,
 		})
 	}

@@ -8,6 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -32,20 +34,20 @@ If the machine may have been compromised, rotate the keys as described in docs/s
 		Example: `  pyservectl control remove c3`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return s.withClient(cmd, func(ctx context.Context, c *client) error {
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				m, err := c.RemoveControl(ctx, &operatorv1.RemoveControlRequest{Name: args[0]})
 				if err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
-				if s.output.structured() {
-					return s.output.print(cmd.OutOrStdout(), map[string]string{"removed": args[0]})
+				if s.output.Structured() {
+					return s.output.Print(cmd.OutOrStdout(), map[string]string{"removed": args[0]})
 				}
 				if _, err := fmt.Fprintf(cmd.OutOrStdout(), "removed control %s\n", args[0]); err != nil {
 					return err
 				}
 				has := "the cluster's keys and an admin context"
 				if tokens := m.GetTokens(); len(tokens) > 0 {
-					has = "the cluster's keys, an admin context and the tokens " + printable(strings.Join(tokens, ", "))
+					has = "the cluster's keys, an admin context and the tokens " + output.Printable(strings.Join(tokens, ", "))
 				}
 				fmt.Fprintf(cmd.ErrOrStderr(), "delete its data directory, which contains %s; if it may have been compromised, replace them, starting with: pyservectl ca rotate\n", has)
 				return nil

@@ -10,6 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/convert"
 	"github.com/pyserve/pyserve/config/docfile"
@@ -40,18 +42,18 @@ Exit code 0 means that everything was converted, 1 that lines are listed, 2 that
 			}
 			errs := cmd.ErrOrStderr()
 			for _, f := range result.Findings {
-				fmt.Fprintln(errs, printable(f.String()))
+				fmt.Fprintln(errs, output.Printable(f.String()))
 			}
 			problems := checkConverted(result.Document)
-			printProblems(errs, "written configuration", problems)
-			fmt.Fprintf(errs, "%s: %d of %s converted, %s\n", printable(args[0]), result.Settings-result.Listed, count(result.Settings, "setting"), count(result.Routes, "route"))
-			if s.output.structured() {
-				err = s.output.print(cmd.OutOrStdout(), convertedJSON(result))
+			report.PrintProblems(errs, "written configuration", problems)
+			fmt.Fprintf(errs, "%s: %d of %s converted, %s\n", output.Printable(args[0]), result.Settings-result.Listed, output.Count(result.Settings, "setting"), output.Count(result.Routes, "route"))
+			if s.output.Structured() {
+				err = s.output.Print(cmd.OutOrStdout(), convertedJSON(result))
 			} else {
 				_, err = cmd.OutOrStdout().Write(result.Document)
 			}
 			if err == nil && len(result.Findings)+len(problems) > 0 {
-				return errNo
+				return report.ErrNegative
 			}
 			return err
 		},
@@ -125,12 +127,12 @@ func includedBeside(folder string) convert.Included {
 }
 
 // checkConverted returns the errors of a written configuration. The files that it names are not read: they may be on another machine.
-func checkConverted(document []byte) []problem {
+func checkConverted(document []byte) []report.Problem {
 	_, found := config.Parse(document, func(string) ([]byte, error) { return nil, config.ErrStored })
-	var problems []problem
+	var problems []report.Problem
 	for _, p := range found {
 		if !p.Warning {
-			problems = append(problems, problem{Line: p.Line, Path: p.Path, Message: p.Message})
+			problems = append(problems, report.Problem{Line: p.Line, Path: p.Path, Message: p.Message})
 		}
 	}
 	return problems

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 )
 
 func TestConvert(t *testing.T) {
@@ -34,7 +36,7 @@ func TestConvert(t *testing.T) {
 	}
 
 	out, errs, err = run(t, strings.Replace(site, "%s", "\nproxy_cache x;", 1), "convert", "-")
-	if !errors.Is(err, errNo) || !strings.Contains(errs, "standard input:2: proxy_cache x: ") || !strings.Contains(out, ":2: proxy_cache x: ") {
+	if !errors.Is(err, report.ErrNegative) || !strings.Contains(errs, "standard input:2: proxy_cache x: ") || !strings.Contains(out, ":2: proxy_cache x: ") {
 		t.Errorf("%v: %s%s", err, out, errs)
 	}
 
@@ -47,7 +49,7 @@ func TestConvert(t *testing.T) {
 	}
 
 	for _, args := range [][]string{{"convert", filepath.Join(folder, "none")}, {"convert", write("a.txt", "hello")}, {"convert", "--from", "apache", plain}, {"convert"}} {
-		if _, _, err := run(t, "", args...); err == nil || errors.Is(err, errNo) {
+		if _, _, err := run(t, "", args...); err == nil || errors.Is(err, report.ErrNegative) {
 			t.Errorf("%v: the error is %v, want one for exit code 2", args, err)
 		}
 	}

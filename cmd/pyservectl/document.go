@@ -10,6 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/docfile"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -56,20 +59,12 @@ func (d *document) file(name string) ([]byte, error) {
 	return data, nil
 }
 
-// problem is an error or warning about a line of a config file.
-type problem struct {
-	Line    int    `json:"line"`
-	Path    string `json:"path"`
-	Message string `json:"message"`
-	Warning bool   `json:"warning"`
-}
-
 // check parses the config offline and reads the files it references.
-func (d *document) check(tolerate ...config.Tolerance) (*config.Resources, []problem) {
+func (d *document) check(tolerate ...config.Tolerance) (*config.Resources, []report.Problem) {
 	resources, found := config.Parse(d.data, d.file, tolerate...)
-	problems := make([]problem, 0, len(found))
+	problems := make([]report.Problem, 0, len(found))
 	for _, p := range found {
-		problems = append(problems, problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning})
+		problems = append(problems, report.Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning})
 	}
 	return resources, problems
 }
@@ -99,14 +94,6 @@ func (d *document) requests(options *operatorv1.ApplyOptions) []*operatorv1.Appl
 	return requests
 }
 
-// printProblems prints a line FILE:LINE: path: message for each problem.
-func printProblems(to io.Writer, name string, problems []problem) {
-	for _, p := range problems {
-		message := config.Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning}.String()
-		fmt.Fprintf(to, "%s:%s\n", name, printable(message))
-	}
-}
-
 func newValidateCommand(s *settings) *cobra.Command {
 	file, allowEmpty := fileArgument{}, false
 	cmd := &cobra.Command{
@@ -128,16 +115,16 @@ Exit code 1 means that there are errors. Warnings do not affect the exit code.`,
 			}
 			resources, problems := d.check(tolerance(allowEmpty)...)
 			out := cmd.OutOrStdout()
-			if s.output.structured() {
-				err = s.output.print(out, map[string]any{"valid": resources != nil, "problems": problems})
+			if s.output.Structured() {
+				err = s.output.Print(out, map[string]any{"valid": resources != nil, "problems": problems})
 			} else {
-				printProblems(out, d.name, problems)
+				report.PrintProblems(out, d.name, problems)
 				if resources != nil {
 					fmt.Fprintf(out, "%s is valid: %s\n", d.name, summary(resources))
 				}
 			}
 			if err == nil && resources == nil {
-				return errNo
+				return report.ErrNegative
 			}
 			return err
 		},
@@ -163,14 +150,7 @@ func summary(r *config.Resources) string {
 	for _, pool := range r.Pools {
 		backends += len(pool.GetBackends())
 	}
-	return fmt.Sprintf("%s, %s", count(len(r.Routes), "route"), count(backends, "backend"))
-}
-
-func count(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
+	return fmt.Sprintf("%s, %s", output.Count(len(r.Routes), "route"), output.Count(backends, "backend"))
 }
 
 // loadChecked reads and validates a config before anything is sent. A referenced file may be missing
@@ -182,12 +162,12 @@ func (s *settings) loadChecked(cmd *cobra.Command, path string, tolerate ...conf
 	}
 	resources, problems := d.check(tolerate...)
 	if missing := d.missing(); resources == nil && len(missing) > 0 {
-		err := s.withClient(cmd, func(ctx context.Context, c *client) error {
+		err := s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 			m, err := c.FindFiles(ctx, &operatorv1.FindFilesRequest{Names: missing})
 			for _, name := range m.GetNames() {
 				d.readErrors[name] = config.ErrStored
 			}
-			return rpcError(err)
+			return client.RPCError(err)
 		})
 		if err != nil {
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot check whether the cluster has stored the missing files:", err)
@@ -195,8 +175,8 @@ func (s *settings) loadChecked(cmd *cobra.Command, path string, tolerate ...conf
 		resources, problems = d.check(tolerate...)
 	}
 	if resources == nil {
-		printProblems(cmd.ErrOrStderr(), d.name, problems)
-		return nil, errNo
+		report.PrintProblems(cmd.ErrOrStderr(), d.name, problems)
+		return nil, report.ErrNegative
 	}
 	return d, nil
 }
@@ -244,38 +224,26 @@ Exit code 0 means that there are no differences, and 1 that there are.`,
 
 func (s *settings) diff(cmd *cobra.Command, d *document, revision uint64) error {
 	var response *operatorv1.DiffResponse
-	err := s.withClient(cmd, func(ctx context.Context, c *client) (err error) {
+	err := s.withClient(cmd, func(ctx context.Context, c *client.Conn) (err error) {
 		response, err = sendDiff(ctx, c, d, revision)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return PrintDiff(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, response)
+	return report.PrintDiff(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, response)
 }
 
-func sendDiff(ctx context.Context, c *client, d *document, revision uint64) (*operatorv1.DiffResponse, error) {
+func sendDiff(ctx context.Context, c *client.Conn, d *document, revision uint64) (*operatorv1.DiffResponse, error) {
 	stream, err := c.Diff(ctx)
 	if err != nil {
-		return nil, rpcError(err)
+		return nil, client.RPCError(err)
 	}
 	for _, part := range d.parts() {
 		if err := stream.Send(&operatorv1.DiffRequest{Part: part, Revision: revision}); err != nil && !errors.Is(err, io.EOF) {
-			return nil, rpcError(err)
+			return nil, client.RPCError(err)
 		}
 	}
 	response, err := stream.CloseAndRecv()
-	return response, rpcError(err)
-}
-
-func problemsOf(ms []*operatorv1.Problem) []problem {
-	out := make([]problem, 0, len(ms))
-	for _, m := range ms {
-		out = append(out, problem{int(m.GetLine()), m.GetPath(), m.GetMessage(), m.GetWarning()})
-	}
-	return out
-}
-
-func hasErrors(problems []problem) bool {
-	return slices.ContainsFunc(problems, func(p problem) bool { return !p.Warning })
+	return response, client.RPCError(err)
 }

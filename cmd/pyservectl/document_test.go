@@ -8,6 +8,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/outputtest"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 )
 
 const validDocument = "server:\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: 3000}\n"
@@ -31,14 +34,14 @@ func TestValidateIsOffline(t *testing.T) {
 	}
 	write("server:\n  port: high\n  prot: 1\n")
 	out, _, err := run(t, "", "validate", file)
-	if lines := strings.Split(strings.TrimSpace(out), "\n"); !errors.Is(err, errNo) || len(lines) < 2 || !strings.HasPrefix(lines[0], file+":2: server.port: ") {
+	if lines := strings.Split(strings.TrimSpace(out), "\n"); !errors.Is(err, report.ErrNegative) || len(lines) < 2 || !strings.HasPrefix(lines[0], file+":2: server.port: ") {
 		t.Errorf("printed %q, %v", out, err)
 	}
 	out, _, err = run(t, "", "validate", "-o", "json", file)
-	if keys := keysOf(t, []byte(out)); !errors.Is(err, errNo) || !slices.Equal(keys[:5], []string{"problems", "line", "path", "message", "warning"}) {
+	if keys := outputtest.KeysOf(t, []byte(out)); !errors.Is(err, report.ErrNegative) || !slices.Equal(keys[:5], []string{"problems", "line", "path", "message", "warning"}) {
 		t.Errorf("printed %q, %v", out, err)
 	}
-	if _, _, err := run(t, "", "validate", filepath.Join(dir, "gone.yaml")); err == nil || errors.Is(err, errNo) || !strings.Contains(err.Error(), "cannot read the configuration") {
+	if _, _, err := run(t, "", "validate", filepath.Join(dir, "gone.yaml")); err == nil || errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), "cannot read the configuration") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -46,10 +49,10 @@ func TestValidateIsOffline(t *testing.T) {
 func TestInvalidFileIsNotSent(t *testing.T) {
 	t.Setenv("PYSERVE_CONTEXT", "/nowhere")
 	for _, command := range []string{"apply", "diff"} {
-		if _, errs, err := run(t, "server: {prot: 1}", command, "-"); !errors.Is(err, errNo) || !strings.Contains(errs, "standard input:1: ") {
+		if _, errs, err := run(t, "server: {prot: 1}", command, "-"); !errors.Is(err, report.ErrNegative) || !strings.Contains(errs, "standard input:1: ") {
 			t.Errorf("%s printed %q, %v", command, errs, err)
 		}
-		if _, _, err := run(t, validDocument, command, "-"); err == nil || errors.Is(err, errNo) || !strings.Contains(err.Error(), "/nowhere") {
+		if _, _, err := run(t, validDocument, command, "-"); err == nil || errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), "/nowhere") {
 			t.Errorf("%s without a context: %v", command, err)
 		}
 	}

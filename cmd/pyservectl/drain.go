@@ -13,6 +13,9 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -52,7 +55,7 @@ turn.`,
 				return fmt.Errorf("--deadline must not be negative: %s", deadline)
 			}
 			request.Node = args[0]
-			request.Deadline, request.Patience = durationpb.New(deadline), durationpb.New(s.dialer.timeout)
+			request.Deadline, request.Patience = durationpb.New(deadline), durationpb.New(s.dialer.Timeout)
 			return s.drain(cmd, request)
 		},
 	}
@@ -67,29 +70,29 @@ turn.`,
 const drainSlack = 15 * time.Second
 
 func (s *settings) drain(cmd *cobra.Command, request *operatorv1.DrainRequest) error {
-	ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.timeout+request.GetDeadline().AsDuration()+drainSlack)
+	ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.Timeout+request.GetDeadline().AsDuration()+drainSlack)
 	defer cancel()
-	c, err := s.dialer.connect(ctx, cmd.ErrOrStderr())
+	c, err := s.dialer.Connect(ctx, cmd.ErrOrStderr())
 	if err != nil {
 		return err
 	}
-	defer c.close()
+	defer c.Close()
 	stream, err := c.Drain(ctx, request)
 	if err != nil {
-		return rpcError(err)
+		return client.RPCError(err)
 	}
 	for shown := ""; ; {
 		m, err := stream.Recv()
 		switch {
 		case status.Code(err) == codes.FailedPrecondition:
-			fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", rpcError(err))
-			return errNo
+			fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", client.RPCError(err))
+			return report.ErrNegative
 		case errors.Is(err, io.EOF):
 			return errors.New("the control node closed the stream before the drain finished")
 		case err != nil:
-			return rpcError(err)
+			return client.RPCError(err)
 		case m.GetDone():
-			return s.drained(cmd.OutOrStdout(), request, m)
+			return s.printDrainResult(cmd.OutOrStdout(), request, m)
 		}
 		if line := drainLine(request.GetNode(), m); line != shown {
 			shown = line
@@ -106,38 +109,38 @@ func drainLine(node string, m *operatorv1.DrainEvent) string {
 	case len(others) > 1:
 		return fmt.Sprintf("%s: waiting for %s, which are already draining", node, strings.Join(others, ", "))
 	}
-	line := fmt.Sprintf("%s: draining, %s left", node, openWork(m))
+	line := fmt.Sprintf("%s: draining, %s left", node, describeRemaining(m))
 	if m.GetNoRoom() {
 		line += "; the other nodes are full, so WebSockets stay open until there is room or the deadline is near"
 	}
 	return line
 }
 
-func openWork(m *operatorv1.DrainEvent) string {
-	return fmt.Sprintf("%s and %s", count(int(m.GetRequests()), "request"), count(int(m.GetTunnels()), "WebSocket"))
+func describeRemaining(m *operatorv1.DrainEvent) string {
+	return fmt.Sprintf("%s and %s", output.Count(int(m.GetRequests()), "request"), output.Count(int(m.GetTunnels()), "WebSocket"))
 }
 
-// drained prints the result. Remaining requests and WebSockets are a failure unless --detach is set.
-func (s *settings) drained(out io.Writer, request *operatorv1.DrainRequest, m *operatorv1.DrainEvent) error {
+// printDrainResult prints the result. Remaining requests and WebSockets are a failure unless --detach is set.
+func (s *settings) printDrainResult(out io.Writer, request *operatorv1.DrainRequest, m *operatorv1.DrainEvent) error {
 	left := m.GetRequests() > 0 || m.GetTunnels() > 0
-	if s.output.structured() {
-		if err := s.output.print(out, drainOutput{request.GetNode(), m.GetRequests(), m.GetTunnels()}); err != nil {
+	if s.output.Structured() {
+		if err := s.output.Print(out, drainOutput{request.GetNode(), m.GetRequests(), m.GetTunnels()}); err != nil {
 			return err
 		}
 	} else {
 		line := request.GetNode() + ": drained"
 		switch {
 		case request.GetDetach():
-			line = fmt.Sprintf("%s: draining, %s left", request.GetNode(), openWork(m))
+			line = fmt.Sprintf("%s: draining, %s left", request.GetNode(), describeRemaining(m))
 		case left:
-			line = fmt.Sprintf("%s: %s left at the deadline", request.GetNode(), openWork(m))
+			line = fmt.Sprintf("%s: %s left at the deadline", request.GetNode(), describeRemaining(m))
 		}
 		if _, err := fmt.Fprintln(out, line); err != nil {
 			return err
 		}
 	}
 	if left && !request.GetDetach() {
-		return errNo
+		return report.ErrNegative
 	}
 	return nil
 }
@@ -149,12 +152,12 @@ func newUndrainCommand(s *settings) *cobra.Command {
 		Example: `  pyservectl undrain n1`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return s.withClient(cmd, func(ctx context.Context, c *client) error {
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				if _, err := c.Undrain(ctx, &operatorv1.UndrainRequest{Node: args[0]}); err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
-				if s.output.structured() {
-					return s.output.print(cmd.OutOrStdout(), map[string]string{"undrained": args[0]})
+				if s.output.Structured() {
+					return s.output.Print(cmd.OutOrStdout(), map[string]string{"undrained": args[0]})
 				}
 				_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s: accepts clients again\n", args[0])
 				return err

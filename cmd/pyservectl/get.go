@@ -6,19 +6,17 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"slices"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
-	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 )
 
 // getter fetches the named objects of one kind, or all of them if names is empty.
-type getter func(ctx context.Context, f format, c *client, names []string) (view, error)
+type getter func(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error)
 
 func newGetCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
@@ -35,20 +33,20 @@ func newGetCommand(s *settings) *cobra.Command {
 	}
 	cmd.AddCommand(newGetConfigCommand(s))
 	allNodes := false
-	nodes := func(ctx context.Context, f format, c *client, names []string) (view, error) {
-		return getNodes(ctx, f, c, names, allNodes)
+	nodes := func(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
+		return report.GetNodes(ctx, f, c, names, allNodes)
 	}
 	for _, kind := range []struct {
 		name, singular, short string
 		get                   getter
 		complete              completion
 	}{
-		{"routes", "route", "Show the active routes", getRoutes, routeNames},
-		{"backends", "backend", "Show the backends and their health", getBackends, backendAddresses},
-		{"certificates", "certificate", "Show the certificates that nodes serve", getCertificates, certificateNames},
+		{"routes", "route", "Show the active routes", report.GetRoutes, routeNames},
+		{"backends", "backend", "Show the backends and their health", report.GetBackends, backendAddresses},
+		{"certificates", "certificate", "Show the certificates that nodes serve", report.GetCertificates, certificateNames},
 		{"nodes", "node", "Show the nodes", nodes, nodeNames},
-		{"controls", "control", "Show the control nodes", getControls, controlNames},
-		{"listeners", "listener", "Show the addresses that nodes listen on", getListeners, listenerNames},
+		{"controls", "control", "Show the control nodes", report.GetControls, controlNames},
+		{"listeners", "listener", "Show the addresses that nodes listen on", report.GetListeners, listenerNames},
 	} {
 		sub := &cobra.Command{
 			Use: kind.name + " [NAME...]", Aliases: []string{kind.singular}, Short: kind.short,
@@ -73,8 +71,8 @@ func newGetConfigCommand(s *settings) *cobra.Command {
   pyservectl get config --revision 7`,
 		Args: cobra.NoArgs,
 	}
-	s.runGetter(cmd, func(ctx context.Context, _ format, c *client, _ []string) (view, error) {
-		return getConfig(ctx, c, revision)
+	s.runGetter(cmd, func(ctx context.Context, _ output.Format, c *client.Conn, _ []string) (output.View, error) {
+		return report.GetConfig(ctx, c, revision)
 	})
 	cmd.Flags().Uint64Var(&revision, "revision", 0, "revision to print (default: the active revision)")
 	s.completeFlag(cmd, "revision", revisions)
@@ -89,16 +87,16 @@ func (s *settings) runGetter(cmd *cobra.Command, get getter) {
 		if watch {
 			return s.watch(cmd, get, names)
 		}
-		return s.withClient(cmd, func(ctx context.Context, c *client) error {
+		return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 			v, err := get(ctx, s.output, c, names)
-			if errors.As(err, new(notFoundError)) {
+			if errors.As(err, new(report.NotFoundError)) {
 				fmt.Fprintln(cmd.ErrOrStderr(), "pyservectl:", err)
-				return errNo
+				return report.ErrNegative
 			}
 			if err != nil {
 				return err
 			}
-			return s.output.show(cmd.OutOrStdout(), v)
+			return s.output.Show(cmd.OutOrStdout(), v)
 		})
 	}
 }
@@ -108,12 +106,12 @@ const watchInterval = time.Second
 
 // watch prints the result of get whenever it changes. A terminal is redrawn on every poll to update ages.
 func (s *settings) watch(cmd *cobra.Command, get getter, names []string) error {
-	defer endWithReader(cmd)()
+	defer output.CancelOnClosedPipe(cmd)()
 	var shown []byte
 	out := cmd.OutOrStdout()
-	return s.dialer.keepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client) error {
+	return s.dialer.KeepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client.Conn) error {
 		for {
-			ctx, cancel := s.dialer.withTimeout(cmd.Context())
+			ctx, cancel := s.dialer.WithTimeout(cmd.Context())
 			v, err := get(ctx, s.output, c, names)
 			cancel()
 			if cmd.Context().Err() != nil {
@@ -122,13 +120,13 @@ func (s *settings) watch(cmd *cobra.Command, get getter, names []string) error {
 			if err != nil {
 				return err
 			}
-			value, err := json.Marshal(v.value)
+			value, err := json.Marshal(v.Value)
 			if err != nil {
 				return err
 			}
-			if canRedraw(out) || !bytes.Equal(value, shown) {
-				s.output.startScreen(out, shown == nil)
-				if err := s.output.show(out, v); err != nil {
+			if output.CanRedraw(out) || !bytes.Equal(value, shown) {
+				s.output.StartScreen(out, shown == nil)
+				if err := s.output.Show(out, v); err != nil {
 					return err
 				}
 				shown = value
@@ -142,78 +140,14 @@ func (s *settings) watch(cmd *cobra.Command, get getter, names []string) error {
 	})
 }
 
-// notFoundError is returned if no object has a requested name. The exit code is 1.
-type notFoundError struct{ kind, name string }
-
-func (e notFoundError) Error() string { return fmt.Sprintf("there is no %s %q", e.kind, e.name) }
-
-// selectByName returns the items with one of the names, or all items if there are no names.
-func selectByName[T any](kind string, items []T, names []string, has func(T, string) bool) ([]T, error) {
-	if len(names) == 0 {
-		return items, nil
-	}
-	for _, name := range names {
-		if !slices.ContainsFunc(items, func(item T) bool { return has(item, name) }) {
-			return nil, notFoundError{kind, name}
-		}
-	}
-	return slices.DeleteFunc(items, func(item T) bool {
-		return !slices.ContainsFunc(names, func(name string) bool { return has(item, name) })
-	}), nil
-}
-
 // withClient connects to a control node and calls run, all within --timeout.
-func (s *settings) withClient(cmd *cobra.Command, run func(context.Context, *client) error) error {
-	ctx, cancel := s.dialer.withTimeout(cmd.Context())
+func (s *settings) withClient(cmd *cobra.Command, run func(context.Context, *client.Conn) error) error {
+	ctx, cancel := s.dialer.WithTimeout(cmd.Context())
 	defer cancel()
-	c, err := s.dialer.connect(ctx, cmd.ErrOrStderr())
+	c, err := s.dialer.Connect(ctx, cmd.ErrOrStderr())
 	if err != nil {
 		return err
 	}
-	defer c.close()
+	defer c.Close()
 	return run(ctx, c)
-}
-
-// receiveAll calls take for each message until the stream ends.
-func receiveAll[M any](stream grpc.ServerStreamingClient[M], err error, take func(*M)) error {
-	if err != nil {
-		return rpcError(err)
-	}
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return rpcError(err)
-		}
-		take(m)
-	}
-}
-
-func getConfig(ctx context.Context, c *client, wanted uint64) (view, error) {
-	var document bytes.Buffer
-	var revision uint64
-	var digest string
-	stream, err := c.GetConfig(ctx, &operatorv1.GetConfigRequest{Revision: wanted})
-	err = receiveAll(stream, err, func(m *operatorv1.GetConfigResponse) {
-		if m.GetRevision() > 0 {
-			revision, digest = m.GetRevision(), m.GetDigest()
-		}
-		document.Write(m.GetData())
-	})
-	if err != nil {
-		return view{}, err
-	}
-	if revision == 0 {
-		return view{}, errors.New("nothing was applied yet")
-	}
-	return view{
-		value: map[string]any{"revision": revision, "digest": digest, "document": document.String()},
-		names: []string{strconv.FormatUint(revision, 10)},
-		text: func(out io.Writer) error {
-			_, err := out.Write(document.Bytes())
-			return err
-		},
-	}, nil
 }

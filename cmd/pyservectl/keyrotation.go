@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -56,7 +57,7 @@ type keyOutput struct {
 func newKeyOutput(m keySummary) keyOutput {
 	k := keyOutput{
 		Key: m.GetKey(), Old: m.GetOldKey(), New: m.GetNewKey(), Stage: m.GetStage(),
-		PendingNodes: []string{}, PendingControls: orEmpty(m.GetPendingControls()), Away: []string{},
+		PendingNodes: []string{}, PendingControls: output.OrEmpty(m.GetPendingControls()), Away: []string{},
 	}
 	if m.GetSince() != nil {
 		k.Since = m.GetSince().AsTime().Format(time.RFC3339)
@@ -65,7 +66,7 @@ func newKeyOutput(m keySummary) keyOutput {
 		GetPendingNodes() []string
 		GetAwayNodes() []string
 	}); ok {
-		k.PendingNodes, k.Away = orEmpty(nodes.GetPendingNodes()), orEmpty(nodes.GetAwayNodes())
+		k.PendingNodes, k.Away = output.OrEmpty(nodes.GetPendingNodes()), output.OrEmpty(nodes.GetAwayNodes())
 	}
 	return k
 }
@@ -128,7 +129,7 @@ func (k keyOutput) table(out io.Writer, texts keyTexts) (err error) {
 	}
 	names := func(text string, names []string) {
 		if len(names) > 0 {
-			line("%s: %s", text, printable(strings.Join(names, ", ")))
+			line("%s: %s", text, output.Printable(strings.Join(names, ", ")))
 		}
 	}
 	since := ""

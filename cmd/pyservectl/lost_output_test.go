@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -21,7 +22,7 @@ func (fullDisk) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
 
 func TestReportThatCannotBeWrittenIsAFailure(t *testing.T) {
 	const valid, invalid = "server: {reverse_proxy: [{path: /, port: 3000}]}", "server: 5"
-	for document, want := range map[string]error{valid: nil, invalid: errNo} {
+	for document, want := range map[string]error{valid: nil, invalid: report.ErrNegative} {
 		for out, want := range map[io.Writer]error{io.Discard: want, fullDisk{}: syscall.ENOSPC} {
 			root := newRoot()
 			root.SetIn(strings.NewReader(document))

@@ -18,6 +18,9 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/cmd/internal/manual"
 	"github.com/pyserve/pyserve/cmd/internal/release"
 	"github.com/pyserve/pyserve/config/visible"
@@ -28,13 +31,10 @@ var version string
 
 // Exit codes.
 const (
-	exitDone   = 0
-	exitNo     = 1 // differences found, not converged, config rejected
-	exitCannot = 2 // usage error, no connection
+	exitOK       = 0
+	exitNegative = 1 // differences found, not converged, config rejected
+	exitFailure  = 2 // usage error, no connection
 )
-
-// errNo ends the command with exitNo. The command has already printed the reason.
-var errNo = errors.New("no")
 
 func main() {
 	version = release.Version(version)
@@ -43,18 +43,18 @@ func main() {
 	stop()
 	switch {
 	case err == nil:
-		os.Exit(exitDone)
-	case errors.Is(err, errNo):
-		os.Exit(exitNo)
+		os.Exit(exitOK)
+	case errors.Is(err, report.ErrNegative):
+		os.Exit(exitNegative)
 	}
 	fmt.Fprintln(os.Stderr, "pyservectl:", visible.Text(arguments.Hide(err, os.Args[1:]).Error()))
-	os.Exit(exitCannot)
+	os.Exit(exitFailure)
 }
 
 // settings holds the global flags.
 type settings struct {
-	dialer connector
-	output format
+	dialer client.Dialer
+	output output.Format
 }
 
 // readOnlyCommands can be served by a node, from its own state and from gossip.
@@ -93,16 +93,16 @@ Exit codes:
 			for _, name := range arguments.Repeated(cmd) {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is given more than once; using the last value\n", name)
 			}
-			s.dialer.readOnly = readOnlyCommands[cmd.CommandPath()]
+			s.dialer.ReadOnly = readOnlyCommands[cmd.CommandPath()]
 			return s.validate()
 		},
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	f := root.PersistentFlags()
-	f.StringVar(&s.dialer.context, "context", "", "context `FILE` with the cluster's address and your credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
-	f.StringSliceVar(&s.dialer.controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
+	f.StringVar(&s.dialer.ContextFile, "context", "", "context `FILE` with the cluster's address and your credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
+	f.StringSliceVar(&s.dialer.Controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
 	f.StringVarP((*string)(&s.output), "output", "o", "table", "output `FORMAT`: table, wide, json, yaml or name")
-	f.DurationVar(&s.dialer.timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")
+	f.DurationVar(&s.dialer.Timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")
 	root.AddCommand(requireOutput(newValidateCommand(s)), newSchemaCommand(), newConvertCommand(s), newApplyCommand(s), requireOutput(newDiffCommand(s)), requireOutput(newPlanCommand(s)), newStatusCommand(s), newGetCommand(s), newControlCommand(s), newBackupCommand(s), newRestoreCommand(s), newVersionCommand(s))
 	root.AddCommand(newHistoryCommand(s), newRollbackCommand(s), newRolloutCommand(s), requireOutput(newExplainCommand(s)), requireOutput(newWhyCommand(s)), newEventsCommand(s))
 	root.AddCommand(newDrainCommand(s), newUndrainCommand(s), newBackendCommand(s), newMaintenanceCommand(s), newTopCommand(s), newDashboardCommand(s))
@@ -119,7 +119,7 @@ func (s *settings) validate() error {
 		return fmt.Errorf("--output must be table, wide, json, yaml or name, not %q", s.output)
 	}
 	var controls []string
-	for _, address := range s.dialer.controls {
+	for _, address := range s.dialer.Controls {
 		if address = strings.TrimSpace(address); address == "" {
 			continue // trailing comma
 		}
@@ -128,9 +128,9 @@ func (s *settings) validate() error {
 		}
 		controls = append(controls, address)
 	}
-	s.dialer.controls = controls
-	if s.dialer.timeout <= 0 {
-		return fmt.Errorf("--timeout must be positive, not %s", s.dialer.timeout)
+	s.dialer.Controls = controls
+	if s.dialer.Timeout <= 0 {
+		return fmt.Errorf("--timeout must be positive, not %s", s.dialer.Timeout)
 	}
 	return nil
 }
@@ -139,8 +139,8 @@ func newVersionCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if s.output.structured() {
-				return s.output.print(cmd.OutOrStdout(), map[string]string{"version": version})
+			if s.output.Structured() {
+				return s.output.Print(cmd.OutOrStdout(), map[string]string{"version": version})
 			}
 			_, err := fmt.Fprintln(cmd.OutOrStdout(), "pyservectl", version)
 			return err

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 )
 
 // run runs the tool and returns what it printed.
@@ -36,7 +38,7 @@ func TestUsageErrors(t *testing.T) {
 	for _, args := range [][]string{
 		{"version", "-o", "xml"}, {"version", "--control", "c1"}, {"version", "--timeout", "0s"}, {"version", "--timeout", "soon"}, {"get"}, {"nonsense"}, {"apply"}, {"apply", "a", "b"},
 	} {
-		if _, _, err := run(t, "", args...); err == nil || errors.Is(err, errNo) {
+		if _, _, err := run(t, "", args...); err == nil || errors.Is(err, report.ErrNegative) {
 			t.Errorf("%v: the error is %v, want one of usage", args, err)
 		}
 	}

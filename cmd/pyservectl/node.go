@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -29,7 +30,7 @@ The node serves its last config until it is stopped, and it still has the gossip
 					return s.printDone(cmd, "node", args[0], "is no longer registered")
 				}
 				if err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
 				what := "revoked"
 				if m.GetConnected() {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -13,6 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -41,9 +43,9 @@ drained, or not yet on every connected node.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request.Address = args[0]
-			return s.withClient(cmd, func(ctx context.Context, c *client) error {
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				m, err := c.DrainBackend(ctx, request)
-				return s.delivered(cmd, map[string]any{"drained": args[0]}, []string{args[0] + ": drained"}, m.GetDelivery(), err)
+				return s.printDelivery(cmd, map[string]any{"drained": args[0]}, []string{args[0] + ": drained"}, m.GetDelivery(), err)
 			})
 		},
 	}
@@ -59,9 +61,9 @@ func newBackendUndrainCommand(s *settings) *cobra.Command {
 		Example: `  pyservectl backend undrain 10.0.0.3:8000`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return s.withClient(cmd, func(ctx context.Context, c *client) error {
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				m, err := c.UndrainBackend(ctx, &operatorv1.UndrainBackendRequest{Address: args[0]})
-				return s.delivered(cmd, map[string]any{"undrained": args[0]}, []string{args[0] + ": gets requests again"}, m.GetDelivery(), err)
+				return s.printDelivery(cmd, map[string]any{"undrained": args[0]}, []string{args[0] + ": gets requests again"}, m.GetDelivery(), err)
 			})
 		},
 	}
@@ -92,22 +94,22 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 			case len(args) == 0 && (cmd.Flags().Changed("for") || cmd.Flags().Changed("allow")):
 				return errors.New("a route is required; to list the routes, run: pyservectl get routes")
 			case len(args) == 0:
-				return s.withClient(cmd, func(ctx context.Context, c *client) error {
-					return listMaintenance(ctx, s.output, c, cmd.OutOrStdout())
+				return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
+					return report.ShowMaintenance(ctx, s.output, c, cmd.OutOrStdout())
 				})
 			case lasts <= 0:
 				return errors.New("a duration is required, for example --for 30m")
 			}
 			request.Lasts = durationpb.New(lasts)
-			return s.withClient(cmd, func(ctx context.Context, c *client) error {
-				routes, err := selectRoutes(ctx, c, args[0])
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
+				routes, err := report.SelectRoutes(ctx, c, args[0])
 				if err != nil {
-					return s.delivered(cmd, nil, nil, nil, err)
+					return s.printDelivery(cmd, nil, nil, nil, err)
 				}
 				return s.changeRoutes(cmd, "closed", args[0], routes, func(route string) (string, *operatorv1.Delivery, error) {
 					request.Route = route
 					m, err := c.BeginMaintenance(ctx, request)
-					return "closed until " + rfc3339(m.GetUntil()), m.GetDelivery(), err
+					return "closed until " + output.RFC3339(m.GetUntil()), m.GetDelivery(), err
 				})
 			})
 		},
@@ -120,10 +122,10 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 		Example: `  pyservectl maintenance end /shop`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return s.withClient(cmd, func(ctx context.Context, c *client) error {
-				routes, err := selectClosedRoutes(ctx, c, args[0])
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
+				routes, err := report.SelectClosedRoutes(ctx, c, args[0])
 				if err != nil {
-					return s.delivered(cmd, nil, nil, nil, err)
+					return s.printDelivery(cmd, nil, nil, nil, err)
 				}
 				return s.changeRoutes(cmd, "opened", args[0], routes, func(route string) (string, *operatorv1.Delivery, error) {
 					m, err := c.EndMaintenance(ctx, &operatorv1.EndMaintenanceRequest{Route: route})
@@ -145,83 +147,43 @@ func (s *settings) changeRoutes(cmd *cobra.Command, key, target string, routes [
 		outcome, delivery, err := change(route)
 		if err != nil {
 			if i > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %s only %s\n", key, printable(strings.Join(routes[:i], ", ")))
+				fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %s only %s\n", key, output.Printable(strings.Join(routes[:i], ", ")))
 			}
-			return s.delivered(cmd, nil, nil, nil, err)
+			return s.printDelivery(cmd, nil, nil, nil, err)
 		}
 		lines, last = append(lines, route+": "+outcome), delivery
 	}
-	return s.delivered(cmd, map[string]any{key: target, "routes": routes}, lines, last, nil)
+	return s.printDelivery(cmd, map[string]any{key: target, "routes": routes}, lines, last, nil)
 }
 
-// delivered prints the outcome of a change, as value or as lines, and names the nodes that have not applied it.
-func (s *settings) delivered(cmd *cobra.Command, value map[string]any, lines []string, d *operatorv1.Delivery, err error) error {
+// printDelivery prints the outcome of a change, as value or as lines, and names the nodes that have not applied it.
+func (s *settings) printDelivery(cmd *cobra.Command, value map[string]any, lines []string, d *operatorv1.Delivery, err error) error {
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.NotFound {
-		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", rpcError(err))
-		return errNo
+		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", client.RPCError(err))
+		return report.ErrNegative
 	}
 	if err != nil {
-		return rpcError(err)
+		return client.RPCError(err)
 	}
-	if s.output.structured() {
-		value["nodes"], value["waiting"], value["unsupported"] = d.GetNodes(), orEmpty(d.GetWaiting()), orEmpty(d.GetUnsupported())
-		err = s.output.print(cmd.OutOrStdout(), value)
+	if s.output.Structured() {
+		value["nodes"], value["waiting"], value["unsupported"] = d.GetNodes(), output.OrEmpty(d.GetWaiting()), output.OrEmpty(d.GetUnsupported())
+		err = s.output.Print(cmd.OutOrStdout(), value)
 	} else {
 		for _, line := range lines {
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s, on %s\n", printable(line), count(int(d.GetNodes()), "node"))
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s, on %s\n", output.Printable(line), output.Count(int(d.GetNodes()), "node"))
 		}
 	}
 	if err != nil {
 		return err
 	}
 	if late := d.GetWaiting(); len(late) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: no confirmation from %s yet; they will apply the change when they can\n", printable(strings.Join(late, ", ")))
+		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: no confirmation from %s yet; they will apply the change when they can\n", output.Printable(strings.Join(late, ", ")))
 	}
 	if old := d.GetUnsupported(); len(old) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: the change has no effect on %s until they are upgraded\n", printable(strings.Join(old, ", ")))
+		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: the change has no effect on %s until they are upgraded\n", output.Printable(strings.Join(old, ", ")))
 	}
 	if len(d.GetWaiting())+len(d.GetUnsupported()) > 0 {
-		return errNo
+		return report.ErrNegative
 	}
 	return nil
-}
-
-// maintenanceRow is the JSON output of a route in maintenance.
-type maintenanceRow struct {
-	Route  string   `json:"route"`
-	Until  string   `json:"until"`
-	Allow  []string `json:"allow"`
-	Author string   `json:"author"`
-	Since  string   `json:"since"`
-}
-
-func maintenanceRows(m *operatorv1.ListMaintenanceResponse) []maintenanceRow {
-	rows := []maintenanceRow{}
-	for _, r := range m.GetRoutes() {
-		rows = append(rows, maintenanceRow{r.GetRoute(), rfc3339(r.GetUntil()), append([]string{}, r.GetAllow()...), r.GetAuthor(), rfc3339(r.GetSince())})
-	}
-	return rows
-}
-
-func listMaintenance(ctx context.Context, f format, c *client, out io.Writer) error {
-	m, err := c.ListMaintenance(ctx, &operatorv1.ListMaintenanceRequest{})
-	if err != nil {
-		return rpcError(err)
-	}
-	rows := maintenanceRows(m)
-	return f.show(out, view{
-		value: map[string]any{"maintenance": rows},
-		names: namesOf(rows, func(r maintenanceRow) string { return r.Route }),
-		text: func(out io.Writer) error {
-			if len(rows) == 0 {
-				_, err := fmt.Fprintln(out, "no route is in maintenance")
-				return err
-			}
-			var cells [][]string
-			for _, r := range rows {
-				cells = append(cells, []string{r.Route, r.Until, strings.Join(r.Allow, " "), r.Author})
-			}
-			return table(out, []string{"ROUTE", "UNTIL", "ALLOWED", "BY"}, cells)
-		},
-	})
 }

@@ -1,13 +1,11 @@
 package main
 
 import (
-	"errors"
-	"io"
-
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
-	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 func newPlanCommand(s *settings) *cobra.Command {
@@ -50,48 +48,16 @@ func (s *settings) plan(cmd *cobra.Command, d *document) error {
 	options := s.applyOptions(applyFlags{dryRun: true, allowEmpty: true})
 	options.Replay = true
 	requests := d.requests(options)
-	v := newPlanView(NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, nil))
-	return s.dialer.retryOnOtherControls(ctx, cmd.ErrOrStderr(), func(c *client) error {
-		v.restart()
+	v := report.NewPlanView(report.NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, nil))
+	return s.dialer.Retry(ctx, cmd.ErrOrStderr(), func(c *client.Conn) error {
+		v.Restart()
 		stream, err := c.Apply(ctx)
 		if err != nil {
-			return rpcError(err)
+			return client.RPCError(err)
 		}
 		if err := send(stream, requests); err != nil {
 			return err
 		}
-		return FollowPlan(s.output, stream, v)
+		return report.FollowPlan(s.output, stream, v)
 	})
-}
-
-// FollowPlan shows the events of a plan until the result arrives.
-func FollowPlan(f format, stream applyStream, v *planView) error {
-	defer v.changes.end() // also if the stream fails
-	for {
-		event, err := stream.Recv()
-		switch {
-		case errors.Is(err, io.EOF):
-			return errors.New("the control node closed the stream without a result")
-		case err != nil:
-			return rpcError(err)
-		case event.GetResult() != nil:
-			return showPlan(f, v, event.GetResult())
-		}
-		v.handle(event)
-	}
-}
-
-// showPlan prints the plan. The result decides the exit code.
-func showPlan(f format, v *planView, r *operatorv1.ApplyResult) error {
-	var err error
-	if f.structured() {
-		err = f.print(v.out, v.plan(r))
-	} else {
-		v.changes.end()
-		v.finish(r, f.wide())
-	}
-	if err == nil && r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
-		return errNo
-	}
-	return err
 }

@@ -6,6 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -16,14 +19,14 @@ const maxShownRemovals = 5
 // file. It prompts only on a terminal, so scripts are unaffected.
 func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags applyFlags) error {
 	in := cmd.InOrStdin()
-	if flags.yes || flags.dryRun || d.name == "standard input" || !isTerminal(in) {
+	if flags.yes || flags.dryRun || d.name == "standard input" || !output.IsTerminal(in) {
 		return nil
 	}
 	var removed []string
 	routes := 0
-	err := s.withClient(cmd, func(ctx context.Context, c *client) error {
+	err := s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 		stream, err := c.ListRoutes(ctx, &operatorv1.ListRoutesRequest{})
-		err = receiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) { routes += len(m.GetRoutes()) })
+		err = client.ReceiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) { routes += len(m.GetRoutes()) })
 		if err != nil || routes == 0 {
 			return err
 		}
@@ -39,13 +42,13 @@ func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags applyF
 		return err
 	}
 	out := cmd.ErrOrStderr()
-	fmt.Fprintf(out, "this removes %d of %s:\n", len(removed), count(routes, "route"))
+	fmt.Fprintf(out, "this removes %d of %s:\n", len(removed), output.Count(routes, "route"))
 	for i, name := range removed {
 		if i == maxShownRemovals {
 			fmt.Fprintf(out, "  and %d more\n", len(removed)-maxShownRemovals)
 			break
 		}
-		fmt.Fprintf(out, "  %s\n", printable(name))
+		fmt.Fprintf(out, "  %s\n", output.Printable(name))
 	}
 	yes, err := confirm(in, out, "Apply it?")
 	if err != nil {
@@ -53,7 +56,7 @@ func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags applyF
 	}
 	if !yes {
 		fmt.Fprintln(out, "nothing was changed")
-		return errNo
+		return report.ErrNegative
 	}
 	return nil
 }

@@ -8,6 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -50,7 +52,7 @@ func (r rotation[S]) register(s *settings, rotate, status *cobra.Command, endUsa
 func (r rotation[S]) show(ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient, call func(context.Context, operatorv1.AccessClient) (S, error)) error {
 	state, err := call(ctx, c)
 	if err != nil {
-		return rpcError(err)
+		return client.RPCError(err)
 	}
 	return r.print(cmd.OutOrStdout(), state)
 }
@@ -60,7 +62,7 @@ func (r rotation[S]) show(ctx context.Context, cmd *cobra.Command, c operatorv1.
 func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient) error {
 	state, err := r.start(ctx, c)
 	if err != nil {
-		return rpcError(err)
+		return client.RPCError(err)
 	}
 	ticker := time.NewTicker(rotationPollInterval)
 	defer ticker.Stop()
@@ -71,13 +73,13 @@ func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.A
 			if err := r.print(cmd.OutOrStdout(), state); err != nil {
 				return err
 			}
-			return errNo
+			return report.ErrNegative
 		}
 		next, err := r.get(ctx, c)
 		switch {
 		case ctx.Err() != nil: // print the last state
 		case err != nil:
-			return fmt.Errorf("the rotation has started and is still running: %w", rpcError(err))
+			return fmt.Errorf("the rotation has started and is still running: %w", client.RPCError(err))
 		default:
 			state = next
 		}
@@ -87,8 +89,8 @@ func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.A
 
 // printRotation prints a state in the format of --output. text prints the table.
 func (s *settings) printRotation(out io.Writer, state any, name string, text func() error) error {
-	if s.output.structured() {
-		return s.output.print(out, state)
+	if s.output.Structured() {
+		return s.output.Print(out, state)
 	}
 	if s.output == "name" {
 		_, err := fmt.Fprintln(out, name)

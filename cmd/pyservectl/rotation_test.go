@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -25,7 +26,7 @@ func TestRotationWaitsUntilItHasSettled(t *testing.T) {
 	}{
 		"settled at once":       {pending: 0, want: "0 pending\n"},
 		"two polls":             {pending: 2, want: "0 pending\n"},
-		"longer than --timeout": {pending: 100, want: "96 pending\n", err: errNo},
+		"longer than --timeout": {pending: 100, want: "96 pending\n", err: report.ErrNegative},
 		"connection lost":       {pending: 2, getErr: lost, err: lost},
 	} {
 		testenv.Bubble(t, func(t *testing.T) {

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -14,6 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/control/access/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -24,64 +25,6 @@ func newTokenCommand(s *settings) *cobra.Command {
   pyservectl token list
   pyservectl token revoke 3f2a9c01b7de`,
 		newTokenCreateCommand(s), newTokenListCommand(s), newTokenRevokeCommand(s))
-}
-
-// tokenOutput is the JSON form of a token. Token, the secret, is set only in the output of "token create".
-type tokenOutput struct {
-	Token   string `json:"token,omitempty"`
-	ID      string `json:"id"`
-	Kind    string `json:"kind"`
-	Created string `json:"created"`
-	Expires string `json:"expires"`
-	Uses    uint64 `json:"uses"`
-	MaxUses uint64 `json:"max_uses"`
-	Pattern string `json:"pattern"`
-	Author  string `json:"author"`
-	Valid   bool   `json:"valid"`
-	Replace bool   `json:"replace"`
-
-	expires time.Time
-}
-
-var tokenKindNames = map[operatorv1.TokenKind]string{
-	operatorv1.TokenKind_TOKEN_KIND_JOIN: "join", operatorv1.TokenKind_TOKEN_KIND_CONTROL: "control",
-}
-
-func tokenOf(m *operatorv1.TokenSummary) tokenOutput {
-	t := tokenOutput{
-		ID: m.GetId(), Kind: tokenKindNames[m.GetKind()], Created: m.GetCreated().AsTime().Format(time.RFC3339),
-		Uses: m.GetUses(), MaxUses: m.GetMaxUses(), Pattern: m.GetNodePattern(), Author: m.GetAuthor(), Valid: m.GetValid(),
-		Replace: m.GetReplace(),
-	}
-	if m.GetExpires() != nil {
-		t.expires = m.GetExpires().AsTime()
-		t.Expires = t.expires.Format(time.RFC3339)
-	}
-	return t
-}
-
-// describe summarizes what the token admits, and for how long.
-func (t tokenOutput) describe() string {
-	text := "admits nodes"
-	if t.Kind == "control" {
-		text = "admits control nodes"
-	}
-	if t.Pattern != "" {
-		text += " named " + t.Pattern
-	}
-	if t.Replace {
-		text += ", can replace a disconnected node"
-	}
-	switch {
-	case t.MaxUses == 1:
-		text += ", once"
-	case t.MaxUses > 1:
-		text += fmt.Sprintf(", up to %d times", t.MaxUses)
-	}
-	if t.expires.IsZero() {
-		return text + ", never expires"
-	}
-	return text + ", expires " + t.Expires
 }
 
 func newTokenCreateCommand(s *settings) *cobra.Command {
@@ -126,7 +69,7 @@ name for any token.`,
 func (s *settings) createToken(ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient, request *operatorv1.CreateTokenRequest) error {
 	m, err := c.CreateToken(ctx, request)
 	if err != nil {
-		return rpcError(err)
+		return client.RPCError(err)
 	}
 	if request.GetReplace() && !m.GetSummary().GetReplace() {
 		fmt.Fprintln(cmd.ErrOrStderr(), "warning: this control node runs an older version, in which every token can replace nodes; after an upgrade, this token cannot")
@@ -142,15 +85,15 @@ func (s *settings) printNewToken(cmd *cobra.Command, m *operatorv1.CreateTokenRe
 	if err := restrictToOwner(out); err != nil {
 		return err
 	}
-	t := tokenOf(m.GetSummary())
-	if s.output.structured() {
+	t := report.TokenOf(m.GetSummary())
+	if s.output.Structured() {
 		t.Token = m.GetToken()
-		return s.output.print(out, t)
+		return s.output.Print(out, t)
 	}
 	if _, err := fmt.Fprintln(out, m.GetToken()); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(cmd.ErrOrStderr(), "token %s %s\n", t.ID, printable(t.describe()))
+	_, err := fmt.Fprintf(cmd.ErrOrStderr(), "token %s %s\n", t.ID, output.Printable(t.Describe()))
 	return err
 }
 
@@ -161,53 +104,16 @@ func newTokenListCommand(s *settings) *cobra.Command {
 			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
 				m, err := c.ListTokens(ctx, &operatorv1.ListTokensRequest{})
 				if err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
-				tokens := []tokenOutput{}
+				tokens := []report.Token{}
 				for _, t := range m.GetTokens() {
-					tokens = append(tokens, tokenOf(t))
+					tokens = append(tokens, report.TokenOf(t))
 				}
-				return printTokens(s.output, cmd.OutOrStdout(), tokens)
+				return report.PrintTokens(s.output, cmd.OutOrStdout(), tokens)
 			})
 		},
 	}
-}
-
-func printTokens(f format, out io.Writer, tokens []tokenOutput) error {
-	return f.show(out, view{
-		value: map[string]any{"tokens": tokens},
-		names: namesOf(tokens, func(t tokenOutput) string { return t.ID }),
-		text:  func(out io.Writer) error { return tokenTable(f, out, tokens) },
-	})
-}
-
-func tokenTable(f format, out io.Writer, tokens []tokenOutput) error {
-	head := []string{"ID", "KIND", "CREATED", "EXPIRES", "USES", "PATTERN"}
-	if f.wide() {
-		head = []string{"ID", "KIND", "CREATED", "EXPIRES", "USES", "AUTHOR", "PATTERN"}
-	}
-	var rows [][]string
-	for _, t := range tokens {
-		expires, uses, pattern := t.Expires, strconv.FormatUint(t.Uses, 10), t.Pattern
-		switch {
-		case expires == "":
-			expires = "never"
-		case time.Now().After(t.expires):
-			expires = "expired"
-		}
-		if t.MaxUses > 0 {
-			uses += "/" + strconv.FormatUint(t.MaxUses, 10)
-		}
-		if pattern == "" {
-			pattern = "*"
-		}
-		row := []string{t.ID, t.Kind, t.Created, expires, uses, pattern}
-		if f.wide() {
-			row = []string{t.ID, t.Kind, t.Created, expires, uses, t.Author, pattern}
-		}
-		rows = append(rows, row)
-	}
-	return table(out, head, rows)
 }
 
 func newTokenRevokeCommand(s *settings) *cobra.Command {
@@ -232,10 +138,10 @@ that node's next start.`,
 					return s.printDone(cmd, "token", id, "no longer exists")
 				}
 				if err != nil {
-					return rpcError(err)
+					return client.RPCError(err)
 				}
 				if file := m.GetFile(); file != "" {
-					fmt.Fprintf(cmd.ErrOrStderr(), "this token came from the control node's file %s, which is regenerated on its next start\n", printable(file))
+					fmt.Fprintf(cmd.ErrOrStderr(), "this token came from the control node's file %s, which is regenerated on its next start\n", output.Printable(file))
 				}
 				return s.printDone(cmd, "token", m.GetSummary().GetId(), "revoked")
 			})

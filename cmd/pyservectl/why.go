@@ -2,57 +2,16 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
+	"net"
+	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
-
-// whyOutput is the JSON output of why.
-type whyOutput struct {
-	Node     string       `json:"node"`
-	Revision uint64       `json:"revision"`
-	Backends []whyBackend `json:"backends"`
-}
-
-type whyBackend struct {
-	Address   string   `json:"address"`
-	Routes    []string `json:"routes"`
-	Check     string   `json:"check"`
-	State     string   `json:"state"`
-	Reason    string   `json:"reason"`
-	Since     string   `json:"since"`
-	DecidedBy string   `json:"decided_by"`
-	// Members is the number of nodes known to the queried node. Probers are the nodes assigned to the backend.
-	Members uint32    `json:"members"`
-	Probers []string  `json:"probers"`
-	Votes   []whyVote `json:"votes"`
-	// Role is the queried node's role in probing. Own is its probe result, or null if it does not probe.
-	Role string  `json:"role"`
-	Own  *whyOwn `json:"own"`
-	// Refused, if set, is why the node avoids the backend after its own requests failed.
-	Refused string `json:"refused"`
-}
-
-type whyVote struct {
-	Node    string `json:"node"`
-	State   string `json:"state"`
-	Reason  string `json:"reason"`
-	Since   string `json:"since"`
-	Age     string `json:"age"`
-	Counted bool   `json:"counted"`
-}
-
-type whyOwn struct {
-	State  string `json:"state"`
-	Reason string `json:"reason"`
-}
 
 func newWhyCommand(s *settings) *cobra.Command {
 	request := &operatorv1.ExplainBackendRequest{}
@@ -75,11 +34,11 @@ Exit code 1 means that no node knows the request, or that no route has this back
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request.Address = args[0]
-			return s.withClient(cmd, func(ctx context.Context, c *client) error {
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				if !isBackend(args[0]) {
-					return whyFailed(ctx, s.output, c, args[0], cmd.OutOrStdout(), cmd.ErrOrStderr())
+					return report.WhyRequest(ctx, s.output, c, args[0], cmd.OutOrStdout(), cmd.ErrOrStderr())
 				}
-				return why(ctx, s.output, c, request, cmd.OutOrStdout(), cmd.ErrOrStderr())
+				return report.WhyBackend(ctx, s.output, c, request, cmd.OutOrStdout(), cmd.ErrOrStderr())
 			})
 		},
 	}
@@ -88,130 +47,9 @@ Exit code 1 means that no node knows the request, or that no route has this back
 	return cmd
 }
 
-func why(ctx context.Context, f format, c *client, request *operatorv1.ExplainBackendRequest, out, notes io.Writer) error {
-	m, err := c.ExplainBackend(ctx, request)
-	if err != nil {
-		return rpcError(err)
-	}
-	w := whyOf(m)
-	if len(w.Backends) == 0 { // trusted proxies supply request IDs, which may look like HOST:PORT
-		if m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: request.GetAddress()}); err == nil {
-			return showFailed(f, out, m)
-		}
-	}
-	if err := printWhy(f, out, w); err != nil {
-		return err
-	}
-	if len(w.Backends) == 0 {
-		fmt.Fprintf(notes, "node %s has no route with the backend %s; to list the backends, run: pyservectl get backends\n", printable(w.Node), printable(request.GetAddress()))
-		return errNo
-	}
-	return nil
-}
-
-func whyOf(m *operatorv1.ExplainBackendResponse) whyOutput {
-	w := whyOutput{Node: m.GetNode(), Revision: m.GetRevision(), Backends: []whyBackend{}}
-	for _, e := range m.GetBackends() {
-		b := whyBackend{
-			Address: e.GetStatus().GetAddress(), Routes: append([]string{}, e.GetRoutes()...), Check: e.GetCheck(), State: stateName(e.GetStatus().GetState()),
-			Reason: e.GetStatus().GetReason(), Since: rfc3339(e.GetStatus().GetSince()), DecidedBy: e.GetDecidedBy(), Members: e.GetMembers(),
-			Probers: append([]string{}, e.GetProbers()...), Role: e.GetRole(), Refused: e.GetRefused(), Votes: []whyVote{},
-		}
-		if own := e.GetOwn(); own != nil {
-			b.Own = &whyOwn{stateName(own.GetState()), own.GetReason()}
-		}
-		for _, v := range e.GetVotes() {
-			b.Votes = append(b.Votes, whyVote{
-				Node: v.GetNode(), State: v.GetState(), Reason: v.GetReason(), Since: rfc3339(v.GetSince()),
-				Age: v.GetAge().AsDuration().Round(100 * time.Millisecond).String(), Counted: v.GetCounted(),
-			})
-		}
-		w.Backends = append(w.Backends, b)
-	}
-	return w
-}
-
-// stateName returns a state as "get backends" shows it.
-func stateName(s fleetv1.BackendState) string {
-	return strings.ToLower(strings.TrimPrefix(s.String(), "BACKEND_STATE_"))
-}
-
-func rfc3339(t *timestamppb.Timestamp) string {
-	if t == nil {
-		return ""
-	}
-	return t.AsTime().UTC().Format(time.RFC3339)
-}
-
-func printWhy(f format, out io.Writer, w whyOutput) error {
-	return f.show(out, view{
-		value: w,
-		names: namesOf(w.Backends, func(b whyBackend) string { return b.Address }),
-		text:  func(out io.Writer) error { return whyText(out, w) },
-	})
-}
-
-func whyText(out io.Writer, w whyOutput) error {
-	for i, b := range w.Backends {
-		if i > 0 {
-			fmt.Fprintln(out)
-		}
-		if err := printWhyBackend(out, w, b); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func printWhyBackend(out io.Writer, w whyOutput, b whyBackend) error {
-	line := fieldPrinter(out)
-	line("backend", b.Address)
-	line("routes", strings.Join(b.Routes, ", "))
-	line("check", b.Check)
-	line("state", strings.TrimSuffix(b.State+": "+b.Reason, ": "))
-	line("since", b.Since)
-	line("decided", decision(b))
-	line("probers", strings.Join(b.Probers, ", "))
-	if b.Refused != "" {
-		line("avoided", "by this node, because its requests could not connect: "+b.Refused)
-	}
-	line("node", fmt.Sprintf("%s, revision %d, knows %d nodes, %s", w.Node, w.Revision, b.Members, b.Role))
-	if b.Own != nil {
-		line("own", strings.TrimSuffix(b.Own.State+": "+b.Own.Reason, ": "))
-	}
-	if len(b.Votes) == 0 {
-		return nil
-	}
-	var rows [][]string
-	for _, v := range b.Votes {
-		rows = append(rows, []string{v.Node, v.State, v.Since, v.Age, yesNo(v.Counted), v.Reason})
-	}
-	fmt.Fprintln(out)
-	return table(out, []string{"PROBER", "SAYS", "SINCE", "AGE", "COUNTED", "REASON"}, rows)
-}
-
-// decision describes how the node reached its verdict.
-func decision(b whyBackend) string {
-	counted, agree := 0, 0
-	for _, v := range b.Votes {
-		if v.Counted {
-			counted++
-			if v.State == b.State {
-				agree++
-			}
-		}
-	}
-	switch b.DecidedBy {
-	case "majority":
-		return fmt.Sprintf("by the majority, %d of %d", agree, counted)
-	case "own probes":
-		return "by this node's own probes"
-	case "kept":
-		return "unchanged: too few probers are reporting"
-	case "operator":
-		return "by an operator"
-	case "no check":
-		return "not checked"
-	}
-	return "not yet"
+// isBackend reports whether argument looks like a backend address rather than a request ID.
+func isBackend(argument string) bool {
+	_, port, err := net.SplitHostPort(argument)
+	_, wrong := strconv.ParseUint(port, 10, 16)
+	return err == nil && wrong == nil || strings.HasPrefix(argument, "unix:")
 }

@@ -1,0 +1,280 @@
+// Package client connects pyservectl to a cluster. It owns context files, the discovery of control nodes,
+// failover and connection errors, and leaves the calls themselves to its users.
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/variables"
+	"github.com/pyserve/pyserve/control/access/identity"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Dialer finds and connects to the cluster's control nodes. It remembers what it learns about them, so it is
+// not safe for concurrent use; copy it instead.
+type Dialer struct {
+	ContextFile string        // path of the context file; empty selects the default
+	Controls    []string      // overrides the context's endpoints
+	Timeout     time.Duration // bounds connecting and each call
+	ReadOnly    bool          // a node is acceptable in place of a control node
+
+	usingNode     bool
+	knownControls []string // addresses reported by the server
+	lastFailed    string   // address of the last lost connection
+
+	pipedContext func() (*identity.Context, error) // nil unless the context is a pipe, which can be read only once
+}
+
+// WithTimeout returns a context that expires after the timeout.
+func (d *Dialer) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, d.Timeout)
+}
+
+// contextFile returns the context file's path: --context, PYSERVE_CONTEXT, or the first default path that
+// exists.
+func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
+	if d.ContextFile != "" {
+		return d.ContextFile, nil
+	}
+	if named := os.Getenv("PYSERVE_CONTEXT"); named != "" {
+		return named, arguments.CheckInput("PYSERVE_CONTEXT", named)
+	}
+	for _, v := range variables.FindMisspelled(os.Environ(), []string{"CONTEXT"}) {
+		fmt.Fprintf(warnings, "warning: the environment variable %s has no effect; did you mean %s?\n", v.Name, v.Similar)
+	}
+	var places []string
+	if home, err := os.UserHomeDir(); err == nil {
+		places = append(places, filepath.Join(home, ".pyserve", "admin.yaml"))
+	}
+	places = append(places, filepath.Join("data", "control", "admin.yaml"))
+	for _, place := range places {
+		if _, err := os.Stat(place); !errors.Is(err, fs.ErrNotExist) {
+			return place, nil
+		}
+	}
+	return "", fmt.Errorf("no context file found: pass admin.yaml from a control node's --data-dir with --context FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
+}
+
+// loadContext rereads a regular file for each connection, so that long-running commands pick up a renewed
+// context.
+func (d *Dialer) loadContext(file string) (*identity.Context, error) {
+	if d.pipedContext == nil {
+		if info, err := os.Stat(file); err != nil || info.Mode().IsRegular() {
+			return identity.LoadContext(file)
+		}
+		d.pipedContext = sync.OnceValues(func() (*identity.Context, error) { return identity.LoadContext(file) })
+	}
+	return d.pipedContext()
+}
+
+// Connect loads the context and connects to the first control node that responds. It sends nothing until
+// the server has authenticated as a member of the cluster. Read-only commands also accept a node's gossip
+// address.
+func (d *Dialer) Connect(ctx context.Context, warnings io.Writer) (*Conn, error) {
+	file, err := d.contextFile(warnings)
+	if err != nil {
+		return nil, err
+	}
+	operator, err := d.loadContext(file)
+	if err != nil {
+		return nil, err
+	}
+	for _, warning := range operator.Warnings {
+		fmt.Fprintln(warnings, "warning:", warning)
+	}
+	tlsConfig, err := operator.ReaderTLS() // the server may be a node: the first call contains no secrets
+	if err != nil {
+		return nil, err
+	}
+	found := search{Dialer: d, warnings: warnings, file: file, tls: tlsConfig, remaining: d.addresses(operator.Endpoints), tried: map[string]bool{}}
+	c, err := found.run(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if fresh := d.updatedEndpoints(operator.Endpoints, c.Address); fresh != nil && d.pipedContext == nil {
+		// Ignore the error: a read-only context, such as a mounted secret, still works.
+		_ = identity.SaveEndpoints(file, fresh)
+	}
+	return c, nil
+}
+
+// controlRequiredError is returned when a command that requires a control node reaches a node.
+type controlRequiredError struct{ address string }
+
+func (e controlRequiredError) Error() string {
+	return fmt.Sprintf("%s is a node, but this command requires a control node: pass its address with --control. Nodes support only status, get routes, get backends, get nodes, get controls, why and top", e.address)
+}
+
+// checkServer returns an error if the server is a node and the command requires a control node.
+func (d *Dialer) checkServer(address string, server peer.Peer, warnings io.Writer) error {
+	secured, ok := server.AuthInfo.(credentials.TLSInfo)
+	if !ok || !identity.IsNode(secured.State) {
+		return nil
+	}
+	if !d.ReadOnly {
+		return controlRequiredError{address}
+	}
+	if !d.usingNode {
+		d.usingNode = true
+		fmt.Fprintf(warnings, "using the node at %s: it reports its own state, and other members' state from gossip\n", address)
+	}
+	return nil
+}
+
+// addresses returns the addresses to try, in order: --control or the context's endpoints, then discovered
+// control nodes. The address that failed most recently comes last.
+func (d *Dialer) addresses(endpoints []string) []string {
+	if len(d.Controls) > 0 {
+		endpoints = d.Controls
+	}
+	all := slices.Clone(endpoints)
+	for _, address := range d.knownControls {
+		if !slices.Contains(all, address) {
+			all = append(all, address)
+		}
+	}
+	if at := slices.Index(all, d.lastFailed); at >= 0 {
+		all = append(slices.Delete(all, at, at+1), d.lastFailed)
+	}
+	return all
+}
+
+func (d *Dialer) rememberControls(controls []*operatorv1.ControlSummary) {
+	d.knownControls = nil
+	for _, c := range controls {
+		if c.GetAddress() != "" {
+			d.knownControls = append(d.knownControls, c.GetAddress())
+		}
+	}
+}
+
+// maxEndpoints limits a context's endpoints: up to five control nodes, plus addresses added by the user.
+const maxEndpoints = 16
+
+// updatedEndpoints returns the context's new endpoint list after a successful connection, or nil if it is
+// up to date. Unknown endpoints are kept at the end, because a tunnel or VPN may be down only temporarily.
+func (d *Dialer) updatedEndpoints(endpoints []string, responded string) []string {
+	if d.usingNode {
+		return nil
+	}
+	complete := !slices.ContainsFunc(d.knownControls, func(address string) bool { return !slices.Contains(endpoints, address) })
+	if complete && (len(d.Controls) > 0 || endpoints[0] == responded) {
+		return nil
+	}
+	var fresh []string
+	add := func(address string) {
+		if !slices.Contains(fresh, address) && len(fresh) < maxEndpoints {
+			fresh = append(fresh, address)
+		}
+	}
+	if len(d.Controls) == 0 {
+		add(responded)
+	}
+	for _, address := range d.knownControls {
+		add(address)
+	}
+	for _, address := range endpoints {
+		add(address)
+	}
+	return fresh
+}
+
+// ConnectionError means that the connection was lost before the response, or that the control node lost its
+// leadership. Idempotent calls can be retried.
+type ConnectionError struct{ Reason string }
+
+func (e ConnectionError) Error() string {
+	return "lost the connection to the control node: " + e.Reason
+}
+
+// CanFailOver reports whether more than one control node is known.
+func (d *Dialer) CanFailOver() bool { return len(d.knownControls) > 1 }
+
+// retryDelay is the delay between attempts.
+const retryDelay = 100 * time.Millisecond
+
+// Retry makes an idempotent call, failing over to other control nodes on connection errors.
+func (d *Dialer) Retry(ctx context.Context, warnings io.Writer, call func(*Conn) error) error {
+	for again := false; ; again = true {
+		c, err := d.Connect(ctx, warnings)
+		if err != nil && !again {
+			return err
+		}
+		if err == nil {
+			err = call(c)
+			c.Close()
+			if !errors.As(err, new(ConnectionError)) || !d.CanFailOver() {
+				return err
+			}
+			d.lastFailed = c.Address
+			fmt.Fprintf(warnings, "%v; retrying with another control node\n", err)
+		}
+		timer := time.NewTimer(retryDelay)
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return err
+		}
+	}
+}
+
+// unreachableError means that no control node responded at an address. The condition may be temporary.
+type unreachableError struct{ reason string }
+
+func (e unreachableError) Error() string { return e.reason }
+
+// connectError turns a connection failure into an actionable error.
+func connectError(address, file string, err error) error {
+	s := status.Convert(err)
+	message := s.Message()
+	switch {
+	case errors.As(err, new(controlRequiredError)):
+		return err
+	case strings.Contains(message, "signed by unknown authority"), strings.Contains(message, "bad certificate"), strings.Contains(message, "unknown certificate"):
+		return fmt.Errorf("the server at %s does not belong to the cluster of %s, or the cluster CA has been rotated; after a rotation, use a new context (pyservectl context create) or a fresh copy of a control node's admin.yaml", address, file)
+	case strings.Contains(message, "not yet valid") && strings.Contains(message, " is before "): // x509 says "current time … is before …"
+		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both machines: %s", address, message)
+	case strings.Contains(message, "expired"):
+		return fmt.Errorf("the certificate in %s or of the control node at %s has expired, or a clock is wrong: %s", file, address, message)
+	case strings.Contains(message, "first record does not look like a TLS handshake"):
+		return fmt.Errorf("the server at %s is not a control node: use a control node's --listen address, port 7400 by default", address)
+	case strings.Contains(message, "connection refused"):
+		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: connection refused; is it running?", address)}
+	case s.Code() == codes.DeadlineExceeded:
+		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: timed out", address)}
+	case s.Code() == codes.Unavailable:
+		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: %s", address, strings.TrimPrefix(message, "connection error: "))}
+	}
+	return fmt.Errorf("the control node at %s returned an error: %s", address, message)
+}
+
+// RPCError strips the gRPC prefix from an error. A lost connection becomes a ConnectionError.
+func RPCError(err error) error {
+	if s, ok := status.FromError(err); ok && err != nil {
+		if s.Code() == codes.Unavailable {
+			return ConnectionError{s.Message()}
+		}
+		if s.Code() == codes.PermissionDenied && strings.Contains(s.Message(), "needs the role") {
+			return errors.New(s.Message() + "; an admin can create a context with that role: pyservectl context create")
+		}
+		return errors.New(s.Message())
+	}
+	return err
+}

@@ -1,0 +1,153 @@
+package client
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/pyserve/pyserve/cluster/dialer"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Conn is a connection to a control node or, for read-only commands, to a node.
+type Conn struct {
+	operatorv1.OperatorClient
+	conn    *grpc.ClientConn
+	Address string
+}
+
+// Access returns a client of the Access service on the same connection.
+func (c *Conn) Access() operatorv1.AccessClient { return operatorv1.NewAccessClient(c.conn) }
+
+// Close closes the connection.
+func (c *Conn) Close() { c.conn.Close() }
+
+// search finds a responsive control node.
+type search struct {
+	*Dialer
+	warnings  io.Writer
+	file      string // context file
+	tls       *tls.Config
+	remaining []string // addresses
+	tried     map[string]bool
+	problems  []error
+}
+
+// run connects to the first control node that responds.
+func (s *search) run(ctx context.Context) (*Conn, error) {
+	timeout := s.Timeout
+	if len(s.remaining) > 1 {
+		timeout = min(timeout, perControlTimeout) // do not wait long for a dead machine
+	}
+	for len(s.remaining) > 0 {
+		open := s.openFirst(ctx)
+		if open == nil {
+			break
+		}
+		c, controls, err := s.probe(ctx, open, timeout)
+		open.Close()
+		if err == nil {
+			s.rememberControls(controls)
+			return c, nil
+		}
+		s.problems = append(s.problems, err)
+		if errors.As(err, new(controlRequiredError)) { // the node knows the control nodes' current addresses
+			s.add(controls)
+		}
+	}
+	if hint := addressHint(errors.Join(s.problems...), s.ReadOnly); hint != "" {
+		s.problems = append(s.problems, errors.New(hint))
+	}
+	return nil, errors.Join(s.problems...)
+}
+
+// addressHint suggests another address if none responded. It returns "" if a control node rejected the call.
+func addressHint(err error, readOnly bool) string {
+	switch {
+	case !errors.As(err, new(unreachableError)):
+		return ""
+	case readOnly:
+		return "this command also works with a node: pass the node's gossip address with --control, port 7946 by default"
+	}
+	return "if the control nodes have moved, pass any node's gossip address with --control, port 7946 by default, to discover them"
+}
+
+// perControlTimeout bounds the wait for one control node when there are others to try.
+const perControlTimeout = 3 * time.Second
+
+// openFirst connects to the first remaining address that responds, or returns nil.
+func (s *search) openFirst(ctx context.Context) *dialer.Connection {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	open, errs := dialer.First(ctx, s.remaining)
+	for i, err := range errs {
+		if err != nil && !errors.Is(err, dialer.ErrOutrun) {
+			s.tried[s.remaining[i]] = true
+			s.problems = append(s.problems, connectError(s.remaining[i], s.file, status.Error(codes.Unavailable, err.Error())))
+		}
+	}
+	if open != nil {
+		s.tried[open.Address] = true
+	}
+	s.remaining = slices.DeleteFunc(s.remaining, func(address string) bool { return s.tried[address] })
+	return open
+}
+
+// probe makes a cheap first call, which checks that the server responds and discovers the other control nodes.
+func (s *search) probe(ctx context.Context, open *dialer.Connection, timeout time.Duration) (*Conn, []*operatorv1.ControlSummary, error) {
+	c, err := s.newClient(open, controlKeepalive)
+	if err != nil {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var server peer.Peer
+	known, err := c.ListControls(ctx, &operatorv1.ListControlsRequest{Local: true}, grpc.Peer(&server))
+	if err == nil {
+		err = s.checkServer(open.Address, server, s.warnings)
+	}
+	if err != nil {
+		c.Close()
+		return nil, known.GetControls(), connectError(open.Address, s.file, err)
+	}
+	if s.usingNode { // nodes close connections that ping frequently
+		c.Close()
+		c, err = s.newClient(open, keepalive.ClientParameters{})
+	}
+	return c, known.GetControls(), err
+}
+
+// controlKeepalive detects a broken connection within 15 s: a load balancer or NAT may drop one without notice.
+var controlKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}
+
+// maxResponseSize limits a response message, in bytes. A diff of 100,000 routes is a single message.
+const maxResponseSize = 256 << 20
+
+func (s *search) newClient(to *dialer.Connection, alive keepalive.ClientParameters) (*Conn, error) {
+	conn, err := grpc.NewClient("passthrough:///"+to.Address, grpc.WithTransportCredentials(credentials.NewTLS(s.tls)), grpc.WithContextDialer(to.Dial),
+		grpc.WithKeepaliveParams(alive), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseSize)), grpc.WithNoProxy())
+	if err != nil {
+		return nil, fmt.Errorf("invalid control node address %q: %w", to.Address, err)
+	}
+	return &Conn{operatorv1.NewOperatorClient(conn), conn, to.Address}, nil
+}
+
+// add queues the control nodes that have not been tried yet.
+func (s *search) add(controls []*operatorv1.ControlSummary) {
+	for _, c := range controls {
+		if at := c.GetAddress(); at != "" && !s.tried[at] && !slices.Contains(s.remaining, at) {
+			s.remaining = append(s.remaining, at)
+		}
+	}
+}

@@ -1,0 +1,280 @@
+package report
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// ApplyView shows the progress of an apply: a line for each changed object and for each node. On a terminal the node
+// lines are redrawn in place; elsewhere each is printed once, when the node has finished.
+type ApplyView struct {
+	out, errors io.Writer
+	file        string
+	quiet       bool // only collect, for JSON and YAML
+	changes     changeList
+	live        bool
+	paint       output.Painter
+	result      applyOutput
+	drawn       int             // number of node lines on the terminal
+	seen        map[string]bool // problems and changes shown before a retry; nil until the first retry
+	started     bool
+	printed     time.Time // when the wave status was last printed
+	waveLines   int       // number of lines in that status
+	onWaves     func()    // called on the first wave event; may be nil
+}
+
+// maxLiveNodes is the maximum number of node lines redrawn in place; more would not fit on a screen.
+const maxLiveNodes = 30
+
+func newApplyView(out, errors io.Writer, file string, quiet bool) *ApplyView {
+	return &ApplyView{
+		out: out, errors: errors, file: file, quiet: quiet, live: output.CanRedraw(out), paint: output.NewPainter(out),
+		changes: newChangeList(out, false),
+		result:  applyOutput{Problems: []Problem{}, Changes: []Change{}, Nodes: []NodeProgress{}},
+	}
+}
+
+// NewApplyView returns a view that prints in the format f. file names the config in problem messages. onWaves,
+// which may be nil, is called if the apply turns out to be a rollout in waves.
+func NewApplyView(f output.Format, out, errors io.Writer, file string, onWaves func()) *ApplyView {
+	v := newApplyView(out, errors, file, f.Structured())
+	v.changes.all, v.onWaves = f.Wide(), onWaves
+	return v
+}
+
+var Phases = map[operatorv1.NodePhase]string{
+	operatorv1.NodePhase_NODE_PHASE_OFFERED:   "offered",
+	operatorv1.NodePhase_NODE_PHASE_PREPARED:  "prepared",
+	operatorv1.NodePhase_NODE_PHASE_COMMITTED: "serving",
+	operatorv1.NodePhase_NODE_PHASE_REFUSED:   "refused",
+	operatorv1.NodePhase_NODE_PHASE_AWAY:      "away",
+	operatorv1.NodePhase_NODE_PHASE_TIMED_OUT: "timed out",
+	operatorv1.NodePhase_NODE_PHASE_SKIPPED:   "skipped",
+}
+
+// Restart prepares the view for a call or its retry. A retry does not repeat problems and changes.
+func (v *ApplyView) Restart() {
+	if v.started && v.seen == nil {
+		v.seen = map[string]bool{}
+		for _, p := range v.result.Problems {
+			v.seen[fmt.Sprintf("%+v", p)] = true
+		}
+		for _, c := range v.result.Changes {
+			v.seen[fmt.Sprintf("%+v", c)] = true
+		}
+	}
+	v.started = true
+}
+
+func (v *ApplyView) handle(event *operatorv1.ApplyEvent) {
+	switch e := event.GetEvent().(type) {
+	case *operatorv1.ApplyEvent_Problem:
+		p := problemsOf([]*operatorv1.Problem{e.Problem})
+		if v.seen != nil && v.seen[fmt.Sprintf("%+v", p[0])] {
+			return
+		}
+		v.result.Problems = append(v.result.Problems, p...)
+		if !v.quiet {
+			PrintProblems(v.errors, v.file, p)
+		}
+	case *operatorv1.ApplyEvent_Change:
+		c := ChangeOf(e.Change)
+		if v.seen != nil && v.seen[fmt.Sprintf("%+v", c)] {
+			return
+		}
+		v.result.Changes = append(v.result.Changes, c)
+		if !v.quiet {
+			v.changes.add(c)
+		}
+	case *operatorv1.ApplyEvent_Rollout:
+		v.changes.end()
+		v.rollout(e.Rollout)
+	case *operatorv1.ApplyEvent_Node:
+		v.changes.end()
+		v.node(NodeProgress{e.Node.GetName(), Phases[e.Node.GetPhase()], e.Node.GetNote()})
+	}
+}
+
+// repeatWaves is the interval at which a wave's status is repeated if it cannot be redrawn in place.
+const repeatWaves = 20 * time.Second
+
+// rollout shows the progress of a rollout in waves: a few lines for each wave, which a terminal updates in place.
+func (v *ApplyView) rollout(m *operatorv1.RolloutStatus) {
+	before, now := v.result.Rollout, rolloutOf(m)
+	v.result.Rollout = &now
+	if before == nil && v.onWaves != nil {
+		v.onWaves()
+	}
+	v.drawn = 0 // leave the node lines above
+	sameWave := before != nil && before.Wave == now.Wave && before.State == now.State
+	if v.quiet || now.State == "rolled_back" || now.State == "aborted" || sameWave && !v.live && time.Since(v.printed) < repeatWaves {
+		return
+	}
+	lines := rolloutLines(m)
+	text := strings.Join(lines, "\n")
+	if v.live && now.State != "done" { // disable wrapping, which would break the redraw
+		text = "\x1b[?7l" + text + "\x1b[?7h"
+	}
+	if sameWave && v.live {
+		fmt.Fprint(v.out, strings.Repeat("\x1b[1A\r\x1b[2K", v.waveLines))
+	}
+	v.printed, v.waveLines = time.Now(), len(lines)
+	fmt.Fprintln(v.out, text)
+}
+
+// outcome returns the value of the "outcome" key.
+func (v *ApplyView) outcome(r *operatorv1.ApplyResult) string {
+	if v.result.Rollout != nil && r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
+		return v.result.Rollout.State // rolled_back or aborted
+	}
+	return Outcomes[r.GetOutcome()]
+}
+
+func (v *ApplyView) node(n NodeProgress) {
+	v.record(n)
+	switch {
+	case v.quiet:
+	case v.live && len(v.result.Nodes) <= maxLiveNodes:
+		v.redraw()
+	case n.Phase != "offered" && n.Phase != "prepared":
+		fmt.Fprintln(v.out, v.line(n))
+	}
+}
+
+// record records a node's latest progress.
+func (v *ApplyView) record(n NodeProgress) {
+	at := slices.IndexFunc(v.result.Nodes, func(known NodeProgress) bool { return known.Name == n.Name })
+	if at < 0 {
+		v.result.Nodes = append(v.result.Nodes, n)
+	} else {
+		v.result.Nodes[at] = n
+	}
+}
+
+// redraw replaces the node lines on the terminal.
+func (v *ApplyView) redraw() {
+	if v.drawn > 0 {
+		fmt.Fprintf(v.out, "\x1b[%dA", v.drawn)
+	}
+	for _, n := range v.result.Nodes {
+		fmt.Fprintf(v.out, "\r\x1b[2K%s\n", v.line(n))
+	}
+	v.drawn = len(v.result.Nodes)
+}
+
+func (v *ApplyView) line(n NodeProgress) string {
+	colour := output.Yellow
+	switch n.Phase {
+	case "serving":
+		colour = output.Green
+	case "refused", "timed out":
+		colour = output.Red
+	}
+	line := fmt.Sprintf("node %s: %s", output.Printable(n.Name), v.paint.Paint(colour, n.Phase))
+	if n.Note != "" {
+		line += ": " + output.Printable(n.Note)
+	}
+	return line
+}
+
+// finish prints a one-line summary of the result.
+func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
+	v.changes.end()
+	revision := fmt.Sprintf("revision %d (%s)", r.GetRevision(), output.ShortDigest(r.GetDigest()))
+	if r.GetRevision() == 0 {
+		revision = "no config"
+	}
+	if waves := v.result.Rollout; waves != nil {
+		switch r.GetOutcome() {
+		case operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:
+			fmt.Fprintf(v.out, "revision %d is being rolled out in waves: see pyservectl rollout status; %s is active\n", waves.Revision, revision)
+			return
+		case operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:
+			fmt.Fprintf(v.errors, "%s: revision %d: %s; %s is active\n", endStateLabels[waves.State], waves.Revision, output.Printable(r.GetReason()), revision)
+			return
+		}
+	}
+	switch r.GetOutcome() {
+	case operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED:
+		fmt.Fprintf(v.out, "applied: %s, %s\n", revision, v.servedBy())
+	case operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED:
+		if reason := r.GetReason(); reason != "" {
+			revision = output.Printable(reason)
+			if len(v.result.Nodes) == 0 { // no node was involved
+				fmt.Fprintf(v.out, "unchanged: %s\n", revision)
+				return
+			}
+		}
+		fmt.Fprintf(v.out, "unchanged: %s, %s\n", revision, v.servedBy())
+	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN:
+		fmt.Fprintf(v.out, "dry run: %s could serve it; nothing was changed, %s is active\n", output.Count(v.countPhase("prepared"), "node"), revision)
+	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:
+		fmt.Fprintf(v.out, "stored: %s; nodes are updating: see pyservectl status -w\n", revision)
+	case operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE:
+		nodes := "not every connected node"
+		if v.countPhase("serving") == 0 && v.countPhase("timed out") == 0 {
+			nodes = "no node"
+		}
+		fmt.Fprintf(v.errors, "incomplete: %s is stored, but %s serves it: %s\n", revision, nodes, output.Printable(r.GetReason()))
+	default:
+		fmt.Fprintf(v.errors, "refused, nothing was changed: %s; %s is active\n", output.Printable(r.GetReason()), revision)
+		v.hintSkip()
+	}
+}
+
+// hintSkip suggests --skip if only some nodes failed.
+func (v *ApplyView) hintSkip() {
+	var failed []string
+	for _, n := range v.result.Nodes {
+		if n.Phase == "refused" || n.Phase == "timed out" {
+			failed = append(failed, n.Name)
+		}
+	}
+	if len(failed) > 0 && v.countPhase("prepared")+v.countPhase("offered") > 0 {
+		fmt.Fprintf(v.errors, "to apply it to the other nodes anyway, add --skip %s\n", output.Printable(strings.Join(failed, ",")))
+	}
+}
+
+// servedBy describes how many nodes serve the revision, and which do not.
+func (v *ApplyView) servedBy() string {
+	var away []string
+	for _, n := range v.result.Nodes {
+		if n.Phase == "away" {
+			away = append(away, n.Name)
+		}
+	}
+	serving := v.countPhase("serving")
+	var skipped []string
+	for _, n := range v.result.Nodes {
+		if n.Phase == "skipped" {
+			skipped = append(skipped, n.Name)
+		}
+	}
+	switch {
+	case len(skipped) > 0:
+		return fmt.Sprintf("served by %s, but not by %s", output.Count(serving, "node"), strings.Join(append(skipped, away...), ", "))
+	case len(away) > 0 && serving == 0:
+		return "no node is connected; these will serve it when they reconnect: " + strings.Join(away, ", ")
+	case len(away) > 0:
+		return fmt.Sprintf("served by %s; these nodes are disconnected and will update when they reconnect: %s", output.Count(serving, "node"), strings.Join(away, ", "))
+	case serving == 0:
+		return "no node is connected; nodes will serve it when they connect"
+	}
+	return fmt.Sprintf("served by %s", output.Count(serving, "node"))
+}
+
+func (v *ApplyView) countPhase(phase string) int {
+	n := 0
+	for _, node := range v.result.Nodes {
+		if node.Phase == phase {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,137 @@
+package report
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"time"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/control/access/audit"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// FetchAudit fetches the whole audit log.
+func FetchAudit(ctx context.Context, c operatorv1.AccessClient) (anchor audit.Anchor, entries []audit.Entry, err error) {
+	stream, err := c.ListAudit(ctx, &operatorv1.ListAuditRequest{})
+	var malformed error
+	first := true
+	err = client.ReceiveAll(stream, err, func(m *operatorv1.ListAuditResponse) {
+		if first {
+			anchor.Sequence = m.GetAnchorSequence()
+			malformed = errors.Join(malformed, copyHash(&anchor.Hash, m.GetAnchorHash()))
+			first = false
+		}
+		for _, row := range m.GetEntries() {
+			e := audit.Entry{
+				Sequence: row.GetSequence(), Time: row.GetTime().AsTime(), Actor: row.GetActor(), Role: row.GetRole(),
+				Address: row.GetAddress(), Method: row.GetMethod(), What: row.GetWhat(), Outcome: row.GetOutcome(),
+			}
+			malformed = errors.Join(malformed, copyHash(&e.Previous, row.GetPrevious()), copyHash(&e.Hash, row.GetHash()))
+			entries = append(entries, e)
+		}
+	})
+	if err == nil {
+		err = malformed
+	}
+	return anchor, entries, err
+}
+
+func copyHash(to *[32]byte, raw []byte) error {
+	if len(raw) != len(to) {
+		return fmt.Errorf("the control node sent an invalid hash of %d bytes", len(raw))
+	}
+	copy(to[:], raw)
+	return nil
+}
+
+// auditOutput is the JSON output of audit.
+type auditOutput struct {
+	Verified bool               `json:"verified"`
+	BrokenAt uint64             `json:"broken_at,omitempty"`
+	Reason   string             `json:"reason,omitempty"`
+	First    uint64             `json:"first"`
+	Last     uint64             `json:"last"`
+	Hash     string             `json:"hash"`
+	Entries  []auditEntryOutput `json:"entries"`
+}
+
+type auditEntryOutput struct {
+	Sequence uint64 `json:"sequence"`
+	Time     string `json:"time"`
+	Actor    string `json:"actor"`
+	Role     string `json:"role"`
+	Address  string `json:"address"`
+	Method   string `json:"method"`
+	What     string `json:"what"`
+	Outcome  string `json:"outcome"`
+	Previous string `json:"previous"`
+	Hash     string `json:"hash"`
+	// Certificate is the serial number of the caller's certificate, in hexadecimal.
+	Certificate string `json:"certificate"`
+}
+
+// PrintAudit prints the newest entries, and the result of verifying all of them.
+func PrintAudit(f output.Format, w, notes io.Writer, anchor audit.Anchor, entries []audit.Entry, limit int) error {
+	broken := audit.Verify(anchor, entries)
+	out := auditOutput{Verified: broken == nil, First: anchor.Sequence + 1, Last: anchor.Sequence, Hash: hex.EncodeToString(anchor.Hash[:]), Entries: []auditEntryOutput{}}
+	if n := len(entries); n > 0 {
+		out.First, out.Last, out.Hash = entries[0].Sequence, entries[n-1].Sequence, hex.EncodeToString(entries[n-1].Hash[:])
+	}
+	var at *audit.BrokenError
+	if errors.As(broken, &at) {
+		out.BrokenAt, out.Reason = at.Sequence, at.Reason
+	}
+	shown := entries
+	if limit > 0 {
+		shown = entries[max(0, len(entries)-limit):]
+	}
+	for _, e := range shown {
+		what, serial := e.Certificate()
+		out.Entries = append(out.Entries, auditEntryOutput{
+			e.Sequence, e.Time.Format(time.RFC3339), e.Actor, e.Role, e.Address, e.Method, what, e.Outcome,
+			hex.EncodeToString(e.Previous[:]), hex.EncodeToString(e.Hash[:]), serial,
+		})
+	}
+	if err := printAuditOutput(f, w, notes, out); err != nil {
+		return err
+	}
+	if broken != nil {
+		fmt.Fprintln(notes, broken)
+		return ErrNegative
+	}
+	return nil
+}
+
+func printAuditOutput(f output.Format, w, notes io.Writer, a auditOutput) error {
+	return f.Show(w, output.View{
+		Value: a,
+		Names: output.NamesOf(a.Entries, func(e auditEntryOutput) string { return strconv.FormatUint(e.Sequence, 10) }),
+		Table: func(out io.Writer) error { return auditTable(f, out, notes, a) },
+	})
+}
+
+// auditTable prints the entries to out and, if the chain is intact, its newest hash to notes.
+func auditTable(f output.Format, out, notes io.Writer, a auditOutput) error {
+	head := []string{"ENTRY", "TIME", "ACTOR", "ROLE", "FROM", "METHOD", "WHAT", "OUTCOME"}
+	if f.Wide() {
+		head = append(head, "CERTIFICATE", "HASH")
+	}
+	var rows [][]string
+	for _, e := range a.Entries {
+		row := []string{strconv.FormatUint(e.Sequence, 10), e.Time, e.Actor, e.Role, e.Address, e.Method, e.What, e.Outcome}
+		if f.Wide() {
+			row = append(row, e.Certificate, e.Hash)
+		}
+		rows = append(rows, row)
+	}
+	if err := output.Table(out, head, rows); err != nil || !a.Verified {
+		return err
+	}
+	_, err := fmt.Fprintf(notes, "the chain of entries %d to %d is intact; the newest has the hash %s\n", a.First, a.Last, a.Hash)
+	return err
+}

@@ -1,0 +1,139 @@
+package report
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Change is one object that an apply creates, changes or removes.
+type Change struct {
+	Action  string   `json:"action"`
+	Kind    string   `json:"kind"`
+	Name    string   `json:"name"`
+	Details []string `json:"details"`
+}
+
+var changeActions = map[operatorv1.ChangeAction]string{
+	operatorv1.ChangeAction_CHANGE_ACTION_CREATED: "created",
+	operatorv1.ChangeAction_CHANGE_ACTION_CHANGED: "changed",
+	operatorv1.ChangeAction_CHANGE_ACTION_REMOVED: "removed",
+}
+
+func ChangeOf(m *operatorv1.Change) Change {
+	details := m.GetDetails()
+	if details == nil {
+		details = []string{}
+	}
+	return Change{changeActions[m.GetAction()], m.GetKind(), m.GetName(), details}
+}
+
+func (c Change) print(to io.Writer, p output.Painter) {
+	sign, colour := map[string]string{"created": "+", "changed": "~", "removed": "-"}[c.Action],
+		map[string]string{"created": output.Green, "changed": output.Yellow, "removed": output.Red}[c.Action]
+	fmt.Fprintf(to, "%s %s %s %s\n", p.Paint(colour, sign), c.Kind, output.Printable(c.Name), c.Action)
+	for _, detail := range c.Details {
+		fmt.Fprintf(to, "    %s\n", output.Printable(detail))
+	}
+}
+
+const (
+	// MaxListedChanges is the longest list that is printed in full.
+	MaxListedChanges = 1000
+	// maxChangesPerAction limits the changes printed per action in longer lists; the rest are only counted.
+	// Separate limits keep a few removals visible among thousands of created routes.
+	maxChangesPerAction = 100
+)
+
+// changeList prints changes, and summarizes long lists.
+type changeList struct {
+	out   io.Writer
+	paint output.Painter
+	all   bool // never summarize
+	// complete and perAction default to MaxListedChanges and maxChangesPerAction.
+	complete, perAction int
+	pending             []Change          // buffered until the list is known to be long
+	shown               map[string]int    // printed, by action; nil while the list is short
+	omitted             map[[2]string]int // not printed, by kind and action
+}
+
+func newChangeList(out io.Writer, all bool) changeList {
+	return changeList{out: out, paint: output.NewPainter(out), all: all, complete: MaxListedChanges, perAction: maxChangesPerAction}
+}
+
+func (l *changeList) add(c Change) {
+	switch {
+	case l.all:
+		c.print(l.out, l.paint)
+	case l.shown != nil:
+		l.show(c)
+	case len(l.pending) < l.complete:
+		l.pending = append(l.pending, c)
+	default:
+		l.shown, l.omitted = map[string]int{}, map[[2]string]int{}
+		for _, held := range append(l.pending, c) {
+			l.show(held)
+		}
+		l.pending = nil
+	}
+}
+
+// show prints a change, or only counts it once the limit for its action is reached.
+func (l *changeList) show(c Change) {
+	if l.shown[c.Action] < l.perAction {
+		l.shown[c.Action]++
+		c.print(l.out, l.paint)
+		return
+	}
+	l.omitted[[2]string{c.Kind, c.Action}]++
+}
+
+// end prints the pending changes and the summary. It can be called more than once.
+func (l *changeList) end() {
+	for _, c := range l.pending {
+		c.print(l.out, l.paint)
+	}
+	l.pending = nil
+	var parts []string
+	for _, kind := range []string{"listener", "certificate", "route"} {
+		for _, action := range []string{"created", "changed", "removed"} {
+			if n := l.omitted[[2]string{kind, action}]; n > 0 {
+				parts = append(parts, output.Count(n, kind)+" "+action)
+			}
+		}
+	}
+	if len(parts) > 0 {
+		fmt.Fprintf(l.out, "and more: %s; -o wide shows all\n", strings.Join(parts, ", "))
+	}
+	clear(l.omitted)
+}
+
+// PrintDiff prints the result of a diff. It returns ErrNegative if there are changes or errors.
+func PrintDiff(f output.Format, out, errs io.Writer, file string, response *operatorv1.DiffResponse) error {
+	problems := problemsOf(response.GetProblems())
+	changes := make([]Change, 0, len(response.GetChanges()))
+	for _, m := range response.GetChanges() {
+		changes = append(changes, ChangeOf(m))
+	}
+	var err error
+	if f.Structured() {
+		err = f.Print(out, map[string]any{"revision": response.GetRevision(), "problems": problems, "changes": changes})
+	} else {
+		PrintProblems(errs, file, problems)
+		list := newChangeList(out, f.Wide())
+		for _, change := range changes {
+			list.add(change)
+		}
+		list.end()
+		if len(changes) == 0 {
+			fmt.Fprintf(out, "no difference from revision %d\n", response.GetRevision())
+		}
+	}
+	if err == nil && (len(changes) > 0 || hasErrors(problems)) {
+		return ErrNegative
+	}
+	return err
+}

@@ -1,0 +1,82 @@
+package report
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// rolloutOutput is the JSON form of a rollout in waves.
+type rolloutOutput struct {
+	Revision uint64       `json:"revision"`
+	State    string       `json:"state"`
+	Wave     uint32       `json:"wave"`
+	Waves    uint32       `json:"waves"`
+	Nodes    rolloutNodes `json:"nodes"`
+	Reason   string       `json:"reason"`
+}
+
+type rolloutNodes struct {
+	New uint32 `json:"new"`
+	Old uint32 `json:"old"`
+}
+
+func rolloutOf(m *operatorv1.RolloutStatus) rolloutOutput {
+	return rolloutOutput{m.GetRevision(), m.GetState(), m.GetWave(), m.GetWaves(), rolloutNodes{m.GetNew(), m.GetOld()}, m.GetReason()}
+}
+
+func ShowRollout(f output.Format, out io.Writer, m *operatorv1.RolloutStatus) error {
+	return f.Show(out, output.View{
+		Value: rolloutOf(m),
+		Names: []string{fmt.Sprint(m.GetRevision())},
+		Table: func(out io.Writer) error {
+			_, err := fmt.Fprintln(out, strings.Join(rolloutLines(m), "\n"))
+			return err
+		},
+	})
+}
+
+// maxRolloutLine is the maximum length of a single-line rollout status.
+const maxRolloutLine = 100
+
+// rolloutLines returns the state of a rollout. A long reason gets an indented line for each clause.
+func rolloutLines(m *operatorv1.RolloutStatus) []string {
+	text := DescribeRollout(m)
+	if len(text) <= maxRolloutLine {
+		return []string{text}
+	}
+	lines := strings.Split(text, "; ")
+	for i := 1; i < len(lines); i++ {
+		lines[i] = "  " + lines[i]
+	}
+	return lines
+}
+
+// DescribeRollout returns the state of a rollout as a sentence.
+func DescribeRollout(m *operatorv1.RolloutStatus) string {
+	nodes := fmt.Sprintf("%d of %s serve revision %d", m.GetNew(), output.Count(int(m.GetNew()+m.GetOld()), "node"), m.GetRevision())
+	reason := ""
+	if m.GetReason() != "" {
+		reason = "; " + output.Printable(m.GetReason())
+	}
+	switch m.GetState() {
+	case "":
+		return "no revision has been rolled out in waves yet: pyservectl apply --strategy waves FILE"
+	case "done":
+		return fmt.Sprintf("done: revision %d has reached all waves%s", m.GetRevision(), reason)
+	case "rolled_back", "aborted":
+		if m.GetNew() > 0 {
+			reason = fmt.Sprintf(", still served by %d of %s%s", m.GetNew(), output.Count(int(m.GetNew()+m.GetOld()), "node"), reason)
+		}
+		return fmt.Sprintf("%s: revision %d%s", endStateLabels[m.GetState()], m.GetRevision(), reason)
+	}
+	if m.GetWave() == 0 {
+		return fmt.Sprintf("%s: revision %d, before the first wave%s", m.GetState(), m.GetRevision(), reason)
+	}
+	return fmt.Sprintf("%s: wave %d of %d, %s%s", m.GetState(), m.GetWave(), m.GetWaves(), nodes, reason)
+}
+
+var endStateLabels = map[string]string{"rolled_back": "rolled back", "aborted": "aborted"}

@@ -1,0 +1,247 @@
+package report
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"reflect"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Status is the JSON output of status.
+type Status struct {
+	Revision  uint64       `json:"revision"`
+	Digest    string       `json:"digest"`
+	Converged bool         `json:"converged"`
+	Nodes     []nodeStatus `json:"nodes"`
+	// Notes are warnings from the responding control node.
+	Notes []string `json:"notes,omitempty"`
+	// ClusterVersion is the store command version supported by all control nodes, or 0 if a node responded.
+	ClusterVersion uint32 `json:"cluster_version,omitempty"`
+	// Cluster is the cluster's name, or empty if it has none.
+	Cluster  string          `json:"cluster"`
+	Problems []statusProblem `json:"problems"`
+}
+
+type nodeStatus struct {
+	Name     string `json:"name"`
+	State    string `json:"state"`
+	Revision uint64 `json:"revision"`
+	Digest   string `json:"digest"`
+	Listen   string `json:"listen"`
+	Gossip   string `json:"gossip"`
+	Note     string `json:"note"`
+	Since    string `json:"since"`
+	Version  string `json:"version"`
+	// Listeners holds all listen addresses; Listen is the first.
+	Listeners []listenerAddress `json:"listeners"`
+
+	since time.Time
+}
+
+type listenerAddress struct {
+	Name   string `json:"name"`
+	Listen string `json:"listen"`
+	TLS    bool   `json:"tls"`
+}
+
+func StatusOf(m *operatorv1.GetStatusResponse) Status {
+	out := Status{
+		Revision: m.GetRevision(), Digest: m.GetDigest(), Converged: m.GetConverged(), Nodes: []nodeStatus{},
+		Notes: slices.Clone(m.GetNotes()), ClusterVersion: m.GetClusterVersion(), Problems: []statusProblem{},
+	}
+	for _, n := range m.GetNodes() {
+		row := nodeStatus{
+			Name: n.GetName(), State: n.GetState(), Revision: n.GetRevision(), Digest: n.GetDigest(), Listen: n.GetListen(),
+			Gossip: n.GetGossip(), Note: n.GetNote(), Version: n.GetVersion(), Listeners: []listenerAddress{},
+		}
+		for _, l := range n.GetListeners() {
+			row.Listeners = append(row.Listeners, listenerAddress{l.GetName(), l.GetListen(), l.GetTls()})
+		}
+		if n.GetSince() != nil {
+			row.since = n.GetSince().AsTime()
+			row.Since = row.since.Format(time.RFC3339)
+		}
+		out.Nodes = append(out.Nodes, row)
+	}
+	return out
+}
+
+// ExitError returns ErrNegative if the status calls for exit code 1.
+func (o *Status) ExitError(strict bool) error {
+	if o == nil || !o.Converged || strict && len(o.Problems) > 0 {
+		return ErrNegative
+	}
+	return nil
+}
+
+// problemInterval is how often status -w checks for problems, which the stream does not announce.
+const problemInterval = 2 * time.Second
+
+// FollowStatus calls show with the initial status and after each change, until ctx is done.
+// timeout bounds each problem check.
+func FollowStatus(ctx context.Context, c operatorv1.OperatorClient, timeout time.Duration, show func(Status) error) error {
+	var receiver sync.WaitGroup
+	defer receiver.Wait()
+	streaming, stop := context.WithCancel(ctx)
+	defer stop()
+	stream, err := c.WatchStatus(streaming, &operatorv1.GetStatusRequest{})
+	if err != nil {
+		return client.FollowError(err)
+	}
+	// updates holds only the newest status, so that slow checks do not build up a backlog.
+	updates, failed := make(chan *operatorv1.GetStatusResponse, 1), make(chan error, 1)
+	receiver.Go(func() {
+		for {
+			m, err := stream.Recv()
+			if err != nil {
+				failed <- err
+				return
+			}
+			select {
+			case <-updates:
+			default:
+			}
+			updates <- m
+		}
+	})
+	var (
+		latest  *operatorv1.GetStatusResponse
+		shown   Status
+		recheck <-chan time.Time
+	)
+	for {
+		select {
+		case latest = <-updates:
+		case <-recheck:
+		case err := <-failed:
+			if ctx.Err() != nil {
+				return nil
+			}
+			return client.FollowError(err)
+		}
+		status := StatusOf(latest)
+		checking, cancel := context.WithTimeout(ctx, timeout)
+		status.AddProblems(checking, c)
+		cancel()
+		if ctx.Err() != nil {
+			return nil
+		}
+		if !reflect.DeepEqual(status, shown) {
+			if err := show(status); err != nil {
+				return err
+			}
+		}
+		shown, recheck = status, time.After(problemInterval)
+	}
+}
+
+func PrintStatus(f output.Format, out io.Writer, status Status) error {
+	return f.Show(out, output.View{
+		Value: status,
+		Names: output.NamesOf(status.Nodes, func(n nodeStatus) string { return n.Name }),
+		Table: func(out io.Writer) error { return statusTable(f, out, status) },
+	})
+}
+
+func statusTable(f output.Format, out io.Writer, status Status) error {
+	if len(status.Nodes) > 0 {
+		if err := nodeTable(f, out, status.Nodes); err != nil {
+			return err
+		}
+		fmt.Fprintln(out)
+	}
+	p := output.NewPainter(out)
+	for _, note := range append(slices.Clone(status.Notes), disconnectedHint(status)...) {
+		if _, err := fmt.Fprintln(out, p.Paint(output.Yellow, note)); err != nil {
+			return err
+		}
+	}
+	for _, problem := range status.Problems {
+		if _, err := fmt.Fprintf(out, "%s %s\n", p.Paint(output.Red, "problem ("+problem.Kind+"):"), output.Printable(problem.Message)); err != nil {
+			return err
+		}
+	}
+	summary := statusSummary(status, p)
+	if len(status.Problems) > 0 {
+		summary += "; " + p.Paint(output.Red, "see the problems above")
+	}
+	_, err := fmt.Fprintln(out, summary)
+	return err
+}
+
+// nodeColumns are the columns of the table. JSON and YAML have every field of nodeStatus.
+var nodeColumns = []struct {
+	head string
+	wide bool // only with -o wide
+	text func(n nodeStatus) string
+}{
+	{"NAME", false, func(n nodeStatus) string { return n.Name }},
+	{"STATE", false, func(n nodeStatus) string { return n.State }},
+	{"REVISION", false, nodeStatus.revision},
+	{"DIGEST", true, func(n nodeStatus) string { return output.ShortDigest(n.Digest) }},
+	{"LISTEN", false, func(n nodeStatus) string { return n.Listen }},
+	{"GOSSIP", false, func(n nodeStatus) string { return n.Gossip }},
+	{"AGE", false, func(n nodeStatus) string { return output.Age(n.since) }},
+	{"VERSION", true, func(n nodeStatus) string { return n.Version }},
+	{"NOTE", false, func(n nodeStatus) string { return n.Note }},
+}
+
+// revision returns "" if the node has not connected since the control node started.
+func (n nodeStatus) revision() string {
+	if n.Revision == 0 && (n.State == "disconnected" || n.State == "left") {
+		return ""
+	}
+	return strconv.FormatUint(n.Revision, 10)
+}
+
+func nodeTable(f output.Format, out io.Writer, nodes []nodeStatus) error {
+	var head []string
+	rows := make([][]string, len(nodes))
+	for _, column := range nodeColumns {
+		if column.wide && !f.Wide() {
+			continue
+		}
+		head = append(head, column.head)
+		for i, n := range nodes {
+			rows[i] = append(rows[i], column.text(n))
+		}
+	}
+	return output.Table(out, head, rows)
+}
+
+// disconnectedHint returns advice about disconnected nodes, which keep the cluster from converging.
+func disconnectedHint(status Status) []string {
+	var names []string
+	for _, n := range status.Nodes {
+		if n.State == "disconnected" {
+			names = append(names, output.Printable(n.Name))
+		}
+	}
+	switch {
+	case status.Converged || len(names) == 0:
+		return nil
+	case len(names) == 1:
+		return []string{fmt.Sprintf("%s is disconnected: start it or check its log; to remove it permanently: pyservectl node revoke %[1]s", names[0])}
+	}
+	return []string{fmt.Sprintf("%d nodes are disconnected: start them or check their logs; to remove one permanently: pyservectl node revoke NAME", len(names))}
+}
+
+func statusSummary(status Status, p output.Painter) string {
+	switch {
+	case status.Revision == 0:
+		return p.Paint(output.Yellow, "nothing was applied yet: pyservectl apply FILE")
+	case status.Converged:
+		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest), p.Paint(output.Green, "converged, every node serves it"))
+	case !slices.ContainsFunc(status.Nodes, func(n nodeStatus) bool { return n.State != "left" }):
+		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest), p.Paint(output.Yellow, "no node is available to serve it"))
+	}
+	return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest), p.Paint(output.Yellow, "not converged, not every node serves it"))
+}
