@@ -29,15 +29,6 @@ func TestSocketsOfSystemd(t *testing.T) {
 		t.Fatalf("%v, %v, want the socket of %s", sockets, err, l.Addr())
 	}
 	defer sockets[0].Close()
-	// --listen is checked at the start by binding it, unless systemd has done that.
-	o := nodeOptions{listen: l.Addr().String(), gossip: "127.0.0.1:0"}
-	if err := o.checkPorts(); err == nil {
-		t.Error("a port that is in use was accepted")
-	}
-	o.activated = sockets
-	if err := o.checkPorts(); err != nil {
-		t.Error(err)
-	}
 }
 
 func TestOtherSocketOfSystemd(t *testing.T) {

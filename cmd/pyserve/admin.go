@@ -79,6 +79,7 @@ func startAdmin(l net.Listener, pages adminPages, logger *slog.Logger) *admin {
 	return a
 }
 
+// stop closes the server and waits for it to exit.
 func (a *admin) stop(context.Context) error {
 	err := a.server.Close()
 	<-a.done

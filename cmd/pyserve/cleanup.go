@@ -9,6 +9,7 @@ import (
 // cleanups undoes startup steps in reverse order. Add each cleanup as soon as its step succeeds.
 type cleanups []func(context.Context) error
 
+// add registers a cleanup.
 func (c *cleanups) add(undo func(context.Context) error) { *c = append(*c, undo) }
 
 // run runs all cleanups and joins their errors. ctx bounds graceful shutdown.

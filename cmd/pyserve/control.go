@@ -62,7 +62,7 @@ replicated to it is lost. Never restart the other control nodes with their old d
     --control-token-file control-secret --join-token-file join-secret`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			logger, err := log.loggerFor(cmd)
+			logger, err := loggerFor(cmd, log)
 			if err != nil {
 				return err
 			}

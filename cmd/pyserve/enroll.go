@@ -13,7 +13,7 @@ import (
 // loadOrEnroll returns the node's identity, enrolling the node if it is new. If the stored identity is
 // corrupt, corruption holds the cause and id suffices only to serve the last config. A corrupt identity is
 // never replaced automatically, because a join token does not prove that this is the same node.
-func loadOrEnroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (id *agent.Identity, damage, err error) {
+func loadOrEnroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (id *agent.Identity, corruption, err error) {
 	id, err = agent.LoadIdentity(o.dataDir)
 	switch {
 	case err == nil && id.Name != o.name:
@@ -25,11 +25,11 @@ func loadOrEnroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (id *
 		id, err = enroll(ctx, o, logger)
 		return id, nil, err
 	}
-	witness, missing := agent.DegradedIdentity(o.dataDir, o.name)
+	degraded, missing := agent.DegradedIdentity(o.dataDir, o.name)
 	if missing != nil {
 		return nil, nil, err // the data is from an older version, or the node never had a config
 	}
-	return witness, err, nil
+	return degraded, err, nil
 }
 
 // joinToken returns the token from --token-file or the environment, or "" if neither is set.

@@ -56,7 +56,7 @@ func unquote(value string) string {
 }
 
 // loggerFor returns the logger for cmd, and warns about repeated flags and misspelled variables.
-func (l *logOptions) loggerFor(cmd *cobra.Command) (*slog.Logger, error) {
+func loggerFor(cmd *cobra.Command, l *logOptions) (*slog.Logger, error) {
 	logger, err := l.logger(cmd.ErrOrStderr())
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 )
@@ -23,5 +24,22 @@ func TestParseListen(t *testing.T) {
 		if got := fmt.Sprint(main, " ", further, " ", err); !strings.Contains(got, want) {
 			t.Errorf("%q: %s, want %s", flag, got, want)
 		}
+	}
+}
+
+// Startup probes the --listen ports by binding them, except those that systemd has bound.
+func TestCheckPortsSkipsActivatedSockets(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	o := nodeOptions{listen: l.Addr().String(), gossip: "127.0.0.1:0"}
+	if err := o.checkPorts(); err == nil {
+		t.Error("checkPorts accepted a port that is in use")
+	}
+	o.activated = []*net.TCPListener{l.(*net.TCPListener)}
+	if err := o.checkPorts(); err != nil {
+		t.Errorf("checkPorts with an activated socket = %v, want nil", err)
 	}
 }

@@ -40,6 +40,9 @@ type logQueue struct {
 	reported uint64
 }
 
+// newLogQueue returns a queue that writes to w.
+func newLogQueue(w io.Writer) *logQueue { return &logQueue{to: w} }
+
 // onDropped sets a callback that receives the number of dropped lines once the log recovers.
 func (q *logQueue) onDropped(report func(lines uint64)) {
 	q.mu.Lock()
@@ -138,6 +141,7 @@ func (q *logQueue) flush(last string) {
 	}
 }
 
+// collector returns the counter of dropped lines.
 func (q *logQueue) collector() prometheus.Collector {
 	return prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "pyserve_log_dropped_lines_total", Help: "Process log lines dropped because standard error was blocked or failed.",

@@ -29,11 +29,8 @@ import (
 // version is set by the linker. If it is empty, main fills it in.
 var version string
 
-// Exit codes, the same for every command.
-const (
-	exitDone   = 0
-	exitCannot = 2
-)
+// exitCannot is the exit code for every error.
+const exitCannot = 2
 
 func main() {
 	version = release.Version(version)
@@ -143,6 +140,7 @@ func trimLists(flags *pflag.FlagSet) {
 	})
 }
 
+// logger returns a logger that writes to the given writer, and redirects the global logger to it.
 func (l *logOptions) logger(to io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	switch strings.ToLower(l.level) {

@@ -68,14 +68,14 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
   pyserve node --config config.yaml`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			logger, err := log.loggerFor(cmd)
+			logger, err := loggerFor(cmd, log)
 			if err != nil {
 				return err
 			}
 			if o.handoverTimeout < 0 {
 				return fmt.Errorf("--handover-timeout must not be negative: %s", o.handoverTimeout)
 			}
-			if o.predecessor, err = newPredecessor(logger); err != nil {
+			if o.predecessor, err = newPredecessor(version, logger); err != nil {
 				return err
 			}
 			if o.activated, err = o.predecessor.listenActivated(); err != nil {
@@ -183,9 +183,9 @@ func runNode(ctx context.Context, o nodeOptions, logger *slog.Logger) error {
 		return err
 	}
 	notifyReady(logger)
-	upgrade := newUpgrader(ctx, p, logger)
-	signals.accessLog, signals.upgrade = p.accessLog, upgrade.start
+	upgrader := p.newUpgrader(ctx, o, logger)
+	signals.accessLog, signals.upgrade = p.accessLog, upgrader.start
 	defer runInBackground(signals.run)(ctx) // handles signals until the drain has ended
-	upgrade.wait()
+	upgrader.wait()
 	return p.stop(logger)
 }

@@ -1,11 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -16,7 +16,6 @@ import (
 
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
-	"github.com/pyserve/pyserve/node/agent/handover"
 	"github.com/pyserve/pyserve/node/agent/inspect"
 	"github.com/pyserve/pyserve/node/agent/peer"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
@@ -51,6 +50,7 @@ func (p *nodeProcess) drain(logger *slog.Logger) func(context.Context) error {
 	}
 }
 
+// logDrainTimeout reports requests that were aborted at the end of a drain.
 func logDrainTimeout(logger *slog.Logger, reason error) {
 	logger.Warn("drain timeout: closed the remaining requests; see server.timeouts.drain", "reason", reason)
 }
@@ -64,16 +64,17 @@ type nodeProcess struct {
 	// copied is set while another process uses the node's identity.
 	copied atomic.Bool
 
-	// State for a handover.
-	handoverTimeout time.Duration
-	stopSignal      *handover.StopSignal // nil until this process or an earlier one is replaced
-	unlockDataDir   func() error         // idempotent; nil without a data directory
-	adminSocket     *net.TCPListener
-	activated       []*net.TCPListener
-	admin           *admin
-	agent           *agent.Agent // nil in standalone mode, as are the following fields
-	dataDir         *agent.DataDir
-	membership      *membership
+	unlockDataDir func() error // idempotent; nil without a data directory
+	admin         *admin
+	membership    *membership // nil on a standalone node
+	handover      process
+}
+
+// newUpgrader returns the handler of SIGUSR2.
+func (p *nodeProcess) newUpgrader(ctx context.Context, o nodeOptions, logger *slog.Logger) *upgrader {
+	p.handover.node, p.handover.activated, p.handover.timeout = p.node, o.activated, o.handoverTimeout
+	p.handover.release = func() { p.release(logger) }
+	return newUpgrader(ctx, p.handover, o.predecessor, logger)
 }
 
 // release gives up the resources that only one process can hold, after a handover.
@@ -84,10 +85,10 @@ func (p *nodeProcess) release(logger *slog.Logger) {
 	if err := p.admin.stop(context.Background()); err != nil {
 		logger.Debug("closed the admin server", "error", err)
 	}
-	if p.agent == nil {
+	if p.handover.agent == nil {
 		return
 	}
-	p.agent.Replace()
+	p.handover.agent.Replace()
 	// The new process shares the lock. Keeping it here would block a node restart while tunnels remain.
 	if err := p.unlockDataDir(); err != nil {
 		logger.Warn("cannot release the data directory", "error", err)
@@ -123,14 +124,12 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 	}
 	registry := newRegistry()
 	m := &membership{options: o, logger: logger}
-	if o.predecessor != nil && o.predecessor.state.Gossip != "" {
-		m.options.gossip = o.predecessor.state.Gossip
-	}
+	m.options.gossip = cmp.Or(o.predecessor.gossipAddress(), o.gossip)
 	if err := p.openNode(o, registry, m, logger); err != nil {
 		return nil, err
 	}
 	m.node = p.node
-	id, damage, err := loadOrEnroll(ctx, o, logger)
+	id, corruption, err := loadOrEnroll(ctx, o, logger)
 	if err != nil {
 		return nil, err
 	}
@@ -148,16 +147,17 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 	}
 	a.Boot()
 	p.undo.add(stopping) // if a later step fails
-	if damage != nil && p.node.Applied() == nil {
-		return nil, damage
+	if corruption != nil && p.node.Applied() == nil {
+		return nil, corruption
 	}
 	if err := p.replacePredecessor(o, id, m, logger); err != nil {
 		return nil, err
 	}
-	p.agent, p.dataDir, p.membership = a, dataDir, m
+	p.membership = m
+	p.handover.agent, p.handover.dataDir, p.handover.gossipAddress = a, dataDir, m.boundAddress
 	run := a.Run
-	if damage != nil {
-		run = func(ctx context.Context) { a.RunDegraded(ctx, damage) }
+	if corruption != nil {
+		run = func(ctx context.Context) { a.RunDegraded(ctx, corruption) }
 	}
 	p.undo.add(runInBackground(run))
 	p.undo.add(p.drain(logger))
@@ -232,11 +232,11 @@ func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, log
 
 // openNode creates the node, its access log and its admin server.
 func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *membership, logger *slog.Logger) (err error) {
-	memory, err := newBudget(o.maxMemory, os.DirFS("/"), logger)
+	memoryBudget, err := newBudget(o.maxMemory, os.DirFS("/"), logger)
 	if err != nil {
 		return err
 	}
-	p.undo.add(runInBackground(func(ctx context.Context) { tuneCollector(ctx, memory) }))
+	p.undo.add(runInBackground(func(ctx context.Context) { tuneCollector(ctx, memoryBudget) }))
 	p.stopWatchdog = startWatchdog(o.predecessor != nil, registry, logger)
 	p.undo.add(p.stopWatchdog)
 	adminListener, err := o.predecessor.listenAdmin(o.admin)
@@ -248,10 +248,7 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
-	p.adminSocket, p.activated, p.handoverTimeout = tcpListener(adminListener), o.activated, o.handoverTimeout
-	if o.predecessor != nil {
-		p.stopSignal = o.predecessor.stopSignal
-	}
+	p.handover.admin = tcpListener(adminListener)
 	if p.accessLog, err = p.openAccessLog(o, logger); err != nil {
 		return err
 	}
@@ -262,7 +259,7 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	p.node, err = node.New(node.Options{
 		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry, AccessLog: p.accessLog,
 		PublishVotes: m.publishVotes, PeerCapacity: m.peerRoom, RequestQuota: m.requestQuota, Inherited: inherited, InheritedHTTP3: o.predecessor.listenHTTP3(),
-		Activated: o.activated, Memory: memory,
+		Activated: o.activated, Memory: memoryBudget,
 	})
 	if err != nil {
 		return err

@@ -139,7 +139,7 @@ func readMessage(t *testing.T, from *net.UnixConn) string {
 
 // "systemctl start" returns when a node waits for control, and fails for a node that cannot join.
 func TestSystemdWaitsForARefusal(t *testing.T) {
-	systemd := listenAsSystemd(t)
+	socket := listenAsSystemd(t)
 	logger := slog.New(slog.DiscardHandler)
 	for _, token := range []string{"", "not a token"} {
 		if _, err := enroll(t.Context(), nodeOptions{token: token}, logger); err == nil {
@@ -149,7 +149,7 @@ func TestSystemdWaitsForARefusal(t *testing.T) {
 	if err := notifySystemd("the next message"); err != nil {
 		t.Fatal(err)
 	}
-	if message := readMessage(t, systemd); message != "the next message" {
+	if message := readMessage(t, socket); message != "the next message" {
 		t.Errorf("before a node without a valid token ended, systemd received %q", message)
 	}
 
@@ -159,7 +159,7 @@ func TestSystemdWaitsForARefusal(t *testing.T) {
 		_, err := enroll(ctx, nodeOptions{name: "n1", token: "00112233445566778899aabbccddeeff0123456789abcdeffedcba9876543210", controls: []string{porttest.Closed(t).String()}}, logger)
 		ended <- err
 	}()
-	if message := readMessage(t, systemd); !strings.HasSuffix(message, "\nREADY=1") {
+	if message := readMessage(t, socket); !strings.HasSuffix(message, "\nREADY=1") {
 		t.Errorf("while a node waits for control, systemd received %q", message)
 	}
 	cancel()
@@ -169,11 +169,11 @@ func TestSystemdWaitsForARefusal(t *testing.T) {
 }
 
 func TestSystemdWaitsForTheDrain(t *testing.T) {
-	systemd := listenAsSystemd(t)
+	socket := listenAsSystemd(t)
 	if err := new(nodeProcess).stop(slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
-	if message := readMessage(t, systemd); message != "EXTEND_TIMEOUT_USEC=10000000" {
+	if message := readMessage(t, socket); message != "EXTEND_TIMEOUT_USEC=10000000" {
 		t.Errorf("systemd received %q", message)
 	}
 }
@@ -188,18 +188,18 @@ func TestParentOfSuccessor(t *testing.T) {
 }
 
 func TestSystemdShowsTheReasonOfAFailure(t *testing.T) {
-	systemd := listenAsSystemd(t)
+	socket := listenAsSystemd(t)
 	for pid, want := range map[int]string{os.Getpid(): "STATUS=line 1: a READY=1", os.Getppid(): "the next message"} {
 		t.Setenv("SYSTEMD_EXEC_PID", strconv.Itoa(pid))
 		notifyFailure(errors.New("line 1: a\nREADY=1"))
 		if err := notifySystemd("the next message"); err != nil {
 			t.Fatal(err)
 		}
-		if message := readMessage(t, systemd); message != want {
+		if message := readMessage(t, socket); message != want {
 			t.Errorf("systemd received %q, want %q", message, want)
 		}
 		if want != "the next message" {
-			readMessage(t, systemd)
+			readMessage(t, socket)
 		}
 	}
 }
@@ -218,7 +218,7 @@ func (p lockedPart) Collect(chan<- prometheus.Metric) {
 }
 
 func TestSystemdIsNotNotifiedOfADeadlock(t *testing.T) {
-	systemd := listenAsSystemd(t)
+	socket := listenAsSystemd(t)
 	t.Setenv("WATCHDOG_USEC", "3000")
 	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
 	part := lockedPart{entered: make(chan struct{}), lock: make(chan struct{})}
@@ -228,7 +228,7 @@ func TestSystemdIsNotNotifiedOfADeadlock(t *testing.T) {
 	for notifications := 1; ; notifications++ {
 		<-part.entered
 		// A process that was paused must be able to notify systemd before it does anything else.
-		if message := readMessage(t, systemd); message != "WATCHDOG=1" {
+		if message := readMessage(t, socket); message != "WATCHDOG=1" {
 			t.Errorf("before the metrics are collected, systemd received %q", message)
 		}
 		if notifications == 3 {
@@ -239,7 +239,7 @@ func TestSystemdIsNotNotifiedOfADeadlock(t *testing.T) {
 	if err := notifySystemd("the next message"); err != nil {
 		t.Fatal(err)
 	}
-	if message := readMessage(t, systemd); message != "the next message" {
+	if message := readMessage(t, socket); message != "the next message" {
 		t.Errorf("while a lock is held, systemd received %q", message)
 	}
 	close(part.lock)
@@ -265,14 +265,14 @@ func TestWatchdogOfAnotherProcess(t *testing.T) {
 }
 
 func TestSystemdWaitsForAReload(t *testing.T) {
-	systemd := listenAsSystemd(t)
+	socket := listenAsSystemd(t)
 	h := &signalHandler{logger: slog.New(slog.DiscardHandler), reload: func() {
-		if message := readMessage(t, systemd); !regexp.MustCompile(`^RELOADING=1\nMONOTONIC_USEC=[1-9]\d+$`).MatchString(message) {
+		if message := readMessage(t, socket); !regexp.MustCompile(`^RELOADING=1\nMONOTONIC_USEC=[1-9]\d+$`).MatchString(message) {
 			t.Errorf("before the reload, systemd received %q", message)
 		}
 	}}
 	h.handle(syscall.SIGHUP)
-	if message := readMessage(t, systemd); message != "READY=1" {
+	if message := readMessage(t, socket); message != "READY=1" {
 		t.Errorf("after the reload, systemd received %q", message)
 	}
 }

@@ -85,7 +85,7 @@ type predecessor struct {
 
 // newPredecessor receives the old process's sockets, or returns nil if this process is not replacing
 // another. If the old process dies meanwhile, the new process continues with the sockets received so far.
-func newPredecessor(logger *slog.Logger) (*predecessor, error) {
+func newPredecessor(version string, logger *slog.Logger) (*predecessor, error) {
 	conn, err := handover.Predecessor(version)
 	if conn == nil || err != nil {
 		return nil, err
@@ -291,6 +291,15 @@ func (p *predecessor) openDataDir(path string) (*agent.DataDir, error) {
 	return agent.InheritDataDir(path, p.sockets[socketDataDir]), nil
 }
 
+// gossipAddress returns the address that the old process bound for gossip, or "".
+func (p *predecessor) gossipAddress() string {
+	if p == nil {
+		return ""
+	}
+	return p.state.Gossip
+}
+
+// bootID returns the old process's boot ID, or "".
 func (p *predecessor) bootID() string {
 	if p == nil {
 		return ""

@@ -31,13 +31,13 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 		err = o.predecessor.take(p.node)
 		p.undo.add(o.predecessor.stop)
 	}
-	upgrade := newUpgrader(ctx, p, logger)
-	signals.accessLog, signals.upgrade = p.accessLog, upgrade.start
-	signals.reload = upgrade.reloading(reloader(ctx, p.node, o.config, logger))
+	upgrader := p.newUpgrader(ctx, o, logger)
+	signals.accessLog, signals.upgrade = p.accessLog, upgrader.start
+	signals.reload = upgrader.reloading(reloader(ctx, p.node, o.config, logger))
 	defer runInBackground(signals.run)(ctx)
 	if err == nil {
 		notifyReady(logger)
-		upgrade.wait()
+		upgrader.wait()
 	}
 	return errors.Join(err, p.stop(logger))
 }

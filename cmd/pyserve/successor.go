@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node"
+	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/agent/handover"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
@@ -27,12 +28,28 @@ const (
 	tunnelTimeout = 10 * time.Second
 )
 
+// process is the part of a running node that a handover needs.
+type process struct {
+	node      *node.Node
+	admin     *net.TCPListener
+	activated []*net.TCPListener // sockets of a systemd socket unit
+	timeout   time.Duration      // grace period for tunnels that cannot be transferred
+	release   func()             // gives up the resources that only one process can hold
+
+	// The following fields are nil on a standalone node.
+	agent         *agent.Agent
+	dataDir       *agent.DataDir
+	gossipAddress func() string // returns the bound host:port
+}
+
 // upgrader replaces a node's process on SIGUSR2.
 type upgrader struct {
-	process *nodeProcess
+	process process
 	program string          // absolute path
 	ctx     context.Context // done when the node is asked to stop
 	logger  *slog.Logger
+
+	stopSignal *handover.StopSignal // nil until this process or a predecessor is replaced
 
 	running  atomic.Bool // never reset after a success
 	attempts sync.WaitGroup
@@ -48,9 +65,14 @@ type relay struct {
 	packets net.Conn
 }
 
-// newUpgrader must be called at startup, because the executable's path may be relative.
-func newUpgrader(ctx context.Context, p *nodeProcess, logger *slog.Logger) *upgrader {
-	return &upgrader{process: p, program: programPath(), ctx: ctx, logger: logger, replaced: make(chan struct{})}
+// newUpgrader returns an upgrader for p, which replaced previous if that is not nil. ctx is done when the node is
+// asked to stop. Call it at startup, because the executable's path may be relative.
+func newUpgrader(ctx context.Context, p process, previous *predecessor, logger *slog.Logger) *upgrader {
+	u := &upgrader{process: p, program: programPath(), ctx: ctx, logger: logger, replaced: make(chan struct{})}
+	if previous != nil {
+		u.stopSignal = previous.stopSignal
+	}
+	return u
 }
 
 // programPath returns the executable's path. Unlike os.Executable, it does not resolve symbolic links,
@@ -157,7 +179,7 @@ func (u *upgrader) wait() {
 	default:
 		u.logger.Info("stopping: waiting for open requests; a second signal exits immediately")
 		notifyStopping(u.logger)
-		if s := u.process.stopSignal; s != nil {
+		if s := u.stopSignal; s != nil {
 			if err := s.Raise(); err != nil {
 				u.logger.Warn("cannot tell replaced processes to close their tunnels", "error", err)
 			}
@@ -172,12 +194,12 @@ func (u *upgrader) retire() {
 	ctx, cancel := context.WithCancel(u.ctx)
 	defer cancel()
 	defer runInBackground(func(watching context.Context) {
-		if p.stopSignal.Wait(watching) {
+		if u.stopSignal.Wait(watching) {
 			u.logger.Info("the node is stopping: closing the tunnels of this replaced process")
 			cancel()
 		}
 	})(ctx)
-	if err := p.node.Retire(ctx, p.handoverTimeout); err != nil {
+	if err := p.node.Retire(ctx, p.timeout); err != nil {
 		logDrainTimeout(u.logger, err)
 	}
 }
@@ -206,7 +228,7 @@ func (u *upgrader) replace() error {
 	if err := notifySystemd(fmt.Sprintf("MAINPID=%d", next.PID())); err != nil {
 		u.logger.Error("cannot notify systemd of the new process", "error", err)
 	}
-	p.release(u.logger)
+	p.release()
 	if err := next.Send(messageReleased, nil); err != nil {
 		u.logger.Error("the new process has exited", "pid", next.PID(), "error", err)
 	}
@@ -262,7 +284,7 @@ func (u *upgrader) offer(next *handover.Successor) error {
 		described.Name = name
 		return next.Send(messageSocket, described, fd)
 	}
-	err := send(socketAdmin, handedSocket{}, p.adminSocket)
+	err := send(socketAdmin, handedSocket{}, p.admin)
 	for i, s := range p.node.ListenSockets() {
 		name := socketClients
 		if i > 0 {
@@ -276,7 +298,7 @@ func (u *upgrader) offer(next *handover.Successor) error {
 	err = errors.Join(err, u.offerHTTP3(next), u.offerStopSignal(next))
 	var state handedState
 	if p.agent != nil {
-		state = handedState{BootID: p.agent.BootID(), Gossip: p.membership.boundAddress()}
+		state = handedState{BootID: p.agent.BootID(), Gossip: p.gossipAddress()}
 		err = errors.Join(err, send(socketDataDir, handedSocket{}, p.dataDir.Lock()))
 	}
 	if err != nil {
@@ -286,13 +308,12 @@ func (u *upgrader) offer(next *handover.Successor) error {
 }
 
 func (u *upgrader) offerStopSignal(next *handover.Successor) (err error) {
-	p := u.process
-	if p.stopSignal == nil {
-		if p.stopSignal, err = handover.NewStopSignal(); err != nil {
+	if u.stopSignal == nil {
+		if u.stopSignal, err = handover.NewStopSignal(); err != nil {
 			return err
 		}
 	}
-	return p.stopSignal.Send(next.Conn, messageStopSignal)
+	return u.stopSignal.Send(next.Conn, messageStopSignal)
 }
 
 // offerHTTP3 sends the UDP sockets. Each has a relay, since both processes have connections on it.

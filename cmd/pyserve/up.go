@@ -49,7 +49,7 @@ and can be reused.`,
 			if !cmd.Flags().Changed("log-level") {
 				log.level = "warn" // up prints its own messages
 			}
-			logger, err := log.loggerFor(cmd)
+			logger, err := loggerFor(cmd, log)
 			if err != nil {
 				return err
 			}
@@ -57,7 +57,7 @@ and can be reused.`,
 				o.config = args[0]
 			}
 			o.dataDirNamed = cmd.Flags().Changed("data-dir")
-			out := &logQueue{to: cmd.OutOrStdout()} // it may be the same pipe as the log
+			out := newLogQueue(cmd.OutOrStdout()) // it may be the same pipe as the log
 			defer out.flush("")
 			return runUp(cmd.Context(), o, out, logger)
 		},
