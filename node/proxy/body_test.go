@@ -141,11 +141,14 @@ func TestForbiddenTrailersAreDropped(t *testing.T) {
 	w.Head("HTTP/1.1 200 ")
 	w.ReadString(len("3\r\nabc\r\n0\r\n"))
 	trailers, err := nodetest.ReadHead(w.In)
-	for side, trailers := range map[string]string{"client": trailers, "backend": <-got} {
-		trailers = strings.ReplaceAll(trailers, "Via: 1.0 fred\r\n", "") // may be forwarded or dropped
-		if err != nil || !strings.HasPrefix(trailers, "X-Kept: ") || len(Lines(trailers)) != 1 {
-			t.Errorf("the %s received the trailers %q, want only X-Kept; error %v", side, trailers, err)
-		}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := strings.Replace(dropped, "Connection: close\r\nUpgrade: x\r\nX-Named: 1\r\n", "", 1) + "X-Kept: 2\r\n\r\n"; trailers != want {
+		t.Errorf("the client received the trailers %q, want %q", trailers, want)
+	}
+	if trailers, want := <-got, "Via: 1.0 fred\r\nX-Kept: 1\r\n\r\n"; trailers != want {
+		t.Errorf("the backend received the trailers %q, want %q", trailers, want)
 	}
 }
 

@@ -139,15 +139,15 @@ var differences = []difference{
 		},
 	},
 	{
-		name:    "trailers about the client or the content",
+		name:    "request trailers about the client or the content",
 		why:     "RFC 9110 section 6.5.1: ours removes them, because some recipients merge trailers into the header",
 		request: chunkedPut + "\r\n0\r\nX-Forwarded-For: 6.6.6.6\r\nX-A: 1\r\n\r\n", response: datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
-			s.theirs(func(m *message) {
+			for _, m := range s.backend.theirs {
 				m.trailers = slices.DeleteFunc(m.trailers, func(l line) bool {
 					return slices.Contains([]string{"x-forwarded-for", "authorization", "cookie", "set-cookie", "x_real_ip"}, strings.ToLower(l.name))
 				})
-			})
+			}
 		},
 	},
 	{

@@ -67,8 +67,8 @@ func (b *Body) Done() bool { return b.phase == ended }
 
 // Trailer returns the trailer fields (RFC 9110 section 6.5) after Done. They are valid until the bytes of the last call
 // of Next change. Field.Hop is set for trailers that must not be forwarded: hop-by-hop fields, fields that the head's
-// Connection named, and known fields for routing, authentication or content, which some recipients merge into the head
-// (section 6.5.1).
+// Connection named, and in requests the known fields for routing, authentication or content, which some backends merge
+// into the head (section 6.5.1).
 func (b *Body) Trailer() *Fields { return &b.trailer }
 
 // Left returns how many of the next bytes are certainly data: the rest of the body or chunk, or -1 for all bytes until

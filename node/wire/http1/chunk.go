@@ -135,10 +135,13 @@ func quotedString(b []byte, i int) (end int, r Reason) {
 const (
 	// forbiddenTrailers would change the framing or the target host. They are rejected.
 	forbiddenTrailers set = 1<<ContentLength | 1<<Host | 1<<TransferEncoding
-	// droppedTrailers are the known fields of RFC 9110 section 6.5.1, and the fields that identify the client.
-	droppedTrailers = alwaysHop | 1<<Authorization | 1<<CacheControl | 1<<ContentEncoding | 1<<ContentRange | 1<<ContentType |
+	// hopTrailers are dropped in both directions. Other response trailers are forwarded: gRPC metadata can have any name.
+	hopTrailers = alwaysHop | 1<<Trailer
+	// unsafeRequestTrailers are the fields of RFC 9110 section 6.5.1 and those that identify the client. A backend that
+	// merges trailers into the header would trust them.
+	unsafeRequestTrailers set = 1<<Authorization | 1<<CacheControl | 1<<ContentEncoding | 1<<ContentRange | 1<<ContentType |
 		1<<Cookie | 1<<Date | 1<<Expect | 1<<Forwarded | 1<<Location | 1<<MaxForwards | 1<<RetryAfter | 1<<SetCookie |
-		1<<Trailer | 1<<Vary | 1<<WWWAuthenticate | 1<<XForwardedFor | 1<<XForwardedHost | 1<<XForwardedOther |
+		1<<Vary | 1<<WWWAuthenticate | 1<<XForwardedFor | 1<<XForwardedHost | 1<<XForwardedOther |
 		1<<XForwardedPort | 1<<XForwardedProto | 1<<XRealIP | 1<<XRequestID | 1<<Lookalike
 )
 
@@ -174,7 +177,10 @@ func (b *Body) trailerSection(buf []byte) (int, Reason) {
 }
 
 func (b *Body) markTrailers() {
-	drop := droppedTrailers | b.connectionFields
+	drop := hopTrailers | b.connectionFields
+	if isRequest := !b.trailer.tolerant; isRequest {
+		drop |= unsafeRequestTrailers
+	}
 	for i := range b.trailer.list {
 		f := &b.trailer.list[i]
 		f.Hop = f.ID != Other && drop.has(f.ID) || b.isOption(b.trailer.Name(i)) || b.isReserved(b.trailer.Name(i))

@@ -326,6 +326,9 @@ func (c *Conn) endChunks() (err error) {
 	if t := c.stream.Trailer(); t != nil {
 		for i := range t.Len() {
 			name, value := t.At(i)
+			if isConnectionField(string(name)) || string(name) == "content-length" || string(name) == "host" {
+				continue // as HTTP/1.1 trailers, they would make the whole response invalid
+			}
 			if c.out, err = http1.AppendField(c.out, name, trim(value)); err != nil {
 				c.out, c.failed = c.out[:0], fmt.Errorf("translate the trailers from HTTP/2: %w", err)
 				return c.failed
