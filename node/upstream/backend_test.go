@@ -166,6 +166,43 @@ func TestClientCertificateIsSent(t *testing.T) {
 	}
 }
 
+func TestClientCertificateIgnoresAcceptableCAs(t *testing.T) {
+	authority, advertised := certtest.New(t), x509.NewCertPool()
+	advertised.AddCert(&x509.Certificate{Raw: []byte("other"), RawSubject: []byte("\x30\x00")})
+	server, client := authority.Issue(t, "127.0.0.1"), authority.Issue(t, "proxy.example")
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		spec := serveTLS(t, &tls.Config{
+			Certificates: []tls.Certificate{server.TLS}, ClientAuth: tls.RequestClientCert, ClientCAs: advertised, MaxVersion: version,
+		}, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, len(r.TLS.PeerCertificates) > 0) })
+		spec.TLS = &resourcev1.BackendTls{CaPem: authority.PEM, ChainPem: client.ChainPEM, KeyPem: client.KeyPEM}
+		if got := request(t, acquire(t, newRegistry(t, Options{}), spec), "/"); got != "true" {
+			t.Errorf("%s: the backend received a certificate: %s, want true", tls.VersionName(version), got)
+		}
+	}
+}
+
+// crypto/tls has no server that renegotiates, so this checks only the settings.
+func TestRenegotiation(t *testing.T) {
+	pair := certtest.New(t).Issue(t, "proxy.example")
+	for name, c := range map[string]struct {
+		settings *resourcev1.BackendTls
+		want     tls.RenegotiationSupport
+	}{
+		"default":            {&resourcev1.BackendTls{}, tls.RenegotiateNever},
+		"on":                 {&resourcev1.BackendTls{Renegotiation: new(true)}, tls.RenegotiateFreelyAsClient},
+		"client certificate": {&resourcev1.BackendTls{ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM}, tls.RenegotiateFreelyAsClient},
+		"off":                {&resourcev1.BackendTls{ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM, Renegotiation: new(false)}, tls.RenegotiateNever},
+	} {
+		config, err := parseTLS(c.settings)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if config.Renegotiation != c.want {
+			t.Errorf("%s: got %v, want %v", name, config.Renegotiation, c.want)
+		}
+	}
+}
+
 func TestTLSSessionIsResumed(t *testing.T) {
 	authority := certtest.New(t)
 	pair := authority.Issue(t, "127.0.0.1")

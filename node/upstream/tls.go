@@ -45,6 +45,9 @@ func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 		NextProtos:         []string{protocolHTTP1},
 		InsecureSkipVerify: t.GetInsecureSkipVerify(),
 	}
+	if t.GetRenegotiation() || len(t.GetChainPem()) > 0 && t.Renegotiation == nil {
+		config.Renegotiation = tls.RenegotiateFreelyAsClient // a server may renegotiate for each request on a connection
+	}
 	if ca := t.GetCaPem(); len(ca) > 0 {
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM(ca) {
@@ -65,7 +68,15 @@ func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 		// crypto/tls does not return which of the two is wrong, except as text.
 		return nil, &SpecError{Field: "tls.cert_file", Reason: "cannot be used with tls.key_file: " + strings.TrimPrefix(err.Error(), "tls: ")}
 	}
-	config.Certificates = []tls.Certificate{pair}
+	// Like nginx, ignore the server's list of acceptable CAs: it is often incomplete, or names only the root of a chain
+	// whose intermediates the server has.
+	config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		anyCA := *request
+		if anyCA.AcceptableCAs = nil; anyCA.SupportsCertificate(&pair) != nil {
+			return new(tls.Certificate), nil // the server decides whether it needs one
+		}
+		return &pair, nil
+	}
 	return config, nil
 }
 
