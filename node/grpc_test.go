@@ -215,7 +215,7 @@ func TestGRPCBackendRestarts(t *testing.T) {
 // TestGRPCConnectionsEnd has a single backend that ends each connection after a moment, as servers do to spread clients. No call is lost.
 func TestGRPCConnectionsEnd(t *testing.T) {
 	var c calls
-	port, _ := grpcBackend(t, &c, 0, grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 300 * time.Millisecond}))
+	port, _ := grpcBackend(t, &c, 0, grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 20 * time.Millisecond}))
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
 	apply(t, n, 1, nodetest.NewBuild().Route("/", port))
 	service := callService(t, n.ListenAddress())
@@ -224,7 +224,7 @@ func TestGRPCConnectionsEnd(t *testing.T) {
 	var group sync.WaitGroup
 	for range 8 {
 		group.Go(func() {
-			for c.connections.Load() < 5 {
+			for c.connections.Load() < 10 {
 				if _, err := service.UnaryCall(ctx, &grpc_testing.SimpleRequest{Payload: payload(30_000)}); err != nil {
 					t.Error(err)
 					return

@@ -126,6 +126,9 @@ func (x *Exchange) sendOnce(b *upstream.Backend) *Failure {
 	for {
 		f := x.connect(b, kept)
 		if f != nil {
+			if f = x.repeatDeclined(f); f == nil {
+				continue
+			}
 			return f
 		}
 		stale := x.attempt.conn.Reused()
@@ -143,7 +146,10 @@ func (x *Exchange) sendOnce(b *upstream.Backend) *Failure {
 		if errors.Is(f.Err, http2.ErrNeedsHTTP1) && x.changeToHTTP1(f) {
 			continue
 		}
-		late := x.closedWhileIdle(f) && (stale || errors.Is(f.Err, http2.ErrRetired))
+		if f = x.repeatDeclined(f); f == nil {
+			continue
+		}
+		late := !errors.Is(f.Err, http2.ErrDeclined) && x.closedWhileIdle(f) && (stale || errors.Is(f.Err, http2.ErrRetired))
 		if f.Class == ClassUpstreamBefore && !late {
 			b.CountFailure()
 		}
@@ -220,6 +226,7 @@ func (x *Exchange) use(c *upstream.Conn) *Failure {
 	}
 	if x.webCall != grpcweb.None && c.IsStream() {
 		x.attempt.web = grpcweb.NewConn(c.Conn, x.webCall)
+		x.attempt.web.MayHold = x.holdWebMessage
 		c.Conn = x.attempt.web
 	}
 	x.attempt.conn, x.attempt.private = c, false
@@ -289,7 +296,7 @@ func (x *Exchange) sendRequest() *Failure {
 
 // sendAtOnce sends the whole request over a reused connection, in one write.
 func (x *Exchange) sendAtOnce() *Failure {
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.route.timeouts.ResponseHeader)) {
+	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.responseHeaderTimeout())) {
 		return x.AttemptFailure(context.Canceled, false)
 	}
 	x.upload.outcome = uploadOutcome{complete: true}
@@ -330,7 +337,7 @@ func (x *Exchange) writeThenRead(out []byte, complete bool) *Failure {
 		return x.readResponse()
 	}
 	x.upload.outcome = uploadOutcome{complete: true}
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.route.timeouts.ResponseHeader)) {
+	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.responseHeaderTimeout())) {
 		return x.AttemptFailure(context.Canceled, false)
 	}
 	return x.readResponse()

@@ -124,6 +124,8 @@ type attempt struct {
 	succeeding *upstream.Backend // its response began well; the pool gets the result when it ends
 	web        *grpcweb.Conn     // conn, if it translates the call of a browser
 	needsHTTP1 bool              // a backend has refused the request over HTTP/2
+	declines   declines
+	aborted    *Failure // reported to the client at the end of a complete response, see abortWebCall
 }
 
 // result is what is counted and logged.
@@ -134,7 +136,7 @@ type result struct {
 	sent         int64 // bytes of the body
 	upstreamTook time.Duration
 	class        Class // of a failure
-	grpcStatus   int   // of the proxy's own response to a gRPC call; 0: there was none
+	grpcStatus   int   // that the proxy has given to a failed gRPC call; 0 if none
 	entry        accesslog.Entry
 	attempts     []failurelog.Attempt // that failed, or whose response was not used
 }
@@ -177,6 +179,7 @@ func (x *Exchange) reset() {
 	x.upload.reset()
 	a, r := &x.attempt, &x.result
 	a.conn, a.web, a.number, a.interims, a.backend, a.succeeding, a.needsHTTP1 = nil, nil, 0, 0, nil, nil, false
+	a.declines, a.aborted = declines{}, nil
 	r.status, r.headSent, r.sent, r.upstreamTook, r.class, r.attempts, r.grpcStatus = 0, false, 0, 0, "", nil, 0
 	x.rateStatus, x.rateLimited, x.retryAfter = ratelimit.Result{}, false, 0
 	x.identity, x.challenge = auth.Identity{}, ""
@@ -299,5 +302,8 @@ func (x *Exchange) serve() *Failure {
 		return x.downstream.StartTunnel()
 	}
 	x.claimResponse()
-	return x.sendResponse()
+	if f := x.sendResponse(); f != nil {
+		return f
+	}
+	return x.attempt.aborted
 }

@@ -2,6 +2,8 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
+	"errors"
 	"net/http"
 	"strconv"
 	"time"
@@ -49,22 +51,37 @@ func (x *Exchange) protocol(b *upstream.Backend) upstream.Protocol {
 	return upstream.Negotiated
 }
 
-// grpcTimeout returns the time that the client gives a gRPC call; 0: it names none.
+// grpcTimeout returns the timeout that the client has set for a call, or 0 if there is none.
 func (x *Exchange) grpcTimeout() time.Duration {
-	if x.Request.Lookup("grpc-timeout", 0) < 0 || !isGRPC(&x.Request) {
+	if !x.isCall() {
 		return 0
 	}
-	d, _ := grpcweb.Timeout(&x.Request, grpcweb.Web) // the field has the same form
-	return d
+	d, ok := grpcweb.Timeout(&x.Request, cmp.Or(x.webCall, grpcweb.Web)) // gRPC and gRPC-Web use the same header
+	if !ok {
+		return 0
+	}
+	return max(d, 1)
+}
+
+var defaultResponseHeader = config.TimeoutsOf(nil).ResponseHeader
+
+// responseHeaderTimeout returns the timeout for the response header; 0 means no limit. gRPC servers send their header with
+// the first message, so for a call the default gives way to the client's deadline or to a longer idle timeout.
+func (x *Exchange) responseHeaderTimeout() time.Duration {
+	t := &x.route.timeouts
+	switch {
+	case t.ResponseHeader != defaultResponseHeader || !x.isCall():
+		return t.ResponseHeader
+	case t.Idle == 0, x.grpcTimeout() > 0: // RequestEnd enforces the latter
+		return 0
+	}
+	return max(t.ResponseHeader, t.Idle)
 }
 
 // appendTimeLeft appends the timeout of a gRPC call without the time that has passed, as after an earlier attempt. It reports false for other fields, and if
 // the field can be forwarded as it is.
 func (x *Exchange) appendTimeLeft(out, name []byte) ([]byte, bool) {
-	p := x.webCall
-	if p == grpcweb.None {
-		p = grpcweb.Web // the field has the same form
-	}
+	p := cmp.Or(x.webCall, grpcweb.Web) // gRPC and gRPC-Web use the same header
 	if !http1.EqualFold(name, grpcweb.TimeoutField(p)) || !x.isCall() {
 		return out, false
 	}
@@ -95,7 +112,7 @@ func (x *Exchange) respondGRPC(status int, sentence string) error {
 const grpcStatusField = "grpc-status"
 
 // Statuses of gRPC.
-const statusDeadlineExceeded, statusUnavailable = 4, 14
+const statusDeadlineExceeded, statusResourceExhausted, statusUnavailable = 4, 8, 14
 
 // callExpired reports whether the time that the client gave a gRPC call is over.
 func (x *Exchange) callExpired() bool {
@@ -103,18 +120,37 @@ func (x *Exchange) callExpired() bool {
 	return d > 0 && time.Since(x.result.begun) >= d
 }
 
+// lateStatus returns the status of a call that fails after its response has begun. f may be nil.
+func (x *Exchange) lateStatus(f *Failure) int {
+	switch {
+	case f != nil && errors.Is(f.Err, http1.BodyTooLong):
+		return statusResourceExhausted
+	case x.callExpired():
+		return statusDeadlineExceeded
+	}
+	return statusUnavailable
+}
+
+// lateMessage returns the message for a result of lateStatus.
+func (x *Exchange) lateMessage(status int) string {
+	message := "The call was interrupted."
+	switch status {
+	case statusResourceExhausted:
+		message = tooLong
+	case statusDeadlineExceeded:
+		message = "The deadline of the call was exceeded."
+	}
+	return message + " (request " + string(x.client.RequestID) + ")"
+}
+
 // AppendLateStatus appends the trailers that end a gRPC call whose response has begun before it failed. It appends nothing for other requests.
 func (x *Exchange) AppendLateStatus(out []byte) []byte {
 	if !isGRPC(&x.Request) {
 		return out
 	}
-	status, sentence := statusUnavailable, "The call was interrupted."
-	if x.callExpired() {
-		status, sentence = statusDeadlineExceeded, "The time for the call is over."
-	}
+	status := cmp.Or(x.result.grpcStatus, x.lateStatus(nil))
 	out = strconv.AppendInt(append(out, "Grpc-Status: "...), int64(status), 10)
-	out = append(append(out, "\r\nGrpc-Message: "...), sentence...)
-	return append(append(append(out, " (request "...), x.client.RequestID...), ")\r\n"...)
+	return append(append(append(out, "\r\nGrpc-Message: "...), x.lateMessage(status)...), "\r\n"...)
 }
 
 // grpcStatus returns the status of a gRPC call: that of the proxy's own response, or the backend's, which is in the trailers, or in the header of a
@@ -145,7 +181,8 @@ func (x *Exchange) grpcStatus() int {
 }
 
 // grpcStatusOf returns the status that gRPC clients derive from an HTTP status
-// (https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md).
+// (https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md). That table lacks size limits and
+// request timeouts.
 func grpcStatusOf(status int) int {
 	switch status {
 	case http.StatusBadRequest:
@@ -156,7 +193,10 @@ func grpcStatusOf(status int) int {
 		return 7 // PERMISSION_DENIED
 	case http.StatusNotFound:
 		return 12 // UNIMPLEMENTED
-	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+	case http.StatusRequestEntityTooLarge, http.StatusRequestHeaderFieldsTooLarge:
+		return statusResourceExhausted
+	case http.StatusRequestTimeout, http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable,
+		http.StatusGatewayTimeout:
 		return statusUnavailable
 	}
 	return 2 // UNKNOWN

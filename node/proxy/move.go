@@ -80,7 +80,7 @@ func (x *Exchange) moveUpload() *Failure {
 	}
 	_, err := x.attempt.conn.Write(u.kept.wire)
 	u.outcome = uploadOutcome{complete: err == nil, backend: err}
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.route.timeouts.ResponseHeader)) {
+	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.responseHeaderTimeout())) {
 		return x.AttemptFailure(context.Canceled, false)
 	}
 	return nil

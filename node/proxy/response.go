@@ -113,7 +113,8 @@ func (x *Exchange) readInto(in *BackendInput) *Failure {
 	return x.ResponseFailure(err)
 }
 
-// ResponseFailure classifies an error that came after the head of the response was read.
+// ResponseFailure classifies an error that came after the head of the response was read. It returns nil if the rest of the
+// body reports the error to the client.
 func (x *Exchange) ResponseFailure(err error) *Failure {
 	f := x.interruption(err)
 	if f == nil {
@@ -124,6 +125,9 @@ func (x *Exchange) ResponseFailure(err error) *Failure {
 	}
 	if f.Class == ClassUpstreamBefore && x.result.headSent {
 		f.Class = ClassUpstreamAfter
+	}
+	if x.abortWebCall(f) {
+		return nil
 	}
 	return f
 }

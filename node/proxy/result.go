@@ -47,6 +47,9 @@ func (x *Exchange) logAccess(took time.Duration, grpcStatus int) {
 func (x *Exchange) fail(f *Failure) {
 	if x.result.headSent {
 		f.Status = 0
+		if x.isCall() && x.result.grpcStatus == 0 && (f.Class != ClassClient || errors.Is(f.Err, http1.BodyTooLong)) {
+			x.result.grpcStatus = x.lateStatus(f)
+		}
 	}
 	x.recordFailure(f)
 	x.RequestEnd.Store(deadline.Never) // or the next sweep would interrupt the error response too
@@ -55,6 +58,9 @@ func (x *Exchange) fail(f *Failure) {
 			f.Err = errors.Join(f.Err, err)
 			f.Status = 0
 		}
+	}
+	if f == x.attempt.aborted {
+		f.Status = x.result.status // the response is complete
 	}
 	x.result.class = f.Class
 	x.counts().Failed(x.shard, f.Class.index())

@@ -2,7 +2,9 @@ package proxy
 
 import (
 	"bytes"
+	"errors"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/pyserve/pyserve/node/budget"
@@ -24,16 +26,19 @@ func idempotent(m http1.Method) bool {
 // nextBackend selects the backend of another attempt; nil: there must be none, and the result of the last one stands. f is the
 // failure of that attempt. If it is nil, the response is in x.Response, and nothing of it was sent to the client.
 func (x *Exchange) nextBackend(f *Failure) *upstream.Backend {
+	if d := &x.attempt.declines; d.failover {
+		d.failover = false
+		return x.selection.Retry(true)
+	}
 	p := x.route.retries
-	if f == nil && p == nil || f != nil && f.Class != ClassUpstreamBefore || !p.Allows(x.attemptResult(f)) || !x.canRepeat(f) {
+	if f == nil && p == nil || f != nil && !mayFailOver(f) || !p.Allows(x.attemptResult(f)) || !x.canRepeat(f) {
 		return nil
 	}
 	next := x.selection.Retry(f == nil || !f.unsent || f.refused) // the same backend if there is no other: it may have restarted
-	if next == nil || p == nil {
-		x.upload.to.leaving = next != nil && x.canMoveUpload(f)
-		return next
+	if next == nil {
+		return nil
 	}
-	if !p.Acquire() {
+	if p != nil && !p.Acquire() {
 		x.counts().RetryDenied(x.shard)
 		return nil
 	}
@@ -43,12 +48,21 @@ func (x *Exchange) nextBackend(f *Failure) *upstream.Backend {
 	return next
 }
 
+// mayFailOver reports whether another backend might succeed after f. Of the node's own shortages, only the lack of a local
+// address or port depends on the destination.
+func mayFailOver(f *Failure) bool {
+	return f.Class == ClassUpstreamBefore || f.unsent && errors.Is(f.Err, syscall.EADDRNOTAVAIL)
+}
+
 // attemptResult describes the last attempt for the retry policy.
 func (x *Exchange) attemptResult(f *Failure) retry.Result {
-	r := retry.Result{Attempt: x.attempt.number, Status: x.Response.Status, Idempotent: idempotent(x.Request.Method)}
+	counted := x.attempt.number - x.attempt.declines.attempts
+	r := retry.Result{Attempt: counted, Status: x.Response.Status, Idempotent: idempotent(x.Request.Method)}
 	if f == nil {
 		x.endWithoutMessage()
-		r.GRPCStatus = max(x.grpcStatus(), 0)
+		if web := x.attempt.web; web == nil || !web.HasMessage() {
+			r.GRPCStatus = max(x.grpcStatus(), 0)
+		}
 	} else {
 		r.Status, r.Failed, r.Unsent, r.Responded, r.TimedOut = f.Status, true, f.unsent, f.responded, f.timeout
 	}
@@ -63,7 +77,7 @@ func (x *Exchange) endWithoutMessage() {
 }
 
 // canRepeat reports whether the request can be sent again: its time is not up, and its body is complete or can be kept until it is (see
-// prepareRetry). Without a retry policy, the body must have come with the head, unless the backend has refused the request.
+// prepareRetry). Without a retry policy, the body must have come with the head, unless the backend has not processed the request.
 func (x *Exchange) canRepeat(f *Failure) bool {
 	cause := x.Interrupted()
 	switch {
@@ -72,7 +86,7 @@ func (x *Exchange) canRepeat(f *Failure) bool {
 	case cause == deadline.CauseNone && x.canMoveUpload(f):
 		return true
 	case x.route.retries == nil:
-		return cause == deadline.CauseNone && (!x.upload.started || x.upload.kept.buffered() || f != nil && f.refused && x.upload.kept.whole.Load())
+		return cause == deadline.CauseNone && (!x.upload.started || x.upload.kept.buffered() || f != nil && f.unsent && x.upload.kept.whole.Load())
 	case cause != deadline.CauseNone && cause != deadline.CauseTimeout, x.UploadTimer.Expired(), x.clock.Now() >= x.RequestEnd.Load():
 		return false
 	case !x.upload.started, x.upload.kept.buffered():

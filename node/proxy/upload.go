@@ -85,7 +85,7 @@ func (x *Exchange) uploadFrom() uploadSource {
 	}
 	return uploadSource{
 		watch: x.Watch, clock: x.clock, client: client,
-		timeout: t.Idle, responseTimeout: t.ResponseHeader, attemptEnd: x.attempt.end,
+		timeout: t.Idle, responseTimeout: x.responseHeaderTimeout(), attemptEnd: x.attempt.end,
 	}
 }
 

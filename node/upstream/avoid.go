@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"net"
 	"syscall"
 )
 
@@ -49,6 +50,9 @@ func (b *Backend) memberPools() []*Pool {
 func IsLocal(err error) bool {
 	if errors.Is(err, context.Canceled) {
 		return true
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "unix" && errors.Is(err, syscall.EAGAIN) {
+		return false // the backend's accept queue is full
 	}
 	for _, e := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM, syscall.EAGAIN} {
 		if errors.Is(err, e) {

@@ -3,6 +3,7 @@ package upstream
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -17,7 +18,8 @@ import (
 type sharedConns struct {
 	used    atomic.Bool // there was a connection; most backends never have one
 	spare   sync.Pool   // of *Conn, see spareStream
-	mu      sync.Mutex  // guards the fields below; no other lock of this package is taken under it
+	limit   http2.RequestLimit
+	mu      sync.Mutex // guards the fields below; no other lock of this package is taken under it
 	list    []*sharedConn
 	dialing map[sharedKey]*sharedDial // the last dials
 	most    int                       // streams of the last connection; 0: there was none
@@ -119,7 +121,7 @@ func (s *sharedConns) join(b *Backend, as Identity, epoch uint64) (c *Conn, dial
 	}
 	key, own := sharedKey{string(as.Name), as.Accepted}, s.http1 && as.offer == offerBoth
 	dial = s.dialing[key]
-	if dial == nil || s.most > 0 && dial.requests >= s.most || own {
+	if dial == nil || s.isFull(dial) || own {
 		dial, first = &sharedDial{offer: as.offer, done: make(chan struct{})}, true
 		if s.dialing == nil {
 			s.dialing = map[sharedKey]*sharedDial{}
@@ -130,6 +132,12 @@ func (s *sharedConns) join(b *Backend, as Identity, epoch uint64) (c *Conn, dial
 	}
 	dial.requests++
 	return nil, dial, first
+}
+
+// isFull reports whether further requests would probably not fit on the dial's connection. The caller holds mu.
+func (s *sharedConns) isFull(dial *sharedDial) bool {
+	limit := s.limit.Load()
+	return s.most > 0 && dial.requests >= s.most || limit > 0 && dial.requests >= limit
 }
 
 // dialEnded lets the requests go on that wait for a dial.
@@ -200,13 +208,14 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 	}
 	b.conns.addShared()
 	c := &sharedConn{Client: http2.NewClient(&countedConn{Conn: conn, backend: b}, b.tls != nil), key: sharedKey{string(as.Name), as.Accepted}, epoch: epoch}
+	c.ShareLimit(&s.limit)
 	stream := b.spareStream()
 	if err = c.Await(ctx); err == nil {
 		err = c.Open(stream.stream)
 	}
 	s.used.Store(true)
 	s.mu.Lock()
-	s.list = append(s.list, c)
+	s.list = append(slices.DeleteFunc(s.list, (*sharedConn).isDone), c)
 	if err == nil {
 		s.most = c.MaxStreams()
 	}
@@ -217,7 +226,9 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 	}
 	if err != nil {
 		err = &DialError{Address: b.address, Err: fmt.Errorf("begin HTTP/2: %w", err)}
-		b.openFailed(err)
+		if !errors.Is(err, http2.ErrDeclined) {
+			b.openFailed(err)
+		}
 		return nil, err
 	}
 	stream.attach(c, false)
@@ -255,14 +266,18 @@ func (b *Backend) expireShared(limit int64) (idle bool) {
 			c.Retire()
 			idle = idle || open == 0
 		}
-		select {
-		case <-c.Done():
-			return true
-		default:
-			return false
-		}
+		return c.isDone()
 	})
 	return idle
+}
+
+func (c *sharedConn) isDone() bool {
+	select {
+	case <-c.Done():
+		return true
+	default:
+		return false
+	}
 }
 
 // idle returns how many connections have no request.
@@ -290,7 +305,7 @@ func (s *sharedConns) end() {
 // close ends all connections, and waits for their goroutines.
 func (s *sharedConns) close() {
 	s.mu.Lock()
-	list := s.list
+	list := slices.Clone(s.list)
 	s.mu.Unlock()
 	for _, c := range list {
 		c.Close()

@@ -69,6 +69,8 @@ func socketReason(err error) string {
 		return "permission denied: the node's user may not open the socket or a directory above it"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "connection refused: no program listens on the socket"
+	case errors.Is(err, syscall.EAGAIN):
+		return "connection refused: the socket's accept queue is full"
 	}
 	return ""
 }

@@ -14,6 +14,10 @@ import (
 type Conn struct {
 	net.Conn // takes the gRPC call in HTTP/1.1
 
+	// MayHold reports whether a long unary response message may be buffered until its status and trailers arrive. Otherwise,
+	// or if MayHold is nil, it is streamed without the trailers. Read calls it.
+	MayHold func(size int) bool
+
 	request request
 	sent    []byte // reused memory
 	refused atomic.Bool
@@ -28,6 +32,7 @@ type Conn struct {
 func NewConn(to net.Conn, p Protocol) *Conn {
 	c := &Conn{Conn: to, request: request{protocol: p}}
 	c.response.call = &c.request
+	c.response.mayHold = func(size int) bool { return c.MayHold != nil && c.MayHold(size) }
 	return c
 }
 
@@ -75,6 +80,25 @@ func (c *Conn) Read(p []byte) (int, error) {
 	c.at += n
 	return n, nil
 }
+
+// Abort ends a streamed response with an error status: Read returns the rest of the response without waiting for the
+// backend. It reports false if the response is not a stream in progress, or if the client has part of a message. It is for
+// the goroutine that reads.
+func (c *Conn) Abort(code int, message string) bool {
+	a := &c.response
+	if a.state != inBody || c.request.protocol == Unary || a.stream.left > 0 {
+		return false
+	}
+	if c.refused.Load() {
+		code, message = codeInvalidArgument, errBase64.Error()
+	}
+	a.state, a.status, a.hasStatus = ended, status{code: code, message: encodePercent(message)}, true
+	c.ready = a.appendLastMessage(c.ready)
+	return true
+}
+
+// HasMessage reports whether the backend has begun to send a message. It is for the goroutine that reads.
+func (c *Conn) HasMessage() bool { return c.response.hasMessage }
 
 // Status returns the status of the call, or -1 if it has not come. It is for the goroutine that reads. A status that gRPC does not define is UNKNOWN.
 func (c *Conn) Status() int {

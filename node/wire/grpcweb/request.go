@@ -91,8 +91,8 @@ func (q *request) appendHead(out []byte) ([]byte, error) {
 		case renamed != "":
 			out = appendLine(out, renamed, r.Value(i))
 		}
-		if q.protocol == Unary && f.ID == http1.ContentEncoding && !http1.EqualFold(r.Value(i), "identity") {
-			flags = flagCompressed
+		if q.protocol == Unary && f.ID == http1.ContentEncoding && !http1.EqualFold(r.Value(i), "identity") && r.ContentLength > 0 {
+			flags = flagCompressed // an empty body is not decompressed
 		}
 	}
 	out = append(append(out, "Content-Type: "...), withCodec(typeGRPC, q.codec)...)

@@ -10,16 +10,19 @@ import (
 // response translates the response of a gRPC server. Both are HTTP/1.1 messages. Responses that are not gRPC, such as an error page of a load balancer,
 // pass unchanged: clients derive a status from that of HTTP.
 type response struct {
-	call  *request
-	state responseState
-	rest  []byte // framing that is not complete
-	head  http1.Response
-	body  http1.Body
+	call    *request
+	mayHold func(size int) bool // see Conn.MayHold; may be nil
+	state   responseState
+	rest    []byte // framing that is not complete
+	head    http1.Response
+	body    http1.Body
 
-	status    status
-	hasStatus bool
-	trailers  []metadata
-	unary     unary
+	status     status
+	hasStatus  bool
+	trailers   []metadata
+	hasMessage bool
+	unary      unary
+	stream     stream
 }
 
 type responseState uint8
@@ -71,10 +74,18 @@ func (a *response) translate(out, in []byte) ([]byte, error) {
 	return out, nil
 }
 
+// isTranslated reports whether the response is gRPC. Intermediaries also send a gRPC status with another HTTP status, or
+// without a Content-Type.
 func (a *response) isTranslated() bool {
-	_, ok := isGRPC(a.head.Get(http1.ContentType))
-	return ok && a.head.Status == http.StatusOK
+	_, typed := isGRPC(a.head.Get(http1.ContentType))
+	if a.isTrailersOnly() {
+		return typed || a.head.Framing == http1.None || a.head.ContentLength == 0
+	}
+	return typed && a.head.Status == http.StatusOK
 }
+
+// isTrailersOnly reports whether the head has the status. gRPC clients then take all its metadata as trailers.
+func (a *response) isTrailersOnly() bool { return a.head.Lookup("grpc-status", 0) >= 0 }
 
 // translateBody returns the input that it did not need.
 func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
@@ -100,6 +111,7 @@ func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
 // appendHead appends the head, unless it depends on the status of a unary call.
 func (a *response) appendHead(out []byte) []byte {
 	r, lines := &a.head, []byte(nil)
+	trailersOnly := a.isTrailersOnly() && a.call.protocol != Unary // a unary error has its metadata in the head anyway
 	for i, f := range r.List() {
 		if f.Hop || f.ID == http1.ContentLength || f.ID == http1.ContentType || f.ID == http1.Trailer {
 			continue
@@ -114,7 +126,13 @@ func (a *response) appendHead(out []byte) []byte {
 		}
 		if renamed := fieldsFromGRPC[a.call.protocol][name]; renamed != "" {
 			lines = appendLine(lines, renamed, r.Value(i))
-		} else {
+			continue
+		}
+		isMetadata := trailersOnly && !isTransportHeader(name)
+		if isMetadata {
+			a.trailers = append(a.trailers, metadata{name, string(r.Value(i))})
+		}
+		if !isMetadata || f.ID != http1.Other { // browsers act on Set-Cookie and the like only in the head
 			lines = r.AppendLine(lines, i)
 		}
 	}
@@ -125,6 +143,15 @@ func (a *response) appendHead(out []byte) []byte {
 	out = append(append(out, "HTTP/1.1 200 OK\r\n"...), lines...)
 	out = appendLine(out, "Content-Type", a.call.responseType())
 	return append(out, "Transfer-Encoding: chunked\r\n\r\n"...)
+}
+
+// isTransportHeader reports whether a header, named in lower case, is for the HTTP client rather than call metadata.
+func isTransportHeader(name string) bool {
+	switch name {
+	case "date", "server", "vary", "via", "alt-svc", "strict-transport-security", "grpc-encoding", "grpc-accept-encoding":
+		return true
+	}
+	return strings.HasPrefix(name, "access-control-")
 }
 
 // responseType returns the Content-Type of the responses to a call.
@@ -155,6 +182,9 @@ func (a *response) readStatus(name string, value []byte) bool {
 }
 
 func (a *response) readTrailers(t *http1.Fields) {
+	if a.hasStatus && t.Lookup("grpc-status", 0) >= 0 {
+		a.status = status{} // the message and details in the head belong to the status there
+	}
 	for i, f := range t.List() {
 		name := strings.ToLower(string(t.Name(i)))
 		if !f.Hop && !a.readStatus(name, t.Value(i)) {
@@ -168,10 +198,11 @@ func (a *response) readTrailers(t *http1.Fields) {
 
 // appendData appends a part of the messages.
 func (a *response) appendData(out, data []byte) ([]byte, error) {
+	a.hasMessage = a.hasMessage || len(data) > 0
 	if a.call.protocol == Unary {
 		return a.unary.appendData(a, out, data)
 	}
-	return a.call.appendStreamed(out, data), nil
+	return a.stream.appendData(a.call, out, data), nil
 }
 
 // appendStreamed appends a part of a streamed body as a chunk. Each part is encoded in base64 by itself, so that the client can read it at once.
@@ -187,7 +218,18 @@ func (a *response) appendEnd(out []byte) ([]byte, error) {
 	if a.call.protocol == Unary {
 		return a.unary.appendEnd(a, out)
 	}
-	return append(a.call.appendStreamed(out, a.call.lastMessage(&a.status, a.trailers)), "0\r\n\r\n"...), nil
+	switch {
+	case a.stream.left > 0:
+		return out, errPartialMessage
+	case len(a.stream.held) > 0 && a.status.code == codeOK:
+		a.status = status{code: codeInternal, message: "The backend sent an incomplete message."}
+	}
+	return a.appendLastMessage(out), nil
+}
+
+// appendLastMessage appends the message with the status and the trailers, and the end of the body.
+func (a *response) appendLastMessage(out []byte) []byte {
+	return append(a.call.appendStreamed(out, a.call.lastMessage(&a.status, a.trailers)), "0\r\n\r\n"...)
 }
 
 // lastMessage returns the message that ends a stream.

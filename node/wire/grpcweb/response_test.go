@@ -3,6 +3,9 @@ package grpcweb
 import (
 	"encoding/base64"
 	"errors"
+	"io"
+	"net/http/httputil"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -87,6 +90,19 @@ func TestResponses(t *testing.T) {
 		"stream, an error": {stream, refusal("grpc-status: 7"),
 			lines("HTTP/1.1 200 OK", "Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") +
 				chunks(framed(2, `{"error":{"code":"permission_denied"}}`))},
+		"gRPC-Web, trailers only": {web, refusal("grpc-status: 5", "x-m: 1", "set-cookie: a=1", "date: d", "access-control-allow-origin: *"),
+			lines("HTTP/1.1 200 OK", "set-cookie: a=1", "date: d", "access-control-allow-origin: *",
+				"Content-Type: application/grpc-web+proto", "Transfer-Encoding: chunked", "") +
+				chunks(framed(0x80, "grpc-status: 5\r\nx-m: 1\r\nset-cookie: a=1\r\n"))},
+		"stream, trailers only": {stream, refusal("grpc-status: 7", "x-m: 1"),
+			lines("HTTP/1.1 200 OK", "Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") +
+				chunks(framed(2, `{"error":{"code":"permission_denied"},"metadata":{"x-m":["1"]}}`))},
+		"a status without a type": {unary, lines("HTTP/1.1 204 No Content", "grpc-status: 5", ""),
+			lines("HTTP/1.1 404 Not Found", "Content-Type: application/json", "Content-Length: 20", "") + `{"code":"not_found"}`},
+		"a status with an HTTP error": {unary, strings.Replace(refusal("grpc-status: 5"), "200 OK", "500 Oops", 1),
+			lines("HTTP/1.1 404 Not Found", "Content-Type: application/json", "Content-Length: 20", "") + `{"code":"not_found"}`},
+		"two statuses": {unary, strings.Replace(reply("", "grpc-status: 5"), "x-own: 1", "grpc-status: 7\r\ngrpc-message: no", 1),
+			lines("HTTP/1.1 404 Not Found", "Content-Type: application/json", "Content-Length: 20", "") + `{"code":"not_found"}`},
 		"an error page": {unary, "HTTP/1.1 503 Busy\r\nContent-Type: text/html\r\nContent-Length: 4\r\n\r\nbusy", "HTTP/1.1 503 Busy\r\nContent-Type: text/html\r\nContent-Length: 4\r\n\r\nbusy"},
 		"after a 103": {stream, "HTTP/1.1 103 Early Hints\r\n\r\n" + refusal("grpc-status: 0"),
 			"HTTP/1.1 103 Early Hints\r\n\r\n" + lines("HTTP/1.1 200 OK", "Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") + chunks(framed(2, "{}"))},
@@ -115,6 +131,25 @@ func TestLongUnaryMessageIsStreamed(t *testing.T) {
 	got, err := translateResponse(reply(body, "grpc-status: 13"), call, 1000)
 	if !errors.Is(err, errLateStatus) || len(got) < maxHeld/2 || len(got) >= len(want) {
 		t.Errorf("an error after it: %d bytes, %v", len(got), err)
+	}
+}
+
+func TestStreamInPieces(t *testing.T) {
+	long := framed(0, strings.Repeat("x", maxPartial+1))
+	messages := message + framed(0, "") + long + message
+	for _, piece := range []int{1, 4, 7, 1000, len(messages)} {
+		var s stream
+		var out []byte
+		for part := range slices.Chunk([]byte(messages+message[:6]), piece) {
+			out = s.appendData(&request{protocol: Web}, out, part)
+		}
+		got, err := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(string(out) + "0\r\n\r\n")))
+		if err != nil || string(got) != messages {
+			t.Errorf("pieces of %d: got %d bytes, %v; want the %d bytes of the complete messages", piece, len(got), err, len(messages))
+		}
+	}
+	if _, err := translateResponse(reply(long[:100], "grpc-status: 14"), request{protocol: Web}, 1000); !errors.Is(err, errPartialMessage) {
+		t.Errorf("a status within a long message: got %v, want %v", err, errPartialMessage)
 	}
 }
 

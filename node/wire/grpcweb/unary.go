@@ -8,9 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxHeld is the longest message of a unary response, in bytes, that waits for the status of the call. The HTTP status and the trailers of Connect
-// precede the message, and those of gRPC follow it. A longer message is sent as it arrives: servers that respond with a message report no error after
-// it.
+// maxHeld is the longest message of a unary response, in bytes, that always waits for the status of the call. The HTTP status and the trailers of Connect
+// precede the message, and those of gRPC follow it. Conn.MayHold decides for longer messages.
 const maxHeld = 256 << 10
 
 var errLateStatus = errors.New("the backend reported an error after a long message of a unary call, which the client has got already")
@@ -35,7 +34,7 @@ func (u *unary) appendData(a *response, out, data []byte) ([]byte, error) {
 			n := min(prefixSize-len(u.prefix), len(data))
 			u.prefix, data = append(u.prefix, data[:n]...), data[n:]
 			if len(u.prefix) == prefixSize {
-				if u.left = u.size(); u.left > maxHeld {
+				if u.left = u.size(); u.left > maxHeld && (a.mayHold == nil || !a.mayHold(u.left)) {
 					out = u.appendHead(a, out)
 				}
 			}
@@ -77,6 +76,7 @@ func (u *unary) appendEnd(a *response, out []byte) ([]byte, error) {
 			s = status{code: codeInternal, message: "The backend sent no complete message."}
 		}
 	}
+	a.status = s
 	switch {
 	case s.code == codeOK && !u.sent:
 		return append(u.appendHead(a, out), u.data...), nil

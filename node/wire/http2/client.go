@@ -1,6 +1,7 @@
 package http2
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"math"
 	"net"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,6 +21,9 @@ var (
 	ErrRetired = errors.New("the connection takes no new streams")
 	// ErrUnprocessed is in the chain of an error if the server has certainly not processed the request (RFC 9113 section 8.7).
 	ErrUnprocessed = errors.New("the server did not process the request")
+	// ErrDeclined means that the server may accept the same request later or on another connection: it has sent
+	// REFUSED_STREAM, or GOAWAY without an error. [ErrUnprocessed] is in its chain.
+	ErrDeclined = fmt.Errorf("%w", ErrUnprocessed)
 	// ErrNeedsHTTP1 means that the server has refused a request because it serves it only over HTTP/1.1. [ErrUnprocessed] is in its chain.
 	ErrNeedsHTTP1 = fmt.Errorf("the server requires HTTP/1.1: %w", ErrUnprocessed)
 	// ErrNotHTTP2 means that the server has sent something else than HTTP/2.
@@ -37,14 +42,14 @@ type ResetError struct{ Code ErrorCode }
 
 func (e *ResetError) Error() string { return "the peer has reset the stream: " + e.Code.String() }
 
-// Unwrap returns [ErrUnprocessed] or [ErrNeedsHTTP1] if the server has refused the stream.
+// Unwrap returns [ErrDeclined] or [ErrNeedsHTTP1] if the server has refused the stream.
 func (e *ResetError) Unwrap() error { return refusal(e.Code) }
 
 // refusal returns why a server that sends this code has not processed a request; nil: it may have processed it.
 func refusal(code ErrorCode) error {
 	switch code {
 	case RefusedStream:
-		return ErrUnprocessed
+		return ErrDeclined
 	case HTTP11Required:
 		return ErrNeedsHTTP1
 	}
@@ -59,7 +64,20 @@ const (
 	// longStall is how long the server may accept no data on all streams together. Then new requests need another connection: it may be waiting for the
 	// reader of a few uploads.
 	longStall = 100 * time.Millisecond
+	// longRefusal is how long the server may refuse every stream before the connection is replaced.
+	longRefusal = time.Second
 )
+
+// RequestLimit estimates how many requests a server accepts per connection, such as nginx's keepalive_requests. The
+// connections to the server share it. A GOAWAY that leaves requests unprocessed sets it. A connection that reaches it
+// without a GOAWAY clears it, since the server was only restarting. The zero value means no limit.
+type RequestLimit struct{ n atomic.Uint32 }
+
+// Load returns the limit, or 0 if there is none.
+func (l *RequestLimit) Load() int { return int(l.n.Load()) }
+
+// ordinal returns the position of a client's stream on its connection, from 1.
+func ordinal(id uint32) uint32 { return (id + 1) / 2 }
 
 // Client is a connection to a server.
 type Client struct {
@@ -69,21 +87,24 @@ type Client struct {
 	ended   chan struct{} // closed when the reader has returned
 
 	// Guarded by mu.
-	reserved    int // streams between Open and Close
-	nextID      uint32
-	maxStreams  uint32
-	maxHeader   uint32 // size of a request's header section that the server accepts
-	idleSince   time.Time
-	silentSince time.Time // when a request was sent after the last frame of the server; zero: none was
-	retired     bool      // Open reserves no more streams
-	refuses     bool      // reserved streams cannot be used either
+	limit        *RequestLimit
+	requests     int // streams that were sent or are reserved
+	reserved     int // streams between Open and Close
+	nextID       uint32
+	maxStreams   uint32
+	maxHeader    uint32 // size of a request's header section that the server accepts
+	idleSince    time.Time
+	silentSince  time.Time // when a request was sent after the last frame of the server; zero: none was
+	retired      bool      // Open reserves no more streams
+	unusable     error     // why reserved streams cannot be used either; nil if they can
+	refusedSince time.Time // the first REFUSED_STREAM since the last response; zero if there was none
 }
 
 // NewClient begins HTTP/2 on a connection, which it closes at the end. secure is whether it has TLS. Then the server has selected "h2".
 func NewClient(conn net.Conn, secure bool) *Client {
 	c := &Client{
 		secure: secure, settled: make(chan struct{}), ended: make(chan struct{}),
-		nextID: 1, maxStreams: initialStreams, maxHeader: math.MaxUint32, idleSince: time.Now(),
+		nextID: 1, maxStreams: initialStreams, maxHeader: math.MaxUint32, idleSince: time.Now(), limit: new(RequestLimit),
 	}
 	c.begin(conn)
 	c.client, c.writeTimeout, c.firstWindow, c.spareWindow = c, writeTimeout, leastWindow, math.MaxInt
@@ -100,6 +121,13 @@ func NewClient(conn net.Conn, secure bool) *Client {
 	return c
 }
 
+// ShareLimit makes the connection observe and update l. Call it before Open.
+func (c *Client) ShareLimit(l *RequestLimit) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.limit = l
+}
+
 // Await waits for the settings of the server. Only they show that it speaks HTTP/2, and how many streams it allows.
 func (c *Client) Await(ctx context.Context) error {
 	select {
@@ -108,7 +136,7 @@ func (c *Client) Await(ctx context.Context) error {
 	case <-c.ended:
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return c.err
+		return cmp.Or(c.unusable, c.err)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -118,13 +146,16 @@ func (c *Client) Await(ctx context.Context) error {
 func (c *Client) Open(conn *Conn) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch {
+	switch limit := c.limit.Load(); {
 	case c.retired || c.err != nil || c.nextID >= 1<<30:
-		return ErrRetired
+		return cmp.Or(c.unusable, ErrRetired)
+	case limit > 0 && c.requests >= limit:
+		return ErrFull
 	case c.reserved >= int(c.maxStreams), c.sendWindow == 0 && time.Since(c.stalledSince) >= longStall:
 		return ErrFull
 	}
 	c.reserved++
+	c.requests++
 	conn.reset(c)
 	return nil
 }
@@ -211,14 +242,38 @@ func (c *Client) receiveSettings(payload []byte) {
 	}
 }
 
+// receiveResponse is called with each response header.
+func (c *Client) receiveResponse(id uint32) {
+	c.refusedSince = time.Time{}
+	if limit := c.limit.n.Load(); limit > 0 && ordinal(id) >= limit && c.unusable == nil {
+		c.limit.n.CompareAndSwap(limit, 0)
+	}
+}
+
+// receiveRefusal is called with each REFUSED_STREAM.
+func (c *Client) receiveRefusal() {
+	if c.refusedSince.IsZero() {
+		c.refusedSince = time.Now()
+	} else if time.Since(c.refusedSince) >= longRefusal {
+		c.retire()
+	}
+}
+
 // receiveGoAway ends the streams that the server will not process. The others continue.
 func (c *Client) receiveGoAway(last uint32, code ErrorCode) {
+	reason := cmp.Or(refusal(code), ErrUnprocessed)
+	if code == NoError {
+		reason = ErrDeclined
+		if last > 0 && int(ordinal(last)) < c.requests {
+			c.limit.n.Store(ordinal(last))
+		}
+	}
+	c.unusable = fmt.Errorf("GOAWAY (%v): %w: %w", code, ErrRetired, reason)
 	for id, s := range c.streams {
 		if id > last {
 			delete(c.streams, id)
-			s.fail(fmt.Errorf("the server ends the connection (%v): %w", code, errors.Join(errUnused, refusal(code))))
+			s.fail(c.unusable)
 		}
 	}
-	c.refuses = true
 	c.retire()
 }

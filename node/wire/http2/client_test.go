@@ -324,8 +324,8 @@ func TestServerThatStops(t *testing.T) {
 	var stopping sync.WaitGroup
 	stopping.Go(func() { server.Shutdown(t.Context()) })
 	nodetest.Eventually(t, "GOAWAY", c.Retired)
-	if err := c.Open(NewConn()); err != ErrRetired {
-		t.Errorf("a new stream: %v", err)
+	if err := c.Open(NewConn()); !errors.Is(err, ErrRetired) || !errors.Is(err, ErrDeclined) {
+		t.Errorf("a new stream: got %v, want ErrRetired and ErrDeclined", err)
 	}
 	if _, err := io.WriteString(late, "GET / HTTP/1.1\r\nHost: a\r\n\r\n"); !errors.Is(err, ErrUnprocessed) {
 		t.Errorf("a request on a reserved stream: %v", err)

@@ -40,6 +40,7 @@ func (s *Stream) receiveSection(in *section) {
 			s.left = contentLength(in.fields)
 		}
 		s.heads = append(s.heads, in.fields)
+		s.conn.client.receiveResponse(s.id)
 	}
 	in.fields = s.takeFields()
 	if in.end {
@@ -128,6 +129,9 @@ func (s *Stream) reset(code ErrorCode) {
 		return
 	}
 	s.fail(&ResetError{code})
+	if code == RefusedStream && s.conn.client != nil {
+		s.conn.client.receiveRefusal()
+	}
 }
 
 // fail ends the stream. What was received can still be read.

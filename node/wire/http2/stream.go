@@ -1,6 +1,7 @@
 package http2
 
 import (
+	"cmp"
 	"io"
 	"os"
 	"sync/atomic"
@@ -96,8 +97,8 @@ func (s *Stream) SendHead(section []byte, size int, end bool) error {
 	switch {
 	case s.closed:
 		return ErrClosed
-	case c.err != nil || c.refuses:
-		s.fail(errUnused)
+	case c.err != nil || c.unusable != nil:
+		s.fail(cmp.Or(c.unusable, errUnused))
 	case uint64(size) > uint64(c.maxHeader):
 		s.fail(ErrHeaderTooLarge)
 	}
@@ -380,8 +381,11 @@ func (s *Stream) Close() (free bool) {
 		c.writer.out = appendReset(c.writer.out, s.id, Cancel)
 		c.flush()
 		if passed(s.receiveBy) && !c.silentSince.IsZero() && time.Since(c.silentSince) >= longSilence {
-			c.retired, c.refuses = true, true
+			c.retired, c.unusable = true, errUnused
 		}
+	}
+	if s.id == 0 {
+		c.requests--
 	}
 	c.reserved--
 	if c.reserved == 0 {

@@ -1,0 +1,197 @@
+package proxy_test
+
+import (
+	"context"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/downstream/connserver"
+	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+const shortPost = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nab"
+
+func refuseStream(s backendStream) { s.WriteRSTStream(s.id, http2.ErrCodeRefusedStream) }
+func goAway(s backendStream)       { s.WriteGoAway(0, http2.ErrCodeNo, nil) }
+func noContent(s backendStream)    { s.headers(true, ":status", "204") }
+
+// postStatus sends a POST on a new connection and returns the status, or 0.
+func postStatus(t *testing.T, front *connserver.Server) int {
+	w := NewWire(t, pipeTo(t, front))
+	io.WriteString(w, shortPost)
+	res, _, err := w.ReadResponse("POST")
+	if err != nil {
+		t.Error(err)
+		return 0
+	}
+	return res.StatusCode
+}
+
+// postConcurrently sends n requests at once, and wants 204 for each.
+func postConcurrently(t *testing.T, front *connserver.Server, n int) {
+	var clients sync.WaitGroup
+	for range n {
+		clients.Go(func() {
+			if got := postStatus(t, front); got != 204 {
+				t.Errorf("status %d, want 204", got)
+			}
+		})
+	}
+	clients.Wait()
+}
+
+// The backend behaves like nginx with keepalive_requests.
+func TestBackendWithRequestLimit(t *testing.T) {
+	for _, limit := range []uint32{1, 5} {
+		testenv.Bubble(t, func(t *testing.T) {
+			var processed, ignored atomic.Int32
+			front := http2Front(t, &resourcev1.Route{}, func(s backendStream) {
+				time.Sleep(time.Millisecond)
+				switch last := 2*limit - 1; {
+				case s.id > last:
+					ignored.Add(1)
+					return
+				case s.id == last:
+					s.WriteGoAway(last, http2.ErrCodeNo, nil)
+				}
+				processed.Add(1)
+				noContent(s)
+			})
+			postConcurrently(t, front, 30)
+			time.Sleep(time.Second)
+			ignored.Store(0)
+			postConcurrently(t, front, 30)
+			time.Sleep(time.Second)
+			if got := processed.Load(); got != 60 {
+				t.Errorf("limit %d: the backend processed %d requests, want 60", limit, got)
+			}
+			if got := ignored.Load(); got != 0 {
+				t.Errorf("limit %d: %d requests exceeded the limit after it was known, want 0", limit, got)
+			}
+		})
+	}
+}
+
+func TestRestartDoesNotLimitLaterConnections(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		var latest atomic.Int32
+		front := http2Front(t, &resourcev1.Route{}, func(s backendStream) {
+			latest.Store(int32(s.connection))
+			if s.connection == 1 && s.id == 3 {
+				s.WriteGoAway(1, http2.ErrCodeNo, nil)
+				return
+			}
+			noContent(s)
+		})
+		for range 10 {
+			postConcurrently(t, front, 1)
+		}
+		if got := latest.Load(); got != 2 {
+			t.Errorf("%d connections, want 2", got)
+		}
+	})
+}
+
+func TestDeclinedRequests(t *testing.T) {
+	start := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC) // of a bubble
+	until := func(d time.Duration, decline func(backendStream)) func(backendStream) {
+		return func(s backendStream) {
+			if time.Since(start) < d {
+				decline(s)
+			} else {
+				noContent(s)
+			}
+		}
+	}
+	for name, c := range map[string]struct {
+		retries   *resourcev1.Retries
+		handle    func(backendStream)
+		status    int
+		took      time.Duration // at least, and less than 2 s more
+		mostSends int32
+	}{
+		"REFUSED_STREAM for a while": {nil, until(5*time.Second, refuseStream), 204, 5 * time.Second, 25},
+		"GOAWAY for a while":         {nil, until(5*time.Second, goAway), 204, 5 * time.Second, 25},
+		"beyond the retry policy":    {&resourcev1.Retries{Attempts: 1}, until(5*time.Second, refuseStream), 204, 5 * time.Second, 25},
+		"REFUSED_STREAM forever":     {nil, refuseStream, 504, 10 * time.Second, 35},
+		"GOAWAY forever":             {nil, goAway, 504, 10 * time.Second, 35},
+		"retries are off":            {&resourcev1.Retries{}, refuseStream, 502, 0, 1},
+		"GOAWAY with an error":       {nil, func(s backendStream) { s.WriteGoAway(0, http2.ErrCodeProtocol, nil) }, 502, 0, 4},
+		"one connection refuses": {nil, func(s backendStream) {
+			if s.connection == 1 {
+				refuseStream(s)
+			} else {
+				noContent(s)
+			}
+		}, 204, time.Second, 15},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
+				var sends atomic.Int32
+				route := &resourcev1.Route{Retries: c.retries, Timeouts: &resourcev1.Timeouts{ResponseHeader: Seconds(10 * time.Second)}}
+				front := http2Front(t, route, func(s backendStream) {
+					sends.Add(1)
+					c.handle(s)
+				})
+				if got := postStatus(t, front); got != c.status {
+					t.Errorf("status %d, want %d", got, c.status)
+				}
+				if took := time.Since(start); took < c.took || took > c.took+2*time.Second {
+					t.Errorf("took %v, want about %v", took, c.took)
+				}
+				if got := sends.Load(); got > c.mostSends {
+					t.Errorf("sent %d times, want at most %d", got, c.mostSends)
+				}
+			})
+		})
+	}
+}
+
+func TestDeclinedRequestFailsOver(t *testing.T) {
+	for name, decline := range map[string]func(backendStream){"REFUSED_STREAM": refuseStream, "GOAWAY": goAway} {
+		declining := nodetest.NewRawBackend(t, func(c net.Conn) { serveStreams(c, 0, decline) })
+		working := nodetest.NewRawBackend(t, func(c net.Conn) { serveStreams(c, 0, noContent) })
+		site := Whole(declining.Port(), working.Port())
+		site.Backends[0].HTTP2, site.Backends[1].HTTP2 = resourcev1.Http2_HTTP2_TRUE, resourcev1.Http2_HTTP2_TRUE
+		w := Connect(t, Start(t, site))
+		for range 2 {
+			w.Say(shortPost)
+			if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 204 {
+				t.Errorf("%s: got %v, %v; want 204", name, res, err)
+			}
+		}
+	}
+}
+
+func TestConnectErrorsThatFailOver(t *testing.T) {
+	for name, failure := range map[string]error{
+		"full accept queue": &net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", syscall.EAGAIN)},
+		"no local address":  &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", syscall.EADDRNOTAVAIL)},
+	} {
+		dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+			if strings.HasSuffix(address, ":1") {
+				return nil, failure
+			}
+			return new(net.Dialer).DialContext(ctx, network, address)
+		}
+		w := Connect(t, StartWith(t, Settings{Dial: dial}, Whole(1, NewWitness(t).Port())))
+		for range 2 {
+			w.Say(shortPost)
+			if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 200 {
+				t.Errorf("%s: got %v, %v; want 200", name, res, err)
+			}
+		}
+	}
+}

@@ -1,0 +1,50 @@
+package grpcweb
+
+import (
+	"encoding/binary"
+	"errors"
+)
+
+// maxPartial is the longest streamed message, in bytes, that is held until it is complete. The status is a message too, so
+// it cannot follow part of another message.
+const maxPartial = 32 << 10
+
+var errPartialMessage = errors.New("the backend ended the call within a message")
+
+// stream tracks the message boundaries of a streamed response.
+type stream struct {
+	held []byte // the start of a message, which the client has not received
+	left int64  // bytes missing from a long message whose start the client has received
+}
+
+// appendData appends the complete messages in data, and any part of a long one.
+func (s *stream) appendData(q *request, out, data []byte) []byte {
+	resumed := len(s.held) > 0
+	if resumed {
+		s.held = append(s.held, data...)
+		data = s.held
+	}
+	n := s.forwardable(data)
+	out = q.appendStreamed(out, data[:n])
+	if n > 0 || !resumed {
+		s.held = append(s.held[:0], data[n:]...)
+	}
+	return out
+}
+
+// forwardable returns how many bytes at the start of data can be sent, and updates left.
+func (s *stream) forwardable(data []byte) (n int) {
+	for {
+		part := min(s.left, int64(len(data)-n))
+		n, s.left = n+int(part), s.left-part
+		rest := data[n:]
+		if len(rest) < prefixSize {
+			return n
+		}
+		size := int64(binary.BigEndian.Uint32(rest[1:]))
+		if size <= maxPartial && int64(len(rest)) < prefixSize+size {
+			return n
+		}
+		s.left = prefixSize + size
+	}
+}
