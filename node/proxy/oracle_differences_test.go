@@ -151,6 +151,16 @@ var differences = []difference{
 		},
 	},
 	{
+		name: "Authorization as a response trailer", why: "net/http does not send it; gRPC metadata can have any name",
+		request:  plainGet,
+		response: datedResponse + "Trailer: Authorization\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nAuthorization: a\r\n\r\n",
+		normalize: func(s *parsedTrial) {
+			for _, m := range slices.Concat(s.client.ours, s.client.theirs) {
+				m.keepTrailers("Authorization", 0)
+			}
+		},
+	},
+	{
 		name: "trailer with the name of a header field", why: "theirs uses one map for both and repeats the header's values",
 		request: plainGet, response: datedResponse + "X-A: 1\r\nTrailer: X-A\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nX-A: 2\r\n\r\n",
 		normalize: func(s *parsedTrial) {
