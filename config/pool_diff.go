@@ -182,5 +182,12 @@ func tlsDetails(a, b *resourcev1.BackendTls) []string {
 	if from, to := a.GetServerName(), b.GetServerName(); from != to {
 		details = append(details, fmt.Sprintf("tls: server_name %s → %s", cmp.Or(from, "none"), cmp.Or(to, "none")))
 	}
+	renegotiation := func(t *resourcev1.BackendTls) string {
+		if t == nil || t.Renegotiation == nil {
+			return "default"
+		}
+		return fmt.Sprint(t.GetRenegotiation())
+	}
+	details = append(details, detail(false, "tls: renegotiation", renegotiation(a), renegotiation(b))...)
 	return append(details, detail(false, "tls: insecure_skip_verify", a.GetInsecureSkipVerify(), b.GetInsecureSkipVerify())...)
 }

@@ -44,7 +44,7 @@ func TestDiffNamesEachKeyOfHealthCheckAndTLS(t *testing.T) {
 	tls := map[string][2]string{ // values, text
 		"ca_file": {"|./ca.pem", "ca_file "}, "cert_file": {"|./ssl/cert.pem, key_file: ./ssl/key.pem", "client certificate "},
 		"key_file": {"|./ssl/key.pem, cert_file: ./ssl/cert.pem", "client certificate "}, "server_name": {"a|b", "server_name "},
-		"insecure_skip_verify": {"false|true", "insecure_skip_verify: "},
+		"insecure_skip_verify": {"false|true", "insecure_skip_verify: "}, "renegotiation": {"false|true", "renegotiation: "},
 	}
 	for _, k := range tlsSection.keys {
 		check("tls", k.name, tls[k.name][0], "", tls[k.name][1])

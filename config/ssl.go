@@ -260,7 +260,7 @@ func (r *reader) authorities(file option[string]) []byte {
 // tlsSettings is the tls section of a route as written: TLS to its backends.
 type tlsSettings struct {
 	caFile, certFile, keyFile, serverName option[string]
-	insecure                              option[bool]
+	insecure, renegotiation               option[bool]
 }
 
 var tlsSection = section[tlsSettings]{
@@ -276,6 +276,9 @@ var tlsSection = section[tlsSettings]{
 			read: func(r *reader, v value, s *tlsSettings) { take(&s.serverName, v, r.serverName) }},
 		{name: "insecure_skip_verify", form: "true or false", initial: "false", about: "the backend's certificate is not verified at all",
 			read: func(r *reader, v value, s *tlsSettings) { take(&s.insecure, v, r.boolean) }},
+		{name: "renegotiation", form: "true or false",
+			about: "allow the backend to renegotiate a TLS 1.2 connection; by default only if `cert_file` is set",
+			read:  func(r *reader, v value, s *tlsSettings) { take(&s.renegotiation, v, r.boolean) }},
 	},
 }
 
@@ -295,6 +298,9 @@ func (r *reader) backendTLS(v value) (*resourcev1.BackendTls, bool) {
 		return nil, false
 	}
 	out := &resourcev1.BackendTls{ServerName: s.serverName.value, InsecureSkipVerify: s.insecure.value}
+	if s.renegotiation.isSet() && s.renegotiation.value != s.certFile.isSet() { // a written default must not change the digest
+		out.Renegotiation = new(s.renegotiation.value)
+	}
 	if s.caFile.isSet() {
 		out.CaPem = r.authorities(s.caFile)
 		if s.insecure.value {

@@ -6,6 +6,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -112,6 +113,23 @@ tls: {ca_file: ./ca.pem, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem, ser
 	r = mustParse(t, routeEntry(`{port: 443, ssl: true, tls: {ca_file: "", cert_file: "", key_file: "", server_name: "", insecure_skip_verify: false}}`), nil)
 	if tls := r.Pools["/"].Tls; tls == nil || tls.CaPem != nil || tls.ServerName != "" {
 		t.Errorf("got %v", tls)
+	}
+}
+
+func TestRenegotiationIsStoredUnlessDefault(t *testing.T) {
+	const certificate = "cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem, "
+	files := sslFiles(t)
+	for settings, want := range map[string]string{
+		"renegotiation: true": "true", "renegotiation: false": "unset", certificate + "server_name: a": "unset",
+		certificate + "renegotiation: true": "unset", certificate + "renegotiation: false": "false",
+	} {
+		got := "unset"
+		if r := mustParse(t, routeEntry("{port: 443, ssl: true, tls: {"+settings+"}}"), files).Pools["/"].Tls.Renegotiation; r != nil {
+			got = strconv.FormatBool(*r)
+		}
+		if got != want {
+			t.Errorf("%s: got %s, want %s", settings, got, want)
+		}
 	}
 }
 

@@ -48,8 +48,9 @@ var timeoutsSection = section[Timeouts]{
 	keys: []key[Timeouts]{
 		{name: "connect", form: "time, 1ms to 10m", initial: "5s", about: "DNS, TCP and TLS to the backend",
 			read: func(r *reader, v value, t *Timeouts) { r.connectTimeout(v, &t.Connect) }},
-		{name: "response_header", form: "time, 1ms to 8784h, or 0s", initial: "60s", about: "from the end of the request to the head of the response; 0s: no limit",
-			read: func(r *reader, v value, t *Timeouts) { r.timeLimit(v, &t.ResponseHeader) }},
+		{name: "response_header", form: "time, 1ms to 8784h, or 0s", initial: "60s",
+			about: "from the end of the request to the response header; 0s: no limit. gRPC calls can wait longer than the default",
+			read:  func(r *reader, v value, t *Timeouts) { r.timeLimit(v, &t.ResponseHeader) }},
 		{name: "idle", form: "time, 1ms to 8784h, or 0s", initial: "60s", about: "how long a body may stand still without a byte, upload or response; 0s: no limit",
 			read: func(r *reader, v value, t *Timeouts) { r.timeLimit(v, &t.Idle) }},
 		{name: "request", form: "time, 1ms to 8784h, or 0s", initial: "0s", about: "the whole request, from its head to the last byte of the response; 0s: no limit",
