@@ -15,6 +15,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/api"
@@ -43,7 +45,7 @@ func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.Join
 		if err != nil {
 			return nil, err
 		}
-		others := slices.DeleteFunc(o.joinAddresses(), func(address string) bool { return address == own || isOwn(ctx, address, own) })
+		others := slices.DeleteFunc(o.joinAddresses(), func(address string) bool { return address == own || isOwnAddress(ctx, address, own) })
 		if len(others) == 0 {
 			return nil, errors.New("--join lists only this control node. To start all control nodes with the same command, list them all, set --bootstrap-expect to their number, and pass a pre-shared token (openssl rand -hex 32) in --control-token-file")
 		}
@@ -59,8 +61,8 @@ func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.Join
 	}
 }
 
-// isOwn reports whether address resolves to this machine and has the same port as own.
-func isOwn(ctx context.Context, address, own string) bool {
+// isOwnAddress reports whether address resolves to this machine and has the same port as own.
+func isOwnAddress(ctx context.Context, address, own string) bool {
 	host, port, err := net.SplitHostPort(address)
 	_, ownPort, _ := net.SplitHostPort(own)
 	if err != nil || port != ownPort {
@@ -130,16 +132,16 @@ func readPreshared(flag, file string, kind preshared.Kind) (*preshared.Token, er
 	return &token, nil
 }
 
-// search discovers the cluster for a new control node started with --bootstrap-expect. Meanwhile it answers
+// discovery discovers the cluster for a new control node started with --bootstrap-expect. Meanwhile it answers
 // other control nodes and health checks on the final addresses. A nil search does nothing.
-type search struct {
+type discovery struct {
 	addresses []string
 	token     preshared.Token
 	find      *bootstrap.Bootstrap
-	servers   cleanups
+	servers   daemon.Cleanups
 }
 
-func newSearch(o controlOptions, grpcListener, adminListener net.Listener, logger *slog.Logger) (*search, error) {
+func newDiscovery(o controlOptions, grpcListener, adminListener net.Listener, logger *slog.Logger) (*discovery, error) {
 	if o.bootstrapExpect == 0 || o.join == "" || control.HasCluster(o.dataDir) {
 		return nil, nil
 	}
@@ -150,7 +152,7 @@ func newSearch(o controlOptions, grpcListener, adminListener net.Listener, logge
 	if token == nil {
 		return nil, errors.New("--bootstrap-expect requires --control-token-file with a pre-shared token, the same on every control node; generate it with: openssl rand -hex 32")
 	}
-	s := &search{addresses: o.joinAddresses(), token: *token}
+	s := &discovery{addresses: o.joinAddresses(), token: *token}
 	instance := rand.Text()
 	s.find = bootstrap.New(bootstrap.Options{
 		Name: o.name, Instance: instance, Expect: o.bootstrapExpect, JoinOnly: token.Issued, Logger: logger,
@@ -163,12 +165,12 @@ func newSearch(o controlOptions, grpcListener, adminListener net.Listener, logge
 	s.serve(server, grpcListener, logger)
 	lent := lend(adminListener)
 	starting := func() (bool, string) { return false, strings.TrimSuffix("starting: "+s.find.Waiting(), ": ") }
-	health := startAdmin(lent, adminPages{metrics: serveMetrics(newRegistry(), nil), ready: starting, pprof: o.pprof}, logger)
-	s.servers.add(func(ctx context.Context) error { return errors.Join(health.stop(ctx), lent.takeBack()) })
+	health := admin.Start(lent, admin.Pages{Metrics: admin.MetricsHandler(admin.NewRegistry(), nil), Ready: starting, Pprof: o.pprof}, logger)
+	s.servers.Add(func(ctx context.Context) error { return errors.Join(health.Stop(ctx), lent.reclaim()) })
 	return s, nil
 }
 
-func (s *search) serve(server *grpc.Server, l net.Listener, logger *slog.Logger) {
+func (s *discovery) serve(server *grpc.Server, l net.Listener, logger *slog.Logger) {
 	lent, done := lend(l), make(chan struct{})
 	go func() {
 		defer close(done)
@@ -176,22 +178,22 @@ func (s *search) serve(server *grpc.Server, l net.Listener, logger *slog.Logger)
 			logger.Error("bootstrap server failed", "error", err)
 		}
 	}()
-	s.servers.add(func(context.Context) error {
+	s.servers.Add(func(context.Context) error {
 		server.Stop()
 		<-done
-		return lent.takeBack()
+		return lent.reclaim()
 	})
 }
 
 // stop stops the servers but leaves the listeners open. It is idempotent.
-func (s *search) stop() {
+func (s *discovery) stop() {
 	if s != nil {
-		_ = s.servers.run(context.Background()) // close errors are harmless
-		s.servers = cleanups{}
+		_ = s.servers.Run(context.Background()) // close errors are harmless
+		s.servers = daemon.Cleanups{}
 	}
 }
 
-func (s *search) bootstrap() *bootstrap.Bootstrap {
+func (s *discovery) bootstrap() *bootstrap.Bootstrap {
 	if s == nil {
 		return nil
 	}
@@ -199,7 +201,7 @@ func (s *search) bootstrap() *bootstrap.Bootstrap {
 }
 
 // join joins the cluster through a discovered member.
-func (s *search) join(ctx context.Context, member bootstrap.Peer, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
+func (s *discovery) join(ctx context.Context, member bootstrap.Peer, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	return api.Join(ctx, member.Address, s.token.Pinned(member.Authority), m)
 }
 
@@ -212,4 +214,4 @@ func lend(l net.Listener) lentListener { return lentListener{l.(*net.TCPListener
 // Close implements [net.Listener].
 func (l lentListener) Close() error { return l.SetDeadline(time.Now()) }
 
-func (l lentListener) takeBack() error { return l.SetDeadline(time.Time{}) }
+func (l lentListener) reclaim() error { return l.SetDeadline(time.Time{}) }

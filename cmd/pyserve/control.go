@@ -14,6 +14,9 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/control"
 )
 
@@ -28,7 +31,7 @@ type controlOptions struct {
 	forgetAfter                                                            time.Duration
 }
 
-func newControlCommand(log *logOptions) *cobra.Command {
+func newControlCommand(log *logging.Options) *cobra.Command {
 	o := controlOptions{}
 	cmd := &cobra.Command{
 		Use:   "control",
@@ -102,7 +105,7 @@ const (
 )
 
 func runControl(ctx context.Context, o controlOptions, logger *slog.Logger) error {
-	defer runInBackground(newSignalHandler(logger).run)(ctx)
+	defer daemon.RunInBackground(newSignalHandler(logger).run)(ctx)
 	for {
 		err := runControlOnce(ctx, o, logger)
 		if !errors.Is(err, control.ErrAbandoned) {
@@ -122,16 +125,16 @@ func runControlOnce(ctx context.Context, o controlOptions, logger *slog.Logger) 
 	}
 	logger.Info("control is ready", "grpc", p.endpoint, "admin", p.adminAddress, "gossip", p.cluster.Address(),
 		"join_token", filepath.Join(o.dataDir, control.JoinTokenFile), "context", filepath.Join(o.dataDir, control.AdminFile))
-	notifyReady(logger)
+	systemd.NotifyReady(logger)
 	select {
 	case <-ctx.Done():
 		logger.Info("stopping")
-		notifyStopping(logger)
+		systemd.NotifyStopping(logger)
 	case err = <-p.failed:
 	}
 	stopping, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	return errors.Join(err, p.undo.run(stopping))
+	return errors.Join(err, p.undo.Run(stopping))
 }
 
 func (o controlOptions) validate() error {

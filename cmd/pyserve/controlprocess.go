@@ -14,6 +14,10 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pyserve/pyserve/cluster"
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/api"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
@@ -28,9 +32,9 @@ type controlProcess struct {
 	cluster      *cluster.Cluster
 	endpoint     string
 	adminAddress string
-	search       *search    // runs until the control node is ready; nil if the cluster is known
+	discovery    *discovery // runs until the control node is ready; nil if the cluster is known
 	failed       chan error // receives the error if the gRPC server fails
-	undo         cleanups
+	undo         daemon.Cleanups
 }
 
 // startControl starts a control node, undoing earlier steps if one fails. It opens the sockets first, so
@@ -44,11 +48,11 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 		if err != nil {
 			undoing, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
-			err = errors.Join(err, p.undo.run(undoing))
+			err = errors.Join(err, p.undo.Run(undoing))
 		}
 	}()
-	registry := newRegistry()
-	p.undo.add(startWatchdog(false, registry, logger))
+	registry := admin.NewRegistry()
+	p.undo.Add(systemd.StartWatchdog(false, registry, logger))
 	grpcListener, adminListener, err := p.listen(o)
 	if err != nil {
 		return nil, err
@@ -59,15 +63,15 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 	}
 	host := own.host
 	p.endpoint = own.String()
-	if p.search, err = newSearch(o, grpcListener, adminListener, logger); err != nil {
+	if p.discovery, err = newDiscovery(o, grpcListener, adminListener, logger); err != nil {
 		return nil, err
 	}
-	defer p.search.stop()
-	if p.search != nil {
-		notifyReady(logger) // the other control nodes may start after systemd's start timeout
+	defer p.discovery.stop()
+	if p.discovery != nil {
+		systemd.NotifyReady(logger) // the other control nodes may start after systemd's start timeout
 	}
 	peers := api.NewPeers(func() (*tls.Config, error) { return p.control.PeerTLS() })
-	p.undo.add(func(context.Context) error { return peers.Close() })
+	p.undo.Add(func(context.Context) error { return peers.Close() })
 	gossip := &controlGossip{}
 	if err := p.openControl(ctx, o, host, peers, gossip, logger); err != nil {
 		return nil, err
@@ -78,18 +82,18 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 	if err := gossip.connect(p.cluster); err != nil {
 		return nil, err
 	}
-	p.search.stop()
+	p.discovery.stop()
 	if err := p.serve(grpcListener, peers, logger); err != nil {
 		return nil, err
 	}
 	registry.MustRegister(p.control.Collector(), newGossipMetrics(gossip.cluster.Load))
-	pages := adminPages{metrics: serveMetrics(registry, nil), ready: p.readiness, dashboard: web.Login(), pprof: o.pprof}
+	pages := admin.Pages{Metrics: admin.MetricsHandler(registry, nil), Ready: p.readiness, Dashboard: web.Login(), Pprof: o.pprof}
 	if o.dashboard == dashboardOpen {
-		pages.dashboard = web.Handler(p.control, logger)
+		pages.Dashboard = web.Handler(p.control, logger)
 	}
-	p.undo.add(startAdmin(adminListener, pages, logger).stop)
+	p.undo.Add(admin.Start(adminListener, pages, logger).Stop)
 	// Added last so that it runs first, while the control node is still serving.
-	p.undo.add(func(ctx context.Context) error {
+	p.undo.Add(func(ctx context.Context) error {
 		if err := p.control.HandOver(ctx); err != nil {
 			logger.Warn("leadership transfer failed; the other control nodes will elect a leader after a timeout", "error", err)
 		}
@@ -100,14 +104,14 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 
 // listen opens the sockets of the gRPC server and the admin server.
 func (p *controlProcess) listen(o controlOptions) (grpcListener, adminListener net.Listener, err error) {
-	if grpcListener, err = listen("listen", o.listen); err != nil {
+	if grpcListener, err = daemon.Listen("listen", o.listen); err != nil {
 		return nil, nil, err
 	}
-	p.undo.add(closeListener(grpcListener))
-	if adminListener, err = listen("admin", o.admin); err != nil {
+	p.undo.Add(daemon.CloseListener(grpcListener))
+	if adminListener, err = daemon.Listen("admin", o.admin); err != nil {
 		return nil, nil, err
 	}
-	p.undo.add(closeListener(adminListener))
+	p.undo.Add(daemon.CloseListener(adminListener))
 	p.adminAddress = adminListener.Addr().String()
 	return grpcListener, adminListener, nil
 }
@@ -132,7 +136,7 @@ func (p *controlProcess) openControl(ctx context.Context, o controlOptions, host
 		GossipAddress: gossip.address, GossipKeys: gossip.setKeys, GossipIssuers: gossip.setIssuers,
 		Replication: control.Replication{
 			Address: raftAddress, Peers: peers, Join: o.joinFunc(p.endpoint), JoinToken: o.joinToken, ForceSingle: o.forceSingle,
-			Bootstrap: p.search.bootstrap(), JoinMember: p.search.join, Endpoints: o.joinAddresses(),
+			Bootstrap: p.discovery.bootstrap(), JoinMember: p.discovery.join, Endpoints: o.joinAddresses(),
 			Network:    func(server, client *tls.Config) *store.Network { return raftnet.New(o.raft, server, client) },
 			OnDiskHang: func(err error) { exitOnDiskHang(err, logger) },
 			OnBroken: func(err error) {
@@ -150,7 +154,7 @@ func (p *controlProcess) openControl(ctx context.Context, o controlOptions, host
 	if err := p.control.Start(ctx); err != nil {
 		return err
 	}
-	p.undo.add(func(context.Context) error { return p.control.Stop() })
+	p.undo.Add(func(context.Context) error { return p.control.Stop() })
 	return nil
 }
 
@@ -165,8 +169,8 @@ func (p *controlProcess) readiness() (ok bool, note string) {
 // leadership and block all changes.
 func exitOnDiskHang(err error, logger *slog.Logger) {
 	logger.Error("disk is unresponsive; exiting", "error", err)
-	stderr.flush("")
-	os.Exit(exitCannot)
+	logging.Stderr.Flush("")
+	os.Exit(exitFailure)
 }
 
 func (p *controlProcess) startGossip(o controlOptions, host string, logger *slog.Logger) (err error) {
@@ -190,7 +194,7 @@ func (p *controlProcess) startGossip(o controlOptions, host string, logger *slog
 	if err := p.cluster.Start(); err != nil {
 		return fmt.Errorf("--gossip: %w", err)
 	}
-	p.undo.add(func(context.Context) error {
+	p.undo.Add(func(context.Context) error {
 		leaveGossip(p.cluster, logger)
 		return nil
 	})
@@ -220,20 +224,11 @@ func (p *controlProcess) serve(l net.Listener, peers *api.Peers, logger *slog.Lo
 			p.failed <- fmt.Errorf("--listen: %w", err)
 		}
 	}()
-	p.undo.add(func(ctx context.Context) error {
+	p.undo.Add(func(ctx context.Context) error {
 		p.control.EndStreams()
 		api.Stop(ctx, server)
 		<-done
 		return nil
 	})
 	return nil
-}
-
-func closeListener(l net.Listener) func(context.Context) error {
-	return func(context.Context) error {
-		if err := l.Close(); !errors.Is(err, net.ErrClosed) {
-			return err
-		}
-		return nil
-	}
 }

@@ -48,7 +48,7 @@ func (u *up) startDemoBackend(name string) (port int, err error) {
 			u.logger.Error("demo backend failed", "name", name, "error", err)
 		}
 	}()
-	u.undo.add(func(context.Context) error {
+	u.undo.Add(func(context.Context) error {
 		err := server.Close()
 		<-done
 		return err

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/node/agent"
 )
 
@@ -78,6 +79,6 @@ func enroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (*agent.Ide
 		Controls: o.controls, Token: token, Name: o.name, DataDir: o.dataDir, Logger: logger,
 		// The control node may start after systemd's start timeout. A rejected node exits before any retry,
 		// so "systemctl start" still fails.
-		OnRetry: func() { notifyReady(logger) },
+		OnRetry: func() { systemd.NotifyReady(logger) },
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
 	"github.com/pyserve/pyserve/cmd/internal/variables"
 )
 
@@ -56,8 +57,8 @@ func unquote(value string) string {
 }
 
 // loggerFor returns the logger for cmd, and warns about repeated flags and misspelled variables.
-func loggerFor(cmd *cobra.Command, l *logOptions) (*slog.Logger, error) {
-	logger, err := l.logger(cmd.ErrOrStderr())
+func loggerFor(cmd *cobra.Command, l *logging.Options) (*slog.Logger, error) {
+	logger, err := l.Logger(cmd.ErrOrStderr())
 	if err != nil {
 		return nil, err
 	}

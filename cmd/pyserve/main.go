@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log"
-	"log/slog"
 	"os"
 	"os/signal"
 	"strings"
@@ -20,39 +18,42 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/pyserve/pyserve/cmd/internal/arguments"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/memory"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/cmd/internal/manual"
 	"github.com/pyserve/pyserve/cmd/internal/release"
-	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/node/agent/handover"
 )
+
+const pprofUsage = "serve Go profiles at /debug/pprof/ on the --admin address, without authentication"
 
 // version is set by the linker. If it is empty, main fills it in.
 var version string
 
-// exitCannot is the exit code for every error.
-const exitCannot = 2
+// exitFailure is the exit code for every error.
+const exitFailure = 2
 
 func main() {
 	version = release.Version(version)
 	// Make writes to a closed log pipe fail instead of killing the process.
 	signal.Ignore(syscall.SIGPIPE)
 	holdSignals()
-	limitMemory(os.DirFS("/"))
+	memory.SetRuntimeLimit(os.DirFS("/"))
 	if os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL") == "" {
-		grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, stderr)) // the default writes errors to os.Stderr
+		grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, logging.Stderr)) // the default writes errors to os.Stderr
 	}
 	ctx, stop := signalContext()
 	root := newRoot()
-	root.SetErr(stderr)
+	root.SetErr(logging.Stderr)
 	err := root.ExecuteContext(ctx)
 	stop()
 	if err != nil {
 		err = arguments.Hide(err, os.Args[1:])
-		stderr.flush(failureText(err))
-		notifyFailure(err)
-		os.Exit(exitCannot)
+		logging.Stderr.Flush(logging.FailureText(err))
+		systemd.NotifyFailure(err)
+		os.Exit(exitFailure)
 	}
-	stderr.flush("")
+	logging.Stderr.Flush("")
 }
 
 // signalContext returns a context that the first SIGINT or SIGTERM cancels. A second signal exits.
@@ -64,8 +65,8 @@ func signalContext() (context.Context, context.CancelFunc) {
 		<-signals
 		cancel()
 		<-signals
-		stderr.flush("pyserve: second signal, exiting immediately\n")
-		os.Exit(exitCannot)
+		logging.Stderr.Flush("pyserve: second signal, exiting immediately\n")
+		os.Exit(exitFailure)
 	}()
 	return ctx, cancel
 }
@@ -75,9 +76,6 @@ func stoppedDuringStart(ctx context.Context, err error) bool {
 	return ctx.Err() != nil && errors.Is(err, context.Canceled)
 }
 
-// logOptions holds the logging flags shared by all commands.
-type logOptions struct{ format, level string }
-
 // paths lists the flags and positional arguments that take a path.
 var paths = arguments.Paths{
 	"--config": arguments.Input, "--dns-hook": arguments.Input, "pyserve up": arguments.Input,
@@ -86,7 +84,7 @@ var paths = arguments.Paths{
 }
 
 func newRoot() *cobra.Command {
-	logs := &logOptions{}
+	logs := &logging.Options{}
 	root := &cobra.Command{
 		Use:   "pyserve",
 		Short: "Run a reverse-proxy cluster",
@@ -109,8 +107,8 @@ uppercase, with _ for -. For example, PYSERVE_DATA_DIR sets --data-dir.`,
 		},
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
-	root.PersistentFlags().StringVar(&logs.format, "log-format", "text", "log format: text or json")
-	root.PersistentFlags().StringVar(&logs.level, "log-level", "info", "minimum log level: debug, info, warn or error")
+	root.PersistentFlags().StringVar(&logs.Format, "log-format", "text", "log format: text or json")
+	root.PersistentFlags().StringVar(&logs.Level, "log-level", "info", "minimum log level: debug, info, warn or error")
 	root.AddCommand(newUpCommand(logs), newControlCommand(logs), newNodeCommand(logs), newVersionCommand(), manual.NewCommand())
 	arguments.Check(root)
 	paths.Guard(root)
@@ -138,58 +136,6 @@ func trimLists(flags *pflag.FlagSet) {
 			_ = list.Replace(items) // cannot fail for string lists
 		}
 	})
-}
-
-// logger returns a logger that writes to the given writer, and redirects the global logger to it.
-func (l *logOptions) logger(to io.Writer) (*slog.Logger, error) {
-	var level slog.Level
-	switch strings.ToLower(l.level) {
-	case "debug", "info", "warn", "error":
-		if err := level.UnmarshalText([]byte(l.level)); err != nil {
-			return nil, fmt.Errorf("--log-level: %w", err)
-		}
-	default:
-		return nil, fmt.Errorf("--log-level must be debug, info, warn or error, not %q", l.level)
-	}
-	var journal *journalWriter
-	queue, queued := to.(*logQueue)
-	if queued && queue.to == os.Stderr && isJournal(handover.StandardError()) {
-		journal = &journalWriter{to: to}
-		to = journal
-	}
-	options := &slog.HandlerOptions{Level: level}
-	var handler slog.Handler
-	switch strings.ToLower(l.format) {
-	case "text":
-		handler = slog.NewTextHandler(to, options)
-	case "json":
-		handler = slog.NewJSONHandler(visibleJSON{to}, options)
-	default:
-		return nil, fmt.Errorf("--log-format must be text or json, not %q", l.format)
-	}
-	if journal != nil {
-		handler = journalHandler{handler, journal}
-	}
-	// net/http's client logs some errors, which include backend data, only to the global logger.
-	log.SetFlags(0)
-	log.SetOutput(slog.NewLogLogger(handler, slog.LevelDebug).Writer())
-	logger := slog.New(handler)
-	if queued {
-		queue.onDropped(func(lines uint64) {
-			logger.Error("log lines were dropped: standard error was blocked or failed", "lines", lines)
-		})
-	}
-	return logger, nil
-}
-
-// visibleJSON escapes the terminal control characters that encoding/json leaves alone.
-type visibleJSON struct{ to io.Writer }
-
-func (w visibleJSON) Write(record []byte) (int, error) {
-	if _, err := io.WriteString(w.to, visible.JSON(string(record))); err != nil {
-		return 0, err
-	}
-	return len(record), nil
 }
 
 // defaultName returns the host name, or "" on error, which --name validation rejects.

@@ -15,30 +15,34 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestLoggerFlags(t *testing.T) {
 	for _, tt := range []struct {
-		logOptions
+		logging.Options
 		want, problem string
 	}{
-		{logOptions{"text", "info"}, "level=INFO msg=i", ""},
-		{logOptions{"text", "WARN"}, "level=WARN msg=w", ""},
-		{logOptions{"json", "debug"}, `"level":"DEBUG","msg":"d"`, ""},
-		{logOptions{"JSON", "error"}, "", ""},
-		{logOptions{"json", "warn"}, `"backend":"a\u009b\u202e"`, ""},
-		{logOptions{"text", "warn"}, `backend="a\u009b\u202e"`, ""},
-		{logOptions{"xml", "info"}, "", `--log-format must be text or json, not "xml"`},
-		{logOptions{"text", "loud"}, "", `--log-level must be debug, info, warn or error, not "loud"`},
-		{logOptions{"text", "info+1"}, "", "--log-level"},
+		{logging.Options{"text", "info"}, "level=INFO msg=i", ""},
+		{logging.Options{"text", "WARN"}, "level=WARN msg=w", ""},
+		{logging.Options{"json", "debug"}, `"level":"DEBUG","msg":"d"`, ""},
+		{logging.Options{"JSON", "error"}, "", ""},
+		{logging.Options{"json", "warn"}, `"backend":"a\u009b\u202e"`, ""},
+		{logging.Options{"text", "warn"}, `backend="a\u009b\u202e"`, ""},
+		{logging.Options{"xml", "info"}, "", `--log-format must be text or json, not "xml"`},
+		{logging.Options{"text", "loud"}, "", `--log-level must be debug, info, warn or error, not "loud"`},
+		{logging.Options{"text", "info+1"}, "", "--log-level"},
 	} {
 		var out bytes.Buffer
-		logger, err := tt.logger(&out)
+		logger, err := tt.Logger(&out)
 		if tt.problem != "" {
 			if err == nil || !strings.Contains(err.Error(), tt.problem) {
-				t.Errorf("%v: the error is %v", tt.logOptions, err)
+				t.Errorf("%v: the error is %v", tt.Options, err)
 			}
 			continue
 		}
@@ -50,7 +54,7 @@ func TestLoggerFlags(t *testing.T) {
 		logger.Warn("w", "backend", "a\u009b\u202e")
 		first, _, _ := strings.Cut(out.String(), "\n")
 		if !strings.Contains(first, tt.want) || tt.want == "" && first != "" {
-			t.Errorf("%v: the first line is %q, want %q", tt.logOptions, first, tt.want)
+			t.Errorf("%v: the first line is %q, want %q", tt.Options, first, tt.want)
 		}
 	}
 }
@@ -177,10 +181,10 @@ func TestReadSecret(t *testing.T) {
 
 func TestCleanupsRunInReverseOrder(t *testing.T) {
 	var order []int
-	var c cleanups
+	var c daemon.Cleanups
 	broken := errors.New("broken")
 	for i := range 3 {
-		c.add(func(context.Context) error {
+		c.Add(func(context.Context) error {
 			order = append(order, i)
 			if i == 1 {
 				return broken
@@ -188,23 +192,23 @@ func TestCleanupsRunInReverseOrder(t *testing.T) {
 			return nil
 		})
 	}
-	if err := c.run(t.Context()); !errors.Is(err, broken) || !slices.Equal(order, []int{2, 1, 0}) {
+	if err := c.Run(t.Context()); !errors.Is(err, broken) || !slices.Equal(order, []int{2, 1, 0}) {
 		t.Errorf("ran %v, %v", order, err)
 	}
-	if err := c.run(t.Context()); err != nil || len(order) != 3 {
+	if err := c.Run(t.Context()); err != nil || len(order) != 3 {
 		t.Errorf("ran again: %v, %v", order, err)
 	}
 }
 
 func TestAdminAddress(t *testing.T) {
-	l, err := listen("admin", "127.0.0.1:0")
+	l, err := daemon.Listen("admin", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	reason := "no configuration to serve yet"
 	page := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "page") })
-	pages := adminPages{metrics: serveMetrics(newRegistry(), nil), ready: func() (bool, string) { return reason == "", reason }, dashboard: page}
-	a := startAdmin(l, pages, slog.New(slog.DiscardHandler))
+	pages := admin.Pages{Metrics: admin.MetricsHandler(admin.NewRegistry(), nil), Ready: func() (bool, string) { return reason == "", reason }, Dashboard: page}
+	a := admin.Start(l, pages, slog.New(slog.DiscardHandler))
 	client := &http.Client{}
 	get := func(path string) (int, string) {
 		t.Helper()
@@ -232,18 +236,18 @@ func TestAdminAddress(t *testing.T) {
 		t.Errorf("/readyz: %d", status)
 	}
 	client.CloseIdleConnections()
-	if err := a.stop(t.Context()); err != nil {
+	if err := a.Stop(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestPortInUseError(t *testing.T) {
-	l, err := listen("admin", "127.0.0.1:0")
+	l, err := daemon.Listen("admin", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	_, err = listen("admin", l.Addr().String())
+	_, err = daemon.Listen("admin", l.Addr().String())
 	if want := "--admin: cannot listen on " + l.Addr().String() + ": address already in use by this process"; err == nil || err.Error() != want {
 		t.Errorf("the error is %v, want %s", err, want)
 	}
@@ -272,13 +276,13 @@ func TestUpRefusesForeignDataDir(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := second.undo.run(t.Context()); err != nil {
+	if err := second.undo.Run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(own, dataDirMarker)); err != nil {
 		t.Errorf("the directory was deleted: %v", err)
 	}
-	if err := u.undo.run(t.Context()); err != nil {
+	if err := u.undo.Run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(own); !os.IsNotExist(err) {
@@ -288,8 +292,8 @@ func TestUpRefusesForeignDataDir(t *testing.T) {
 	if u, err = claim(named, true); err != nil {
 		t.Fatal(err)
 	}
-	u.removeDataDir()
-	if err := u.undo.run(t.Context()); err != nil {
+	u.removeDataDirOnExit()
+	if err := u.undo.Run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(named); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/agent/inspect"
 	"github.com/pyserve/pyserve/node/agent/peer"
+	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 
 // membership joins the node to gossip once it has the keys, and publishes the node's state.
@@ -28,7 +29,7 @@ type membership struct {
 	// quotas requests shared rate limit quota from other nodes. It is set before start.
 	quotas *peer.QuotaClient
 
-	availableRoom atomic.Int64 // the result of peerRoom
+	spareCapacity atomic.Int64 // the result of peerCapacity
 
 	mu         sync.Mutex // guards the fields below
 	cluster    *cluster.Cluster
@@ -70,7 +71,7 @@ func (m *membership) start(id *agent.Identity) error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	m.cluster, m.cancel, m.clusterID = c, cancel, id.ClusterID
-	m.availableRoom.Store(math.MaxInt64)
+	m.spareCapacity.Store(math.MaxInt64)
 	m.publishing.Go(func() { m.publishFacts(ctx, c) })
 	return nil
 }
@@ -129,7 +130,7 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 		c.Update(facts)
 		m.quotas.SetNodes(m.otherNodes(c))
 		m.node.SetMembers(m.nodeNames(c))
-		m.availableRoom.Store(int64(roomPerDrainingNode(c.Members(), m.options.name)))
+		m.spareCapacity.Store(int64(capacityPerDrainingNode(c.Members(), m.options.name)))
 		select {
 		case <-ticker.C:
 		case <-c.Changed():
@@ -139,18 +140,18 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	}
 }
 
-// peerRoom returns the spare tunnel capacity of the other nodes.
-func (m *membership) peerRoom() int {
+// peerCapacity returns the spare tunnel capacity of the other nodes.
+func (m *membership) peerCapacity() int {
 	if m.joined() == nil {
 		return math.MaxInt
 	}
-	return int(m.availableRoom.Load())
+	return int(m.spareCapacity.Load())
 }
 
-// roomPerDrainingNode returns how many tunnels each draining node, including self, can move to the other
+// capacityPerDrainingNode returns how many tunnels each draining node, including self, can move to the other
 // nodes. It returns math.MaxInt (unlimited) if a node does not report its capacity or no other node is
 // known.
-func roomPerDrainingNode(members []cluster.Member, self string) int {
+func capacityPerDrainingNode(members []cluster.Member, self string) int {
 	all, stay, drain := 0, 0, 1
 	for _, member := range members {
 		switch {
@@ -301,4 +302,19 @@ func (m *membership) abandon() error {
 	m.cancel()
 	m.publishing.Wait()
 	return c.Abandon()
+}
+
+// requestQuota requests quota from the node that owns a shared rate limit.
+func (m *membership) requestQuota(ctx context.Context, owner string, request *peerv1.LendRequest) (*peerv1.LendResponse, error) {
+	return m.quotas.Request(ctx, owner, request)
+}
+
+// otherNodes returns the live nodes other than this one.
+func (m *membership) otherNodes(c *cluster.Cluster) (out []peer.Node) {
+	for _, member := range c.Members() {
+		if member.Role == cluster.RoleNode && member.Name != m.options.name && !member.State.Gone() {
+			out = append(out, peer.Node{Name: member.Name, Address: member.Address})
+		}
+	}
+	return out
 }

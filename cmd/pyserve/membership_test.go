@@ -36,7 +36,7 @@ func TestRoomPerDrainingNode(t *testing.T) {
 		{[]cluster.Member{self}, math.MaxInt},
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			if got := roomPerDrainingNode(c.members, "n1"); got != c.want {
+			if got := capacityPerDrainingNode(c.members, "n1"); got != c.want {
 				t.Errorf("%d, want %d", got, c.want)
 			}
 		})

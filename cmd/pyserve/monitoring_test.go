@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node"
@@ -37,7 +38,7 @@ type describedMetric struct {
 
 // nodeMetrics and controlMetrics return the metrics of a program by name, also those without a series yet.
 func nodeMetrics(t *testing.T) map[string]describedMetric {
-	registry := newRegistry()
+	registry := admin.NewRegistry()
 	n, err := node.New(node.Options{Registerer: registry, Memory: budget.New(1<<30, budget.DefaultCap)})
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +49,7 @@ func nodeMetrics(t *testing.T) map[string]describedMetric {
 }
 
 func controlMetrics(t *testing.T) map[string]describedMetric {
-	registry := newRegistry()
+	registry := admin.NewRegistry()
 	registry.MustRegister(new(control.Control).Collector(), newGossipMetrics(nil))
 	return describe(t, registry)
 }

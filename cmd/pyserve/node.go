@@ -16,6 +16,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/upgrade"
 )
 
 // nodeOptions are the flags of pyserve node.
@@ -35,12 +39,12 @@ type nodeOptions struct {
 	// token is the join token from the environment or from pyserve up.
 	token string
 	// predecessor is the process that this one replaces, or nil.
-	predecessor *predecessor
+	predecessor *upgrade.Predecessor
 	// activated are the sockets of a systemd socket unit.
 	activated []*net.TCPListener
 }
 
-func newNodeCommand(log *logOptions) *cobra.Command {
+func newNodeCommand(log *logging.Options) *cobra.Command {
 	o := nodeOptions{}
 	cmd := &cobra.Command{
 		Use:   "node",
@@ -75,10 +79,10 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			if o.handoverTimeout < 0 {
 				return fmt.Errorf("--handover-timeout must not be negative: %s", o.handoverTimeout)
 			}
-			if o.predecessor, err = newPredecessor(version, logger); err != nil {
+			if o.predecessor, err = upgrade.NewPredecessor(version, logger); err != nil {
 				return err
 			}
-			if o.activated, err = o.predecessor.listenActivated(); err != nil {
+			if o.activated, err = o.predecessor.ActivatedSockets(); err != nil {
 				return err
 			}
 			o.token = os.Getenv("PYSERVE_JOIN_TOKEN")
@@ -152,7 +156,7 @@ func (o *nodeOptions) checkPorts() error {
 		return err
 	}
 	for _, address := range append(slices.Collect(maps.Values(further)), main) {
-		if isActivated(o.activated, address) {
+		if systemd.IsActivated(o.activated, address) {
 			continue
 		}
 		if err := checkPort("listen", address); err != nil {
@@ -166,7 +170,7 @@ func checkPort(flag, address string) error {
 	if address == "" {
 		return nil
 	}
-	l, err := listen(flag, address)
+	l, err := daemon.Listen(flag, address)
 	if err != nil {
 		return err
 	}
@@ -182,10 +186,10 @@ func runNode(ctx context.Context, o nodeOptions, logger *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	notifyReady(logger)
+	systemd.NotifyReady(logger)
 	upgrader := p.newUpgrader(ctx, o, logger)
-	signals.accessLog, signals.upgrade = p.accessLog, upgrader.start
-	defer runInBackground(signals.run)(ctx) // handles signals until the drain has ended
-	upgrader.wait()
+	signals.accessLog, signals.upgrade = p.accessLog, upgrader.Start
+	defer daemon.RunInBackground(signals.run)(ctx) // handles signals until the drain has ended
+	upgrader.Wait()
 	return p.stop(logger)
 }

@@ -14,6 +14,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/memory"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/upgrade"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/agent/inspect"
@@ -31,10 +36,10 @@ func (p *nodeProcess) stop(logger *slog.Logger) error {
 	if p.node != nil {
 		limit += p.node.MaxStopTime()
 	}
-	extendStopTimeout(limit, logger)
+	systemd.ExtendStopTimeout(limit, logger)
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	return p.undo.run(ctx)
+	return p.undo.Run(ctx)
 }
 
 // drain returns the cleanup that stops the node. Aborting requests at the drain timeout is not an error,
@@ -43,38 +48,33 @@ func (p *nodeProcess) drain(logger *slog.Logger) func(context.Context) error {
 	return func(ctx context.Context) error {
 		err := p.node.Stop(ctx)
 		if errors.Is(err, context.DeadlineExceeded) {
-			logDrainTimeout(logger, err)
+			daemon.LogDrainTimeout(logger, err)
 			return nil
 		}
 		return err
 	}
 }
 
-// logDrainTimeout reports requests that were aborted at the end of a drain.
-func logDrainTimeout(logger *slog.Logger, reason error) {
-	logger.Warn("drain timeout: closed the remaining requests; see server.timeouts.drain", "reason", reason)
-}
-
 // nodeProcess is a running node and its servers.
 type nodeProcess struct {
 	node         *node.Node
 	accessLog    *accesslog.Log // nil if disabled
-	undo         cleanups
+	undo         daemon.Cleanups
 	stopWatchdog func(context.Context) error
 	// copied is set while another process uses the node's identity.
 	copied atomic.Bool
 
 	unlockDataDir func() error // idempotent; nil without a data directory
-	admin         *admin
+	admin         *admin.Server
 	membership    *membership // nil on a standalone node
-	handover      process
+	handover      upgrade.Process
 }
 
-// newUpgrader returns the handler of SIGUSR2.
-func (p *nodeProcess) newUpgrader(ctx context.Context, o nodeOptions, logger *slog.Logger) *upgrader {
-	p.handover.node, p.handover.activated, p.handover.timeout = p.node, o.activated, o.handoverTimeout
-	p.handover.release = func() { p.release(logger) }
-	return newUpgrader(ctx, p.handover, o.predecessor, logger)
+// New returns the handler of SIGUSR2.
+func (p *nodeProcess) newUpgrader(ctx context.Context, o nodeOptions, logger *slog.Logger) *upgrade.Upgrader {
+	p.handover.Node, p.handover.Activated, p.handover.Timeout = p.node, o.activated, o.handoverTimeout
+	p.handover.Release = func() { p.release(logger) }
+	return upgrade.New(ctx, p.handover, o.predecessor, logger)
 }
 
 // release gives up the resources that only one process can hold, after a handover.
@@ -82,13 +82,13 @@ func (p *nodeProcess) release(logger *slog.Logger) {
 	if err := p.stopWatchdog(context.Background()); err != nil { // it would mask a hang in the new process
 		logger.Debug("stopped the watchdog", "error", err)
 	}
-	if err := p.admin.stop(context.Background()); err != nil {
+	if err := p.admin.Stop(context.Background()); err != nil {
 		logger.Debug("closed the admin server", "error", err)
 	}
-	if p.handover.agent == nil {
+	if p.handover.Agent == nil {
 		return
 	}
-	p.handover.agent.Replace()
+	p.handover.Agent.Replace()
 	// The new process shares the lock. Keeping it here would block a node restart while tunnels remain.
 	if err := p.unlockDataDir(); err != nil {
 		logger.Warn("cannot release the data directory", "error", err)
@@ -109,22 +109,22 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 		if err != nil {
 			undoing, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
-			err = errors.Join(err, p.undo.run(undoing))
+			err = errors.Join(err, p.undo.Run(undoing))
 		}
 	}()
-	dataDir, err := o.predecessor.openDataDir(o.dataDir)
+	dataDir, err := o.predecessor.OpenDataDir(o.dataDir)
 	if err != nil {
 		return nil, err
 	}
 	p.unlockDataDir = sync.OnceValue(dataDir.Close)
-	p.undo.add(func(context.Context) error { return p.unlockDataDir() })
+	p.undo.Add(func(context.Context) error { return p.unlockDataDir() })
 	agent.RestrictSecrets(logger, o.dataDir)
 	if err := checkWritable(dataDir, o.dataDir, logger); err != nil {
 		return nil, err
 	}
-	registry := newRegistry()
+	registry := admin.NewRegistry()
 	m := &membership{options: o, logger: logger}
-	m.options.gossip = cmp.Or(o.predecessor.gossipAddress(), o.gossip)
+	m.options.gossip = cmp.Or(o.predecessor.GossipAddress(), o.gossip)
 	if err := p.openNode(o, registry, m, logger); err != nil {
 		return nil, err
 	}
@@ -134,7 +134,7 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 		return nil, err
 	}
 	p.node.SetSharedSecrets(id.GossipKeys)
-	p.undo.add(m.stop)
+	p.undo.Add(m.stop)
 	registry.MustRegister(newGossipMetrics(m.joined))
 	a, err := p.newAgent(o, id, m, logger)
 	if err != nil {
@@ -146,7 +146,7 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 		return nil
 	}
 	a.Boot()
-	p.undo.add(stopping) // if a later step fails
+	p.undo.Add(stopping) // if a later step fails
 	if corruption != nil && p.node.Applied() == nil {
 		return nil, corruption
 	}
@@ -154,20 +154,20 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 		return nil, err
 	}
 	p.membership = m
-	p.handover.agent, p.handover.dataDir, p.handover.gossipAddress = a, dataDir, m.boundAddress
+	p.handover.Agent, p.handover.DataDir, p.handover.GossipAddress = a, dataDir, m.boundAddress
 	run := a.Run
 	if corruption != nil {
 		run = func(ctx context.Context) { a.RunDegraded(ctx, corruption) }
 	}
-	p.undo.add(runInBackground(run))
-	p.undo.add(p.drain(logger))
-	p.undo.add(stopping) // runs before the drain, which a second signal may interrupt
+	p.undo.Add(daemon.RunInBackground(run))
+	p.undo.Add(p.drain(logger))
+	p.undo.Add(stopping) // runs before the drain, which a second signal may interrupt
 	return p, nil
 }
 
 func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) (*agent.Agent, error) {
 	return agent.New(agent.Options{
-		Node: p.node, Identity: id, Controls: o.controls, GossipControls: m.controls, DataDir: o.dataDir, Version: version, BootID: o.predecessor.bootID(),
+		Node: p.node, Identity: id, Controls: o.controls, GossipControls: m.controls, DataDir: o.dataDir, Version: version, BootID: o.predecessor.BootID(),
 		Ephemeral: o.ephemeral, PublicAddresses: o.publicAddresses, Token: o.reenrollToken(logger),
 		OnCopied: func(copied bool) {
 			p.copied.Store(copied)
@@ -181,10 +181,10 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 
 // replacePredecessor takes over from the old process, if any, and joins gossip.
 func (p *nodeProcess) replacePredecessor(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) error {
-	if err := o.predecessor.take(p.node); err != nil {
+	if err := o.predecessor.TakeOver(p.node); err != nil {
 		return err
 	}
-	p.undo.add(o.predecessor.stop)
+	p.undo.Add(o.predecessor.Stop)
 	// An enrolled node has stored gossip keys and seeds. A new node gets them from a control node.
 	if err := m.start(id); err != nil {
 		if o.predecessor == nil {
@@ -221,34 +221,34 @@ func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, log
 		},
 	})
 	m.quotas = peer.NewQuotaClient(a.PeerIdentity)
-	p.undo.add(m.quotas.Stop)
+	p.undo.Add(m.quotas.Stop)
 	server := peer.NewServer(peer.ServerOptions{
 		Identity: a.PeerIdentity, Bundle: a.BundleForPeers, Operators: operators, AllocateQuota: p.node.AllocateQuota, Logger: logger,
 	})
-	p.undo.add(server.Stop)
+	p.undo.Add(server.Stop)
 	m.acceptTLS = server.Serve
 	return server
 }
 
 // openNode creates the node, its access log and its admin server.
 func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *membership, logger *slog.Logger) (err error) {
-	memoryBudget, err := newBudget(o.maxMemory, os.DirFS("/"), logger)
+	memoryBudget, err := memory.NewBudget(o.maxMemory, os.DirFS("/"), logger)
 	if err != nil {
 		return err
 	}
-	p.undo.add(runInBackground(func(ctx context.Context) { tuneCollector(ctx, memoryBudget) }))
-	p.stopWatchdog = startWatchdog(o.predecessor != nil, registry, logger)
-	p.undo.add(p.stopWatchdog)
-	adminListener, err := o.predecessor.listenAdmin(o.admin)
+	p.undo.Add(daemon.RunInBackground(func(ctx context.Context) { memory.TuneGC(ctx, memoryBudget) }))
+	p.stopWatchdog = systemd.StartWatchdog(o.predecessor != nil, registry, logger)
+	p.undo.Add(p.stopWatchdog)
+	adminListener, err := o.predecessor.ListenAdmin(o.admin)
 	if err != nil {
 		return err
 	}
-	p.undo.add(closeListener(adminListener))
-	inherited, err := o.predecessor.listenClients()
+	p.undo.Add(daemon.CloseListener(adminListener))
+	inherited, err := o.predecessor.ClientSockets()
 	if err != nil {
 		return err
 	}
-	p.handover.admin = tcpListener(adminListener)
+	p.handover.Admin = adminListener
 	if p.accessLog, err = p.openAccessLog(o, logger); err != nil {
 		return err
 	}
@@ -258,16 +258,16 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	}
 	p.node, err = node.New(node.Options{
 		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry, AccessLog: p.accessLog,
-		PublishVotes: m.publishVotes, PeerCapacity: m.peerRoom, RequestQuota: m.requestQuota, Inherited: inherited, InheritedHTTP3: o.predecessor.listenHTTP3(),
+		PublishVotes: m.publishVotes, PeerCapacity: m.peerCapacity, RequestQuota: m.requestQuota, Inherited: inherited, InheritedHTTP3: o.predecessor.HTTP3Sockets(),
 		Activated: o.activated, Memory: memoryBudget,
 	})
 	if err != nil {
 		return err
 	}
-	p.undo.add(p.node.Stop) // for a failed start; otherwise the drain runs first
-	pages := adminPages{metrics: serveMetrics(registry, p.node.Tracing), ready: p.readiness, pprof: o.pprof}
-	p.admin = startAdmin(adminListener, pages, logger)
-	p.undo.add(p.admin.stop)
+	p.undo.Add(p.node.Stop) // for a failed start; otherwise the drain runs first
+	pages := admin.Pages{Metrics: admin.MetricsHandler(registry, p.node.Tracing), Ready: p.readiness, Pprof: o.pprof}
+	p.admin = admin.Start(adminListener, pages, logger)
+	p.undo.Add(p.admin.Stop)
 	return nil
 }
 
@@ -294,7 +294,7 @@ func (p *nodeProcess) openAccessLog(o nodeOptions, logger *slog.Logger) (*access
 		if err != nil {
 			return nil, fmt.Errorf("--access-log: %w", err)
 		}
-		p.undo.add(func(context.Context) error { return file.Close() })
+		p.undo.Add(func(context.Context) error { return file.Close() })
 		if o.accessLogMaxSize > 0 {
 			file.RotateAt(int64(min(o.accessLogMaxSize, 1<<30))<<20, int(min(max(o.accessLogKeep, 1), 1000)))
 		}
@@ -304,7 +304,7 @@ func (p *nodeProcess) openAccessLog(o nodeOptions, logger *slog.Logger) (*access
 	if err != nil {
 		return nil, err
 	}
-	p.undo.add(requests.Close) // runs after the node has stopped, so that the last requests are logged
+	p.undo.Add(requests.Close) // runs after the node has stopped, so that the last requests are logged
 	return requests, nil
 }
 
@@ -323,19 +323,4 @@ func (p *nodeProcess) readiness() (ok bool, note string) {
 		return true, ""
 	}
 	return false, "no configuration to serve yet"
-}
-
-// runInBackground calls run in a goroutine. The returned function cancels it and waits for it to return.
-func runInBackground(run func(context.Context)) func(context.Context) error {
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		run(ctx)
-	}()
-	return func(context.Context) error {
-		cancel()
-		<-done
-		return nil
-	}
 }

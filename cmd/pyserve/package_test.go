@@ -3,24 +3,19 @@ package main
 import (
 	"bytes"
 	"context"
-	"errors"
 	"log/slog"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemdtest"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/agent/handover"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
@@ -114,42 +109,19 @@ func TestExampleConfigOfThePackages(t *testing.T) {
 	}
 }
 
-// listenAsSystemd returns the socket on which systemd would receive this process's messages.
-func listenAsSystemd(t *testing.T) *net.UnixConn {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "notify")
-	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	t.Setenv("NOTIFY_SOCKET", path)
-	return conn
-}
-
-func readMessage(t *testing.T, from *net.UnixConn) string {
-	t.Helper()
-	message := make([]byte, 200)
-	n, err := from.Read(message)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(message[:n])
-}
-
 // "systemctl start" returns when a node waits for control, and fails for a node that cannot join.
 func TestSystemdWaitsForARefusal(t *testing.T) {
-	socket := listenAsSystemd(t)
+	socket := systemdtest.Listen(t)
 	logger := slog.New(slog.DiscardHandler)
 	for _, token := range []string{"", "not a token"} {
 		if _, err := enroll(t.Context(), nodeOptions{token: token}, logger); err == nil {
 			t.Errorf("a node has joined with the token %q", token)
 		}
 	}
-	if err := notifySystemd("the next message"); err != nil {
+	if err := systemd.Notify("the next message"); err != nil {
 		t.Fatal(err)
 	}
-	if message := readMessage(t, socket); message != "the next message" {
+	if message := systemdtest.Read(t, socket); message != "the next message" {
 		t.Errorf("before a node without a valid token ended, systemd received %q", message)
 	}
 
@@ -159,7 +131,7 @@ func TestSystemdWaitsForARefusal(t *testing.T) {
 		_, err := enroll(ctx, nodeOptions{name: "n1", token: "00112233445566778899aabbccddeeff0123456789abcdeffedcba9876543210", controls: []string{porttest.Closed(t).String()}}, logger)
 		ended <- err
 	}()
-	if message := readMessage(t, socket); !strings.HasSuffix(message, "\nREADY=1") {
+	if message := systemdtest.Read(t, socket); !strings.HasSuffix(message, "\nREADY=1") {
 		t.Errorf("while a node waits for control, systemd received %q", message)
 	}
 	cancel()
@@ -169,110 +141,24 @@ func TestSystemdWaitsForARefusal(t *testing.T) {
 }
 
 func TestSystemdWaitsForTheDrain(t *testing.T) {
-	socket := listenAsSystemd(t)
+	socket := systemdtest.Listen(t)
 	if err := new(nodeProcess).stop(slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
-	if message := readMessage(t, socket); message != "EXTEND_TIMEOUT_USEC=10000000" {
+	if message := systemdtest.Read(t, socket); message != "EXTEND_TIMEOUT_USEC=10000000" {
 		t.Errorf("systemd received %q", message)
 	}
 }
 
-func TestParentOfSuccessor(t *testing.T) {
-	for socket, want := range map[string]handover.Parent{"": handover.ThisProcess, "/run/systemd/notify": handover.ParentOfThis} {
-		t.Setenv("NOTIFY_SOCKET", socket)
-		if got := parentOfSuccessor(); got != want {
-			t.Errorf("with NOTIFY_SOCKET=%q, the parent is %d, want %d", socket, got, want)
-		}
-	}
-}
-
-func TestSystemdShowsTheReasonOfAFailure(t *testing.T) {
-	socket := listenAsSystemd(t)
-	for pid, want := range map[int]string{os.Getpid(): "STATUS=line 1: a READY=1", os.Getppid(): "the next message"} {
-		t.Setenv("SYSTEMD_EXEC_PID", strconv.Itoa(pid))
-		notifyFailure(errors.New("line 1: a\nREADY=1"))
-		if err := notifySystemd("the next message"); err != nil {
-			t.Fatal(err)
-		}
-		if message := readMessage(t, socket); message != want {
-			t.Errorf("systemd received %q, want %q", message, want)
-		}
-		if want != "the next message" {
-			readMessage(t, socket)
-		}
-	}
-}
-
-// lockedPart has a metric that can be collected only while its lock is free.
-type lockedPart struct {
-	entered chan struct{}
-	lock    chan struct{}
-}
-
-func (lockedPart) Describe(chan<- *prometheus.Desc) {}
-
-func (p lockedPart) Collect(chan<- prometheus.Metric) {
-	p.entered <- struct{}{}
-	<-p.lock
-}
-
-func TestSystemdIsNotNotifiedOfADeadlock(t *testing.T) {
-	socket := listenAsSystemd(t)
-	t.Setenv("WATCHDOG_USEC", "3000")
-	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
-	part := lockedPart{entered: make(chan struct{}), lock: make(chan struct{})}
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(part)
-	stop := startWatchdog(false, registry, slog.New(slog.DiscardHandler))
-	for notifications := 1; ; notifications++ {
-		<-part.entered
-		// A process that was paused must be able to notify systemd before it does anything else.
-		if message := readMessage(t, socket); message != "WATCHDOG=1" {
-			t.Errorf("before the metrics are collected, systemd received %q", message)
-		}
-		if notifications == 3 {
-			break
-		}
-		part.lock <- struct{}{}
-	}
-	if err := notifySystemd("the next message"); err != nil {
-		t.Fatal(err)
-	}
-	if message := readMessage(t, socket); message != "the next message" {
-		t.Errorf("while a lock is held, systemd received %q", message)
-	}
-	close(part.lock)
-	go func() {
-		for range part.entered { // the watchdog may collect once more before it stops
-		}
-	}()
-	if err := stop(t.Context()); err != nil {
-		t.Error(err)
-	}
-	close(part.entered)
-}
-
-func TestWatchdogOfAnotherProcess(t *testing.T) {
-	t.Setenv("WATCHDOG_USEC", "30000000")
-	t.Setenv("WATCHDOG_PID", "1")
-	if interval, err := watchdogInterval(false); interval != 0 || err != nil {
-		t.Errorf("a process that systemd did not start notifies it every %s, %v", interval, err)
-	}
-	if interval, err := watchdogInterval(true); interval != 10*time.Second || err != nil {
-		t.Errorf("a process that replaced the first one notifies systemd every %s, %v", interval, err)
-	}
-}
-
 func TestSystemdWaitsForAReload(t *testing.T) {
-	socket := listenAsSystemd(t)
+	socket := systemdtest.Listen(t)
 	h := &signalHandler{logger: slog.New(slog.DiscardHandler), reload: func() {
-		if message := readMessage(t, socket); !regexp.MustCompile(`^RELOADING=1\nMONOTONIC_USEC=[1-9]\d+$`).MatchString(message) {
+		if message := systemdtest.Read(t, socket); !regexp.MustCompile(`^RELOADING=1\nMONOTONIC_USEC=[1-9]\d+$`).MatchString(message) {
 			t.Errorf("before the reload, systemd received %q", message)
 		}
 	}}
 	h.handle(syscall.SIGHUP)
-	if message := readMessage(t, socket); message != "READY=1" {
+	if message := systemdtest.Read(t, socket); message != "READY=1" {
 		t.Errorf("after the reload, systemd received %q", message)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 )
 
@@ -67,7 +68,7 @@ func (h *signalHandler) handle(s os.Signal) {
 		return
 	}
 	if s == syscall.SIGHUP {
-		defer notifyReloading(h.logger)()
+		defer systemd.NotifyReloading(h.logger)()
 	}
 	if h.accessLog != nil {
 		h.accessLog.Reopen()

@@ -7,6 +7,9 @@ import (
 	"log/slog"
 	"strings"
 
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/docfile"
@@ -20,24 +23,24 @@ const firstRevision = 1
 // runStandalone runs a node from a config file, without a control node, gossip or a data directory.
 func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) error {
 	signals := newSignalHandler(logger)
-	registry := newRegistry()
+	registry := admin.NewRegistry()
 	p := &nodeProcess{}
 	err := p.openNode(o, registry, nil, logger)
 	if err == nil {
-		p.undo.add(p.drain(logger))
+		p.undo.Add(p.drain(logger))
 		err = serveFile(p.node, o.config, firstRevision, logger)
 	}
 	if err == nil {
-		err = o.predecessor.take(p.node)
-		p.undo.add(o.predecessor.stop)
+		err = o.predecessor.TakeOver(p.node)
+		p.undo.Add(o.predecessor.Stop)
 	}
 	upgrader := p.newUpgrader(ctx, o, logger)
-	signals.accessLog, signals.upgrade = p.accessLog, upgrader.start
-	signals.reload = upgrader.reloading(reloader(ctx, p.node, o.config, logger))
-	defer runInBackground(signals.run)(ctx)
+	signals.accessLog, signals.upgrade = p.accessLog, upgrader.Start
+	signals.reload = upgrader.WrapReload(reloader(ctx, p.node, o.config, logger))
+	defer daemon.RunInBackground(signals.run)(ctx)
 	if err == nil {
-		notifyReady(logger)
-		upgrader.wait()
+		systemd.NotifyReady(logger)
+		upgrader.Wait()
 	}
 	return errors.Join(err, p.stop(logger))
 }
@@ -54,10 +57,10 @@ func reloader(ctx context.Context, n *node.Node, file string, logger *slog.Logge
 		revision++
 		if err := serveFile(n, file, revision, logger); err != nil {
 			logger.Error("config rejected; keeping the current config", "error", err)
-			notifyStatus("The last reload failed, see the log. Serving the previous config.", logger)
+			systemd.NotifyStatus("The last reload failed, see the log. Serving the previous config.", logger)
 			return
 		}
-		notifyStatus("Serving "+file, logger)
+		systemd.NotifyStatus("Serving "+file, logger)
 	}
 }
 

@@ -19,6 +19,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/docfile"
 	"github.com/pyserve/pyserve/control"
@@ -32,7 +34,7 @@ type upOptions struct {
 	dataDirNamed    bool
 }
 
-func newUpCommand(log *logOptions) *cobra.Command {
+func newUpCommand(log *logging.Options) *cobra.Command {
 	o := upOptions{}
 	cmd := &cobra.Command{
 		Use:   "up [CONFIG]",
@@ -47,7 +49,7 @@ and can be reused.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("log-level") {
-				log.level = "warn" // up prints its own messages
+				log.Level = "warn" // up prints its own messages
 			}
 			logger, err := loggerFor(cmd, log)
 			if err != nil {
@@ -57,8 +59,8 @@ and can be reused.`,
 				o.config = args[0]
 			}
 			o.dataDirNamed = cmd.Flags().Changed("data-dir")
-			out := newLogQueue(cmd.OutOrStdout()) // it may be the same pipe as the log
-			defer out.flush("")
+			out := logging.NewQueue(cmd.OutOrStdout()) // it may be the same pipe as the log
+			defer out.Flush("")
 			return runUp(cmd.Context(), o, out, logger)
 		},
 	}
@@ -88,7 +90,7 @@ func runUp(ctx context.Context, o upOptions, out io.Writer, logger *slog.Logger)
 	// A test cluster does not need a long drain.
 	stopping, stopped := context.WithTimeout(context.Background(), 4*time.Second)
 	defer stopped()
-	return errors.Join(err, u.undo.run(stopping))
+	return errors.Join(err, u.undo.Run(stopping))
 }
 
 // up is a cluster in one process.
@@ -100,7 +102,7 @@ type up struct {
 	control *controlProcess
 	nodes   []*nodeProcess
 	demo    bool
-	undo    cleanups
+	undo    daemon.Cleanups
 
 	// listeners names the additional listeners in order of first use. The index determines their ports.
 	listeners []string
@@ -125,7 +127,7 @@ func (u *up) start(ctx context.Context) error {
 	if err := u.startControl(ctx); err != nil {
 		return err
 	}
-	u.undo.add(u.stopNodes)
+	u.undo.Add(u.stopNodes)
 	for i := range o.nodes {
 		if err := u.startNode(ctx, i); err != nil {
 			return err
@@ -178,7 +180,7 @@ func (u *up) claimDataDir() error {
 		return fmt.Errorf("--data-dir: %s contains files that pyserve up did not create; use another directory", dir)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		u.removeDataDir()
+		u.removeDataDirOnExit()
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("--data-dir: %w", err)
@@ -198,15 +200,15 @@ func (u *up) startControl(ctx context.Context) (err error) {
 	if u.control, err = startControl(ctx, o, u.logger.With("process", "control")); err != nil {
 		return err
 	}
-	u.removeDataDir()
-	u.undo.add(u.control.undo.run)
+	u.removeDataDirOnExit()
+	u.undo.Add(u.control.undo.Run)
 	return nil
 }
 
-// removeDataDir registers the deletion of the data directory, unless the user named the directory.
-func (u *up) removeDataDir() {
+// removeDataDirOnExit registers the deletion of the data directory, unless the user named the directory.
+func (u *up) removeDataDirOnExit() {
 	if !u.options.dataDirNamed {
-		u.undo.add(func(context.Context) error { return os.RemoveAll(u.options.dataDir) })
+		u.undo.Add(func(context.Context) error { return os.RemoveAll(u.options.dataDir) })
 	}
 }
 
@@ -218,7 +220,7 @@ func (u *up) startNode(ctx context.Context, i int) error {
 	name := "n" + strconv.Itoa(i+1)
 	o := nodeOptions{
 		controls: []string{u.control.endpoint}, token: token, name: name, dataDir: filepath.Join(u.options.dataDir, name),
-		listen: u.address(u.options.port + i), ownPort: func(listener string) string { return u.furtherAddress(listener, i) }, admin: u.address(7410 + i), gossip: u.address(7946 + i),
+		listen: u.address(u.options.port + i), ownPort: func(listener string) string { return u.listenerAddress(listener, i) }, admin: u.address(7410 + i), gossip: u.address(7946 + i),
 	}
 	p, err := startNode(ctx, o, u.logger.With("process", name))
 	if err != nil {
@@ -234,7 +236,7 @@ func (u *up) stopNodes(ctx context.Context) error {
 	var stopping sync.WaitGroup
 	for _, p := range u.nodes {
 		stopping.Go(func() {
-			if err := p.undo.run(ctx); err != nil {
+			if err := p.undo.Run(ctx); err != nil {
 				u.logger.Warn("a node did not stop in time", "error", err)
 			}
 		})
@@ -251,9 +253,9 @@ func (u *up) address(port int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 }
 
-// furtherAddress returns the address of a node's additional listener. The nodes share a host, so each needs
+// listenerAddress returns the address of a node's additional listener. The nodes share a host, so each needs
 // a distinct port.
-func (u *up) furtherAddress(listener string, node int) string {
+func (u *up) listenerAddress(listener string, node int) string {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	at := slices.Index(u.listeners, listener)

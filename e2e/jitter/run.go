@@ -22,7 +22,7 @@ import (
 	"strings"
 )
 
-var roots = []string{"cluster", "cmd/pyserve", "cmd/pyservectl", "control", "node"}
+var roots = []string{"cluster", "cmd/internal/ctl", "cmd/internal/daemon", "cmd/pyserve", "cmd/pyservectl", "control", "node"}
 
 // interactions are the names of functions through which one goroutine affects or observes another.
 var interactions = strings.Fields(`Add Broadcast Close CloseWrite CompareAndSwap Done Err Flush Info Load Lock Read RLock

@@ -1,4 +1,4 @@
-package main
+package systemd
 
 import (
 	"net"
@@ -46,12 +46,12 @@ func TestOtherSocketOfSystemd(t *testing.T) {
 func TestSocketsOfAnotherProcess(t *testing.T) {
 	t.Setenv("LISTEN_FDS", "1")
 	t.Setenv("LISTEN_PID", strconv.Itoa(os.Getppid()))
-	if sockets, err := activatedSockets(); len(sockets) != 0 || err != nil {
+	if sockets, err := ActivatedSockets(); len(sockets) != 0 || err != nil {
 		t.Errorf("%v, %v", sockets, err)
 	}
 	t.Setenv("LISTEN_PID", strconv.Itoa(os.Getpid()))
 	t.Setenv("LISTEN_FDS", "some")
-	if _, err := activatedSockets(); err == nil {
+	if _, err := ActivatedSockets(); err == nil {
 		t.Error("a wrong number of sockets was accepted")
 	}
 }

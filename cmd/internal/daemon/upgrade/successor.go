@@ -1,4 +1,6 @@
-package main
+// Package upgrade replaces a running node's process on SIGUSR2. [Upgrader] is the old process's side of the
+// protocol and [Predecessor] the new process's. Package handover provides the transport.
+package upgrade
 
 import (
 	"context"
@@ -14,6 +16,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/agent/handover"
@@ -28,23 +33,23 @@ const (
 	tunnelTimeout = 10 * time.Second
 )
 
-// process is the part of a running node that a handover needs.
-type process struct {
-	node      *node.Node
-	admin     *net.TCPListener
-	activated []*net.TCPListener // sockets of a systemd socket unit
-	timeout   time.Duration      // grace period for tunnels that cannot be transferred
-	release   func()             // gives up the resources that only one process can hold
+// Process is the part of a running node that a handover needs.
+type Process struct {
+	Node      *node.Node
+	Admin     net.Listener       // from ListenAdmin
+	Activated []*net.TCPListener // sockets of a systemd socket unit
+	Timeout   time.Duration      // grace period for tunnels that cannot be transferred
+	Release   func()             // gives up the resources that only one process can hold
 
 	// The following fields are nil on a standalone node.
-	agent         *agent.Agent
-	dataDir       *agent.DataDir
-	gossipAddress func() string // returns the bound host:port
+	Agent         *agent.Agent
+	DataDir       *agent.DataDir
+	GossipAddress func() string // returns the bound host:port
 }
 
-// upgrader replaces a node's process on SIGUSR2.
-type upgrader struct {
-	process process
+// Upgrader replaces a node's process on SIGUSR2.
+type Upgrader struct {
+	process Process
 	program string          // absolute path
 	ctx     context.Context // done when the node is asked to stop
 	logger  *slog.Logger
@@ -65,10 +70,10 @@ type relay struct {
 	packets net.Conn
 }
 
-// newUpgrader returns an upgrader for p, which replaced previous if that is not nil. ctx is done when the node is
+// New returns an upgrader for p, which replaced previous if that is not nil. ctx is done when the node is
 // asked to stop. Call it at startup, because the executable's path may be relative.
-func newUpgrader(ctx context.Context, p process, previous *predecessor, logger *slog.Logger) *upgrader {
-	u := &upgrader{process: p, program: programPath(), ctx: ctx, logger: logger, replaced: make(chan struct{})}
+func New(ctx context.Context, p Process, previous *Predecessor, logger *slog.Logger) *Upgrader {
+	u := &Upgrader{process: p, program: programPath(), ctx: ctx, logger: logger, replaced: make(chan struct{})}
 	if previous != nil {
 		u.stopSignal = previous.stopSignal
 	}
@@ -94,8 +99,8 @@ func programPath() string {
 	return path
 }
 
-// start handles SIGUSR2 without blocking.
-func (u *upgrader) start() {
+// Start handles SIGUSR2 without blocking.
+func (u *Upgrader) Start() {
 	refuse := func(reason string) { u.logger.Warn("not replacing this process", "reason", reason) }
 	select {
 	case <-u.replaced:
@@ -106,11 +111,11 @@ func (u *upgrader) start() {
 		return
 	default:
 	}
-	if reason := endsWithThisProcess(); reason != "" {
+	if reason := handoverBlocker(); reason != "" {
 		refuse(reason)
 		return
 	}
-	if u.process.node.Draining() {
+	if u.process.Node.Draining() {
 		refuse("the node is draining: run pyservectl undrain first")
 		return
 	}
@@ -132,18 +137,18 @@ func (u *upgrader) start() {
 		}
 		close(u.replaced)
 		if u.reloaded.Load() {
-			u.passOnReload()
+			u.forwardReload()
 		}
 	})
 }
 
-// reloading wraps a SIGHUP handler to forward the signal to the new process, which may have read a stale
+// WrapReload wraps a SIGHUP handler to forward the signal to the new process, which may have read a stale
 // config.
-func (u *upgrader) reloading(reload func()) func() {
+func (u *Upgrader) WrapReload(reload func()) func() {
 	return func() {
 		select {
 		case <-u.replaced:
-			u.passOnReload()
+			u.forwardReload()
 			return
 		default:
 		}
@@ -151,22 +156,22 @@ func (u *upgrader) reloading(reload func()) func() {
 		u.reloaded.Store(true)
 		select {
 		case <-u.replaced:
-			u.passOnReload()
+			u.forwardReload()
 		default:
 		}
 	}
 }
 
-func (u *upgrader) passOnReload() {
+func (u *Upgrader) forwardReload() {
 	u.logger.Info("forwarding SIGHUP to the new process", "pid", u.next.PID())
 	if err := u.next.Signal(syscall.SIGHUP); err != nil {
 		u.logger.Error("cannot send SIGHUP to the new process", "pid", u.next.PID(), "error", err)
 	}
 }
 
-// wait blocks until a stop is requested and no handover is in progress, or until this process has been
+// Wait blocks until a stop is requested and no handover is in progress, or until this process has been
 // replaced and has no connections left.
-func (u *upgrader) wait() {
+func (u *Upgrader) Wait() {
 	select {
 	case <-u.ctx.Done():
 		u.attempts.Wait()
@@ -178,7 +183,7 @@ func (u *upgrader) wait() {
 		u.retire()
 	default:
 		u.logger.Info("stopping: waiting for open requests; a second signal exits immediately")
-		notifyStopping(u.logger)
+		systemd.NotifyStopping(u.logger)
 		if s := u.stopSignal; s != nil {
 			if err := s.Raise(); err != nil {
 				u.logger.Warn("cannot tell replaced processes to close their tunnels", "error", err)
@@ -189,46 +194,46 @@ func (u *upgrader) wait() {
 
 // retire serves the remaining connections of a replaced process. Stopping either this process or the node's
 // current process closes the tunnels.
-func (u *upgrader) retire() {
+func (u *Upgrader) retire() {
 	p := u.process
 	ctx, cancel := context.WithCancel(u.ctx)
 	defer cancel()
-	defer runInBackground(func(watching context.Context) {
+	defer daemon.RunInBackground(func(watching context.Context) {
 		if u.stopSignal.Wait(watching) {
 			u.logger.Info("the node is stopping: closing the tunnels of this replaced process")
 			cancel()
 		}
 	})(ctx)
-	if err := p.node.Retire(ctx, p.timeout); err != nil {
-		logDrainTimeout(u.logger, err)
+	if err := p.Node.Retire(ctx, p.Timeout); err != nil {
+		daemon.LogDrainTimeout(u.logger, err)
 	}
 }
 
 // replace performs a handover. If it fails, this process keeps serving.
-func (u *upgrader) replace() error {
+func (u *Upgrader) replace() error {
 	p := u.process
 	ctx, cancel := context.WithTimeout(u.ctx, readyTimeout)
 	defer cancel()
-	if p.agent != nil {
-		if err := p.agent.Freeze(ctx); err != nil {
+	if p.Agent != nil {
+		if err := p.Agent.Freeze(ctx); err != nil {
 			return err
 		}
 	}
 	next, err := u.startNext(ctx)
 	if err == nil {
-		err = u.passOnTunnels(next)
+		err = u.transferTunnels(next)
 	}
 	if err != nil {
-		u.keepHTTP3()
-		if p.agent != nil {
-			p.agent.Thaw()
+		u.reclaimHTTP3()
+		if p.Agent != nil {
+			p.Agent.Thaw()
 		}
 		return err
 	}
-	if err := notifySystemd(fmt.Sprintf("MAINPID=%d", next.PID())); err != nil {
+	if err := systemd.Notify(fmt.Sprintf("MAINPID=%d", next.PID())); err != nil {
 		u.logger.Error("cannot notify systemd of the new process", "error", err)
 	}
-	p.release()
+	p.Release()
 	if err := next.Send(messageReleased, nil); err != nil {
 		u.logger.Error("the new process has exited", "pid", next.PID(), "error", err)
 	}
@@ -238,8 +243,8 @@ func (u *upgrader) replace() error {
 }
 
 // startNext starts the new process and waits until it is ready to serve.
-func (u *upgrader) startNext(ctx context.Context) (*handover.Successor, error) {
-	next, err := handover.Start(ctx, u.program, os.Args[1:], parentOfSuccessor(), stderr)
+func (u *Upgrader) startNext(ctx context.Context) (*handover.Successor, error) {
+	next, err := handover.Start(ctx, u.program, os.Args[1:], parentOfSuccessor(), logging.Stderr)
 	if err != nil {
 		return nil, err
 	}
@@ -271,12 +276,12 @@ func await(next *handover.Successor, kind string) error {
 }
 
 // offer sends everything that the new process needs to start.
-func (u *upgrader) offer(next *handover.Successor) error {
+func (u *Upgrader) offer(next *handover.Successor) error {
 	p := u.process
-	if p.node.Applied() == nil {
+	if p.Node.Applied() == nil {
 		return errors.New("the node has no config to serve yet")
 	}
-	send := func(name string, described handedSocket, s syscall.Conn) error {
+	send := func(name string, described socketInfo, s syscall.Conn) error {
 		fd, err := handover.Descriptor(s)
 		if err != nil {
 			return err
@@ -284,22 +289,22 @@ func (u *upgrader) offer(next *handover.Successor) error {
 		described.Name = name
 		return next.Send(messageSocket, described, fd)
 	}
-	err := send(socketAdmin, handedSocket{}, p.admin)
-	for i, s := range p.node.ListenSockets() {
+	err := send(socketAdmin, socketInfo{}, tcpListener(p.Admin))
+	for i, s := range p.Node.ListenSockets() {
 		name := socketClients
 		if i > 0 {
 			name = socketListener
 		}
-		err = errors.Join(err, send(name, handedSocket{Address: s.Address, Listener: s.Listener}, s.Socket))
+		err = errors.Join(err, send(name, socketInfo{Address: s.Address, Listener: s.Listener}, s.Socket))
 	}
-	for _, s := range p.activated {
-		err = errors.Join(err, send(socketOfUnit, handedSocket{}, s))
+	for _, s := range p.Activated {
+		err = errors.Join(err, send(socketActivated, socketInfo{}, s))
 	}
 	err = errors.Join(err, u.offerHTTP3(next), u.offerStopSignal(next))
-	var state handedState
-	if p.agent != nil {
-		state = handedState{BootID: p.agent.BootID(), Gossip: p.gossipAddress()}
-		err = errors.Join(err, send(socketDataDir, handedSocket{}, p.dataDir.Lock()))
+	var state nodeState
+	if p.Agent != nil {
+		state = nodeState{BootID: p.Agent.BootID(), Gossip: p.GossipAddress()}
+		err = errors.Join(err, send(socketDataDir, socketInfo{}, p.DataDir.Lock()))
 	}
 	if err != nil {
 		return err
@@ -307,7 +312,7 @@ func (u *upgrader) offer(next *handover.Successor) error {
 	return next.Send(messageStart, state)
 }
 
-func (u *upgrader) offerStopSignal(next *handover.Successor) (err error) {
+func (u *Upgrader) offerStopSignal(next *handover.Successor) (err error) {
 	if u.stopSignal == nil {
 		if u.stopSignal, err = handover.NewStopSignal(); err != nil {
 			return err
@@ -317,8 +322,8 @@ func (u *upgrader) offerStopSignal(next *handover.Successor) (err error) {
 }
 
 // offerHTTP3 sends the UDP sockets. Each has a relay, since both processes have connections on it.
-func (u *upgrader) offerHTTP3(next *handover.Successor) error {
-	for _, s := range u.process.node.HTTP3Sockets() {
+func (u *Upgrader) offerHTTP3(next *handover.Successor) error {
+	for _, s := range u.process.Node.HTTP3Sockets() {
 		socket, err := handover.Descriptor(s.Socket())
 		if err != nil {
 			return err
@@ -330,7 +335,7 @@ func (u *upgrader) offerHTTP3(next *handover.Successor) error {
 		u.relays = append(u.relays, relay{s, packets})
 		other, err := handover.Descriptor(theirs)
 		if err == nil {
-			err = next.Send(messageHTTP3, handedSocket{Address: s.Address, Listener: s.Listener}, socket, other)
+			err = next.Send(messageHTTP3, socketInfo{Address: s.Address, Listener: s.Listener}, socket, other)
 		}
 		theirs.Close()
 		if err != nil {
@@ -340,15 +345,15 @@ func (u *upgrader) offerHTTP3(next *handover.Successor) error {
 	return nil
 }
 
-// passOnHTTP3 stops reading the UDP sockets and switches to the relays.
-func (u *upgrader) passOnHTTP3() {
+// releaseHTTP3 stops reading the UDP sockets and switches to the relays.
+func (u *Upgrader) releaseHTTP3() {
 	for _, r := range u.relays {
 		r.ReadFrom(r.packets)
 	}
 }
 
-// keepHTTP3 undoes offerHTTP3 and passOnHTTP3.
-func (u *upgrader) keepHTTP3() {
+// reclaimHTTP3 undoes offerHTTP3 and releaseHTTP3.
+func (u *Upgrader) reclaimHTTP3() {
 	for _, r := range u.relays {
 		r.ReadFrom(nil)
 		r.packets.Close()
@@ -356,12 +361,12 @@ func (u *upgrader) keepHTTP3() {
 	u.relays = nil
 }
 
-// passOnTunnels tells the new process to serve, and transfers the tunnels one at a time so that each pauses
+// transferTunnels tells the new process to serve, and transfers the tunnels one at a time so that each pauses
 // only briefly. After an error, this process keeps the remaining tunnels.
-func (u *upgrader) passOnTunnels(next *handover.Successor) error {
-	n := u.process.node
+func (u *Upgrader) transferTunnels(next *handover.Successor) error {
+	n := u.process.Node
 	// Stop reading the UDP sockets first, or this process would reset the new process's connections as unknown.
-	u.passOnHTTP3()
+	u.releaseHTTP3()
 	if err := next.Send(messageTake, nil); err != nil {
 		return next.Stop(err)
 	}
@@ -382,4 +387,24 @@ func (u *upgrader) passOnTunnels(next *handover.Successor) error {
 	}
 	u.logger.Debug("transferred tunnels", "tunnels", passed, "took", time.Since(began))
 	return nil
+}
+
+// parentOfSuccessor returns the parent for a successor process. Under systemd, the main process must be a
+// direct child of systemd.
+func parentOfSuccessor() handover.Parent {
+	if os.Getenv("NOTIFY_SOCKET") != "" {
+		return handover.ParentOfThis
+	}
+	return handover.ThisProcess
+}
+
+// handoverBlocker returns the reason why a successor would not outlive this process, or "" if it would.
+func handoverBlocker() string {
+	switch {
+	case os.Getpid() == 1:
+		return "this is process 1, so the container would exit with it: replace the container instead"
+	case os.Getenv("SYSTEMD_EXEC_PID") == fmt.Sprint(os.Getpid()) && os.Getenv("NOTIFY_SOCKET") == "":
+		return "systemd would kill the new process: set Type=notify and NotifyAccess=all in the unit"
+	}
+	return ""
 }

@@ -1,4 +1,4 @@
-package main
+package logging
 
 import (
 	"bytes"
@@ -22,11 +22,11 @@ const (
 	flushStall, flushTimeout = 2 * time.Second, 10 * time.Second
 )
 
-// stderr replaces os.Stderr, which blocks if its reader stalls.
-var stderr = &logQueue{to: os.Stderr}
+// Stderr replaces os.Stderr, which blocks if its reader stalls.
+var Stderr = &Queue{to: os.Stderr}
 
-// logQueue is a non-blocking log writer. It is safe for concurrent use. Call flush before exiting.
-type logQueue struct {
+// Queue is a non-blocking log writer. It is safe for concurrent use. Call flush before exiting.
+type Queue struct {
 	to      io.Writer
 	writes  atomic.Uint64 // completed calls of to.Write
 	dropped atomic.Uint64 // lines
@@ -40,18 +40,18 @@ type logQueue struct {
 	reported uint64
 }
 
-// newLogQueue returns a queue that writes to w.
-func newLogQueue(w io.Writer) *logQueue { return &logQueue{to: w} }
+// NewQueue returns a queue that writes to w.
+func NewQueue(w io.Writer) *Queue { return &Queue{to: w} }
 
 // onDropped sets a callback that receives the number of dropped lines once the log recovers.
-func (q *logQueue) onDropped(report func(lines uint64)) {
+func (q *Queue) onDropped(report func(lines uint64)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.report = report
 }
 
 // Write queues whole lines, or drops them if the queue is full. It never fails.
-func (q *logQueue) Write(p []byte) (int, error) {
+func (q *Queue) Write(p []byte) (int, error) {
 	q.mu.Lock()
 	if len(q.pending) >= maxQueuedLog {
 		q.drop(p)
@@ -73,10 +73,10 @@ func (q *logQueue) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (q *logQueue) drop(lines []byte) { q.dropped.Add(uint64(bytes.Count(lines, []byte{'\n'}))) }
+func (q *Queue) drop(lines []byte) { q.dropped.Add(uint64(bytes.Count(lines, []byte{'\n'}))) }
 
 // enqueue queues p and returns q.drained. The caller must hold mu.
-func (q *logQueue) enqueue(p []byte) <-chan struct{} {
+func (q *Queue) enqueue(p []byte) <-chan struct{} {
 	q.pending = append(q.pending, p...)
 	if q.drained == nil {
 		q.drained = make(chan struct{})
@@ -85,7 +85,7 @@ func (q *logQueue) enqueue(p []byte) <-chan struct{} {
 	return q.drained
 }
 
-func (q *logQueue) drain() {
+func (q *Queue) drain() {
 	for healthy := false; ; {
 		q.mu.Lock()
 		lines, report, lost := q.pending, q.report, uint64(0)
@@ -109,7 +109,7 @@ func (q *logQueue) drain() {
 }
 
 // write writes lines and reports whether it succeeded.
-func (q *logQueue) write(lines []byte) bool {
+func (q *Queue) write(lines []byte) bool {
 	for len(lines) > 0 {
 		end := accesslog.AtomicLen(lines)
 		n, err := q.to.Write(lines[:end])
@@ -123,8 +123,8 @@ func (q *logQueue) write(lines []byte) bool {
 	return true
 }
 
-// flush queues last, even if the queue is full, and waits until the queue drains or stalls.
-func (q *logQueue) flush(last string) {
+// Flush queues last, even if the queue is full, and waits until the queue drains or stalls.
+func (q *Queue) Flush(last string) {
 	q.mu.Lock()
 	drained := q.enqueue([]byte(last))
 	q.mu.Unlock()
@@ -141,8 +141,8 @@ func (q *logQueue) flush(last string) {
 	}
 }
 
-// collector returns the counter of dropped lines.
-func (q *logQueue) collector() prometheus.Collector {
+// Collector returns the counter of dropped lines.
+func (q *Queue) Collector() prometheus.Collector {
 	return prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "pyserve_log_dropped_lines_total", Help: "Process log lines dropped because standard error was blocked or failed.",
 	}, func() float64 { return float64(q.dropped.Load()) })

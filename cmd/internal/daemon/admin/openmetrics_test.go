@@ -1,4 +1,4 @@
-package main
+package admin
 
 import (
 	"net/http/httptest"
@@ -8,14 +8,17 @@ import (
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/goleak"
 )
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // acceptOfPrometheus is what Prometheus 2.53 sends.
 const acceptOfPrometheus = "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;version=0.0.1;q=0.4,text/plain;version=0.0.4;q=0.3,*/*;q=0.2"
 
 // Prometheus prefers OpenMetrics. Dashboards find the same series, though tracing is turned on.
 func TestOpenMetricsHasTheSeriesOfTheTextFormat(t *testing.T) {
-	registry, tracing := newRegistry(), false
+	registry, tracing := NewRegistry(), false
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "seconds", Buckets: []float64{0.5, 1, 10, 1e7}}, []string{"route"})
 	for _, route := range []string{"/a", "1.0", `,le="1.0`} {
 		seconds.WithLabelValues(route).(prometheus.ExemplarObserver).ObserveWithExemplar(0.7, prometheus.Labels{"trace_id": "4b"})
@@ -23,7 +26,7 @@ func TestOpenMetricsHasTheSeriesOfTheTextFormat(t *testing.T) {
 	version := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "info"}, []string{"title"})
 	version.WithLabelValues("2.0").Set(1)
 	registry.MustRegister(seconds, version)
-	handler := serveMetrics(registry, func() bool { return tracing })
+	handler := MetricsHandler(registry, func() bool { return tracing })
 	scrape := func() (series []string, text string) {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/metrics", nil)
 		r.Header.Set("Accept", acceptOfPrometheus)

@@ -1,4 +1,4 @@
-package main
+package logging
 
 import (
 	"bytes"
@@ -10,8 +10,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/goleak"
+
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // slowLog calls before ahead of each write, and fails with its error.
 type slowLog struct {
@@ -31,8 +35,8 @@ func TestBlockedLogDropsAndCountsLines(t *testing.T) {
 		const lines = 5000
 		reader := make(chan struct{})
 		to := &slowLog{before: func() error { <-reader; return nil }}
-		q := &logQueue{to: to}
-		logger, err := (&logOptions{format: "text", level: "error"}).logger(q)
+		q := &Queue{to: to}
+		logger, err := (&Options{Format: "text", Level: "error"}).Logger(q)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -40,12 +44,12 @@ func TestBlockedLogDropsAndCountsLines(t *testing.T) {
 		for range lines {
 			logger.Error("event", "text", strings.Repeat("x", 1000))
 		}
-		q.flush("fatal\n")
+		q.Flush("fatal\n")
 		if got, want := time.Since(begin), logWait+flushStall; got != want {
 			t.Errorf("logging and flushing took %s, want %s", got, want)
 		}
 		close(reader)
-		q.flush("")
+		q.Flush("")
 		text, dropped := to.text.String(), int(q.dropped.Load())
 		if dropped == 0 {
 			t.Error("no line was dropped, want a bounded queue")
@@ -64,12 +68,12 @@ func TestBlockedLogDropsAndCountsLines(t *testing.T) {
 func TestSlowLogLosesNothingAtExit(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		to := &slowLog{before: func() error { <-time.After(100 * time.Millisecond); return nil }}
-		q := &logQueue{to: to}
+		q := &Queue{to: to}
 		var want strings.Builder
 		for i := range 2000 {
 			fmt.Fprintf(io.MultiWriter(q, &want), "%0100d\n", i)
 		}
-		q.flush("")
+		q.Flush("")
 		if got := to.text.String(); got != want.String() {
 			t.Errorf("got %d bytes, want the %d that were logged, in order", len(got), want.Len())
 		}
@@ -79,7 +83,7 @@ func TestSlowLogLosesNothingAtExit(t *testing.T) {
 func TestHealthyLogHasEachLineAtOnce(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		to := &slowLog{before: func() error { <-time.After(time.Millisecond); return nil }}
-		io.WriteString(&logQueue{to: to}, "a\n")
+		io.WriteString(&Queue{to: to}, "a\n")
 		if got := to.text.String(); got != "a\n" {
 			t.Errorf("got %q, want %q", got, "a\n")
 		}
@@ -90,12 +94,12 @@ func TestFailedLogWritesAreReportedLater(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var failure error = syscall.ENOSPC
 		to := &slowLog{before: func() error { return failure }}
-		q := &logQueue{to: to}
+		q := &Queue{to: to}
 		q.onDropped(func(lines uint64) { fmt.Fprintln(q, "dropped", lines) })
 		io.WriteString(q, "a\nb\n")
 		synctest.Wait()
 		failure = nil
-		q.flush("c\n")
+		q.Flush("c\n")
 		if got, want := to.text.String(), "c\ndropped 2\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

@@ -1,4 +1,4 @@
-package main
+package admin
 
 import (
 	"bytes"
@@ -13,9 +13,9 @@ import (
 	"github.com/prometheus/common/expfmt"
 )
 
-// serveMetrics serves registry in the Prometheus text format. While openMetrics, which may be nil, returns
+// MetricsHandler serves registry in the Prometheus text format. While openMetrics, which may be nil, returns
 // true, clients can negotiate OpenMetrics, the only format with exemplars.
-func serveMetrics(registry *prometheus.Registry, openMetrics func() bool) http.Handler {
+func MetricsHandler(registry *prometheus.Registry, openMetrics func() bool) http.Handler {
 	text := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		format := expfmt.NegotiateAccept(r.Header, expfmt.DefaultOpenMetricsAcceptedFormats()...)

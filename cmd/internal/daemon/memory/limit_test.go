@@ -1,4 +1,4 @@
-package main
+package memory
 
 import (
 	"math"
@@ -33,7 +33,7 @@ func TestMemoryLimitOfContainer(t *testing.T) {
 			for file, text := range test.files {
 				system[file] = &fstest.MapFile{Data: []byte(text)}
 			}
-			if got := memoryLimit(system); got != test.want {
+			if got := cgroupLimit(system); got != test.want {
 				t.Errorf("got %d, want %d", got, test.want)
 			}
 		})
@@ -48,11 +48,11 @@ func TestGarbageCollectorKeepsMemoryLimit(t *testing.T) {
 		"sys/fs/cgroup/memory.max": &fstest.MapFile{Data: []byte("1000000000\n")},
 	}
 	t.Setenv("GOMEMLIMIT", "2GiB")
-	if limitMemory(system); debug.SetMemoryLimit(-1) != before {
+	if SetRuntimeLimit(system); debug.SetMemoryLimit(-1) != before {
 		t.Error("the limit of the environment was replaced")
 	}
 	t.Setenv("GOMEMLIMIT", "")
-	if limitMemory(system); debug.SetMemoryLimit(-1) != 900_000_000 {
+	if SetRuntimeLimit(system); debug.SetMemoryLimit(-1) != 900_000_000 {
 		t.Errorf("the limit is %d", debug.SetMemoryLimit(-1))
 	}
 }

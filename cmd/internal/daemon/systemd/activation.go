@@ -1,4 +1,4 @@
-package main
+package systemd
 
 import (
 	"fmt"
@@ -10,9 +10,9 @@ import (
 // firstActivated is the first file descriptor passed by systemd; see sd_listen_fds(3).
 const firstActivated = 3
 
-// activatedSockets returns the sockets of a systemd socket unit, which stay open across restarts. A
+// ActivatedSockets returns the sockets of a systemd socket unit, which stay open across restarts. A
 // successor process inherits the variables but fails the LISTEN_PID check; it gets the sockets by handover.
-func activatedSockets() ([]*net.TCPListener, error) {
+func ActivatedSockets() ([]*net.TCPListener, error) {
 	if os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) {
 		return nil, nil
 	}
@@ -38,8 +38,8 @@ func tcpSockets(first, count int) (sockets []*net.TCPListener, err error) {
 	return sockets, nil
 }
 
-// isActivated reports whether any of the sockets listens on the port of address.
-func isActivated(sockets []*net.TCPListener, address string) bool {
+// IsActivated reports whether any of the sockets listens on the port of address.
+func IsActivated(sockets []*net.TCPListener, address string) bool {
 	_, port, _ := net.SplitHostPort(address)
 	for _, s := range sockets {
 		if strconv.Itoa(s.Addr().(*net.TCPAddr).Port) == port {

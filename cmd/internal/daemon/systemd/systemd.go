@@ -1,4 +1,5 @@
-package main
+// Package systemd implements sd_notify(3), the watchdog and socket activation. Outside systemd it does nothing.
+package systemd
 
 import (
 	"context"
@@ -13,11 +14,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
-	"github.com/pyserve/pyserve/node/agent/handover"
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
 )
 
-// notifySystemd sends a state such as READY=1 to systemd. It does nothing if NOTIFY_SOCKET is unset.
-func notifySystemd(state string) error {
+// Notify sends a state such as READY=1 to systemd. It does nothing if NOTIFY_SOCKET is unset.
+func Notify(state string) error {
 	path := os.Getenv("NOTIFY_SOCKET")
 	if path == "" {
 		return nil
@@ -36,34 +37,34 @@ func notifySystemd(state string) error {
 	return nil
 }
 
-// notifyReady reports readiness, so that "systemctl start" returns. It also claims MAINPID, in case a
+// NotifyReady reports readiness, so that "systemctl start" returns. It also claims MAINPID, in case a
 // predecessor failed to pass it on.
-func notifyReady(logger *slog.Logger) {
-	if err := notifySystemd(fmt.Sprintf("MAINPID=%d\nREADY=1", os.Getpid())); err != nil {
+func NotifyReady(logger *slog.Logger) {
+	if err := Notify(fmt.Sprintf("MAINPID=%d\nREADY=1", os.Getpid())); err != nil {
 		logger.Warn("cannot notify systemd that this process is ready", "error", err)
 	}
 }
 
-// extendStopTimeout asks systemd to wait for a drain. server.timeouts may allow more time than the unit's TimeoutStopSec.
-func extendStopTimeout(limit time.Duration, logger *slog.Logger) {
-	if err := notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", limit.Microseconds())); err != nil {
+// ExtendStopTimeout asks systemd to wait for a drain. server.timeouts may allow more time than the unit's TimeoutStopSec.
+func ExtendStopTimeout(limit time.Duration, logger *slog.Logger) {
+	if err := Notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", limit.Microseconds())); err != nil {
 		logger.Warn("cannot extend the stop timeout; systemd may kill this process during the drain", "needs", limit, "error", err)
 	}
 }
 
-// notifyStopping reports that the service is stopping. A replaced process must not call it, because the
+// NotifyStopping reports that the service is stopping. A replaced process must not call it, because the
 // service keeps running.
-func notifyStopping(logger *slog.Logger) {
-	if err := notifySystemd("STOPPING=1"); err != nil {
+func NotifyStopping(logger *slog.Logger) {
+	if err := Notify("STOPPING=1"); err != nil {
 		logger.Warn("cannot notify systemd that this process is stopping", "error", err)
 	}
 }
 
-// notifyReloading reports the start of a reload and returns a function that reports its end. Units with
+// NotifyReloading reports the start of a reload and returns a function that reports its end. Units with
 // Type=notify-reload wait for both.
-func notifyReloading(logger *slog.Logger) (done func()) {
+func NotifyReloading(logger *slog.Logger) (done func()) {
 	notify := func(state string) {
-		if err := notifySystemd(state); err != nil {
+		if err := Notify(state); err != nil {
 			logger.Warn("cannot notify systemd of a reload", "error", err)
 		}
 	}
@@ -76,21 +77,21 @@ func notifyReloading(logger *slog.Logger) (done func()) {
 	return func() { notify("READY=1") }
 }
 
-// notifyStatus sets the status line shown by "systemctl status".
-func notifyStatus(status string, logger *slog.Logger) {
-	if err := notifySystemd("STATUS=" + status); err != nil {
+// NotifyStatus sets the status line shown by "systemctl status".
+func NotifyStatus(status string, logger *slog.Logger) {
+	if err := Notify("STATUS=" + status); err != nil {
 		logger.Warn("cannot notify systemd of the status", "error", err)
 	}
 }
 
-// notifyFailure shows a fatal error in "systemctl status". The last log lines are often missing there,
+// NotifyFailure shows a fatal error in "systemctl status". The last log lines are often missing there,
 // because the journal cannot attribute them once the process has exited. A failed successor does not set
 // the status, because the service keeps running.
-func notifyFailure(reason error) {
+func NotifyFailure(reason error) {
 	if os.Getenv("SYSTEMD_EXEC_PID") != strconv.Itoa(os.Getpid()) {
 		return
 	}
-	_ = notifySystemd("STATUS=" + strings.Join(strings.Fields(reason.Error()), " ")) // a newline would start another assignment
+	_ = Notify("STATUS=" + strings.Join(strings.Fields(reason.Error()), " ")) // a newline would start another assignment
 }
 
 // watchdogInterval returns the notification interval for the unit's WatchdogSec, or 0 if the watchdog is
@@ -115,7 +116,7 @@ func runWatchdog(ctx context.Context, interval time.Duration, metrics prometheus
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
-		if err := notifySystemd("WATCHDOG=1"); err != nil {
+		if err := Notify("WATCHDOG=1"); err != nil {
 			logger.Warn("cannot ping the watchdog; systemd may restart this process", "error", err)
 		}
 		if _, err := metrics.Gather(); err != nil {
@@ -129,8 +130,8 @@ func runWatchdog(ctx context.Context, interval time.Duration, metrics prometheus
 	}
 }
 
-// startWatchdog starts runWatchdog if the unit enables the watchdog. The returned stop function is idempotent.
-func startWatchdog(replacesAnother bool, metrics prometheus.Gatherer, logger *slog.Logger) (stop func(context.Context) error) {
+// StartWatchdog starts runWatchdog if the unit enables the watchdog. The returned stop function is idempotent.
+func StartWatchdog(replacesAnother bool, metrics prometheus.Gatherer, logger *slog.Logger) (stop func(context.Context) error) {
 	interval, err := watchdogInterval(replacesAnother)
 	if err != nil {
 		logger.Warn("systemd watchdog disabled", "error", err)
@@ -138,25 +139,5 @@ func startWatchdog(replacesAnother bool, metrics prometheus.Gatherer, logger *sl
 	if interval == 0 {
 		return func(context.Context) error { return nil }
 	}
-	return runInBackground(func(ctx context.Context) { runWatchdog(ctx, interval, metrics, logger) })
-}
-
-// parentOfSuccessor returns the parent for a successor process. Under systemd, the main process must be a
-// direct child of systemd.
-func parentOfSuccessor() handover.Parent {
-	if os.Getenv("NOTIFY_SOCKET") != "" {
-		return handover.ParentOfThis
-	}
-	return handover.ThisProcess
-}
-
-// endsWithThisProcess returns the reason why a successor would not outlive this process, or "" if it would.
-func endsWithThisProcess() string {
-	switch {
-	case os.Getpid() == 1:
-		return "this is process 1, so the container would exit with it: replace the container instead"
-	case os.Getenv("SYSTEMD_EXEC_PID") == fmt.Sprint(os.Getpid()) && os.Getenv("NOTIFY_SOCKET") == "":
-		return "systemd would kill the new process: set Type=notify and NotifyAccess=all in the unit"
-	}
-	return ""
+	return daemon.RunInBackground(func(ctx context.Context) { runWatchdog(ctx, interval, metrics, logger) })
 }

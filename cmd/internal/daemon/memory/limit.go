@@ -1,4 +1,4 @@
-package main
+package memory
 
 import (
 	"io/fs"
@@ -11,20 +11,20 @@ import (
 	"strings"
 )
 
-// limitMemory sets the runtime's soft memory limit from the cgroup of the container or systemd unit, unless
+// SetRuntimeLimit sets the runtime's soft memory limit from the cgroup of the container or systemd unit, unless
 // GOMEMLIMIT is set. Go honors only the cgroup's CPU limit, and would grow the heap until the OOM killer
 // strikes. A tenth is reserved for memory that Go does not track, such as socket buffers.
-func limitMemory(system fs.FS) {
+func SetRuntimeLimit(system fs.FS) {
 	if os.Getenv("GOMEMLIMIT") != "" {
 		return
 	}
-	if limit := memoryLimit(system); limit < math.MaxInt64 {
+	if limit := cgroupLimit(system); limit < math.MaxInt64 {
 		debug.SetMemoryLimit(limit / 10 * 9)
 	}
 }
 
-// memoryLimit returns the lowest limit in bytes of this process's cgroup and its ancestors, or [math.MaxInt64].
-func memoryLimit(system fs.FS) int64 {
+// cgroupLimit returns the lowest limit in bytes of this process's cgroup and its ancestors, or [math.MaxInt64].
+func cgroupLimit(system fs.FS) int64 {
 	limit := int64(math.MaxInt64)
 	groups, _ := fs.ReadFile(system, "proc/self/cgroup") // only Linux has it
 	for line := range strings.Lines(string(groups)) {

@@ -1,4 +1,4 @@
-package main
+package logging
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func TestJournalGetsPriorities(t *testing.T) {
 
 func TestJournalGetsTheReasonOfAFailure(t *testing.T) {
 	for journal, want := range map[bool]string{true: "<3>pyserve: a\n<3>b\n", false: "pyserve: a\nb\n"} {
-		if got := writtenTo(t, journal, func() { os.Stderr.WriteString(failureText(errors.New("a\nb"))) }); got != want {
+		if got := writtenTo(t, journal, func() { os.Stderr.WriteString(FailureText(errors.New("a\nb"))) }); got != want {
 			t.Errorf("to the journal: %v: %q, want %q", journal, got, want)
 		}
 	}
@@ -37,9 +37,9 @@ func TestJournalGetsTheReasonOfAFailure(t *testing.T) {
 func logTo(t *testing.T, format string, journal bool) []string {
 	t.Helper()
 	text := writtenTo(t, journal, func() {
-		queue := &logQueue{to: os.Stderr}
-		defer queue.flush("")
-		logger, err := (&logOptions{format: format, level: "debug"}).logger(queue)
+		queue := &Queue{to: os.Stderr}
+		defer queue.Flush("")
+		logger, err := (&Options{Format: format, Level: "debug"}).Logger(queue)
 		if err != nil {
 			t.Fatal(err)
 		}

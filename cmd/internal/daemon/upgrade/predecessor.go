@@ -1,4 +1,4 @@
-package main
+package upgrade
 
 import (
 	"cmp"
@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
@@ -21,18 +23,18 @@ import (
 
 // Handover messages, in protocol order. Tunnels may also follow "released".
 const (
-	messageSocket     = "socket"      // to the new process: a handedSocket with its descriptor
-	messageHTTP3      = "http3"       // to the new process: a UDP handedSocket and the relay for the old process's packets
+	messageSocket     = "socket"      // to the new process: a socketInfo with its descriptor
+	messageHTTP3      = "http3"       // to the new process: a UDP socketInfo and the relay for the old process's packets
 	messageStopSignal = "stop-signal" // to the new process: the descriptors of a handover.StopSignal
-	messageStart      = "start"       // to the new process: a handedState
+	messageStart      = "start"       // to the new process: a nodeState
 	messageReady      = "ready"       // to the old process: the config is compiled
 	messageTake       = "take"        // to the new process: accept connections
 	messageTunnel     = "tunnel"      // to the new process: a proxy.TunnelRecord with both descriptors
 	messageReleased   = "released"    // to the new process: the gossip address and control stream are free
 )
 
-// handedSocket describes a passed descriptor.
-type handedSocket struct {
+// socketInfo describes a passed descriptor.
+type socketInfo struct {
 	Name    string `json:"name"`
 	Address string `json:"address,omitempty"` // as configured
 	// Listener is the listener's resource name. Older versions omit it and send only the main listener.
@@ -41,21 +43,21 @@ type handedSocket struct {
 
 // clientSocket is the inherited socket of a listener.
 type clientSocket struct {
-	handedSocket
+	socketInfo
 	file *os.File
 }
 
-// Values of handedSocket.Name.
+// Values of socketInfo.Name.
 const (
-	socketClients  = "clients"  // the main listener
-	socketListener = "listener" // an additional listener
-	socketAdmin    = "admin"
-	socketDataDir  = "data-dir"  // the data directory lock
-	socketOfUnit   = "activated" // a systemd socket, whether or not a listener uses it
+	socketClients   = "clients"  // the main listener
+	socketListener  = "listener" // an additional listener
+	socketAdmin     = "admin"
+	socketDataDir   = "data-dir"  // the data directory lock
+	socketActivated = "activated" // a systemd socket, whether or not a listener uses it
 )
 
-// handedState identifies the node to control nodes and to gossip.
-type handedState struct {
+// nodeState identifies the node to control nodes and to gossip.
+type nodeState struct {
 	BootID string `json:"boot_id,omitempty"`
 	Gossip string `json:"gossip,omitempty"` // bound host:port
 }
@@ -67,30 +69,30 @@ const offerTimeout = 30 * time.Second
 // up to two. It must stay below the five seconds after which a control node considers a node silent.
 const verdictTimeout = 3 * time.Second
 
-// predecessor is the process that this one replaces. On a nil predecessor, the methods perform a normal start.
-type predecessor struct {
-	conn       *handover.Conn
-	logger     *slog.Logger
-	sockets    map[string]*os.File // admin socket and data directory lock
-	clients    []clientSocket
-	ofUnit     []*os.File
-	http3      []node.InheritedHTTP3
-	stopSignal *handover.StopSignal // nil if the old process is version 0.2.0
-	state      handedState
-	serving    chan struct{} // closed when this process may accept connections
-	node       *node.Node    // adopts tunnels; set by take
-	late       sync.WaitGroup
-	output     sync.Once
+// Predecessor is the process that this one replaces. On a nil predecessor, the methods perform a normal start.
+type Predecessor struct {
+	conn        *handover.Conn
+	logger      *slog.Logger
+	sockets     map[string]*os.File // admin socket and data directory lock
+	clients     []clientSocket
+	activated   []*os.File
+	http3       []node.InheritedHTTP3
+	stopSignal  *handover.StopSignal // nil if the old process is version 0.2.0
+	state       nodeState
+	serving     chan struct{} // closed when this process may accept connections
+	node        *node.Node    // adopts tunnels; set by take
+	lateTunnels sync.WaitGroup
+	output      sync.Once
 }
 
-// newPredecessor receives the old process's sockets, or returns nil if this process is not replacing
+// NewPredecessor receives the old process's sockets, or returns nil if this process is not replacing
 // another. If the old process dies meanwhile, the new process continues with the sockets received so far.
-func newPredecessor(version string, logger *slog.Logger) (*predecessor, error) {
+func NewPredecessor(version string, logger *slog.Logger) (*Predecessor, error) {
 	conn, err := handover.Predecessor(version)
 	if conn == nil || err != nil {
 		return nil, err
 	}
-	p := &predecessor{conn: conn, logger: logger, sockets: map[string]*os.File{}, serving: make(chan struct{})}
+	p := &Predecessor{conn: conn, logger: logger, sockets: map[string]*os.File{}, serving: make(chan struct{})}
 	conn.SetDeadline(time.Now().Add(offerTimeout))
 	if err := p.receive(messageStart); err != nil {
 		return nil, fmt.Errorf("receive sockets from the old process: %w", err)
@@ -99,10 +101,10 @@ func newPredecessor(version string, logger *slog.Logger) (*predecessor, error) {
 }
 
 // receive handles messages until it has handled one of kind last or the old process exits.
-func (p *predecessor) receive(last string) error {
+func (p *Predecessor) receive(last string) error {
 	for {
 		m, err := p.conn.Receive()
-		if processEnded(err) {
+		if peerExited(err) {
 			p.releaseOutput()
 			return nil
 		}
@@ -119,7 +121,7 @@ func (p *predecessor) receive(last string) error {
 }
 
 // releaseOutput redirects the log to the standard error inherited from the old process.
-func (p *predecessor) releaseOutput() {
+func (p *Predecessor) releaseOutput() {
 	p.output.Do(func() {
 		if err := handover.ReleaseOutput(); err != nil {
 			p.logger.Warn("cannot redirect the log; logging will stop when the old process exits", "error", err)
@@ -127,15 +129,15 @@ func (p *predecessor) releaseOutput() {
 	})
 }
 
-// processEnded reports whether a connection error means that the peer process has exited.
-func processEnded(err error) bool {
+// peerExited reports whether a connection error means that the peer process has exited.
+func peerExited(err error) bool {
 	return err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, net.ErrClosed)
 }
 
-func (p *predecessor) handle(m handover.Message) error {
+func (p *Predecessor) handle(m handover.Message) error {
 	switch m.Kind {
 	case messageSocket:
-		var s handedSocket
+		var s socketInfo
 		if err := m.Decode(&s); err != nil || len(m.Files) != 1 {
 			m.Close()
 			return errors.Join(err, fmt.Errorf("message %q with %d descriptors", m.Kind, len(m.Files)))
@@ -143,8 +145,8 @@ func (p *predecessor) handle(m handover.Message) error {
 		switch s.Name {
 		case socketClients, socketListener:
 			p.clients = append(p.clients, clientSocket{s, m.Files[0]})
-		case socketOfUnit:
-			p.ofUnit = append(p.ofUnit, m.Files[0])
+		case socketActivated:
+			p.activated = append(p.activated, m.Files[0])
 		default:
 			p.sockets[s.Name] = m.Files[0]
 		}
@@ -169,9 +171,9 @@ func (p *predecessor) handle(m handover.Message) error {
 }
 
 // inheritHTTP3 receives the UDP socket of a listener.
-func (p *predecessor) inheritHTTP3(m handover.Message) error {
+func (p *Predecessor) inheritHTTP3(m handover.Message) error {
 	defer m.Close()
-	var s handedSocket
+	var s socketInfo
 	if err := m.Decode(&s); err != nil {
 		return err
 	}
@@ -195,7 +197,7 @@ func (p *predecessor) inheritHTTP3(m handover.Message) error {
 }
 
 // adopt resumes a tunnel received from the old process.
-func (p *predecessor) adopt(m handover.Message) error {
+func (p *Predecessor) adopt(m handover.Message) error {
 	var record proxy.TunnelRecord
 	if err := m.Decode(&record); err != nil {
 		return err
@@ -233,10 +235,10 @@ func listenerOf(f *os.File) (*net.TCPListener, error) {
 	return l.(*net.TCPListener), nil
 }
 
-// listenAdmin returns the inherited admin listener, or listens on address.
-func (p *predecessor) listenAdmin(address string) (net.Listener, error) {
+// ListenAdmin returns the inherited admin listener, or listens on address.
+func (p *Predecessor) ListenAdmin(address string) (net.Listener, error) {
 	if p == nil || p.sockets[socketAdmin] == nil {
-		return listen("admin", address)
+		return daemon.Listen("admin", address)
 	}
 	l, err := listenerOf(p.sockets[socketAdmin])
 	if err != nil {
@@ -245,8 +247,8 @@ func (p *predecessor) listenAdmin(address string) (net.Listener, error) {
 	return &heldListener{Listener: l, hold: p.serving, closed: make(chan struct{})}, nil
 }
 
-// listenClients returns the inherited client sockets, which are held until this process starts serving.
-func (p *predecessor) listenClients() (inherited []node.ListenSocket, err error) {
+// ClientSockets returns the inherited client sockets, which are held until this process starts serving.
+func (p *Predecessor) ClientSockets() (inherited []node.ListenSocket, err error) {
 	if p == nil {
 		return nil, nil
 	}
@@ -260,12 +262,12 @@ func (p *predecessor) listenClients() (inherited []node.ListenSocket, err error)
 	return inherited, nil
 }
 
-// listenActivated returns the sockets of a systemd socket unit. Only the first process gets them from systemd.
-func (p *predecessor) listenActivated() (sockets []*net.TCPListener, err error) {
+// ActivatedSockets returns the sockets of a systemd socket unit. Only the first process gets them from systemd.
+func (p *Predecessor) ActivatedSockets() (sockets []*net.TCPListener, err error) {
 	if p == nil {
-		return activatedSockets()
+		return systemd.ActivatedSockets()
 	}
-	for _, file := range p.ofUnit {
+	for _, file := range p.activated {
 		l, err := listenerOf(file)
 		if err != nil {
 			return nil, err
@@ -275,41 +277,41 @@ func (p *predecessor) listenActivated() (sockets []*net.TCPListener, err error) 
 	return sockets, nil
 }
 
-// listenHTTP3 is like listenClients for UDP sockets.
-func (p *predecessor) listenHTTP3() []node.InheritedHTTP3 {
+// HTTP3Sockets is like ClientSockets for UDP sockets.
+func (p *Predecessor) HTTP3Sockets() []node.InheritedHTTP3 {
 	if p == nil {
 		return nil
 	}
 	return p.http3
 }
 
-// openDataDir inherits or acquires the data directory lock.
-func (p *predecessor) openDataDir(path string) (*agent.DataDir, error) {
+// OpenDataDir inherits or acquires the data directory lock.
+func (p *Predecessor) OpenDataDir(path string) (*agent.DataDir, error) {
 	if p == nil || p.sockets[socketDataDir] == nil {
 		return agent.OpenDataDir(path)
 	}
 	return agent.InheritDataDir(path, p.sockets[socketDataDir]), nil
 }
 
-// gossipAddress returns the address that the old process bound for gossip, or "".
-func (p *predecessor) gossipAddress() string {
+// GossipAddress returns the address that the old process bound for gossip, or "".
+func (p *Predecessor) GossipAddress() string {
 	if p == nil {
 		return ""
 	}
 	return p.state.Gossip
 }
 
-// bootID returns the old process's boot ID, or "".
-func (p *predecessor) bootID() string {
+// BootID returns the old process's boot ID, or "".
+func (p *Predecessor) BootID() string {
 	if p == nil {
 		return ""
 	}
 	return p.state.BootID
 }
 
-// take starts serving in place of the old process, and returns once that process has released the control
+// TakeOver starts serving in place of the old process, and returns once that process has released the control
 // stream and gossip. If take fails, the old process keeps serving.
-func (p *predecessor) take(n *node.Node) error {
+func (p *Predecessor) TakeOver(n *node.Node) error {
 	if p == nil {
 		return nil
 	}
@@ -331,7 +333,7 @@ func (p *predecessor) take(n *node.Node) error {
 	}
 	p.releaseOutput()
 	p.logger.Info("replaced the old process", "listen", n.ListenAddress())
-	p.late.Go(func() {
+	p.lateTunnels.Go(func() {
 		defer p.conn.Close()
 		if err := p.receive(""); err != nil { // tunnels opened by the old process's in-flight requests
 			p.logger.Debug("no more tunnels from the old process", "reason", err)
@@ -340,16 +342,16 @@ func (p *predecessor) take(n *node.Node) error {
 	return nil
 }
 
-// stop stops the goroutine started by take.
-func (p *predecessor) stop(context.Context) error {
+// Stop stops the goroutine started by take.
+func (p *Predecessor) Stop(context.Context) error {
 	if p != nil {
 		p.conn.Close()
-		p.late.Wait()
+		p.lateTunnels.Wait()
 	}
 	return nil
 }
 
-// tcpListener unwraps a listener returned by listenAdmin.
+// tcpListener unwraps a listener returned by ListenAdmin.
 func tcpListener(l net.Listener) *net.TCPListener {
 	if held, ok := l.(*heldListener); ok {
 		l = held.Listener

@@ -1,4 +1,6 @@
-package main
+// Package memory sizes a node's memory budget and tunes the garbage collector for the host or container.
+// Package budget enforces the budget.
+package memory
 
 import (
 	"context"
@@ -25,9 +27,9 @@ const (
 	assumedMemory = 8 << 30
 )
 
-// newBudget returns the memory budget for a --max-memory value; "" selects the default.
-func newBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, error) {
-	available := min(memoryLimit(system), machineMemory(system))
+// NewBudget returns the memory budget for a --max-memory value; "" selects the default.
+func NewBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, error) {
+	available := min(cgroupLimit(system), machineMemory(system))
 	if flag == "" {
 		if os.Getenv("GOMEMLIMIT") != "" {
 			available = min(available, debug.SetMemoryLimit(-1))
@@ -74,9 +76,9 @@ func machineMemory(system fs.FS) int64 {
 	return kib << 10
 }
 
-// tuneCollector keeps the process's memory use close to the budgeted amount until ctx is done. By default,
+// TuneGC keeps the process's memory use close to the budgeted amount until ctx is done. By default,
 // Go lets garbage grow to the size of the live heap, and an idle process retains it for minutes.
-func tuneCollector(ctx context.Context, b *budget.Budget) {
+func TuneGC(ctx context.Context, b *budget.Budget) {
 	const interval, trimAbove = 250 * time.Millisecond, 32 << 20
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

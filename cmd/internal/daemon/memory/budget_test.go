@@ -1,4 +1,4 @@
-package main
+package memory
 
 import (
 	"log/slog"
@@ -27,7 +27,7 @@ func TestMemoryBudget(t *testing.T) {
 		{"1GiB", container, 1 << 30, true},
 	} {
 		var log strings.Builder
-		b, err := newBudget(test.flag, test.system, slog.New(slog.NewTextHandler(&log, nil)))
+		b, err := NewBudget(test.flag, test.system, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatalf("%q: %v", test.flag, err)
 		}
@@ -39,7 +39,7 @@ func TestMemoryBudget(t *testing.T) {
 		}
 	}
 	for _, flag := range []string{"0", "512", "-1GiB", "1GB", "1G", "1.5GiB", "much", "99999999999TiB", "99999999999999999999"} {
-		if _, err := newBudget(flag, machine, slog.New(slog.DiscardHandler)); err == nil {
+		if _, err := NewBudget(flag, machine, slog.New(slog.DiscardHandler)); err == nil {
 			t.Errorf("%q was accepted, want an error", flag)
 		}
 	}

@@ -1,4 +1,4 @@
-package main
+package logging
 
 import (
 	"context"
@@ -60,8 +60,8 @@ func (h journalHandler) WithGroup(name string) slog.Handler {
 	return journalHandler{h.Handler.WithGroup(name), h.to}
 }
 
-// failureText formats a fatal error. For the journal, every line gets error priority.
-func failureText(reason error) string {
+// FailureText formats a fatal error. For the journal, every line gets error priority.
+func FailureText(reason error) string {
 	text := fmt.Sprintf("pyserve: %s", reason)
 	if isJournal(handover.StandardError()) {
 		priority := fmt.Sprintf("<%d>", journalPriority(slog.LevelError))

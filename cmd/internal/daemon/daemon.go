@@ -1,0 +1,76 @@
+// Package daemon has the startup and shutdown helpers shared by the commands of pyserve. Its subpackages
+// integrate a process with its host.
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+
+	"github.com/pyserve/pyserve/node/downstream/listener"
+)
+
+// Listen listens on a TCP address. flag is used in the error message.
+func Listen(flag, address string) (net.Listener, error) {
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		return nil, fmt.Errorf("--%s: cannot listen on %s: %w%s", flag, address, rootCause(err), listener.Hint(address, err))
+	}
+	return l, nil
+}
+
+// rootCause strips the prefix "listen tcp 127.0.0.1:80: bind: " from an error of package net.
+func rootCause(err error) error {
+	for inner := errors.Unwrap(err); inner != nil; inner = errors.Unwrap(err) {
+		err = inner
+	}
+	return err
+}
+
+// Cleanups undoes startup steps in reverse order. Add each cleanup as soon as its step succeeds.
+type Cleanups []func(context.Context) error
+
+// Add registers a cleanup.
+func (c *Cleanups) Add(undo func(context.Context) error) { *c = append(*c, undo) }
+
+// Run runs all cleanups and joins their errors. ctx bounds graceful shutdown.
+func (c *Cleanups) Run(ctx context.Context) error {
+	var problems []error
+	for _, undo := range slices.Backward(*c) {
+		problems = append(problems, undo(ctx))
+	}
+	*c = nil
+	return errors.Join(problems...)
+}
+
+func CloseListener(l net.Listener) func(context.Context) error {
+	return func(context.Context) error {
+		if err := l.Close(); !errors.Is(err, net.ErrClosed) {
+			return err
+		}
+		return nil
+	}
+}
+
+// LogDrainTimeout reports requests that were aborted at the end of a drain.
+func LogDrainTimeout(logger *slog.Logger, reason error) {
+	logger.Warn("drain timeout: closed the remaining requests; see server.timeouts.drain", "reason", reason)
+}
+
+// RunInBackground calls run in a goroutine. The returned function cancels it and waits for it to return.
+func RunInBackground(run func(context.Context)) func(context.Context) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		run(ctx)
+	}()
+	return func(context.Context) error {
+		cancel()
+		<-done
+		return nil
+	}
+}
