@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
 )
 
 // Format is the syntax of a configuration.
@@ -21,39 +23,27 @@ const (
 // Formats returns all formats.
 func Formats() []Format { return []Format{Nginx, Traefik, Caddy, HAProxy} }
 
-// File is a configuration, or a part of one.
-type File struct {
-	Name string
-	Text string
-}
+// The types of package model that callers need.
+type (
+	File     = model.File
+	Included = model.Included
+	Finding  = model.Finding
+	Result   = model.Result
+)
 
-// Included returns the files that an include directive names, in order. The pattern can have wildcards. No file is not an error.
-type Included func(pattern string) ([]File, error)
+// dialects translate a config into the shared model.
+var dialects = map[Format]func(File, Included) (*model.Config, error){}
 
-// Finding is a line without a counterpart in the document, or with a different meaning there.
-type Finding struct {
-	File    string
-	Line    int
-	Message string
-}
-
-// String returns "FILE:LINE: message".
-func (f Finding) String() string { return fmt.Sprintf("%s:%d: %s", f.File, f.Line, f.Message) }
-
-// Result is a converted configuration.
-type Result struct {
-	// Document is the PyServe document. Comments in it repeat the findings of each route.
-	Document []byte
-	// Findings are sorted by file and line.
-	Findings []Finding
-	// Routes is the number of routes in the document.
-	Routes int
-	// Settings is the number of settings that were read, and Listed the number of those that the findings are about.
-	Settings, Listed int
-}
-
-// Convert converts a configuration. An error means that its syntax is invalid, or that it has no reverse proxy at all.
+// Convert converts a config. It fails if the syntax is invalid or the file has no reverse proxy.
 func Convert(format Format, file File, included Included) (*Result, error) {
+	file.Text = strings.TrimPrefix(strings.ReplaceAll(file.Text, "\r\n", "\n"), "\uFEFF")
+	if read, ok := dialects[format]; ok {
+		c, err := read(file, included)
+		if err != nil {
+			return nil, err
+		}
+		return c.Emit(file.Name, string(format))
+	}
 	readers := map[Format]func(*writer, File, Included) error{
 		Nginx: readNginx, Traefik: readTraefik, Caddy: readCaddy, HAProxy: readHAProxy,
 	}
@@ -61,7 +51,6 @@ func Convert(format Format, file File, included Included) (*Result, error) {
 	if !ok {
 		return nil, fmt.Errorf("unknown format %q", format)
 	}
-	file.Text = strings.TrimPrefix(strings.ReplaceAll(file.Text, "\r\n", "\n"), "\uFEFF")
 	w := &writer{source: file.Name, format: format}
 	if err := read(w, file, included); err != nil {
 		return nil, err

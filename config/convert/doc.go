@@ -1,8 +1,8 @@
-// Package convert writes a PyServe document from the configuration of another reverse proxy: nginx, Traefik, Caddy or HAProxy.
+// Package convert writes a PyServe config from an nginx, Traefik, Caddy or HAProxy config.
 //
-// It converts which requests go to which backends, and who may send them. Everything that the document does not have, or has with
-// a slightly different meaning, is a [Finding] with its line. A route whose access rules cannot be converted refuses all requests.
+// Each dialect is a subpackage that translates its syntax into the ordered rules of package model, following that
+// proxy's evaluation order. Package model writes the file; start with its documentation. Every line that is not
+// converted exactly is a [Finding], and requests that such a line might refuse get 403.
 //
-// Each syntax has one reader. The readers share [writer], which collects routes and findings, and chooses the listeners.
-// The package opens no files. It does not check the document: that is the task of package config.
+// The package opens no files.
 package convert

@@ -1,0 +1,266 @@
+package model
+
+import (
+	"net/http"
+	"reflect"
+	"slices"
+)
+
+// entry is an element of a decision list: the first entry whose region has a request decides about it. Lists are
+// immutable, share their tails, and end with an entry for all requests.
+type entry struct {
+	region
+	outcome
+	next   *entry
+	length int
+}
+
+// outcome is what a route does.
+type outcome struct {
+	at     Source
+	action *Action
+	denied *addressSet // these clients get 403
+	// why explains an inexact outcome. It is listed only if the entry becomes a route.
+	why *Finding
+	// closed marks a 403 that stands in for something unconverted.
+	closed bool
+}
+
+func closedBy(why *Finding) outcome {
+	return outcome{at: Source{File: why.File, Line: why.Line}, action: Status(http.StatusForbidden), why: why, closed: true}
+}
+
+// restricts reports whether the outcome refuses any request.
+func (o *outcome) restricts() bool {
+	return o.denied != nil || o.action.Auth != nil || o.action.refuses()
+}
+
+// flattener turns rules into a decision list. It works from the last rule to the first, so a rule without negation
+// or options only prepends entries.
+type flattener struct {
+	config *Config
+	// maxEntries keeps the output linear: each negation or conditional option can double the list.
+	maxEntries int
+	// work is the number of entries that the current rule may still create.
+	work int
+}
+
+func flatten(c *Config) *entry {
+	f := &flattener{config: c, maxEntries: 500 + 10*weight(c.Rules)}
+	return f.block(c.Rules, always(outcome{action: Status(http.StatusNotFound)}))
+}
+
+// weight returns the number of rules and of their conditions' operands.
+func weight(rules []Rule) (n int) {
+	for _, r := range rules {
+		n += r.When.weight() + weight(r.Block)
+	}
+	return n
+}
+
+func (c *Cond) weight() int {
+	n := 1
+	if c != nil {
+		for _, arg := range c.args {
+			n += arg.weight()
+		}
+	}
+	return n
+}
+
+func always(o outcome) *entry { return &entry{outcome: o, length: 1} }
+
+func (f *flattener) prepend(head []entry, tail *entry) *entry {
+	f.work -= len(head)
+	for _, e := range slices.Backward(head) {
+		e.next, e.length = tail, 1
+		if tail != nil {
+			e.length += tail.length
+		}
+		tail = &e
+	}
+	return tail
+}
+
+func (f *flattener) block(rules []Rule, rest *entry) *entry {
+	for i := range slices.Backward(rules) {
+		rest = f.rule(&rules[i], rest)
+	}
+	return rest
+}
+
+func (f *flattener) rule(r *Rule, rest *entry) *entry {
+	if r.When.isNever() {
+		return rest
+	}
+	certain, otherwise := r.When, rest
+	if unknowns := r.When.unknowns(); unknowns != nil {
+		guards := slices.ContainsFunc(unknowns, func(u *Cond) bool { return !u.onURL })
+		certain, otherwise = r.When.bound(false), f.failClosed(r, r.When.bound(true), unknowns[0].why, guards, rest)
+	}
+	if certain.isNever() {
+		return otherwise
+	}
+	if list, ok := f.bounded(certain, f.body(r, rest), otherwise); ok {
+		return list
+	}
+	why := findingf(r.At, "this rule needs too many routes in combination with the following rules: simplify the conditions")
+	f.config.list(why)
+	return f.failClosed(r, r.When.necessary(), why, true, rest)
+}
+
+// bounded is like branch, but fails if the list grows too much.
+func (f *flattener) bounded(c *Cond, then, otherwise *entry) (*entry, bool) {
+	f.work = 10 * f.maxEntries
+	list := f.branch(c, then, otherwise)
+	return list, f.work >= 0 && list.length <= max(f.maxEntries, then.length, otherwise.length+c.weight())
+}
+
+// body returns the list for the requests that meet the rule's condition.
+func (f *flattener) body(r *Rule, rest *entry) *entry {
+	switch {
+	case r.Do != nil:
+		return always(outcome{at: r.At, action: r.Do})
+	case r.With == nil:
+		return f.block(r.Block, rest)
+	}
+	var all []entry
+	for e := rest; e != nil; e = e.next {
+		o := e.outcome
+		action, conflict := r.With.before(e.action)
+		switch {
+		case e.closed:
+		case conflict != "":
+			o = closedBy(findingf(r.At, "a route can have only one %s: combine them", conflict))
+		case r.With.Auth != nil && e.denied != nil:
+			o.action, o.why = action, findingf(r.At, "nodes check the client's address first, so some get 403 instead of 401")
+		default:
+			o.action = action
+		}
+		all = append(all, entry{region: e.region, outcome: o})
+	}
+	return f.prepend(all, nil)
+}
+
+// failClosed responds 403 to the requests within maybe that the rule could refuse, and leaves the others to rest.
+// guards is set if a redirect counts as a refusal.
+func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, rest *entry) *entry {
+	var refused []*Cond
+	for e := f.body(r, always(outcome{action: &Action{}})); e != nil; e = e.next {
+		within := &Cond{region: e.region}
+		if e.size() == 0 {
+			within = nil
+		}
+		if e.action.refuses() || e.action.Auth != nil || guards && r.Do != nil && r.Do.Redirect != nil {
+			refused = append(refused, within)
+		} else {
+			refused = append(refused, And(within, clientsIn(e.denied)))
+		}
+	}
+	closed := f.prepend([]entry{{outcome: closedBy(why)}}, rest)
+	if list, ok := f.bounded(And(maybe, Or(refused...)), closed, rest); ok {
+		return list
+	}
+	f.work = 10 * f.maxEntries
+	return f.branch(maybe.necessary(), closed, rest)
+}
+
+// branch returns the list that is then where c holds and otherwise elsewhere. c has no unknown parts.
+func (f *flattener) branch(c *Cond, then, otherwise *entry) *entry {
+	switch {
+	case c == nil || then == otherwise:
+		return then
+	case c.op == opNot:
+		return f.branch(c.args[0], otherwise, then)
+	case c.op == opAnd:
+		for _, arg := range slices.Backward(c.args) {
+			then = f.branch(arg, then, otherwise)
+		}
+		return then
+	case c.op == opOr:
+		for _, arg := range slices.Backward(c.args) {
+			otherwise = f.branch(arg, then, otherwise)
+		}
+		return otherwise
+	case f.work < 0:
+		return otherwise // discarded by bounded
+	case c.op == opRegion:
+		return f.prepend(restrict(&c.region, then, otherwise, func(e *entry) outcome { return e.outcome }), otherwise)
+	}
+	var all []entry
+	for ; then != nil && then != otherwise && len(all) <= f.work; then = then.next {
+		all = append(all, restrict(&then.region, otherwise, nil, func(e *entry) outcome {
+			return byClient(c.clients, then.outcome, e.outcome)
+		})...)
+		if then.size() == 0 {
+			return f.prepend(all, nil)
+		}
+	}
+	return f.prepend(all, then)
+}
+
+// restrict returns the entries from list up to end, each restricted to r.
+func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all []entry) {
+	for e := list; e != end; e = e.next {
+		if e == nil {
+			break
+		}
+		if !r.overlaps(&e.region) {
+			continue
+		}
+		both, exact := r.intersect(&e.region)
+		o := outcomeOf(e)
+		if !exact && !o.closed {
+			o = closedBy(findingf(o.at, "two regexes apply to these requests and cannot be combined: write one regex"))
+		}
+		all = append(all, entry{region: both, outcome: o})
+		// Entries hidden by a closed one are kept for its comment.
+		if !e.closed && e.covers(r) {
+			break
+		}
+	}
+	return all
+}
+
+// byClient returns the outcome that is in for the clients and out for all others. Routes cannot be selected by
+// address, so this is exact only if one outcome is a plain 403 or both have the same action.
+func byClient(clients *addressSet, in, out outcome) outcome {
+	others := clients.complement()
+	keep := func(o, other outcome, denied *addressSet) outcome {
+		if other.closed && !o.closed {
+			o.why = other.why
+		}
+		if o.denied = denied; denied == allAddresses {
+			return outcome{at: o.at, action: Status(http.StatusForbidden), why: o.why}
+		}
+		if o.forbids() {
+			o.denied = nil
+		}
+		return o
+	}
+	switch {
+	case in.forbids():
+		return keep(out, in, out.denied.union(clients))
+	case out.forbids():
+		return keep(in, out, in.denied.union(others))
+	case reflect.DeepEqual(in.action, out.action):
+		return keep(out, in, in.denied.intersect(clients).union(out.denied.intersect(others)))
+	}
+	at := in.at
+	if at.File == "" {
+		at = out.at
+	}
+	if out.action.Backends == nil && in.action.Backends != nil {
+		in, out, clients = out, in, others
+	}
+	out.why = findingf(at, "routes cannot be selected by the client's address: one route serves all clients or responds 403")
+	if in.action.Backends != nil && in.action.Auth == nil {
+		return keep(out, in, out.denied.union(in.denied.intersect(clients)))
+	}
+	return keep(out, in, out.denied.union(clients))
+}
+
+// forbids reports whether the outcome is what the ip option does to a denied client.
+func (o *outcome) forbids() bool {
+	return o.action.status() == http.StatusForbidden && o.action.Auth == nil
+}

@@ -1,0 +1,162 @@
+package model
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+)
+
+// File is a config file of another proxy, or a file that it includes.
+type File struct {
+	Name string
+	Text string
+}
+
+// Included returns the files that an include directive names, in order. The pattern can have wildcards. Finding no
+// file is not an error.
+type Included func(pattern string) ([]File, error)
+
+// Source is the position of a directive. End is the last line of its block, or 0.
+type Source struct {
+	File      string
+	Line, End int
+}
+
+// Finding is a line that was not converted exactly.
+type Finding struct {
+	File    string
+	Line    int
+	Message string
+}
+
+// String returns "FILE:LINE: message".
+func (f Finding) String() string { return fmt.Sprintf("%s:%d: %s", f.File, f.Line, f.Message) }
+
+// Config is the behaviour of another proxy. The zero value is ready to use.
+type Config struct {
+	Rules []Rule
+	// Decodes is set if the original decodes the path or merges slashes before matching.
+	Decodes        bool
+	TrustedProxies []string
+	SSL            SSL
+	// Settings is the number of directives in the source.
+	Settings int
+
+	sockets  map[Socket]SocketOptions
+	findings []Finding
+	listed   map[Finding]bool
+}
+
+// Rule is one step of the evaluation. At most one of Do, With and Block is set.
+type Rule struct {
+	// At is where the rule comes from. Findings within its lines become comments above the route of Do.
+	At    Source
+	When  *Cond // nil: always
+	Do    *Action
+	With  *Options
+	Block []Rule
+}
+
+// Action is the outcome of a request. Exactly one of Backends, Redirect and Respond is set.
+type Action struct {
+	Backends []Backend
+	Redirect *Redirect
+	Respond  *Respond
+	Options
+}
+
+// Backend is an item of a route's backends. Host can be "unix:PATH".
+type Backend struct {
+	Host   string `yaml:"host"`
+	Port   int    `yaml:"port,omitempty"`
+	SSL    bool   `yaml:"ssl,omitempty"`
+	Weight *int   `yaml:"weight,omitempty"`
+}
+
+// Redirect is a route's redirect. As in a config, the request's query is appended unless To has "?" or "{query}".
+type Redirect struct {
+	To     Template
+	Status int
+	// Groups is the path pattern that {1} to {9} in To refer to. It must also be a condition of the rule.
+	Groups *Pattern `json:"-"`
+}
+
+// Respond is a fixed response.
+type Respond struct {
+	Status      int
+	Body        Template
+	ContentType string
+}
+
+// Status returns an action that responds with a status and no body. Use 501 for what needs a web server behind the
+// route, such as static files: it is the only error status that does not count as a refusal.
+func Status(status int) *Action { return &Action{Respond: &Respond{Status: status}} }
+
+func (a *Action) status() int {
+	if a.Respond == nil {
+		return 0
+	}
+	return a.Respond.Status
+}
+
+func (a *Action) refuses() bool { return a.status() >= 400 && a.status() != http.StatusNotImplemented }
+
+// Listf lists a line of the source. Duplicates are ignored.
+func (c *Config) Listf(at Source, format string, args ...any) {
+	c.list(findingf(at, format, args...))
+}
+
+func findingf(at Source, format string, args ...any) *Finding {
+	return &Finding{at.File, at.Line, fmt.Sprintf(format, args...)}
+}
+
+func (c *Config) list(f *Finding) {
+	if c.listed == nil {
+		c.listed = make(map[Finding]bool)
+	}
+	if !c.listed[*f] {
+		c.listed[*f] = true
+		c.findings = append(c.findings, *f)
+	}
+}
+
+// Unknown lists a line and returns a condition that may or may not hold.
+func (c *Config) Unknown(at Source, format string, args ...any) *Cond {
+	f := findingf(at, format, args...)
+	c.list(f)
+	return &Cond{op: opUnknown, why: f}
+}
+
+// UnknownURL is like Unknown for a condition on the host or path alone. A redirect that depends on it cannot be a
+// login check, so it is skipped and does not become 403.
+func (c *Config) UnknownURL(at Source, format string, args ...any) *Cond {
+	u := c.Unknown(at, format, args...)
+	u.onURL = true
+	return u
+}
+
+// Close lists a line and returns a rule that responds 403 to all requests that reach it.
+func (c *Config) Close(at Source, format string, args ...any) Rule {
+	return Rule{At: at, When: c.Unknown(at, format, args...), Do: Status(http.StatusForbidden)}
+}
+
+// SSL is the ssl section. Emit enables it if the main listener has TLS.
+type SSL struct {
+	Certificates []Certificate // the first is the default
+	MinVersion   string
+	ClientAuth   Map
+	ACME         Map // non-nil to enable ACME
+}
+
+// Certificate names the files of a certificate.
+type Certificate struct {
+	CertFile string `yaml:"cert_file"`
+	KeyFile  string `yaml:"key_file"`
+}
+
+// AddCertificate adds a certificate unless it is already there.
+func (s *SSL) AddCertificate(certFile, keyFile string) {
+	if c := (Certificate{certFile, keyFile}); !slices.Contains(s.Certificates, c) {
+		s.Certificates = append(s.Certificates, c)
+	}
+}

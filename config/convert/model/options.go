@@ -1,0 +1,161 @@
+package model
+
+import (
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Map is a YAML mapping with the keys of docs/config.md.
+type Map = map[string]any
+
+// Options are the options of a route. The path is forwarded unchanged unless Rewrite is set.
+type Options struct {
+	Rewrite *Rewrite
+	Auth    Map // the auth section
+	// Request and Response are applied in order. Across rules, an earlier rule edits the request first and the
+	// response last.
+	Request, Response []HeaderEdit
+	// Other has any other options by key, such as "preserve_host" and "timeouts". A later rule overrides an earlier one.
+	Other Map
+}
+
+// Set sets a key of Other.
+func (o *Options) Set(key string, value any) {
+	if o.Other == nil {
+		o.Other = Map{}
+	}
+	o.Other[key] = value
+}
+
+// Rewrite is a route's rewrite section. Regex sees the encoded path: get it from [Pattern.String].
+type Rewrite struct {
+	Regex     string   `yaml:"regex,omitempty"`
+	To        Template `yaml:"to,omitempty"`
+	AddPrefix Template `yaml:"add_prefix,omitempty"`
+	Query     Map      `yaml:"query,omitempty"`
+}
+
+// EditOp is the operation of a HeaderEdit.
+type EditOp string
+
+// The operations on headers.
+const (
+	Set    EditOp = "set"
+	Add    EditOp = "add"
+	Remove EditOp = "remove"
+)
+
+// HeaderEdit changes one header.
+type HeaderEdit struct {
+	Op    EditOp
+	Name  string
+	Value Template
+}
+
+// Template is text with the variables of docs/config.md, such as {path}. Build its constant parts with [Literal].
+type Template string
+
+// Literal returns the template for a constant text.
+func Literal(text string) Template { return Template(strings.ReplaceAll(text, "{", "{{")) }
+
+// Constant returns the text of a template, and whether it has no variables.
+func (t Template) Constant() (string, bool) {
+	return strings.ReplaceAll(string(t), "{{", "{"), !strings.Contains(strings.ReplaceAll(string(t), "{{", ""), "{")
+}
+
+// MarshalYAML protects constant text that package config would read as an nginx variable.
+func (t Template) MarshalYAML() (any, error) {
+	if text, ok := t.Constant(); ok && strings.ContainsAny(text, "${") {
+		return Map{"literal": text}, nil
+	}
+	return string(t), nil
+}
+
+var bodyVariable = regexp.MustCompile(`\{\w+\}`)
+
+// body returns the template as a response body, in which braces are not doubled.
+func (t Template) body() any {
+	text, constant := t.Constant()
+	if constant && bodyVariable.MatchString(text) {
+		return Map{"literal": text}
+	}
+	return text
+}
+
+// before returns a copy of a with the options of an earlier rule. conflict names an option that cannot be combined.
+func (o *Options) before(a *Action) (_ *Action, conflict string) {
+	out := *a
+	out.Request, out.Response = slices.Concat(o.Request, a.Request), slices.Concat(a.Response, o.Response)
+	if len(o.Other) > 0 {
+		out.Other = maps.Clone(o.Other)
+		maps.Copy(out.Other, a.Other)
+	}
+	if o.Auth != nil {
+		if a.Auth != nil && !reflect.DeepEqual(a.Auth, o.Auth) {
+			return nil, "auth"
+		}
+		out.Auth = o.Auth
+	}
+	switch first, second := o.Rewrite, a.Rewrite; {
+	case first == nil:
+	case a.Redirect != nil && (a.Redirect.Groups != nil || strings.Contains(string(a.Redirect.To), "{path}")):
+		return nil, "rewrite or redirect"
+	case second == nil:
+		out.Rewrite = first
+	case second.Regex == "" && second.To == "" && (first.Query == nil || second.Query == nil):
+		both := *first
+		both.AddPrefix = second.AddPrefix + first.AddPrefix
+		if second.Query != nil {
+			both.Query = second.Query
+		}
+		out.Rewrite = &both
+	default:
+		return nil, "rewrite"
+	}
+	return &out, ""
+}
+
+// headerSection is request_headers or response_headers. Nodes remove, then set, then add.
+type headerSection struct {
+	Set    map[string]Template `yaml:"set,omitempty"`
+	Add    Map                 `yaml:"add,omitempty"`
+	Remove []string            `yaml:"remove,omitempty"`
+}
+
+// foldEdits returns the section with the same effect as the edits, or nil if there are none.
+func foldEdits(edits []HeaderEdit) *headerSection {
+	if len(edits) == 0 {
+		return nil
+	}
+	s := &headerSection{Set: map[string]Template{}, Add: Map{}}
+	spellings := map[string]string{}
+	for _, e := range edits {
+		name, ok := spellings[strings.ToLower(e.Name)]
+		if !ok {
+			name, spellings[strings.ToLower(e.Name)] = e.Name, e.Name
+		}
+		if e.Op == Add {
+			switch known := s.Add[name].(type) {
+			case nil:
+				s.Add[name] = e.Value
+			case Template:
+				s.Add[name] = []Template{known, e.Value}
+			case []Template:
+				s.Add[name] = append(known, e.Value)
+			}
+			continue
+		}
+		delete(s.Set, name)
+		delete(s.Add, name)
+		s.Remove = slices.DeleteFunc(s.Remove, func(other string) bool { return other == name })
+		if e.Op == Set {
+			s.Set[name] = e.Value
+		} else {
+			s.Remove = append(s.Remove, name)
+		}
+	}
+	return s
+}

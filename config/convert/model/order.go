@@ -1,0 +1,200 @@
+package model
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+)
+
+const (
+	// maxCompared is the largest number of routes that are compared pairwise. Longer lists are not simplified, and
+	// each route gets its own priority.
+	maxCompared = 3000
+	// priorityStep leaves room for routes that users add.
+	priorityStep = 10
+)
+
+// dropHidden removes routes that get no requests.
+func dropHidden(routes []*route) (kept []*route) {
+	for _, r := range routes {
+		i := -1
+		if len(routes) <= maxCompared {
+			i = slices.IndexFunc(kept, func(earlier *route) bool { return earlier.covers(&r.region) })
+		}
+		if i < 0 {
+			i = coveredOnEachSocket(kept, r)
+		}
+		if i < 0 {
+			kept = append(kept, r)
+		} else if by := kept[i]; by.closed && !r.action.refuses() {
+			by.hidden = append(by.hidden, r)
+		}
+	}
+	return kept
+}
+
+// coveredOnEachSocket returns the index of one of the routes that together cover r on all its sockets, or -1.
+func coveredOnEachSocket(routes []*route, r *route) (index int) {
+	if len(r.sockets) < 2 || len(routes) > maxCompared {
+		return -1
+	}
+	for _, s := range r.sockets {
+		part := r.region
+		part.sockets = []Socket{s}
+		if index = slices.IndexFunc(routes, func(earlier *route) bool { return earlier.covers(&part) }); index < 0 {
+			break
+		}
+	}
+	return index
+}
+
+// simplify prefers prefixes to regexes, and removes routes whose requests a later route treats the same.
+func simplify(routes []*route) []*route {
+	if len(routes) > maxCompared {
+		return routes
+	}
+	for i, r := range routes {
+		if r.path == nil || r.path.kind != kindPrefix || !strings.HasSuffix(r.path.lead, "/") || strings.HasSuffix(r.path.lead, "//") {
+			continue
+		}
+		bare := r.region
+		bare.path = Exact(strings.TrimSuffix(r.path.lead, "/"))
+		if slices.ContainsFunc(routes[:i], func(earlier *route) bool { return earlier.covers(&bare) }) {
+			r.path, r.widened = subtree(bare.path.lead), true
+		}
+	}
+	for i := len(routes) - 1; i >= 0; i-- {
+		r := routes[i]
+		// Routes with a rewrite stay because strip_path differs from it for the bare prefix.
+		if r.why != nil || r.action.Rewrite != nil || r.action.Redirect != nil && r.action.Redirect.Groups != nil {
+			continue
+		}
+		for _, later := range routes[i+1:] {
+			if later.key == r.key && !later.closed && later.covers(&r.region) {
+				routes = slices.Delete(routes, i, i+1)
+				break
+			}
+			if later.key != r.key && later.overlaps(&r.region) {
+				break
+			}
+		}
+	}
+	return routes
+}
+
+// ambiguousPath matches the paths that a decoding proxy reads differently from all readings that nodes check against
+// restricted routes. In PCRE, $ also matches before a final line feed.
+const ambiguousPath = `%0[0A]|(//|%2F).*(;|%3B|%5C)|(;|%3B|%5C).*(//|%2F)`
+
+// protectRefusals keeps other spellings of a refused path from reaching a backend. Nodes do that on their own only
+// for routes with 401, 403, ip or auth, and in part for 404.
+func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
+	var forwards []*route
+	for _, r := range routes {
+		if r.action.Backends != nil {
+			forwards = append(forwards, r)
+		}
+	}
+	exposed := false
+	for _, r := range routes {
+		anyPath := r.region
+		anyPath.path = nil
+		if !r.restricts() || !slices.ContainsFunc(forwards, func(other *route) bool {
+			return other.path != r.path && other.overlaps(&anyPath)
+		}) {
+			continue
+		}
+		exposed = true
+		if status := r.action.status(); r.action.refuses() && status != http.StatusUnauthorized && status != http.StatusForbidden {
+			// Nodes route /a;x like /a, unless the path of the route for /a;x has a semicolon.
+			path := Prefix("/")
+			if r.path != nil {
+				path = r.path
+			}
+			r.path = newPattern(kindRegex, path.lead, path.regex+";?")
+			r.anyIP = decodes && status != http.StatusNotFound && r.denied == nil
+			if r.anyIP {
+				r.comment = "With ip, nodes also refuse other spellings of these paths."
+			}
+		}
+	}
+	if !exposed || !decodes {
+		return routes
+	}
+	return slices.Insert(routes, 0, &route{
+		region:  region{sockets: sockets, path: newPattern(kindRegex, "", ambiguousPath)},
+		outcome: outcome{action: Status(http.StatusBadRequest)},
+		comment: "Ambiguous paths could bypass the access rules below.",
+	})
+}
+
+// prioritize gives each route the lowest priority with which it wins against all later routes.
+func prioritize(routes []*route) {
+	// Nodes try routes with the same regex and host together, at the position of the first.
+	first, start := map[string]int{}, make([]int, len(routes))
+	for i, r := range routes {
+		start[i] = i
+		for h := 0; r.path != nil && h < max(len(r.hosts), 1); h++ {
+			key := r.path.regex
+			if r.hosts != nil {
+				key += " " + r.hosts[h]
+			}
+			if _, ok := first[key]; !ok {
+				first[key] = i
+			}
+			start[i] = min(start[i], first[key])
+		}
+	}
+	for i, r := range slices.Backward(routes) {
+		if len(routes) > maxCompared {
+			r.priority = len(routes) - 1 - i
+			continue
+		}
+		for j := i + 1; j < len(routes); j++ {
+			needed := routes[j].priority
+			if !r.precedes(&routes[j].region, start[j] > i) {
+				needed += priorityStep
+			}
+			if needed > r.priority && r.overlaps(&routes[j].region) {
+				r.priority = needed
+			}
+		}
+	}
+}
+
+// precedes reports whether nodes prefer r to o at equal priority (docs/config.md, "Which route wins"). It errs towards
+// false. inOrder is set if r's regex is tried before o's.
+func (r *region) precedes(o *region, inOrder bool) bool {
+	if !slices.Equal(r.hosts, o.hosts) {
+		isWildcard := func(host string) bool { return strings.HasPrefix(host, "*") }
+		switch {
+		case r.hosts == nil || o.hosts == nil:
+			return o.hosts == nil
+		case slices.ContainsFunc(r.hosts, isWildcard):
+			return false
+		case !listsOverlap(r.hosts, o.hosts, equal):
+			return true // only wildcards of o can match
+		}
+	}
+	own, other := r.pathRank(), o.pathRank()
+	switch {
+	case own != other:
+		return own > other
+	case own < 0 && r.path.regex != o.path.regex:
+		return inOrder
+	}
+	return len(r.fields)+min(len(r.methods), 1) > len(o.fields)+min(len(o.methods), 1)
+}
+
+// pathRank is highest for exact paths, then for long prefixes, and negative for regexes.
+func (r *region) pathRank() int {
+	switch {
+	case r.path == nil:
+		return 0
+	case r.path.kind == kindExact:
+		return 1 << 30
+	case r.path.kind == kindSubtree:
+		return len(r.path.lead)
+	}
+	return -1
+}

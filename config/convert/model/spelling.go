@@ -1,0 +1,216 @@
+package model
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"regexp/syntax"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Spelling is the form of the path that the original compares. Its methods translate the original's patterns.
+type Spelling int
+
+const (
+	// Decoded is for a proxy that percent-decodes the path before matching.
+	Decoded Spelling = iota
+	// Raw is for a proxy that matches the path as sent.
+	Raw
+)
+
+// delimiters may appear in a normalized path both plain and percent-encoded (RFC 3986 section 3.3).
+const delimiters = "!$&'()*+,;=:@"
+
+// isPlain reports whether c is unreserved (RFC 3986 section 2.3) or a slash.
+func isPlain(c rune) bool {
+	return c >= '0' && c <= '9' || c|0x20 >= 'a' && c|0x20 <= 'z' || strings.ContainsRune("-._~/", c)
+}
+
+var percentEncoding = regexp.MustCompile(`%[0-9a-fA-F]{2}`)
+
+// Encode returns a path in the percent-encoded form of a config.
+func (s Spelling) Encode(path string) string {
+	if s == Raw {
+		path = percentEncoding.ReplaceAllStringFunc(path, strings.ToUpper)
+	}
+	var out strings.Builder
+	for _, c := range []byte(path) {
+		if isPlain(rune(c)) || strings.IndexByte(delimiters, c) >= 0 || s == Raw && c == '%' {
+			out.WriteByte(c)
+		} else {
+			fmt.Fprintf(&out, "%%%02X", c)
+		}
+	}
+	return out.String()
+}
+
+// Exact matches one path.
+func (s Spelling) Exact(path string) *Pattern { return s.literal(path, Exact, "$") }
+
+// Prefix matches all paths that begin with the text, so /api also matches /apix.
+func (s Spelling) Prefix(path string) *Pattern { return s.literal(path, Prefix, "") }
+
+// Subtree matches a path and everything below it, so /api matches /api and /api/x. The path has no trailing slash.
+func (s Spelling) Subtree(path string) *Pattern { return s.literal(path, subtree, "(?:/|$)") }
+
+func (s Spelling) literal(path string, plain func(string) *Pattern, end string) *Pattern {
+	if strings.HasPrefix(path, "/") && !strings.ContainsAny(path, delimiters) && !strings.Contains(path+"/", "/./") &&
+		!strings.Contains(path+"/", "/../") {
+		return plain(s.Encode(path))
+	}
+	return newPattern(kindRegex, "", "^"+s.quote(path)+end)
+}
+
+// quote returns a regex for all spellings of a literal.
+func (s Spelling) quote(text string) string {
+	var out strings.Builder
+	for _, c := range s.Encode(text) {
+		if s == Decoded && strings.ContainsRune(delimiters, c) {
+			fmt.Fprintf(&out, "(?:%s|%%%02X)", regexp.QuoteMeta(string(c)), c)
+		} else {
+			out.WriteString(regexp.QuoteMeta(string(c)))
+		}
+	}
+	return out.String()
+}
+
+// Regex matches the paths in which an RE2 regex finds a match. Begin it with (?i) to ignore case.
+func (s Spelling) Regex(text string) (*Pattern, error) {
+	if s == Raw {
+		text = percentEncoding.ReplaceAllStringFunc(text, strings.ToUpper)
+	}
+	body, fold := strings.CutPrefix(text, "(?i)")
+	if strings.Contains(body, "(?-") {
+		body, fold = text, false
+	}
+	e, err := syntax.Parse(body, syntax.Perl)
+	if err != nil {
+		return nil, err
+	}
+	p := regexEncoder{Spelling: s, fold: fold}
+	encoded := p.encode(e, false)
+	switch {
+	case p.err != nil:
+		return nil, p.err
+	case !p.changed:
+		return Regex(text)
+	case fold:
+		return Regex("(?i)" + encoded)
+	}
+	return Regex(encoded)
+}
+
+// regexEncoder prints a regex so that it matches encoded paths.
+type regexEncoder struct {
+	Spelling
+	fold, changed bool
+	err           error
+}
+
+// encode prints e. repeated is set directly below * and +.
+func (p *regexEncoder) encode(e *syntax.Regexp, repeated bool) string {
+	var subs []string
+	for _, sub := range e.Sub {
+		subs = append(subs, p.encode(sub, e.Op == syntax.OpStar || e.Op == syntax.OpPlus))
+	}
+	switch e.Op {
+	case syntax.OpLiteral:
+		return p.literal(e)
+	case syntax.OpAnyChar, syntax.OpAnyCharNotNL:
+		return p.class(".", []rune{0, unicode.MaxRune}, repeated)
+	case syntax.OpCharClass:
+		return p.class(e.String(), e.Rune, repeated)
+	case syntax.OpBeginText, syntax.OpBeginLine:
+		return "^"
+	case syntax.OpEndText, syntax.OpEndLine:
+		return "$"
+	case syntax.OpCapture:
+		return "(" + subs[0] + ")"
+	case syntax.OpConcat:
+		return strings.Join(subs, "")
+	case syntax.OpAlternate:
+		return "(?:" + strings.Join(subs, "|") + ")"
+	case syntax.OpStar, syntax.OpPlus, syntax.OpQuest, syntax.OpRepeat:
+		operator := *e
+		operator.Sub = []*syntax.Regexp{{Op: syntax.OpLiteral, Rune: []rune{'x'}}}
+		if op := e.Sub[0].Op; op != syntax.OpCapture && op != syntax.OpAlternate && op != syntax.OpCharClass && len(subs[0]) != 1 {
+			subs[0] = "(?:" + subs[0] + ")"
+		}
+		return subs[0] + operator.String()[1:]
+	}
+	return e.String()
+}
+
+func (p *regexEncoder) literal(e *syntax.Regexp) string {
+	text, fold := string(e.Rune), e.Flags&syntax.FoldCase != 0
+	if (fold || p.fold) && strings.ContainsFunc(text, func(c rune) bool { return c >= utf8.RuneSelf && unicode.IsLetter(c) }) {
+		p.err = errors.New("non-ASCII letters cannot be matched case-insensitively")
+	}
+	quoted := p.quote(text)
+	p.changed = p.changed || quoted != regexp.QuoteMeta(text)
+	if fold {
+		return "(?i:" + quoted + ")"
+	}
+	return quoted
+}
+
+// class prints a character class, whose encoded members are three characters long.
+func (p *regexEncoder) class(text string, ranges []rune, repeated bool) string {
+	has := func(c rune) bool {
+		for i := 0; i < len(ranges); i += 2 {
+			if ranges[i] <= c && c <= ranges[i+1] {
+				return true
+			}
+		}
+		return false
+	}
+	negated := has(unicode.MaxRune)
+	var listed charSet // the plain members, or the plain non-members if negated
+	var digits [16]string
+	everyEncoding := true
+	for c := range rune(256) {
+		inPath := isPlain(c) || strings.ContainsRune(delimiters, c) || p.Spelling == Raw && c == '%'
+		if inPath && has(c) != negated {
+			listed.add(c)
+		}
+		if c >= utf8.RuneSelf && has(c) != negated {
+			p.err = errors.New("character classes with non-ASCII members are not supported")
+		}
+		switch {
+		case isPlain(c) || inPath && p.Spelling == Raw:
+		case has(c):
+			digits[c>>4] += fmt.Sprintf("%X", c&15)
+		case c != '\n':
+			everyEncoding = false
+		}
+	}
+	var encodings []string
+	for high, low := range digits {
+		if low != "" {
+			encodings = append(encodings, fmt.Sprintf("%X[%s]", high, strings.Replace(low, "0123456789ABCDEF", "0-9A-F", 1)))
+		}
+	}
+	hasDigits := !strings.ContainsFunc("0123456789ABCDEF", func(c rune) bool { return !has(c) })
+	if encodings == nil || everyEncoding && hasDigits && has('%') && (repeated || p.Spelling == Raw) {
+		return text
+	}
+	p.changed = true
+	if everyEncoding {
+		encodings = []string{".."}
+	}
+	encoded := "%" + strings.Join(encodings, "|%")
+	switch {
+	case negated && p.Spelling == Decoded:
+		listed.add('%')
+		fallthrough
+	case negated && listed != charSet{}:
+		return "(?:[^" + listed.members() + "]|" + encoded + ")"
+	case negated:
+		return text
+	case listed == charSet{}:
+		return "(?:" + encoded + ")"
+	}
+	return "(?:[" + listed.members() + "]|" + encoded + ")"
+}
