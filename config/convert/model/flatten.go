@@ -1,6 +1,7 @@
 package model
 
 import (
+	"cmp"
 	"net/http"
 	"reflect"
 	"slices"
@@ -201,10 +202,7 @@ func (f *flattener) branch(c *Cond, then, otherwise *entry) *entry {
 
 // restrict returns the entries from list up to end, each restricted to r.
 func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all []entry) {
-	for e := list; e != end; e = e.next {
-		if e == nil {
-			break
-		}
+	for e := list; e != nil && e != end; e = e.next {
 		if !r.overlaps(&e.region) {
 			continue
 		}
@@ -227,9 +225,7 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 func byClient(clients *addressSet, in, out outcome) outcome {
 	others := clients.complement()
 	keep := func(o, other outcome, denied *addressSet) outcome {
-		if other.closed && !o.closed {
-			o.why = other.why
-		}
+		o.why = cmp.Or(o.why, other.why)
 		if o.denied = denied; denied == allAddresses {
 			return outcome{at: o.at, action: Status(http.StatusForbidden), why: o.why}
 		}

@@ -48,7 +48,7 @@ type routeSection struct {
 }
 
 // withoutBackend are the options that also apply to redirects and fixed responses.
-var withoutBackend = []string{"ip", "auth", "rate_limit", "cors", "response_headers", "security_headers"}
+var withoutBackend = []string{"ip", "auth", "rate_limit", "cors", "response_headers", "security_headers", "error_pages"}
 
 var numberedGroup = regexp.MustCompile(`\{([1-9])\}`)
 
