@@ -181,8 +181,9 @@ var forwardAuthSection = section[resourcev1.ForwardAuth]{
 	form: `a mapping such as {url: "http://127.0.0.1:4180/"}`,
 	keys: []key[resourcev1.ForwardAuth]{
 		{name: "url", form: "URL",
-			about: "the service's verification URL; a non-2xx response is relayed to the client with its headers and body; required",
-			read:  func(r *reader, v value, s *resourcev1.ForwardAuth) { s.Url, _ = r.webURL(v) }},
+			about: "the service's verification URL; a non-2xx response is relayed to the client " +
+				"with its headers and body; required",
+			read: func(r *reader, v value, s *resourcev1.ForwardAuth) { s.Url, _ = r.webURL(v) }},
 		{name: "response_headers", form: "list of headers", initial: "[]",
 			about: "headers to copy from the service's response to the backend request, such as the user name; " +
 				"client headers with these names are removed",

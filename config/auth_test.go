@@ -54,7 +54,7 @@ func TestUnusableAuth(t *testing.T) {
 	for written, want := range map[string]string{
 		"{}":                                   at + ": has 0 methods: write one of basic, forward, jwt and api_key, or auth: off",
 		"{basic: {}}":                          at + ".basic: users_file is missing: write the name of an htpasswd file",
-		"{basic: {users_file: ./keys}}":        at + `.basic.users_file: "./keys", line 1: the password is not hashed, or with an old method that only its first 8 characters count for: run htpasswd -B for this user`,
+		"{basic: {users_file: ./keys}}":        at + `.basic.users_file: "./keys", line 1: plaintext password or DES crypt hash: run htpasswd -B for this user`,
 		"{basic: {users_file: ./blocked.txt}}": at + `.basic.users_file: "./blocked.txt" has no user: add one with htpasswd -B`,
 		"{basic: {users_file: ./htpasswd, realm: 'a\"'}}":                                           at + `.basic.realm: "a\"" is not a valid realm: write at most 128 letters, digits and spaces`,
 		"{basic: {users_file: ./htpasswd}, api_key: {keys_file: ./keys}}":                           at + ": has 2 methods: write one of basic, forward, jwt and api_key, or auth: off",
@@ -75,7 +75,7 @@ func TestUnusableAuth(t *testing.T) {
 	}
 	files := map[string][]byte{"f": []byte("ann:$apr1$abc$PZF73YJz5hJ9yyI.7OP.R.")}
 	wantProblems(t, routeEntry("auth: {basic: {users_file: f}}"), files,
-		at+`.basic.users_file: warning: "f", line 1: the hash is MD5, which is fast to guess: run htpasswd -B for this user`)
+		at+`.basic.users_file: warning: "f", line 1: weak MD5 hash: run htpasswd -B for this user`)
 }
 
 func TestJWTIssuersAndDiscovery(t *testing.T) {

@@ -19,7 +19,7 @@ const (
 	protocolGRPC = "grpc"
 	protocolHTTP = "http"
 
-	// The ports of OTLP, and the path over HTTP.
+	// OTLP defaults.
 	portOTLPGRPC = "4317"
 	portOTLPHTTP = "4318"
 	pathOTLP     = "/v1/traces"
@@ -41,21 +41,29 @@ type tracingSettings struct {
 var tracingSection = section[tracingSettings]{
 	form: `a mapping such as {endpoint: "http://10.0.0.5:4317"}`,
 	keys: []key[tracingSettings]{
-		{name: "endpoint", form: "URL", about: "the OpenTelemetry collector that gets the spans; `https` for TLS. Without a port, 4317 for `grpc`, 4318 for `http`, and 443 with TLS; required",
+		{name: "endpoint", form: "URL",
+			about: "the OpenTelemetry collector; `https` enables TLS. " +
+				"The default port is 4317 for `grpc`, 4318 for `http`, and 443 with TLS; required",
 			read: func(r *reader, v value, s *tracingSettings) { take(&s.endpoint, v, r.collectorURL) }},
-		{name: "protocol", form: "grpc or http", initial: protocolGRPC, about: "OTLP over gRPC, or over HTTP; with `http`, `/v1/traces` is appended to the URL",
+		{name: "protocol", form: "grpc or http", initial: protocolGRPC,
+			about: "OTLP over gRPC or HTTP; with `http`, `/v1/traces` is appended to the URL",
 			read: func(r *reader, v value, s *tracingSettings) {
 				take(&s.protocol, v, func(v value) (string, bool) { return r.choice(v, []string{protocolGRPC, protocolHTTP}) })
 			}},
-		{name: "headers", form: "mapping of names to values or `{file: NAME}`", about: "sent to the collector, such as an API key",
-			read: func(r *reader, v value, s *tracingSettings) { take(&s.headers, v, r.tracingHeaders) }},
-		{name: "ca_file", form: "file name", about: "PEM: the authorities that may have signed the collector's certificate; without it, those of the node's system",
-			read: func(r *reader, v value, s *tracingSettings) { take(&s.caFile, v, r.fileName) }},
-		{name: "percent", form: "number, 0 to 100", initial: "100", about: "the share of the traces that are recorded; it can have a fraction, such as 0.1",
-			read: func(r *reader, v value, s *tracingSettings) { take(&s.percent, v, r.percentage) }},
-		{name: "continue_traces", form: "true or false", initial: "true", about: "traces that come from `trusted_proxies` are continued, and recorded if the proxy says so; false: every request begins a trace, for a proxy that passes on what its clients send",
+		{name: "headers", form: "mapping of names to values or `{file: NAME}`",
+			about: "headers for the collector, such as an API key",
+			read:  func(r *reader, v value, s *tracingSettings) { take(&s.headers, v, r.tracingHeaders) }},
+		{name: "ca_file", form: "file name",
+			about: "PEM file with the CAs that verify the collector's certificate; the default is the node's system CAs",
+			read:  func(r *reader, v value, s *tracingSettings) { take(&s.caFile, v, r.fileName) }},
+		{name: "percent", form: "number, 0 to 100", initial: "100",
+			about: "the percentage of traces to sample; fractions such as 0.1 are allowed",
+			read:  func(r *reader, v value, s *tracingSettings) { take(&s.percent, v, r.percentage) }},
+		{name: "continue_traces", form: "true or false", initial: "true",
+			about: "continue the traces and sampling decisions of `trusted_proxies`; " +
+				"set false if such a proxy passes its clients' `traceparent` through",
 			read: func(r *reader, v value, s *tracingSettings) { take(&s.continueTraces, v, r.boolean) }},
-		{name: "service", form: "text", initial: defaultService, about: "the name under which the collector shows the nodes (`service.name`)",
+		{name: "service", form: "text", initial: defaultService, about: "the `service.name` of the spans",
 			read: func(r *reader, v value, s *tracingSettings) {
 				take(&s.service, v, func(v value) (string, bool) { return r.text(v, "a name such as edge") })
 			}},
@@ -68,7 +76,7 @@ func (r *reader) tracing(v value) (*resourcev1.Tracing, bool) {
 	var s tracingSettings
 	read := tracingSection.read(r, v, &s)
 	var authorities []byte
-	if s.caFile.isSet() { // in spite of errors: a first parse may only look for the names of files
+	if s.caFile.isSet() { // even after errors, because a first pass may only collect file names
 		authorities = r.authorities(s.caFile)
 	}
 	if !read || r.errorCount() != before {
@@ -81,7 +89,7 @@ func (r *reader) tracing(v value) (*resourcev1.Tracing, bool) {
 	protocol := s.protocol.or(protocolGRPC)
 	endpoint := r.endpoint(s.endpoint, protocol)
 	if s.caFile.isSet() && endpoint.Scheme != "https" {
-		r.errorf(s.caFile.at, "is for TLS: write https in endpoint, or delete ca_file")
+		r.errorf(s.caFile.at, "requires TLS: write https in endpoint, or delete ca_file")
 	}
 	return &resourcev1.Tracing{
 		Endpoint: endpoint.String(), Protocol: protocol, Headers: s.headers.value, CaPem: authorities,
@@ -97,16 +105,17 @@ func (r *reader) collectorURL(v value) (*url.URL, bool) {
 	u, err := url.Parse(text)
 	switch {
 	case err == nil && u.User != nil:
-		r.errorf(v, "the URL has a password, which everyone who can see the configuration can read: write a header, such as {Authorization: {file: NAME}}")
+		r.errorf(v, "the URL exposes a password to anyone who can read the config: "+
+			"use a header, such as {Authorization: {file: NAME}}")
 	case err != nil || u.Hostname() == "" || u.Scheme != "https" && u.Scheme != "http" || u.RawQuery != "" || u.Fragment != "":
-		r.errorf(v, "%s is not the URL of a collector: write one such as http://10.0.0.5:4317", quote(text))
+		r.errorf(v, "%s is not a valid collector URL: write a URL such as http://10.0.0.5:4317", quote(text))
 	default:
 		return u, true
 	}
 	return nil, false
 }
 
-// endpoint completes the collector's URL.
+// endpoint adds the default port and path to the collector's URL.
 func (r *reader) endpoint(written option[*url.URL], protocol string) *url.URL {
 	u, port, other, hint := *written.value, portOTLPGRPC, portOTLPHTTP, protocolHTTP
 	if protocol == protocolHTTP {
@@ -119,7 +128,7 @@ func (r *reader) endpoint(written option[*url.URL], protocol string) *url.URL {
 	}
 	switch {
 	case u.Port() == other:
-		r.warnf(written.at, "port %s is usually the one of protocol: %s", other, hint)
+		r.warnf(written.at, "port %s is the default for protocol: %s", other, hint)
 	case u.Port() == "" && u.Scheme == "https":
 		u.Host = net.JoinHostPort(u.Hostname(), "443")
 	case u.Port() == "":
@@ -141,7 +150,7 @@ func (r *reader) percentage(v value) (float64, bool) {
 	return n, true
 }
 
-// tracingHeaders reads names and values. They are sorted, because their order has no meaning.
+// tracingHeaders reads the headers, and sorts them because order is irrelevant.
 func (r *reader) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 	before := r.errorCount()
 	if isNull(v.node) {
@@ -156,7 +165,8 @@ func (r *reader) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 		item := v.at(name.Value, node)
 		field := &resourcev1.Field{Name: strings.ToLower(name.Value)}
 		switch {
-		case !isFieldName(name.Value), strings.HasPrefix(field.Name, "grpc-"), slices.Contains([]string{"host", "content-type", "content-length", "connection", "te"}, field.Name):
+		case !isFieldName(name.Value), strings.HasPrefix(field.Name, "grpc-"),
+			slices.Contains([]string{"host", "content-type", "content-length", "connection", "te"}, field.Name):
 			r.errorf(placeOf(name, item.step), "%s cannot be set here: write a header such as Authorization", quote(name.Value))
 			continue
 		case slices.ContainsFunc(out, func(f *resourcev1.Field) bool { return f.Name == field.Name }):
@@ -185,7 +195,7 @@ func (r *reader) tracingHeader(v value, name string) (string, bool) {
 	case !ok:
 		return "", false
 	case len(text) > longestFieldValue || strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' }):
-		r.errorf(v, "the value cannot be sent in a header: write up to %d characters of ASCII", longestFieldValue)
+		r.errorf(v, "invalid header value: write at most %d printable ASCII characters", longestFieldValue)
 		return "", false
 	case isCredential(name, text):
 		r.warnf(v, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
@@ -193,17 +203,18 @@ func (r *reader) tracingHeader(v value, name string) (string, bool) {
 	return text, true
 }
 
-// eachTracingSecret calls yield for each header with a value from a file. named has the names of the files in place of the values.
+// eachTracingSecret calls yield for each header whose value comes from a file. named holds file names instead of values.
 func eachTracingSecret(named, made *resourcev1.Tracing, yield func(text, file string)) {
 	for _, header := range named.GetHeaders() {
 		file, ok := strings.CutPrefix(header.Value, fileMarker)
-		if at := slices.IndexFunc(made.GetHeaders(), func(f *resourcev1.Field) bool { return f.Name == header.Name }); ok && at >= 0 {
+		at := slices.IndexFunc(made.GetHeaders(), func(f *resourcev1.Field) bool { return f.Name == header.Name })
+		if ok && at >= 0 {
 			yield(made.Headers[at].Value, file)
 		}
 	}
 }
 
-// tracingDetails describes what changed, without the values of headers.
+// tracingDetails describes what changed, omitting header values.
 func tracingDetails(a, b *resourcev1.Tracing) []string {
 	switch {
 	case b == nil && a == nil:
@@ -215,7 +226,8 @@ func tracingDetails(a, b *resourcev1.Tracing) []string {
 	details := detail(first, "tracing: endpoint", a.GetEndpoint(), b.GetEndpoint())
 	details = append(details, detail(first, "tracing: protocol", a.GetProtocol(), b.GetProtocol())...)
 	details = append(details, detail(first, "tracing: percent", a.GetPercent(), b.GetPercent())...)
-	details = append(details, detailUnless(true, first, "tracing: continue_traces", a.GetContinueTraces(), b.GetContinueTraces())...)
+	details = append(details,
+		detailUnless(true, first, "tracing: continue_traces", a.GetContinueTraces(), b.GetContinueTraces())...)
 	details = append(details, detailUnless(defaultService, first, "tracing: service", a.GetService(), b.GetService())...)
 	if !bytes.Equal(a.GetCaPem(), b.GetCaPem()) {
 		details = append(details, "tracing: ca_file "+present(a.GetCaPem(), b.GetCaPem()))

@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// cryptDigits are the 64 digits of crypt(3), from the lowest value.
+// cryptDigits is the base64 alphabet of crypt(3).
 const cryptDigits = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
-// appendCrypt appends three bytes as four digits, or fewer for the last ones. The lowest bits come first.
+// appendCrypt appends three bytes as four digits, or fewer at the end, least significant bits first.
 func appendCrypt(out []byte, high, middle, low byte, digits int) []byte {
 	bits := uint32(high)<<16 | uint32(middle)<<8 | uint32(low)
 	for range digits {
@@ -26,7 +26,7 @@ func appendCrypt(out []byte, high, middle, low byte, digits int) []byte {
 // shaCrypt is one of the two SHA-2 methods of crypt(3) (https://www.akkadia.org/drepper/SHA-crypt.txt).
 type shaCrypt struct {
 	new func() hash.Hash
-	// encode writes a sum in the method's own order of bytes.
+	// encode encodes a digest in the method's byte order.
 	encode func(sum []byte) []byte
 }
 
@@ -78,7 +78,7 @@ func parseSHACrypt(hash string, method *shaCrypt) (func(string) bool, error) {
 	}, nil
 }
 
-// sum computes the hash. The comments have the numbers of the steps in the specification.
+// sum computes the hash. The comments give the specification's step numbers.
 func (c *shaCrypt) sum(password, salt string, rounds int) []byte {
 	h := c.new()
 	write := func(parts ...[]byte) []byte {
@@ -118,7 +118,7 @@ func (c *shaCrypt) sum(password, salt string, rounds int) []byte {
 	return c.encode(a)
 }
 
-// stretch returns what is hashed in one round: the last sum, the key and the salt, in an order that depends on the round.
+// stretch returns the input of one round: the previous digest, the key and the salt, in a round-dependent order.
 func stretch(round int, last, key, salt []byte) [][]byte {
 	parts := make([][]byte, 0, 4)
 	if round%2 == 1 {
@@ -147,7 +147,7 @@ func repeated(b []byte, n int) []byte {
 	return out[:n]
 }
 
-// apr1Magic begins the hashes of Apache's method, an MD5 crypt.
+// apr1Magic is the prefix of Apache's MD5 crypt variant.
 const apr1Magic = "$apr1$"
 
 // parseAPR1 reads $apr1$SALT$HASH.

@@ -1,8 +1,8 @@
-// Package credentials reads the files with which clients are authenticated: users with hashed passwords, API keys, and the public keys that sign
-// tokens. It checks passwords and API keys against them.
+// Package credentials parses htpasswd files, API key files and JWT key sets, and verifies passwords and API keys.
 //
-// The config parser uses it to check and normalize the files, and nodes to use them. A normalized file has neither passwords nor API keys, and is read
-// as the same file. Errors never contain secrets, since they go to terminals and CI logs. The package does not know HTTP.
+// The config parser validates and normalizes these files, and nodes load the normalized form, which contains no
+// plaintext passwords or API keys and parses to the same result. Errors never contain secrets, because they appear in
+// terminals and CI logs. The package is independent of HTTP.
 package credentials
 
 import (
@@ -11,10 +11,10 @@ import (
 	"iter"
 )
 
-// maxProblems is the number of problems that are returned for a file. One of another kind would have one for each line.
+// maxProblems limits the problems per file. A file in the wrong format would otherwise yield an error for every line.
 const maxProblems = 10
 
-// problems collects what is wrong with the lines of a file.
+// problems collects errors with their line numbers.
 type problems []error
 
 func (p *problems) add(line int, format string, args ...any) {
@@ -23,7 +23,7 @@ func (p *problems) add(line int, format string, args ...any) {
 	}
 }
 
-// lines yields the lines of a file with their numbers, without empty ones and comments. A file may come from Windows.
+// lines yields numbered lines, skipping blank lines and comments. It accepts a BOM and CRLF.
 func lines(file []byte) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
 		file = bytes.TrimPrefix(file, []byte("\uFEFF"))

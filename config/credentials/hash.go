@@ -11,7 +11,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// Limits of the work for one password. A hash above them would take more than about a second of a processor, or memory that nodes need.
+// Cost limits per password. Higher costs would take more than about a second of CPU time, or too much memory.
 const (
 	maxBcryptCost   = 14
 	maxRounds       = 1_000_000 // of SHA-2 crypt
@@ -21,14 +21,14 @@ const (
 )
 
 var (
-	errUnknownHash = errors.New("the hash is of an unknown kind: run htpasswd -B for this user")
-	errPlain       = errors.New("the password is not hashed, or with an old method that only its first 8 characters count for: run htpasswd -B for this user")
-	errWeakHash    = errors.New("the hash is without a salt, or MD5: run htpasswd -B for this user")
-	errMalformed   = errors.New("the hash is incomplete or changed: run htpasswd -B for this user")
-	errExpensive   = errors.New("the hash takes more than a second or too much memory to check: create it with a lower cost, such as htpasswd -B -C 10")
+	errUnknownHash = errors.New("unsupported hash algorithm: run htpasswd -B for this user")
+	errPlain       = errors.New("plaintext password or DES crypt hash: run htpasswd -B for this user")
+	errWeakHash    = errors.New("weak or unsupported hash algorithm: run htpasswd -B for this user")
+	errMalformed   = errors.New("malformed hash: run htpasswd -B for this user")
+	errExpensive   = errors.New("the hash is too expensive to verify: use a lower cost, such as htpasswd -B -C 10")
 )
 
-// parseHash returns the function that compares a password with a hash. Errors do not contain the hash.
+// parseHash returns a function that verifies passwords against hash. Errors never contain the hash.
 func parseHash(hash string) (matches func(password string) bool, weak bool, err error) {
 	kind := ""
 	if parts := strings.SplitN(hash, "$", 3); len(parts) == 3 && parts[0] == "" {
@@ -72,7 +72,7 @@ func parseBcrypt(hash string) (func(string) bool, error) {
 	}, nil
 }
 
-// parseArgon2id reads $argon2id$v=19$m=65536,t=3,p=4$SALT$HASH, the form of the reference implementation.
+// parseArgon2id parses $argon2id$v=19$m=65536,t=3,p=4$SALT$HASH, the reference implementation's format.
 func parseArgon2id(hash string) (func(string) bool, error) {
 	parts := strings.Split(hash, "$")
 	if len(parts) != 6 || parts[2] != fmt.Sprintf("v=%d", argon2.Version) {

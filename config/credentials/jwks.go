@@ -48,7 +48,8 @@ const (
 	maxRSABits   = 8192 // bounds the verification time
 )
 
-var errNoKeySet = errors.New(`is not a key set: write JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`)
+var errNoKeySet = errors.New(`is not a key set: write JSON such as ` +
+	`{"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`)
 
 // curves maps crv to its curve and algorithm.
 var curves = map[string]struct {

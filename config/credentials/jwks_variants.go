@@ -87,7 +87,8 @@ func decodeJWK(entry []byte) (jwk, error) {
 		*parameter = toBase64URL.Replace(*parameter)
 	}
 	var chain stringList
-	if cmp.Or(k.Modulus, k.X, k.Secret) == "" && k.isForSignatures() && json.Unmarshal(raw.Chain, &chain) == nil && len(chain) > 0 {
+	hasKey := cmp.Or(k.Modulus, k.X, k.Secret) != ""
+	if !hasKey && k.isForSignatures() && json.Unmarshal(raw.Chain, &chain) == nil && len(chain) > 0 {
 		if err := k.setFromDER(chain[0]); err != nil {
 			return k, err
 		}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// UserLine returns the line of a users file for a password in plain text. The same name and password yield the same line, since a document has to
-// yield the same resources on every machine; the salt is therefore made of the name.
+// UserLine returns the htpasswd line for a plaintext password. The salt is derived from the name, because a config must
+// produce the same resources on every machine.
 func UserLine(name, password string) []byte {
 	sum := sha256.Sum256([]byte("pyserve user " + name))
 	salt := make([]byte, maxCryptSalt)

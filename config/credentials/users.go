@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// Users are the users of an htpasswd file, with the hashes of their passwords. They are immutable and safe for concurrent use.
+// Users is a parsed htpasswd file. It is immutable and safe for concurrent use.
 type Users struct {
 	entries []user // sorted by name
 	seed    maphash.Seed
@@ -22,13 +22,14 @@ type user struct {
 }
 
 const (
-	// maxUserName is the maximum length of a user's name, in bytes: it goes into logs.
+	// maxUserName is the maximum user name length in bytes. Names appear in logs.
 	maxUserName = 255
-	// maxPassword is the maximum length of a password that is checked, in bytes. The time of some hashes grows with its square.
+	// maxPassword is the maximum password length in bytes. Some hashes take quadratic time.
 	maxPassword = 512
 )
 
-// ParseUsers reads an htpasswd file: a line NAME:HASH for each user. Each problem names its line. Warnings are about hashes that are weak, but work.
+// ParseUsers parses an htpasswd file of NAME:HASH lines. Warnings report weak but usable hashes. Warnings and errors
+// include the line number.
 func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 	users = &Users{seed: maphash.MakeSeed()}
 	known := make(map[string]int)
@@ -41,13 +42,13 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 		known[name] = number
 		switch {
 		case !ok || name == "":
-			wrong.add(number, "is not a user: write NAME:HASH, as htpasswd -B prints it")
+			wrong.add(number, "malformed entry: write NAME:HASH, as htpasswd -B does")
 			continue
 		case len(name) > maxUserName || !utf8.ValidString(name) || strings.Contains(name, "\t") || !visible.Is(name):
-			wrong.add(number, "the name is too long or has an invisible character: write it again")
+			wrong.add(number, "the user name is too long or contains an invisible character: retype it")
 			continue
 		case first != 0:
-			wrong.add(number, "the user is also on line %d: delete one of them", first)
+			wrong.add(number, "duplicate of the user on line %d: delete one entry", first)
 			continue
 		}
 		matches, isWeak, err := parseHash(strings.TrimSpace(hash))
@@ -56,7 +57,7 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 			continue
 		}
 		if isWeak {
-			weak.add(number, "the hash is MD5, which is fast to guess: run htpasswd -B for this user")
+			weak.add(number, "weak MD5 hash: run htpasswd -B for this user")
 		}
 		users.entries = append(users.entries, user{name, strings.TrimSpace(hash), matches})
 	}
@@ -79,8 +80,8 @@ func (u *Users) Text() []byte {
 	return out
 }
 
-// Check reports whether a user has this password. It takes up to a second, depending on the hash. For an unknown name, it checks the password of another
-// user, always the same one for this name, so that the time does not show which names exist.
+// Check reports whether password is valid for the user. It can take up to a second. For an unknown name it verifies
+// against a fixed other user's hash, so that timing does not reveal which names exist.
 func (u *Users) Check(name, password string) bool {
 	if len(u.entries) == 0 || len(password) > maxPassword {
 		return false

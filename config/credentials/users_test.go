@@ -84,11 +84,11 @@ func TestUnusableUsers(t *testing.T) {
 	}
 	const hash = ":$apr1$abc$PZF73YJz5hJ9yyI.7OP.R.\n"
 	for text, want := range map[string]string{
-		"hunter2":                   "line 1: is not a user: write NAME:HASH, as htpasswd -B prints it",
-		hash:                        "line 1: is not a user: write NAME:HASH, as htpasswd -B prints it",
-		"a\x01" + hash:              "line 1: the name is too long or has an invisible character: write it again",
-		"\u200bann" + hash:          "line 1: the name is too long or has an invisible character: write it again",
-		"ann" + hash + "ann" + hash: "line 2: the user is also on line 1: delete one of them",
+		"hunter2":                   "line 1: malformed entry: write NAME:HASH, as htpasswd -B does",
+		hash:                        "line 1: malformed entry: write NAME:HASH, as htpasswd -B does",
+		"a\x01" + hash:              "line 1: the user name is too long or contains an invisible character: retype it",
+		"\u200bann" + hash:          "line 1: the user name is too long or contains an invisible character: retype it",
+		"ann" + hash + "ann" + hash: "line 2: duplicate of the user on line 1: delete one entry",
 	} {
 		if _, _, wrong := ParseUsers([]byte(text)); len(wrong) != 1 || wrong[0].Error() != want {
 			t.Errorf("%q: %v", text, wrong)

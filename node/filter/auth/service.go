@@ -65,7 +65,8 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 	ctx, cancel := context.WithTimeout(context.Background(), serviceTimeout)
 	defer cancel()
 	request := &http.Request{
-		Method: http.MethodGet, URL: f.url, Host: f.url.Host, Header: f.header(r), Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
+		Method: http.MethodGet, URL: f.url, Host: f.url.Host, Header: f.header(r),
+		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
 	}
 	response, err := f.connection.RoundTrip(request.WithContext(ctx))
 	if err != nil {

@@ -49,8 +49,8 @@ func parseParent(b []byte) (c spanContext, ok bool) {
 		return c, false
 	}
 	var version, flags [1]byte
-	ok = decodeHex(version[:], b[:traceAt-1]) && decodeHex(c.trace[:], b[traceAt:spanAt-1]) && decodeHex(c.span[:], b[spanAt:flagsAt-1]) &&
-		decodeHex(flags[:], b[flagsAt:parentLength])
+	ok = decodeHex(version[:], b[:traceAt-1]) && decodeHex(c.trace[:], b[traceAt:spanAt-1]) &&
+		decodeHex(c.span[:], b[spanAt:flagsAt-1]) && decodeHex(flags[:], b[flagsAt:parentLength])
 	switch {
 	case !ok, c.trace == TraceID{}, c.span == spanID{}, version[0] == 0xff:
 		return spanContext{}, false
