@@ -3,13 +3,12 @@ package proxy
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/ipset"
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/auth"
-	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -72,11 +71,11 @@ func newAddressFilter(r *resourcev1.AddressFilter, list func(file string) (*ipse
 }
 
 // checkAddress refuses a client by its address.
-func (x *Exchange) checkAddress() *Failure {
+func (x *Exchange) checkAddress() *filter.Response {
 	f, client := x.route.access.Addresses, x.client.RealIP
 	for _, set := range f.deny {
 		if set.Contains(client) {
-			return refused(http.StatusForbidden, addressDenied, errDenied)
+			return x.ctx.Reject(http.StatusForbidden, addressDenied, errDenied)
 		}
 	}
 	if f.allow == nil {
@@ -87,7 +86,7 @@ func (x *Exchange) checkAddress() *Failure {
 			return nil
 		}
 	}
-	return refused(http.StatusForbidden, addressDenied, errNotAllowed)
+	return x.ctx.Reject(http.StatusForbidden, addressDenied, errNotAllowed)
 }
 
 const addressDenied = "Clients with your address are not allowed here."
@@ -98,7 +97,7 @@ var (
 )
 
 // authenticate refuses a client whose identity the route's policy does not accept. The backend gets the fields that describe the others.
-func (x *Exchange) authenticate() *Failure {
+func (x *Exchange) authenticate() *filter.Response {
 	identity, refusal := x.route.access.Auth.Authenticate(&auth.Request{Request: &x.Request, Client: &x.client, Path: x.target.routed, Via: authVia, Trace: x.trace})
 	if refusal != nil {
 		return x.refuseClient(refusal)
@@ -110,46 +109,20 @@ func (x *Exchange) authenticate() *Failure {
 	return nil
 }
 
-// refuseClient returns the failure of a client that is not let in, or sends the authentication service's response.
-func (x *Exchange) refuseClient(r *auth.Refusal) *Failure {
-	x.challenge = r.Challenge
-	f := refused(r.Status, r.Sentence, r.Err)
-	switch {
-	case r.Status >= http.StatusInternalServerError && r.Response == nil:
-		f.Class = ClassOurs // the client has done nothing wrong
-	case r.Response == nil:
-	case x.isCall(): // gRPC clients follow no redirect and read no page
-		if f.Status < http.StatusBadRequest {
-			f.Status = http.StatusUnauthorized
-		}
-	default:
-		return x.sendRefusal(f, r.Response)
+func (x *Exchange) refuseClient(refusal *auth.Refusal) *filter.Response {
+	c := &x.ctx
+	if page := refusal.Response; page != nil && !c.Call { // gRPC clients follow no redirect and read no page
+		r := c.Respond(refusal.Status, page.Body)
+		r.Header.Buf = append(r.Header.Buf, page.Fields...)
+		r.Message, r.Err = "The authentication service has failed.", refusal.Err // recorded for a 5xx only
+		return r
 	}
-	return f
-}
-
-// sendRefusal sends the response of the authentication service. f is what it means for the client.
-func (x *Exchange) sendRefusal(f *Failure, response *auth.Response) *Failure {
-	if f.Status >= http.StatusInternalServerError { // the service itself has failed
-		f.Class, f.setting, f.Message = ClassOurs, "auth", "The authentication service has failed."
-		x.recordFailure(f)
-		x.result.class = f.Class
-		x.counts().Failed(x.shard, f.Class.index())
-		defer x.logFailure(f, slog.LevelError)
+	r := c.Reject(refusal.Status, refusal.Sentence, refusal.Err)
+	if r.Status < http.StatusBadRequest {
+		r.Status = http.StatusUnauthorized
 	}
-	header := append(http1.AppendContentLength(x.out[:0], int64(len(response.Body))), response.Fields...)
-	return x.respond(f.Status, header, response.Body)
-}
-
-// appendAccessFields appends what the route's policy adds to a response: the challenge of a 401 or 403, and cookies of the authentication service.
-func (x *Exchange) appendAccessFields(out []byte, status int) []byte {
-	if x.challenge != "" && (status == http.StatusUnauthorized || status == http.StatusForbidden) {
-		out = append(append(append(out, "WWW-Authenticate: "...), x.challenge...), "\r\n"...)
+	if refusal.Challenge != "" {
+		r.Header.Add("WWW-Authenticate", refusal.Challenge)
 	}
-	for _, cookie := range x.identity.Cookies {
-		if with, err := http1.AppendField(out, "Set-Cookie", cookie); err == nil {
-			out = with
-		}
-	}
-	return out
+	return r
 }

@@ -95,7 +95,7 @@ func (x *Exchange) sendCompressed(coding compression.Coding) *Failure {
 	}
 	x.FromBackend.Body.Reset(&x.Response.Head)
 	x.describeCompressed(coding)
-	return x.downstream.SendResponse()
+	return x.relay()
 }
 
 // endCompression restores the exchange: only the state of the backend's body says whether its connection can be reused.

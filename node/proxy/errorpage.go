@@ -7,7 +7,9 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/grpcweb"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
@@ -31,24 +33,36 @@ func (x *Exchange) respondError(status int, sentence string) error {
 		kind = preferred(x.acceptHeader(), refusalTypes[0])
 		body = refusalBody(kind, status, sentence, string(x.client.RequestID))
 	}
-	x.out = x.appendErrorFields(x.out[:0], status, kind, len(body))
-	return x.downstream.SendOwn(status, x.out, body)
+	r := x.errorResponse(status, kind, body)
+	if f := x.filterResponse(r); f != nil {
+		return f.Err
+	}
+	return x.downstream.SendOwn(status, r.Header.Buf, r.Body)
 }
 
-// appendErrorFields appends the header fields of an error response.
-func (x *Exchange) appendErrorFields(out []byte, status int, kind string, size int) []byte {
-	out = appendContentType(http1.AppendContentLength(out, int64(size)), kind)
-	out = append(out, "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"...)
-	out = x.completeHeader(x.appendRequestID(out), 0, status)
-	switch status {
-	case http.StatusMethodNotAllowed: // only for calls, see checkWebCall
-		out = append(out, "Allow: POST\r\n"...)
-	case http.StatusServiceUnavailable:
-		out = append(strconv.AppendInt(append(out, "Retry-After: "...), max(1, wholeSeconds(x.retryAfter)), 10), "\r\n"...)
-	case http.StatusTooManyRequests:
-		out = append(strconv.AppendInt(append(out, "Retry-After: "...), wholeSeconds(x.rateStatus.RetryAfter), 10), "\r\n"...)
+// errorResponse returns an error response that has not passed the filters yet.
+func (x *Exchange) errorResponse(status int, kind string, body []byte) *filter.Response {
+	r := x.ctx.Respond(status, body)
+	r.Kind, r.Header.Buf = filter.Error, append(r.Header.Buf, x.errorHeader...)
+	h := &r.Header
+	h.AddContentType(kind)
+	h.Add("Cache-Control", "no-store")
+	h.Add("X-Content-Type-Options", "nosniff")
+	h.AddBytes("X-Request-ID", x.client.RequestID)
+	switch {
+	case status == http.StatusMethodNotAllowed && x.webCall != grpcweb.None: // see checkWebCall
+		h.Add("Allow", "POST")
+	case status == http.StatusServiceUnavailable && !h.Has("retry-after"):
+		h.AddRetryAfter(time.Second)
 	}
-	return out
+	return r
+}
+
+// appendErrorFields appends the header of a call's error response.
+func (x *Exchange) appendErrorFields(out []byte, status int, kind string, size int) []byte {
+	r := x.errorResponse(status, kind, make([]byte, size))
+	x.filterResponse(r)
+	return append(out, r.Header.Buf...)
 }
 
 // checkConnection rejects a request that must not come over this connection, or with a body.

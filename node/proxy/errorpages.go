@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bytes"
-	"strings"
 
 	"github.com/pyserve/pyserve/node/source/errorpage"
 	"github.com/pyserve/pyserve/node/wire/grpcweb"
@@ -32,7 +31,7 @@ func (x *Exchange) ownPage(status int) *errorpage.Page {
 // pageForBackend returns the page that replaces the body of the response in x.Response; nil: the client gets the backend's. That of an API
 // stays, since scripts in a page accept every type, and need the reason.
 func (x *Exchange) pageForBackend() *errorpage.Page {
-	if x.Response.Status < 400 || !x.route.errorPages.Backend || x.target.upgrade || isGRPC(&x.Request) || x.webCall != grpcweb.None {
+	if x.route.errorPages == nil || x.Response.Status < 400 || !x.route.errorPages.Backend || x.target.upgrade || isGRPC(&x.Request) || x.webCall != grpcweb.None {
 		return nil
 	}
 	kind, _, _ := bytes.Cut(x.Response.Get(http1.ContentType), []byte(";"))
@@ -40,27 +39,6 @@ func (x *Exchange) pageForBackend() *errorpage.Page {
 		return nil
 	}
 	return x.ownPage(x.Response.Status)
-}
-
-// sendPage sends the response in x.Response with a page in place of its body. Fields such as WWW-Authenticate, Retry-After and Set-Cookie stay.
-func (x *Exchange) sendPage(page *errorpage.Page) *Failure {
-	for i := range x.Response.List() {
-		if isAboutBody(x.Response.Name(i)) {
-			x.Response.List()[i].Hop = true
-		}
-	}
-	x.FromBackend.discard() // if that was all, the connection can be used again
-	fields, _, err := x.AppendFields(x.out[:0])
-	if err != nil {
-		return HeadFailure(err)
-	}
-	body := page.Append(nil, x.Response.Status, string(x.client.RequestID))
-	fields = http1.AppendContentLength(fields, int64(len(body)))
-	x.out = appendContentType(fields, page.Type)
-	if err := x.downstream.SendOwn(x.Response.Status, x.out, body); err != nil {
-		return x.WriteFailure(err)
-	}
-	return nil
 }
 
 // isAboutBody reports whether a field is about the body of a response. Content-Security-Policy is, too: it could forbid the styles of the page.
@@ -75,13 +53,4 @@ func isAboutBody(name []byte) bool {
 		}
 	}
 	return false
-}
-
-// appendContentType appends the type of a text that the proxy has made.
-func appendContentType(out []byte, kind string) []byte {
-	out = append(append(out, "Content-Type: "...), kind...)
-	if strings.HasPrefix(kind, "text/") {
-		out = append(out, "; charset=utf-8"...)
-	}
-	return append(out, "\r\n"...)
 }

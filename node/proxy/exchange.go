@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
@@ -48,8 +49,8 @@ type Downstream interface {
 	Received(forwarded int64) int64
 	// SendInterim sends the 1xx response in x.Response.
 	SendInterim() error
-	// SendResponse sends the final response: the head in x.Response, and its body.
-	SendResponse() *Failure
+	// SendResponse sends a streamed final response.
+	SendResponse(*Response) *Failure
 	// SendOwn sends a response of the proxy itself. fields are header lines.
 	SendOwn(status int, fields, body []byte) error
 	// ContinueUpload is called after SendResponse if the client is still sending its body. ok is whether the backend gets the rest,
@@ -59,7 +60,7 @@ type Downstream interface {
 	// send nothing until they have the whole response.
 	FlushHeld(over bool)
 	// StartTunnel sends the 101 in x.Response and hands both connections to a tunnel.
-	StartTunnel() *Failure
+	StartTunnel(*Response) *Failure
 }
 
 // Connection is what the requests of a client's connection have in common.
@@ -86,6 +87,10 @@ type Exchange struct {
 	subjectHead []byte
 	accept      string // the Accept of a head that could not be parsed; otherwise empty
 
+	ctx         filter.Context
+	errorHeader []byte // extra lines for the error response
+	forwarded   filter.Header
+	streamed    Response
 	table       *Table
 	route       *Route
 	target      target
@@ -94,9 +99,7 @@ type Exchange struct {
 	variables   rewrite.Variables
 	rateStatus  ratelimit.Result // of the route's rate limit
 	rateLimited bool
-	retryAfter  time.Duration // for a 503; 0: soon
 	identity    auth.Identity // of the client, by the route's policy
-	challenge   string        // the WWW-Authenticate of a 401; empty: there is none
 	selection   selection.Selection
 	login       requestLogin
 	attempt     attempt
@@ -148,6 +151,7 @@ func (p *Proxy) NewExchange() *Exchange {
 		target: target{pathBuffer: make([]byte, 0, pathBufferSize), hostBuffer: make([]byte, 0, hostBufferSize)},
 	}
 	x.variables.Request, x.variables.Client = &x.Request, &x.client
+	x.ctx = filter.NewContext(x, &x.Request, &x.client, &p.shared)
 	x.upload.done, x.upload.arrival = make(chan uploadOutcome, 1), make(chan struct{}, 1)
 	return x
 }
@@ -181,8 +185,8 @@ func (x *Exchange) reset() {
 	a.conn, a.web, a.number, a.interims, a.backend, a.succeeding, a.needsHTTP1 = nil, nil, 0, 0, nil, nil, false
 	a.declines, a.aborted = declines{}, nil
 	r.status, r.headSent, r.sent, r.upstreamTook, r.class, r.attempts, r.grpcStatus = 0, false, 0, 0, "", nil, 0
-	x.rateStatus, x.rateLimited, x.retryAfter = ratelimit.Result{}, false, 0
-	x.identity, x.challenge = auth.Identity{}, ""
+	x.rateStatus, x.rateLimited, x.errorHeader = ratelimit.Result{}, false, nil
+	x.identity = auth.Identity{}
 	x.recoding.reset()
 }
 
@@ -191,6 +195,8 @@ func (x *Exchange) reset() {
 func (x *Exchange) Reject(status int, sentence string, err error, head []byte) *Failure {
 	x.reset()
 	x.result.begun = time.Now()
+	x.ctx.Start = x.result.begun
+	defer x.ctx.Reset()
 	if head != nil {
 		x.Request.Reset()
 		x.accept = acceptIn(head)
@@ -211,6 +217,8 @@ func (x *Exchange) Reject(status int, sentence string, err error, head []byte) *
 func (x *Exchange) Handle() *Failure {
 	x.reset()
 	x.result.begun = time.Now()
+	x.ctx.Start = x.result.begun
+	defer x.ctx.Reset()
 	table, unpin := x.source.Pin()
 	defer unpin() // last, so that a generation is released after its requests are counted
 	x.table = table
@@ -259,8 +267,8 @@ func (x *Exchange) serve() *Failure {
 	if f := x.checkMaintenance(); f != nil {
 		return f
 	}
-	if f := x.admit(); f != nil || x.result.headSent {
-		return f
+	if r := x.filterRequest(); r != nil {
+		return x.respond(r)
 	}
 	if x.route.rules.Fixed != nil {
 		return x.respondFixed()
@@ -299,7 +307,7 @@ func (x *Exchange) serve() *Failure {
 		if f := x.finishUpload(); f != nil {
 			return f
 		}
-		return x.downstream.StartTunnel()
+		return x.relay()
 	}
 	x.claimResponse()
 	if f := x.sendResponse(); f != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/upstream/selection"
@@ -58,7 +59,8 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	x := p.NewExchange()
 	client := &explained{x: x}
 	x.downstream = client
-	x.client.Secure, x.result.begun = secure, time.Now()
+	x.client.Secure, x.result.begun, x.ctx.Start = secure, time.Now(), time.Now()
+	defer x.ctx.Reset()
 	table, unpin := source.Pin()
 	defer unpin()
 	x.table = table
@@ -85,10 +87,11 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	}
 	e.decided(x)
 	if _, location, ok := strings.Cut(client.fields, "Location: "); ok {
-		e.Sentence = "The listener redirects to " + strings.TrimSpace(location)
+		location, _, _ = strings.Cut(location, "\r\n")
+		e.Sentence = "The listener redirects to " + location
 	}
 	if f == nil && x.route != nil {
-		f = e.admitted(x)
+		f = e.filtered(x)
 	}
 	switch {
 	case f != nil || x.route == nil || e.EndedBy != "":
@@ -164,7 +167,7 @@ func (e *Explanation) decided(x *Exchange) {
 
 // fixed adds the response of a route without backends.
 func (e *Explanation) fixed(x *Exchange) *Failure {
-	if _, f := x.fixedFields(x.route.rules.Fixed, x.route.rules.Fixed.Body(&x.variables)); f != nil {
+	if f := x.respondFixed(); f != nil {
 		return f
 	}
 	e.Status, e.Sentence, e.Own = x.route.rules.Fixed.Status, x.describeFixed(x.route.rules.Fixed), true
@@ -194,4 +197,24 @@ func (e *Explanation) aim(x *Exchange) *Failure {
 		return unavailable(selection.ErrNoBackend)
 	}
 	return nil
+}
+
+// filtered lists the route's request filters, and runs those that allow it until one ends the request.
+func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
+	for _, f := range x.route.filters.request {
+		if e.Admission = append(e.Admission, f.key); e.EndedBy != "" {
+			continue
+		}
+		if explainer, ok := f.filter.(filter.Explainer); ok {
+			if reason := explainer.SkipReason(&x.ctx); reason != "" {
+				e.Open = append(e.Open, f.key+" was not applied, because "+reason)
+				continue
+			}
+		}
+		if r := f.filter.FilterRequest(&x.ctx); r != nil {
+			e.EndedBy, e.Status, e.Sentence = f.key, r.Status, "The proxy itself responds."
+			refusal = x.respond(r)
+		}
+	}
+	return refusal
 }

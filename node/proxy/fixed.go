@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/source/errorpage"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -18,23 +19,23 @@ func (x *Exchange) respondFixed() *Failure {
 		return refused(http.StatusBadRequest, "No WebSocket can be opened here.", nil)
 	}
 	body, page := x.fixedBody(fixed)
+	r := x.ctx.Respond(fixed.Status, body)
+	r.Kind = filter.Content
 	if page != nil {
-		untyped := *fixed
-		untyped.ContentType = ""
-		fixed = &untyped
+		r.Header.AddContentType(page.Type)
+	} else if fixed.ContentType != "" {
+		r.Header.Add("Content-Type", fixed.ContentType)
 	}
-	fields, f := x.fixedFields(fixed, body)
-	if f != nil {
-		return f
+	if fixed.IsRedirect() {
+		if fixed.LacksHost(&x.variables) {
+			return refused(http.StatusBadRequest, "The redirect needs a host, and the request names none.", nil)
+		}
+		r.Header.Buf = append(fixed.AppendLocation(append(r.Header.Buf, "Location: "...), &x.variables), "\r\n"...)
 	}
-	if page != nil {
-		fields = appendContentType(fields, page.Type)
+	if len(r.Header.Buf) > 2*http1.MaxHead {
+		return HeadFailure(filter.ErrTooLong)
 	}
-	x.out = fields
-	if err := x.downstream.SendOwn(fixed.Status, fields, body); err != nil {
-		return &Failure{Class: ClassClient, Err: err}
-	}
-	return nil
+	return x.respond(r)
 }
 
 // fixedBody returns the body of a fixed response. An error without one gets the route's error page. page is nil if it has none, or if the response has a body.
@@ -46,31 +47,6 @@ func (x *Exchange) fixedBody(fixed *rewrite.Response) (body []byte, page *errorp
 		body = page.Append(nil, fixed.Status, string(x.client.RequestID))
 	}
 	return body, page
-}
-
-// fixedFields returns the header lines of a fixed response. They are in the buffer of x.out.
-func (x *Exchange) fixedFields(fixed *rewrite.Response, body []byte) ([]byte, *Failure) {
-	out := x.out[:0]
-	if fixed.Status != http.StatusNoContent && fixed.Status != http.StatusNotModified {
-		out = http1.AppendContentLength(out, int64(len(body)))
-	}
-	if fixed.ContentType != "" {
-		out = append(append(append(out, "Content-Type: "...), fixed.ContentType...), "\r\n"...)
-	}
-	if fixed.IsRedirect() {
-		if fixed.LacksHost(&x.variables) {
-			return nil, refused(http.StatusBadRequest, "The redirect needs a host, and the request names none.", nil)
-		}
-		out = append(fixed.AppendLocation(append(out, "Location: "...), &x.variables), "\r\n"...)
-	}
-	if len(out) > 2*http1.MaxHead {
-		return nil, HeadFailure(rewrite.ErrTooLong)
-	}
-	out, err := x.editHeader(x.completeHeader(out, 0, fixed.Status), 0)
-	if err != nil {
-		return nil, HeadFailure(err)
-	}
-	return out, nil
 }
 
 // describeFixed describes the fixed response to operators.
@@ -87,7 +63,7 @@ func (x *Exchange) describeFixed(fixed *rewrite.Response) string {
 
 // HeadFailure is the failure of a head that cannot be written.
 func HeadFailure(err error) *Failure {
-	if errors.Is(err, rewrite.ErrTooLong) {
+	if errors.Is(err, filter.ErrTooLong) {
 		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long with what the route adds to it.", err)
 	}
 	return internalError(err)

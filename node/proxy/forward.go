@@ -104,7 +104,7 @@ type Route struct {
 	retries      *retry.Policy
 
 	// The fields below are nil or 0 if the route does not use them.
-	admission []admission
+	filters   chain
 	access    Access
 	rules     rewrite.Rules
 	maxBody   int64
@@ -148,9 +148,6 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, access Acce
 		maxBody: int64(min(r.GetMaxBodyBytes(), math.MaxInt64)), grpcWeb: r.GetGrpcWeb(), buffering: int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)), access: access,
 		secures: r.GetSecurityHeaders(),
 	}
-	if r.GetCors() != nil {
-		made.cors = cors.New(r.GetCors())
-	}
 	if r.GetCompression() != nil {
 		made.compression = compression.New(r.GetCompression())
 	}
@@ -164,7 +161,10 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, access Acce
 	if made.rules, err = rewrite.New(r); err != nil {
 		return nil, err
 	}
-	made.admission = admissionOf(made)
+	if made.filters, err = compileChain(&routeSpec{name: name, resource: r, route: made}); err != nil {
+		return nil, err
+	}
+	made.cors = filterOf[*cors.Policy](&made.filters)
 	return made, nil
 }
 
@@ -179,6 +179,7 @@ func (r *Route) Inherit(before *Route) {
 		r.rate = before.rate
 	}
 	r.retries.Inherit(before.retries)
+	r.filters.inherit(&before.filters)
 	if r.mirror != nil && before.mirror != nil {
 		r.mirror.Inherit(before.mirror)
 	}
@@ -256,6 +257,7 @@ type Proxy struct {
 	mirrors         *mirror.Sender
 	encoders        compression.Encoders
 	compressors     sync.Pool // of *compressor
+	shared          sync.Map  // see filter.Shared
 	explained       explainedLogins
 }
 

@@ -39,8 +39,8 @@ func (x *Exchange) redirectToHTTPS(host []byte) *Failure {
 	if !x.table.isOurs(host) {
 		return refused(http.StatusNotFound, "No route or certificate is for this host.", nil)
 	}
-	out := http1.AppendContentLength(x.out[:0], 0)
-	out = append(append(out, "Location: https://"...), http1.WithoutPort(x.Request.Authority())...)
+	r := x.ctx.Respond(http.StatusPermanentRedirect, nil)
+	out := append(append(r.Header.Buf, "Location: https://"...), http1.WithoutPort(x.Request.Authority())...)
 	if port := x.table.HTTPS.Port; port != 443 {
 		out = strconv.AppendInt(append(out, ':'), int64(port), 10)
 	}
@@ -52,5 +52,6 @@ func (x *Exchange) redirectToHTTPS(host []byte) *Failure {
 	if query, ok := x.Request.Query(); ok {
 		out = append(append(out, '?'), query...)
 	}
-	return x.respond(http.StatusPermanentRedirect, append(out, "\r\n"...), nil)
+	r.Header.Buf = append(out, "\r\n"...)
+	return x.respond(r)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/cors"
 )
 
@@ -40,7 +41,9 @@ func (x *Exchange) checkMaintenance() *Failure {
 	if !now.Before(m.Until) || slices.ContainsFunc(m.Allow, func(n netip.Prefix) bool { return n.Contains(x.client.RealIP.Unmap()) }) {
 		return nil
 	}
-	x.retryAfter = m.Until.Sub(now)
+	var header filter.Header
+	header.AddRetryAfter(m.Until.Sub(now))
+	x.errorHeader = header.Buf
 	f := refused(http.StatusServiceUnavailable, "This site is in maintenance until "+m.Until.UTC().Format("15:04 MST on 2 January 2006")+".", nil)
 	f.setting = "none: pyservectl maintenance end " + x.route.name + " opens the route"
 	return f

@@ -108,3 +108,6 @@ func (x *Exchange) releaseMemory() {
 	c.body.Release()
 	c.window.Release()
 }
+
+// Owner implements [filter.Engine].
+func (x *Exchange) Owner() budget.Owner { return x.owner() }

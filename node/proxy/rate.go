@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -88,7 +89,7 @@ func (r *Route) LimitUsage(now time.Duration) ratelimit.Usage {
 }
 
 // checkRate rejects a request that exceeds the route's rate limit.
-func (x *Exchange) checkRate() *Failure {
+func (x *Exchange) checkRate() *filter.Response {
 	r := x.route.rate
 	var passes bool
 	if r.shared != nil {
@@ -100,7 +101,9 @@ func (x *Exchange) checkRate() *Failure {
 		return nil
 	}
 	x.rateLimited = true
-	return refused(http.StatusTooManyRequests, "Too many requests.", nil)
+	rejection := x.ctx.Reject(http.StatusTooManyRequests, "Too many requests.", nil)
+	rejection.Header.AddRetryAfter(x.rateStatus.RetryAfter)
+	return rejection
 }
 
 // rateKey returns the key that the request counts for.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"strconv"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/compression"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/route"
@@ -46,6 +47,13 @@ func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
 	out = append(out, "Via: "...)
 	out = append(out, x.downstream.Version()...)
 	out = append(out, " "+pseudonym+"\r\n"...)
+	x.forwarded = filter.Header{Buf: out, Start: start}
+	for _, f := range x.route.filters.forward {
+		if err := f.FilterForward(&x.ctx, &x.forwarded); err != nil {
+			return err
+		}
+	}
+	out = x.forwarded.Buf
 	if e := x.route.rules.RequestFields; e != nil {
 		if out, err = e.Apply(out, start, &x.variables); err != nil {
 			return err

@@ -1,15 +1,13 @@
 package proxy
 
 import (
-	"net/http"
-
 	"github.com/pyserve/pyserve/node/filter/publicurl"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// AppendInterimFields copies the end-to-end fields of a final response, a 1xx or a 101.
-func (x *Exchange) AppendInterimFields(out []byte) (_ []byte, dated bool) {
+// appendResponseHeader copies the end-to-end headers of the backend's response.
+func (x *Exchange) appendResponseHeader(out []byte) []byte {
 	a := &x.Response
 	list := a.List()
 	sized := a.Status < 200 || a.Status == 204 // these have no Content-Length (RFC 9110 section 8.6)
@@ -43,28 +41,10 @@ func (x *Exchange) AppendInterimFields(out []byte) (_ []byte, dated bool) {
 			}
 		case id == http1.Other && http1.EqualFold(a.Name(i), "alt-svc"):
 			continue // it names ports of the backend (RFC 7838)
-		case id == http1.Date:
-			dated = true
 		}
 		out = a.AppendLine(out, i)
 	}
-	return out, dated
-}
-
-// AppendFields is AppendInterimFields for a final response or a 101, with the route's edits and the sticky cookie.
-func (x *Exchange) AppendFields(out []byte) (_ []byte, dated bool, err error) {
-	start := len(out)
-	out, dated = x.AppendInterimFields(out)
-	if x.recoding.varies {
-		out = append(appendVary(out, start, "Accept-Encoding"), x.recoding.fields...)
-	}
-	if out, err = x.editHeader(x.completeHeader(out, start, x.Response.Status), start); err != nil {
-		return nil, false, err
-	}
-	if x.target.upgrade && x.Response.Status == http.StatusForbidden {
-		x.logForeignOrigin(x.Response.Status)
-	}
-	return x.selection.AppendCookie(out, out[start:], x.attempt.backend, x.client.HTTPS(), x.cookies), dated, nil // last, since edits apply to the backend's fields
+	return out
 }
 
 // appendReference appends a Location or Content-Location for the client.
@@ -98,3 +78,6 @@ func (x *Exchange) publicURLs(b *upstream.Backend) *publicurl.Mapping {
 	}
 	return m
 }
+
+// AppendInterimFields appends the header of a 1xx response.
+func (x *Exchange) AppendInterimFields(out []byte) []byte { return x.appendResponseHeader(out) }

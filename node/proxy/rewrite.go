@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
@@ -14,7 +15,7 @@ var errRewritten = errors.New("the path that would be forwarded is not in normal
 // rewriteTarget makes the path and query to forward. The parts of the path are in normal form, but their combination may not be: a group can be
 // half of a percent-encoding, or dots that become a segment of their own ("/a../b"). Such a request is refused rather than corrected,
 // since the backend would get a path that neither client nor operator has written.
-func (x *Exchange) rewriteTarget() *Failure {
+func (x *Exchange) rewriteTarget() *filter.Response {
 	t, rules := &x.target, &x.route.rules
 	made := rules.AppendPath(t.rewritten[:0], t.routed[t.stripped:], &x.variables)
 	if len(made) == 0 {
@@ -26,11 +27,11 @@ func (x *Exchange) rewriteTarget() *Failure {
 		made = rules.Target.AppendQuery(made, query, &x.variables)
 	}
 	if t.rewritten = made; len(made) > http1.MaxTarget {
-		return refused(http.StatusRequestURITooLong, "The path or query is too long with what the route adds to it.", nil)
+		return x.ctx.Reject(http.StatusRequestURITooLong, "The path or query is too long with what the route adds to it.", nil)
 	}
 	t.forward, t.query = made[:end:end], made[end:]
 	if !isNormal(t.forward) {
-		return refused(http.StatusBadRequest, "The path of the request is not valid.", errRewritten)
+		return x.ctx.Reject(http.StatusBadRequest, "The path of the request is not valid.", errRewritten)
 	}
 	if rules.ChangesPath() {
 		x.findPrefixes()

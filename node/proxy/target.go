@@ -48,6 +48,7 @@ func (x *Exchange) findRoute() *Failure {
 	}
 	if x.table.Tracing != nil {
 		x.beginTrace()
+		x.ctx.Trace = x.trace
 	}
 	return x.lookUp()
 }
@@ -115,12 +116,14 @@ func (x *Exchange) lookUp() *Failure {
 	if found.grpcWeb {
 		x.webCall = grpcweb.Of(r)
 	}
-	if found.stripPath && !(x.isCall() && namesMethod(routed[len(found.prefix):])) {
+	x.ctx.Call = x.isCall()
+	if found.stripPath && !(x.ctx.Call && namesMethod(routed[len(found.prefix):])) {
 		x.target.stripped = len(found.prefix)
 		x.target.prefix = routed[:x.target.stripped]
 		x.target.sentPrefix = x.target.prefix
 	}
 	x.target.upgrade = r.Upgrade && offersUpgrade(&x.Request)
+	x.ctx.Target.Upgrade = x.target.upgrade
 	if x.table.Restrictions.restricted {
 		if f := x.checkSpelling(host, path); f != nil {
 			return f
@@ -133,13 +136,14 @@ var rootPath = []byte("/")
 
 // respondOptions responds to OPTIONS *, which is about the server as a whole (RFC 9110 section 9.3.7).
 func (x *Exchange) respondOptions() *Failure {
-	return x.respond(http.StatusOK, http1.AppendContentLength(x.out[:0], 0), nil)
+	return x.respond(x.ctx.Respond(http.StatusOK, nil))
 }
 
 // respondToChallenge responds to an authority that is about to issue a certificate (RFC 8555 section 8.3).
 func (x *Exchange) respondToChallenge(body []byte) *Failure {
-	x.out = append(http1.AppendContentLength(x.out[:0], int64(len(body))), "Content-Type: application/octet-stream\r\n"...)
-	return x.respond(http.StatusOK, x.out, body)
+	r := x.ctx.Respond(http.StatusOK, body)
+	r.Header.AddContentType("application/octet-stream")
+	return x.respond(r)
 }
 
 // checkMaxForwards checks Max-Forwards, which only TRACE and OPTIONS have (RFC 9110 section 7.6.2). It is decremented when the head

@@ -419,7 +419,7 @@ func (c *conn) SendInterim() error {
 	if err != nil {
 		return err
 	}
-	out, _ = x.AppendInterimFields(out)
+	out = x.AppendInterimFields(out)
 	c.in.out = http1.AppendHeadEnd(out)
 	if err := c.nc.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return err

@@ -20,7 +20,7 @@ const (
 )
 
 // deliveryOf selects the framing. endless is whether only the end of the connection ends the body.
-func deliveryOf(r *http1.Request, a *http1.Response) (how delivery, endless bool) {
+func deliveryOf(r *http1.Request, a *proxy.Response) (how delivery, endless bool) {
 	switch a.Framing {
 	case http1.Length:
 		return deliverData, false
@@ -39,13 +39,13 @@ func deliveryOf(r *http1.Request, a *http1.Response) (how delivery, endless bool
 	return deliverNothing, false
 }
 
-func (c *conn) SendResponse() *proxy.Failure {
+func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 	x := c.x
-	how, endless := deliveryOf(&x.Request, &x.Response)
+	how, endless := deliveryOf(&x.Request, a)
 	c.delivers = x.ContinuesUpload()
 	// A client that reads "Connection: close" may stop sending, and consider its body delivered.
 	c.closing = endless || !x.Request.KeepAlive || !(c.delivers && !c.bodyConsumed() && x.Response.KeepAlive) && c.mustClose()
-	if f := c.appendHead(how == deliverRaw || how == deliverChunks); f != nil {
+	if f := c.appendHead(a, how == deliverRaw || how == deliverChunks); f != nil {
 		return f
 	}
 	if f := x.ArmBody(); f != nil {
@@ -55,33 +55,30 @@ func (c *conn) SendResponse() *proxy.Failure {
 	defer func() { // also after a panic: the client would take a partial body for a complete one
 		c.broken = endless && !whole && x.Responded()
 	}()
-	f := c.sendFirst(how)
-	for f == nil && !x.FromBackend.Body.Done() {
-		f = c.sendMore(how)
+	f := c.sendFirst(a, how)
+	for f == nil && !a.Body.Buffer().Body.Done() {
+		f = c.sendMore(a, how)
 	}
 	if f == nil {
-		f = c.sendEnd(how)
+		f = c.sendEnd(a, how)
 	}
 	whole = f == nil
 	return f
 }
 
 // appendHead writes the head of the final response to c.in.out. chunked is whether the body has chunks.
-func (c *conn) appendHead(chunked bool) *proxy.Failure {
+func (c *conn) appendHead(a *proxy.Response, chunked bool) *proxy.Failure {
 	x := c.x
-	out, err := http1.AppendStatusLine(c.in.out[:0], x.Response.Status, x.Response.ReasonPhrase())
+	out, err := http1.AppendStatusLine(c.in.out[:0], a.Status, a.Reason)
 	if err != nil {
 		return proxy.HeadFailure(err)
 	}
-	out, dated, err := x.AppendFields(out)
-	if err != nil {
-		return proxy.HeadFailure(err)
-	}
+	out = append(out, a.Header...)
 	if chunked {
 		out = append(out, "Transfer-Encoding: chunked\r\n"...)
 	}
-	out = appendResponseOptions(&x.Request, &x.Response, out, c.closing)
-	if !dated { // RFC 9110 section 6.6.1
+	out = appendResponseOptions(&x.Request, a, out, c.closing)
+	if !a.Dated { // RFC 9110 section 6.6.1
 		out = append(out, c.server.Date()...)
 	}
 	c.in.out = http1.AppendHeadEnd(out)
@@ -90,7 +87,7 @@ func (c *conn) appendHead(chunked bool) *proxy.Failure {
 
 // appendResponseOptions appends Connection. A 426 lists Upgrade in it, and an HTTP/1.0 client needs to know that the connection
 // stays open.
-func appendResponseOptions(r *http1.Request, a *http1.Response, out []byte, closing bool) []byte {
+func appendResponseOptions(r *http1.Request, a *proxy.Response, out []byte, closing bool) []byte {
 	option := ""
 	switch {
 	case closing:
@@ -133,20 +130,20 @@ func (c *conn) write(b []byte) *proxy.Failure {
 }
 
 // sendFirst sends the head and the first bytes of the body in one write.
-func (c *conn) sendFirst(how delivery) *proxy.Failure {
-	x, out := c.x, c.in.out
+func (c *conn) sendFirst(a *proxy.Response, how delivery) *proxy.Failure {
+	x, in, out := c.x, a.Body.Buffer(), c.in.out
 	if how == deliverNothing {
-		x.BeginResponse(x.Response.Status)
+		x.BeginResponse(a.Status)
 		return c.write(out)
 	}
-	wire, _, err := x.FromBackend.Take(how == deliverRaw)
+	wire, _, err := in.Take(how == deliverRaw)
 	if err != nil {
-		return x.AttemptFailure(err, true)
+		return a.Body.Failure(err)
 	}
-	x.BeginResponse(x.Response.Status)
+	x.BeginResponse(a.Status)
 	x.CountSent(len(wire))
 	if how != deliverChunks {
-		if whole := x.FromBackend.Prepend(out, wire); whole != nil {
+		if whole := in.Prepend(out, wire); whole != nil {
 			return c.write(whole)
 		}
 	}
@@ -164,40 +161,34 @@ func (c *conn) sendFirst(how delivery) *proxy.Failure {
 
 // sendMore sends a piece of the body, or reads more. It sends every piece at once, so that event streams and long polls need no
 // special case.
-func (c *conn) sendMore(how delivery) *proxy.Failure {
-	x := c.x
-	wire, n, err := x.FromBackend.Take(how == deliverRaw)
+func (c *conn) sendMore(a *proxy.Response, how delivery) *proxy.Failure {
+	x, in := c.x, a.Body.Buffer()
+	wire, n, err := in.Take(how == deliverRaw)
 	if f := x.ArmBody(); f != nil {
 		return f
 	}
 	switch {
 	case err != nil:
-		return x.InvalidResponse(err)
+		return a.Body.Failure(err)
 	case len(wire) > 0:
 		x.CountSent(len(wire))
 		if how == deliverChunks {
-			wire = x.FromBackend.Chunk(wire)
+			wire = in.Chunk(wire)
 		}
 		return c.write(wire)
-	case n > 0 || x.FromBackend.Body.Done():
+	case n > 0 || in.Body.Done():
 		return nil
 	}
-	if moved, f := c.splice(how); moved || f != nil {
+	if moved, f := c.splice(a, how); moved || f != nil {
 		return f
 	}
-	return x.ReadMore()
+	return a.Body.Fill()
 }
 
-var lastChunk = []byte("0\r\n\r\n")
-
-// sendEnd sends the end of a chunked body: our own last chunk, or one with trailers.
-func (c *conn) sendEnd(how delivery) *proxy.Failure {
-	x := c.x
-	switch {
-	case how == deliverChunks:
-		return c.write(lastChunk)
-	case how == deliverRaw && x.FromBackend.Body.Trailer().Len() > 0:
-		c.in.out = http1.AppendTrailers(c.in.out[:0], x.FromBackend.Body.Trailer())
+// sendEnd sends the last chunk and the trailers, unless the body's own chunks included the end.
+func (c *conn) sendEnd(a *proxy.Response, how delivery) *proxy.Failure {
+	if how == deliverChunks || how == deliverRaw && a.Body.Trailer().Len() > 0 {
+		c.in.out = http1.AppendTrailers(c.in.out[:0], a.Body.Trailer())
 		return c.write(c.in.out)
 	}
 	return nil

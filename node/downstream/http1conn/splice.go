@@ -10,18 +10,18 @@ import (
 
 // splice forwards a large body or chunk without copying it through user space, if both sides are plain TCP. moved is whether it
 // forwarded anything; there may be more to come.
-func (c *conn) splice(how delivery) (moved bool, f *proxy.Failure) {
-	x := c.x
+func (c *conn) splice(a *proxy.Response, how delivery) (moved bool, f *proxy.Failure) {
+	body := &a.Body.Buffer().Body
 	if how != deliverData && how != deliverRaw {
 		return false, nil
 	}
-	m := splice.StartBody(x.FromBackend.Body.Left(), c.tcp, x.Unbuffered())
+	m := splice.StartBody(body.Left(), c.tcp, a.Body.Socket())
 	if m == nil {
 		return false, nil
 	}
 	defer m.Stop()
-	for x.FromBackend.Body.Left() != 0 {
-		more, f := c.spliceMore(m)
+	for body.Left() != 0 {
+		more, f := c.spliceMore(m, a.Body)
 		if f != nil || !more {
 			return moved, f
 		}
@@ -31,24 +31,24 @@ func (c *conn) splice(how delivery) (moved bool, f *proxy.Failure) {
 }
 
 // spliceMore forwards a piece. more is false if splice is not available, or if the body has ended with its connection.
-func (c *conn) spliceMore(m *splice.Mover) (more bool, f *proxy.Failure) {
-	x := c.x
+func (c *conn) spliceMore(m *splice.Mover, from proxy.Body) (more bool, f *proxy.Failure) {
+	x, body := c.x, &from.Buffer().Body
 	if f := x.ArmBody(); f != nil {
 		return false, f
 	}
-	n, err := m.Fill(x.FromBackend.Body.Left())
+	n, err := m.Fill(body.Left())
 	switch {
 	case errors.Is(err, splice.ErrUnavailable):
 		return false, nil
 	case err == io.EOF:
-		if err = x.FromBackend.Body.EOF(); err == nil {
+		if err = body.EOF(); err == nil {
 			return false, nil
 		}
-		return false, x.ResponseFailure(err)
+		return false, from.Failure(err)
 	case err != nil:
-		return false, x.ResponseFailure(err)
+		return false, from.Failure(err)
 	}
-	x.FromBackend.Body.Skip(n)
+	body.Skip(n)
 	written, err := m.DrainAll(func() bool { return x.ArmBody() == nil })
 	if x.CountSent(int(written)); err != nil {
 		return false, x.WriteFailure(err)

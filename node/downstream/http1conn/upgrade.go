@@ -9,16 +9,13 @@ import (
 )
 
 // StartTunnel sends the 101 and hands both connections to a tunnel.
-func (c *conn) StartTunnel() *proxy.Failure {
+func (c *conn) StartTunnel(a *proxy.Response) *proxy.Failure {
 	x := c.x
-	out, err := http1.AppendStatusLine(c.in.out[:0], x.Response.Status, x.Response.ReasonPhrase())
+	out, err := http1.AppendStatusLine(c.in.out[:0], a.Status, a.Reason)
 	if err != nil {
 		return proxy.HeadFailure(err)
 	}
-	out, _, err = x.AppendFields(out)
-	if err != nil {
-		return proxy.HeadFailure(err)
-	}
+	out = append(out, a.Header...)
 	for i := x.Response.Find(http1.Upgrade, 0); i >= 0; i = x.Response.Find(http1.Upgrade, i+1) {
 		out = x.Response.AppendLine(out, i)
 	}

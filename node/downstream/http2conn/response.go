@@ -59,7 +59,7 @@ func (s *stream) SendInterim() error {
 	if s.handshake.Begun() {
 		return nil // few clients expect a 1xx response to CONNECT
 	}
-	s.out, _ = s.x.AppendInterimFields(s.out[:0])
+	s.out = s.x.AppendInterimFields(s.out[:0])
 	s.encode(s.x.Response.Status)
 	err := s.client.Respond(s.section, false)
 	s.client.Flush()
@@ -67,18 +67,12 @@ func (s *stream) SendInterim() error {
 }
 
 // encodeFinal encodes the head of a final response or a 101.
-func (s *stream) encodeFinal(status int) *proxy.Failure {
-	out, dated, err := s.x.AppendFields(s.out[:0])
-	if err != nil {
-		return proxy.HeadFailure(err)
+func (s *stream) encodeFinal(status int, a *proxy.Response) {
+	if s.out = append(s.out[:0], a.Header...); !a.Dated { // RFC 9110 section 6.6.1
+		s.out = append(s.out, s.conn.server.Date()...)
 	}
-	if !dated { // RFC 9110 section 6.6.1
-		out = append(out, s.conn.server.Date()...)
-	}
-	s.out = out
 	s.encode(status)
 	s.leave()
-	return nil
 }
 
 // leave sends GOAWAY with this response if the connection is to end.
@@ -88,27 +82,23 @@ func (s *stream) leave() {
 	}
 }
 
-func (s *stream) SendResponse() *proxy.Failure {
+func (s *stream) SendResponse(a *proxy.Response) *proxy.Failure {
 	x := s.x
-	if s.handshake.Begun() && x.Response.Status/100 == 2 {
+	if s.handshake.Begun() && a.Status/100 == 2 {
 		return s.notSwitched()
 	}
-	if f := s.encodeFinal(x.Response.Status); f != nil {
-		return f
-	}
-	body := &x.FromBackend.Body
+	s.encodeFinal(a.Status, a)
+	in := a.Body.Buffer()
+	s.body = a.Body
 	for first, last := true, false; !last; first = false { // the end of the connection may end the body
-		data, n, err := x.FromBackend.Take(false)
-		switch {
-		case err != nil && first:
-			return x.AttemptFailure(err, true)
-		case err != nil:
-			return x.InvalidResponse(err)
+		data, n, err := in.Take(false)
+		if err != nil {
+			return a.Body.Failure(err)
 		}
 		if first {
-			x.BeginResponse(x.Response.Status)
+			x.BeginResponse(a.Status)
 		}
-		last = body.Done()
+		last = in.Body.Done()
 		if len(data) > 0 || last || first {
 			if f := s.armSend(); f != nil {
 				return f
@@ -122,7 +112,7 @@ func (s *stream) SendResponse() *proxy.Failure {
 			if f := x.ArmBody(); f != nil {
 				return f
 			}
-			if f := x.ReadMore(); f != nil {
+			if f := a.Body.Fill(); f != nil {
 				return f
 			}
 		}
@@ -143,7 +133,7 @@ func (s *stream) armSend() *proxy.Failure {
 
 // send sends a piece of the body, the first time with the head.
 func (s *stream) send(data []byte, last bool) error {
-	trailer := last && s.x.FromBackend.Body.Trailer().Len() > 0
+	trailer := last && s.body.Trailer().Len() > 0
 	s.open = last && !trailer && !s.client.Ended()
 	if s.open && !s.begun && len(data) <= maxHeld {
 		s.held = append(s.held, data...)
@@ -173,7 +163,7 @@ func (s *stream) sendNow(data []byte, end, trailer bool) error {
 }
 
 func (s *stream) sendTrailer() error {
-	t := s.x.FromBackend.Body.Trailer()
+	t := s.body.Trailer()
 	s.out = s.out[:0]
 	for i, field := range t.List() {
 		if !field.Hop {

@@ -53,6 +53,7 @@ type request struct {
 	handshake requesthead.Handshake // with a WebSocket backend
 	tunneled  bool                  // a tunnel owns the client's stream
 
+	body  proxy.Body
 	begun bool   // the head of the response was sent
 	held  []byte // the body of a short response that was not sent
 	open  bool   // the end of the response was not sent

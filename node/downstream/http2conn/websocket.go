@@ -27,14 +27,12 @@ func (s *stream) notSwitched() *proxy.Failure {
 }
 
 // StartTunnel responds with 200 and makes the stream one side of a tunnel.
-func (s *stream) StartTunnel() *proxy.Failure {
+func (s *stream) StartTunnel(a *proxy.Response) *proxy.Failure {
 	x := s.x
 	if !s.handshake.Accepted(&x.Response) {
 		return s.notSwitched()
 	}
-	if f := s.encodeFinal(http.StatusOK); f != nil {
-		return f
-	}
+	s.encodeFinal(http.StatusOK, a)
 	if !s.Arm(&s.Timer, deadline.PhaseBody, s.conn.server.After(writeTimeout)) {
 		return x.ResponseFailure(errNotSwitched)
 	}

@@ -51,7 +51,7 @@ func (t *stream) SendInterim() error {
 	if t.handshake.Begun() {
 		return nil // few clients expect a 1xx response to CONNECT
 	}
-	t.in.out, _ = t.x.AppendInterimFields(t.in.out[:0])
+	t.in.out = t.x.AppendInterimFields(t.in.out[:0])
 	t.in.wire = appendHeaders(t.in.wire[:0], t.x.Response.Status, t.in.out)
 	if err := t.quic.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return err
@@ -62,30 +62,22 @@ func (t *stream) SendInterim() error {
 }
 
 // fillHead writes the HEADERS frame of the final response to in.wire.
-func (t *stream) fillHead(status int) *proxy.Failure {
-	out, dated, err := t.x.AppendFields(t.in.out[:0])
-	if err != nil {
-		return proxy.HeadFailure(err)
+func (t *stream) fillHead(status int, a *proxy.Response) {
+	if t.in.out = append(t.in.out[:0], a.Header...); !a.Dated { // RFC 9110 section 6.6.1
+		t.in.out = append(t.in.out, t.server.Date()...)
 	}
-	if !dated { // RFC 9110 section 6.6.1
-		out = append(out, t.server.Date()...)
-	}
-	t.in.out = out
-	t.in.wire = appendHeaders(t.in.wire[:0], status, out)
-	return nil
+	t.in.wire = appendHeaders(t.in.wire[:0], status, t.in.out)
 }
 
-func (t *stream) SendResponse() *proxy.Failure {
-	x := t.x
-	if t.handshake.Begun() && x.Response.Status/100 == 2 {
+func (t *stream) SendResponse(a *proxy.Response) *proxy.Failure {
+	t.body = a.Body
+	if t.handshake.Begun() && a.Status/100 == 2 {
 		return t.notSwitched()
 	}
-	if f := t.fillHead(x.Response.Status); f != nil {
-		return f
-	}
+	t.fillHead(a.Status, a)
 	t.sayClosing()
-	f := t.sendFirst()
-	for f == nil && !x.FromBackend.Body.Done() {
+	f := t.sendFirst(a.Status)
+	for f == nil && !t.body.Buffer().Body.Done() {
 		f = t.sendMore()
 	}
 	if f == nil {
@@ -102,32 +94,32 @@ func (t *stream) sayClosing() {
 }
 
 // sendFirst sends the head, with the first bytes of the body.
-func (t *stream) sendFirst() *proxy.Failure {
+func (t *stream) sendFirst(status int) *proxy.Failure {
 	x := t.x
-	data, _, err := x.FromBackend.Take(false)
+	data, _, err := t.body.Buffer().Take(false)
 	if err != nil {
-		return x.AttemptFailure(err, true)
+		return t.body.Failure(err)
 	}
-	x.BeginResponse(x.Response.Status)
+	x.BeginResponse(status)
 	return t.send(t.in.wire, data)
 }
 
 // sendMore sends a piece of the body, or reads more. It sends every piece at once, so that event streams and long polls need no special case.
 func (t *stream) sendMore() *proxy.Failure {
 	x := t.x
-	data, n, err := x.FromBackend.Take(false)
+	data, n, err := t.body.Buffer().Take(false)
 	switch {
 	case err != nil:
-		return x.InvalidResponse(err)
+		return t.body.Failure(err)
 	case len(data) > 0:
 		return t.send(t.in.wire[:0], data)
-	case n > 0 || x.FromBackend.Body.Done():
+	case n > 0 || t.body.Buffer().Body.Done():
 		return nil
 	}
 	if f := x.ArmBody(); f != nil {
 		return f
 	}
-	return x.ReadMore()
+	return t.body.Fill()
 }
 
 // send writes what is in head, and a DATA frame.
@@ -145,7 +137,7 @@ func (t *stream) send(head, data []byte) *proxy.Failure {
 	t.in.wire = head
 	t.sent += int64(len(data))
 	x.CountSent(len(data))
-	if whole := x.FromBackend.Prepend(head, data); whole != nil {
+	if whole := t.body.Buffer().Prepend(head, data); whole != nil {
 		head, data = whole, nil
 	}
 	t.whole = false
@@ -161,7 +153,7 @@ func (t *stream) send(head, data []byte) *proxy.Failure {
 }
 
 func (t *stream) sendTrailers() *proxy.Failure {
-	trailer := t.x.FromBackend.Body.Trailer()
+	trailer := t.body.Trailer()
 	lines := t.in.out[:0]
 	for i, field := range trailer.List() {
 		if !field.Hop {

@@ -40,6 +40,7 @@ type stream struct {
 	// sendsLong is whether the client may send until the response ends, as with gRPC.
 	sendsLong bool
 
+	body      proxy.Body
 	handshake requesthead.Handshake // with a WebSocket backend
 	tunneled  bool                  // a tunnel owns the stream
 	sent      int64                 // bytes of the response's body

@@ -27,14 +27,12 @@ func (t *stream) notSwitched() *proxy.Failure {
 }
 
 // StartTunnel responds with 200 and makes the stream one side of a tunnel.
-func (t *stream) StartTunnel() *proxy.Failure {
+func (t *stream) StartTunnel(a *proxy.Response) *proxy.Failure {
 	x := t.x
 	if !t.handshake.Accepted(&x.Response) {
 		return t.notSwitched()
 	}
-	if f := t.fillHead(http.StatusOK); f != nil {
-		return f
-	}
+	t.fillHead(http.StatusOK, a)
 	t.sayClosing()
 	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(writeTimeout)) {
 		return x.ResponseFailure(errNotSwitched)

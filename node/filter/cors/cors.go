@@ -7,10 +7,12 @@ package cors
 
 import (
 	"bytes"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -134,14 +136,11 @@ func (p *Policy) appendOrigin(out []byte, r *http1.Request) []byte {
 	return out
 }
 
-// IsField reports whether a response field belongs to the protocol. The policy replaces those of the backend.
-func IsField(name []byte) bool {
+// isField reports whether a response field belongs to the protocol. The policy replaces those of the backend.
+func isField(name []byte) bool {
 	const prefix = "access-control-"
 	return len(name) > len(prefix) && http1.EqualFold(name[:len(prefix)], prefix)
 }
-
-// Varies reports whether responses depend on Origin. Caches need to know it also from responses to requests without Origin.
-func (p *Policy) Varies() bool { return !p.everyone }
 
 // rpcFields have the result of a gRPC-Web call that fails before its first message. Its clients cannot work without them.
 const rpcFields = "Grpc-Status, Grpc-Message, Grpc-Status-Details-Bin"
@@ -166,4 +165,32 @@ func isRPC(r *http1.Request) bool {
 	const prefix = "application/grpc-web"
 	kind := r.Get(http1.ContentType)
 	return len(kind) >= len(prefix) && http1.EqualFold(kind[:len(prefix)], prefix)
+}
+
+// FilterRequest responds to preflights.
+func (p *Policy) FilterRequest(c *filter.Context) *filter.Response {
+	c.OriginAllowed = p.Allows(c.Request.Get(http1.Origin))
+	switch {
+	case Announced(c.Request) == nil:
+		return nil
+	case !c.OriginAllowed:
+		return c.Reject(http.StatusForbidden, "Pages of this origin cannot use this URL.", nil)
+	}
+	r := c.Respond(http.StatusNoContent, nil)
+	r.Header.Buf, _ = p.AppendPreflight(r.Header.Buf, c.Request)
+	return r
+}
+
+// FilterResponse replaces the CORS headers of a non-preflight response. Errors get them too, so that a page can read
+// why its request failed.
+func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
+	if r.Status == http.StatusSwitchingProtocols || Announced(c.Request) != nil {
+		return nil
+	}
+	r.Header.DelFunc(isField)
+	r.Header.Buf = p.AppendFields(r.Header.Buf, c.Request)
+	if !p.everyone { // also without an Origin header, for caches
+		r.Header.AddVary("Origin")
+	}
+	return nil
 }

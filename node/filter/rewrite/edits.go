@@ -2,10 +2,10 @@ package rewrite
 
 import (
 	"bytes"
-	"errors"
 	"strings"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -75,10 +75,7 @@ func (e *Edits) removes(name []byte) bool {
 	return false
 }
 
-// ErrTooLong means that the templates make a head too long.
-var ErrTooLong = errors.New("the head is too long with what the route adds to it")
-
-// Apply edits the lines of out from start on, each of which is "Name: value CRLF". The error is ErrTooLong or about an invalid value.
+// Apply edits the lines of out from start on, each of which is "Name: value CRLF". The error is filter.ErrTooLong or about an invalid value.
 func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 	if len(e.replaced) > 0 {
 		var err error
@@ -105,7 +102,7 @@ func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 			return nil, err
 		}
 		if out = append(out, "\r\n"...); len(out)-start > 2*http1.MaxHead {
-			return nil, ErrTooLong
+			return nil, filter.ErrTooLong
 		}
 	}
 	return out, nil

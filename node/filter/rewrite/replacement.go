@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -62,7 +63,7 @@ func (e *Edits) replace(out []byte, start int, v *Variables) ([]byte, error) {
 			return nil, err
 		}
 		if out = append(out, "\r\n"...); len(out)-start > 2*http1.MaxHead {
-			return nil, ErrTooLong
+			return nil, filter.ErrTooLong
 		}
 	}
 	return out, nil

@@ -1,24 +1,11 @@
 package proxy
 
 import (
-	"net/http"
 	"slices"
 
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
-
-// respondToPreflight responds to a CORS preflight. Other requests continue.
-func (x *Exchange) respondToPreflight() *Failure {
-	if cors.Announced(&x.Request) == nil {
-		return nil
-	}
-	header, allowed := x.route.cors.AppendPreflight(x.out[:0], &x.Request)
-	if !allowed {
-		return refused(http.StatusForbidden, "Pages of this origin cannot use this URL.", nil)
-	}
-	return x.respond(http.StatusNoContent, header, nil)
-}
 
 // find looks up the route of a request. method is the method that a preflight announces, or nil.
 //

@@ -1,0 +1,65 @@
+// Package filter defines how route options take part in a request. Each option is a package below this one that
+// implements the interfaces of one or more phases:
+//
+//  1. [RequestFilter], after routing: continue, respond or reject.
+//  2. [ForwardFilter], before each attempt at a backend: edit the request header.
+//  3. [ResponseFilter], for every final response, including those that the proxy generates: edit the header.
+//  4. [BodyFilter], for a streamed response: transform the body.
+//
+// One table in package proxy orders the filters for all phases. All requests of a route share its filters, so
+// per-request data belongs in [State].
+package filter
+
+import (
+	"errors"
+	"io"
+)
+
+// Filter is a compiled route option. It implements at least one of the phase interfaces.
+type Filter any
+
+// A RequestFilter runs before the request reaches a source or a backend.
+type RequestFilter interface {
+	// FilterRequest returns nil to continue, or the result of c.Respond or c.Reject to end the request.
+	FilterRequest(c *Context) *Response
+}
+
+// A ForwardFilter edits the header that a backend receives.
+type ForwardFilter interface {
+	FilterForward(c *Context, h *Header) error
+}
+
+// A ResponseFilter edits a response before it is sent. It also runs if an earlier filter ended the request, so it must
+// not assume that its own request phase ran. An error replaces the response with an error response.
+type ResponseFilter interface {
+	FilterResponse(c *Context, r *Response) error
+}
+
+// A BodyFilter transforms a streamed response body. It runs after the response filters, and the engine corrects
+// Content-Length.
+type BodyFilter interface {
+	// FilterBody returns a writer that transforms the body into dst, or nil to leave the body unchanged.
+	FilterBody(c *Context, dst io.Writer) BodyWriter
+}
+
+// A BodyWriter receives one response body. Flush is called after each read of a body of unknown length, and Close at
+// the end of a complete body. Cleanup belongs in the filter's State, since Close is not called after a failure.
+type BodyWriter interface {
+	io.WriteCloser
+	Flush() error
+}
+
+// An Explainer is a RequestFilter that `pyservectl explain` cannot always run, for example because it has side effects.
+type Explainer interface {
+	// SkipReason returns why FilterRequest must not be called for this request, or "".
+	SkipReason(c *Context) string
+}
+
+// An Inheritor keeps state across revisions.
+type Inheritor interface {
+	// Inherit is called before the first request, with the same option's filter from the route's previous revision.
+	Inherit(previous Filter)
+}
+
+// ErrTooLong is the error of a filter whose edits make a header too large. The client gets 431.
+var ErrTooLong = errors.New("headers too large after route edits")

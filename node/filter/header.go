@@ -1,0 +1,141 @@
+package filter
+
+import (
+	"bytes"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Header is a header section in wire format: Buf[Start:] holds lines of the form "Name: value\r\n". Methods that look up
+// a header take its name in lower case. Methods that add one do not validate it.
+type Header struct {
+	Buf   []byte
+	Start int
+}
+
+// All yields the name and value of each line. Lines added during the iteration are not visited.
+func (h *Header) All(yield func(name, value []byte) bool) {
+	for line := range bytes.Lines(h.Buf[h.Start:]) {
+		colon := bytes.IndexByte(line, ':')
+		if !yield(line[:colon], bytes.TrimSpace(line[colon+1:])) {
+			return
+		}
+	}
+}
+
+// Get returns the first value of a header, and whether it is present. The value is valid until a line is deleted.
+func (h *Header) Get(name string) (value []byte, ok bool) {
+	for line := range bytes.Lines(h.Buf[h.Start:]) {
+		if len(line) > len(name) && line[len(name)] == ':' && http1.EqualFold(line[:len(name)], name) {
+			return bytes.TrimSpace(line[len(name)+1:]), true
+		}
+	}
+	return nil, false
+}
+
+// Has reports whether a header is present.
+func (h *Header) Has(name string) bool {
+	_, ok := h.Get(name)
+	return ok
+}
+
+// HasToken reports whether a comma-separated header lists token, ignoring case.
+func (h *Header) HasToken(name, token string) bool {
+	for n, list := range h.All {
+		if !http1.EqualFold(n, name) {
+			continue
+		}
+		for element, rest := http1.NextElement(list); element != nil; element, rest = http1.NextElement(rest) {
+			if bytes.EqualFold(element, []byte(token)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Add appends a line.
+func (h *Header) Add(name, value string) {
+	h.Buf = append(append(append(append(h.Buf, name...), ": "...), value...), "\r\n"...)
+}
+
+// AddBytes is Add for a value in a byte slice.
+func (h *Header) AddBytes(name string, value []byte) {
+	h.Buf = append(append(append(append(h.Buf, name...), ": "...), value...), "\r\n"...)
+}
+
+// AddRetryAfter adds Retry-After, rounded up to whole seconds.
+func (h *Header) AddRetryAfter(d time.Duration) {
+	h.Add("Retry-After", strconv.FormatInt(int64((d+time.Second-1)/time.Second), 10))
+}
+
+// AddContentType adds the Content-Type of a body that the proxy generates. Text is UTF-8.
+func (h *Header) AddContentType(mediaType string) {
+	if strings.HasPrefix(mediaType, "text/") {
+		mediaType += "; charset=utf-8"
+	}
+	h.Add("Content-Type", mediaType)
+}
+
+// AddVary adds a header name to Vary, unless Vary already covers it.
+func (h *Header) AddVary(name string) {
+	if !h.Has("vary") || !h.HasToken("vary", name) && !h.HasToken("vary", "*") {
+		h.Add("Vary", name)
+	}
+}
+
+// Del deletes all lines of a header.
+func (h *Header) Del(name string) {
+	h.DelFunc(func(n []byte) bool { return http1.EqualFold(n, name) })
+}
+
+// DelFunc deletes the lines whose name satisfies del.
+func (h *Header) DelFunc(del func(name []byte) bool) {
+	kept := h.Start
+	for line := range bytes.Lines(h.Buf[h.Start:]) {
+		if !del(line[:bytes.IndexByte(line, ':')]) {
+			kept += copy(h.Buf[kept:], line)
+		}
+	}
+	h.Buf = h.Buf[:kept]
+}
+
+// Rewrite replaces each value of a header with what edit appends to out. The lines move to the end.
+func (h *Header) Rewrite(name string, edit func(out, value []byte) []byte) {
+	end := len(h.Buf)
+	for n, value := range h.All {
+		if http1.EqualFold(n, name) {
+			h.Buf = append(edit(append(append(h.Buf, n...), ": "...), value), "\r\n"...)
+		}
+	}
+	old := Header{Buf: h.Buf[:end], Start: h.Start}
+	old.Del(name)
+	h.Buf = append(old.Buf, h.Buf[end:]...)
+}
+
+// MakePrivate forbids shared caches to store the response.
+func (h *Header) MakePrivate() {
+	var kept []byte
+	for name, value := range h.All {
+		if !http1.EqualFold(name, "cache-control") {
+			continue
+		}
+		for _, d := range cacheDirective.FindAll(value, -1) {
+			key, _, _ := bytes.Cut(d, []byte("="))
+			if !http1.EqualFold(key, "public") && !http1.EqualFold(key, "private") && !http1.EqualFold(key, "s-maxage") {
+				kept = append(append(kept, d...), ", "...)
+			}
+		}
+	}
+	h.DelFunc(func(name []byte) bool { // also CDN-Cache-Control (RFC 9213) and its vendor variants
+		return bytes.HasSuffix(bytes.ToLower(name), []byte("cache-control")) || http1.EqualFold(name, "surrogate-control")
+	})
+	h.AddBytes("Cache-Control", append(kept, "private"...))
+}
+
+// cacheDirective matches a Cache-Control directive, whose quoted argument may contain commas.
+var cacheDirective = regexp.MustCompile(`(?:"[^"]*"|[^,\s])+`)

@@ -1,0 +1,114 @@
+package proxy
+
+import (
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/cors"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// filterTable lists all filters by config key, in the order in which each phase runs them.
+//
+//   - error_pages and compression decide on the backend's own headers, before anything edits them.
+//   - ip is the cheapest check, and a denied client must learn nothing about the route.
+//   - cors precedes rate_limit and auth, because preflights carry no credentials.
+//   - rate_limit precedes auth, to limit password guessing.
+//   - The operator's edits come last: other filters see what the client sent, and any header can be overridden.
+var filterTable = []filterEntry{
+	{"ip", legacyRequest(func(r *Route) bool { return r.access.Addresses != nil }, (*Exchange).checkAddress, (*Exchange).skipAddress)},
+	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
+	{"security_headers", legacyResponse(func(r *Route) bool { return r.secures }, (*Exchange).addSecurity)},
+	{"rate_limit", legacyRequest(func(r *Route) bool { return r.rate != nil }, (*Exchange).checkRate, (*Exchange).skipRate)},
+	{"rate_limit", legacyResponse(func(r *Route) bool { return r.rate != nil }, (*Exchange).addRate)},
+	{"auth", legacyRequest(func(r *Route) bool { return r.access.Auth != nil }, (*Exchange).authenticate, (*Exchange).skipAuth)},
+	{"auth", legacyResponse(func(r *Route) bool { return r.access.Auth != nil }, (*Exchange).addAccess)},
+	{"rewrite", legacyRequest(func(r *Route) bool { return r.rules.ForwardPath != nil || r.rules.Target != nil }, (*Exchange).rewriteTarget, nil)},
+	{"response_headers", legacyResponse(func(r *Route) bool { return r.rules.ResponseFields != nil }, (*Exchange).editResponse)},
+}
+
+type filterEntry struct {
+	key     string
+	compile compileFunc
+}
+
+// compileFunc returns a route's filter, or nil if the route does not use it.
+type compileFunc func(*routeSpec) (filter.Filter, error)
+
+// routeSpec is the input from which a route's filters are compiled.
+type routeSpec struct {
+	name     string
+	resource *resourcev1.Route // reused by the caller: filters must copy what they keep
+	route    *Route
+}
+
+// option compiles a filter from a field of the route's resource, if the field is set.
+func option[S comparable, F any](get func(*resourcev1.Route) S, compile func(S) F) compileFunc {
+	return func(spec *routeSpec) (filter.Filter, error) {
+		var unset S
+		if settings := get(spec.resource); settings != unset {
+			return compile(settings), nil
+		}
+		return nil, nil
+	}
+}
+
+// keyed is a filter with its config key.
+type keyed[F any] struct {
+	key    string
+	filter F
+}
+
+// chain holds the filters that a route uses, by phase.
+type chain struct {
+	all      []keyed[filter.Filter]
+	request  []keyed[filter.RequestFilter]
+	forward  []filter.ForwardFilter
+	response []filter.ResponseFilter
+	body     []filter.BodyFilter
+}
+
+func compileChain(spec *routeSpec) (c chain, err error) {
+	for _, entry := range filterTable {
+		f, err := entry.compile(spec)
+		if err != nil {
+			return chain{}, err
+		}
+		if f == nil {
+			continue
+		}
+		c.all = append(c.all, keyed[filter.Filter]{entry.key, f})
+		if f, ok := f.(filter.RequestFilter); ok {
+			c.request = append(c.request, keyed[filter.RequestFilter]{entry.key, f})
+		}
+		if f, ok := f.(filter.ForwardFilter); ok {
+			c.forward = append(c.forward, f)
+		}
+		if f, ok := f.(filter.ResponseFilter); ok {
+			c.response = append(c.response, f)
+		}
+		if f, ok := f.(filter.BodyFilter); ok {
+			c.body = append(c.body, f)
+		}
+	}
+	return c, nil
+}
+
+// inherit passes the filters of a route's previous revision to their successors.
+func (c *chain) inherit(previous *chain) {
+	for _, next := range c.all {
+		for _, old := range previous.all {
+			if f, ok := next.filter.(filter.Inheritor); ok && old.key == next.key {
+				f.Inherit(old.filter)
+			}
+		}
+	}
+}
+
+// filterOf returns the chain's filter of type F, or the zero value.
+func filterOf[F any](c *chain) (none F) {
+	for _, one := range c.all {
+		if f, ok := one.filter.(F); ok {
+			return f
+		}
+	}
+	return none
+}

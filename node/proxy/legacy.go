@@ -1,0 +1,102 @@
+package proxy
+
+import (
+	"net/http"
+
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// Adapters for the options that are still methods of Exchange.
+
+type requestMethod struct {
+	run  func(*Exchange) *filter.Response
+	skip func(*Exchange) string
+}
+
+func (m requestMethod) FilterRequest(c *filter.Context) *filter.Response {
+	return m.run(c.Engine.(*Exchange))
+}
+
+func (m requestMethod) SkipReason(c *filter.Context) string {
+	if m.skip == nil {
+		return ""
+	}
+	return m.skip(c.Engine.(*Exchange))
+}
+
+type responseMethod func(*Exchange, *filter.Response) error
+
+func (m responseMethod) FilterResponse(c *filter.Context, r *filter.Response) error {
+	return m(c.Engine.(*Exchange), r)
+}
+
+func legacyRequest(used func(*Route) bool, run func(*Exchange) *filter.Response, skip func(*Exchange) string) compileFunc {
+	return func(s *routeSpec) (filter.Filter, error) {
+		if !used(s.route) {
+			return nil, nil
+		}
+		return requestMethod{run, skip}, nil
+	}
+}
+
+func legacyResponse(used func(*Route) bool, run responseMethod) compileFunc {
+	return func(s *routeSpec) (filter.Filter, error) {
+		if !used(s.route) {
+			return nil, nil
+		}
+		return run, nil
+	}
+}
+
+func (x *Exchange) skipAddress() string {
+	if x.client.RealIP.IsValid() {
+		return ""
+	}
+	return "the client's address is unknown: add -H 'X-Forwarded-For: ADDRESS'"
+}
+
+func (x *Exchange) addSecurity(r *filter.Response) error {
+	if r.Status != http.StatusSwitchingProtocols {
+		r.Header.Buf = appendSecurity(r.Header.Buf, 0)
+	}
+	return nil
+}
+
+func (x *Exchange) skipRate() string { return "it counts requests" }
+
+func (x *Exchange) addRate(r *filter.Response) error {
+	if r.Status != http.StatusTooManyRequests || x.rateLimited {
+		r.Header.DelFunc(isRateField)
+		r.Header.Buf = x.appendRateFields(r.Header.Buf)
+	}
+	return nil
+}
+
+func (x *Exchange) skipAuth() string {
+	switch {
+	case x.route.access.Auth.UsesService():
+		return "the authentication service decides"
+	case x.hasCredentials() && !x.explained.allow():
+		return "this node checks at most 10 passwords, keys and tokens a minute for explain"
+	}
+	return ""
+}
+
+func (x *Exchange) addAccess(r *filter.Response) error {
+	for _, cookie := range x.identity.Cookies {
+		if with, err := http1.AppendField(r.Header.Buf, "Set-Cookie", cookie); err == nil {
+			r.Header.Buf, r.Private = with, true
+		}
+	}
+	return nil
+}
+
+func (x *Exchange) editResponse(r *filter.Response) error {
+	if r.Kind != filter.Proxied && r.Kind != filter.Content {
+		return nil
+	}
+	out, err := x.route.rules.ResponseFields.Apply(r.Header.Buf, 0, &x.variables)
+	r.Header.Buf = out
+	return err
+}
