@@ -3,6 +3,7 @@ package proxy
 import (
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/cors"
+	"github.com/pyserve/pyserve/node/filter/ip"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -14,7 +15,7 @@ import (
 //   - rate_limit precedes auth, to limit password guessing.
 //   - The operator's edits come last: other filters see what the client sent, and any header can be overridden.
 var filterTable = []filterEntry{
-	{"ip", legacyRequest(func(r *Route) bool { return r.access.Addresses != nil }, (*Exchange).checkAddress, (*Exchange).skipAddress)},
+	{"ip", prebuilt(func(s *routeSpec) *ip.Filter { return s.route.access.Addresses })},
 	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
 	{"security_headers", legacyResponse(func(r *Route) bool { return r.secures }, (*Exchange).addSecurity)},
 	{"rate_limit", legacyRequest(func(r *Route) bool { return r.rate != nil }, (*Exchange).checkRate, (*Exchange).skipRate)},
@@ -46,6 +47,16 @@ func option[S comparable, F any](get func(*resourcev1.Route) S, compile func(S) 
 		var unset S
 		if settings := get(spec.resource); settings != unset {
 			return compile(settings), nil
+		}
+		return nil, nil
+	}
+}
+
+// prebuilt selects a filter that was built beforehand, if there is one.
+func prebuilt[F any](get func(*routeSpec) *F) compileFunc {
+	return func(spec *routeSpec) (filter.Filter, error) {
+		if f := get(spec); f != nil {
+			return f, nil
 		}
 		return nil, nil
 	}

@@ -49,13 +49,6 @@ func legacyResponse(used func(*Route) bool, run responseMethod) compileFunc {
 	}
 }
 
-func (x *Exchange) skipAddress() string {
-	if x.client.RealIP.IsValid() {
-		return ""
-	}
-	return "the client's address is unknown: add -H 'X-Forwarded-For: ADDRESS'"
-}
-
 func (x *Exchange) addSecurity(r *filter.Response) error {
 	if r.Status != http.StatusSwitchingProtocols {
 		r.Header.Buf = appendSecurity(r.Header.Buf, 0)

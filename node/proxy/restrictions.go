@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/pyserve/pyserve/config/ipset"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
@@ -122,11 +121,5 @@ func plainPath(path []byte, countsEmpty bool) []byte {
 	return slices.CompactFunc(out, func(a, b byte) bool { return a == '/' && b == '/' })
 }
 
-// equal reports whether both serve the same clients.
-func (a *Access) equal(b *Access) bool {
-	if a.Auth != b.Auth || (a.Addresses == nil) != (b.Addresses == nil) { // routes with equal settings share the policy
-		return false
-	}
-	return a.Addresses == b.Addresses ||
-		slices.EqualFunc(a.Addresses.allow, b.Addresses.allow, (*ipset.Set).Equal) && slices.EqualFunc(a.Addresses.deny, b.Addresses.deny, (*ipset.Set).Equal)
-}
+// equal reports whether both admit the same clients. Routes with equal auth settings share one policy.
+func (a *Access) equal(b *Access) bool { return a.Auth == b.Auth && a.Addresses.Equal(b.Addresses) }

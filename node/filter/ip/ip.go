@@ -1,0 +1,78 @@
+// Package ip allows and denies clients by address.
+package ip
+
+import (
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/ipset"
+	"github.com/pyserve/pyserve/node/filter"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Filter is a route's ip option.
+type Filter struct {
+	allow, deny []*ipset.Set // allow is nil if all addresses are allowed
+}
+
+// New compiles the option. load returns the addresses in a file resource.
+func New(settings *resourcev1.AddressFilter, load func(file string) (*ipset.Set, error)) (*Filter, error) {
+	allow, err := compile(settings.GetAllow(), settings.GetAllowFile(), load)
+	if err != nil {
+		return nil, err
+	}
+	deny, err := compile(settings.GetDeny(), settings.GetDenyFile(), load)
+	if err != nil {
+		return nil, err
+	}
+	return &Filter{allow, deny}, nil
+}
+
+func compile(networks []string, file string, load func(string) (*ipset.Set, error)) (sets []*ipset.Set, _ error) {
+	if len(networks) > 0 {
+		set, problems := ipset.Parse([]byte(strings.Join(networks, "\n")))
+		if problems != nil {
+			return nil, problems[0]
+		}
+		sets = append(sets, set)
+	}
+	if file == "" {
+		return sets, nil
+	}
+	set, err := load(file)
+	return append(sets, set), err
+}
+
+// Equal reports whether two filters, which may be nil, have the same lists.
+func (f *Filter) Equal(other *Filter) bool {
+	return f == other || f != nil && other != nil &&
+		slices.EqualFunc(f.allow, other.allow, (*ipset.Set).Equal) && slices.EqualFunc(f.deny, other.deny, (*ipset.Set).Equal)
+}
+
+var (
+	errDenied     = errors.New("the client's address is denied")
+	errNotAllowed = errors.New("the client's address is not among those allowed")
+)
+
+// FilterRequest rejects clients that are denied or not allowed.
+func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
+	const message = "Clients with your address are not allowed here."
+	contains := func(s *ipset.Set) bool { return s.Contains(c.Client.RealIP) }
+	switch {
+	case slices.ContainsFunc(f.deny, contains):
+		return c.Reject(http.StatusForbidden, message, errDenied)
+	case f.allow != nil && !slices.ContainsFunc(f.allow, contains):
+		return c.Reject(http.StatusForbidden, message, errNotAllowed)
+	}
+	return nil
+}
+
+// SkipReason implements [filter.Explainer].
+func (f *Filter) SkipReason(c *filter.Context) string {
+	if c.Client.RealIP.IsValid() {
+		return ""
+	}
+	return "the client's address is unknown: add -H 'X-Forwarded-For: ADDRESS'"
+}
