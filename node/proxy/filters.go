@@ -4,6 +4,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/ip"
+	"github.com/pyserve/pyserve/node/filter/security"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -17,7 +18,7 @@ import (
 var filterTable = []filterEntry{
 	{"ip", prebuilt(func(s *routeSpec) *ip.Filter { return s.route.access.Addresses })},
 	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
-	{"security_headers", legacyResponse(func(r *Route) bool { return r.secures }, (*Exchange).addSecurity)},
+	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},
 	{"rate_limit", legacyRequest(func(r *Route) bool { return r.rate != nil }, (*Exchange).checkRate, (*Exchange).skipRate)},
 	{"rate_limit", legacyResponse(func(r *Route) bool { return r.rate != nil }, (*Exchange).addRate)},
 	{"auth", legacyRequest(func(r *Route) bool { return r.access.Auth != nil }, (*Exchange).authenticate, (*Exchange).skipAuth)},

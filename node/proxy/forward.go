@@ -117,7 +117,6 @@ type Route struct {
 	cors        *cors.Policy
 	compression *compression.Policy
 	errorPages  *errorpage.Set
-	secures     bool // responses get the fields of appendSecurity
 
 	counted sync.Once
 	counts  *meter.Route
@@ -146,7 +145,6 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, access Acce
 		conditions: strings.Join(config.ConditionsOf(r).Shown(), " "), timeouts: config.TimeoutsOf(r),
 		retries: retry.New(r.GetRetries(), 0), keepAlive: newKeepAlive(r.GetTimeouts()),
 		maxBody: int64(min(r.GetMaxBodyBytes(), math.MaxInt64)), grpcWeb: r.GetGrpcWeb(), buffering: int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)), access: access,
-		secures: r.GetSecurityHeaders(),
 	}
 	if r.GetCompression() != nil {
 		made.compression = compression.New(r.GetCompression())

@@ -49,13 +49,6 @@ func legacyResponse(used func(*Route) bool, run responseMethod) compileFunc {
 	}
 }
 
-func (x *Exchange) addSecurity(r *filter.Response) error {
-	if r.Status != http.StatusSwitchingProtocols {
-		r.Header.Buf = appendSecurity(r.Header.Buf, 0)
-	}
-	return nil
-}
-
 func (x *Exchange) skipRate() string { return "it counts requests" }
 
 func (x *Exchange) addRate(r *filter.Response) error {
