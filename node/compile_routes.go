@@ -184,7 +184,7 @@ func (c *compiler) buildRoutes(removed removedPools) {
 	}
 	for _, r := range c.g.routes {
 		c.pace.Step()
-		if r != nil && r.IsLimited() {
+		if r != nil && r.RateLimit() != nil {
 			c.g.rateLimited = append(c.g.rateLimited, r)
 		}
 		if r != nil && r.Bounded() {

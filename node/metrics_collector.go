@@ -51,10 +51,10 @@ func (n *Node) snapshot() *snapshot {
 	}
 	s.serving, s.routes, s.mirrored, s.backends = true, live.routes, live.mirrored, live.countersByAddress()
 	s.traced = live.tracer != nil
-	now := proxy.Clock(time.Now())
+	now := ratelimit.Clock(time.Now())
 	for _, r := range live.rateLimited {
-		l := limitUsage{route: r.Name(), Usage: r.LimitUsage(now)}
-		if shared := r.Shared(); shared != nil {
+		l := limitUsage{route: r.Name(), Usage: r.RateLimit().Usage(now)}
+		if shared := r.RateLimit().Shared(); shared != nil {
 			l.shared, l.used = true, shared.Used()
 			_, l.passed = shared.Usage(now)
 		}

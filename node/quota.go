@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
-	"github.com/pyserve/pyserve/node/proxy"
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 
@@ -68,7 +67,7 @@ func (q *quotaSync) updateNodeCount() {
 func (q *quotaSync) setGeneration(g *Generation) {
 	limits := make(map[uint64]*ratelimit.Shared)
 	for _, r := range g.rateLimited {
-		if s := r.Shared(); s != nil {
+		if s := r.RateLimit().Shared(); s != nil {
 			limits[s.ID()] = s
 		}
 	}
@@ -112,7 +111,7 @@ func (q *quotaSync) run(ctx context.Context) {
 
 // sync requests quota for all keys in use. With all, it also tests whether unreachable owners are back.
 func (q *quotaSync) sync(ctx context.Context, limits map[uint64]*ratelimit.Shared, all bool) {
-	now := proxy.Clock(time.Now())
+	now := ratelimit.Clock(time.Now())
 	batches := make(map[string]*quotaBatch)
 	for _, name := range q.owners.Suspects(all) {
 		batches[name] = &quotaBatch{}
@@ -167,7 +166,7 @@ func (q *quotaSync) send(ctx context.Context, owner string, b *quotaBatch) {
 		defer cancel()
 		m, err := q.request(ctx, owner, b.message())
 		q.owners.SetReachable(owner, err == nil) // before the next sync selects owners
-		b.finish(m, proxy.Clock(time.Now()))
+		b.finish(m, ratelimit.Clock(time.Now()))
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		delete(q.pending, owner)
@@ -249,7 +248,7 @@ func (q *quotaSync) allocate(from string, m *peerv1.LendRequest) (*peerv1.LendRe
 	if err := checkQuotaRequest(m); err != nil {
 		return nil, err
 	}
-	now, requester, limits, out := proxy.Clock(time.Now()), q.nodeID(from), q.current(), &peerv1.LendResponse{}
+	now, requester, limits, out := ratelimit.Clock(time.Now()), q.nodeID(from), q.current(), &peerv1.LendResponse{}
 	for _, requests := range m.GetLimits() {
 		grants := &peerv1.LimitGrants{}
 		out.Limits = append(out.Limits, grants)

@@ -3,7 +3,7 @@ package node
 import (
 	"time"
 
-	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/filter/ratelimit"
 )
 
 // cleanInterval is the time between two removals.
@@ -22,7 +22,7 @@ func (n *Node) clean() {
 			n.retryHTTP3()
 			if g := n.live.Load(); g != nil {
 				for _, r := range g.rateLimited {
-					r.TidyLimit(proxy.Clock(now))
+					r.RateLimit().Tidy(ratelimit.Clock(now))
 				}
 			}
 		}

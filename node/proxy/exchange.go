@@ -6,7 +6,6 @@ import (
 
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/auth"
-	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
@@ -97,8 +96,6 @@ type Exchange struct {
 	webCall     grpcweb.Protocol // of a browser that calls a gRPC backend
 	mirrored    bool             // the route's mirror gets a copy
 	variables   rewrite.Variables
-	rateStatus  ratelimit.Result // of the route's rate limit
-	rateLimited bool
 	identity    auth.Identity // of the client, by the route's policy
 	selection   selection.Selection
 	login       requestLogin
@@ -185,7 +182,7 @@ func (x *Exchange) reset() {
 	a.conn, a.web, a.number, a.interims, a.backend, a.succeeding, a.needsHTTP1 = nil, nil, 0, 0, nil, nil, false
 	a.declines, a.aborted = declines{}, nil
 	r.status, r.headSent, r.sent, r.upstreamTook, r.class, r.attempts, r.grpcStatus = 0, false, 0, 0, "", nil, 0
-	x.rateStatus, x.rateLimited, x.errorHeader = ratelimit.Result{}, false, nil
+	x.errorHeader = nil
 	x.identity = auth.Identity{}
 	x.recoding.reset()
 }

@@ -4,6 +4,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/ip"
+	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/security"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -19,8 +20,7 @@ var filterTable = []filterEntry{
 	{"ip", prebuilt(func(s *routeSpec) *ip.Filter { return s.route.access.Addresses })},
 	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
 	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},
-	{"rate_limit", legacyRequest(func(r *Route) bool { return r.rate != nil }, (*Exchange).checkRate, (*Exchange).skipRate)},
-	{"rate_limit", legacyResponse(func(r *Route) bool { return r.rate != nil }, (*Exchange).addRate)},
+	{"rate_limit", compileRateLimit},
 	{"auth", legacyRequest(func(r *Route) bool { return r.access.Auth != nil }, (*Exchange).authenticate, (*Exchange).skipAuth)},
 	{"auth", legacyResponse(func(r *Route) bool { return r.access.Auth != nil }, (*Exchange).addAccess)},
 	{"rewrite", legacyRequest(func(r *Route) bool { return r.rules.ForwardPath != nil || r.rules.Target != nil }, (*Exchange).rewriteTarget, nil)},
@@ -61,6 +61,13 @@ func prebuilt[F any](get func(*routeSpec) *F) compileFunc {
 		}
 		return nil, nil
 	}
+}
+
+func compileRateLimit(spec *routeSpec) (filter.Filter, error) {
+	if spec.resource.GetRateLimit() == nil {
+		return nil, nil
+	}
+	return ratelimit.NewFilter(spec.name, spec.resource.GetRateLimit())
 }
 
 // keyed is a filter with its config key.

@@ -11,14 +11,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/challenge"
 	"github.com/pyserve/pyserve/node/filter/compression"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/mirror"
+	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/retry"
 	"github.com/pyserve/pyserve/node/proxy/route"
@@ -108,7 +107,6 @@ type Route struct {
 	access    Access
 	rules     rewrite.Rules
 	maxBody   int64
-	rate      *rate
 	keepAlive time.Duration // of idle connections to the backends, see newKeepAlive
 	grpcWeb   bool          // calls of browsers are translated, see package grpcweb
 	buffering int64         // the longest body, which is read before a backend is selected
@@ -149,12 +147,6 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, access Acce
 	if r.GetCompression() != nil {
 		made.compression = compression.New(r.GetCompression())
 	}
-	if r.GetRateLimit() != nil {
-		var err error
-		if made.rate, err = newRate(name, r.GetRateLimit()); err != nil {
-			return nil, err
-		}
-	}
 	var err error
 	if made.rules, err = rewrite.New(r); err != nil {
 		return nil, err
@@ -173,9 +165,6 @@ func (r *Route) Inherit(before *Route) {
 		return
 	}
 	r.Policy.Inherit(&before.Policy)
-	if r.rate != nil && before.rate != nil && proto.Equal(r.rate.resource, before.rate.resource) {
-		r.rate = before.rate
-	}
 	r.retries.Inherit(before.retries)
 	r.filters.inherit(&before.filters)
 	if r.mirror != nil && before.mirror != nil {
@@ -191,6 +180,9 @@ func (r *Route) Mirror() *mirror.Target { return r.mirror }
 
 // UsePages sets the pages for errors. Call it before r has a request.
 func (r *Route) UsePages(pages *errorpage.Set) { r.errorPages = pages }
+
+// RateLimit returns the route's rate limit, or nil.
+func (r *Route) RateLimit() *ratelimit.Filter { return filterOf[*ratelimit.Filter](&r.filters) }
 
 // Name returns the route's name.
 func (r *Route) Name() string { return r.name }

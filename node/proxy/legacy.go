@@ -1,8 +1,6 @@
 package proxy
 
 import (
-	"net/http"
-
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
@@ -47,16 +45,6 @@ func legacyResponse(used func(*Route) bool, run responseMethod) compileFunc {
 		}
 		return run, nil
 	}
-}
-
-func (x *Exchange) skipRate() string { return "it counts requests" }
-
-func (x *Exchange) addRate(r *filter.Response) error {
-	if r.Status != http.StatusTooManyRequests || x.rateLimited {
-		r.Header.DelFunc(isRateField)
-		r.Header.Buf = x.appendRateFields(r.Header.Buf)
-	}
-	return nil
 }
 
 func (x *Exchange) skipAuth() string {

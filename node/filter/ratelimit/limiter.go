@@ -1,6 +1,6 @@
 // Package ratelimit decides whether a request is within a rate limit. It uses GCRA, the generic cell rate algorithm (ITU-T I.371): a
-// leaky bucket that stores one timestamp for each key. The package is pure: the caller passes hashed keys and the time. It knows nothing
-// of requests, routes or the network.
+// leaky bucket that stores one timestamp for each key. [Filter] is the route option. The limiters below it are pure:
+// the caller passes hashed keys and the time.
 //
 // Limiter enforces a limit on one node. Call New, then Allow from any number of goroutines, and Tidy every few seconds.
 //

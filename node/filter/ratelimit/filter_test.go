@@ -1,4 +1,4 @@
-package proxy
+package ratelimit
 
 import (
 	"net/netip"
@@ -9,7 +9,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/wire/forwarded"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -20,9 +21,7 @@ func slowRate(key resourcev1.RateKey, header string) *resourcev1.RateLimit {
 
 func TestRateKeys(t *testing.T) {
 	key := func(address string, by resourcev1.RateKey) uint64 {
-		x := &Exchange{}
-		x.client.RealIP = netip.MustParseAddr(address)
-		return rateKey(&x.Request, x.client.RealIP, &resourcev1.RateLimit{Key: by})
+		return (&Filter{settings: slowRate(by, "")}).key(nil, netip.MustParseAddr(address))
 	}
 	const ip, route = resourcev1.RateKey_RATE_KEY_CLIENT_IP, resourcev1.RateKey_RATE_KEY_ROUTE
 	for _, c := range []struct {
@@ -45,13 +44,11 @@ func TestSharedRateKeys(t *testing.T) {
 	key := func(route, address string, by resourcev1.RateKey) uint64 {
 		r := slowRate(by, "x-key")
 		r.Scope = resourcev1.RateScope_RATE_SCOPE_CLUSTER
-		made, err := newRate(route, r)
+		made, err := NewFilter(route, r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		x := &Exchange{}
-		x.client.RealIP = netip.MustParseAddr(address)
-		return sharedKey(&x.Request, x.client.RealIP, made.shared.ID(), r)
+		return made.key(nil, netip.MustParseAddr(address))
 	}
 	const ip, route = resourcev1.RateKey_RATE_KEY_CLIENT_IP, resourcev1.RateKey_RATE_KEY_ROUTE
 	if got := key("/a", "10.0.0.1", ip); got != 0xa43ddededfeee7a0 {
@@ -75,24 +72,23 @@ func TestSharedRateKeys(t *testing.T) {
 	}
 }
 
-func TestRouteInheritsLimiterOfEqualRateLimit(t *testing.T) {
-	made := func(burst uint32) *Route {
+func TestEqualRateLimitInheritsTheLimiter(t *testing.T) {
+	made := func(burst uint32) *Filter {
 		rate := slowRate(resourcev1.RateKey_RATE_KEY_ROUTE, "")
 		rate.Burst = burst
-		r, err := NewRoute("/", &resourcev1.Route{Path: "/", Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, RateLimit: rate}, upstream.NewPool(nil, upstream.PoolOptions{}), Access{})
+		f, err := NewFilter("/", rate)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return r
+		return f
 	}
 	before, same, other := made(2), made(2), made(3)
-	same.Inherit(before)
-	other.Inherit(before)
-	if same.rate != before.rate || other.rate == before.rate || !same.IsLimited() {
-		t.Error("an equal rate limit must inherit the limiter, a different one must not")
+	if same.Inherit(before); same.local != before.local {
+		t.Error("an equal rate limit did not inherit the limiter")
 	}
-	same.Inherit(nil)
-	(&Route{}).Inherit(before)
+	if other.Inherit(before); other.local == before.local {
+		t.Error("a different rate limit inherited the limiter")
+	}
 }
 
 func TestInvalidRateLimitIsRejected(t *testing.T) {
@@ -104,7 +100,7 @@ func TestInvalidRateLimitIsRejected(t *testing.T) {
 	} {
 		rate := slowRate(resourcev1.RateKey_RATE_KEY_ROUTE, "")
 		change(rate)
-		if made, err := newRate("/", rate); err == nil || !strings.HasPrefix(err.Error(), "rate_limit: ") {
+		if made, err := NewFilter("/", rate); err == nil || !strings.HasPrefix(err.Error(), "rate_limit: ") {
 			t.Errorf("%v: %v %v", rate, made, err)
 		}
 	}
@@ -114,15 +110,14 @@ func TestClusterRateLimitDoesNotAllocate(t *testing.T) {
 	testenv.SkipIfRace(t, "it allocates")
 	r := slowRate(resourcev1.RateKey_RATE_KEY_CLIENT_IP, "")
 	r.Scope, r.Burst = resourcev1.RateScope_RATE_SCOPE_CLUSTER, 100_000
-	made, err := newRate("/", r)
+	made, err := NewFilter("/", r)
 	if err != nil {
 		t.Fatal(err)
 	}
 	made.shared.SetNodes(3)
-	x := &Exchange{route: &Route{rate: made}, result: result{begun: time.Now()}}
-	x.client.RealIP = netip.MustParseAddr("2001:db8::1")
+	c := filter.Context{Client: &forwarded.Client{RealIP: netip.MustParseAddr("2001:db8::1")}, Start: time.Now()}
 	if n := testing.AllocsPerRun(1000, func() {
-		if x.checkRate() != nil {
+		if made.FilterRequest(&c) != nil {
 			t.Fatal("the request was rejected")
 		}
 	}); n != 0 {

@@ -1,0 +1,171 @@
+package ratelimit
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"hash/maphash"
+	"net/http"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+var (
+	keySeed    = maphash.MakeSeed() // keeps clients from predicting hashes
+	clockStart = time.Now()
+)
+
+// Clock converts a time to the limiters' clock.
+func Clock(now time.Time) time.Duration { return now.Sub(clockStart) }
+
+// Filter is a route's rate_limit option.
+type Filter struct {
+	// Exactly one is set, depending on the limit's scope.
+	local  *Limiter
+	shared *Shared
+
+	settings *resourcev1.RateLimit
+	policy   string // value of the RateLimit-Policy header
+}
+
+// NewFilter compiles the option for the named route.
+func NewFilter(route string, r *resourcev1.RateLimit) (*Filter, error) {
+	rate := Rate{Requests: r.GetRequests(), Per: r.GetPer().AsDuration(), Burst: r.GetBurst()}
+	if rate.Requests == 0 || rate.Burst == 0 || rate.Per < time.Duration(rate.Requests) {
+		return nil, fmt.Errorf("rate_limit: invalid rate: %d requests per %s, burst %d", rate.Requests, rate.Per, rate.Burst)
+	}
+	window := ceilSeconds(rate.Per) // the header has whole seconds only
+	quota := uint64(rate.Requests) * uint64(time.Duration(window)*time.Second) / uint64(rate.Per)
+	f := &Filter{settings: proto.CloneOf(r), policy: fmt.Sprintf(`"default";q=%d;w=%d`, quota, window)}
+	switch r.GetScope() {
+	case resourcev1.RateScope_RATE_SCOPE_UNSPECIFIED, resourcev1.RateScope_RATE_SCOPE_NODE:
+		f.local = New(rate)
+	case resourcev1.RateScope_RATE_SCOPE_CLUSTER:
+		id := fmt.Appendf(nil, "%q %d %d %d %d %q", route, rate.Requests, rate.Per, rate.Burst, r.GetKey(), r.GetHeader())
+		f.shared = NewShared(stableHash(id), rate)
+	default:
+		return nil, fmt.Errorf("rate_limit: unknown scope %v: upgrade this node to the control node's version", r.GetScope())
+	}
+	return f, nil
+}
+
+// Inherit keeps the counters of an unchanged limit.
+func (f *Filter) Inherit(previous filter.Filter) {
+	if old := previous.(*Filter); proto.Equal(f.settings, old.settings) {
+		*f = *old
+	}
+}
+
+// Shared returns the cluster-wide limit, or nil if the scope is the node.
+func (f *Filter) Shared() *Shared { return f.shared }
+
+// Tidy frees the memory of idle keys.
+func (f *Filter) Tidy(now time.Duration) {
+	if f.shared != nil {
+		f.shared.Tidy(now)
+		return
+	}
+	f.local.Tidy(now)
+}
+
+// Usage returns the limit's state and counters.
+func (f *Filter) Usage(now time.Duration) Usage {
+	if f.shared != nil {
+		u, _ := f.shared.Usage(now)
+		return u
+	}
+	return f.local.Usage(now)
+}
+
+// verdict is the per-request state. It is zero if the request was not counted.
+type verdict struct {
+	Result
+	allowed bool
+}
+
+// FilterRequest counts the request, and rejects it if it exceeds the limit.
+func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
+	v := filter.State[verdict](c)
+	if key, now := f.key(c.Request, c.Client.RealIP), Clock(c.Start); f.shared != nil {
+		v.Result, v.allowed = f.shared.Allow(key, now)
+	} else {
+		v.Result, v.allowed = f.local.Allow(key, now)
+	}
+	if v.allowed {
+		return nil
+	}
+	r := c.Reject(http.StatusTooManyRequests, "Too many requests.", nil)
+	r.Header.AddRetryAfter(v.RetryAfter)
+	return r
+}
+
+// SkipReason implements [filter.Explainer].
+func (f *Filter) SkipReason(*filter.Context) string { return "it counts requests" }
+
+// FilterResponse replaces the backend's rate limit headers with the client's quota
+// (draft-ietf-httpapi-ratelimit-headers). A 429 from elsewhere describes another limit, and keeps its headers.
+func (f *Filter) FilterResponse(c *filter.Context, r *filter.Response) error {
+	v := filter.State[verdict](c)
+	if v.allowed && r.Status == http.StatusTooManyRequests {
+		return nil
+	}
+	r.Header.DelFunc(isRateHeader)
+	if v.ResetAfter == 0 {
+		return nil
+	}
+	until := v.ResetAfter
+	if v.Remaining == 0 {
+		until = v.RetryAfter
+	}
+	r.Header.Add("RateLimit-Policy", f.policy)
+	out := strconv.AppendUint(append(r.Header.Buf, `RateLimit: "default";r=`...), uint64(v.Remaining), 10)
+	r.Header.Buf = append(strconv.AppendInt(append(out, ";t="...), ceilSeconds(until), 10), "\r\n"...)
+	return nil
+}
+
+// key returns the hashed key that a request counts against. For a shared limit it is the same on every node.
+func (f *Filter) key(r *http1.Request, client netip.Addr) uint64 {
+	var key []byte
+	switch address := client.As16(); {
+	case f.settings.GetKey() == resourcev1.RateKey_RATE_KEY_ROUTE && f.shared != nil:
+		return f.shared.ID()
+	case f.settings.GetKey() == resourcev1.RateKey_RATE_KEY_ROUTE:
+		return 1
+	case f.settings.GetKey() == resourcev1.RateKey_RATE_KEY_HEADER:
+		key = r.EndToEnd(f.settings.GetHeader())
+	case client.Unmap().Is4():
+		key = address[12:]
+	default:
+		key = address[:8] // an IPv6 client usually has a whole /64 (RFC 6177)
+	}
+	if f.shared != nil {
+		return stableHash(key) ^ f.shared.ID()
+	}
+	return maphash.Bytes(keySeed, key)
+}
+
+// stableHash is the same on every node. SHA-256 keeps clients from finding collisions without a shared secret.
+func stableHash(b []byte) uint64 {
+	sum := sha256.Sum256(b)
+	return binary.LittleEndian.Uint64(sum[:])
+}
+
+// isRateHeader reports whether a header describes a rate limit, in any common spelling.
+func isRateHeader(name []byte) bool {
+	hasPrefix := func(prefix string) bool {
+		return len(name) >= len(prefix) && http1.EqualFold(name[:len(prefix)], prefix)
+	}
+	if hasPrefix("x-") {
+		name = name[2:]
+	}
+	return hasPrefix("ratelimit") || hasPrefix("rate-limit")
+}
+
+func ceilSeconds(d time.Duration) int64 { return int64((d + time.Second - 1) / time.Second) }
