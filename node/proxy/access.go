@@ -3,10 +3,8 @@ package proxy
 import (
 	"errors"
 	"fmt"
-	"net/http"
 
 	"github.com/pyserve/pyserve/config/ipset"
-	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/ip"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -38,35 +36,4 @@ func (a *Access) check(r *resourcev1.Route) error {
 		return errors.New("auth, ip: the route's restriction of access was not compiled")
 	}
 	return nil
-}
-
-// authenticate refuses a client whose identity the route's policy does not accept. The backend gets the fields that describe the others.
-func (x *Exchange) authenticate() *filter.Response {
-	identity, refusal := x.route.access.Auth.Authenticate(&auth.Request{Request: &x.Request, Client: &x.client, Path: x.target.routed, Via: authVia, Trace: x.trace})
-	if refusal != nil {
-		return x.refuseClient(refusal)
-	}
-	x.identity = identity
-	for _, f := range identity.Fields {
-		x.subjectHead = x.Request.Reserve(f.Name, f.Value, x.subjectHead)
-	}
-	return nil
-}
-
-func (x *Exchange) refuseClient(refusal *auth.Refusal) *filter.Response {
-	c := &x.ctx
-	if page := refusal.Response; page != nil && !c.Call { // gRPC clients follow no redirect and read no page
-		r := c.Respond(refusal.Status, page.Body)
-		r.Header.Buf = append(r.Header.Buf, page.Fields...)
-		r.Message, r.Err = "The authentication service has failed.", refusal.Err // recorded for a 5xx only
-		return r
-	}
-	r := c.Reject(refusal.Status, refusal.Sentence, refusal.Err)
-	if r.Status < http.StatusBadRequest {
-		r.Status = http.StatusUnauthorized
-	}
-	if refusal.Challenge != "" {
-		r.Header.Add("WWW-Authenticate", refusal.Challenge)
-	}
-	return r
 }

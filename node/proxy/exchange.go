@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/filter"
-	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
@@ -96,7 +95,6 @@ type Exchange struct {
 	webCall     grpcweb.Protocol // of a browser that calls a gRPC backend
 	mirrored    bool             // the route's mirror gets a copy
 	variables   rewrite.Variables
-	identity    auth.Identity // of the client, by the route's policy
 	selection   selection.Selection
 	login       requestLogin
 	attempt     attempt
@@ -166,7 +164,7 @@ func (x *Exchange) Detach() bool {
 		return false
 	}
 	x.Watch, x.clock, x.source, x.downstream, x.table, x.route = nil, nil, nil, nil, nil, nil
-	x.login.all, x.target.path, x.client, x.identity = nil, nil, forwarded.Client{}, auth.Identity{}
+	x.login.all, x.target.path, x.client = nil, nil, forwarded.Client{}
 	x.attempt.web = nil
 	x.attempt.conn, x.attempt.backend, x.attempt.succeeding, x.upload.source = nil, nil, nil, uploadSource{}
 	return true
@@ -183,7 +181,6 @@ func (x *Exchange) reset() {
 	a.declines, a.aborted = declines{}, nil
 	r.status, r.headSent, r.sent, r.upstreamTook, r.class, r.attempts, r.grpcStatus = 0, false, 0, 0, "", nil, 0
 	x.errorHeader = nil
-	x.identity = auth.Identity{}
 	x.recoding.reset()
 }
 

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/ip"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
@@ -21,8 +22,7 @@ var filterTable = []filterEntry{
 	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
 	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},
 	{"rate_limit", compileRateLimit},
-	{"auth", legacyRequest(func(r *Route) bool { return r.access.Auth != nil }, (*Exchange).authenticate, (*Exchange).skipAuth)},
-	{"auth", legacyResponse(func(r *Route) bool { return r.access.Auth != nil }, (*Exchange).addAccess)},
+	{"auth", prebuilt(func(s *routeSpec) *auth.Policy { return s.route.access.Auth })},
 	{"rewrite", legacyRequest(func(r *Route) bool { return r.rules.ForwardPath != nil || r.rules.Target != nil }, (*Exchange).rewriteTarget, nil)},
 	{"response_headers", legacyResponse(func(r *Route) bool { return r.rules.ResponseFields != nil }, (*Exchange).editResponse)},
 }

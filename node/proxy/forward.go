@@ -248,7 +248,6 @@ type Proxy struct {
 	encoders        compression.Encoders
 	compressors     sync.Pool // of *compressor
 	shared          sync.Map  // see filter.Shared
-	explained       explainedLogins
 }
 
 const (

@@ -1,9 +1,6 @@
 package proxy
 
-import (
-	"github.com/pyserve/pyserve/node/filter"
-	"github.com/pyserve/pyserve/node/wire/http1"
-)
+import "github.com/pyserve/pyserve/node/filter"
 
 // Adapters for the options that are still methods of Exchange.
 
@@ -45,25 +42,6 @@ func legacyResponse(used func(*Route) bool, run responseMethod) compileFunc {
 		}
 		return run, nil
 	}
-}
-
-func (x *Exchange) skipAuth() string {
-	switch {
-	case x.route.access.Auth.UsesService():
-		return "the authentication service decides"
-	case x.hasCredentials() && !x.explained.allow():
-		return "this node checks at most 10 passwords, keys and tokens a minute for explain"
-	}
-	return ""
-}
-
-func (x *Exchange) addAccess(r *filter.Response) error {
-	for _, cookie := range x.identity.Cookies {
-		if with, err := http1.AppendField(r.Header.Buf, "Set-Cookie", cookie); err == nil {
-			r.Header.Buf, r.Private = with, true
-		}
-	}
-	return nil
 }
 
 func (x *Exchange) editResponse(r *filter.Response) error {

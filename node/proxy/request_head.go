@@ -13,12 +13,6 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// pseudonym is this proxy's name in Via, by which it recognizes its own entries.
-const pseudonym = "pyserve"
-
-// authVia is the element of Via in requests to authentication services, which are HTTP/1.1 by themselves.
-const authVia = "1.1 " + pseudonym
-
 // maxLaps is how often a request may pass through PyServe. A route that leads back to its own listener would otherwise repeat the
 // request until its head is too long, with a connection for each lap.
 const maxLaps = 16
@@ -46,7 +40,7 @@ func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
 	}
 	out = append(out, "Via: "...)
 	out = append(out, x.downstream.Version()...)
-	out = append(out, " "+pseudonym+"\r\n"...)
+	out = append(out, " "+forwarded.Pseudonym+"\r\n"...)
 	x.forwarded = filter.Header{Buf: out, Start: start}
 	for _, f := range x.route.filters.forward {
 		if err := f.FilterForward(&x.ctx, &x.forwarded); err != nil {
@@ -251,5 +245,5 @@ func isOurs(element []byte) bool {
 	if end := bytes.IndexAny(name, " \t"); end >= 0 {
 		name = name[:end]
 	}
-	return ok && string(name) == pseudonym
+	return ok && string(name) == forwarded.Pseudonym
 }

@@ -25,7 +25,7 @@ func (x *Exchange) logAccess(took time.Duration, grpcStatus int) {
 		Time: x.result.begun, Client: x.client.RealIP, Method: r.MethodName(), Host: r.Authority(), Target: x.loggable(r.RawTarget()),
 		Proto: protocols[x.downstream.Version()], Status: x.result.status, Received: x.upload.received, Sent: x.result.sent,
 		Took: took, UpstreamTook: x.result.upstreamTook, Route: x.routeName(), RequestID: x.client.RequestID,
-		UserAgent: r.Get(http1.UserAgent), Referer: x.loggable(r.Get(http1.Referer)), User: x.identity.User, Class: string(x.result.class), Retries: max(x.attempt.number-1, 0), Part: x.selection.Part(),
+		UserAgent: r.Get(http1.UserAgent), Referer: x.loggable(r.Get(http1.Referer)), User: x.ctx.User, Class: string(x.result.class), Retries: max(x.attempt.number-1, 0), Part: x.selection.Part(),
 	}
 	if x.attempt.backend != nil {
 		x.result.entry.Backend = x.attempt.backend.Address()

@@ -111,7 +111,7 @@ func (x *Exchange) lookUp() *Failure {
 	if found.stripPath && len(compared) < len(path) {
 		routed = movedParameters(path, found.prefix)
 	}
-	x.target.routed = routed
+	x.target.routed, x.ctx.Target.Routed = routed, routed
 	x.selection.Begin(&found.Policy, &x.Request, path, x.client.RealIP)
 	if found.grpcWeb {
 		x.webCall = grpcweb.Of(r)

@@ -13,6 +13,9 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
+// Pseudonym is this proxy's name in Via, by which it detects loops.
+const Pseudonym = "pyserve"
+
 // Client describes the client of a request. Set the first fields, then call Read.
 type Client struct {
 	Peer   netip.Addr // the other end of the connection
