@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/filter"
-	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
@@ -94,7 +93,6 @@ type Exchange struct {
 	target      target
 	webCall     grpcweb.Protocol // of a browser that calls a gRPC backend
 	mirrored    bool             // the route's mirror gets a copy
-	variables   rewrite.Variables
 	selection   selection.Selection
 	login       requestLogin
 	attempt     attempt
@@ -145,7 +143,6 @@ func (p *Proxy) NewExchange() *Exchange {
 		FromBackend: BackendInput{buf: make([]byte, backendBufferSize)}, out: make([]byte, 0, HeadBufferSize),
 		target: target{pathBuffer: make([]byte, 0, pathBufferSize), hostBuffer: make([]byte, 0, hostBufferSize)},
 	}
-	x.variables.Request, x.variables.Client = &x.Request, &x.client
 	x.ctx = filter.NewContext(x, &x.Request, &x.client, &p.shared)
 	x.upload.done, x.upload.arrival = make(chan uploadOutcome, 1), make(chan struct{}, 1)
 	return x
@@ -160,7 +157,7 @@ func (x *Exchange) Attach(c *Connection, w *deadline.Watch, by Downstream, shard
 // Detach forgets the last request and its client. It reports false if the exchange must not be used again, since its buffers have grown
 // too large.
 func (x *Exchange) Detach() bool {
-	if max(cap(x.FromBackend.buf), cap(x.out), cap(x.target.rewritten), cap(x.subjectHead)) > MaxPooledSize {
+	if max(cap(x.FromBackend.buf), cap(x.out), cap(x.subjectHead)) > MaxPooledSize {
 		return false
 	}
 	x.Watch, x.clock, x.source, x.downstream, x.table, x.route = nil, nil, nil, nil, nil, nil
@@ -174,7 +171,6 @@ func (x *Exchange) Detach() bool {
 func (x *Exchange) reset() {
 	x.table, x.route, x.trace, x.webCall, x.mirrored = nil, nil, nil, grpcweb.None, false
 	x.target.reset()
-	x.variables.Reset()
 	x.upload.reset()
 	a, r := &x.attempt, &x.result
 	a.conn, a.web, a.number, a.interims, a.backend, a.succeeding, a.needsHTTP1 = nil, nil, 0, 0, nil, nil, false

@@ -156,7 +156,7 @@ func (e *Explanation) decided(x *Exchange) {
 	}
 	host := route.CanonicalHost(nil, x.Request.Authority())
 	e.Host = string(host)
-	e.Steps = x.table.Routes.Trace(host, x.target.matched, x.compared())
+	e.Steps = x.table.Routes.Trace(host, x.ctx.Target.Matched, x.compared())
 	if last := len(e.Steps) - 1; e.Route != nil && last >= 0 && e.Steps[last].Value != e.Route && cors.Announced(&x.Request) != nil {
 		e.Steps, e.Open = nil, append(e.Open, "a preflight does not show whether the request will meet the route's conditions")
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/ip"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
+	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/filter/security"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -23,8 +24,9 @@ var filterTable = []filterEntry{
 	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},
 	{"rate_limit", compileRateLimit},
 	{"auth", prebuilt(func(s *routeSpec) *auth.Policy { return s.route.access.Auth })},
-	{"rewrite", legacyRequest(func(r *Route) bool { return r.rules.ForwardPath != nil || r.rules.Target != nil }, (*Exchange).rewriteTarget, nil)},
-	{"response_headers", legacyResponse(func(r *Route) bool { return r.rules.ResponseFields != nil }, (*Exchange).editResponse)},
+	{"rewrite", prebuilt(func(s *routeSpec) *rewrite.Path { return s.route.rules.Path })},
+	{"request_headers", prebuilt(func(s *routeSpec) *rewrite.RequestEdits { return s.route.rules.RequestHeaders })},
+	{"response_headers", prebuilt(func(s *routeSpec) *rewrite.ResponseEdits { return s.route.rules.ResponseHeaders })},
 }
 
 type filterEntry struct {

@@ -27,10 +27,10 @@ func (x *Exchange) respondFixed() *Failure {
 		r.Header.Add("Content-Type", fixed.ContentType)
 	}
 	if fixed.IsRedirect() {
-		if fixed.LacksHost(&x.variables) {
+		if fixed.LacksHost(rewrite.VariablesOf(&x.ctx)) {
 			return refused(http.StatusBadRequest, "The redirect needs a host, and the request names none.", nil)
 		}
-		r.Header.Buf = append(fixed.AppendLocation(append(r.Header.Buf, "Location: "...), &x.variables), "\r\n"...)
+		r.Header.Buf = append(fixed.AppendLocation(append(r.Header.Buf, "Location: "...), rewrite.VariablesOf(&x.ctx)), "\r\n"...)
 	}
 	if len(r.Header.Buf) > 2*http1.MaxHead {
 		return HeadFailure(filter.ErrTooLong)
@@ -40,7 +40,7 @@ func (x *Exchange) respondFixed() *Failure {
 
 // fixedBody returns the body of a fixed response. An error without one gets the route's error page. page is nil if it has none, or if the response has a body.
 func (x *Exchange) fixedBody(fixed *rewrite.Response) (body []byte, page *errorpage.Page) {
-	if body = fixed.Body(&x.variables); len(body) == 0 && fixed.Status >= 400 {
+	if body = fixed.Body(rewrite.VariablesOf(&x.ctx)); len(body) == 0 && fixed.Status >= 400 {
 		page = x.ownPage(fixed.Status)
 	}
 	if page != nil {
@@ -52,7 +52,7 @@ func (x *Exchange) fixedBody(fixed *rewrite.Response) (body []byte, page *errorp
 // describeFixed describes the fixed response to operators.
 func (x *Exchange) describeFixed(fixed *rewrite.Response) string {
 	if fixed.IsRedirect() {
-		return "The route redirects to " + string(fixed.AppendLocation(nil, &x.variables))
+		return "The route redirects to " + string(fixed.AppendLocation(nil, rewrite.VariablesOf(&x.ctx)))
 	}
 	body, page := x.fixedBody(fixed)
 	if page != nil {

@@ -21,8 +21,8 @@ const maxLaps = 16
 func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
 	r := &x.Request
 	query, hasQuery := r.Query()
-	if t := x.route.rules.Target; t != nil && t.ChangesQuery() {
-		query, hasQuery = x.target.query, len(x.target.query) > 0
+	if q := x.ctx.Target.Query; q != nil {
+		query, hasQuery = q, len(q) > 0
 	}
 	out, err := http1.AppendRequestLine(x.out[:0], r.MethodName(), x.forwardedPath(), query, hasQuery)
 	if err != nil {
@@ -32,9 +32,11 @@ func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
 	start := len(out)
 	out = x.appendFields(out, b)
 	if x.route.mirror != nil {
-		out = rewrite.RemoveLines(out, start, isMirrorField)
+		h := filter.Header{Buf: out, Start: start}
+		h.DelFunc(isMirrorField)
+		out = h.Buf
 	}
-	out = x.client.Append(out, r, x.target.sentPrefix)
+	out = x.client.Append(out, r, x.ctx.Target.SentPrefix)
 	if x.trace != nil {
 		out = append(x.trace.AppendParent(append(out, parentField+": "...)), "\r\n"...)
 	}
@@ -48,20 +50,15 @@ func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
 		}
 	}
 	out = x.forwarded.Buf
-	if e := x.route.rules.RequestFields; e != nil {
-		if out, err = e.Apply(out, start, &x.variables); err != nil {
-			return err
-		}
-	}
 	x.out = http1.AppendHeadEnd(appendConnection(&x.Request, x.target.upgrade, out))
 	return nil
 }
 
 // forwardedPath returns the path that backends get.
 func (x *Exchange) forwardedPath() []byte {
-	path := x.target.routed[x.target.stripped:]
-	if x.target.forward != nil {
-		path = x.target.forward
+	path := x.ctx.Target.Routed[x.ctx.Target.Stripped:]
+	if x.ctx.Target.Rewritten != nil {
+		path = x.ctx.Target.Rewritten
 	}
 	if len(path) == 0 {
 		return rootPath
@@ -73,7 +70,7 @@ func (x *Exchange) forwardedPath() []byte {
 func (x *Exchange) appendHost(out []byte, b *upstream.Backend) []byte {
 	switch {
 	case x.route.rules.Host != nil:
-		return x.route.rules.Host.Append(out, &x.variables)
+		return x.route.rules.Host.Append(out, rewrite.VariablesOf(&x.ctx))
 	case x.route.preserveHost:
 		return append(out, x.Request.Authority()...)
 	}
@@ -92,7 +89,7 @@ func (x *Exchange) tlsIdentity(b *upstream.Backend) upstream.Identity {
 	}
 	host, accepted := x.Request.Authority(), x.route.hosts
 	if t := x.route.rules.Host; t != nil {
-		host = t.Append(nil, &x.variables)
+		host = t.Append(nil, rewrite.VariablesOf(&x.ctx))
 		if text, ok := t.Literal(); ok {
 			accepted = text
 		}
@@ -121,7 +118,7 @@ func (x *Exchange) appendFields(out []byte, b *upstream.Backend) []byte {
 				continue
 			}
 		case http1.XForwardedOther:
-			if !x.client.Trusted || len(x.target.sentPrefix) > 0 && http1.EqualFold(r.Name(i), forwarded.PrefixField) {
+			if !x.client.Trusted || len(x.ctx.Target.SentPrefix) > 0 && http1.EqualFold(r.Name(i), forwarded.PrefixField) {
 				continue
 			}
 		case http1.Forwarded:

@@ -32,7 +32,7 @@ func (x *Exchange) appendResponseHeader(out []byte) []byte {
 				continue
 			}
 		case id == http1.SetCookie:
-			if len(x.target.prefix)+len(x.target.mount) > 0 && !x.route.keepURLs {
+			if len(x.ctx.Target.Prefix)+len(x.ctx.Target.Mount) > 0 && !x.route.keepURLs {
 				out = append(append(out, a.Name(i)...), ": "...)
 				urls := x.publicURLs(x.attempt.conn.Backend())
 				urls.OtherRoute = x.isOtherRoute
@@ -58,23 +58,23 @@ func (x *Exchange) appendReference(out []byte, i int) []byte {
 
 // isOtherRoute reports whether a path of the request's host belongs to another route with a backend.
 func (x *Exchange) isOtherRoute(path []byte) bool {
-	return x.table.Routes.Claims(x.target.host, path, &x.Request, func(r *Route) bool { return r != x.route && r.rules.Fixed == nil })
+	return x.table.Routes.Claims(x.ctx.Target.Host, path, &x.Request, func(r *Route) bool { return r != x.route && r.rules.Fixed == nil })
 }
 
 // publicURLs translates between the URLs of b and those of the client.
 func (x *Exchange) publicURLs(b *upstream.Backend) *publicurl.Mapping {
 	m := &publicurl.Mapping{
 		BackendAddress: []byte(b.Address()), BackendHost: x.appendHost(nil, b), BackendScheme: "http",
-		PublicScheme: x.client.Scheme, PublicHost: x.client.Host, Prefix: string(x.target.prefix), BackendPrefix: string(x.target.mount),
+		PublicScheme: x.client.Scheme, PublicHost: x.client.Host, Prefix: string(x.ctx.Target.Prefix), BackendPrefix: string(x.ctx.Target.Mount),
 	}
-	if x.route.rules.ChangesPath() {
-		m.Forward = x.forwardedFor
+	if path := x.route.rules.Path; path.ChangesPath() {
+		m.Forward = func(public []byte) ([]byte, bool) { return path.Forwarded(&x.ctx, public) }
 	}
 	if b.Spec().TLS != nil {
 		m.BackendScheme = "https"
 	}
 	if x.client.Trusted && x.Request.Has(http1.XForwardedOther) {
-		m.OuterPrefix = string(x.client.AppendPrefix(nil, &x.Request, x.target.prefix))
+		m.OuterPrefix = string(x.client.AppendPrefix(nil, &x.Request, x.ctx.Target.Prefix))
 	}
 	return m
 }

@@ -21,7 +21,7 @@ func (x *Exchange) key() *recentrequests.Key {
 	r := &x.Request
 	k := &recentrequests.Key{
 		Listener: []byte(x.table.Listener), Method: r.MethodName(), Announced: cors.Announced(r),
-		Host: x.target.host, Path: x.target.path, Encrypted: x.cameEncrypted(),
+		Host: x.ctx.Target.Host, Path: x.target.path, Encrypted: x.cameEncrypted(),
 	}
 	for i := range r.Len() {
 		k.AddField(x.table.Asked, r.Name(i), r.Value(i))

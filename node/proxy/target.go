@@ -12,30 +12,16 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// target is what a request asks for, and what is forwarded for it.
+// target is the engine's part of the request target; see also [filter.Target].
 type target struct {
 	path     []byte // in normal form
-	matched  []byte // path as it was compared with the routes, see findByPath
-	routed   []byte // path, with the prefix that the route removes at its beginning, see movedParameters
-	stripped int    // length of that prefix
-	forward  []byte // the path to forward, if the route rewrites it; it is in rewritten
-	query    []byte // the query to forward, if the route changes it
 	upgrade  bool   // the backend is offered the protocols of Upgrade
-	host     []byte // in the form in which routes compare it
 	compared bool   // the request was compared with the routes
 
-	// The path begins with prefix for clients and with mount for the backend, and is the same behind it.
-	prefix, mount []byte
-	// sentPrefix is what the backend gets as X-Forwarded-Prefix.
-	sentPrefix []byte
-
-	pathBuffer, hostBuffer, rewritten []byte
+	pathBuffer, hostBuffer []byte
 }
 
-func (t *target) reset() {
-	t.path, t.matched, t.routed, t.stripped, t.forward, t.query, t.upgrade, t.host, t.compared = nil, nil, nil, 0, nil, nil, false, nil, false
-	t.prefix, t.mount, t.sentPrefix = nil, nil, nil
-}
+func (t *target) reset() { t.path, t.upgrade, t.compared = nil, false, false }
 
 // findRoute finds the client's address and the route. It may respond to a request that is about the server itself.
 func (x *Exchange) findRoute() *Failure {
@@ -87,7 +73,7 @@ func (x *Exchange) lookUp() *Failure {
 	if err != nil {
 		return refused(http.StatusBadRequest, "The path of the request is not valid.", err)
 	}
-	x.target.path, x.variables.Path = path, path
+	x.target.path, x.ctx.Target.Path = path, path
 	if body := x.challenges.Response(path); body != nil && (r.Method == http1.GET || r.Method == http1.HEAD) {
 		return x.respondToChallenge(body)
 	}
@@ -96,8 +82,8 @@ func (x *Exchange) lookUp() *Failure {
 	}
 	host := route.CanonicalHost(x.target.hostBuffer, r.Authority())
 	found, compared, ok, err := x.table.findByPath(host, path, &x.Request, cors.Announced(&x.Request))
-	x.target.matched, x.variables.Compared = compared, compared
-	x.target.host, x.target.compared = host, err == nil
+	x.ctx.Target.Matched = compared
+	x.ctx.Target.Host, x.target.compared = host, err == nil
 	switch {
 	case err != nil:
 		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long to be compared with the routes.", err)
@@ -111,16 +97,16 @@ func (x *Exchange) lookUp() *Failure {
 	if found.stripPath && len(compared) < len(path) {
 		routed = movedParameters(path, found.prefix)
 	}
-	x.target.routed, x.ctx.Target.Routed = routed, routed
+	x.ctx.Target.Routed = routed
 	x.selection.Begin(&found.Policy, &x.Request, path, x.client.RealIP)
 	if found.grpcWeb {
 		x.webCall = grpcweb.Of(r)
 	}
 	x.ctx.Call = x.isCall()
 	if found.stripPath && !(x.ctx.Call && namesMethod(routed[len(found.prefix):])) {
-		x.target.stripped = len(found.prefix)
-		x.target.prefix = routed[:x.target.stripped]
-		x.target.sentPrefix = x.target.prefix
+		x.ctx.Target.Stripped = len(found.prefix)
+		x.ctx.Target.Prefix = routed[:x.ctx.Target.Stripped]
+		x.ctx.Target.SentPrefix = x.ctx.Target.Prefix
 	}
 	x.target.upgrade = r.Upgrade && offersUpgrade(&x.Request)
 	x.ctx.Target.Upgrade = x.target.upgrade

@@ -84,7 +84,9 @@ func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 		}
 	}
 	if len(e.removed) > 0 {
-		out = RemoveLines(out, start, e.removes)
+		h := filter.Header{Buf: out, Start: start}
+		h.DelFunc(e.removes)
+		out = h.Buf
 	}
 	for i := range e.fields {
 		f := &e.fields[i]
@@ -108,15 +110,30 @@ func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 	return out, nil
 }
 
-// RemoveLines removes the lines from start on whose names removes reports.
-func RemoveLines(out []byte, start int, removes func(name []byte) bool) []byte {
-	kept := start
-	for at := start; at < len(out); {
-		end := at + bytes.IndexByte(out[at:], '\n') + 1
-		if colon := bytes.IndexByte(out[at:end], ':'); !removes(out[at : at+colon]) {
-			kept += copy(out[kept:], out[at:end])
-		}
-		at = end
+func (e *Edits) edit(c *filter.Context, h *filter.Header) error {
+	out, err := e.Apply(h.Buf, h.Start, VariablesOf(c))
+	if err == nil {
+		h.Buf = out
 	}
-	return out[:kept]
+	return err
+}
+
+// RequestEdits is the request_headers filter.
+type RequestEdits Edits
+
+// FilterForward implements [filter.ForwardFilter].
+func (e *RequestEdits) FilterForward(c *filter.Context, h *filter.Header) error {
+	return (*Edits)(e).edit(c, h)
+}
+
+// ResponseEdits is the response_headers filter.
+type ResponseEdits Edits
+
+// FilterResponse edits the responses of backends and sources. The proxy's other responses are exempt: a Cache-Control
+// that is meant for pages must not make caches store an error.
+func (e *ResponseEdits) FilterResponse(c *filter.Context, r *filter.Response) error {
+	if r.Kind != filter.Proxied && r.Kind != filter.Content {
+		return nil
+	}
+	return (*Edits)(e).edit(c, &r.Header)
 }

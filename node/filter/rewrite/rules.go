@@ -3,22 +3,19 @@ package rewrite
 import (
 	"bytes"
 	"fmt"
-	"regexp"
 	"strings"
 
 	"github.com/pyserve/pyserve/config"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Rules are those of one route. Nil fields change nothing.
+// Rules are a route's compiled edits. Each field is nil if unset.
 type Rules struct {
-	RequestFields, ResponseFields *Edits
-	Host                          Template // to forward
-	ForwardPath                   Template // to forward instead of the request's path
-	Target                        *Target  // changes the path after that, and the query
-	Fixed                         *Response
-
-	expression *regexp.Regexp // of the route; only with ForwardPath
+	Path            *Path
+	RequestHeaders  *RequestEdits
+	ResponseHeaders *ResponseEdits
+	Host            Template // replaces the forwarded Host
+	Fixed           *Response
 }
 
 // New compiles the rules of a route. The error names the key that is invalid.
@@ -27,44 +24,31 @@ func New(r *resourcev1.Route) (rules Rules, err error) {
 		return rules, nil
 	}
 	c := &compiler{path: r.GetPath(), regex: r.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX}
-	if rules.RequestFields, rules.Host, err = newEdits("request_headers", r.GetRequestHeaders(), c); err != nil {
+	request, host, err := newEdits("request_headers", r.GetRequestHeaders(), c)
+	if err != nil {
 		return rules, err
 	}
-	if rules.ResponseFields, _, err = newEdits("response_headers", r.GetResponseHeaders(), c); err != nil {
+	response, _, err := newEdits("response_headers", r.GetResponseHeaders(), c)
+	if err != nil {
 		return rules, err
 	}
+	rules = Rules{RequestHeaders: (*RequestEdits)(request), ResponseHeaders: (*ResponseEdits)(response), Host: host}
+	var path Path
 	if r.ForwardPath != "" {
-		if rules.ForwardPath, err = c.compile(r.ForwardPath); err != nil {
+		if path.forward, err = c.compile(r.ForwardPath); err != nil {
 			return rules, keyError("forward_path", err)
 		}
-		rules.expression = c.expression
+		path.expression = c.expression
 	}
-	if rules.Target, err = newTarget(r.GetRewrite(), c); err != nil {
+	if path.target, err = newTarget(r.GetRewrite(), c); err != nil {
 		return rules, err
+	}
+	if path.forward != nil || path.target != nil {
+		rules.Path = &path
 	}
 	rules.Fixed, err = newResponse(r, c)
 	return rules, err
 }
-
-// ChangesPath reports whether AppendPath may change a path.
-func (r *Rules) ChangesPath() bool {
-	return r.ForwardPath != nil || r.Target != nil && r.Target.ChangesPath()
-}
-
-// AppendPath appends the path to forward in place of path, which is v.Path without the prefix that the route removes. The result can be empty, or
-// not in normal form.
-func (r *Rules) AppendPath(out, path []byte, v *Variables) []byte {
-	switch {
-	case r.Target == nil:
-		return r.ForwardPath.Append(out, v)
-	case r.ForwardPath != nil:
-		path = r.ForwardPath.Append(nil, v)
-	}
-	return r.Target.AppendPath(out, path, v)
-}
-
-// Matches reports whether the route's expression matches a path. It is true for a route without one.
-func (r *Rules) Matches(path []byte) bool { return r.expression == nil || r.expression.Match(path) }
 
 func keyError(key string, err error) error { return fmt.Errorf("%s: %w", key, err) }
 

@@ -9,6 +9,7 @@ import (
 	"regexp"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
@@ -26,14 +27,11 @@ type Variables struct {
 	matches []int
 }
 
-// Reset is called between two requests.
-func (v *Variables) Reset() {
-	v.Path, v.Compared, v.groups, v.matched, v.matches = nil, nil, nil, nil, nil
-}
-
-// For returns the variables of a request that has another path, and is otherwise the same.
-func (v *Variables) For(path []byte) *Variables {
-	return &Variables{Request: v.Request, Client: v.Client, Path: path, Compared: path}
+// VariablesOf returns the request's variables.
+func VariablesOf(c *filter.Context) *Variables {
+	v := filter.State[Variables](c)
+	v.Request, v.Client, v.Path, v.Compared = c.Request, c.Client, c.Target.Path, c.Target.Matched
+	return v
 }
 
 // group returns what a group of the route's expression matched. The expression is matched once for a request.
