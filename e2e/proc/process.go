@@ -111,10 +111,11 @@ func DescriptorLimit() (uint64, error) {
 	return uint64(limit.Max), nil
 }
 
-// BuildPyServe builds pyserve into dir, with the settings of `make build`, and returns the path of the program.
+// BuildPyServe builds pyserve and pyservectl into dir, as `make build` does, and returns pyserve's path.
 func BuildPyServe(ctx context.Context, dir string) (string, error) {
 	path := filepath.Join(dir, "pyserve")
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", path, "github.com/pyserve/pyserve/cmd/pyserve")
+	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", dir+"/",
+		"github.com/pyserve/pyserve/cmd/pyserve", "github.com/pyserve/pyserve/cmd/pyservectl")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build pyserve: %w\n%s", err, out)

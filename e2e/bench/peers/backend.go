@@ -11,6 +11,8 @@ import (
 	"net"
 	"strconv"
 	"sync"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // The paths of the backend.
@@ -209,7 +211,7 @@ func echo(conn net.Conn, r *bufio.Reader, h head) error {
 		_, err := io.WriteString(conn, "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 		return err
 	}
-	_, err := fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %s\r\n\r\n", acceptOf(h.key))
+	_, err := fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %s\r\n\r\n", harness.WebSocketAccept(h.key))
 	var out []byte
 	in := make([]byte, maxFrame)
 	for err == nil {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
@@ -27,7 +28,7 @@ func TestPercentile(t *testing.T) {
 		p      int
 		want   time.Duration
 	}{{nil, 500, 0}, {hundred[:1], 990, 1}, {hundred[:2], 500, 1}, {hundred[:3], 500, 2}, {hundred, 500, 50}, {hundred, 990, 99}, {hundred, 999, 100}, {hundred[:50], 990, 50}} {
-		if got := percentile(test.values, test.p); got != test.want {
+		if got := harness.Quantile(test.values, float64(test.p)/1000); got != test.want {
 			t.Errorf("%d thousandths of %d values: %d, want %d", test.p, len(test.values), got, test.want)
 		}
 	}

@@ -7,15 +7,12 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
-	"syscall"
 	"time"
 
-	"github.com/pyserve/pyserve/e2e/bench/results"
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
@@ -26,15 +23,7 @@ const (
 	reverseProxyRole = "reverseproxy"
 )
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "peers:", err)
-		stop()
-		os.Exit(1)
-	}
-}
+func main() { harness.Main("peers", run) }
 
 func run(ctx context.Context, args []string) error {
 	if len(args) > 0 {
@@ -48,9 +37,6 @@ func run(ctx context.Context, args []string) error {
 		}
 	}
 	o, err := parseFlags(args)
-	if errors.Is(err, flag.ErrHelp) {
-		return nil
-	}
 	if err != nil {
 		return err
 	}
@@ -140,7 +126,7 @@ func compare(ctx context.Context, o options) error {
 	if err := r.writeTables(os.Stdout); err != nil {
 		return err
 	}
-	return cmp.Or(results.WriteMarkdown(o.markdown, r.writeTables), results.WriteJSON(o.json, r), r.failure())
+	return cmp.Or(harness.WriteMarkdown(o.markdown, r.writeTables), harness.WriteJSON(o.json, r), r.failure())
 }
 
 // checkDescriptors returns an error if a proxy could not hold the idle connections of the selected scenarios.
@@ -149,12 +135,7 @@ func checkDescriptors(o options) error {
 		return nil
 	}
 	const needed = 2*idleConnections + 1000 // two for each connection, and some for the proxy itself
-	most, err := proc.DescriptorLimit()
-	if err == nil && most < needed {
-		err = fmt.Errorf("a process may have %d file descriptors, and %d idle connections need %d: raise the hard limit (ulimit -Hn), or select other scenarios by -scenario",
-			most, idleConnections, needed)
-	}
-	return err
+	return harness.CheckDescriptors(needed, "select scenarios without idle connections")
 }
 
 // selected returns the scenarios whose names match.
@@ -194,8 +175,8 @@ func (b *bench) rounds(ctx context.Context, o options, peers []peer) (*report, e
 
 func (b *bench) newReport(o options, selected []scenario, peers []peer) *report {
 	r := &report{
-		Began: time.Now().UTC(), Cores: runtime.NumCPU(), Processor: proc.ProcessorName(), Go: runtime.Version(),
-		Rounds: o.rounds, Seconds: o.seconds.Seconds(), Idle: b.idle,
+		Machine: harness.ThisMachine(),
+		Rounds:  o.rounds, Seconds: o.seconds.Seconds(), Idle: b.idle,
 	}
 	for _, p := range peers {
 		r.Peers = append(r.Peers, peerNote{p.name, p.version})

@@ -5,15 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // report is the result of a run.
 type report struct {
-	Began        time.Time      `json:"began"`
-	Cores        int            `json:"cores"`
-	Processor    string         `json:"processor,omitempty"`
-	Go           string         `json:"go"`
+	harness.Machine
 	Rounds       int            `json:"rounds"`
 	Seconds      float64        `json:"seconds"`
 	Idle         int            `json:"idle_connections"`

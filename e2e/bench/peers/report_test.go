@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 func TestMedian(t *testing.T) {
@@ -30,7 +32,8 @@ func TestTables(t *testing.T) {
 	manyRouted := measured(1, pyservePeer, 40)
 	manyRouted.Scenario = "routes"
 	r := &report{
-		Began: time.Date(2026, 3, 4, 5, 6, 7, 0, time.UTC), Cores: 2, Processor: "Abacus 9", Rounds: 3, Seconds: 2, Idle: 2000,
+		Machine: harness.Machine{Began: time.Date(2026, 3, 4, 5, 6, 7, 0, time.UTC), Cores: 2, Processor: "Abacus 9"},
+		Rounds:  3, Seconds: 2, Idle: 2000,
 		Peers:   []peerNote{{nginxPeer, "nginx/1"}, {haproxyPeer, "HAProxy 2"}, {pyservePeer, "pyserve 3"}},
 		Missing: []string{"caddy is left out"},
 		Scenarios: []scenarioNote{

@@ -40,8 +40,8 @@ func figure(v float64) string {
 // writeTables writes the tables in Markdown, as docs/speed.md contains them.
 func (r *report) writeTables(w io.Writer) error {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "%s, %s, rounds: %d, %g s each, medians. Other programs used %.0f %% of the cores meanwhile.\n\n",
-		r.Began.Format("2 January 2006"), r.machine(), r.Rounds, r.Seconds, 100*r.others())
+	fmt.Fprintf(&b, "%s, rounds: %d, %g s each, medians. Other programs used %.0f %% of the cores meanwhile.\n\n",
+		r.Describe(), r.Rounds, r.Seconds, 100*r.others())
 	for _, p := range r.Peers {
 		fmt.Fprintf(&b, "- %s: %s\n", p.Name, p.Version)
 	}
@@ -62,14 +62,6 @@ func (r *report) writeTables(w io.Writer) error {
 // selected returns the scenarios that measure work, or idle connections, and for which match returns true.
 func (r *report) selected(idle bool, match func(scenarioNote) bool) []scenarioNote {
 	return slices.DeleteFunc(slices.Clone(r.Scenarios), func(s scenarioNote) bool { return s.Idle != idle || !match(s) })
-}
-
-// machine describes the machine of the measurements.
-func (r *report) machine() string {
-	if r.Processor == "" {
-		return fmt.Sprintf("%d cores", r.Cores)
-	}
-	return fmt.Sprintf("%d cores (%s)", r.Cores, r.Processor)
 }
 
 // summaryTable has a row for each workload and a column for each proxy. A workload that was measured with several parameters has the median,

@@ -2,12 +2,12 @@ package main
 
 import (
 	"bytes"
-	"crypto/sha1"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // dialWebSocket opens a connection and upgrades it.
@@ -34,7 +34,7 @@ func (c *client) upgrade(path string) error {
 	if err != nil {
 		return fmt.Errorf("read the response to the upgrade: %w", err)
 	}
-	if !bytes.HasPrefix(h.first, []byte("HTTP/1.1 101 ")) || string(h.accept) != acceptOf([]byte(key)) {
+	if !bytes.HasPrefix(h.first, []byte("HTTP/1.1 101 ")) || string(h.accept) != harness.WebSocketAccept([]byte(key)) {
 		return fmt.Errorf("the response to the upgrade is %q", h.first)
 	}
 	return nil
@@ -88,10 +88,4 @@ func openWebSocket(t target, e exchange) (net.Conn, error) {
 		return nil, errors.Join(err, c.conn.Close())
 	}
 	return c.conn, nil
-}
-
-// acceptOf returns the Sec-WebSocket-Accept for a Sec-WebSocket-Key (RFC 6455, section 4.2.2).
-func acceptOf(key []byte) string {
-	sum := sha1.Sum(append(bytes.Clone(key), "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"...))
-	return base64.StdEncoding.EncodeToString(sum[:])
 }

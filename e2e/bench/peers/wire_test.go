@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 func TestHead(t *testing.T) {
@@ -68,7 +70,7 @@ func TestFrames(t *testing.T) {
 
 // TestAccept is the example of RFC 6455, section 1.3.
 func TestAccept(t *testing.T) {
-	if got := acceptOf([]byte("dGhlIHNhbXBsZSBub25jZQ==")); got != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" {
+	if got := harness.WebSocketAccept([]byte("dGhlIHNhbXBsZSBub25jZQ==")); got != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" {
 		t.Error(got)
 	}
 }

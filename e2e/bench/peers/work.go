@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
@@ -122,13 +123,13 @@ func keepWorking(s scenario, t target, r *recorder) {
 // a whole, one in progress at the end does not count: on average they compensate each other.
 func (w *window) measure(ctx context.Context, j job, length time.Duration) (result, error) {
 	defer w.phase.Store(over)
-	if err := wait(ctx, warmUp); err != nil {
+	if err := harness.Sleep(ctx, warmUp); err != nil {
 		return result{}, err
 	}
 	before, errBefore := readUsage(j)
 	began := time.Now()
 	w.phase.Store(measuring)
-	errWait := wait(ctx, length)
+	errWait := harness.Sleep(ctx, length)
 	after, errAfter := readUsage(j)
 	w.phase.Store(over)
 	r := result{Seconds: time.Since(began).Seconds(), CPUSeconds: (after.proxy - before.proxy).Seconds()}
@@ -153,17 +154,6 @@ func readUsage(j job) (usage, error) {
 	return usage{proxy, all - ours, switches}, cmp.Or(errProxy, errSwitches, errAll, errOurs)
 }
 
-func wait(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // percentiles returns the median, the 99th and the 99.9th percentile in microseconds.
 func percentiles(recorders []*recorder) (p50, p99, p999 float64) {
 	var all []time.Duration
@@ -171,16 +161,7 @@ func percentiles(recorders []*recorder) (p50, p99, p999 float64) {
 		all = append(all, r.taken...)
 	}
 	slices.Sort(all)
-	return microseconds(percentile(all, 500)), microseconds(percentile(all, 990)), microseconds(percentile(all, 999))
-}
-
-// percentile returns the nearest rank in sorted values, or 0 if there are none. p is in thousandths.
-func percentile(sorted []time.Duration, p int) time.Duration {
-	if len(sorted) == 0 {
-		return 0
-	}
-	rank := (len(sorted)*p + 999) / 1000
-	return sorted[max(rank, 1)-1]
+	return microseconds(harness.Quantile(all, 0.5)), microseconds(harness.Quantile(all, 0.99)), microseconds(harness.Quantile(all, 0.999))
 }
 
 func microseconds(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }

@@ -18,16 +18,6 @@ import (
 // routes is the number of routes. One of them is broken.
 const routes = 10
 
-// build builds both programs.
-func (c *cluster) build(ctx context.Context) error {
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", c.dir+"/", "github.com/pyserve/pyserve/cmd/pyserve", "github.com/pyserve/pyserve/cmd/pyservectl")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("build the programs: %w\n%s", err, out)
-	}
-	return nil
-}
-
 // document writes a configuration and returns the path of the file. change may replace the port or add options of a route; nil: it changes nothing.
 func (c *cluster) document(name string, change func(route int) (port int, options string)) (string, error) {
 	var b bytes.Buffer

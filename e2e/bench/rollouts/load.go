@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // harmedHeader marks the responses of backends that a route should not have.
@@ -94,9 +96,7 @@ func (l *load) send(ctx context.Context, address string, pause float64) {
 	client := &http.Client{Transport: &http.Transport{}, Timeout: 30 * time.Second}
 	defer client.CloseIdleConnections()
 	for {
-		select {
-		case <-time.After(time.Duration(pause * rand.ExpFloat64() * float64(time.Second))):
-		case <-ctx.Done():
+		if harness.Sleep(ctx, time.Duration(pause*rand.ExpFloat64()*float64(time.Second))) != nil {
 			return
 		}
 		harmed := get(client, fmt.Sprintf("http://%s/route%d", address, rand.IntN(routes)))

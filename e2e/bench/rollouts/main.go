@@ -6,27 +6,16 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"fmt"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"strconv"
-	"syscall"
 	"time"
 
-	"github.com/pyserve/pyserve/e2e/bench/results"
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil && !errors.Is(err, flag.ErrHelp) {
-		fmt.Fprintln(os.Stderr, "rollouts:", err)
-		stop()
-		os.Exit(1)
-	}
-}
+func main() { harness.Main("rollouts", run) }
 
 // options are the parsed flags.
 type options struct {
@@ -75,7 +64,7 @@ func run(ctx context.Context, args []string) error {
 	if err := r.write(os.Stdout); err != nil {
 		return err
 	}
-	return results.WriteMarkdown(o.markdown, r.write)
+	return harness.WriteMarkdown(o.markdown, r.write)
 }
 
 // cluster is a `pyserve up` with its operator's tool.
@@ -94,7 +83,7 @@ func startCluster(ctx context.Context, dir string, o options, b *backends) (*clu
 	c := &cluster{dir: dir, programs: o.programs, backends: b}
 	if c.programs == "" {
 		c.programs = dir
-		if err := c.build(ctx); err != nil {
+		if _, err := proc.BuildPyServe(ctx, dir); err != nil {
 			return nil, err
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // The targets for a revision that breaks a route.
@@ -35,10 +37,8 @@ type breakage struct {
 }
 
 func (r *report) measure(ctx context.Context, c *cluster, l *load) error {
-	select {
-	case <-time.After(warmUp):
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := harness.Sleep(ctx, warmUp); err != nil {
+		return err
 	}
 	began, all := time.Now(), l.all.Load()
 	defer func() { r.rate = float64(l.all.Load()-all) / time.Since(began).Seconds() }()
@@ -114,10 +114,7 @@ func (r *report) write(w io.Writer) error {
 		slices.Sort(b.took)
 		slices.Sort(b.harmed)
 		half, last := len(b.took)/2, len(b.took)-1
-		result := "met"
-		if b.missed > 0 || b.took[last] > timeTarget || b.harmed[last] >= harmTarget {
-			result = "**missed**"
-		}
+		result := harness.Met(b.missed == 0 && b.took[last] <= timeTarget && b.harmed[last] < harmTarget)
 		fmt.Fprintf(w, "| %s | %d | %d | %.1f, %.1f | %.2f %%, %.2f %% | %s |\n", b.name, len(b.took), b.missed,
 			b.took[half].Seconds(), b.took[last].Seconds(), 100*b.harmed[half], 100*b.harmed[last], result)
 	}

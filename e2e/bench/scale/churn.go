@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -53,7 +54,7 @@ const (
 
 // measureChurn stops a node each second and starts another one, while revisions are applied.
 func (b *bench) measureChurn(ctx context.Context, r *report) error {
-	c, err := b.startClusterWith(ctx, "churn", "env", "PYSERVE_FORGET_AFTER="+churnForgetAfter.String())
+	c, err := b.startCluster(ctx, "churn", "env", "PYSERVE_FORGET_AFTER="+churnForgetAfter.String())
 	if err != nil {
 		return err
 	}
@@ -81,7 +82,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 	if _, err := c.operator.apply(ctx, document(churnRoutes, 20_000, "127.0.0.1", 9), time.Now()); err != nil {
 		return err
 	}
-	if err := pause(ctx, settledTime); err != nil {
+	if err := harness.Sleep(ctx, settledTime); err != nil {
 		return err
 	}
 	if result.Before, err = fleet.usage(ctx); err != nil {
@@ -97,7 +98,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 	result.Settled = time.Since(last)
 	note("status lists the running nodes only %v after the last stop", result.Settled)
 	if b.options.churn >= churnRest { // not in a quick test
-		if err := pause(ctx, churnRest-result.Settled); err != nil {
+		if err := harness.Sleep(ctx, churnRest-result.Settled); err != nil {
 			return err
 		}
 	}
@@ -155,7 +156,7 @@ func (r *churns) apply(ctx context.Context, o *operator) {
 			r.Failed = append(r.Failed, err.Error())
 			note("apply %d: %v", i, err)
 		}
-		pause(ctx, applyEvery) // the loop ends if ctx has
+		harness.Sleep(ctx, applyEvery) // the loop ends if ctx has
 	}
 }
 

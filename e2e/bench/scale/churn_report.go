@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
@@ -45,9 +46,9 @@ func (r *churns) table(b *bytes.Buffer) {
 	fmt.Fprintf(b, "\n%d nodes run while others come and go for %v: %d were stopped by SIGTERM, %d by SIGKILL, and %d lost the network first.\n\n",
 		r.Nodes, r.Duration, r.Terminated, r.Killed, r.Vanished)
 	applies := slices.Sorted(slices.Values(r.Applies))
-	fmt.Fprintf(b, "Of %d applies meanwhile %d failed: %s. They took %s ms (p50), %s ms (p99).\n", len(r.Applies), len(r.Failed), met(len(r.Failed) == 0),
-		ms(quantile(applies, 0.5)), ms(quantile(applies, 0.99)))
-	fmt.Fprintf(b, "`status` listed only the running nodes, converged, %.1f s after the last stop: %s.\n\n", r.Settled.Seconds(), met(r.Settled <= churnRest))
+	fmt.Fprintf(b, "Of %d applies meanwhile %d failed: %s. They took %s ms (p50), %s ms (p99).\n", len(r.Applies), len(r.Failed), harness.Met(len(r.Failed) == 0),
+		ms(harness.Quantile(applies, 0.5)), ms(harness.Quantile(applies, 0.99)))
+	fmt.Fprintf(b, "`status` listed only the running nodes, converged, %.1f s after the last stop: %s.\n\n", r.Settled.Seconds(), harness.Met(r.Settled <= churnRest))
 	b.WriteString("| process | when | memory | heap | goroutines | descriptors |\n|---|---|---:|---:|---:|---:|\n")
 	for i := range r.Before {
 		for _, moment := range []struct {

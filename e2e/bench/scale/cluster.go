@@ -21,6 +21,7 @@ import (
 type cluster struct {
 	bench    *bench
 	dir      string
+	name     string   // of the control node
 	args     []string // the command line of control
 	admin    string   // the admin address of control
 	control  *proc.Process
@@ -28,24 +29,34 @@ type cluster struct {
 	fleet    *lightFleet
 }
 
-// startCluster starts a control without nodes. The caller must call close.
-func (b *bench) startCluster(ctx context.Context, name string) (*cluster, error) {
-	return b.startClusterWith(ctx, name)
+// startCluster starts a control node without nodes. prefix precedes its command line, as in "nice". The caller
+// must call close.
+func (b *bench) startCluster(ctx context.Context, name string, prefix ...string) (*cluster, error) {
+	c := &cluster{bench: b, dir: filepath.Join(b.dir, name), name: "c1"}
+	if err := os.Mkdir(c.dir, 0o700); err != nil {
+		return nil, err
+	}
+	return c.launch(ctx, append(prefix, b.pyserve, "control", "--data-dir", c.data()))
 }
 
-// startClusterWith is startCluster with a prefix for control's command line, such as nice.
-func (b *bench) startClusterWith(ctx context.Context, name string, prefix ...string) (_ *cluster, err error) {
-	c := &cluster{bench: b, dir: filepath.Join(b.dir, name)}
+// join starts another control node of the same cluster.
+func (c *cluster) join(ctx context.Context, name string) (*cluster, error) {
+	next := &cluster{bench: c.bench, dir: c.dir, name: name}
+	return next.launch(ctx, []string{
+		c.bench.pyserve, "control", "--data-dir", filepath.Join(c.dir, name),
+		"--join", c.fleet.addresses[0], "--token-file", filepath.Join(c.data(), "control-token"),
+	})
+}
+
+// launch starts the control node on free ports, connects an operator to it and returns c.
+func (c *cluster) launch(ctx context.Context, args []string) (_ *cluster, err error) {
 	defer func() {
 		if err != nil {
 			c.close()
 		}
 	}()
-	if err := os.Mkdir(c.dir, 0o700); err != nil {
-		return nil, err
-	}
+	c.args = append(args, "--name", c.name)
 	var addresses []string
-	c.args = append(prefix, b.pyserve, "control", "--data-dir", c.data(), "--name", "c1")
 	for _, flag := range []string{"--listen", "--admin", "--gossip", "--raft"} {
 		address, err := porttest.FreeAddress()
 		if err != nil {
@@ -75,7 +86,7 @@ func (c *cluster) context() (*identity.Context, error) {
 
 // start starts or restarts control and waits until it is ready.
 func (c *cluster) start(ctx context.Context) (err error) {
-	if c.control, err = proc.Start(c.dir, "control", c.args...); err != nil {
+	if c.control, err = proc.Start(c.dir, c.name, c.args...); err != nil {
 		return err
 	}
 	return awaitReady(ctx, c.control, c.admin)

@@ -7,13 +7,11 @@ import (
 	"fmt"
 	"io"
 	mathrand "math/rand/v2"
-	"path/filepath"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/e2e/proc"
-	"github.com/pyserve/pyserve/node/nodetest/porttest"
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -50,19 +48,13 @@ const maxHeadStart = 20 * time.Millisecond
 // failoverRoutes is the number of routes in the documents.
 const failoverRoutes = 10
 
-// replica is one of three controls.
-type replica struct {
-	*cluster
-	name string
-}
-
 // measureFailovers ends the leader during a write, by SIGKILL and SIGTERM in turn.
 func (b *bench) measureFailovers(ctx context.Context, r *report) error {
 	first, err := b.startCluster(ctx, "failover")
 	if err != nil {
 		return err
 	}
-	controls := []*replica{{first, "c1"}}
+	controls := []*cluster{first}
 	defer func() {
 		for _, c := range controls {
 			c.close()
@@ -77,7 +69,7 @@ func (b *bench) measureFailovers(ctx context.Context, r *report) error {
 		if err != nil {
 			return err
 		}
-		controls = append(controls, &replica{c, name})
+		controls = append(controls, c)
 		first.fleet.addresses = append(first.fleet.addresses, c.fleet.addresses...)
 	}
 	if err := first.settle(ctx, document(failoverRoutes, 8000, "10.1.2.3", 8000)); err != nil {
@@ -141,47 +133,13 @@ func (f *failovers) check(ctx context.Context, o *operator, rounds int) error {
 func duringFailover(round int) string { return fmt.Sprintf("round %d, during the failover", round) }
 func afterFailover(round int) string  { return fmt.Sprintf("round %d, after the failover", round) }
 
-// join starts another control of the same cluster.
-func (c *cluster) join(ctx context.Context, name string) (_ *cluster, err error) {
-	next := &cluster{bench: c.bench, dir: c.dir}
-	defer func() {
-		if err != nil {
-			next.close()
-		}
-	}()
-	next.args = []string{c.bench.pyserve, "control", "--data-dir", filepath.Join(c.dir, name), "--name", name}
-	var addresses []string
-	for _, flag := range []string{"--listen", "--admin", "--gossip", "--raft"} {
-		address, err := porttest.FreeAddress()
-		if err != nil {
-			return nil, err
-		}
-		addresses = append(addresses, address)
-		next.args = append(next.args, flag, address)
-	}
-	next.args = append(next.args, "--join", c.fleet.addresses[0], "--token-file", filepath.Join(c.data(), "control-token"))
-	next.admin, next.fleet = addresses[1], &lightFleet{addresses: addresses[:1], bundles: &bundleCache{}}
-	if next.control, err = proc.Start(c.dir, name, next.args...); err != nil {
-		return nil, err
-	}
-	if err := awaitReady(ctx, next.control, next.admin); err != nil {
-		return nil, err
-	}
-	admin, err := c.context()
-	if err != nil {
-		return nil, err
-	}
-	next.operator, err = newOperator(admin, addresses[0])
-	return next, err
-}
-
 // failover ends the leader, measures the time until another control accepts a write, and restarts the old leader.
-func failover(ctx context.Context, controls []*replica, round int, kill bool) (time.Duration, error) {
+func failover(ctx context.Context, controls []*cluster, round int, kill bool) (time.Duration, error) {
 	leader, err := awaitControls(ctx, controls)
 	if err != nil {
 		return 0, err
 	}
-	var others []*replica
+	var others []*cluster
 	for _, c := range controls {
 		if c != leader {
 			others = append(others, c)
@@ -194,7 +152,7 @@ func failover(ctx context.Context, controls []*replica, round int, kill bool) (t
 		leader.operator.store(ctx, interrupted) // with any result: the write is repeated below
 	}()
 	defer func() { <-stored }() // ends with the leader, or after the timeout of store
-	if err := pause(ctx, mathrand.N(maxHeadStart)); err != nil {
+	if err := harness.Sleep(ctx, mathrand.N(maxHeadStart)); err != nil {
 		return 0, err
 	}
 	began := time.Now()
@@ -215,20 +173,17 @@ func failover(ctx context.Context, controls []*replica, round int, kill bool) (t
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
-	if leader.control, err = proc.Start(leader.dir, leader.name, leader.args...); err != nil {
-		return 0, err
-	}
-	return took, awaitReady(ctx, leader.control, leader.admin)
+	return took, leader.start(ctx)
 }
 
 // storeAtNewLeader tries the controls in turn until another control than the old leader leads and the write is
 // accepted.
-func storeAtNewLeader(ctx context.Context, controls []*replica, old string, w write) error {
+func storeAtNewLeader(ctx context.Context, controls []*cluster, old string, w write) error {
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		c := controls[attempt%len(controls)]
 		leader, err := c.operator.leader(ctx)
 		if err != nil || leader == "" || leader == old {
-			if err := pause(ctx, time.Millisecond); err != nil {
+			if err := harness.Sleep(ctx, time.Millisecond); err != nil {
 				return err
 			}
 			continue
@@ -244,7 +199,7 @@ func storeAtNewLeader(ctx context.Context, controls []*replica, old string, w wr
 }
 
 // awaitControls waits until all controls are connected and up to date, and returns the leader.
-func awaitControls(ctx context.Context, controls []*replica) (leader *replica, err error) {
+func awaitControls(ctx context.Context, controls []*cluster) (leader *cluster, err error) {
 	err = poll(ctx, 20*time.Millisecond, func() (bool, error) {
 		m, err := controls[0].operator.client.ListControls(ctx, &operatorv1.ListControlsRequest{})
 		if err != nil {

@@ -5,9 +5,7 @@ package main
 import (
 	"bufio"
 	"context"
-	"crypto/sha1"
 	"crypto/tls"
-	"encoding/base64"
 	"fmt"
 	"io"
 	"net"
@@ -16,6 +14,8 @@ import (
 	"sync"
 
 	"golang.org/x/net/http2"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // http2Dialer opens WebSockets over HTTP/2 (RFC 8441). They are streams of one connection, so they need no file
@@ -77,13 +77,6 @@ func (d *http2Dialer) translate(client net.Conn, address string) {
 		return
 	}
 	fmt.Fprintf(client, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n",
-		acceptOf(handshake.Header.Get("Sec-Websocket-Key")))
+		harness.WebSocketAccept([]byte(handshake.Header.Get("Sec-Websocket-Key"))))
 	io.Copy(client, response.Body)
-}
-
-// acceptOf returns the Sec-WebSocket-Accept for a key (RFC 6455 section 4.2.2). HTTP/2 has no such field, but the
-// HTTP/1.1 client needs it.
-func acceptOf(key string) string {
-	sum := sha1.Sum([]byte(key + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
-	return base64.StdEncoding.EncodeToString(sum[:])
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/gorilla/websocket"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -86,7 +87,7 @@ func (b *bench) measureLeave(ctx context.Context, r *report) error {
 	if _, err := c.operator.apply(ctx, doc(3), time.Now()); err != nil {
 		return err
 	}
-	if err := pause(ctx, afterApply); err != nil {
+	if err := harness.Sleep(ctx, afterApply); err != nil {
 		return err
 	}
 	l.ByApply = len(clients.closedSockets())
@@ -187,6 +188,6 @@ func (l *leaves) table(b *bytes.Buffer) {
 		"| closed with 1001 and reopened at another node | failed | most in one second | planned rate | duration |\n|---:|---:|---:|---:|---:|\n"+
 		"| %d | %d | %d | %.0f | %.1f s |\n", leaveNodes, l.Sockets, l.OverHTTP2, l.Drain, l.InOrder, l.Broken+l.Refused,
 		slices.Max(append(l.Seconds, 0)), rate, l.Took.Seconds())
-	fmt.Fprintf(b, "\nAn earlier apply of another route closed %d of them: %s. All were closed with 1001 and reopened: %s.\n", l.ByApply, met(l.ByApply == 0),
-		met(l.InOrder == l.Sockets))
+	fmt.Fprintf(b, "\nAn earlier apply of another route closed %d of them: %s. All were closed with 1001 and reopened: %s.\n", l.ByApply, harness.Met(l.ByApply == 0),
+		harness.Met(l.InOrder == l.Sockets))
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
@@ -90,7 +91,7 @@ func (l *load) work(ctx context.Context, next time.Time) {
 	for ; ctx.Err() == nil; next = next.Add(every) {
 		from := next
 		if wait := time.Until(next); wait > 0 {
-			if pause(ctx, wait) != nil {
+			if harness.Sleep(ctx, wait) != nil {
 				return
 			}
 			from = time.Now()
@@ -157,7 +158,7 @@ func (l *latencies) add(samples []sample, from, until time.Time) {
 		}
 	}
 	slices.Sort(l.all)
-	l.Count, l.P50, l.P99, l.Max = len(l.all), quantile(l.all, 0.5), quantile(l.all, 0.99), quantile(l.all, 1)
+	l.Count, l.P50, l.P99, l.Max = len(l.all), harness.Quantile(l.all, 0.5), harness.Quantile(l.all, 0.99), harness.Quantile(l.all, 1)
 	l.Slow = len(l.all) - countUpTo(l.all, slowRequest)
 }
 

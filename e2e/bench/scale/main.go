@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/signal"
 	"regexp"
 	"runtime"
 	"slices"
@@ -17,25 +16,14 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/e2e/bench/results"
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "scale:", err)
-		stop()
-		os.Exit(1)
-	}
-}
+func main() { harness.Main("scale", run) }
 
 func run(ctx context.Context, args []string) error {
 	o, err := parseFlags(args)
-	if errors.Is(err, flag.ErrHelp) {
-		return nil
-	}
 	if err != nil {
 		return err
 	}
@@ -55,7 +43,7 @@ func run(ctx context.Context, args []string) error {
 	if err := r.writeTables(os.Stdout); err != nil {
 		return err
 	}
-	return cmp.Or(results.WriteMarkdown(o.markdown, r.writeTables), results.WriteJSON(o.json, r))
+	return cmp.Or(harness.WriteMarkdown(o.markdown, r.writeTables), harness.WriteJSON(o.json, r))
 }
 
 // options are the parsed flags.
@@ -169,12 +157,13 @@ func scenarioNames() []string {
 
 // measure runs the selected scenarios.
 func (b *bench) measure(ctx context.Context) (*report, error) {
-	r := &report{Began: time.Now().UTC(), Cores: runtime.NumCPU(), Processor: proc.ProcessorName(), Go: runtime.Version()}
+	r := &report{Machine: harness.ThisMachine()}
 	before, err := proc.MachineCPU()
 	if err != nil {
 		return nil, fmt.Errorf("this program needs Linux's /proc: %w", err)
 	}
-	if err := checkDescriptors(b.options.nodes[len(b.options.nodes)-1]); err != nil {
+	// The control node and this process each need one descriptor per node.
+	if err := harness.CheckDescriptors(slices.Max(b.options.nodes)+200, "reduce -nodes"); err != nil {
 		return nil, err
 	}
 	for _, s := range scenarios {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -110,12 +111,7 @@ func (n *lightNode) run(ctx context.Context) {
 		if errors.As(err, &moved) && len(addresses) > 1 {
 			wait = rand.N(moved.spread + 1)
 		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-		}
+		harness.Sleep(ctx, wait) // the loop checks ctx
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // outages holds the measurements of real nodes without a control.
@@ -134,5 +136,5 @@ func (o *outages) table(b *bytes.Buffer) {
 		newer, fresh = max(newer, r.Newer), max(fresh, r.Fresh)
 	}
 	fmt.Fprintf(b, "\nA node with a revision waits %v for a control before it contacts other nodes. Targets: up to date within %v after that: %s; with an empty disk within %v: %s.\n",
-		controlWait, outageTarget, met(newer-controlWait <= outageTarget), outageTarget, met(fresh <= outageTarget))
+		controlWait, outageTarget, harness.Met(newer-controlWait <= outageTarget), outageTarget, harness.Met(fresh <= outageTarget))
 }

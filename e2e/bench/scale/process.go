@@ -58,16 +58,3 @@ func metric(ctx context.Context, admin, name string) (float64, error) {
 	}
 	return 0, fmt.Errorf("%s has no metric %s", admin, name)
 }
-
-// checkDescriptors returns an error if a process could not hold the streams of so many nodes. Control and this program
-// each need one descriptor for each node.
-func checkDescriptors(nodes int) error {
-	limit, err := proc.DescriptorLimit()
-	if err != nil {
-		return err
-	}
-	if needed := uint64(nodes + 200); limit < needed {
-		return fmt.Errorf("a process may have %d file descriptors, and %d nodes need %d: raise the hard limit (ulimit -Hn), or choose fewer by -nodes", limit, nodes, needed)
-	}
-	return nil
-}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
@@ -66,7 +67,7 @@ func (b *bench) measureReconnects(ctx context.Context, r *report) error {
 
 func (c *cluster) restart(ctx context.Context) (round reconnectRound, err error) {
 	c.control.Kill()
-	if err := pause(ctx, downtime); err != nil {
+	if err := harness.Sleep(ctx, downtime); err != nil {
 		return round, err
 	}
 	c.fleet.resetWelcomes()
@@ -86,7 +87,7 @@ func (c *cluster) restart(ctx context.Context) (round reconnectRound, err error)
 	if round.CPU, err = proc.CPU(c.control.PID()); err != nil {
 		return round, err
 	}
-	if err := pause(ctx, settledTime); err != nil {
+	if err := harness.Sleep(ctx, settledTime); err != nil {
 		return round, err
 	}
 	after, err := proc.CPU(c.control.PID())
@@ -96,16 +97,4 @@ func (c *cluster) restart(ctx context.Context) (round reconnectRound, err error)
 	round.Rest = time.Duration(float64(after-round.CPU) / settledTime.Seconds())
 	round.Peak, err = proc.PeakMemory(c.control.PID())
 	return round, err
-}
-
-// pause waits for d. It returns an error if ctx ends first.
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

@@ -5,17 +5,15 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"math"
 	"slices"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 // report is the result of a run. In JSON, durations are in nanoseconds.
 type report struct {
-	Began     time.Time `json:"began"`
-	Cores     int       `json:"cores"`
-	Processor string    `json:"processor,omitempty"`
-	Go        string    `json:"go"`
+	harness.Machine
 	// The share of the cores that unrelated programs used.
 	Others     float64     `json:"others"`
 	Applies    []applies   `json:"applies,omitempty"`
@@ -39,15 +37,6 @@ const (
 	handedTarget    = 200 * time.Millisecond // p99
 )
 
-// quantile returns the smallest of the sorted values that at least the share q of them does not exceed. Without values
-// it returns zero.
-func quantile[T cmp.Ordered](sorted []T, q float64) (zero T) {
-	if len(sorted) == 0 {
-		return zero
-	}
-	return sorted[max(0, int(math.Ceil(q*float64(len(sorted))))-1)]
-}
-
 // sorted returns one figure of each round, in ascending order.
 func sorted[R any, T cmp.Ordered](rounds []R, figure func(R) T) []T {
 	out := make([]T, 0, len(rounds))
@@ -59,7 +48,7 @@ func sorted[R any, T cmp.Ordered](rounds []R, figure func(R) T) []T {
 }
 
 func median[R any, T cmp.Ordered](rounds []R, figure func(R) T) T {
-	return quantile(sorted(rounds, figure), 0.5)
+	return harness.Quantile(sorted(rounds, figure), 0.5)
 }
 
 // ms formats a duration in milliseconds with about three digits.
@@ -85,23 +74,11 @@ func size(bytes int64) string {
 	return fmt.Sprintf("%.0f MB", float64(bytes)/1e6)
 }
 
-// met formats whether a target was met.
-func met(yes bool) string {
-	if yes {
-		return "met"
-	}
-	return "**missed**"
-}
-
 // writeTables writes the tables in Markdown, as docs/scale.md contains them.
 func (r *report) writeTables(w io.Writer) error {
 	var b bytes.Buffer
-	machine := fmt.Sprintf("%d cores", r.Cores)
-	if r.Processor != "" {
-		machine += fmt.Sprintf(" (%s)", r.Processor)
-	}
-	fmt.Fprintf(&b, "%s, %s, %s. Other programs used %.0f %% of the cores meanwhile.\n",
-		r.Began.Format("2 January 2006"), machine, r.Go, 100*r.Others)
+	fmt.Fprintf(&b, "%s, %s. Other programs used %.0f %% of the cores meanwhile.\n",
+		r.Describe(), r.Go, 100*r.Others)
 	if len(r.Applies) > 0 {
 		r.applyTable(&b)
 	}
@@ -136,18 +113,18 @@ func (f *failovers) table(b *bytes.Buffer) {
 		target time.Duration
 	}{{"is killed with -9", f.Killed, killedTarget}, {"is stopped by SIGTERM", f.Handed, handedTarget}} {
 		took := slices.Sorted(slices.Values(row.took))
-		p99 := quantile(took, 0.99)
-		fmt.Fprintf(b, "| %s | %d | %s | %s | %s | %s | %s |\n", row.name, len(took), ms(quantile(took, 0.5)), ms(p99), ms(quantile(took, 1)),
-			ms(row.target), met(p99 <= row.target))
+		p99 := harness.Quantile(took, 0.99)
+		fmt.Fprintf(b, "| %s | %d | %s | %s | %s | %s | %s |\n", row.name, len(took), ms(harness.Quantile(took, 0.5)), ms(p99), ms(harness.Quantile(took, 1)),
+			ms(row.target), harness.Met(p99 <= row.target))
 	}
 	fmt.Fprintf(b, "\nOf %d accepted writes the history has lost %d and contains %d more than once: %s. Half of them were in progress when the leader "+
-		"failed, and were repeated.\n", f.Written, f.Lost, f.Twice, met(f.Lost+f.Twice == 0))
+		"failed, and were repeated.\n", f.Written, f.Lost, f.Twice, harness.Met(f.Lost+f.Twice == 0))
 }
 
 func (a applies) String() string {
 	committed := sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed })
 	return fmt.Sprintf("%d nodes, one route of %d: p50 %s ms, p99 %s ms, %s, %s ms of control's CPU time", a.Nodes, a.Routes,
-		ms(quantile(committed, 0.5)), ms(quantile(committed, 0.99)), size(median(a.Rounds, func(r applyRound) int64 { return r.Bytes })), ms(a.CPU))
+		ms(harness.Quantile(committed, 0.5)), ms(harness.Quantile(committed, 0.99)), size(median(a.Rounds, func(r applyRound) int64 { return r.Bytes })), ms(a.CPU))
 }
 
 func (r *report) applyTable(b *bytes.Buffer) {
@@ -159,7 +136,7 @@ func (r *report) applyTable(b *bytes.Buffer) {
 		committed := sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed })
 		step := func(f func(applyRound) time.Duration) string { return ms(median(a.Rounds, f)) }
 		fmt.Fprintf(b, "| %d | %d | %s | %s | %s | %s | %s | %s | %s | %s | %s |\n", a.Nodes, a.Routes, size(int64(a.Document)),
-			ms(quantile(committed, 0.5)), ms(quantile(committed, 0.99)),
+			ms(harness.Quantile(committed, 0.5)), ms(harness.Quantile(committed, 0.99)),
 			step(func(r applyRound) time.Duration { return r.Offered }),
 			step(func(r applyRound) time.Duration { return r.Prepared - r.Offered }),
 			step(func(r applyRound) time.Duration { return r.First - r.Prepared }),
@@ -169,8 +146,8 @@ func (r *report) applyTable(b *bytes.Buffer) {
 	fmt.Fprintf(b, "\nControl's peak memory: %s.\n", size(r.ApplyPeak))
 	for _, a := range r.Applies {
 		if a.Nodes == applyNodes && a.Routes == applyRoutes {
-			p99 := quantile(sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed }), 0.99)
-			fmt.Fprintf(b, "Target, %d nodes and one route of %d: p99 at most %s ms: %s.\n", applyNodes, applyRoutes, ms(applyTarget), met(p99 <= applyTarget))
+			p99 := harness.Quantile(sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed }), 0.99)
+			fmt.Fprintf(b, "Target, %d nodes and one route of %d: p99 at most %s ms: %s.\n", applyNodes, applyRoutes, ms(applyTarget), harness.Met(p99 <= applyTarget))
 		}
 	}
 }
@@ -181,10 +158,10 @@ func (s *reconnects) table(b *bytes.Buffer) {
 	for i, r := range s.Rounds {
 		fmt.Fprintf(b, "| %d | %s | %s | %s | %d | %s | %s | %s |\n", i+1, ms(r.Ready), ms(r.Connected), ms(r.Converged), r.Busiest, ms(r.CPU), ms(r.Rest), size(r.Peak))
 	}
-	slowest := quantile(sorted(s.Rounds, func(r reconnectRound) time.Duration { return r.Converged }), 1)
-	largest := quantile(sorted(s.Rounds, func(r reconnectRound) int64 { return r.Peak }), 1)
-	fmt.Fprintf(b, "\nTargets: converged within %v: %s; peak memory at most %s: %s.\n", reconnectTarget, met(slowest <= reconnectTarget),
-		size(memoryTarget), met(largest <= memoryTarget))
+	slowest := harness.Quantile(sorted(s.Rounds, func(r reconnectRound) time.Duration { return r.Converged }), 1)
+	largest := harness.Quantile(sorted(s.Rounds, func(r reconnectRound) int64 { return r.Peak }), 1)
+	fmt.Fprintf(b, "\nTargets: converged within %v: %s; peak memory at most %s: %s.\n", reconnectTarget, harness.Met(slowest <= reconnectTarget),
+		size(memoryTarget), harness.Met(largest <= memoryTarget))
 }
 
 func (s *swaps) table(b *bytes.Buffer) {

@@ -3,6 +3,8 @@ package main
 import (
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
 func TestQuantile(t *testing.T) {
@@ -15,7 +17,7 @@ func TestQuantile(t *testing.T) {
 		q      float64
 		want   int
 	}{{nil, 0.5, 0}, {[]int{7}, 0.99, 7}, {[]int{1, 2, 3}, 0.5, 2}, {hundred, 0.99, 99}, {hundred[:30], 0.99, 30}, {hundred, 1, 100}} {
-		if got := quantile(test.values, test.q); got != test.want {
+		if got := harness.Quantile(test.values, test.q); got != test.want {
 			t.Errorf("the %v quantile of %v is %d, want %d", test.q, test.values, got, test.want)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/bench/harness"
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
@@ -47,7 +48,7 @@ const (
 // measureSwaps sends a large bundle to one real node that forwards a steady load.
 func (b *bench) measureSwaps(ctx context.Context, r *report) error {
 	// Control usually runs on another machine. With few cores it must not take CPU time from the node.
-	c, err := b.startClusterWith(ctx, "swap", "nice", "-n", "19")
+	c, err := b.startCluster(ctx, "swap", "nice", "-n", "19")
 	if err != nil {
 		return err
 	}
@@ -89,7 +90,7 @@ func (b *bench) measureSwaps(ctx context.Context, r *report) error {
 // measured.
 func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte, port, i int) error {
 	for change, what := range []string{"the whole bundle", "one route of it"} {
-		if err := pause(ctx, quietTime); err != nil {
+		if err := harness.Sleep(ctx, quietTime); err != nil {
 			return err
 		}
 		before, err := proc.CPU(n.process.PID())
@@ -101,7 +102,7 @@ func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte
 		if round.phases, err = c.operator.apply(ctx, document, round.Began); err != nil {
 			return err
 		}
-		if err := pause(ctx, swapTail); err != nil {
+		if err := harness.Sleep(ctx, swapTail); err != nil {
 			return err
 		}
 		after, err := proc.CPU(n.process.PID())

@@ -1,0 +1,55 @@
+// Package harness holds the code that the benchmarks share: their entry point, statistics and result files.
+// Scenarios, load and tables belong to each benchmark.
+package harness
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha1"
+	"encoding/base64"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/pyserve/pyserve/e2e/proc"
+)
+
+// Main calls run with the arguments and a context that SIGINT and SIGTERM cancel, and exits if it fails.
+func Main(name string, run func(ctx context.Context, args []string) error) {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	err := run(ctx, os.Args[1:])
+	stop()
+	if err != nil && !errors.Is(err, flag.ErrHelp) {
+		fmt.Fprintf(os.Stderr, "%s: %v\n", name, err)
+		os.Exit(1)
+	}
+}
+
+// Sleep waits for d. It returns an error if ctx is done first.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// CheckDescriptors returns an error if a process cannot open that many files. hint says how to need fewer.
+func CheckDescriptors(needed int, hint string) error {
+	limit, err := proc.DescriptorLimit()
+	if err == nil && limit < uint64(needed) {
+		err = fmt.Errorf("need %d file descriptors, but the limit is %d: raise it (ulimit -Hn), or %s", needed, limit, hint)
+	}
+	return err
+}
+
+// WebSocketAccept returns the Sec-WebSocket-Accept value for a key (RFC 6455, section 4.2.2).
+func WebSocketAccept(key []byte) string {
+	sum := sha1.Sum(append(bytes.Clone(key), "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"...))
+	return base64.StdEncoding.EncodeToString(sum[:])
+}
