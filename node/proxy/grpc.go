@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/grpcweb"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -117,7 +118,13 @@ const statusDeadlineExceeded, statusResourceExhausted, statusUnavailable = 4, 8,
 // callExpired reports whether the time that the client gave a gRPC call is over.
 func (x *Exchange) callExpired() bool {
 	d := x.grpcTimeout()
-	return d > 0 && time.Since(x.result.begun) >= d
+	if d == 0 || x.route == nil {
+		return false
+	}
+	// On a busy node the sweeper's clock lags, so that it may enforce the deadline slightly early.
+	limit := x.route.timeouts.Request
+	enforced := x.Interrupted() == deadline.CauseRequest && (limit == 0 || d <= limit)
+	return enforced || time.Since(x.result.begun) >= d
 }
 
 // lateStatus returns the status of a call that fails after its response has begun. f may be nil.

@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -189,4 +190,17 @@ func TestWebCallWithMessageIsNotRetried(t *testing.T) {
 			t.Errorf("got %v, %v; want 503", res, err)
 		}
 	})
+}
+
+// The sweeper's clock reaches the deadline before the real one.
+func TestDeadlineBySweeperClock(t *testing.T) {
+	p := startCalls(t, 0, func(s backendStream) { s.beginCall(grpcMessage(0, "a")) })
+	c := ConnectFrames(t, p)
+	c.Open(1, true, Ordinary("POST", "/a.B/C", "content-type", "application/grpc", "te", "trailers", "grpc-timeout", "20S")...)
+	c.Next(http2.FrameData, 1)
+	p.AwaitPhase(t, deadline.PhaseBody)
+	p.Advance(21 * time.Second)
+	if got := c.Await(1).Trailer["grpc-status"]; !slices.Equal(got, []string{"4"}) {
+		t.Errorf("status %q, want 4", got)
+	}
 }
