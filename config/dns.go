@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	// maxDNSNames limits the names, because each is updated on its own.
+	// maxDNSNames limits the names, because each needs its own update.
 	maxDNSNames = 100
-	// The bounds and the default of ttl. Zero would have every resolver ask for each connection.
-	leastDNSTTL, mostDNSTTL = time.Second, 24 * time.Hour
-	defaultDNSTTL           = 30 * time.Second
+	// Bounds and default of ttl. Zero would disable caching in resolvers.
+	minDNSTTL, maxDNSTTL = time.Second, 24 * time.Hour
+	defaultDNSTTL        = 30 * time.Second
 )
 
 // dnsSettings is the server.dns section as written.
@@ -29,7 +29,7 @@ type dnsSettings struct {
 	provider dnsProviderSettings
 }
 
-// dnsProviderSettings are the keys with which a section names the way to change DNS records.
+// dnsProviderSettings are the keys that select a DNS provider.
 type dnsProviderSettings struct {
 	hook    option[bool]
 	rfc2136 option[*resourcev1.DnsUpdate]
@@ -38,9 +38,10 @@ type dnsProviderSettings struct {
 var dnsSection = section[dnsSettings]{
 	form: "a mapping with names and rfc2136, or with names and hook: true",
 	keys: append([]key[dnsSettings]{
-		{name: "names", form: "list of host names", about: "the cluster's own names; control sets their A and AAAA records to the public addresses of the nodes that serve",
-			read: func(r *reader, v value, s *dnsSettings) { take(&s.names, v, r.dnsNames) }},
-		{name: "ttl", form: "time, 1s to 24h", initial: "30s", about: "how long resolvers may keep the records",
+		{name: "names", form: "list of host names",
+			about: "names whose A and AAAA records the leader sets to the serving nodes' public addresses",
+			read:  func(r *reader, v value, s *dnsSettings) { take(&s.names, v, r.dnsNames) }},
+		{name: "ttl", form: "time, 1s to 24h", initial: "30s", about: "the records' TTL",
 			read: func(r *reader, v value, s *dnsSettings) { take(&s.ttl, v, r.dnsTTL) }},
 	}, dnsProviderKeys(func(s *dnsSettings) *dnsProviderSettings { return &s.provider })...),
 }
@@ -48,20 +49,20 @@ var dnsSection = section[dnsSettings]{
 // dnsProviderKeys returns the keys of dnsProviderSettings for a section that contains them.
 func dnsProviderKeys[T any](in func(*T) *dnsProviderSettings) []key[T] {
 	return []key[T]{
-		{name: "rfc2136", form: "section", about: "change the records by dynamic updates to the zone's primary server",
+		{name: "rfc2136", form: "section", about: "send dynamic updates to the zone's primary server",
 			read: func(r *reader, v value, s *T) { take(&in(s).rfc2136, v, r.dnsUpdate) }},
-		{name: "hook", form: "true or false", initial: "false", about: "change the records with the program of control's `--dns-hook`",
+		{name: "hook", form: "true or false", initial: "false", about: "run the control node's `--dns-hook` program",
 			read: func(r *reader, v value, s *T) { take(&in(s).hook, v, r.boolean) }},
 	}
 }
 
-// dnsProvider checks that one way is chosen. It returns nil, and reports a problem, if it is not.
+// dnsProvider returns the selected provider. It reports an error and returns nil unless there is exactly one.
 func (r *reader) dnsProvider(at located, s dnsProviderSettings) *resourcev1.DnsProvider {
 	switch {
 	case s.hook.value && s.rfc2136.isSet():
 		r.errorf(s.hook.at, "cannot be used with rfc2136: delete one of them")
 	case !s.hook.value && !s.rfc2136.isSet():
-		r.errorf(at, "does not say how to change the records: write rfc2136, or hook: true")
+		r.errorf(at, "has no DNS provider: set rfc2136 or hook: true")
 	default:
 		return &resourcev1.DnsProvider{Hook: s.hook.value, Rfc2136: s.rfc2136.value}
 	}
@@ -82,7 +83,7 @@ func (r *reader) dnsRecords(v value) (*resourcev1.DnsRecords, bool) {
 	if zone := provider.GetRfc2136().GetZone(); zone != "" {
 		for _, name := range s.names.value {
 			if name != zone && !strings.HasSuffix(name, "."+zone) {
-				r.errorf(s.names.at, "%s is not in zone %s: write it in a cluster of its own, or correct the zone", quote(name), quote(zone))
+				r.errorf(s.names.at, "%s is not in zone %s: remove the name, or correct the zone", quote(name), quote(zone))
 			}
 		}
 	}
@@ -96,7 +97,7 @@ func (r *reader) dnsNames(v value) ([]string, bool) {
 	ok := r.list(v, "a list such as [www.example.com]", func(item value) {
 		name, ok := r.hostPattern(item)
 		if _, err := netip.ParseAddr(name); ok && err == nil {
-			r.errorf(item, "%s is an address: write the name that clients use", quote(name))
+			r.errorf(item, "%s is an IP address: write the name that clients use", quote(name))
 			return
 		}
 		if ok {
@@ -113,7 +114,7 @@ func (r *reader) dnsNames(v value) ([]string, bool) {
 }
 
 func (r *reader) dnsTTL(v value) (time.Duration, bool) {
-	d, ok := r.duration(v, leastDNSTTL, mostDNSTTL)
+	d, ok := r.duration(v, minDNSTTL, maxDNSTTL)
 	return d.Truncate(time.Second), ok
 }
 
@@ -127,15 +128,17 @@ var dnsUpdateSection = section[updateSettings]{
 	keys: []key[updateSettings]{
 		{name: "server", form: "host or host:port", about: "the zone's primary server; the default port is 53",
 			read: func(r *reader, v value, s *updateSettings) { take(&s.server, v, r.dnsServer) }},
-		{name: "zone", form: "domain name", about: "the zone that has the records",
+		{name: "zone", form: "domain name", about: "the zone to update",
 			read: func(r *reader, v value, s *updateSettings) { take(&s.zone, v, r.dnsName) }},
 		{name: "key", form: "name", about: "the name of the TSIG key; not needed if `secret_file` has it",
 			read: func(r *reader, v value, s *updateSettings) { take(&s.key, v, r.dnsName) }},
-		{name: "secret_file", form: "file name", about: "the key as `tsig-keygen` prints it, or only its secret in base64; read next to the document, and known to controls only",
+		{name: "secret_file", form: "file name",
+			about: "the output of `tsig-keygen`, or only the base64 secret; relative to the config file, never sent to nodes",
 			read: func(r *reader, v value, s *updateSettings) {
 				take(&s.secretFile, v, func(v value) (string, bool) { return r.pathOf(v, "a TSIG key") })
 			}},
-		{name: "algorithm", form: strings.Join(tsigAlgorithms, ", "), initial: defaultTSIGAlgorithm, about: "the key's algorithm; not needed if `secret_file` has it",
+		{name: "algorithm", form: strings.Join(tsigAlgorithms, ", "), initial: defaultTSIGAlgorithm,
+			about: "the key's algorithm; not needed if `secret_file` has it",
 			read: func(r *reader, v value, s *updateSettings) {
 				take(&s.algorithm, v, func(v value) (string, bool) { return r.choice(v, tsigAlgorithms) })
 			}},
@@ -154,7 +157,7 @@ func (r *reader) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 		advice string
 	}{
 		{&s.server, "server is missing: write the address of the zone's primary server"},
-		{&s.zone, "zone is missing: write the zone that has the records, such as example.com"},
+		{&s.zone, "zone is missing: write the zone to update, such as example.com"},
 		{&s.secretFile, "secret_file is missing: write the name of the file with the TSIG key"},
 	} {
 		if !needed.option.isSet() {
@@ -181,14 +184,14 @@ func (r *reader) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	r.compareWithKey(&s.key, key.Name, s.secretFile.value)
 	r.compareWithKey(&s.algorithm, key.Algorithm, s.secretFile.value)
 	if out.Key = cmp.Or(out.Key, key.Name); out.Key == "" {
-		r.errorf(v, "key is missing: write the name that the key has at the server")
+		r.errorf(v, "key is missing: write the key's name as configured on the server")
 	}
 	out.Algorithm = cmp.Or(key.Algorithm, out.Algorithm)
 	out.SecretSha256 = r.keepControlSecret(data)
 	return out, r.errorCount() == before
 }
 
-// compareWithKey reports that the document and the key's file differ.
+// compareWithKey reports a value that differs between the config and the key file.
 func (r *reader) compareWithKey(written *option[string], inFile, file string) {
 	if written.isSet() && inFile != "" && written.value != inFile {
 		r.errorf(written.at, "%s has %s: write the same here, or delete the line", quote(file), quote(inFile))
@@ -205,7 +208,7 @@ func (r *reader) keepControlSecret(data []byte) []byte {
 	return sum[:]
 }
 
-// dnsName reads a domain name, with or without its final dot.
+// dnsName reads a domain name, with or without a trailing dot.
 func (r *reader) dnsName(v value) (string, bool) {
 	text, ok := r.text(v, "a domain name")
 	if !ok {
@@ -234,13 +237,13 @@ func (r *reader) dnsServer(v value) (string, bool) {
 		_, err = net.LookupPort("tcp", port)
 	}
 	if err != nil || strings.Trim(port, "0123456789") != "" || port == "0" {
-		r.errorf(v, "%s is not a server: write a host name or an address, and a port if it is not 53", quote(text))
+		r.errorf(v, "%s is not a valid server address: write HOST or HOST:PORT", quote(text))
 		return "", false
 	}
 	return net.JoinHostPort(host, port), true
 }
 
-// controlSecret returns a file that only controls have, by its SHA-256, or nil.
+// controlSecret returns the control-only file with this SHA-256, or nil.
 func (r *Resources) controlSecret(sum []byte) []byte {
 	if len(sum) != sha256.Size {
 		return nil
@@ -248,7 +251,7 @@ func (r *Resources) controlSecret(sum []byte) []byte {
 	return r.ControlSecrets[[sha256.Size]byte(sum)]
 }
 
-// describeProvider returns how records are changed; "": not at all.
+// describeProvider describes a DNS provider for a diff, or returns "" if there is none.
 func describeProvider(m interface {
 	GetHook() bool
 	GetRfc2136() *resourcev1.DnsUpdate

@@ -34,15 +34,34 @@ func TestTSIGKeyFiles(t *testing.T) {
 		}
 	}
 	for file, want := range map[string]string{
-		"":                       "has no secret",
+		"": "has no secret",
+		tsigKeygen + strings.ReplaceAll(tsigKeygen, "c2V", "d2V"): "contains several keys",
 		"key edge {};":           "has no secret",
-		"s3cret!":                "is not a key",
-		"key edge { secret x; }": "is not a key",
-		"c2VjcmV0":               "has a secret of 6 bytes",
+		"s3cret!":                "is not a TSIG key",
+		"key edge { secret x; }": "is not a TSIG key",
+		"c2VjcmV0":               "has a secret of only 6 bytes",
 		strings.Replace(tsigKeygen, "hmac-sha512", "hmac-md5", 1): "has an unsupported algorithm",
 	} {
 		if _, err := ParseTSIGKey([]byte(file)); err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", file, err, want)
+		}
+	}
+}
+
+func TestTSIGSecretWithSlashes(t *testing.T) {
+	for i := 0; i < len(tsigSecret)-4; i++ {
+		want := tsigSecret[:i] + "//" + tsigSecret[i+2:]
+		for _, file := range []string{
+			"SECRET\n",
+			"key \"edge\" { // it's for updates\n\talgorithm hmac-sha256;\n\tsecret \"SECRET\"; // secret \"old\";\n};\n",
+			"/* key old {\n secret \"x\"; }; */ key edge { secret SECRET; };",
+			"# hmac-sha256:edge:SECRET\nkey:\n  - id: edge\n    secret: SECRET # new\n",
+			"key:\n  - id: edge\n    secret: 'SECRET'\n",
+		} {
+			file = strings.ReplaceAll(file, "SECRET", want)
+			if got, err := ParseTSIGKey([]byte(file)); got.Secret != want {
+				t.Errorf("%q: got %q, %v; want %q", file, got.Secret, err, want)
+			}
 		}
 	}
 }
@@ -84,14 +103,14 @@ func TestDNSProblems(t *testing.T) {
 	files := map[string][]byte{"tsig.key": []byte(tsigKeygen), "secret": []byte(tsigSecret), "text": []byte("PRIVATE")}
 	for section, want := range map[string]string{
 		"{hook: true}":             "names is missing: write the names that clients use, such as [www.example.com]",
-		"{names: [a.example.com]}": "does not say how to change the records: write rfc2136, or hook: true",
+		"{names: [a.example.com]}": "has no DNS provider: set rfc2136 or hook: true",
 		"{names: [a.example.com], hook: true, rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}": "2: server.dns.hook: cannot be used with rfc2136: delete one of them",
-		"{names: [192.0.2.1], hook: true}": `"192.0.2.1" is an address: write the name that clients use`,
-		"{names: [a.example.org], rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}":                         `"a.example.org" is not in zone "example.com": write it in a cluster of its own, or correct the zone`,
-		"{names: [a.example.com], rfc2136: {server: 'a:b', zone: example.com, secret_file: tsig.key}}":                     `"a:b" is not a server: write a host name or an address, and a port if it is not 53`,
+		"{names: [192.0.2.1], hook: true}": `"192.0.2.1" is an IP address: write the name that clients use`,
+		"{names: [a.example.org], rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}":                         `"a.example.org" is not in zone "example.com": remove the name, or correct the zone`,
+		"{names: [a.example.com], rfc2136: {server: 'a:b', zone: example.com, secret_file: tsig.key}}":                     `"a:b" is not a valid server address: write HOST or HOST:PORT`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com}}":                                                "secret_file is missing: write the name of the file with the TSIG key",
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: secret}}":                           "key is missing: write the name that the key has at the server",
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}":                             `"text" is not a key: write the secret in base64, or the whole key as tsig-keygen prints it`,
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: secret}}":                           "key is missing: write the key's name as configured on the server",
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}":                             `"text" is not a TSIG key: write the secret in base64, or the whole key as tsig-keygen prints it`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, key: other}}":             `"tsig.key" has "edge": write the same here, or delete the line`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, algorithm: hmac-sha256}}": `"tsig.key" has "hmac-sha512": write the same here, or delete the line`,
 		"{names: [a.example.com], ttl: 0s, hook: true}":                                                                    `"0s" is out of range: write a time from 1s to 24h`,

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// TSIGKey is a key that signs DNS updates (RFC 8945).
+// TSIGKey is a key for signing DNS updates (RFC 8945).
 type TSIGKey struct {
 	// Name and Algorithm are empty if the file has only the secret.
 	Name, Algorithm string
@@ -17,29 +17,30 @@ type TSIGKey struct {
 	Secret string
 }
 
-// tsigAlgorithms are those of RFC 8945 section 6 that are still recommended, and the older ones that servers accept.
+// tsigAlgorithms lists the untruncated SHA algorithms of RFC 8945 section 6.
 var tsigAlgorithms = []string{"hmac-sha256", "hmac-sha512", "hmac-sha384", "hmac-sha224", "hmac-sha1"}
 
 const defaultTSIGAlgorithm = "hmac-sha256"
 
 var (
-	keyComment = regexp.MustCompile(`(?m)(#|//|;;).*$`)
-	// bindKey matches the statement that tsig-keygen writes, and that BIND includes.
+	// secretOrComment matches comments, and in group 1 the text in which // is not one: base64 may contain it.
+	secretOrComment = regexp.MustCompile(`(?i)("[^"\n]*"|'[^'\n]*'|\bsecret[\s:]+[a-z0-9+/]{20,}=*)|(?s:/\*.*?\*/)|(?:#|//|;;).*`)
+	// bindKey matches the output of BIND's tsig-keygen.
 	bindKey = regexp.MustCompile(`(?is)^key\s+"?([^\s"{]+)"?\s*\{(.*)\}\s*;?$`)
-	// knotKey matches the output of keymgr, which Knot includes.
+	// knotKey matches the output of Knot's keymgr.
 	knotKey      = regexp.MustCompile(`(?is)^key:\s*-\s*(id:.*)$`)
-	keyStatement = regexp.MustCompile(`(?i)\b(id|algorithm|secret)[\s:]+"?([^\s";]+)"?`)
+	keyStatement = regexp.MustCompile(`(?i)\b(id|algorithm|secret)[\s:]+["']?([^\s"';]+)`)
 )
 
-// ParseTSIGKey reads a key as tsig-keygen (BIND) or keymgr (Knot) write it, or a secret alone. Errors do not contain the text.
+// ParseTSIGKey parses a key from tsig-keygen or keymgr, or a bare secret. Errors never quote the file.
 func ParseTSIGKey(file []byte) (TSIGKey, error) {
 	text := strings.TrimSpace(strings.TrimPrefix(string(file), "\uFEFF"))
 	key := TSIGKey{Secret: text}
-	commented := strings.TrimSpace(keyComment.ReplaceAllString(text, ""))
-	statements := ""
-	if m := bindKey.FindStringSubmatch(commented); m != nil {
-		key, statements = TSIGKey{Name: m[1]}, m[2]
-	} else if m := knotKey.FindStringSubmatch(commented); m != nil {
+	text = strings.TrimSpace(secretOrComment.ReplaceAllString(text, "$1 "))
+	statements, isBIND := "", false
+	if m := bindKey.FindStringSubmatch(text); m != nil {
+		key, statements, isBIND = TSIGKey{Name: m[1]}, m[2], true
+	} else if m := knotKey.FindStringSubmatch(text); m != nil {
 		key, statements = TSIGKey{}, m[1]
 	}
 	for _, m := range keyStatement.FindAllStringSubmatch(statements, -1) {
@@ -49,6 +50,9 @@ func ParseTSIGKey(file []byte) (TSIGKey, error) {
 		case "algorithm":
 			key.Algorithm = strings.ToLower(m[2])
 		case "secret":
+			if isBIND && key.Secret != "" && key.Secret != m[2] {
+				return TSIGKey{}, errors.New("contains several keys: keep only the one for updates")
+			}
 			key.Secret = m[2]
 		}
 	}
@@ -58,9 +62,9 @@ func ParseTSIGKey(file []byte) (TSIGKey, error) {
 	case key.Secret == "":
 		return TSIGKey{}, errors.New("has no secret: write the secret in base64, or the whole key as tsig-keygen prints it")
 	case err != nil:
-		return TSIGKey{}, errors.New("is not a key: write the secret in base64, or the whole key as tsig-keygen prints it")
+		return TSIGKey{}, errors.New("is not a TSIG key: write the secret in base64, or the whole key as tsig-keygen prints it")
 	case len(secret) < 16:
-		return TSIGKey{}, fmt.Errorf("has a secret of %d bytes, which can be guessed: create one with tsig-keygen", len(secret))
+		return TSIGKey{}, fmt.Errorf("has a secret of only %d bytes: create a key with tsig-keygen", len(secret))
 	case key.Algorithm != "" && !slices.Contains(tsigAlgorithms, key.Algorithm):
 		return TSIGKey{}, fmt.Errorf("has an unsupported algorithm: create a key with tsig-keygen -a %s", defaultTSIGAlgorithm)
 	}

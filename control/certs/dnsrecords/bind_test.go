@@ -24,7 +24,7 @@ func set(addresses ...string) Set {
 	return out
 }
 
-func TestUpdatesOfARealServer(t *testing.T) {
+func TestUpdateWithBIND(t *testing.T) {
 	u := &Update{Server: bindtest.Start(t, porttest.Free(t), "taken IN A 192.0.2.99\nalias IN CNAME ns\n"), Zone: "example.org", Key: "Edge", Secret: bindtest.Secret, Algorithm: "hmac-sha256"}
 	ctx, name := t.Context(), "www.example.org"
 	expect := func(name string, family Family, want ...string) {
@@ -71,7 +71,7 @@ func TestUpdatesOfARealServer(t *testing.T) {
 	}
 	expect("taken.example.org", IPv4, "192.0.2.99")
 
-	// Two orders may prove the same name at the same time.
+	// Two orders may validate the same name concurrently.
 	challenge := "_acme-challenge.example.org"
 	for _, value := range []string{"first", "second"} {
 		if err := u.Present(ctx, challenge, value); err != nil {
@@ -91,7 +91,7 @@ func TestUpdatesOfARealServer(t *testing.T) {
 		change func(u *Update)
 		want   string
 	}{
-		{func(u *Update) { u.Secret = otherSecret }, `the secret of key "Edge" is another one there`},
+		{func(u *Update) { u.Secret = otherSecret }, `the secret of key "Edge" does not match`},
 		{func(u *Update) { u.Key = "unknown" }, `it has no key "unknown"`},
 		{func(u *Update) { u.Algorithm = "hmac-sha512" }, "with algorithm hmac-sha512"},
 		{func(u *Update) { u.Key = "guest" }, `key "guest" may not change this name`},
@@ -101,6 +101,22 @@ func TestUpdatesOfARealServer(t *testing.T) {
 		c.change(&wrong)
 		if err := wrong.Present(ctx, challenge, "third"); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want %q", err, c.want)
+		}
+	}
+}
+
+func TestWildcardsDoNotBlockUpdates(t *testing.T) {
+	const zone = "*.other A 192.0.2.99\n*.same A 192.0.2.1\n*.alias CNAME ns\n"
+	server := bindtest.Start(t, porttest.Free(t), zone)
+	u := &Update{Server: server, Zone: "example.org", Key: "edge", Secret: bindtest.Secret, Algorithm: "hmac-sha256"}
+	for _, name := range []string{"www.other.example.org", "www.same.example.org", "www.alias.example.org"} {
+		for _, address := range []string{"192.0.2.1", "192.0.2.2"} {
+			if err := u.Replace(t.Context(), name, IPv4, set(address), set("192.0.2.1").Addresses); err != nil {
+				t.Fatalf("%s: %v", name, err)
+			}
+			if got, err := bindtest.Lookup(server, name, dns.TypeA); !slices.Equal(got, []string{address}) {
+				t.Errorf("%s: got %v, %v; want %s", name, got, err, address)
+			}
 		}
 	}
 }

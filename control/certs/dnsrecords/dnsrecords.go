@@ -1,5 +1,5 @@
-// Package dnsrecords changes the records of a DNS zone: by dynamic updates to the zone's primary server, or with a program of the operator.
-// It keeps no state and starts no goroutines that outlive a call.
+// Package dnsrecords changes DNS records, by RFC 2136 dynamic updates or through the operator's hook program.
+// It keeps no state and starts no goroutine that outlives a call.
 package dnsrecords
 
 import (
@@ -10,18 +10,18 @@ import (
 	"time"
 )
 
-// Provider changes records. Names are host names without a final dot. An error is one sentence for the operator.
+// Provider changes records. Names have no trailing dot. Errors are written for the operator.
 type Provider interface {
-	// Present adds a TXT record. Other TXT records of the name stay.
+	// Present adds a TXT record. The name's other TXT records are kept.
 	Present(ctx context.Context, name, value string) error
-	// Cleanup removes a TXT record that Present has added. A missing record is no error.
+	// Cleanup removes a TXT record added by Present. A missing record is not an error.
 	Cleanup(ctx context.Context, name, value string) error
-	// Replace replaces the addresses of a name, of one family. Without next.Addresses it removes them. It returns a
-	// [TakenError] and changes nothing if the name has other addresses than next or one of the earlier sets.
+	// Replace sets a name's addresses of one family, or removes them if next is empty. It changes nothing and returns a
+	// [TakenError] if the current addresses match neither next nor an earlier set.
 	Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error
 }
 
-// Family is a type of address records.
+// Family is an address record type.
 type Family string
 
 const (
@@ -37,20 +37,21 @@ func FamilyOf(a netip.Addr) Family {
 	return IPv6
 }
 
-// Set is the addresses of a name.
+// Set is an address RRset.
 type Set struct {
 	Addresses []netip.Addr
-	// TTL is how long resolvers may keep them. It is rounded down to seconds.
+	// TTL is rounded down to seconds.
 	TTL time.Duration
 }
 
-// TakenError means that somebody else has set the records of a name.
+// TakenError is returned for a name whose records were created by someone else.
 type TakenError struct {
 	Name string
-	// Records is what the name has, such as "A 192.0.2.1" or "CNAME www.example.net".
+	// Records lists the existing records, such as "A 192.0.2.1" or "CNAME www.example.net".
 	Records []string
 }
 
 func (e *TakenError) Error() string {
-	return fmt.Sprintf("%s has records that PyServe did not create (%s): remove them if the cluster is to keep the addresses", e.Name, strings.Join(e.Records, ", "))
+	return fmt.Sprintf("%s has records that PyServe did not create (%s): remove them to let the cluster manage the name",
+		e.Name, strings.Join(e.Records, ", "))
 }

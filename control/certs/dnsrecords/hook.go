@@ -20,10 +20,10 @@ import (
 //
 //	PROGRAM present NAME VALUE           add a TXT record
 //	PROGRAM cleanup NAME VALUE           remove it
-//	PROGRAM set NAME TYPE TTL VALUE…     replace the addresses of a name; TYPE is A or AAAA, TTL is in seconds; no VALUE: remove them
+//	PROGRAM set NAME TYPE TTL VALUE…     replace the A or AAAA records, or remove them if there is no VALUE
 //
-// Any exit code but 0 is a failure, with the end of the output as its reason. The program decides about records of others: it fails if the
-// name has records that it must not replace.
+// TTL is in seconds. A non-zero exit code is a failure, with the end of the output as the reason. The program is
+// responsible for protecting foreign records.
 type Hook struct {
 	program string
 	timeout time.Duration
@@ -33,7 +33,7 @@ type Hook struct {
 // hookTimeout bounds a run. Some providers confirm a change only after a minute.
 const hookTimeout = 3 * time.Minute
 
-// maxHookOutput is how much of the output's end is kept for the error.
+// maxHookOutput is how many trailing bytes of output an error includes.
 const maxHookOutput = 500
 
 // NewHook checks that program can be run.
@@ -82,7 +82,7 @@ func (h *Hook) run(ctx context.Context, arguments ...string) error {
 	output := &tail{}
 	command := exec.CommandContext(ctx, h.program, arguments...)
 	command.Stdout, command.Stderr = output, output
-	command.Env = withoutOwn(os.Environ())
+	command.Env = hookEnvironment(os.Environ())
 	command.WaitDelay = time.Second // a child of the program may keep the output open
 	inOwnGroup(command)
 	err := command.Run()
@@ -90,7 +90,7 @@ func (h *Hook) run(ctx context.Context, arguments ...string) error {
 		return nil
 	}
 	if ctx.Err() != nil {
-		err = fmt.Errorf("it did not end within %v", h.timeout)
+		err = fmt.Errorf("timed out after %v", h.timeout)
 	}
 	if text := output.String(); text != "" {
 		err = fmt.Errorf("%w: %s", err, text)
@@ -98,8 +98,8 @@ func (h *Hook) run(ctx context.Context, arguments ...string) error {
 	return fmt.Errorf("%s %s %s failed: %w", filepath.Base(h.program), arguments[0], arguments[1], err)
 }
 
-// withoutOwn removes the settings of PyServe, which can be tokens. The program's own settings, such as its provider's credentials, stay.
-func withoutOwn(environment []string) (out []string) {
+// hookEnvironment removes the PYSERVE_ variables, which can hold tokens. The DNS provider's credentials are kept.
+func hookEnvironment(environment []string) (out []string) {
 	for _, entry := range environment {
 		if !strings.HasPrefix(entry, "PYSERVE_") {
 			out = append(out, entry)
@@ -108,7 +108,7 @@ func withoutOwn(environment []string) (out []string) {
 	return out
 }
 
-// tail keeps the end of what is written to it.
+// tail is a writer that keeps only the last maxHookOutput bytes.
 type tail struct{ data []byte }
 
 func (t *tail) Write(p []byte) (int, error) {

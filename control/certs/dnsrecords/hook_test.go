@@ -62,7 +62,7 @@ func TestHookFailures(t *testing.T) {
 	// Its child would run for an hour.
 	h = newHook(t, "sleep 3600")
 	h.timeout = 50 * time.Millisecond
-	if err := h.Present(ctx, "example.org", "v"); err == nil || !strings.Contains(err.Error(), "did not end within 50ms") {
+	if err := h.Present(ctx, "example.org", "v"); err == nil || !strings.Contains(err.Error(), "timed out after 50ms") {
 		t.Errorf("unexpected error: %v", err)
 	}
 	if _, err := NewHook(filepath.Join(t.TempDir(), "missing")); err == nil {

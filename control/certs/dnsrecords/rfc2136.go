@@ -14,19 +14,19 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Update sends dynamic updates (RFC 2136), signed with a shared key (TSIG, RFC 8945).
+// Update sends dynamic updates (RFC 2136), signed with TSIG (RFC 8945).
 type Update struct {
 	// Server is the host:port of the zone's primary server.
 	Server string
 	Zone   string
-	// Key is the name of the key, Secret its value in base64, and Algorithm one such as "hmac-sha256".
+	// Key is the TSIG key's name, Secret is in base64, and Algorithm is a name such as "hmac-sha256".
 	Key, Secret, Algorithm string
 }
 
-// updateTimeout bounds each message to the server, including the connection.
+// updateTimeout bounds each exchange, including the dial.
 const updateTimeout = 10 * time.Second
 
-// presentTTL is the TTL of TXT records. An authority asks the zone's own servers, so it only matters for a corrected one.
+// presentTTL is the TTL of TXT records, in seconds. It hardly matters, because CAs query the authoritative servers.
 const presentTTL = 60
 
 // Present implements [Provider].
@@ -43,42 +43,57 @@ func (u *Update) Cleanup(ctx context.Context, name, value string) error {
 	return u.update(ctx, m, name)
 }
 
-// replaceAttempts is how often Replace starts again because somebody changed the records meanwhile.
+// replaceAttempts limits how often Replace starts over after a concurrent change.
 const replaceAttempts = 3
 
-// Replace implements [Provider]. The update names the records that it replaces as a prerequisite, so that the server refuses it if they have
-// just changed.
+// Replace implements [Provider]. The update lists the current records as a prerequisite, so the server rejects it if
+// they have changed meanwhile.
 func (u *Update) Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error {
-	var err error
 	for range replaceAttempts {
-		var current []netip.Addr
-		if current, err = u.addresses(ctx, name, family); err != nil {
-			return err
-		}
+		current, err := u.addresses(ctx, name, family)
 		isCurrent := func(set []netip.Addr) bool { return sameAddresses(set, current) }
-		if len(current) > 0 && !isCurrent(next.Addresses) && !slices.ContainsFunc(earlier, isCurrent) {
-			return &TakenError{name, texts(family, current)}
-		}
-		m := u.message()
-		m.RRsetNotUsed([]dns.RR{&dns.CNAME{Hdr: header(name, dns.TypeCNAME, 0)}}) // the server would ignore addresses beside a CNAME
-		if len(current) > 0 {
-			m.Used(records(name, current, 0))
-		} else {
-			m.RRsetNotUsed([]dns.RR{emptyRecord(name, family)})
-		}
-		m.RemoveRRset([]dns.RR{emptyRecord(name, family)})
-		m.Insert(records(name, next.Addresses, next.TTL))
-		if err = u.update(ctx, m, name); !errors.Is(err, errPrerequisite) {
+		taken, isTaken := errors.AsType[*TakenError](err)
+		switch {
+		case err != nil && !isTaken:
 			return err
+		case isTaken || len(current) == 0:
+		case !isCurrent(next.Addresses) && !slices.ContainsFunc(earlier, isCurrent):
+			taken = &TakenError{name, texts(family, current)}
+		default:
+			if err := u.swap(ctx, name, family, current, next); !errors.Is(err, errPrerequisite) {
+				return err
+			}
+		}
+		// The response may have been synthesized from a wildcard. Prerequisites ignore wildcards (RFC 2136 section 1.1.3),
+		// so this update succeeds exactly if the name has no records of its own.
+		if err := u.swap(ctx, name, family, nil, next); !errors.Is(err, errPrerequisite) {
+			return err
+		}
+		if taken != nil {
+			return taken
 		}
 	}
-	return fmt.Errorf("%s: %w", name, err)
+	return fmt.Errorf("%s: %w", name, errPrerequisite)
 }
 
-// errPrerequisite means that the records are not those that the update named.
-var errPrerequisite = errors.New("the records change all the time")
+// swap sets a name's addresses, provided that it has exactly the current ones and no CNAME record.
+func (u *Update) swap(ctx context.Context, name string, family Family, current []netip.Addr, next Set) error {
+	m := u.message()
+	m.RRsetNotUsed([]dns.RR{&dns.CNAME{Hdr: header(name, dns.TypeCNAME, 0)}}) // the server would silently ignore the update
+	if len(current) > 0 {
+		m.Used(records(name, current, 0))
+	} else {
+		m.RRsetNotUsed([]dns.RR{emptyRecord(name, family)})
+	}
+	m.RemoveRRset([]dns.RR{emptyRecord(name, family)})
+	m.Insert(records(name, next.Addresses, next.TTL))
+	return u.update(ctx, m, name)
+}
 
-// addresses returns the addresses that the server has for a name, or a [TakenError] if the name has a CNAME.
+// errPrerequisite is returned when an update's prerequisites are not met.
+var errPrerequisite = errors.New("the records keep changing concurrently")
+
+// addresses queries a name's addresses. It returns a [TakenError] if the response is a CNAME record.
 func (u *Update) addresses(ctx context.Context, name string, family Family) ([]netip.Addr, error) {
 	m := new(dns.Msg)
 	m.SetQuestion(dns.Fqdn(name), dns.StringToType[string(family)])
@@ -92,6 +107,9 @@ func (u *Update) addresses(ctx context.Context, name string, family Family) ([]n
 	}
 	var out []netip.Addr
 	for _, rr := range response.Answer {
+		if dname, ok := rr.(*dns.DNAME); ok && dns.IsSubDomain(dname.Hdr.Name, dns.Fqdn(name)) {
+			return nil, fmt.Errorf("%s is hidden by the DNAME record of %s", name, dname.Hdr.Name)
+		}
 		if !strings.EqualFold(rr.Header().Name, dns.Fqdn(name)) {
 			continue
 		}
@@ -135,8 +153,8 @@ func (u *Update) update(ctx context.Context, m *dns.Msg, name string) error {
 	return u.refused(response, name)
 }
 
-// exchange uses TCP: a signed set of many addresses does not fit into a datagram, and a lost datagram would leave open whether the update was
-// made.
+// exchange uses TCP: a large signed update does not fit in a datagram, and a lost datagram would leave the
+// outcome unknown.
 func (u *Update) exchange(ctx context.Context, m *dns.Msg) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
 	defer cancel()
@@ -149,14 +167,14 @@ func (u *Update) exchange(ctx context.Context, m *dns.Msg) (*dns.Msg, error) {
 	response, _, err := client.ExchangeContext(ctx, m, u.Server)
 	switch {
 	case response != nil && response.Rcode == dns.RcodeNotAuth:
-		return response, nil // its signature does not match either
+		return response, nil // a TSIG error response cannot be verified
 	case err != nil:
-		return nil, fmt.Errorf("the DNS server %s: %w", u.Server, err)
+		return nil, fmt.Errorf("DNS server %s: %w", u.Server, err)
 	}
 	return response, nil
 }
 
-// refused describes a response with an error.
+// refused converts an error response to an error for the operator.
 func (u *Update) refused(response *dns.Msg, name string) error {
 	var reason string
 	code := response.Rcode
@@ -165,11 +183,11 @@ func (u *Update) refused(response *dns.Msg, name string) error {
 	}
 	switch code {
 	case dns.RcodeBadKey:
-		reason = fmt.Sprintf("it has no key %q with algorithm %s: compare key and algorithm with its configuration", u.Key, u.Algorithm)
+		reason = fmt.Sprintf("it has no key %q with algorithm %s: compare key and algorithm with its config", u.Key, u.Algorithm)
 	case dns.RcodeBadSig:
-		reason = fmt.Sprintf("the secret of key %q is another one there: copy it again", u.Key)
+		reason = fmt.Sprintf("the secret of key %q does not match: copy it again", u.Key)
 	case dns.RcodeBadTime:
-		reason = "its clock and that of this control differ by more than five minutes: set the clocks"
+		reason = "its clock differs from this control node's by more than five minutes: synchronize them"
 	case dns.RcodeNotAuth, dns.RcodeNotZone:
 		reason = fmt.Sprintf("it is not the primary server of zone %q: correct server or zone", u.Zone)
 	case dns.RcodeRefused:
@@ -177,7 +195,7 @@ func (u *Update) refused(response *dns.Msg, name string) error {
 	default:
 		reason = cmp.Or(dns.RcodeToString[code], fmt.Sprintf("error %d", code))
 	}
-	return fmt.Errorf("the DNS server %s refuses to change %s: %s", u.Server, name, reason)
+	return fmt.Errorf("the DNS server %s refused to update %s: %s", u.Server, name, reason)
 }
 
 func header(name string, kind uint16, ttl time.Duration) dns.RR_Header {
@@ -188,7 +206,7 @@ func txt(name, value string) dns.RR {
 	return &dns.TXT{Hdr: header(name, dns.TypeTXT, presentTTL*time.Second), Txt: []string{value}}
 }
 
-// emptyRecord names a set of records. Only its header counts.
+// emptyRecord identifies an RRset in a prerequisite or a deletion.
 func emptyRecord(name string, family Family) dns.RR {
 	return &dns.ANY{Hdr: header(name, dns.StringToType[string(family)], 0)}
 }
@@ -204,7 +222,7 @@ func records(name string, addresses []netip.Addr, ttl time.Duration) (out []dns.
 	return out
 }
 
-// sameAddresses compares without regard to the order.
+// sameAddresses compares two lists, ignoring order.
 func sameAddresses(a, b []netip.Addr) bool {
 	return slices.Equal(slices.SortedFunc(slices.Values(a), netip.Addr.Compare), slices.SortedFunc(slices.Values(b), netip.Addr.Compare))
 }
