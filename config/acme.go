@@ -10,15 +10,17 @@ import (
 	"slices"
 	"strings"
 
+	"gopkg.in/yaml.v3"
+
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// LetsEncrypt is the directory of the default authority.
+// LetsEncrypt is the default CA's directory URL.
 const LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
 
 const letsEncryptStaging = "https://acme-staging-v02.api.letsencrypt.org/directory"
 
-// The kinds of challenges, by which an authority checks who controls a name.
+// ACME challenge types.
 const (
 	ChallengeHTTP = "http-01"
 	ChallengeTLS  = "tls-alpn-01"
@@ -27,38 +29,84 @@ const (
 
 // acmeSettings is the ssl.acme section as written.
 type acmeSettings struct {
-	email, directory, fallback, caFile, profile, challenge option[string]
-	hosts                                                  option[[]string]
-	eab                                                    option[*resourcev1.ExternalAccount]
-	dns                                                    option[acmeDNSSettings]
+	email, directory, caFile, profile, challenge option[string]
+	hosts                                        option[[]string]
+	eab                                          option[*resourcev1.ExternalAccount]
+	fallback                                     option[fallbackCA]
+	dns                                          option[acmeDNSSettings]
 }
 
 var acmeSection = section[acmeSettings]{
 	form: "a mapping such as {email: ops@example.com}",
 	keys: []key[acmeSettings]{
-		{name: "email", form: "email address", about: "where the authority writes to if a certificate or the account has a problem",
+		{name: "email", form: "email address", about: "the account's contact address; Let's Encrypt sends no expiry notices",
 			read: func(r *reader, v value, s *acmeSettings) { take(&s.email, v, r.email) }},
-		{name: "hosts", form: "list of host names", initial: "[]", about: "names that need a certificate beside those of the routes; a wildcard such as `\"*.example.com\"` needs `challenge: dns-01`",
-			read: func(r *reader, v value, s *acmeSettings) { take(&s.hosts, v, r.acmeHosts) }},
-		{name: "directory", form: "URL", about: "the ACME directory of the authority; without it, Let's Encrypt",
-			read: func(r *reader, v value, s *acmeSettings) { take(&s.directory, v, r.acmeDirectory) }},
-		{name: "fallback", form: "URL", about: "the directory of a second authority, for names without a valid certificate while the first one fails",
-			read: func(r *reader, v value, s *acmeSettings) { take(&s.fallback, v, r.acmeDirectory) }},
-		{name: "ca_file", form: "file name", about: "PEM: the authorities that may have signed the certificate of the directory's server; without it, those of control's system",
+		{name: "hosts", form: "list of host names", initial: "[]",
+			about: "names that need a certificate in addition to the routes' hosts; a wildcard needs `challenge: dns-01`",
+			read:  func(r *reader, v value, s *acmeSettings) { take(&s.hosts, v, r.acmeHosts) }},
+		{name: "directory", form: "URL",
+			about: "the CA's ACME directory; the default is Let's Encrypt. Changing it replaces all certificates",
+			read:  func(r *reader, v value, s *acmeSettings) { take(&s.directory, v, r.acmeDirectory) }},
+		{name: "fallback", form: "URL or section",
+			about: "a second CA, used for missing or expiring certificates while the primary CA fails",
+			read:  func(r *reader, v value, s *acmeSettings) { take(&s.fallback, v, r.acmeFallback) }},
+		{name: "ca_file", form: "file name", about: "PEM roots that verify the ACME server; the default is the system roots",
 			read: func(r *reader, v value, s *acmeSettings) { take(&s.caFile, v, r.fileName) }},
-		{name: "profile", form: "name", about: "a kind of certificates that the authority offers, such as `shortlived`",
+		{name: "profile", form: "name",
+			about: "a certificate profile of the primary CA, such as `shortlived`. Changing it replaces all certificates",
 			read: func(r *reader, v value, s *acmeSettings) {
-				take(&s.profile, v, func(v value) (string, bool) { return r.text(v, "the name of a profile") })
+				take(&s.profile, v, func(v value) (string, bool) { return r.text(v, "a profile name") })
 			}},
-		{name: "eab", form: "section", about: "the account that the authority has given you, if it needs one",
+		{name: "eab", form: "section", about: "external account binding, if the CA requires it",
 			read: func(r *reader, v value, s *acmeSettings) { take(&s.eab, v, r.externalAccount) }},
-		{name: "challenge", form: "http-01, tls-alpn-01 or dns-01", initial: ChallengeHTTP, about: "how the authority checks a name: by a request to port 80, by a connection to port 443, or by a DNS record",
+		{name: "challenge", form: "http-01, tls-alpn-01 or dns-01", initial: ChallengeHTTP,
+			about: "how the CA validates a name: on port 80, on port 443, or with a TXT record",
 			read: func(r *reader, v value, s *acmeSettings) {
-				take(&s.challenge, v, func(v value) (string, bool) { return r.choice(v, []string{ChallengeHTTP, ChallengeTLS, ChallengeDNS}) })
+				take(&s.challenge, v, func(v value) (string, bool) {
+					return r.choice(v, []string{ChallengeHTTP, ChallengeTLS, ChallengeDNS})
+				})
 			}},
-		{name: "dns", form: "section", about: "how control changes the DNS records for `dns-01`",
+		{name: "dns", form: "section", about: "how to change DNS records for `dns-01`",
 			read: func(r *reader, v value, s *acmeSettings) { take(&s.dns, v, r.acmeDNS) }},
 	},
+}
+
+// fallbackCA is ssl.acme.fallback as written, with the content of ca_file.
+type fallbackCA struct {
+	directory, caFile option[string]
+	eab               option[*resourcev1.ExternalAccount]
+	roots             []byte
+}
+
+var fallbackCASection = section[fallbackCA]{
+	form: "the URL of an ACME directory, or a mapping with directory",
+	keys: []key[fallbackCA]{
+		{name: "directory", form: "URL", about: "the fallback CA's ACME directory; required",
+			read: func(r *reader, v value, s *fallbackCA) { take(&s.directory, v, r.acmeDirectory) }},
+		{name: "ca_file", form: "file name",
+			about: "PEM roots that verify its ACME server; the default is `ssl.acme.ca_file` and the system roots",
+			read:  func(r *reader, v value, s *fallbackCA) { take(&s.caFile, v, r.fileName) }},
+		{name: "eab", form: "section", about: "external account binding, if the fallback CA requires it",
+			read: func(r *reader, v value, s *fallbackCA) { take(&s.eab, v, r.externalAccount) }},
+	},
+}
+
+func (r *reader) acmeFallback(v value) (s fallbackCA, ok bool) {
+	if v.node.Kind == yaml.ScalarNode {
+		take(&s.directory, v, r.acmeDirectory)
+		return s, s.directory.isSet()
+	}
+	before := r.errorCount()
+	if !fallbackCASection.read(r, v, &s) {
+		return s, false
+	}
+	if s.directory.value == "" && (s.caFile.isSet() || s.eab.isSet()) && r.errorCount() == before {
+		r.errorf(v, "directory is missing: write the URL of the fallback CA's ACME directory")
+	}
+	if s.caFile.isSet() {
+		s.roots = r.authorities(s.caFile)
+	}
+	return s, r.errorCount() == before
 }
 
 // acmeDNSSettings is the dns section of ssl.acme as written.
@@ -70,8 +118,9 @@ type acmeDNSSettings struct {
 var acmeDNSSection = section[acmeDNSSettings]{
 	form: "a mapping with rfc2136, or with hook: true",
 	keys: append(dnsProviderKeys(func(s *acmeDNSSettings) *dnsProviderSettings { return &s.provider }),
-		key[acmeDNSSettings]{name: "resolver", form: "host or host:port", about: "the DNS server that control asks where a record is published; without it, the server of `rfc2136` or that of control's system",
-			read: func(r *reader, v value, s *acmeDNSSettings) { take(&s.resolver, v, r.dnsServer) }}),
+		key[acmeDNSSettings]{name: "resolver", form: "host or host:port",
+			about: "the DNS server for all lookups; the default is the `rfc2136` server, then the system's resolvers",
+			read:  func(r *reader, v value, s *acmeDNSSettings) { take(&s.resolver, v, r.dnsServer) }}),
 }
 
 func (r *reader) acmeDNS(v value) (s acmeDNSSettings, ok bool) {
@@ -84,11 +133,11 @@ type externalAccountSettings struct{ keyID, hmacFile option[string] }
 var externalAccountSection = section[externalAccountSettings]{
 	form: "a mapping with key_id and hmac_file",
 	keys: []key[externalAccountSettings]{
-		{name: "key_id", form: "text", about: "the id of the account's key",
+		{name: "key_id", form: "text", about: "the key ID from the CA",
 			read: func(r *reader, v value, s *externalAccountSettings) {
-				take(&s.keyID, v, func(v value) (string, bool) { return r.text(v, "the id that the authority has given you") })
+				take(&s.keyID, v, func(v value) (string, bool) { return r.text(v, "the key ID from the CA") })
 			}},
-		{name: "hmac_file", form: "file name", about: "the key in base64, as the authority shows it; read next to the document, and known to controls only",
+		{name: "hmac_file", form: "file name", about: "the HMAC key in base64; relative to the config file, never sent to nodes",
 			read: func(r *reader, v value, s *externalAccountSettings) {
 				take(&s.hmacFile, v, func(v value) (string, bool) { return r.pathOf(v, "a file with the HMAC key") })
 			}},
@@ -102,10 +151,10 @@ func (r *reader) externalAccount(v value) (*resourcev1.ExternalAccount, bool) {
 		return nil, false
 	}
 	if s.keyID.value == "" && s.hmacFile.value == "" {
-		return nil, false // as they stand in the reference
+		return nil, false // the defaults shown in the reference
 	}
 	if s.keyID.value == "" || s.hmacFile.value == "" {
-		r.errorf(v, "needs both key_id and hmac_file: the authority shows them in your account there")
+		r.errorf(v, "needs both key_id and hmac_file: the CA provides them")
 		return nil, false
 	}
 	out := &resourcev1.ExternalAccount{KeyId: s.keyID.value}
@@ -125,14 +174,14 @@ func (r *reader) externalAccount(v value) (*resourcev1.ExternalAccount, bool) {
 	return out, true
 }
 
-// ParseMACKey returns the key of an external account in base64url without padding. Authorities show it in either alphabet. Errors do not
-// contain the text.
+// ParseMACKey normalizes an external account's HMAC key to unpadded base64url. CAs use either alphabet.
+// Errors never quote the file.
 func ParseMACKey(file []byte) (string, error) {
 	text := strings.TrimSpace(strings.TrimPrefix(string(file), "\uFEFF"))
 	text = strings.NewReplacer("+", "-", "/", "_").Replace(strings.TrimRight(text, "="))
 	key, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil || len(key) < 16 {
-		return "", errors.New("is not a key: write the HMAC key in base64, as the authority shows it, and nothing else")
+		return "", errors.New("is not an HMAC key: the file must contain only the base64 key from the CA")
 	}
 	return text, nil
 }
@@ -144,15 +193,15 @@ func (r *reader) email(v value) (string, bool) {
 	}
 	address := strings.TrimPrefix(text, "mailto:")
 	local, host, ok := strings.Cut(address, "@")
-	if !ok || local == "" || checkName(strings.ToLower(host)) != nil || strings.ContainsFunc(local, func(c rune) bool { return c <= ' ' || c > '~' || strings.ContainsRune(`,?&<>"`, c) }) {
+	invalid := func(c rune) bool { return c <= ' ' || c > '~' || strings.ContainsRune(`,?&<>"`, c) }
+	if !ok || local == "" || checkName(strings.ToLower(host)) != nil || strings.ContainsFunc(local, invalid) {
 		r.errorf(v, "%s is not an email address: write one such as ops@example.com", quote(text))
 		return "", false
 	}
 	return address, true
 }
 
-// acmeDirectory reads the URL of an authority. Plain HTTP is only for a test authority on the same machine: certificates would be as
-// trustworthy as the network in between.
+// acmeDirectory reads a directory URL. Plain HTTP is allowed only for a test CA on loopback.
 func (r *reader) acmeDirectory(v value) (string, bool) {
 	text, ok := r.text(v, "the URL of an ACME directory")
 	if !ok || text == "" {
@@ -165,9 +214,9 @@ func (r *reader) acmeDirectory(v value) (string, bool) {
 	case strings.EqualFold(text, "staging") || strings.EqualFold(text, "letsencrypt-staging"):
 		r.errorf(v, "%s is not a URL: write %s", quote(text), letsEncryptStaging)
 	case err != nil || u.Hostname() == "" || u.User != nil || u.Fragment != "" || u.Scheme != "https" && u.Scheme != "http":
-		r.errorf(v, "%s is not the URL of a directory: write one such as %s", quote(text), letsEncryptStaging)
+		r.errorf(v, "%s is not an ACME directory URL: write one such as %s", quote(text), letsEncryptStaging)
 	case u.Scheme == "http" && !isLoopback(u.Hostname()):
-		r.errorf(v, "the authority must be asked over TLS: write https://%s", strings.TrimPrefix(text, "http://"))
+		r.errorf(v, "ACME requires TLS: write https://%s", strings.TrimPrefix(text, "http://"))
 	default:
 		return text, true
 	}
@@ -187,7 +236,7 @@ func (r *reader) acmeHosts(v value) ([]string, bool) {
 			return
 		}
 		if _, err := netip.ParseAddr(host); err == nil {
-			r.errorf(item, "%s is an address: control gets certificates for host names only", quote(host))
+			r.errorf(item, "%s is an IP address: ssl.acme supports only host names", quote(host))
 			return
 		}
 		hosts = append(hosts, host)
@@ -200,28 +249,31 @@ func (r *reader) acmeHosts(v value) ([]string, bool) {
 func (r *reader) acme(v value) (*resourcev1.Acme, bool) {
 	before := r.errorCount()
 	var s acmeSettings
-	var authorities []byte
+	var roots []byte
 	isMapping := acmeSection.read(r, v, &s)
-	if s.caFile.isSet() { // in spite of errors: a first parse may only look for the names of files
-		authorities = r.authorities(s.caFile)
+	if s.caFile.isSet() { // even after errors: the first parse collects all file names
+		roots = r.authorities(s.caFile)
 	}
 	if !isMapping || r.errorCount() != before {
 		return nil, false
 	}
+	fallback := s.fallback.value
 	out := &resourcev1.Acme{
-		Email: s.email.value, Hosts: s.hosts.value, Directory: s.directory.or(LetsEncrypt), Fallback: s.fallback.value, Profile: s.profile.value,
-		Eab: s.eab.value, Challenge: s.challenge.or(ChallengeHTTP), CaPem: authorities,
+		Email: s.email.value, Hosts: s.hosts.value, Challenge: s.challenge.or(ChallengeHTTP),
+		Directory: s.directory.or(LetsEncrypt), CaPem: roots, Eab: s.eab.value, Profile: s.profile.value,
+		Fallback: fallback.directory.value, FallbackCaPem: fallback.roots, FallbackEab: fallback.eab.value,
 	}
 	if out.Fallback == out.Directory {
-		r.errorf(s.fallback.at, "is the same authority as the first one: write another, or delete the line")
+		r.errorf(s.fallback.at, "is the same as the primary CA: use another CA, or delete the line")
 	}
 	r.acmeProvider(v, &s, out)
 	for _, host := range out.Hosts {
 		switch {
 		case strings.HasPrefix(host, "*.") && out.Challenge != ChallengeDNS:
-			r.errorf(s.hosts.at, "%s needs another way to check it: write challenge: dns-01, or each name instead of the wildcard", quote(host))
-		case isPrivateName(host) && !isPrivateAuthority(out):
-			r.errorf(s.hosts.at, "%s is not a public name, and Let's Encrypt issues no certificate for it: delete it, or write the directory of a private authority", quote(host))
+			r.errorf(s.hosts.at, "%s is a wildcard: set challenge: dns-01, or list each name", quote(host))
+		case isPrivateName(host) && !mayBePrivateCA(out):
+			r.errorf(s.hosts.at, "%s is not a public name, so Let's Encrypt will not certify it: delete it, or use a private CA",
+				quote(host))
 		}
 	}
 	return out, r.errorCount() == before
@@ -231,15 +283,15 @@ func (r *reader) acme(v value) (*resourcev1.Acme, bool) {
 func (r *reader) acmeProvider(at located, s *acmeSettings, out *resourcev1.Acme) {
 	switch isDNS := out.Challenge == ChallengeDNS; {
 	case isDNS && !s.dns.isSet():
-		r.errorf(at, "dns-01 needs a way to change DNS records: write dns, with rfc2136 or hook: true")
+		r.errorf(at, "dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true")
 	case isDNS:
 		out.Dns, out.Resolver = r.dnsProvider(s.dns.at, s.dns.value.provider), s.dns.value.resolver.value
 	case s.dns.isSet():
-		r.warnf(s.dns.at, "is not used: write challenge: dns-01")
+		r.warnf(s.dns.at, "has no effect without challenge: dns-01")
 	}
 }
 
-// checkACME reports names that the authority cannot check, and a section without any name.
+// checkACME reports names that the CA cannot validate, and a section that covers no name.
 func (r *reader) checkACME(s *sslSettings, out *Resources) {
 	if out.ACME == nil || r.errorCount() > 0 {
 		return
@@ -247,20 +299,21 @@ func (r *reader) checkACME(s *sslSettings, out *Resources) {
 	at := s.acme.at
 	names, unchecked := out.acmeNames()
 	for _, wildcard := range unchecked {
-		r.warnf(at, "there will be no certificate for %s: write challenge: dns-01, or each name instead of the wildcard", quote(wildcard))
+		r.warnf(at, "%s will get no certificate: set challenge: dns-01, or list each name", quote(wildcard))
 	}
 	if len(names) == 0 && len(unchecked) == 0 {
-		advice := "write the name of the site as hosts of a route, such as [shop.example.com], or as hosts here"
+		advice := "add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts"
 		if s.hasOnlyACME() {
-			r.errorf(at, "there is no public name that needs a certificate: %s", advice)
+			r.errorf(at, "no public name needs a certificate: %s", advice)
 		} else {
-			r.warnf(at, "there is nothing to do, because the certificates from files are for all names: delete acme, or %s", advice)
+			r.warnf(at, "has no effect, because certificate files cover all names: delete acme, or %s", advice)
 		}
 		return
 	}
 	listeners := slices.Collect(maps.Values(out.Listeners()))
-	if out.ACME.GetChallenge() == ChallengeHTTP && !slices.ContainsFunc(listeners, func(l *resourcev1.Listener) bool { return !IsSecure(l) }) {
-		r.warnf(at, "the authority sends requests to port 80, and no listener is without TLS: write http_port: 80 in server, or challenge: tls-alpn-01 here")
+	hasPlainHTTP := slices.ContainsFunc(listeners, func(l *resourcev1.Listener) bool { return !IsSecure(l) })
+	if out.ACME.GetChallenge() == ChallengeHTTP && !hasPlainHTTP {
+		r.warnf(at, "http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01")
 	}
 }
 
@@ -270,6 +323,7 @@ func acmeDetails(a, b *resourcev1.Acme) []string {
 	details = append(details, setDetails("hosts", a.GetHosts(), b.GetHosts())...)
 	details = append(details, detailUnless(LetsEncrypt, first, "directory", a.GetDirectory(), b.GetDirectory())...)
 	details = append(details, detailUnless("", first, "fallback", a.GetFallback(), b.GetFallback())...)
+	details = append(details, detailUnless("", first, "fallback: eab", a.GetFallbackEab().GetKeyId(), b.GetFallbackEab().GetKeyId())...)
 	details = append(details, detailUnless("", first, "profile", a.GetProfile(), b.GetProfile())...)
 	details = append(details, detailUnless(ChallengeHTTP, first, "challenge", a.GetChallenge(), b.GetChallenge())...)
 	details = append(details, detailUnless("", first, "eab", a.GetEab().GetKeyId(), b.GetEab().GetKeyId())...)
@@ -281,6 +335,8 @@ func acmeDetails(a, b *resourcev1.Acme) []string {
 	}{
 		{"ca_file", a.GetCaPem(), b.GetCaPem()},
 		{"eab: hmac_file", a.GetEab().GetHmacSha256(), b.GetEab().GetHmacSha256()},
+		{"fallback: ca_file", a.GetFallbackCaPem(), b.GetFallbackCaPem()},
+		{"fallback: eab: hmac_file", a.GetFallbackEab().GetHmacSha256(), b.GetFallbackEab().GetHmacSha256()},
 		{"dns: secret_file", a.GetDns().GetRfc2136().GetSecretSha256(), b.GetDns().GetRfc2136().GetSecretSha256()},
 	} {
 		if !first && !bytes.Equal(file.a, file.b) {

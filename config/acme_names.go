@@ -10,13 +10,13 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// privateSuffixes are names that no public authority can check: reserved ones, and those that private networks use.
+// privateSuffixes are reserved or private-use suffixes, which no public CA can validate.
 var privateSuffixes = []string{
 	"localhost", "local", "internal", "home.arpa", "test", "example", "invalid", "onion", // RFC 6761, 6762, 7686, 8375, and ICANN for internal
 	"lan", "home", "corp", "mail", "intranet", "private", "localdomain",
 }
 
-// isPrivateName reports whether no public authority issues certificates for a host. It may begin with "*.".
+// isPrivateName reports whether a host or wildcard is outside the public DNS.
 func isPrivateName(host string) bool {
 	name := strings.TrimPrefix(host, "*.")
 	return !strings.Contains(name, ".") || slices.ContainsFunc(privateSuffixes, func(suffix string) bool {
@@ -24,20 +24,20 @@ func isPrivateName(host string) bool {
 	})
 }
 
-// isPrivateAuthority reports whether an authority may know names that the internet does not.
-func isPrivateAuthority(a *resourcev1.Acme) bool {
+// mayBePrivateCA reports whether the primary CA may certify non-public names.
+func mayBePrivateCA(a *resourcev1.Acme) bool {
 	return a.GetDirectory() != LetsEncrypt && a.GetDirectory() != letsEncryptStaging
 }
 
-// ACMENames returns the names that need a certificate of the authority in ssl.acme, sorted: those of routes with TLS and of acme.hosts. It omits addresses,
-// names that a certificate from a file or a wildcard certificate covers, names that only a private network knows, and, without dns-01,
-// wildcards.
+// ACMENames returns the sorted names that need an ACME certificate: the hosts of TLS routes and ssl.acme.hosts. It
+// omits IP addresses, names covered by a certificate file or a wildcard, names that the CA cannot certify, and wildcards
+// unless the challenge is dns-01.
 func (r *Resources) ACMENames() []string {
 	names, _ := r.acmeNames()
 	return names
 }
 
-// acmeNames returns ACMENames, and the wildcards that are missing because the authority could not check them.
+// acmeNames returns ACMENames, and the wildcards omitted for lack of dns-01.
 func (r *Resources) acmeNames() (names, unchecked []string) {
 	if r.ACME == nil {
 		return nil, nil
@@ -69,9 +69,9 @@ func (r *Resources) acmeNames() (names, unchecked []string) {
 	return names, unchecked
 }
 
-// secureHosts returns the hosts of all routes with TLS, and further ones, sorted.
-func (r *Resources) secureHosts(further ...string) []string {
-	hosts, listeners := slices.Clone(further), r.Listeners()
+// secureHosts returns the hosts of all TLS routes plus extra, sorted.
+func (r *Resources) secureHosts(extra ...string) []string {
+	hosts, listeners := slices.Clone(extra), r.Listeners()
 	isSecure := func(name string) bool { return IsSecure(listeners[name]) }
 	for _, route := range r.Routes {
 		if len(route.GetListeners()) == 0 || slices.ContainsFunc(route.GetListeners(), isSecure) {
@@ -82,13 +82,13 @@ func (r *Resources) secureHosts(further ...string) []string {
 	return slices.Compact(hosts)
 }
 
-// canHaveCertificate reports whether the authority may issue a certificate for a host. Underscores are only for private networks.
+// canHaveCertificate reports whether the CA may certify a host. Certificates cannot contain underscores.
 func (r *Resources) canHaveCertificate(host string) bool {
 	_, err := netip.ParseAddr(host)
-	return err != nil && !strings.Contains(host, "_") && (isPrivateAuthority(r.ACME) || !isPrivateName(host))
+	return err != nil && !strings.Contains(host, "_") && (mayBePrivateCA(r.ACME) || !isPrivateName(host))
 }
 
-// namesOf returns the host names of a certificate from a file.
+// namesOf returns the host names in a certificate file.
 func namesOf(c *resourcev1.Certificate) []string {
 	block, _ := pem.Decode(c.GetChainPem())
 	if block == nil {

@@ -6,11 +6,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
 )
 
 const macKey = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 
-// acmeDocument is a document with these hosts in a route.
+// acmeDocument returns a config with one route for hosts.
 func acmeDocument(hosts, settings string) string {
 	if hosts != "" {
 		hosts = ", port: 80, hosts: [" + hosts + "]"
@@ -38,6 +40,31 @@ func TestACMESettings(t *testing.T) {
 	}
 }
 
+func TestACMEFallback(t *testing.T) {
+	roots, _ := newAuthority(t).pairFor("b.example")
+	files := map[string][]byte{"b.pem": roots, "b.key": []byte(macKey)}
+	document := func(fallback string) string {
+		return acmeDocument("a.example.com", "challenge: tls-alpn-01, fallback: "+fallback)
+	}
+	plain := mustParse(t, document("'https://b.example'"), nil)
+	if got := mustParse(t, document("{directory: 'https://b.example'}"), nil); !proto.Equal(got.ACME, plain.ACME) {
+		t.Errorf("the section gives %v, want the same as the URL: %v", got.ACME, plain.ACME)
+	}
+	text := document("{directory: 'https://b.example', ca_file: b.pem, eab: {key_id: kid-2, hmac_file: b.key}}")
+	full := mustParse(t, text, files)
+	const want = "changed acme default\n  fallback: eab:  → kid-2\n  fallback: ca_file: added\n  fallback: eab: hmac_file: added"
+	if got := changesText(Diff(plain, full)); got != want {
+		t.Errorf("got diff\n%s\nwant\n%s", got, want)
+	}
+	stored := StoredFiles([]byte(text), full)
+	again, _ := Parse([]byte(text), func(name string) ([]byte, error) { return stored[name], ErrStored })
+	if again == nil || !proto.Equal(again.ACME, full.ACME) {
+		t.Errorf("the stored files give %v, want %v", again, full.ACME)
+	}
+	wantProblems(t, document("{ca_file: b.pem}"), files,
+		"4: ssl.acme.fallback: directory is missing: write the URL of the fallback CA's ACME directory")
+}
+
 func TestACMEProblems(t *testing.T) {
 	const ready = "challenge: tls-alpn-01"
 	for _, c := range []struct {
@@ -45,24 +72,25 @@ func TestACMEProblems(t *testing.T) {
 		want            []string
 	}{
 		{"shop.example.com", ready, nil},
-		{"shop.example.com", "", []string{"4: ssl.acme: warning: the authority sends requests to port 80, and no listener is without TLS: write http_port: 80 in server, or challenge: tls-alpn-01 here"}},
-		{"", ready, []string{"4: ssl.acme: there is no public name that needs a certificate: write the name of the site as hosts of a route, such as [shop.example.com], or as hosts here"}},
-		{"db.internal, 10.0.0.1, localhost", ready, []string{"4: ssl.acme: there is no public name that needs a certificate: write the name of the site as hosts of a route, such as [shop.example.com], or as hosts here"}},
-		{"'*.example.com', shop.example.com", ready, []string{`4: ssl.acme: warning: there will be no certificate for "*.example.com": write challenge: dns-01, or each name instead of the wildcard`}},
-		{"a.example.com", ready + ", hosts: ['*.example.com']", []string{`4: ssl.acme.hosts: "*.example.com" needs another way to check it: write challenge: dns-01, or each name instead of the wildcard`}},
-		{"a.example.com", ready + ", hosts: [db.internal]", []string{`4: ssl.acme.hosts: "db.internal" is not a public name, and Let's Encrypt issues no certificate for it: delete it, or write the directory of a private authority`}},
-		{"a.example.com", ready + ", hosts: [10.0.0.1]", []string{`4: ssl.acme.hosts[0]: "10.0.0.1" is an address: control gets certificates for host names only`}},
-		{"a.example.com", ready + ", directory: 'http://ca.example/dir'", []string{"4: ssl.acme.directory: the authority must be asked over TLS: write https://ca.example/dir"}},
+		{"shop.example.com", "", []string{"4: ssl.acme: warning: http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01"}},
+		{"", ready, []string{"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts"}},
+		{"db.internal, 10.0.0.1, localhost", ready, []string{"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts"}},
+		{"'*.example.com', shop.example.com", ready, []string{`4: ssl.acme: warning: "*.example.com" will get no certificate: set challenge: dns-01, or list each name`}},
+		{"a.example.com", ready + ", hosts: ['*.example.com']", []string{`4: ssl.acme.hosts: "*.example.com" is a wildcard: set challenge: dns-01, or list each name`}},
+		{"a.example.com", ready + ", hosts: [db.internal]", []string{`4: ssl.acme.hosts: "db.internal" is not a public name, so Let's Encrypt will not certify it: delete it, or use a private CA`}},
+		{"a.example.com", ready + ", hosts: [10.0.0.1]", []string{`4: ssl.acme.hosts[0]: "10.0.0.1" is an IP address: ssl.acme supports only host names`}},
+		{"a.example.com", ready + ", directory: 'http://ca.example/dir'", []string{"4: ssl.acme.directory: ACME requires TLS: write https://ca.example/dir"}},
 		{"a.example.com", ready + ", directory: 'http://127.0.0.1:14000/dir'", nil},
 		{"a.example.com", ready + ", directory: staging", []string{`4: ssl.acme.directory: "staging" is not a URL: write ` + letsEncryptStaging}},
-		{"a.example.com", ready + ", fallback: '" + LetsEncrypt + "'", []string{"4: ssl.acme.fallback: is the same authority as the first one: write another, or delete the line"}},
+		{"a.example.com", ready + ", fallback: '" + LetsEncrypt + "'", []string{"4: ssl.acme.fallback: is the same as the primary CA: use another CA, or delete the line"}},
+		{"a.example.com", ready + ", fallback: ''", nil},
 		{"a.example.com", ready + ", email: ops", []string{`4: ssl.acme.email: "ops" is not an email address: write one such as ops@example.com`}},
 		{"a.example.com", ready + ", eab: {key_id: '', hmac_file: ''}", nil},
-		{"a.example.com", ready + ", eab: {key_id: x}", []string{"4: ssl.acme.eab: needs both key_id and hmac_file: the authority shows them in your account there"}},
-		{"a.example.com", ready + ", eab: {key_id: x, hmac_file: wrong}", []string{`4: ssl.acme.eab.hmac_file: "wrong" is not a key: write the HMAC key in base64, as the authority shows it, and nothing else`}},
-		{"a.example.com", "challenge: dns-01", []string{"4: ssl.acme: dns-01 needs a way to change DNS records: write dns, with rfc2136 or hook: true"}},
-		{"a.example.com", "challenge: dns-01, dns: {resolver: 10.0.0.1}", []string{"4: ssl.acme.dns: does not say how to change the records: write rfc2136, or hook: true"}},
-		{"a.example.com", ready + ", dns: {hook: true}", []string{"4: ssl.acme.dns: warning: is not used: write challenge: dns-01"}},
+		{"a.example.com", ready + ", eab: {key_id: x}", []string{"4: ssl.acme.eab: needs both key_id and hmac_file: the CA provides them"}},
+		{"a.example.com", ready + ", eab: {key_id: x, hmac_file: wrong}", []string{`4: ssl.acme.eab.hmac_file: "wrong" is not an HMAC key: the file must contain only the base64 key from the CA`}},
+		{"a.example.com", "challenge: dns-01", []string{"4: ssl.acme: dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true"}},
+		{"a.example.com", "challenge: dns-01, dns: {resolver: 10.0.0.1}", []string{"4: ssl.acme.dns: has no DNS provider: set rfc2136 or hook: true"}},
+		{"a.example.com", ready + ", dns: {hook: true}", []string{"4: ssl.acme.dns: warning: has no effect without challenge: dns-01"}},
 	} {
 		wantProblems(t, acmeDocument(c.hosts, c.settings), map[string][]byte{"wrong": []byte("s3cret!")}, c.want...)
 	}
@@ -107,16 +135,17 @@ ssl: {enabled: true, acme: {challenge: tls-alpn-01}}
 	}
 }
 
-// pyservectl sends the files that a first parse asks for. None of them is there yet.
+// pyservectl uploads the files that a first parse, without any files, asks for.
 func TestACMEAsksForAllFilesAtOnce(t *testing.T) {
 	var asked []string
 	document := "server:\n  reverse_proxy: [{path: /, hosts: [a.example.com]}]\nssl:\n  enabled: true\n  acme:\n    ca_file: ca.pem\n    challenge: dns-01\n" +
-		"    dns: {rfc2136: {server: ns, zone: example.com, secret_file: tsig.key}}\n    eab: {key_id: a, hmac_file: eab.key}\n"
+		"    dns: {rfc2136: {server: ns, zone: example.com, secret_file: tsig.key}}\n    eab: {key_id: a, hmac_file: eab.key}\n" +
+		"    fallback: {directory: 'https://b.example', ca_file: b.pem, eab: {key_id: b, hmac_file: b.key}}\n"
 	parse([]byte(document), func(name string) ([]byte, error) {
 		asked = append(asked, name)
 		return nil, fs.ErrNotExist
 	}, today)
-	if slices.Sort(asked); !slices.Equal(slices.Compact(asked), []string{"ca.pem", "eab.key", "tsig.key"}) {
+	if slices.Sort(asked); !slices.Equal(slices.Compact(asked), []string{"b.key", "b.pem", "ca.pem", "eab.key", "tsig.key"}) {
 		t.Errorf("asked for %q", asked)
 	}
 }

@@ -95,6 +95,7 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"client_timeouts": table(t, clientTimeoutsSection),
 		"listener":        table(t, listenersSection),
 		"acme":            table(t, acmeSection),
+		"acme_fallback":   table(t, fallbackCASection),
 		"acme_dns":        table(t, acmeDNSSection),
 		"eab":             table(t, externalAccountSection),
 		"dns":             table(t, dnsSection),

@@ -2,7 +2,6 @@ package control
 
 import (
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -32,7 +31,7 @@ func (c *Certificates) issued(nodes []fleet.Node) (rows []*operatorv1.Certificat
 		row, state := config.SummarizeCertificate(leaf, config.CertificateFromACME, c.now()), states[strings.TrimPrefix(e.Key, CertificatePrefix)]
 		switch {
 		case state.Failed:
-			row.Reason = "not renewed: " + state.Reason
+			row.Reason = "not renewed: " + state.Describe()
 		case row.GetState() == "valid":
 			row.Reason = state.Reason
 		}
@@ -48,12 +47,9 @@ func (c *Certificates) issued(nodes []fleet.Node) (rows []*operatorv1.Certificat
 		delete(states, state.Name)
 	}
 	for _, s := range states {
-		row := &operatorv1.CertificateSummary{Names: []string{s.Name}, Source: config.CertificateFromACME, State: "pending", Reason: s.Reason}
+		row := &operatorv1.CertificateSummary{Names: []string{s.Name}, Source: config.CertificateFromACME, State: "pending", Reason: s.Describe()}
 		if s.Failed {
 			row.State = "failed"
-		}
-		if !s.Next.IsZero() {
-			row.Reason += "; next attempt at " + s.Next.UTC().Format(time.RFC3339)
 		}
 		rows = append(rows, row)
 	}

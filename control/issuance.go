@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -52,6 +53,21 @@ func newIssuance(o Options, issued *Issued, i *Issuance) *Issuance {
 
 // States returns where each name is on the way to its certificate. The leader knows more than other controls.
 func (i *Issuance) States() []acme.State { return i.engine.States() }
+
+// Renew starts a new order for a name without waiting for it. It fails with [acme.ErrNotManaged].
+func (i *Issuance) Renew(ctx context.Context, name string) error {
+	name = strings.ToLower(strings.TrimSuffix(name, "."))
+	err := i.engine.Renew(ctx, name)
+	if !errors.Is(err, acme.ErrNotManaged) {
+		return err
+	}
+	hint := "see pyservectl get certificates; to renew a certificate from a file, replace the file and apply the config"
+	settings, _ := i.settings()
+	if _, parent, _ := strings.Cut(name, "."); slices.Contains(settings.Names, "*."+parent) {
+		hint = fmt.Sprintf("it is covered by '*.%s'", parent)
+	}
+	return fmt.Errorf("%.300q: %w: %s", name, err, hint)
+}
 
 // run gets and renews certificates whenever this control leads, until ctx ends.
 func (i *Issuance) run(ctx context.Context) {
@@ -111,27 +127,36 @@ func (i *Issuance) settings() (acme.Settings, bool) {
 
 func settingsOf(r *config.Resources, provider func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)) acme.Settings {
 	m := r.ACME
-	first := acme.Authority{Directory: m.GetDirectory(), Roots: string(m.GetCaPem()), Profile: m.GetProfile()}
-	if sum := m.GetEab().GetHmacSha256(); len(sum) == sha256.Size {
-		// The file was checked when the document was applied. Without it, the authority refuses the account and says why.
-		first.KeyID = m.GetEab().GetKeyId()
-		first.MACKey, _ = config.ParseMACKey(r.ControlSecrets[[sha256.Size]byte(sum)])
+	newCA := func(directory string, roots []byte, eab *resourcev1.ExternalAccount) acme.CA {
+		ca := acme.CA{Directory: directory, Roots: string(roots), KeyID: eab.GetKeyId()}
+		if sum := eab.GetHmacSha256(); len(sum) == sha256.Size {
+			// The file was validated at apply. If it is missing now, the CA rejects the account and says why.
+			ca.MACKey, _ = config.ParseMACKey(r.ControlSecrets[[sha256.Size]byte(sum)])
+		}
+		return ca
 	}
-	s := acme.Settings{
-		Names: r.ACMENames(), Email: m.GetEmail(), Authorities: []acme.Authority{first}, Challenge: m.GetChallenge(), Resolver: m.GetResolver(),
-	}
+	primary := newCA(m.GetDirectory(), m.GetCaPem(), m.GetEab())
+	primary.Profile = m.GetProfile()
+	s := acme.Settings{Names: r.ACMENames(), Email: m.GetEmail(), CAs: []acme.CA{primary}, Challenge: m.GetChallenge()}
 	if m.GetFallback() != "" {
-		s.Authorities = append(s.Authorities, acme.Authority{Directory: m.GetFallback(), Roots: string(m.GetCaPem())})
+		fallback := newCA(m.GetFallback(), m.GetFallbackCaPem(), m.GetFallbackEab())
+		if fallback.Roots == "" {
+			fallback.Roots, fallback.AddSystemRoots = primary.Roots, true
+		}
+		s.CAs = append(s.CAs, fallback)
 	}
 	if m.GetDns() == nil {
 		return s
 	}
-	if s.Resolver == "" {
-		s.Resolver = m.GetDns().GetRfc2136().GetServer()
+	u := m.GetDns().GetRfc2136()
+	s.DNS = acme.DNSSettings{
+		Primary: u.GetServer(), Zone: u.GetZone(), Resolver: m.GetResolver(),
+		ProviderID: fmt.Sprintf("%s %s %s %s %x", u.GetServer(), u.GetZone(), u.GetKey(), u.GetAlgorithm(), u.GetSecretSha256()),
 	}
-	var err error
-	if s.DNS, err = provider(m.GetDns()); err != nil {
-		s.DNS, s.DNSProblem = nil, err.Error()
+	if p, err := provider(m.GetDns()); err != nil {
+		s.DNS.Problem = err.Error()
+	} else {
+		s.DNS.Provider = p
 	}
 	return s
 }

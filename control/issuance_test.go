@@ -21,21 +21,26 @@ func TestSettingsOfTheEngine(t *testing.T) {
 		ControlSecrets: map[[sha256.Size]byte][]byte{sum: key},
 		ACME: &resourcev1.Acme{
 			Email: "ops@example.com", Directory: "https://ca.example/dir", Fallback: config.LetsEncrypt, Profile: "shortlived", Challenge: config.ChallengeDNS,
-			Eab: &resourcev1.ExternalAccount{KeyId: "kid-1", HmacSha256: sum[:]},
-			Dns: &resourcev1.DnsProvider{Rfc2136: &resourcev1.DnsUpdate{Server: "ns1:53"}},
+			CaPem: []byte("primary"),
+			Eab:   &resourcev1.ExternalAccount{KeyId: "kid-1", HmacSha256: sum[:]},
+			Dns:   &resourcev1.DnsProvider{Rfc2136: &resourcev1.DnsUpdate{Server: "ns1:53"}},
 		},
 	}
 	provider := &dnsrecords.Update{}
 	s := settingsOf(r, func(*resourcev1.DnsProvider) (dnsrecords.Provider, error) { return provider, nil })
-	want := []acme.Authority{
-		{Directory: "https://ca.example/dir", Profile: "shortlived", KeyID: "kid-1", MACKey: strings.TrimRight(string(key), "=\n")},
-		{Directory: config.LetsEncrypt}, // the account and the profile are those of the first authority
+	want := []acme.CA{
+		{Directory: "https://ca.example/dir", Roots: "primary", Profile: "shortlived", KeyID: "kid-1", MACKey: strings.TrimRight(string(key), "=\n")},
+		{Directory: config.LetsEncrypt, Roots: "primary", AddSystemRoots: true}, // without the binding and the profile
 	}
-	if !slices.Equal(s.Authorities, want) || !slices.Equal(s.Names, []string{"shop.example.com"}) || s.Resolver != "ns1:53" || s.DNS != provider {
+	if !slices.Equal(s.CAs, want) || !slices.Equal(s.Names, []string{"shop.example.com"}) || s.DNS.Primary != "ns1:53" || s.DNS.Provider != provider {
 		t.Errorf("got %+v", s)
 	}
+	r.ACME.FallbackCaPem, r.ACME.FallbackEab = []byte("own"), &resourcev1.ExternalAccount{KeyId: "kid-2", HmacSha256: sum[:]}
 	s = settingsOf(r, func(*resourcev1.DnsProvider) (dnsrecords.Provider, error) { return nil, errors.New("no --dns-hook") })
-	if s.DNS != nil || s.DNSProblem != "no --dns-hook" {
-		t.Errorf("without a provider: %v, %q", s.DNS, s.DNSProblem)
+	if want := (acme.CA{Directory: config.LetsEncrypt, Roots: "own", KeyID: "kid-2", MACKey: want[0].MACKey}); s.CAs[1] != want {
+		t.Errorf("the fallback CA is %+v, want %+v", s.CAs[1], want)
+	}
+	if s.DNS.Provider != nil || s.DNS.Problem != "no --dns-hook" {
+		t.Errorf("without a provider: %v, %q", s.DNS.Provider, s.DNS.Problem)
 	}
 }

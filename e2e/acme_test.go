@@ -195,7 +195,7 @@ func TestCertificateByHTTPAndTheReasonOfAFailure(t *testing.T) {
 	c.haveCertificates(authority.Issuers(), "shop.example.com")
 	eventually(t, "get certificates has the reason", func() string {
 		r := c.ctl("get", "certificates")
-		for _, want := range []string{"valid", "failed", "the authority got no response from 127.0.0.9, which is no node of this cluster; point its DNS record to the nodes"} {
+		for _, want := range []string{"valid", "failed", "the CA got no response from 127.0.0.9, which is not a node of this cluster; point the name's DNS record to the nodes"} {
 			if !strings.Contains(r.stdout, want) {
 				return "got: " + r.stdout + r.stderr
 			}

@@ -89,6 +89,9 @@ func loadFile(file string, starting bool, logger *slog.Logger) (*config.Resource
 	return resources, nil
 }
 
+const singleMachineACME = "to get certificates on a single machine, run `pyserve control`, " +
+	"`pyserve node --token-file data/control/join-token` and `pyservectl apply FILE`"
+
 func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) error {
 	resources, err := loadFile(file, revision == firstRevision, logger)
 	if err != nil {
@@ -96,9 +99,9 @@ func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) 
 	}
 	if resources.ACME != nil {
 		if resources.Listener.GetCertificate() == "" {
-			return fmt.Errorf("%s: ssl.acme: requires a control node; on a standalone node, set ssl.cert_file and ssl.key_file", file)
+			return fmt.Errorf("%s: ssl.acme: requires a control node; %s. Or set ssl.cert_file and ssl.key_file", file, singleMachineACME)
 		}
-		logger.Warn(file + ": ssl.acme: ignored on a standalone node")
+		logger.Warn(file + ": ssl.acme: ignored on a standalone node; " + singleMachineACME)
 	}
 	b, err := bundle.Encode(resources)
 	if err != nil {

@@ -14,7 +14,7 @@ func TestPathsAreGuarded(t *testing.T) {
 	argumentstest.CheckPaths(t, newRoot, paths,
 		"--control", "--output", "--message", "--strategy", "--skip", "--from", "--header", "--node", "--allow", "--role",
 		"--node-pattern",
-		"pyservectl backend drain", "pyservectl backend undrain", "pyservectl context create", "pyservectl context revoke",
+		"pyservectl certificate renew", "pyservectl backend drain", "pyservectl backend undrain", "pyservectl context create", "pyservectl context revoke",
 		"pyservectl control", "pyservectl control remove", "pyservectl drain", "pyservectl undrain", "pyservectl explain",
 		"pyservectl get", "pyservectl get backends", "pyservectl get certificates", "pyservectl get controls",
 		"pyservectl get listeners", "pyservectl get nodes", "pyservectl get routes", "pyservectl help", "pyservectl maintenance",

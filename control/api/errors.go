@@ -9,6 +9,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -68,6 +69,7 @@ var statusCodes = []struct {
 	{replication.ErrRemoved, codes.FailedPrecondition}, // Peers.Announce relies on it
 	{replication.ErrCopied, codes.AlreadyExists},       // so does it on this
 	{replication.ErrNoControl, codes.NotFound},
+	{acme.ErrNotManaged, codes.NotFound},
 	{store.ErrTooOld, codes.FailedPrecondition},
 	{nodes.ErrDrainRefused, codes.FailedPrecondition},
 	{deploy.ErrLastBackend, codes.FailedPrecondition},

@@ -12,16 +12,16 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// accountLife is how old an account must be to be replaced when the authority has ended it. An authority that ends the next one at once has a
-// reason, which a person must ask for.
-const accountLife = 24 * time.Hour
+// minAccountAge is how old a deactivated account must be to be replaced. A CA that deactivates a new account has a
+// reason that an operator must resolve.
+const minAccountAge = 24 * time.Hour
 
-// account returns the cluster's account at an authority, and creates it if there is none. The key is stored first: an authority
-// that knows the key already returns its account (RFC 8555 section 7.3).
-func (e *Engine) account(ctx context.Context, a *authority, email string) (rfc8555.Account, error) {
-	a.accountMu.Lock()
-	defer a.accountMu.Unlock()
-	stored, m := e.entry(a.accountKey()), &storev1.AcmeAccount{}
+// account returns the cluster's account at a CA, creating it if needed. The key is stored first, because a CA returns
+// the existing account for a known key (RFC 8555 section 7.3).
+func (e *Engine) account(ctx context.Context, ca *caClient, email string) (rfc8555.Account, error) {
+	ca.accountMu.Lock()
+	defer ca.accountMu.Unlock()
+	stored, m := e.entry(ca.accountKey()), &storev1.AcmeAccount{}
 	found, err := stored.read(m)
 	if err != nil {
 		return rfc8555.Account{}, &storeError{err}
@@ -31,14 +31,14 @@ func (e *Engine) account(ctx context.Context, a *authority, email string) (rfc85
 		if err != nil {
 			return rfc8555.Account{}, err
 		}
-		m = &storev1.AcmeAccount{Directory: a.Directory, EabKeyId: a.KeyID, Key: key, Created: timestamppb.New(e.clock.now())}
+		m = &storev1.AcmeAccount{Directory: ca.Directory, EabKeyId: ca.KeyID, Key: key, Created: timestamppb.New(e.clock.now())}
 		if err := stored.write(ctx, m); err != nil {
 			return rfc8555.Account{}, err
 		}
 	}
 	key, err := parseKey(m.GetKey())
 	if err != nil {
-		return rfc8555.Account{}, &storeError{fmt.Errorf("the stored key of the account at %s cannot be read: %w", a.Directory, err)}
+		return rfc8555.Account{}, &storeError{fmt.Errorf("corrupt account key for %s: %w", ca.Directory, err)}
 	}
 	account := rfc8555.Account{Status: rfc8555.StatusValid, Location: m.GetUrl(), PrivateKey: key, TermsOfServiceAgreed: true}
 	if email != "" {
@@ -46,63 +46,67 @@ func (e *Engine) account(ctx context.Context, a *authority, email string) (rfc85
 	}
 	switch {
 	case m.GetUrl() == "":
-		account, err = e.register(ctx, a, account)
+		if account, err = ca.register(ctx, account); err != nil {
+			return rfc8555.Account{}, fmt.Errorf("create account: %w", err)
+		}
 	case m.GetEmail() != email:
-		// A refused address is no reason to issue no certificates.
-		if _, err := a.client.UpdateAccount(ctx, account); err != nil {
-			e.options.Logger.Warn("the certificate authority did not accept the new email address of the account", "authority", a.Directory, "error", err)
+		// A rejected address must not block certificates.
+		if _, err := ca.api.UpdateAccount(ctx, account); err != nil {
+			e.options.Logger.Warn("cannot update the ACME account's email address", "ca", ca.Directory, "error", err)
 		}
 	default:
 		return account, nil
-	}
-	if err != nil {
-		return rfc8555.Account{}, err
 	}
 	m.Url, m.Email = account.Location, email
 	return account, stored.write(ctx, m)
 }
 
-// register creates the account at the authority.
-func (e *Engine) register(ctx context.Context, a *authority, account rfc8555.Account) (rfc8555.Account, error) {
+func (c *caClient) register(ctx context.Context, account rfc8555.Account) (rfc8555.Account, error) {
 	account.Status = ""
-	if a.KeyID != "" {
-		if err := account.SetExternalAccountBinding(ctx, a.client, rfc8555.EAB{KeyID: a.KeyID, MACKey: a.MACKey}); err != nil {
+	if c.KeyID != "" {
+		if err := account.SetExternalAccountBinding(ctx, c.api, rfc8555.EAB{KeyID: c.KeyID, MACKey: c.MACKey}); err != nil {
 			return account, err
 		}
 	}
-	created, err := a.client.NewAccount(ctx, account)
-	if err != nil {
-		return account, fmt.Errorf("create an account: %w", err)
+	created, err := c.api.NewAccount(ctx, account)
+	if err == nil && created.Location == "" {
+		err = errors.New("the response has no Location header")
 	}
-	if created.Location == "" {
-		return account, errors.New("create an account: the response has no address of the account")
-	}
-	return created, nil
+	return created, err
 }
 
-// checkAccount is called when the authority has refused a request, perhaps because of the account itself. If the account has ended, it prepares a
-// new one and returns true.
-func (e *Engine) checkAccount(ctx context.Context, a *authority, account rfc8555.Account) (ended bool, err error) {
-	a.accountMu.Lock()
-	defer a.accountMu.Unlock()
-	stored, m := e.entry(a.accountKey()), &storev1.AcmeAccount{}
-	if found, err := stored.read(m); err != nil || !found || m.GetUrl() != account.Location {
-		return true, err // another name has replaced the account
+// checkAccount handles the error of a new order. If the cause is an unknown or deactivated account, it resets the
+// stored account and has the job run again. Otherwise it returns an error for the operator.
+func (j *job) checkAccount(ctx context.Context, account rfc8555.Account, cause error) error {
+	if t := problemType(cause); t != rfc8555.ProblemTypeAccountDoesNotExist && t != rfc8555.ProblemTypeUnauthorized {
+		return cause
 	}
-	current, err := a.client.GetAccount(ctx, account)
-	problem, refused := errors.AsType[rfc8555.Problem](err)
+	j.ca.accountMu.Lock()
+	defer j.ca.accountMu.Unlock()
+	stored, m := j.entry(j.ca.accountKey()), &storev1.AcmeAccount{}
+	if _, err := stored.read(m); err != nil {
+		return &storeError{err}
+	}
+	if m.GetUrl() != account.Location {
+		return &postponed{} // another job has replaced the account
+	}
+	current, err := j.ca.api.GetAccount(ctx, account)
 	switch {
 	case err == nil && (current.Status == rfc8555.StatusValid || current.Status == ""):
-		return false, nil
-	case refused && problem.Type == rfc8555.ProblemTypeAccountDoesNotExist:
-		e.options.Logger.Warn("the certificate authority does not know the account any more: creating it again", "authority", a.Directory)
+		return cause
+	case problemType(err) == rfc8555.ProblemTypeAccountDoesNotExist:
+		j.options.Logger.Warn("the CA no longer knows the ACME account; registering it again", "ca", j.ca.Directory)
 		m.Url = ""
-		return true, stored.write(ctx, m)
-	case err != nil && !(refused && problem.Type == rfc8555.ProblemTypeUnauthorized):
-		return false, err
-	case e.clock.now().Sub(m.GetCreated().AsTime()) < accountLife:
-		return false, problemOfName(fmt.Sprintf("the authority has ended the account %s, which is less than a day old: ask the authority for the reason", account.Location))
+		err = stored.write(ctx, m)
+	case err != nil && problemType(err) != rfc8555.ProblemTypeUnauthorized:
+	case j.clock.now().Sub(m.GetCreated().AsTime()) < minAccountAge:
+		err = nameErrorf("the CA deactivated the account %s less than a day after its creation: contact the CA", account.Location)
+	default:
+		j.options.Logger.Warn("the CA deactivated the ACME account; creating a new one", "ca", j.ca.Directory, "account", account.Location)
+		err = stored.write(ctx, nil)
 	}
-	e.options.Logger.Warn("the certificate authority has ended the account: creating a new one", "authority", a.Directory, "account", account.Location)
-	return true, stored.write(ctx, nil)
+	if err != nil {
+		return err
+	}
+	return &postponed{}
 }

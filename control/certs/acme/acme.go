@@ -1,15 +1,15 @@
-// Package acme gets and renews certificates from ACME authorities (RFC 8555) for the whole cluster. The leading control runs
-// one [Engine]. What is needed to continue an order is stored before the next step, so that a new leader takes the order up.
+// Package acme obtains and renews the cluster's certificates from ACME CAs (RFC 8555). The leader runs one [Engine],
+// which stores an order's progress before each step so that a new leader can resume it.
 //
-// The package stores challenges and certificates; it does not deliver them to nodes, and it does not decide which names need
-// a certificate.
-//
-// The order of calls: [New], [Engine.Run] while this control leads, [Engine.States] at any time.
+// The package stores challenges and certificates. Its caller decides which names need a certificate and delivers the
+// stored entries to the nodes.
 package acme
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"iter"
 	"log/slog"
 	"net/http"
@@ -20,60 +20,81 @@ import (
 	"github.com/pyserve/pyserve/control/journal"
 )
 
-// The kinds of challenges.
+// Challenge types.
 const (
 	HTTP01    = "http-01"     // RFC 8555 section 8.3
 	TLSALPN01 = "tls-alpn-01" // RFC 8737
 	DNS01     = "dns-01"      // RFC 8555 section 8.4
 )
 
-// Settings are what the active configuration asks for. The zero value asks for no certificates.
+// Settings are the ACME settings of the active config. The zero value requests no certificates.
 type Settings struct {
-	// Names are the names that need a certificate, each one of its own.
+	// Names lists the names that need a certificate. Each gets its own.
 	Names []string
-	// Email is the contact of the accounts; empty: none.
+	// Email is the accounts' optional contact address.
 	Email string
-	// Authorities are the authority and the ones to use when it fails. Required if there are names.
-	Authorities []Authority
-	// Challenge is the kind of challenge for all names.
+	// CAs holds the primary CA and, optionally, the fallback CA. Required if there are names.
+	CAs []CA
+	// Challenge is the challenge type for all names.
 	Challenge string
-	// DNS changes records for dns-01; nil: DNSProblem says why there is none.
-	DNS        dnsrecords.Provider
-	DNSProblem string
-	// Resolver is the host:port of the DNS server that knows the servers of a zone; empty: those of the system.
+	DNS       DNSSettings
+}
+
+// DNSSettings configure dns-01.
+type DNSSettings struct {
+	// Provider changes the TXT records. If it is nil, Problem says why.
+	Provider dnsrecords.Provider
+	Problem  string
+	// ProviderID changes whenever the provider's settings do.
+	ProviderID string
+	// Primary (host:port) and Zone are set if the provider sends RFC 2136 updates.
+	Primary, Zone string
+	// Resolver (host:port) handles all lookups if set. The default is Primary, then the system's resolvers.
 	Resolver string
 }
 
-// Authority is a certificate authority.
-type Authority struct {
-	// Directory is the URL of its directory.
+// digest identifies the settings that affect the outcome of an order.
+func (s Settings) digest() []byte {
+	h := sha256.New()
+	fmt.Fprintf(h, "%q", []string{s.Email, s.Challenge, s.DNS.Problem, s.DNS.ProviderID, s.DNS.Resolver})
+	for _, ca := range s.CAs {
+		fmt.Fprintf(h, "%q", []string{ca.Directory, ca.Roots, ca.Profile, ca.KeyID, ca.MACKey})
+	}
+	return h.Sum(nil)
+}
+
+// CA describes a certificate authority.
+type CA struct {
+	// Directory is the ACME directory URL.
 	Directory string
-	// Roots are the authorities in PEM that may have signed the certificate of its server; empty: those of the system.
+	// Roots holds the PEM roots that verify the ACME server. If it is empty, the system roots are used.
 	Roots string
-	// Profile is the profile of certificates; empty: the authority's default.
+	// AddSystemRoots trusts the system roots in addition to Roots.
+	AddSystemRoots bool
+	// Profile is the optional certificate profile.
 	Profile string
-	// KeyID and MACKey bind the account to one that exists there. MACKey is in base64url without padding.
+	// KeyID and MACKey are the optional external account binding. MACKey is unpadded base64url.
 	KeyID, MACKey string
 }
 
-// Store has the entries that all controls share.
+// Store holds the entries that all control nodes share.
 type Store interface {
-	// Get returns the value of an entry, or nil. It must not be modified.
+	// Get returns an entry's value, or nil. The caller must not modify it.
 	Get(key string) []byte
 	// All returns the entries whose key begins with prefix.
 	All(prefix string) iter.Seq2[string, []byte]
-	// Put replaces the value previous of an entry; nil is no entry. It fails with [ErrConflict] if the entry has another one.
+	// Put sets an entry if its current value is previous, and returns [ErrConflict] otherwise. Nil means no entry.
 	Put(ctx context.Context, key string, value, previous []byte) error
 }
 
-// ErrConflict means that another control has changed the entry.
-var ErrConflict = errors.New("another control has changed the entry")
+// ErrConflict is returned when an entry has changed since it was read.
+var ErrConflict = errors.New("the entry was changed concurrently")
 
-// Delivery is which nodes use an entry.
+// Delivery reports which nodes have an entry.
 type Delivery struct {
-	// Using is the number of nodes that use it.
+	// Using is the number of nodes that have confirmed it.
 	Using int
-	// Waiting are the nodes that will, and Unsupported those whose version never does.
+	// Waiting lists the nodes that have not confirmed it yet, and Unsupported the nodes that are too old to use it.
 	Waiting, Unsupported []string
 }
 
@@ -81,24 +102,26 @@ type Delivery struct {
 type Options struct {
 	// Store is required.
 	Store Store
-	// Settings returns the current settings; false: they are not known, and nothing is done. Required.
+	// Settings returns the current settings, or false if they are unknown, which suspends the engine. Required.
 	Settings func() (Settings, bool)
 	// Changed returns a channel that is closed when the settings or the store change. Required.
 	Changed func() <-chan struct{}
-	// Delivery reports which connected nodes use the current value of an entry. Required.
+	// Delivery reports which connected nodes have an entry's current value. Required.
 	Delivery func(key string) Delivery
-	// Published reports whether a name has the addresses of the nodes, as far as this cluster sets them; nil: it does not.
+	// Published reports whether the address records that the cluster manages for a name are up to date. Optional.
 	Published func(name string) bool
-	// NodeAddresses returns the public addresses of the nodes, as far as they are known; nil: none are.
+	// NodeAddresses returns the nodes' public addresses, if known. Optional.
 	NodeAddresses func() []netip.Addr
-	// Journal receives an event for each certificate and for each new problem; nil: none.
+	// Journal receives an event for each certificate and each new failure. Optional.
 	Journal *journal.Journal
-	// UserAgent names the program to the authority.
+	// UserAgent is sent to the CAs.
 	UserAgent string
 	// Logger is required.
 	Logger *slog.Logger
-	// Now is the clock; nil: time.Now.
+	// Now defaults to time.Now.
 	Now func() time.Time
 
-	transport func(http.RoundTripper) http.RoundTripper // between the engine and an authority, for tests; nil: nothing
+	// Test hooks.
+	transport func(http.RoundTripper) http.RoundTripper
+	dns       dnsNetwork
 }

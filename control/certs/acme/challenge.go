@@ -3,7 +3,6 @@ package acme
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,126 +13,150 @@ import (
 )
 
 const (
-	// deliveryTimeout is how long the authority is not asked because a node lacks a challenge. After that it is: a node that hangs must not
-	// let all certificates expire, and most validations do not reach it.
+	// deliveryTimeout bounds the wait for all nodes to confirm a challenge. Validation then starts anyway: a hung node
+	// must not let all certificates expire, and most validations reach other nodes.
 	deliveryTimeout = time.Minute
 	deliveryPoll    = 100 * time.Millisecond
-	// validationTimeout bounds how long the authority may take to decide about a challenge.
+	// validationTimeout bounds the wait for the CA's verdict on a challenge.
 	validationTimeout = 5 * time.Minute
+	// validationRetry is the minimum delay after a failed poll of an authorization.
+	validationRetry = 2 * time.Second
 )
 
-// authorize proves to the authority that the cluster controls the name of an order.
+// authorize completes the pending authorizations of an order.
 func (j *job) authorize(ctx context.Context, account rfc8555.Account, order rfc8555.Order) error {
-	for _, address := range order.Authorizations {
-		authorization, err := j.authority.client.GetAuthorization(ctx, account, address)
+	for _, url := range order.Authorizations {
+		authz, err := j.ca.api.GetAuthorization(ctx, account, url)
 		if err != nil {
 			return err
 		}
-		if authorization.Status != rfc8555.StatusPending {
-			continue // valid, or the order's state says why not
+		if authz.Status != rfc8555.StatusPending {
+			continue // the order's status reflects the outcome
 		}
-		if err := j.prove(ctx, account, authorization); err != nil {
+		if err := j.solve(ctx, account, authz); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (j *job) prove(ctx context.Context, account rfc8555.Account, authorization rfc8555.Authorization) error {
+// solve presents a challenge and waits for its validation. The challenge stays in place until the CA has decided.
+func (j *job) solve(ctx context.Context, account rfc8555.Account, authz rfc8555.Authorization) error {
 	kind := j.settings.Challenge
-	i := slices.IndexFunc(authorization.Challenges, func(c rfc8555.Challenge) bool { return c.Type == kind })
+	i := slices.IndexFunc(authz.Challenges, func(c rfc8555.Challenge) bool { return c.Type == kind })
 	if i < 0 {
 		var offered []string
-		for _, c := range authorization.Challenges {
+		for _, c := range authz.Challenges {
 			offered = append(offered, c.Type)
 		}
-		return problemOfName(fmt.Sprintf("the authority does not accept %s for this name: write ssl.acme.challenge: %s", kind, strings.Join(offered, " or ")))
+		return nameErrorf("the CA does not offer %s for this name: set ssl.acme.challenge to %s", kind, strings.Join(offered, " or "))
 	}
-	challenge := authorization.Challenges[i]
-	late, err := j.present(ctx, challenge)
+	challenge := authz.Challenges[i]
+	late, err := j.presentChallenge(ctx, challenge)
 	if err != nil {
 		return err
 	}
 	if challenge.Status == rfc8555.StatusPending {
-		if _, err := j.authority.client.InitiateChallenge(ctx, account, challenge); err != nil {
+		if _, err := j.ca.api.InitiateChallenge(ctx, account, challenge); err != nil {
 			return err
 		}
 	}
-	polling, cancel := context.WithTimeout(ctx, validationTimeout)
-	defer cancel()
-	_, err = j.authority.client.PollAuthorization(polling, account, authorization)
-	if ctx.Err() != nil {
-		return ctx.Err() // the next leader needs the challenge
+	authz, err = j.awaitValidation(ctx, account, authz)
+	if authz.Status == rfc8555.StatusPending {
+		return err
 	}
-	if polling.Err() != nil {
-		err = problemOfName(fmt.Sprintf("the authority has not decided about the challenge within %v", validationTimeout))
+	if err != nil {
+		j.abandonOrder()
+		if problem, ok := errors.AsType[rfc8555.Problem](err); ok {
+			err = &challengeError{kind, problem, late}
+		} else {
+			err = nameErrorf("the CA reports the authorization as %q", authz.Status)
+		}
 	}
-	if problem, refused := errors.AsType[rfc8555.Problem](err); refused {
-		j.forget() // the authority has ended the order
-		err = &refusedChallenge{kind, problem, late}
-	}
-	return errors.Join(err, j.withdraw(ctx))
+	return errors.Join(err, j.withdrawChallenge(ctx))
 }
 
-// present makes the response to a challenge available to the authority. late are the nodes that do not have it.
-func (j *job) present(ctx context.Context, c rfc8555.Challenge) (late []string, err error) {
+// awaitValidation polls an authorization until it is no longer pending. A failed poll says nothing about the challenge,
+// so it is retried: Let's Encrypt responds to any request with 503 under load.
+func (j *job) awaitValidation(ctx context.Context, account rfc8555.Account, authz rfc8555.Authorization) (rfc8555.Authorization, error) {
+	ctx, cancel := context.WithTimeout(ctx, validationTimeout)
+	defer cancel()
+	deadline, _ := ctx.Deadline()
+	for {
+		var err error
+		authz, err = j.ca.api.PollAuthorization(ctx, account, authz)
+		switch wait := max(j.response.retryAfter, validationRetry); {
+		case authz.Status != rfc8555.StatusPending:
+			return authz, err
+		case ctx.Err() != nil || time.Until(deadline) <= 0:
+			return authz, nameErrorf("the CA did not validate the challenge within %v", validationTimeout)
+		case !isTransient(err) || wait >= time.Until(deadline) || sleep(ctx, wait) != nil:
+			return authz, err
+		}
+	}
+}
+
+// presentChallenge publishes a challenge response. It returns the nodes that have not confirmed it.
+func (j *job) presentChallenge(ctx context.Context, c rfc8555.Challenge) (late []string, err error) {
 	if c.Type == DNS01 {
 		return nil, j.presentRecord(ctx, c)
 	}
-	stored := j.entry(challengePrefix + j.of)
-	if err := stored.write(ctx, &fleetv1.Challenge{Host: j.of, Type: c.Type, Token: c.Token, KeyAuthorization: c.KeyAuthorization}); err != nil {
+	stored := j.entry(ChallengePrefix + j.name)
+	m := &fleetv1.Challenge{Host: j.name, Type: c.Type, Token: c.Token, KeyAuthorization: c.KeyAuthorization}
+	if err := stored.write(ctx, m); err != nil {
 		return nil, err
 	}
 	deadline := j.clock.now().Add(deliveryTimeout)
 	for {
 		d := j.options.Delivery(stored.key)
-		isLate := !j.clock.now().Before(deadline)
+		timedOut := !j.clock.now().Before(deadline)
 		switch {
-		case !isLate && j.options.Published != nil && !j.options.Published(j.of):
-		case d.Using > 0 && (len(d.Waiting) == 0 || isLate):
+		case !timedOut && j.options.Published != nil && !j.options.Published(j.name):
+		case d.Using > 0 && (len(d.Waiting) == 0 || timedOut):
 			return append(d.Waiting, d.Unsupported...), nil
-		case isLate:
-			return nil, &postponed{wait: firstRetry, why: "no node is connected that can respond to the authority"}
+		case timedOut:
+			return nil, &postponed{minRetry, "no connected node can respond to the CA's challenge"}
 		}
-		if err := pause(ctx, deliveryPoll); err != nil {
+		if err := sleep(ctx, deliveryPoll); err != nil {
 			return nil, err
 		}
 	}
 }
 
 func (j *job) presentRecord(ctx context.Context, c rfc8555.Challenge) error {
-	if j.settings.DNS == nil {
-		return problemOfName(j.settings.DNSProblem)
+	r := resolver{j.settings.DNS, j.options.dns}
+	if r.Provider == nil {
+		return nameError(r.Problem)
 	}
-	servers, err := newZoneServers(j.settings.Resolver)
+	name, err := r.recordName(ctx, c.DNS01TXTRecordName())
 	if err != nil {
-		return problemOfName(err.Error())
-	}
-	name, value := servers.canonical(ctx, c.DNS01TXTRecordName()), c.DNS01KeyAuthorization()
-	j.progress.RecordName, j.progress.RecordValue = name, value
-	if err := j.order.write(ctx, j.progress); err != nil { // so that the next leader can remove it
 		return err
 	}
-	if err := j.settings.DNS.Present(ctx, name, value); err != nil {
-		return problemOfName(err.Error())
+	value := c.DNS01KeyAuthorization()
+	j.progress.RecordName, j.progress.RecordValue = name, value
+	if err := j.saveProgress(ctx); err != nil { // so that the next leader can remove the record
+		return err
 	}
-	return j.awaitRecord(ctx, servers, name, value)
+	if err := r.Provider.Present(ctx, name, value); err != nil {
+		return nameError(err.Error())
+	}
+	return j.awaitPropagation(ctx, r, name, value)
 }
 
-// withdraw removes what present has made available.
-func (j *job) withdraw(ctx context.Context) error {
-	if err := j.entry(challengePrefix+j.of).write(ctx, nil); err != nil {
+// withdrawChallenge undoes presentChallenge.
+func (j *job) withdrawChallenge(ctx context.Context) error {
+	if err := j.entry(ChallengePrefix+j.name).write(ctx, nil); err != nil {
 		return err
 	}
 	m := j.progress
 	if m.GetRecordName() == "" {
 		return nil
 	}
-	if j.settings.DNS != nil {
-		if err := j.settings.DNS.Cleanup(ctx, m.GetRecordName(), m.GetRecordValue()); err != nil {
-			j.options.Logger.Warn("cannot remove the DNS record of a challenge; it does no harm", "record", m.GetRecordName(), "error", err)
+	if provider := j.settings.DNS.Provider; provider != nil {
+		if err := provider.Cleanup(ctx, m.GetRecordName(), m.GetRecordValue()); err != nil {
+			j.options.Logger.Warn("cannot remove a challenge's TXT record; it is harmless", "record", m.GetRecordName(), "error", err)
 		}
 	}
 	m.RecordName, m.RecordValue = "", ""
-	return j.order.write(ctx, m)
+	return j.saveProgress(ctx)
 }

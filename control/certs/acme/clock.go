@@ -6,27 +6,26 @@ import (
 	"time"
 )
 
-// tolerated is how far a control's clock may be off before the authority's time is used.
-const tolerated = time.Minute
+// maxSkew is how far the local clock may be off before the CA's time is used instead.
+const maxSkew = time.Minute
 
-// clock is the time at the authority. A certificate for six days must be renewed in time also by a control whose clock is
-// a day late.
+// clock follows the CA's time, so that a six-day certificate is renewed in time even if the local clock is a day behind.
 type clock struct {
 	local  func() time.Time
 	logger *slog.Logger
-	offset atomic.Int64 // to add to the local time
+	offset atomic.Int64 // added to the local time
 }
 
 func (c *clock) now() time.Time { return c.local().Add(time.Duration(c.offset.Load())) }
 
-// correct takes over the time of a response.
+// correct adjusts the clock to a response's Date header.
 func (c *clock) correct(date time.Time) {
 	offset := date.Sub(c.local())
-	if offset.Abs() <= tolerated {
+	if offset.Abs() <= maxSkew {
 		offset = 0
 	}
 	before := time.Duration(c.offset.Swap(int64(offset)))
-	if (offset-before).Abs() > tolerated && offset != 0 {
-		c.logger.Warn("the clock of this control differs from the certificate authority's: correct it", "difference", -offset.Round(time.Second))
+	if (offset-before).Abs() > maxSkew && offset != 0 {
+		c.logger.Warn("this control node's clock differs from the CA's: correct it", "difference", -offset.Round(time.Second))
 	}
 }

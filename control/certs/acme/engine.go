@@ -1,7 +1,10 @@
 package acme
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -11,61 +14,68 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// maxJobs is how many names are worked on at a time. Most of the time is spent waiting for the authority.
-const maxJobs = 10
+const (
+	// maxJobs limits concurrent jobs, which spend most of their time waiting for the CA.
+	maxJobs = 10
+	// maxIdle limits how long Run sleeps, because timers do not advance while a machine is suspended.
+	maxIdle = time.Minute
+)
 
-// Engine gets and renews the certificates. It is safe for concurrent use.
+// Engine obtains and renews certificates. It is safe for concurrent use.
 type Engine struct {
-	options      Options
-	clock        clock
-	pollInterval time.Duration // of orders and authorizations, unless the authority names one; 0: 250 ms
-	adviceSpread time.Duration
+	options   Options
+	clock     clock
+	ariSpread time.Duration
+	wake      chan struct{} // capacity 1
 
-	mu          sync.Mutex // guards the fields below
-	authorities map[Authority]*authority
-	names       map[string]*name // those that a run has looked at
-	ended       chan struct{}    // receives a value when a job ends; capacity 1
-	// storeProblem is why the store refused the last write; empty: it did not. No job begins before storeRetryAt.
+	mu      sync.Mutex // guards the fields below and the values of names
+	clients map[CA]*caClient
+	names   map[string]*nameState
+	// storeProblem is why the last write failed, if it did. No job starts before storeRetryAt.
 	storeProblem string
 	storeRetryAt time.Time
 }
 
-// name is what the leader remembers of a name. The store has everything that must not be lost.
-type name struct {
-	certificate []byte // the stored entry that renewal was made of
+// nameState is the leader's in-memory state of a name. Anything that must survive an election is in the store.
+type nameState struct {
+	certificate []byte // the stored entry that origin and renewal were derived from
+	origin      origin
 	renewal     renewal
-	busy        bool
-	notBefore   time.Time // no job before this time
-	waitsFor    string    // why, for people; empty: it is no problem
+
+	cancel    context.CancelFunc // non-nil while a job runs
+	digest    []byte             // of the last job's settings
+	notBefore time.Time          // earliest start of the next job
+	waitsFor  string             // the reason for notBefore, if worth showing
 }
 
-// New returns an engine that has not begun to work.
+// New returns an idle engine.
 func New(o Options) *Engine {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
+	if o.dns == nil {
+		o.dns = systemNetwork{}
+	}
 	e := &Engine{
-		options: o, adviceSpread: adviceSpread,
-		authorities: map[Authority]*authority{}, names: map[string]*name{}, ended: make(chan struct{}, 1),
+		options: o, ariSpread: ariSpread, wake: make(chan struct{}, 1),
+		clients: map[CA]*caClient{}, names: map[string]*nameState{},
 	}
 	e.clock.local, e.clock.logger = o.Now, o.Logger
 	return e
 }
 
-// maxIdle is how long Run sleeps at most: timers do not advance while a machine is suspended.
-const maxIdle = time.Minute
-
-// Run works until ctx ends, which must happen when this control no longer leads. It may be called again afterwards, but not concurrently.
+// Run works until ctx is canceled, which must happen when this control node loses leadership. It may be called again
+// after it returns.
 func (e *Engine) Run(ctx context.Context) {
 	var jobs sync.WaitGroup
-	defer e.forget()
+	defer e.reset()
 	defer jobs.Wait()
 	for ctx.Err() == nil {
 		changed := e.options.Changed()
 		timer := time.NewTimer(min(e.startDue(ctx, &jobs), maxIdle))
 		select {
 		case <-changed:
-		case <-e.ended:
+		case <-e.wake:
 		case <-timer.C:
 		case <-ctx.Done():
 		}
@@ -73,150 +83,196 @@ func (e *Engine) Run(ctx context.Context) {
 	}
 }
 
-// startDue starts a job for each name that is due, up to maxJobs together, and returns when the next one is.
+func (e *Engine) wakeUp() {
+	select {
+	case e.wake <- struct{}{}:
+	default:
+	}
+}
+
+// ErrNotManaged is returned by [Engine.Renew] for a name that is not in the settings.
+var ErrNotManaged = errors.New("ssl.acme does not manage a certificate with this name")
+
+// Renew makes a name due for a new order and resets its backoff. It does not wait for the order, and leaves an order
+// in progress alone.
+func (e *Engine) Renew(ctx context.Context, name string) error {
+	settings, _ := e.options.Settings()
+	if !slices.Contains(settings.Names, name) {
+		return ErrNotManaged
+	}
+	stored, order := e.entry(orderPrefix+name), &storev1.AcmeOrder{}
+	if _, err := stored.read(order); err != nil {
+		order.Reset()
+	}
+	e.mu.Lock()
+	running := false
+	if n := e.names[name]; n != nil {
+		running, n.notBefore, n.waitsFor = n.cancel != nil, time.Time{}, ""
+	}
+	for _, ca := range e.clients {
+		ca.resume()
+	}
+	e.mu.Unlock()
+	defer e.wakeUp()
+	if running && order.GetKey() != nil && !order.GetNextAttempt().AsTime().After(e.clock.now()) {
+		return nil
+	}
+	// The pending order is abandoned: it may be the reason for the operator's request.
+	return stored.write(ctx, &storev1.AcmeOrder{
+		Forced: true, SettingsDigest: settings.digest(), RecordName: order.GetRecordName(), RecordValue: order.GetRecordValue(),
+	})
+}
+
+// startDue starts a job for each name that is due, up to maxJobs, and returns the time until the next name is due.
 func (e *Engine) startDue(ctx context.Context, jobs *sync.WaitGroup) time.Duration {
 	settings, known := e.options.Settings()
 	if !known {
 		return maxIdle
 	}
-	now := e.clock.now()
-	needed := make(map[string]bool, len(settings.Names))
-	for _, n := range settings.Names {
-		needed[n] = true
-	}
+	now, needed, digest := e.clock.now(), setOf(settings.Names), settings.digest()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if wait := e.storeRetryAt.Sub(now); wait > 0 {
 		return wait
 	}
-	busy, next := 0, maxIdle
 	type task struct {
-		of string
-		at time.Time
+		name string
+		at   time.Time
 	}
 	var due []task
-	for of := range e.knownNames(needed) {
-		n := e.names[of]
+	running, next := 0, maxIdle
+	for name := range e.knownNames(needed) {
+		n := e.names[name]
 		if n == nil {
-			n = &name{}
-			e.names[of] = n
+			n = &nameState{}
+			e.names[name] = n
 		}
-		if n.busy {
-			busy++
+		stale := !bytes.Equal(n.digest, digest)
+		if n.cancel != nil {
+			if running++; stale {
+				n.cancel()
+			}
 			continue
 		}
-		if at := e.dueAt(of, n, needed[of], now); at.After(now) {
+		if stale {
+			n.notBefore, n.waitsFor = time.Time{}, ""
+		}
+		at := n.notBefore
+		switch {
+		case at.After(now):
+		case needed[name]:
+			at = e.renewAt(name, n, settings.CAs, digest, now)
+		default:
+			at = e.retireAt(name)
+		}
+		if at.After(now) {
 			next = min(next, at.Sub(now))
 		} else {
-			due = append(due, task{of, at})
+			due = append(due, task{name, at})
 		}
 	}
-	// Names without a certificate have no date and come first, then those that have waited longest.
-	slices.SortFunc(due, func(a, b task) int {
-		if c := a.at.Compare(b.at); c != 0 {
-			return c
-		}
-		return strings.Compare(a.of, b.of)
-	})
-	for _, t := range due[:min(len(due), max(maxJobs-busy, 0))] {
-		n := e.names[t.of]
-		n.busy = true
+	// Names without a usable certificate have the zero time and go first.
+	slices.SortFunc(due, func(a, b task) int { return cmp.Or(a.at.Compare(b.at), strings.Compare(a.name, b.name)) })
+	for _, t := range due[:min(len(due), max(maxJobs-running, 0))] {
+		n := e.names[t.name]
+		ctx, cancel := context.WithCancel(ctx)
+		n.cancel, n.digest = cancel, digest
 		jobs.Go(func() {
-			e.work(ctx, t.of, needed[t.of], settings)
+			defer cancel()
+			e.runJob(ctx, t.name, needed[t.name], settings)
 			e.mu.Lock()
-			n.busy = false
+			n.cancel = nil
 			e.mu.Unlock()
-			select {
-			case e.ended <- struct{}{}:
-			default:
-			}
+			e.wakeUp()
 		})
 	}
 	return next
 }
 
-// knownNames returns the needed names and those that the store has something about. The caller holds mu.
+func setOf(names []string) map[string]bool {
+	set := make(map[string]bool, len(names))
+	for _, name := range names {
+		set[name] = true
+	}
+	return set
+}
+
+// knownNames returns the needed names and the names with stored entries, and drops the state of all others.
+// The caller holds mu.
 func (e *Engine) knownNames(needed map[string]bool) map[string]bool {
 	known := maps.Clone(needed)
-	for _, prefix := range []string{certificatePrefix, orderPrefix, challengePrefix} {
+	for _, prefix := range []string{CertificatePrefix, orderPrefix, ChallengePrefix} {
 		for key := range e.options.Store.All(prefix) {
 			known[strings.TrimPrefix(key, prefix)] = true
 		}
 	}
-	maps.DeleteFunc(e.names, func(of string, n *name) bool { return !known[of] && !n.busy })
+	maps.DeleteFunc(e.names, func(name string, n *nameState) bool { return !known[name] && n.cancel == nil })
 	return known
 }
 
-// dueAt returns when a name needs a job: the zero time if it has never had a certificate. The caller holds mu.
-func (e *Engine) dueAt(of string, n *name, needed bool, now time.Time) time.Time {
-	if n.notBefore.After(now) {
-		return n.notBefore
-	}
+// retireAt returns when a name that no longer needs a certificate is due for a job.
+func (e *Engine) retireAt(name string) time.Time {
 	order := &storev1.AcmeOrder{}
-	if found, err := e.entry(orderPrefix + of).read(order); found && err == nil {
-		switch {
-		case !needed && order.GetUnneededSince() != nil:
-			return order.GetUnneededSince().AsTime().Add(keepUnneeded)
-		case order.GetNextAttempt() != nil:
-			// Another leader's clock may have set a time that is far away.
-			if at := order.GetNextAttempt().AsTime(); at.Before(now.Add(maxRetryAfter)) {
-				return at
-			}
-			return now
-		}
+	if _, err := e.entry(orderPrefix + name).read(order); err != nil || order.GetUnneededSince() == nil {
 		return time.Time{}
 	}
-	if !needed {
-		return time.Time{}
-	}
-	stored := e.options.Store.Get(certificatePrefix + of)
-	if stored == nil {
-		return time.Time{}
-	}
-	if !sameValue(n.certificate, stored) {
-		leaf, _ := leafOf(stored)
-		if leaf == nil {
+	return order.GetUnneededSince().AsTime().Add(keepUnneeded)
+}
+
+// renewAt returns when a name that needs a certificate is due for a job. The caller holds mu.
+func (e *Engine) renewAt(name string, n *nameState, cas []CA, digest []byte, now time.Time) time.Time {
+	order := &storev1.AcmeOrder{}
+	if found, err := e.entry(orderPrefix + name).read(order); found || err != nil {
+		if !bytes.Equal(order.GetSettingsDigest(), digest) {
 			return time.Time{}
 		}
-		if n.renewal.serial != leaf.SerialNumber.String() {
-			n.renewal = scheduled(leaf, now, e.adviceSpread)
-		}
-		n.certificate = stored
+		return storedDeadline(order.GetNextAttempt(), now)
 	}
-	if n.renewal.askAt.Before(n.renewal.at) {
-		return n.renewal.askAt
+	if stored := e.options.Store.Get(CertificatePrefix + name); !sameSlice(n.certificate, stored) {
+		cert := parseCertificate(stored)
+		if cert == nil {
+			return time.Time{}
+		}
+		if n.renewal.serial != cert.leaf.SerialNumber.String() {
+			n.renewal = defaultRenewal(cert.leaf, now, e.ariSpread)
+		}
+		n.certificate, n.origin = stored, cert.origin
+	}
+	switch {
+	case n.origin.isLegacy() || n.origin.isOutdated(cas):
+		return time.Time{}
+	case n.renewal.checkAt.Before(n.renewal.at):
+		return n.renewal.checkAt
 	}
 	return n.renewal.at
 }
 
-// sameValue reports whether two stored values are the same slice: the store never modifies a value.
-func sameValue(a, b []byte) bool { return len(a) == len(b) && len(a) > 0 && &a[0] == &b[0] }
+// sameSlice reports whether a and b are the same non-empty slice. The store never modifies a value in place.
+func sameSlice(a, b []byte) bool { return len(a) == len(b) && len(a) > 0 && &a[0] == &b[0] }
 
-// authority returns the authority in use for these settings.
-func (e *Engine) authority(a Authority) *authority {
+// client returns the shared client for a CA.
+func (e *Engine) client(ca CA) *caClient {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	used := e.authorities[a]
-	if used == nil {
-		used = e.newAuthority(a)
-		e.authorities[a] = used
+	if e.clients[ca] == nil {
+		e.clients[ca] = e.newClient(ca)
 	}
-	return used
+	return e.clients[ca]
 }
 
-// forget drops what only the leader knows.
-func (e *Engine) forget() {
+// reset drops the leader's in-memory state.
+func (e *Engine) reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	clear(e.names)
 	e.storeProblem, e.storeRetryAt = "", time.Time{}
-	for _, a := range e.authorities {
-		a.close()
+	for _, ca := range e.clients {
+		ca.api.HTTPClient.CloseIdleConnections()
 	}
-	clear(e.authorities)
+	clear(e.clients)
 }
 
-// reportStore records whether the store accepts writes. It logs a problem once.
+// reportStore records why a write failed, or "" after a success. It logs each problem once.
 func (e *Engine) reportStore(problem string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -224,16 +280,16 @@ func (e *Engine) reportStore(problem string) {
 		e.storeRetryAt = e.clock.now().Add(storeRetry)
 	}
 	if problem != "" && problem != e.storeProblem {
-		e.options.Logger.Error("certificates wait, because control cannot store them", "error", problem)
+		e.options.Logger.Error("certificate orders are suspended: cannot write to the store", "error", problem)
 	}
 	e.storeProblem = problem
 }
 
-// delay lets a name wait without a stored reason.
-func (e *Engine) delay(of string, until time.Time, why string) {
+// delay postpones a name's next job without writing to the store.
+func (e *Engine) delay(name string, until time.Time, reason string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if n := e.names[of]; n != nil {
-		n.notBefore, n.waitsFor = until, why
+	if n := e.names[name]; n != nil {
+		n.notBefore, n.waitsFor = until, reason
 	}
 }

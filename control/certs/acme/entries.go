@@ -11,21 +11,22 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// The entries of the store. The last part of the key is the name that needs a certificate, for accounts a hash of the authority.
+// Key prefixes of store entries. The host name follows; for accounts, a hash that identifies the CA.
 const (
-	certificatePrefix = "certificate/"
-	challengePrefix   = "challenge/"
+	CertificatePrefix = "certificate/"
+	ChallengePrefix   = "challenge/"
 	accountPrefix     = "acme/account/"
 	orderPrefix       = "acme/order/"
 )
 
-// entry is an entry that one job changes. It remembers the stored value, so that a control which no longer leads changes nothing.
+// entry is a store entry with its last known value. Writes compare that value, so a deposed leader changes nothing.
 type entry struct {
 	store  Store
 	key    string
@@ -36,18 +37,18 @@ func (e *Engine) entry(key string) *entry {
 	return &entry{e.options.Store, key, e.options.Store.Get(key)}
 }
 
-// read decodes the entry and reports whether there is one.
+// read decodes the entry and reports whether it exists.
 func (e *entry) read(into proto.Message) (found bool, err error) {
 	if e.stored == nil {
 		return false, nil
 	}
 	if err := proto.Unmarshal(e.stored, into); err != nil {
-		return false, fmt.Errorf("the stored entry %s cannot be read: %w", e.key, err)
+		return false, fmt.Errorf("corrupt store entry %s: %w", e.key, err)
 	}
 	return true, nil
 }
 
-// write stores m; nil removes the entry.
+// write stores m, or removes the entry if m is nil.
 func (e *entry) write(ctx context.Context, m proto.Message) error {
 	var value []byte
 	if m != nil {
@@ -66,13 +67,13 @@ func (e *entry) write(ctx context.Context, m proto.Message) error {
 	return nil
 }
 
-// storeError is a failure of this cluster's store, not of an authority.
+// storeError is a failure of the cluster's store, as opposed to the CA.
 type storeError struct{ cause error }
 
 func (e *storeError) Error() string { return e.cause.Error() }
 func (e *storeError) Unwrap() error { return e.cause }
 
-// newKey returns a private key in its stored form.
+// newKey returns a new P-256 key in PKCS #8 DER form.
 func newKey() ([]byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -88,24 +89,50 @@ func parseKey(der []byte) (crypto.Signer, error) {
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return nil, errors.New("it is not a key that signs")
+		return nil, errors.New("not a signing key")
 	}
 	return signer, nil
 }
 
-// leafOf returns the certificate of an entry and the directory of its authority, or nil if there is none that can be read.
-func leafOf(stored []byte) (leaf *x509.Certificate, directory string) {
-	var m fleetv1.IssuedCertificate
-	if len(stored) == 0 || proto.Unmarshal(stored, &m) != nil {
-		return nil, ""
+// certificate is a decoded certificate entry.
+type certificate struct {
+	origin
+	leaf    *x509.Certificate
+	message *fleetv1.IssuedCertificate
+}
+
+// parseCertificate decodes a certificate entry. It returns nil if the entry is missing or corrupt.
+func parseCertificate(stored []byte) *certificate {
+	m := &fleetv1.IssuedCertificate{}
+	if proto.Unmarshal(stored, m) != nil {
+		return nil
 	}
 	block, _ := pem.Decode(m.GetChainPem())
 	if block == nil {
-		return nil, ""
+		return nil
 	}
 	leaf, err := x509.ParseCertificate(block.Bytes)
 	if err != nil {
-		return nil, ""
+		return nil
 	}
-	return leaf, m.GetDirectory()
+	return &certificate{origin{m.GetDirectory(), m.GetConfiguredDirectory(), m.GetConfiguredProfile()}, leaf, m}
+}
+
+// origin records which CA issued a certificate, and under which settings.
+type origin struct {
+	issuer             string // a directory URL
+	directory, profile string // the primary CA's settings at the time
+}
+
+// isLegacy reports whether the certificate was stored by 0.2.0, which recorded only the issuer.
+func (o origin) isLegacy() bool { return o.directory == "" }
+
+// issuerIndex returns the issuer's index in cas, or -1 if it is no longer configured.
+func (o origin) issuerIndex(cas []CA) int {
+	return slices.IndexFunc(cas, func(ca CA) bool { return ca.Directory == o.issuer })
+}
+
+// isOutdated reports whether the certificate must be replaced because the directory or profile has changed.
+func (o origin) isOutdated(cas []CA) bool {
+	return o.issuerIndex(cas) < 0 || !o.isLegacy() && (o.directory != cas[0].Directory || o.profile != cas[0].Profile)
 }

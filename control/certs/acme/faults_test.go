@@ -9,11 +9,9 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/pyserve/pyserve/e2e/pebble"
 )
 
-// respond returns a response to a request that reaches no server.
+// respond builds a response. header holds names and values in turn.
 func respond(r *http.Request, status int, kind string, body io.Reader, header ...string) *http.Response {
 	response := &http.Response{StatusCode: status, Header: http.Header{"Content-Type": {kind}}, Body: io.NopCloser(body), Request: r}
 	for i := 0; i < len(header); i += 2 {
@@ -22,10 +20,10 @@ func respond(r *http.Request, status int, kind string, body io.Reader, header ..
 	return response
 }
 
-// offline returns a fixture without an authority: every request gets the response of handle.
+// offline returns a fixture whose requests are all served by handle.
 func offline(t *testing.T, handle func(*http.Request) (*http.Response, error), names ...string) *fixture {
-	f := &fixture{t: t, store: newMemory()}
-	f.settings = Settings{Names: names, Challenge: HTTP01, Authorities: []Authority{{Directory: "https://" + strings.ToLower(t.Name()) + ".example/dir"}}}
+	f := &fixture{t: t, store: newMemoryStore()}
+	f.settings = Settings{Names: names, Challenge: HTTP01, CAs: []CA{{Directory: "https://" + strings.ToLower(t.Name()) + ".example/dir"}}}
 	f.options = Options{
 		Store: f.store, Changed: f.store.notify, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Settings: func() (Settings, bool) { return f.settings, true }, Delivery: func(string) Delivery { return Delivery{Using: 1} },
@@ -34,7 +32,7 @@ func offline(t *testing.T, handle func(*http.Request) (*http.Response, error), n
 	return f
 }
 
-// endless is a body without an end.
+// endless is an infinite body.
 type endless struct{ read atomic.Int64 }
 
 func (e *endless) Read(p []byte) (int, error) {
@@ -45,7 +43,7 @@ func (e *endless) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestNonsenseOfTheAuthority(t *testing.T) {
+func TestMalformedResponses(t *testing.T) {
 	body := &endless{}
 	for i, c := range []struct {
 		response func(*http.Request) *http.Response
@@ -53,17 +51,20 @@ func TestNonsenseOfTheAuthority(t *testing.T) {
 	}{
 		{func(r *http.Request) *http.Response {
 			return respond(r, 200, "text/html", strings.NewReader("<h1>It works!</h1>"))
-		}, "does not respond as a certificate authority: check ssl.acme.directory"},
+		}, "does not respond like an ACME server: check ssl.acme.directory"},
 		{func(r *http.Request) *http.Response {
 			return respond(r, 200, "application/json", strings.NewReader("{}"))
-		}, "does not respond as a certificate authority"},
-		{func(r *http.Request) *http.Response { return respond(r, 200, "application/json", body) }, "more than 1024 KiB"},
+		}, "does not respond like an ACME server"},
+		{func(r *http.Request) *http.Response { return respond(r, 200, "application/json", body) }, "larger than 1024 KiB"},
 		{func(r *http.Request) *http.Response {
 			return respond(r, 503, "application/problem+json", strings.NewReader(`{"type":"urn:ietf:params:acme:error:serverInternal","detail":"maintenance"}`), "Retry-After", "3600")
-		}, "has a problem: maintenance"},
+		}, "is unavailable: maintenance"},
+		{func(r *http.Request) *http.Response {
+			return respond(r, 429, "text/html", strings.NewReader("<h1>Slow down</h1>"))
+		}, "is unavailable: HTTP 429"},
 	} {
 		f := offline(t, func(r *http.Request) (*http.Response, error) { return c.response(r), nil }, "shop.example.com")
-		f.settings.Authorities[0].Directory += fmt.Sprint(i)
+		f.settings.CAs[0].Directory += fmt.Sprint(i)
 		_, stop := f.run()
 		f.await(c.want, func() bool { return f.order("shop.example.com").GetReason() != "" })
 		stop()
@@ -79,49 +80,18 @@ func TestNonsenseOfTheAuthority(t *testing.T) {
 	}
 }
 
-func TestRateLimitOfTheAccountStopsAllNames(t *testing.T) {
-	names := []string{"a.example.com", "b.example.com", "c.example.com", "d.example.com", "e.example.com"}
-	f := newFixture(t, pebble.Options{})
-	var refused atomic.Int32
-	f.options.transport = func(next http.RoundTripper) http.RoundTripper {
-		return roundTripper(func(r *http.Request) (*http.Response, error) {
-			if !strings.HasSuffix(r.URL.Path, "/order-plz") {
-				return next.RoundTrip(r)
-			}
-			refused.Add(1)
-			return respond(r, 429, "application/problem+json", strings.NewReader(`{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many new orders (300) from this account"}`), "Retry-After", "7200"), nil
-		})
-	}
-	e, _ := f.run()
-	for i, name := range names[:awayAfter] {
-		f.change(func(s *Settings) { s.Names = names[:i+1] })
-		f.await(name, func() bool { return f.order(name).GetReason() != "" })
-		if wait := time.Until(f.order(name).GetNextAttempt().AsTime()); wait < 119*time.Minute {
-			t.Errorf("%s: the next attempt begins in %v", name, wait)
-		}
-	}
-	f.change(func(s *Settings) { s.Names = names })
-	f.await("the others wait", func() bool {
-		states := e.States()
-		return strings.Contains(states[3].Reason, "rate limit") && strings.Contains(states[4].Reason, "rate limit")
-	})
-	if got := refused.Load(); got != awayAfter {
-		t.Errorf("%d orders were requested, want %d", got, awayAfter)
-	}
-}
-
-func TestClockOfTheAuthority(t *testing.T) {
+func TestClockFollowsTheCA(t *testing.T) {
 	now := time.Date(2027, 1, 2, 0, 0, 0, 0, time.UTC)
 	log := &strings.Builder{}
 	c := &clock{local: func() time.Time { return now }, logger: slog.New(slog.NewTextHandler(log, nil))}
 	for _, offset := range []time.Duration{0, 30 * time.Second, 24 * time.Hour, 24*time.Hour + time.Second, -24 * time.Hour} {
 		c.correct(now.Add(offset))
 		want := now
-		if offset.Abs() > tolerated {
+		if offset.Abs() > maxSkew {
 			want = now.Add(offset)
 		}
 		if got := c.now(); !got.Equal(want) {
-			t.Errorf("an authority that is %v ahead: %v", offset, got)
+			t.Errorf("a CA that is %v ahead: %v", offset, got)
 		}
 	}
 	if got := strings.Count(log.String(), "correct it"); got != 2 {

@@ -22,25 +22,25 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// memory is a store that lasts as long as the test. Several engines can share it, as the controls of a cluster do.
-type memory struct {
+// memoryStore is an in-memory Store. Several engines can share it, like the control nodes of a cluster.
+type memoryStore struct {
 	mu      sync.Mutex // guards the fields below
 	entries map[string][]byte
 	changed chan struct{}
-	refuse  func(key string) error // the disk; nil: it takes everything
+	refuse  func(key string) error // simulates write errors; optional
 }
 
-func newMemory() *memory {
-	return &memory{entries: map[string][]byte{}, changed: make(chan struct{})}
+func newMemoryStore() *memoryStore {
+	return &memoryStore{entries: map[string][]byte{}, changed: make(chan struct{})}
 }
 
-func (m *memory) Get(key string) []byte {
+func (m *memoryStore) Get(key string) []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.entries[key]
 }
 
-func (m *memory) All(prefix string) iter.Seq2[string, []byte] {
+func (m *memoryStore) All(prefix string) iter.Seq2[string, []byte] {
 	m.mu.Lock()
 	all := maps.Clone(m.entries)
 	m.mu.Unlock()
@@ -53,7 +53,7 @@ func (m *memory) All(prefix string) iter.Seq2[string, []byte] {
 	}
 }
 
-func (m *memory) Put(_ context.Context, key string, value, previous []byte) error {
+func (m *memoryStore) Put(_ context.Context, key string, value, previous []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.refuse != nil {
@@ -71,40 +71,40 @@ func (m *memory) Put(_ context.Context, key string, value, previous []byte) erro
 	return nil
 }
 
-func (m *memory) notifyLocked() {
+func (m *memoryStore) notifyLocked() {
 	close(m.changed)
 	m.changed = make(chan struct{})
 }
 
-func (m *memory) notify() <-chan struct{} {
+func (m *memoryStore) notify() <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.changed
 }
 
-// fixture is an engine with pebble and a store. Its nodes are pebble's challenge server.
+// fixture runs engines against a CA and a store. Pebble's challenge server stands in for the nodes.
 type fixture struct {
-	t         *testing.T
-	authority *pebble.Authority
-	store     *memory
-	options   Options
-	journal   *journal.Journal
+	t       *testing.T
+	pebble  *pebble.Authority
+	store   *memoryStore
+	options Options
+	journal *journal.Journal
 
 	mu       sync.Mutex // guards settings and present
 	settings Settings
-	present  map[string]*fleetv1.Challenge // what the challenge server has, by key
+	present  map[string]*fleetv1.Challenge // the challenges on the challenge server, by key
 }
 
 func newFixture(t *testing.T, o pebble.Options, names ...string) *fixture {
 	t.Parallel()
-	f := &fixture{t: t, authority: pebble.Start(t, o), store: newMemory(), journal: journal.New(100, time.Now), present: map[string]*fleetv1.Challenge{}}
-	roots, err := os.ReadFile(f.authority.CAFile)
+	f := &fixture{t: t, pebble: pebble.Start(t, o), store: newMemoryStore(), journal: journal.New(100, time.Now), present: map[string]*fleetv1.Challenge{}}
+	roots, err := os.ReadFile(f.pebble.CAFile)
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.settings = Settings{
-		Names: names, Email: "ops@example.com", Challenge: HTTP01, Resolver: f.authority.DNS,
-		Authorities: []Authority{{Directory: f.authority.Directory, Roots: string(roots)}},
+		Names: names, Email: "ops@example.com", Challenge: HTTP01, DNS: DNSSettings{Resolver: f.pebble.DNS},
+		CAs: []CA{{Directory: f.pebble.Directory, Roots: string(roots)}},
 	}
 	f.options = Options{
 		Store: f.store, Changed: f.store.notify, Journal: f.journal, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Delivery: f.deliver,
@@ -113,7 +113,7 @@ func newFixture(t *testing.T, o pebble.Options, names ...string) *fixture {
 	return f
 }
 
-// deliver brings the stored challenge to the challenge server.
+// deliver copies the stored challenge to the challenge server.
 func (f *fixture) deliver(key string) Delivery {
 	c := &fleetv1.Challenge{}
 	if err := proto.Unmarshal(f.store.Get(key), c); err != nil {
@@ -124,16 +124,16 @@ func (f *fixture) deliver(key string) Delivery {
 	if !proto.Equal(f.present[key], c) {
 		f.present[key] = c
 		if c.GetType() == TLSALPN01 {
-			f.authority.RespondTLS(c.GetHost(), c.GetKeyAuthorization())
+			f.pebble.RespondTLS(c.GetHost(), c.GetKeyAuthorization())
 		} else {
-			f.authority.Respond(c.GetToken(), c.GetKeyAuthorization())
+			f.pebble.Respond(c.GetToken(), c.GetKeyAuthorization())
 		}
 		return Delivery{Waiting: []string{"n1"}}
 	}
 	return Delivery{Using: 1}
 }
 
-// run starts an engine, and returns the function that ends it.
+// run starts an engine and returns a function that stops it.
 func (f *fixture) run() (e *Engine, stop func()) {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	e = New(f.options)
@@ -163,11 +163,11 @@ func (f *fixture) await(what string, check func() bool) {
 		select {
 		case <-tick.C:
 		case <-timeout.C:
-			f.t.Fatalf("not in time: %s", what)
+			f.t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-func (f *fixture) has(name string) func() bool {
-	return func() bool { return f.store.Get(certificatePrefix+name) != nil && f.store.Get(orderPrefix+name) == nil }
+func (f *fixture) issued(name string) func() bool {
+	return func() bool { return f.store.Get(CertificatePrefix+name) != nil && f.store.Get(orderPrefix+name) == nil }
 }

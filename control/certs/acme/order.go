@@ -19,133 +19,135 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// obtain gets a certificate. leaf is the one that it replaces, or nil.
-func (j *job) obtain(ctx context.Context, leaf *x509.Certificate) error {
-	account, err := j.account(ctx, j.authority, j.settings.Email)
+const (
+	// newOrderGrace is how long a canceled job still waits for the response to a new order.
+	newOrderGrace = 10 * time.Second
+	// orderPoll is the interval between polls of an order's status.
+	orderPoll = time.Second
+	// maxChain limits the number of certificates in a chain.
+	maxChain = 10
+)
+
+// obtain gets a certificate from the selected CA and stores it.
+func (j *job) obtain(ctx context.Context) error {
+	account, err := j.account(ctx, j.ca, j.settings.Email)
 	if err != nil {
 		return err
 	}
-	order, err := j.openOrder(ctx, account, leaf)
+	order, err := j.openOrder(ctx, account)
 	if err != nil {
-		return j.reviewAccount(ctx, account, err)
+		return j.checkAccount(ctx, account, err)
 	}
 	key, err := parseKey(j.progress.GetKey())
-	if err == nil {
-		order, err = j.complete(ctx, account, order, key)
+	if err != nil {
+		j.abandonOrder()
+		return nameErrorf("corrupt certificate key in the stored order: %v", err)
 	}
+	if order, err = j.complete(ctx, account, order, key); err != nil {
+		return err
+	}
+	chains, err := j.ca.api.GetCertificateChain(ctx, account, order.Certificate)
 	if err != nil {
 		return err
 	}
-	chains, err := j.authority.client.GetCertificateChain(ctx, account, order.Certificate)
-	if err != nil {
-		return err
-	}
-	return j.keep(ctx, chains[0], key)
+	return j.storeCertificate(ctx, chains[0], key)
 }
 
-// openOrder returns the order that was begun, or begins one.
-func (j *job) openOrder(ctx context.Context, account rfc8555.Account, leaf *x509.Certificate) (rfc8555.Order, error) {
+// openOrder resumes the stored order, or starts a new one.
+func (j *job) openOrder(ctx context.Context, account rfc8555.Account) (rfc8555.Order, error) {
 	m := j.progress
 	if m.GetUrl() != "" && m.GetAccount() == account.Location {
-		order, err := j.authority.client.GetOrder(ctx, account, rfc8555.Order{Location: m.GetUrl()})
-		var problem rfc8555.Problem
-		if err != nil && (isAuthorityFailure(err) || errors.As(err, &problem) && problem.Type == rfc8555.ProblemTypeRateLimited) {
+		order, err := j.ca.api.GetOrder(ctx, account, rfc8555.Order{Location: m.GetUrl()})
+		if isTransient(err) || err == nil && order.Status != rfc8555.StatusInvalid {
 			return order, err
 		}
-		if err == nil && order.Status != rfc8555.StatusInvalid {
-			return order, nil
-		}
-		// The order has expired, or ended without this control noticing: begin another one.
+		// The order has expired, or failed unobserved.
 	}
-	request := rfc8555.Order{Identifiers: []rfc8555.Identifier{{Type: "dns", Value: j.of}}, Profile: j.authority.Profile}
-	if j.isIssuer && m.GetFailures() == 0 {
-		// Renewals that name the certificate which they replace do not count for rate limits (RFC 9773 section 5).
-		request.Replaces, _ = rfc8555.ARIUniqueIdentifier(leaf)
+	request := rfc8555.Order{Identifiers: []rfc8555.Identifier{{Type: "dns", Value: j.name}}, Profile: j.ca.Profile}
+	if j.cert != nil && j.cert.issuer == j.ca.Directory {
+		request.Replaces, _ = rfc8555.ARIUniqueIdentifier(j.cert.leaf) // RFC 9773 section 5; optional
 	}
-	if request.Replaces == "" {
-		if wait := j.authority.takeOrder(j.clock.now()); wait > 0 {
-			return request, &postponed{wait, "waits for the rate limit of the authority"}
+	if !j.isRoutineRenewal(j.ca) {
+		if wait := j.ca.takeOrder(j.clock.now()); wait > 0 {
+			return request, &postponed{wait, waitingForRateLimit}
 		}
 	}
-	// The key is stored first: a full disk is noticed before the authority counts an order.
+	if err := j.withdrawChallenge(ctx); err != nil { // of an abandoned order
+		return request, err
+	}
+	// Storing the key first detects a full disk before the CA counts an order.
 	key, err := newKey()
 	if err != nil {
 		return request, err
 	}
-	m.Directory, m.Account, m.Url, m.Key = j.authority.Directory, account.Location, "", key
-	if err := j.order.write(ctx, m); err != nil {
+	m.Directory, m.Account, m.Url, m.Key = j.ca.Directory, account.Location, "", key
+	if err := j.saveProgress(ctx); err != nil {
 		return request, err
 	}
-	if request.Profile != "" {
-		if err := j.checkProfile(ctx); err != nil {
-			return request, err
-		}
+	if err := j.checkProfile(ctx); err != nil {
+		return request, err
 	}
 	if ctx.Err() != nil {
 		return request, ctx.Err()
 	}
-	// If this control stops to lead now, the next one must still find the order.
-	ctx, cancel := outlasting(ctx, handOverTimeout)
+	// If leadership is lost now, the next leader must still find the order.
+	ctx, cancel := withGrace(ctx, newOrderGrace)
 	defer cancel()
 	order, err := j.newOrder(ctx, account, request)
 	if err != nil {
 		return order, err
 	}
 	m.Url = order.Location
-	return order, j.order.write(ctx, m)
+	return order, j.saveProgress(ctx)
 }
 
-// handOverTimeout is how long a control that no longer leads waits for the response to a new order.
-const handOverTimeout = 10 * time.Second
-
-// outlasting returns a context that ends a while after ctx does.
-func outlasting(ctx context.Context, by time.Duration) (context.Context, context.CancelFunc) {
+// withGrace returns a context that is canceled a grace period after ctx.
+func withGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(by, cancel) })
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
 	return longer, func() {
 		stop()
 		cancel()
 	}
 }
 
-// newOrder requests an order. If the authority refuses it because of the certificate that it replaces, which may be from another account, it is
-// an ordinary one.
+// newOrder submits an order. If the CA rejects it, it retries without "replaces": the old certificate may belong to
+// another account, or be marked as replaced already.
 func (j *job) newOrder(ctx context.Context, account rfc8555.Account, request rfc8555.Order) (rfc8555.Order, error) {
-	order, err := j.authority.client.NewOrder(ctx, account, request)
-	problem, refused := errors.AsType[rfc8555.Problem](err)
-	if refused && request.Replaces != "" && problem.Type != rfc8555.ProblemTypeRateLimited {
+	order, err := j.ca.api.NewOrder(ctx, account, request)
+	if err != nil && !isTransient(err) && request.Replaces != "" {
 		request.Replaces = ""
-		order, err = j.authority.client.NewOrder(ctx, account, request)
-		problem, refused = errors.AsType[rfc8555.Problem](err)
+		order, err = j.ca.api.NewOrder(ctx, account, request)
 	}
-	limited := refused && problem.Type == rfc8555.ProblemTypeRateLimited
-	j.authority.reportLimit(j.clock.now(), limited, j.refusal.retryAfter)
+	if isAccountRateLimit(err) {
+		j.ca.limitOrders(j.clock.now(), j.response.retryAfter)
+	}
 	if err == nil && order.Location == "" {
-		return order, errors.New("the response to a new order has no address of the order")
+		return order, errors.New("create order: the response has no Location header")
 	}
 	return order, err
 }
 
-// checkProfile fails if the authority does not have the configured profile.
+// checkProfile verifies that the CA offers the configured profile, if any.
 func (j *job) checkProfile(ctx context.Context) error {
-	directory, err := j.authority.client.GetDirectory(ctx)
+	if j.ca.Profile == "" {
+		return nil
+	}
+	directory, err := j.ca.api.GetDirectory(ctx)
 	if err != nil {
 		return err
 	}
-	var offered map[string]string
-	if directory.Meta != nil {
-		offered = directory.Meta.Profiles
+	if directory.Meta == nil || len(directory.Meta.Profiles) == 0 {
+		return nameErrorf("the CA offers no profiles: remove ssl.acme.profile")
 	}
-	if _, ok := offered[j.authority.Profile]; ok {
+	if _, ok := directory.Meta.Profiles[j.ca.Profile]; ok {
 		return nil
 	}
-	if len(offered) == 0 {
-		return problemOfName("the authority has no profiles: delete ssl.acme.profile")
-	}
-	return problemOfName(fmt.Sprintf("the authority has no profile %q: write one of %s as ssl.acme.profile", j.authority.Profile, strings.Join(slices.Sorted(maps.Keys(offered)), ", ")))
+	offered := strings.Join(slices.Sorted(maps.Keys(directory.Meta.Profiles)), ", ")
+	return nameErrorf("the CA has no profile %q: set ssl.acme.profile to one of %s", j.ca.Profile, offered)
 }
 
-// complete brings an order to its certificate, from whichever state it has.
+// complete drives an order from any status to valid.
 func (j *job) complete(ctx context.Context, account rfc8555.Account, order rfc8555.Order, key crypto.Signer) (rfc8555.Order, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout-time.Minute)
 	defer cancel()
@@ -163,11 +165,11 @@ func (j *job) complete(ctx context.Context, account rfc8555.Account, order rfc85
 		case rfc8555.StatusValid:
 			return order, nil
 		case rfc8555.StatusInvalid:
-			j.forget()
+			j.abandonOrder()
 			if order.Error != nil {
 				return order, *order.Error
 			}
-			return order, problemOfName("the authority has ended the order without a reason")
+			return order, nameErrorf("the CA marked the order as invalid without giving a reason")
 		}
 		if err != nil {
 			return order, err
@@ -175,66 +177,65 @@ func (j *job) complete(ctx context.Context, account rfc8555.Account, order rfc85
 		if order.Status == rfc8555.StatusValid || order.Status == rfc8555.StatusInvalid {
 			continue
 		}
-		if err := pause(ctx, wait); err != nil {
-			return order, problemOfName(fmt.Sprintf("the authority has left the order %q for %v", order.Status, attemptTimeout))
+		if err := sleep(ctx, wait); err != nil {
+			return order, nameErrorf("the order is still %q after %v", order.Status, attemptTimeout)
 		}
-		wait = statusInterval
-		if order, err = j.authority.client.GetOrder(ctx, account, order); err != nil {
+		wait = orderPoll
+		if order, err = j.ca.api.GetOrder(ctx, account, order); err != nil {
 			return order, err
 		}
 	}
 }
 
-// finalize requests the certificate and waits until it is issued.
+// finalize submits the CSR and waits for the certificate.
 func (j *job) finalize(ctx context.Context, account rfc8555.Account, order rfc8555.Order, key crypto.Signer) (rfc8555.Order, error) {
-	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{j.of}}, key)
+	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{j.name}}, key)
 	if err != nil {
 		return order, err
 	}
-	next, err := j.authority.client.FinalizeOrder(ctx, account, order, request)
+	next, err := j.ca.api.FinalizeOrder(ctx, account, order, csr)
 	if next.Status == rfc8555.StatusInvalid {
-		return next, nil // the caller reads the reason from the order
+		return next, nil // the order holds the reason
 	}
 	return next, err
 }
 
-// forget makes the next attempt begin another order.
-func (j *job) forget() { j.progress.Url, j.progress.Key = "", nil }
+// abandonOrder makes the next attempt start a new order.
+func (j *job) abandonOrder() { j.progress.Url, j.progress.Key = "", nil }
 
-// keep stores a certificate for the nodes and removes the order.
-func (j *job) keep(ctx context.Context, issued rfc8555.Certificate, key crypto.Signer) error {
-	leaf, chain, err := checkChain(issued.ChainPEM, j.of, key)
+// storeCertificate stores a certificate for the nodes and removes the order.
+func (j *job) storeCertificate(ctx context.Context, issued rfc8555.Certificate, key crypto.Signer) error {
+	leaf, chain, err := checkChain(issued.ChainPEM, j.name, key)
 	if err != nil {
-		j.forget()
+		j.abandonOrder()
 		return err
 	}
-	der, err := x509.MarshalPKCS8PrivateKey(key)
+	// The challenge is still there if the CA validated it between two attempts.
+	if err := j.withdrawChallenge(ctx); err != nil {
+		return err
+	}
+	primary := j.settings.CAs[0]
+	err = j.certEntry.write(ctx, &fleetv1.IssuedCertificate{
+		Names: leaf.DNSNames, ChainPem: chain, KeyPem: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: j.progress.GetKey()}),
+		Directory: j.ca.Directory, ConfiguredDirectory: primary.Directory, ConfiguredProfile: primary.Profile,
+	})
 	if err != nil {
 		return err
 	}
-	renewed := j.certificate.stored != nil
-	m := &fleetv1.IssuedCertificate{Names: leaf.DNSNames, ChainPem: chain, KeyPem: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), Directory: j.authority.Directory}
-	if err := j.certificate.write(ctx, m); err != nil {
-		return err
+	j.ca.resume()
+	j.setRenewal(j.applyRenewalInfo(defaultRenewal(leaf, j.clock.now(), 0), leaf, issued.RenewalInfo))
+	verb := "issued"
+	if j.cert != nil {
+		verb = "renewed"
 	}
-	now := j.clock.now()
-	j.authority.report(now, "", 0)
-	j.plan(leaf, issued.RenewalInfo)
-	text := "issued"
-	if renewed {
-		text = "renewed"
-	}
-	text = fmt.Sprintf("%s by %s, valid until %s", text, leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateTime))
-	j.options.Journal.Add(journal.CertificateIssued, j.of, text)
-	j.options.Logger.Info("certificate "+text, "name", j.of)
-	return j.order.write(ctx, nil)
+	text := fmt.Sprintf("%s by %s, valid until %s", verb, leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateTime))
+	j.options.Journal.Add(journal.CertificateIssued, j.name, text)
+	j.options.Logger.Info("certificate "+text, "name", j.name)
+	return j.orderEntry.write(ctx, nil)
 }
 
-// maxChain is how many certificates a chain has at most.
-const maxChain = 10
-
-// checkChain returns the leaf of a chain and the chain's certificates alone. It fails if they are not what was requested.
-func checkChain(text []byte, of string, key crypto.Signer) (leaf *x509.Certificate, chain []byte, err error) {
+// checkChain verifies that a downloaded chain matches the name and key. It returns the leaf and the re-encoded chain.
+func checkChain(text []byte, name string, key crypto.Signer) (leaf *x509.Certificate, chain []byte, err error) {
 	public, ok := key.Public().(interface{ Equal(crypto.PublicKey) bool })
 	for n := 0; ; n++ {
 		var block *pem.Block
@@ -243,46 +244,15 @@ func checkChain(text []byte, of string, key crypto.Signer) (leaf *x509.Certifica
 		}
 		certificate, err := x509.ParseCertificate(block.Bytes)
 		if err != nil || block.Type != "CERTIFICATE" || n == maxChain {
-			return nil, nil, problemOfName("the authority has sent something else than a chain of certificates")
+			return nil, nil, nameErrorf("the CA sent a malformed certificate chain")
 		}
 		if leaf == nil {
 			leaf = certificate
 		}
 		chain = append(chain, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: block.Bytes})...)
 	}
-	if leaf == nil || !ok || !public.Equal(leaf.PublicKey) || !slices.Contains(leaf.DNSNames, of) {
-		return nil, nil, problemOfName("the authority has sent a certificate that was not requested")
+	if leaf == nil || !ok || !public.Equal(leaf.PublicKey) || !slices.Contains(leaf.DNSNames, name) {
+		return nil, nil, nameErrorf("the CA sent a certificate that does not match the request")
 	}
 	return leaf, chain, nil
-}
-
-// reviewAccount returns err. If the authority refuses the account itself, it prepares a new one.
-func (j *job) reviewAccount(ctx context.Context, account rfc8555.Account, err error) error {
-	problem, ok := errors.AsType[rfc8555.Problem](err)
-	if !ok || problem.Type != rfc8555.ProblemTypeAccountDoesNotExist && problem.Type != rfc8555.ProblemTypeUnauthorized {
-		return err
-	}
-	ended, checking := j.checkAccount(ctx, j.authority, account)
-	switch {
-	case checking != nil:
-		return checking
-	case ended:
-		return &postponed{}
-	}
-	return err
-}
-
-// statusInterval is how often an order is looked at whose state must change.
-const statusInterval = time.Second
-
-// pause waits, or returns why ctx has ended.
-func pause(ctx context.Context, wait time.Duration) error {
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

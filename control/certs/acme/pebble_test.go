@@ -19,13 +19,13 @@ func TestCertificatesByEachChallenge(t *testing.T) {
 		{HTTP01, "shop.example.com"}, {TLSALPN01, "mail.example.com"}, {DNS01, "*.example.com"},
 	} {
 		f.mu.Lock()
-		f.settings.Names, f.settings.Challenge, f.settings.DNS = []string{c.name}, c.challenge, records{Authority: f.authority}
+		f.settings.Names, f.settings.Challenge, f.settings.DNS.Provider = []string{c.name}, c.challenge, records{Authority: f.pebble}
 		f.mu.Unlock()
 		_, stop := f.run()
-		f.await(c.name+" has a certificate", f.has(c.name))
+		f.await(c.name+" has a certificate", f.issued(c.name))
 		stop()
 		stored := &fleetv1.IssuedCertificate{}
-		if err := proto.Unmarshal(f.store.Get(certificatePrefix+c.name), stored); err != nil {
+		if err := proto.Unmarshal(f.store.Get(CertificatePrefix+c.name), stored); err != nil {
 			t.Fatal(err)
 		}
 		pair, err := tls.X509KeyPair(stored.GetChainPem(), stored.GetKeyPem())
@@ -34,14 +34,14 @@ func TestCertificatesByEachChallenge(t *testing.T) {
 		}
 		intermediates := x509.NewCertPool()
 		intermediates.AppendCertsFromPEM(stored.GetChainPem())
-		if _, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: f.authority.Issuers(), Intermediates: intermediates}); err != nil {
+		if _, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: f.pebble.Issuers(), Intermediates: intermediates}); err != nil {
 			t.Errorf("%s: %v", c.name, err)
 		}
-		for key := range f.store.All(challengePrefix) {
+		for key := range f.store.All(ChallengePrefix) {
 			t.Errorf("%s is left", key)
 		}
 	}
-	if got := f.authority.Orders(); got != 3 {
+	if got := f.pebble.Orders(); got != 3 {
 		t.Errorf("%d orders for three names", got)
 	}
 }

@@ -2,7 +2,6 @@ package acme
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -12,155 +11,122 @@ import (
 )
 
 const (
-	// propagationTimeout is how long the zone's servers may take to have a record. Some providers publish changes every few minutes.
+	// propagationTimeout bounds the wait for a TXT record. Some providers publish changes only every few minutes.
 	propagationTimeout = 10 * time.Minute
 	propagationPoll    = 2 * time.Second
-	// unknownTimeout is how long a record may take in a network that permits no questions to the zone's servers.
-	unknownTimeout = 2 * time.Minute
-	dnsTimeout     = 5 * time.Second
+	// Fixed waits that replace the check if no name server, or only some, can be queried.
+	uncheckedDelay     = 2 * time.Minute
+	partlyCheckedDelay = 30 * time.Second
 )
 
-// zoneServers finds the servers of a zone through a resolver, and asks them.
-type zoneServers struct {
-	resolver string // host:port
-	client   *dns.Client
-}
-
-func newZoneServers(resolver string) (*zoneServers, error) {
-	if resolver == "" {
-		system, err := dns.ClientConfigFromFile("/etc/resolv.conf")
-		if err != nil || len(system.Servers) == 0 {
-			return nil, fmt.Errorf("control has no DNS server in /etc/resolv.conf: write ssl.acme.dns.resolver")
-		}
-		resolver = net.JoinHostPort(system.Servers[0], system.Port)
-	}
-	return &zoneServers{resolver, &dns.Client{Timeout: dnsTimeout}}, nil
-}
-
-// maxAliases is how many CNAME records are followed.
-const maxAliases = 8
-
-// canonical returns the name that has the records of name: people let _acme-challenge be an alias into a zone that control may change.
-func (z *zoneServers) canonical(ctx context.Context, name string) string {
-	for range maxAliases {
-		response, err := z.ask(ctx, z.resolver, name, dns.TypeCNAME, true)
-		if err != nil {
-			return name
-		}
-		i := slices.IndexFunc(response.Answer, func(r dns.RR) bool { _, ok := r.(*dns.CNAME); return ok })
-		if i < 0 {
-			return name
-		}
-		name = strings.ToLower(strings.TrimSuffix(response.Answer[i].(*dns.CNAME).Target, "."))
-	}
-	return name
-}
-
-// awaitRecord waits until all servers of the zone have the TXT record. The authority asks any of them, and a resolver in between would remember for
-// long that there was none.
-func (j *job) awaitRecord(ctx context.Context, z *zoneServers, name, value string) error {
+// awaitPropagation waits until all name servers of the zone have a TXT record. It queries them directly, because the
+// CA may pick any of them and a resolver would cache a negative response.
+func (j *job) awaitPropagation(ctx context.Context, r resolver, name, value string) error {
 	start := j.clock.now()
 	for {
-		missing, err := z.without(ctx, name, value)
+		missing, unchecked, err := r.checkRecord(ctx, name, value)
 		waited := j.clock.now().Sub(start)
 		switch {
-		case err == nil && len(missing) == 0:
-			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case err != nil && waited >= unknownTimeout:
-			j.options.Logger.Warn("control cannot ask the DNS servers for the record of a challenge; the authority is asked now", "record", name, "error", err)
+		case err != nil && waited >= uncheckedDelay:
+			j.options.Logger.Warn("cannot check a challenge's TXT record; requesting validation anyway", "record", name, "error", err)
 			return nil
+		case err != nil:
+		case missing == nil && unchecked == nil:
+			return nil
+		case missing == nil:
+			j.options.Logger.Warn("cannot check a challenge's TXT record on some name servers; see ssl.acme.dns.resolver",
+				"record", name, "servers", strings.Join(unchecked, ", "), "waiting", partlyCheckedDelay)
+			return sleep(ctx, partlyCheckedDelay)
 		case waited >= propagationTimeout:
-			return problemOfName(fmt.Sprintf("the TXT record %s was created, and %v later these servers of the zone did not have it: %s", name, propagationTimeout, strings.Join(missing, ", ")))
+			return nameErrorf("the TXT record %s has not reached these name servers after %v: %s",
+				name, propagationTimeout, strings.Join(missing, ", "))
 		}
-		if err := pause(ctx, propagationPoll); err != nil {
+		if err := sleep(ctx, propagationPoll); err != nil {
 			return err
 		}
 	}
 }
 
-// without returns the servers of the zone that lack the record. Servers that do not respond are ignored unless none does.
-func (z *zoneServers) without(ctx context.Context, name, value string) (missing []string, err error) {
-	addresses, err := z.of(ctx, name)
+// checkRecord returns the addresses of the name servers that lack a TXT record, and the name servers that could not be
+// resolved or queried. It returns an error only if no server responded.
+func (r resolver) checkRecord(ctx context.Context, name, value string) (missing, unchecked []string, err error) {
+	hosts, err := r.nameServers(ctx, name)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	responded := false
-	for _, address := range addresses {
-		response, failure := z.ask(ctx, address, name, dns.TypeTXT, false)
+	matches := func(record dns.RR) bool {
+		txt, ok := record.(*dns.TXT)
+		return ok && strings.Join(txt.Txt, "") == value
+	}
+	queried, responded := 0, 0
+	check := func(address string) {
+		queried++
+		response, failure := r.query(ctx, address, name, dns.TypeTXT, false)
 		if failure != nil {
 			err = failure
-			continue
+			return
 		}
-		responded = true
-		if !slices.ContainsFunc(response.Answer, func(r dns.RR) bool { t, ok := r.(*dns.TXT); return ok && strings.Join(t.Txt, "") == value }) {
+		if responded++; !slices.ContainsFunc(response.Answer, matches) {
 			missing = append(missing, address)
 		}
 	}
-	if responded {
-		return missing, nil
+	for _, host := range hosts {
+		before := responded
+		for _, address := range r.addresses(ctx, host) {
+			check(address)
+		}
+		if responded == before {
+			unchecked = append(unchecked, strings.TrimSuffix(host, "."))
+		}
 	}
-	return nil, err
+	if servers := r.servers(); queried == 0 && len(servers) > 0 {
+		check(servers[0]) // in a private network it may be the zone's only server
+	}
+	if responded == 0 {
+		return nil, nil, err
+	}
+	return missing, unchecked, nil
 }
 
-// of returns the addresses of the servers of the zone that has a name. A resolver of a private network may not know them; then it is the only server.
-func (z *zoneServers) of(ctx context.Context, name string) (addresses []string, err error) {
-	for zone := name; ; {
-		response, err := z.ask(ctx, z.resolver, zone, dns.TypeNS, true)
+// nameServers returns the NS hosts of the closest zone that encloses a name, or nil if there is none.
+func (r resolver) nameServers(ctx context.Context, name string) (hosts []string, err error) {
+	for more := true; more && hosts == nil; _, name, more = strings.Cut(name, ".") {
+		records, err := r.lookup(ctx, name, dns.TypeNS)
 		if err != nil {
 			return nil, err
 		}
-		for _, r := range response.Answer {
-			if ns, ok := r.(*dns.NS); ok {
-				addresses = append(addresses, z.addressesOf(ctx, ns.Ns)...)
+		for _, record := range records {
+			if ns, ok := record.(*dns.NS); ok {
+				hosts = append(hosts, ns.Ns)
 			}
-		}
-		if addresses != nil {
-			return addresses, nil
-		}
-		var more bool
-		if _, zone, more = strings.Cut(zone, "."); !more {
-			return []string{z.resolver}, nil
 		}
 	}
+	return hosts, nil
 }
 
-func (z *zoneServers) addressesOf(ctx context.Context, host string) (addresses []string) {
-	resolver, port, _ := net.SplitHostPort(z.resolver)
-	for _, kind := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		response, err := z.ask(ctx, z.resolver, host, kind, true)
-		if err != nil {
-			continue
-		}
-		for _, r := range response.Answer {
-			address := ""
-			switch r := r.(type) {
-			case *dns.A:
-				address = r.A.String()
-			case *dns.AAAA:
-				address = r.AAAA.String()
+// addresses returns the host:port addresses of a name server, or nil if it cannot be resolved.
+func (r resolver) addresses(ctx context.Context, host string) (addresses []string) {
+	add := func(ip net.IP) {
+		address := net.JoinHostPort(ip.String(), "53")
+		for _, configured := range []string{r.Primary, r.Resolver} { // either may use another port
+			if host, _, _ := net.SplitHostPort(configured); host == ip.String() {
+				address = configured
 			}
-			if address == resolver { // it may listen on a port of its own
-				addresses = append(addresses, net.JoinHostPort(address, port))
-			} else if address != "" {
-				addresses = append(addresses, net.JoinHostPort(address, "53"))
+		}
+		addresses = append(addresses, address)
+	}
+	for _, kind := range []uint16{dns.TypeA, dns.TypeAAAA} {
+		records, _ := r.lookup(ctx, host, kind)
+		for _, record := range records {
+			switch record := record.(type) {
+			case *dns.A:
+				add(record.A)
+			case *dns.AAAA:
+				add(record.AAAA)
 			}
 		}
 	}
 	return addresses
-}
-
-func (z *zoneServers) ask(ctx context.Context, server, name string, kind uint16, recursive bool) (*dns.Msg, error) {
-	m := new(dns.Msg)
-	m.SetQuestion(dns.Fqdn(name), kind)
-	m.RecursionDesired = recursive
-	response, _, err := z.client.ExchangeContext(ctx, m, server)
-	if err == nil && response.Truncated {
-		response, _, err = (&dns.Client{Net: "tcp", Timeout: dnsTimeout}).ExchangeContext(ctx, m, server)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("ask %s for %s: %w", server, name, err)
-	}
-	return response, nil
 }

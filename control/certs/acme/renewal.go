@@ -1,51 +1,116 @@
 package acme
 
 import (
+	"context"
 	"crypto/x509"
+	"errors"
 	"time"
+
+	rfc8555 "github.com/mholt/acmez/v3/acme"
 )
 
-// renewal is when a certificate is renewed.
-type renewal struct {
-	serial string // of the certificate
-	at     time.Time
-	// askAt is when the authority is asked for its advice (RFC 9773) the next time.
-	askAt time.Time
-}
-
-// Times of renewals.
+// Intervals between requests for ACME Renewal Information (ARI, RFC 9773 section 4.3).
 const (
-	// adviceInterval is how often an authority is asked that does not say how often. Let's Encrypt says six hours.
-	adviceInterval = 6 * time.Hour
-	// adviceSpread is over how long a new leader spreads its first questions.
-	adviceSpread = 10 * time.Minute
+	defaultARIInterval = 6 * time.Hour
+	minARIInterval     = time.Minute
+	maxARIInterval     = 24 * time.Hour
+	// ariSpread is the period over which a new leader spreads its first requests.
+	ariSpread = 10 * time.Minute
 )
 
-// scheduled returns the renewal of a certificate without the advice of its authority: after two thirds of its lifetime, or up to a twentieth
-// of it earlier, so that certificates of the same day are not all renewed together.
-func scheduled(leaf *x509.Certificate, now time.Time, spread time.Duration) renewal {
-	serial, lifetime := leaf.SerialNumber.String(), leaf.NotAfter.Sub(leaf.NotBefore)
-	at := leaf.NotBefore.Add(lifetime * 2 / 3).Add(-time.Duration(fraction(serial) * float64(lifetime/20)))
-	return renewal{serial: serial, at: at, askAt: now.Add(time.Duration(fraction(serial) * float64(spread)))}
+// renewal is a certificate's renewal schedule.
+type renewal struct {
+	serial   string
+	at       time.Time
+	checkAt  time.Time // of the next ARI request
+	failures uint32    // consecutive failed ARI requests
 }
 
-// advised returns the renewal of a certificate within the window that its authority suggests. A window that would let the certificate expire, or
-// renew it over and over, is corrected.
-func advised(leaf *x509.Certificate, start, end, askAt time.Time) renewal {
+// defaultRenewal schedules a renewal without ARI: after two thirds of the lifetime, less up to 5% of jitter.
+func defaultRenewal(leaf *x509.Certificate, now time.Time, spread time.Duration) renewal {
 	serial, lifetime := leaf.SerialNumber.String(), leaf.NotAfter.Sub(leaf.NotBefore)
-	at := start.Add(time.Duration(fraction(serial) * float64(end.Sub(start))))
-	if last := leaf.NotAfter.Add(-lifetime / 6); at.After(last) {
-		at = last
+	return renewal{
+		serial:  serial,
+		at:      leaf.NotBefore.Add(lifetime*2/3 - time.Duration(jitter(serial)*float64(lifetime/20))),
+		checkAt: now.Add(time.Duration(jitter(serial) * float64(spread))),
 	}
-	// Authorities date certificates back by an hour.
-	if first := leaf.NotBefore.Add(min(2*time.Hour, lifetime/3)); at.Before(first) {
-		at = first
-	}
-	return renewal{serial: serial, at: at, askAt: askAt}
 }
 
-// IsUrgent reports whether a certificate is in the last sixth of its lifetime, or nil. It should have been renewed, and another authority is better
-// than waiting.
-func IsUrgent(leaf *x509.Certificate, now time.Time) bool {
-	return leaf == nil || leaf.NotAfter.Sub(now) < leaf.NotAfter.Sub(leaf.NotBefore)/6
+// timeInWindow picks a renewal time in an ARI window, clamped so that the certificate neither expires nor is renewed
+// in a loop.
+func timeInWindow(leaf *x509.Certificate, start, end time.Time) time.Time {
+	at := start.Add(time.Duration(jitter(leaf.SerialNumber.String()) * float64(end.Sub(start))))
+	earliest := leaf.NotBefore.Add(min(2*time.Hour, leaf.NotAfter.Sub(leaf.NotBefore)/3)) // CAs backdate by an hour
+	switch {
+	case at.Before(earliest):
+		return earliest
+	case at.After(urgentAt(leaf)):
+		return urgentAt(leaf)
+	}
+	return at
+}
+
+// urgentAt returns the start of the last sixth of a certificate's lifetime.
+func urgentAt(leaf *x509.Certificate) time.Time {
+	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 6)
+}
+
+// IsUrgent reports whether a certificate's renewal is so overdue that the fallback CA may be used.
+func IsUrgent(leaf *x509.Certificate, now time.Time) bool { return now.After(urgentAt(leaf)) }
+
+// isDue reports whether the certificate must be renewed now. It refreshes the ARI window if that is due.
+func (j *job) isDue(ctx context.Context) bool {
+	now, leaf := j.clock.now(), j.cert.leaf
+	r := defaultRenewal(leaf, now, 0)
+	j.mu.Lock()
+	if n := j.names[j.name]; n != nil && n.renewal.serial == r.serial {
+		r = n.renewal
+	}
+	j.mu.Unlock()
+	if r.at.After(now) && !r.checkAt.After(now) {
+		issuer := j.client(j.settings.CAs[j.cert.issuerIndex(j.settings.CAs)])
+		if r.checkAt, _ = issuer.readyAt(now, false); !r.checkAt.After(now) {
+			r = j.applyRenewalInfo(r, leaf, j.fetchRenewalInfo(ctx, issuer))
+		}
+		j.setRenewal(r)
+	}
+	return !r.at.After(now)
+}
+
+// fetchRenewalInfo returns nil if the CA does not support ARI, and an empty window if the request failed.
+func (j *job) fetchRenewalInfo(ctx context.Context, issuer *caClient) *rfc8555.RenewalInfo {
+	info, err := issuer.api.GetRenewalInfo(ctx, j.cert.leaf)
+	if errors.Is(err, rfc8555.ErrUnsupported) {
+		return nil
+	}
+	if err != nil {
+		j.options.Logger.Debug("cannot get renewal information", "name", j.name, "error", err)
+	}
+	return &info
+}
+
+// applyRenewalInfo updates a schedule with the result of an ARI request. After a failure the last window stays valid.
+func (j *job) applyRenewalInfo(r renewal, leaf *x509.Certificate, info *rfc8555.RenewalInfo) renewal {
+	interval := defaultARIInterval
+	switch {
+	case info == nil:
+	case info.HasWindow():
+		r.at, r.failures = timeInWindow(leaf, info.SuggestedWindow.Start, info.SuggestedWindow.End), 0
+		if info.RetryAfter != nil {
+			interval = time.Until(*info.RetryAfter) // the library uses the local clock
+		}
+	default:
+		r.failures++
+		interval = max(exponential(minARIInterval, defaultARIInterval, r.failures), j.response.retryAfter)
+	}
+	r.checkAt = j.clock.now().Add(min(max(interval, minARIInterval), maxARIInterval))
+	return r
+}
+
+func (j *job) setRenewal(r renewal) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if n := j.names[j.name]; n != nil {
+		n.renewal = r
+	}
 }

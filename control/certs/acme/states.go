@@ -1,7 +1,6 @@
 package acme
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -9,61 +8,68 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// State is where a name is on the way to its certificate.
+// State is a name's progress towards its certificate.
 type State struct {
 	Name string
 	// Issued reports whether there is a certificate.
 	Issued bool
-	// Failed reports whether the last attempt failed. Reason says why, and what to do. For a name that has not failed, Reason is what it waits for.
+	// Failed reports whether the last attempt failed.
 	Failed bool
+	// Reason explains the failure and how to fix it, or says what the name is waiting for.
 	Reason string
-	// Next is when the next attempt begins; zero: now, or when the certificate is renewed.
+	// Next is the time of the next retry, or zero if none is scheduled.
 	Next time.Time
 }
 
-// States returns the state of every name that needs a certificate or has one, sorted. The leader also knows what a name waits for; other controls know
-// what is stored.
-func (e *Engine) States() []State {
-	needed := map[string]bool{}
-	settings, _ := e.options.Settings()
-	for _, of := range settings.Names {
-		needed[of] = true
+// Describe returns the reason and the time of the next retry.
+func (s State) Describe() string {
+	if s.Next.IsZero() {
+		return s.Reason
 	}
+	return joinClauses(s.Reason, "next attempt at "+s.Next.UTC().Format(time.RFC3339))
+}
+
+// States returns the state of every name that needs or has a certificate, sorted by name. Followers know only what is
+// stored; the leader also knows what a name is waiting for.
+func (e *Engine) States() []State {
+	settings, _ := e.options.Settings()
+	needed, waits := setOf(settings.Names), map[string]string{}
 	e.mu.Lock()
 	known := e.knownNames(needed)
-	waits := map[string]string{}
-	for of, n := range e.names {
-		waits[of] = n.waitsFor
+	for name, n := range e.names {
+		waits[name] = n.waitsFor
 		if e.storeProblem != "" {
-			waits[of] = "control cannot store it: " + e.storeProblem
+			waits[name] = "cannot write to the store: " + e.storeProblem
 		}
 	}
 	e.mu.Unlock()
 	now := e.clock.now()
 	var states []State
-	for _, of := range slices.Sorted(maps.Keys(known)) {
-		s, order := State{Name: of}, &storev1.AcmeOrder{}
-		s.Issued = e.options.Store.Get(certificatePrefix+of) != nil
-		if _, err := e.entry(orderPrefix + of).read(order); err != nil {
-			order = &storev1.AcmeOrder{}
+	for _, name := range slices.Sorted(maps.Keys(known)) {
+		s, order := State{Name: name, Issued: e.options.Store.Get(CertificatePrefix+name) != nil}, &storev1.AcmeOrder{}
+		ordering, err := e.entry(orderPrefix + name).read(order)
+		if err != nil {
+			order.Reset()
 		}
-		if at := order.GetNextAttempt(); at != nil && at.AsTime().After(now) {
-			s.Next = at.AsTime()
+		if at := storedDeadline(order.GetNextAttempt(), now); at.After(now) {
+			s.Next = at
 		}
 		switch {
-		case !needed[of] && !s.Issued:
+		case !needed[name] && !s.Issued:
 			continue
-		case !needed[of]:
+		case !needed[name]:
 			s.Reason = "no route needs it"
 			if since := order.GetUnneededSince(); since != nil {
-				s.Reason += fmt.Sprintf("; it is removed on %s", since.AsTime().Add(keepUnneeded).Format(time.DateOnly))
+				s.Reason += "; it will be removed on " + since.AsTime().Add(keepUnneeded).Format(time.DateOnly)
 			}
 		case order.GetReason() != "":
 			s.Failed, s.Reason = true, order.GetReason()
-		case waits[of] != "":
-			s.Reason = waits[of]
+		case waits[name] != "":
+			s.Reason = waits[name]
 		case !s.Issued:
-			s.Reason = "requested from the authority"
+			s.Reason = "order in progress"
+		case ordering:
+			s.Reason = "renewal in progress"
 		}
 		states = append(states, s)
 	}

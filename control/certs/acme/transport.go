@@ -1,38 +1,33 @@
 package acme
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"strconv"
 	"time"
+
+	rfc8555 "github.com/mholt/acmez/v3/acme"
 )
 
-// Limits of what an authority can cost. Its largest responses are certificate chains and directories.
 const (
-	maxResponse    = 1 << 20
+	maxResponse    = 1 << 20 // bytes; the largest responses are certificate chains
 	requestTimeout = 30 * time.Second
 )
 
-// transport limits the responses of an authority. It also records what the client library does not return: how long to wait
-// after a refused request, and the time at the authority.
+// transport bounds a CA's responses and records what the ACME library does not expose: the status, Retry-After and Date.
 type transport struct {
 	next  http.RoundTripper
 	clock *clock
 }
 
-// newHTTPClient returns the client for an authority. It uses the proxy of the environment, because a control is often in a network without
-// another way to the internet.
-func newHTTPClient(a Authority, c *clock, wrap func(http.RoundTripper) http.RoundTripper) *http.Client {
+// newHTTPClient returns the client for a CA. It honors HTTPS_PROXY, often a control node's only way to the internet.
+func newHTTPClient(ca CA, c *clock, wrap func(http.RoundTripper) http.RoundTripper) *http.Client {
 	base := http.DefaultTransport.(*http.Transport).Clone()
-	base.TLSClientConfig = &tls.Config{MinVersion: tls.VersionTLS12}
-	if a.Roots != "" {
-		base.TLSClientConfig.RootCAs = x509.NewCertPool()
-		base.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(a.Roots))
-	}
+	base.TLSClientConfig = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: ca.rootPool()}
 	base.MaxIdleConnsPerHost = maxJobs
 	var next http.RoundTripper = base
 	if wrap != nil {
@@ -41,43 +36,68 @@ func newHTTPClient(a Authority, c *clock, wrap func(http.RoundTripper) http.Roun
 	return &http.Client{Transport: &transport{next, c}, Timeout: requestTimeout}
 }
 
+// rootPool returns the roots that verify the ACME server, or nil for the system roots.
+func (ca CA) rootPool() *x509.CertPool {
+	if ca.Roots == "" {
+		return nil
+	}
+	pool := x509.NewCertPool()
+	if ca.AddSystemRoots {
+		if system, err := x509.SystemCertPool(); err == nil { // a minimal container may have none
+			pool = system
+		}
+	}
+	pool.AppendCertsFromPEM([]byte(ca.Roots))
+	return pool
+}
+
 // CloseIdleConnections is called by [http.Client.CloseIdleConnections].
 func (t *transport) CloseIdleConnections() {
 	(&http.Client{Transport: t.next}).CloseIdleConnections()
 }
 
-// refusalKey is the key of a *refusal in the context of a request.
-type refusalKey struct{}
+// lastResponseKey is the context key of a job's *lastResponse.
+type lastResponseKey struct{}
 
-// refusal is how long the last response to a job asks it to wait; 0: it does not. The requests of a job follow one another.
-type refusal struct{ retryAfter time.Duration }
+// lastResponse describes the response to a job's latest request if it was an HTTP error, and is zero otherwise.
+// A job's requests are sequential.
+type lastResponse struct {
+	status     int
+	retryAfter time.Duration
+}
 
-func withRefusal(ctx context.Context) (context.Context, *refusal) {
-	r := &refusal{}
-	return context.WithValue(ctx, refusalKey{}, r), r
+// asProblem turns a 429 or 5xx without a problem document, such as a CDN's error page, into a server problem.
+func (r *lastResponse) asProblem(err error) error {
+	if (r.status == http.StatusTooManyRequests || r.status >= 500) && isOutage(err) && !errors.As(err, new(rfc8555.Problem)) {
+		detail := fmt.Sprintf("HTTP %d %s", r.status, http.StatusText(r.status))
+		return rfc8555.Problem{Type: rfc8555.ProblemTypeServerInternal, Status: r.status, Detail: detail}
+	}
+	return err
 }
 
 // RoundTrip implements [http.RoundTripper].
 func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
+	last, ok := request.Context().Value(lastResponseKey{}).(*lastResponse)
+	if !ok {
+		last = new(lastResponse)
+	}
+	*last = lastResponse{}
 	response, err := t.next.RoundTrip(request)
 	if err != nil {
 		return nil, err
 	}
-	date, err := http.ParseTime(response.Header.Get("Date"))
-	if err == nil {
+	if date, err := http.ParseTime(response.Header.Get("Date")); err == nil {
 		t.clock.correct(date)
 	}
-	if r, ok := request.Context().Value(refusalKey{}).(*refusal); ok {
-		if r.retryAfter = 0; response.StatusCode >= 400 {
-			r.retryAfter = retryAfter(response.Header.Get("Retry-After"), t.clock.now())
-		}
+	if response.StatusCode >= 400 {
+		*last = lastResponse{response.StatusCode, parseRetryAfter(response.Header.Get("Retry-After"), t.clock.now())}
 	}
 	response.Body = &boundedBody{response.Body, maxResponse}
 	return response, nil
 }
 
-// retryAfter reads the Retry-After header: seconds, or a time. It returns 0 if there is none.
-func retryAfter(text string, now time.Time) time.Duration {
+// parseRetryAfter parses seconds or an HTTP date. It returns 0 for a missing or malformed header.
+func parseRetryAfter(text string, now time.Time) time.Duration {
 	if seconds, err := strconv.Atoi(text); err == nil && seconds >= 0 {
 		return time.Duration(min(seconds, int(maxRetryAfter/time.Second))) * time.Second
 	}
@@ -95,7 +115,7 @@ type boundedBody struct {
 
 func (b *boundedBody) Read(p []byte) (int, error) {
 	if b.left <= 0 {
-		return 0, fmt.Errorf("the response has more than %d KiB", maxResponse>>10)
+		return 0, fmt.Errorf("response larger than %d KiB", maxResponse>>10)
 	}
 	n, err := b.ReadCloser.Read(p[:min(len(p), b.left)])
 	b.left -= n

@@ -18,7 +18,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// order returns what is stored about the order of a name.
+// order returns a name's stored order.
 func (f *fixture) order(name string) *storev1.AcmeOrder {
 	m := &storev1.AcmeOrder{}
 	if err := proto.Unmarshal(f.store.Get(orderPrefix+name), m); err != nil {
@@ -29,13 +29,13 @@ func (f *fixture) order(name string) *storev1.AcmeOrder {
 
 func (f *fixture) chain(name string) []byte {
 	m := &fleetv1.IssuedCertificate{}
-	if err := proto.Unmarshal(f.store.Get(certificatePrefix+name), m); err != nil {
+	if err := proto.Unmarshal(f.store.Get(CertificatePrefix+name), m); err != nil {
 		f.t.Error(err)
 	}
 	return m.GetChainPem()
 }
 
-// change changes the settings, as an apply does.
+// change modifies the settings, like an apply.
 func (f *fixture) change(to func(*Settings)) {
 	f.mu.Lock()
 	to(&f.settings)
@@ -49,37 +49,37 @@ func TestNewLeaderContinuesTheOrder(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "a.example.com", "b.example.com", "c.example.com")
 	for _, name := range []string{"a.example.com", "b.example.com", "c.example.com"} {
 		_, stop := f.run()
-		f.await("an order of "+name, func() bool { return f.order(name).GetUrl() != "" || f.has(name)() })
+		f.await("an order of "+name, func() bool { return f.order(name).GetUrl() != "" || f.issued(name)() })
 		stop()
 	}
 	f.run()
 	for _, name := range f.settings.Names {
-		f.await(name, f.has(name))
+		f.await(name, f.issued(name))
 	}
-	if orders, accounts := f.authority.Orders(), strings.Count(f.authority.Log(), "There are now 1 accounts"); orders != 3 || accounts != 1 || strings.Contains(f.authority.Log(), "There are now 2 accounts") {
+	if orders, accounts := f.pebble.Orders(), strings.Count(f.pebble.Log(), "There are now 1 accounts"); orders != 3 || accounts != 1 || strings.Contains(f.pebble.Log(), "There are now 2 accounts") {
 		t.Errorf("%d orders and %d accounts, want 3 and 1", orders, accounts)
 	}
 }
 
-func TestRenewalWhenTheAuthorityAdvises(t *testing.T) {
+func TestRenewalFollowsARI(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "shop.example.com")
 	_, stop := f.run()
-	f.await("the first certificate", f.has("shop.example.com"))
+	f.await("the first certificate", f.issued("shop.example.com"))
 	stop()
 	first := f.chain("shop.example.com")
 	now := time.Now()
-	f.authority.SetRenewalWindow(first, now.Add(-3*time.Hour), now.Add(-2*time.Hour))
+	f.pebble.SetRenewalWindow(first, now.Add(-3*time.Hour), now.Add(-2*time.Hour))
 
-	// The certificate is three hours old, so that a renewal is not refused as one of many.
+	// The certificate is three hours old, which is past the clamp against renewal loops.
 	f.options.Now = func() time.Time { return time.Now().Add(3 * time.Hour) }
 	f.options.transport = withoutDate
 	e, _ := f.run()
 	e.mu.Lock()
-	e.adviceSpread = 0
+	e.ariSpread = 0
 	e.mu.Unlock()
 	f.await("the second certificate", func() bool { return string(f.chain("shop.example.com")) != string(first) })
-	if !strings.Contains(f.authority.Log(), "is a replacement of") {
-		t.Error("the order does not name the certificate that it replaces, and counts for rate limits")
+	if !strings.Contains(f.pebble.Log(), "is a replacement of") {
+		t.Error("the order lacks \"replaces\" and counts toward rate limits")
 	}
 }
 
@@ -87,7 +87,7 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// withoutDate lets a test have a clock of its own.
+// withoutDate removes the Date header, which would override the test's clock.
 func withoutDate(next http.RoundTripper) http.RoundTripper {
 	return roundTripper(func(r *http.Request) (*http.Response, error) {
 		response, err := next.RoundTrip(r)
@@ -100,9 +100,9 @@ func withoutDate(next http.RoundTripper) http.RoundTripper {
 
 func TestOneBadNameDoesNotBlockOthers(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "good.example.com", "elsewhere.example.com")
-	f.authority.SetAddress("elsewhere.example.com", "127.0.0.9")
+	f.pebble.SetAddress("elsewhere.example.com", "127.0.0.9")
 	e, _ := f.run()
-	f.await("the good name", f.has("good.example.com"))
+	f.await("the good name", f.issued("good.example.com"))
 	f.await("the failure", func() bool { return f.order("elsewhere.example.com").GetReason() != "" })
 	m := f.order("elsewhere.example.com")
 	if !strings.Contains(m.GetReason(), "no response from 127.0.0.9") || m.GetUrl() != "" || m.GetFailures() != 1 {
@@ -112,32 +112,32 @@ func TestOneBadNameDoesNotBlockOthers(t *testing.T) {
 	if len(states) != 2 || !states[0].Failed || states[0].Next.IsZero() || states[1].Failed || !states[1].Issued {
 		t.Errorf("states: %+v", states)
 	}
-	for key := range f.store.All(challengePrefix) {
+	for key := range f.store.All(ChallengePrefix) {
 		t.Errorf("%s is left", key)
 	}
 }
 
-func TestFallbackWhileTheAuthorityIsAway(t *testing.T) {
+func TestFallbackWhilePrimaryIsUnreachable(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "shop.example.com")
 	f.change(func(s *Settings) {
-		away := Authority{Directory: "https://127.0.0.1:1/dir"}
-		s.Authorities = []Authority{away, s.Authorities[0]}
+		away := CA{Directory: "https://127.0.0.1:1/dir"}
+		s.CAs = []CA{away, s.CAs[0]}
 	})
-	var offset atomic.Int64 // moves the clock over the pauses
+	var offset atomic.Int64 // skips the backoff
 	f.options.Now = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
 	f.options.transport = withoutDate
-	for range awayAfter {
+	for range fallbackAfter {
 		before := f.order("shop.example.com").GetAuthorityFailures()
 		_, stop := f.run()
 		f.await("a failure", func() bool { return f.order("shop.example.com").GetAuthorityFailures() > before })
 		stop()
 		offset.Add(int64(time.Hour))
 	}
-	if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, "control cannot reach the certificate authority 127.0.0.1:1: allow outgoing HTTPS") {
+	if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, "cannot reach the CA 127.0.0.1:1: allow outgoing HTTPS") {
 		t.Errorf("reason: %s", reason)
 	}
 	f.run()
-	f.await("the certificate", f.has("shop.example.com"))
+	f.await("the certificate", f.issued("shop.example.com"))
 }
 
 func TestFullDiskIsNoticedBeforeTheOrder(t *testing.T) {
@@ -151,38 +151,38 @@ func TestFullDiskIsNoticedBeforeTheOrder(t *testing.T) {
 	e, stop := f.run()
 	f.await("the reason", func() bool { return strings.Contains(e.States()[0].Reason, "no space left") })
 	stop()
-	if orders := f.authority.Orders(); orders != 0 {
+	if orders := f.pebble.Orders(); orders != 0 {
 		t.Errorf("%d orders whose key could not be stored", orders)
 	}
 	f.store.mu.Lock()
 	f.store.refuse = nil
 	f.store.mu.Unlock()
 	f.run()
-	f.await("the certificate", f.has("shop.example.com"))
+	f.await("the certificate", f.issued("shop.example.com"))
 }
 
-func TestEndedAccountIsReplaced(t *testing.T) {
+func TestDeactivatedAccountIsReplaced(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "a.example.com")
 	e, stop := f.run()
-	f.await("a certificate", f.has("a.example.com"))
-	a := e.newAuthority(f.settings.Authorities[0])
+	f.await("a certificate", f.issued("a.example.com"))
+	a := e.newClient(f.settings.CAs[0])
 	account, err := e.account(t.Context(), a, f.settings.Email)
 	if err != nil {
 		t.Fatal(err)
 	}
 	stop()
 	account.Status = rfc8555.StatusDeactivated
-	if _, err := a.client.UpdateAccount(t.Context(), account); err != nil {
+	if _, err := a.api.UpdateAccount(t.Context(), account); err != nil {
 		t.Fatal(err)
 	}
-	defer a.close()
+	defer a.api.HTTPClient.CloseIdleConnections()
 	key := a.accountKey()
 
 	f.change(func(s *Settings) { s.Names = []string{"b.example.com"} })
 	_, stop = f.run()
 	f.await("a refusal", func() bool { return f.order("b.example.com").GetReason() != "" })
 	stop()
-	if reason := f.order("b.example.com").GetReason(); !strings.Contains(reason, "less than a day old: ask the authority for the reason") {
+	if reason := f.order("b.example.com").GetReason(); !strings.Contains(reason, "less than a day after its creation: contact the CA") {
 		t.Errorf("reason: %s", reason)
 	}
 
@@ -190,13 +190,13 @@ func TestEndedAccountIsReplaced(t *testing.T) {
 	if err := proto.Unmarshal(f.store.Get(key), m); err != nil {
 		t.Fatal(err)
 	}
-	m.Created = timestamppb.New(time.Now().Add(-2 * accountLife))
+	m.Created = timestamppb.New(time.Now().Add(-2 * minAccountAge))
 	value, _ := proto.Marshal(m)
 	if err := errors.Join(f.store.Put(context.Background(), key, value, f.store.Get(key)), f.store.Put(t.Context(), orderPrefix+"b.example.com", nil, f.store.Get(orderPrefix+"b.example.com"))); err != nil {
 		t.Fatal(err)
 	}
 	f.run()
-	f.await("a certificate of the new account", f.has("b.example.com"))
+	f.await("a certificate of the new account", f.issued("b.example.com"))
 }
 
 func TestExternalAccountAndProfile(t *testing.T) {
@@ -208,21 +208,21 @@ func TestExternalAccountAndProfile(t *testing.T) {
 	if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, "ssl.acme.eab") {
 		t.Errorf("reason: %s", reason)
 	}
-	for _, c := range []struct{ profile, want string }{{"longlived", "write one of default, shortlived"}, {"shortlived", ""}} {
+	for _, c := range []struct{ profile, want string }{{"longlived", "to one of default, shortlived"}, {"shortlived", ""}} {
 		if err := f.store.Put(t.Context(), orderPrefix+"shop.example.com", nil, f.store.Get(orderPrefix+"shop.example.com")); err != nil {
 			t.Fatal(err)
 		}
 		f.change(func(s *Settings) {
-			s.Authorities[0].KeyID, s.Authorities[0].MACKey, s.Authorities[0].Profile = "kid-1", mac, c.profile
+			s.CAs[0].KeyID, s.CAs[0].MACKey, s.CAs[0].Profile = "kid-1", mac, c.profile
 		})
 		_, stop = f.run()
-		f.await(c.profile, func() bool { return f.has("shop.example.com")() || f.order("shop.example.com").GetReason() != "" })
+		f.await(c.profile, func() bool { return f.issued("shop.example.com")() || f.order("shop.example.com").GetReason() != "" })
 		stop()
 		if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, c.want) || c.want == "" && reason != "" {
 			t.Errorf("%s: %s", c.profile, reason)
 		}
 	}
-	leaf, _ := leafOf(f.store.Get(certificatePrefix + "shop.example.com"))
+	leaf := parseCertificate(f.store.Get(CertificatePrefix + "shop.example.com")).leaf
 	if lifetime := leaf.NotAfter.Sub(leaf.NotBefore).Round(time.Hour); lifetime != 6*24*time.Hour {
 		t.Errorf("the certificate is valid for %v", lifetime)
 	}
@@ -233,22 +233,22 @@ func TestUnneededCertificates(t *testing.T) {
 	var offset atomic.Int64
 	f.options.Now = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
 	_, stop := f.run()
-	f.await("the certificate", f.has("shop.example.com"))
+	f.await("the certificate", f.issued("shop.example.com"))
 	stop()
 
 	f.change(func(s *Settings) { s.Names = nil })
 	e, stop := f.run()
 	f.await("the mark", func() bool { return f.order("shop.example.com").GetUnneededSince() != nil })
 	stop()
-	if s := e.States(); len(s) != 1 || !strings.Contains(s[0].Reason, "no route needs it; it is removed on ") {
+	if s := e.States(); len(s) != 1 || !strings.Contains(s[0].Reason, "no route needs it; it will be removed on ") {
 		t.Errorf("states: %+v", s)
 	}
 
 	f.change(func(s *Settings) { s.Names = []string{"shop.example.com"} })
 	_, stop = f.run()
-	f.await("the mark is gone", f.has("shop.example.com"))
+	f.await("the mark is gone", f.issued("shop.example.com"))
 	stop()
-	if orders := f.authority.Orders(); orders != 1 {
+	if orders := f.pebble.Orders(); orders != 1 {
 		t.Errorf("%d orders for a name that was needed again", orders)
 	}
 
@@ -259,22 +259,22 @@ func TestUnneededCertificates(t *testing.T) {
 	offset.Store(int64(keepUnneeded + time.Minute))
 	f.run()
 	f.await("the removal", func() bool {
-		return len(f.store.Get(certificatePrefix+"shop.example.com")) == 0 && f.store.Get(orderPrefix+"shop.example.com") == nil
+		return len(f.store.Get(CertificatePrefix+"shop.example.com")) == 0 && f.store.Get(orderPrefix+"shop.example.com") == nil
 	})
 }
 
-// A new name and its DNS record come with the same apply. The authority must not look before the record is there.
-func TestOrderWaitsForTheRecordsOfTheCluster(t *testing.T) {
+// A new name and its DNS record come with the same apply. Validation must wait for the record.
+func TestOrderWaitsForAddressRecords(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "a.example.org")
 	var asked atomic.Int32
 	f.options.Published = func(name string) bool {
-		if strings.Contains(f.authority.Log(), "Attempting to validate") {
-			t.Errorf("the authority looked for %s before the record was there", name)
+		if strings.Contains(f.pebble.Log(), "Attempting to validate") {
+			t.Errorf("the CA validated %s before its record was published", name)
 		}
 		return asked.Add(1) > 3
 	}
 	f.run()
-	f.await("a.example.org", f.has("a.example.org"))
+	f.await("a.example.org", f.issued("a.example.org"))
 	if asked.Load() <= 3 {
 		t.Error("the order did not wait for the record")
 	}

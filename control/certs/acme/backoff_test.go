@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// Let's Encrypt permits five failed validations of a name in an hour.
+// Let's Encrypt allows five failed validations per name and hour.
 func TestRetriesStayInsideTheRateLimit(t *testing.T) {
 	for n := range 200 {
 		var attempts []time.Duration
 		at := time.Duration(0)
 		for failures := uint32(1); at < 48*time.Hour; failures++ {
 			attempts = append(attempts, at)
-			at += retryIn(fmt.Sprint(n, ".example.com"), failures)
-			if last := attempts[len(attempts)-1]; at-last > 75*time.Minute+time.Second {
-				t.Fatalf("a corrected DNS record is noticed after %v", at-last)
-			}
+			at += retryDelay(fmt.Sprint(n, ".example.com"), failures)
+		}
+		if got := at - attempts[len(attempts)-1]; got != 24*time.Hour {
+			t.Fatalf("the delay after two days is %v, want 24h", got)
 		}
 		for i := 5; i < len(attempts); i++ {
 			if attempts[i]-attempts[i-5] < time.Hour {
@@ -56,7 +56,7 @@ func TestRetryAfter(t *testing.T) {
 		"": 0, "soon": 0, "-5": 0, "120": 2 * time.Minute, "99999999999": maxRetryAfter, "999999999999999999999999": 0,
 		now.Add(time.Hour).Format(http.TimeFormat): time.Hour, now.Add(-time.Hour).Format(http.TimeFormat): 0, now.AddDate(9, 0, 0).Format(http.TimeFormat): maxRetryAfter,
 	} {
-		if got := retryAfter(text, now); got != want {
+		if got := parseRetryAfter(text, now); got != want {
 			t.Errorf("%q: %v, want %v", text, got, want)
 		}
 	}
@@ -68,16 +68,16 @@ func TestRenewalDates(t *testing.T) {
 		days := map[time.Duration]bool{}
 		for serial := range int64(100) {
 			leaf := &x509.Certificate{SerialNumber: big.NewInt(serial), NotBefore: start, NotAfter: start.Add(lifetime)}
-			plan := scheduled(leaf, start, adviceSpread)
+			plan := defaultRenewal(leaf, start, ariSpread)
 			share := float64(plan.at.Sub(start)) / float64(lifetime)
 			if share < 0.61 || share > 0.67 {
 				t.Errorf("%v: renewed after %.2f of the lifetime", lifetime, share)
 			}
 			days[plan.at.Sub(start)] = true
 			for name, window := range map[string][2]time.Duration{
-				"before the certificate": {-time.Hour, -time.Minute}, "after its end": {lifetime * 2, lifetime * 3}, "turned round": {lifetime, 0},
+				"before the certificate": {-time.Hour, -time.Minute}, "after its end": {lifetime * 2, lifetime * 3}, "reversed": {lifetime, 0},
 			} {
-				at := advised(leaf, start.Add(window[0]), start.Add(window[1]), start).at.Sub(start)
+				at := timeInWindow(leaf, start.Add(window[0]), start.Add(window[1])).Sub(start)
 				if at < min(2*time.Hour, lifetime/3) || at > lifetime*5/6 {
 					t.Errorf("%v, a window %s: renewed after %v", lifetime, name, at)
 				}

@@ -1,0 +1,115 @@
+package acme
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"net/url"
+	"sync"
+	"time"
+
+	rfc8555 "github.com/mholt/acmez/v3/acme"
+)
+
+// The rate of new orders. Let's Encrypt accepts 300 per account in three hours; the rest is left for other clients.
+const (
+	orderBurst    = 250
+	orderInterval = 45 * time.Second
+)
+
+const waitingForRateLimit = "waiting for the CA's rate limit on new orders"
+
+// caClient is a CA's client and the state that all names share.
+type caClient struct {
+	CA
+	api *rfc8555.Client
+
+	accountMu sync.Mutex // serializes creating and replacing the account
+
+	mu           sync.Mutex // guards the fields below
+	outages      uint32     // consecutive
+	problem      string     // the last outage's reason
+	pausedUntil  time.Time  // no requests until then
+	limitedUntil time.Time  // no new orders until then
+	orders       bucket
+}
+
+func (e *Engine) newClient(ca CA) *caClient {
+	return &caClient{
+		CA: ca, orders: bucket{burst: orderBurst, interval: orderInterval},
+		api: &rfc8555.Client{
+			Directory: ca.Directory, HTTPClient: newHTTPClient(ca, &e.clock, e.options.transport),
+			UserAgent: e.options.UserAgent, PollTimeout: validationTimeout,
+		},
+	}
+}
+
+// accountKey returns the store key of the account.
+func (c *caClient) accountKey() string {
+	h := sha256.Sum256([]byte(c.Directory + "\n" + c.KeyID))
+	return accountPrefix + hex.EncodeToString(h[:16])
+}
+
+// host returns the CA's name for messages.
+func (c *caClient) host() string {
+	if u, err := url.Parse(c.Directory); err == nil && u.Host != "" {
+		return u.Host
+	}
+	return c.Directory
+}
+
+// readyAt returns when the CA accepts requests again, and the reason if that is after now. newOrder says whether the
+// caller is subject to the rate limit on new orders.
+func (c *caClient) readyAt(now time.Time, newOrder bool) (at time.Time, reason string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	at = now
+	if c.pausedUntil.After(at) {
+		at, reason = c.pausedUntil, c.problem
+	}
+	if newOrder && c.limitedUntil.After(at) {
+		at, reason = c.limitedUntil, waitingForRateLimit
+	}
+	return at, reason
+}
+
+// isUnavailable reports whether even names that have not failed themselves should try the fallback CA.
+func (c *caClient) isUnavailable(now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pause := c.pausedUntil.Sub(now)
+	return pause > 0 && c.outages >= fallbackAfter || pause > maxPause || c.limitedUntil.After(now)
+}
+
+// reportOutage pauses requests to the CA, and reports whether this is the start of an outage.
+func (c *caClient) reportOutage(now time.Time, problem string, retryAfter time.Duration) (first bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pausedUntil.After(now) {
+		return false // a concurrent job saw the same failure
+	}
+	c.outages++
+	c.problem, c.pausedUntil = problem, now.Add(max(retryAfter, exponential(minPause, maxPause, c.outages)))
+	return c.outages == 1
+}
+
+// resume ends an outage.
+func (c *caClient) resume() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.outages, c.problem, c.pausedUntil = 0, "", time.Time{}
+}
+
+// takeOrder permits a new order and returns 0, or returns how long to wait.
+func (c *caClient) takeOrder(now time.Time) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.orders.take(now)
+}
+
+// limitOrders suspends new orders for all names.
+func (c *caClient) limitOrders(now time.Time, retryAfter time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.limitedUntil = now.Add(max(retryAfter, orderInterval))
+	c.orders.pause(now, retryAfter)
+}
