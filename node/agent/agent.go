@@ -1,11 +1,12 @@
-// Package agent connects a node to control. It enrols the node, keeps a stream to one control open, receives bundles, lets the node prepare and
-// serve them, and reports the node's status. It stores the last known good bundle on disk, so that the node serves before it has reached a
-// control. If a bundle crashes the process repeatedly, the agent returns to the previous one.
+// Package agent connects a node to the control plane. It enrolls the node, keeps a stream open to one control
+// node, prepares and activates the bundles it receives, and reports the node's status. It stores the last
+// known good bundle on disk, so the node can serve before it reaches a control node, and falls back to the
+// previous bundle if the current one crashes the process repeatedly.
 //
-// The package does not forward requests and does not gossip. It passes on what control sends for gossip.
+// The package neither forwards requests nor gossips; it only passes on gossip keys and seeds.
 //
-// Order of calls: [LoadIdentity] or [Enroll], [New], [Agent.Boot], [Agent.Run]. Call [Agent.Stopping] as soon as the process is asked to stop.
-// If the identity is damaged: [DegradedIdentity], [New], [Agent.Boot], [Agent.RunDegraded].
+// Call [LoadIdentity] or [Enroll], then [New], [Agent.Boot] and [Agent.Run]. Call [Agent.Stopping] as soon as
+// shutdown is requested. If the identity is corrupt, use [DegradedIdentity] and [Agent.RunDegraded] instead.
 package agent
 
 import (
@@ -37,48 +38,49 @@ import (
 
 // Options configure an Agent.
 type Options struct {
-	// Node is driven by the agent alone. Required.
+	// Node is required. Only the agent may change it.
 	Node *node.Node
-	// Identity of the node. Required.
+	// Identity is required.
 	Identity *Identity
-	// Controls are the configured addresses, at least one. The node also uses those that control sends.
+	// Controls lists at least one control node address. The agent also uses addresses learned over the
+	// stream.
 	Controls []string
-	// GossipControls returns the addresses of controls that gossip knows: a control that has moved announces the new one there. They are
-	// only hints, since a control proves by its certificate that it is one. Nil: none.
+	// GossipControls optionally returns control node addresses learned through gossip, so that the agent
+	// finds a control node that has moved. They are only hints; the TLS handshake verifies the peer.
 	GossipControls func() []string
 	// DataDir holds the identity and the bundles. Required.
 	DataDir string
-	// Version is reported to control.
+	// Version is reported to the control node.
 	Version string
-	// BootID is the id of the process that this one replaces, see [Agent.Replace]. Empty: the agent generates one.
+	// BootID is the ID of the process being replaced; see [Agent.Replace]. If empty, a new ID is generated.
 	BootID string
-	// Gossip returns the node's gossip address for Status. Nil: none.
+	// Gossip optionally returns the node's gossip address for status reports.
 	Gossip func() string
-	// OnIdentity is called when a stream begins, and when control sends a new voucher or new keys. An error means that the keys are
-	// not in use. Nil: not called.
+	// OnIdentity, if non-nil, is called when a stream opens and when a new voucher or new keys arrive. An
+	// error means that the keys are not in use.
 	OnIdentity func(*Identity) error
-	// OnCopied is called when another process turns out to use the node's identity (true), and when control accepts this one after all
-	// (false). Nil: not called.
+	// OnCopied, if non-nil, is called with true when another process is found to use the node's identity, and
+	// with false when a control node accepts this process again.
 	OnCopied func(copied bool)
-	// Peers returns the members of the cluster that serve a release. The agent fetches releases from them while it has no control. Nil:
-	// never.
+	// Peers optionally returns the cluster members that serve a release. The agent fetches releases from them
+	// while no control node is reachable.
 	Peers func() []Peer
-	// Ephemeral makes control end the node's registration as soon as the node disconnects.
+	// Ephemeral asks the control node to unregister the node as soon as it disconnects.
 	Ephemeral bool
-	// PublicAddresses are the IP addresses at which clients reach the node, for DNS records. Nil: control uses the one that the node listens on
-	// or connects from.
+	// PublicAddresses are the node's IP addresses for DNS records. If nil, the control node uses the node's
+	// listen address or the source address of its stream.
 	PublicAddresses []string
-	// Token is the join token for enrolling again: in the new cluster of a control that has lost its data, or after the
-	// registration of an ephemeral node has ended. Empty: never.
+	// Token is an optional join token, used to enroll again after an ephemeral node was unregistered, or
+	// after a control node lost its data and created a new cluster.
 	Token string
 	// Logger is required.
 	Logger *slog.Logger
-	// Now is the clock for certificate renewal and trials; nil: time.Now.
+	// Now is the clock for certificate renewal and trials. If nil, time.Now is used.
 	Now func() time.Time
 }
 
-// Agent connects a node to control. One goroutine calls Boot, and then Run or RunDegraded. Only Stopping, Control, Controls, Served,
-// BundleForPeers, PeerIdentity and PeerFetches are safe to call from others.
+// Agent connects a node to the control plane. A single goroutine calls Boot, then Run or RunDegraded. Other
+// goroutines may call only Stopping, Control, Controls, Served, BundleForPeers, PeerIdentity and PeerFetches.
 type Agent struct {
 	options   Options
 	identity  atomic.Pointer[Identity]
@@ -87,41 +89,43 @@ type Agent struct {
 	served    atomic.Pointer[servedBundle]
 	peers     peerCounts
 	connected atomic.Bool            // whether disconnectedSince is zero
-	control   atomic.Pointer[string] // address of the connected control, or nil
+	control   atomic.Pointer[string] // address of the connected control node, or nil
 
-	// mu is held while the node is changed: for each event of control's stream, and while a peer's bundle is activated. It guards the
-	// fields below, except loggedErrors, which belongs to Run's goroutine.
+	// mu is held while the node is modified: for each stream event, and while a peer's bundle is activated.
+	// It guards the fields below except loggedErrors, which is owned by Run's goroutine.
 	mu   sync.Mutex
 	disk diskState
-	// disconnectedSince is when the last control was lost; zero while one is connected.
+	// disconnectedSince is when the last stream was lost, or zero while connected.
 	disconnectedSince time.Time
-	// sourcePeer is the peer that the served release came from; empty if it came from control or from disk.
+	// sourcePeer is the peer that supplied the active release, if any.
 	sourcePeer string
 
-	appliedBundle *bundle.Bundle // what the node serves; nil: nothing
+	appliedBundle *bundle.Bundle // the active bundle, or nil
 	bootPending   bool           // the bundle on disk could not be served yet
 	refusals      []*fleetv1.Refusal
-	loggedErrors  map[string]string // the last logged error for each control, by address
-	// gossipKeysDigest identifies the gossip keys in use; nil if there are none. It is reported only when the keys are on disk as well.
+	loggedErrors  map[string]string // last logged error, by control node address
+	// gossipKeysDigest identifies the gossip keys in use, if any. It is reported only once the keys are on
+	// disk.
 	gossipKeysDigest []byte
-	// releaseKeysUnused means that gossip could not use the trusted release keys.
+	// releaseKeysUnused is set if gossip rejected the trusted release keys.
 	releaseKeysUnused bool
 	issued            issuedState
-	// identityUnsaved means that the identity on disk is outdated.
+	// identityUnsaved is set while the identity on disk is stale.
 	identityUnsaved bool
-	// unregistered means that control no longer accepts the node's identity, and revoked that this happened while the node was connected.
+	// unregistered is set if the control node no longer accepts the node's identity; revoked is set if that
+	// happened while the node was connected.
 	unregistered, revoked bool
-	// certificateRejected means that a control rejected the node's certificate, so it has to be renewed first.
+	// certificateRejected is set if the certificate must be renewed before the next connection.
 	certificateRejected bool
-	// foreign means that the node serves a bundle of a cluster that it has left.
+	// foreign is set while the node serves a bundle from its previous cluster.
 	foreign bool
-	// started is when this process began, see copied.go.
+	// started is the process start time; see copied.go.
 	started time.Time
-	// copied means that another process uses the node's identity.
+	// copied is set if another process uses the node's identity.
 	copied bool
-	// renewed is when the certificate was last renewed; zero: not since the start.
+	// renewed is when this process last renewed the certificate, or zero.
 	renewed time.Time
-	// replaced means that another process continues as this node: see Replace.
+	// replaced is set once another process has taken over; see Replace.
 	replaced bool
 }
 
@@ -135,7 +139,8 @@ func New(o Options) (*Agent, error) {
 		return nil, err
 	}
 	if err := saveReleaseKey(o.DataDir, releaseKeyFile, o.Identity.ReleaseKey); err != nil {
-		o.Logger.Warn("cannot save the release key; if the identity is damaged later, this node cannot serve the bundle on its disk", "error", err)
+		o.Logger.Warn("cannot save the release key; this node needs it to serve from disk if its identity file is corrupted",
+			"error", err)
 	}
 	boot := make([]byte, 8)
 	rand.Read(boot)
@@ -143,7 +148,7 @@ func New(o Options) (*Agent, error) {
 	a.issued.version = &fleetv1.IssuedVersion{}
 	a.disk = diskState{directory: directory, stage: directory.Stage, trial: openTrial(directory, o.Now, o.Logger)}
 	if mark := a.disk.trial.mark; mark != nil {
-		a.disk.epoch = mark.Release.GetEpoch() // it was served, or it would have no mark
+		a.disk.epoch = mark.Release.GetEpoch() // a trial mark implies that the release was served
 	}
 	a.identity.Store(o.Identity)
 	a.warnOfReleaseKeys()
@@ -161,7 +166,7 @@ func (a *Agent) locked(act func() error) error {
 	return act()
 }
 
-// controlDisconnected records the loss of control. The caller holds mu.
+// controlDisconnected records the loss of the stream. The caller holds mu.
 func (a *Agent) controlDisconnected() {
 	if a.disconnectedSince.IsZero() {
 		a.disconnectedSince = a.options.Now()
@@ -170,7 +175,7 @@ func (a *Agent) controlDisconnected() {
 	}
 }
 
-// Control returns the address of the connected control, or "". It is safe for concurrent use.
+// Control returns the address of the connected control node, or "". It is safe for concurrent use.
 func (a *Agent) Control() string {
 	if address := a.control.Load(); address != nil {
 		return *address
@@ -178,7 +183,7 @@ func (a *Agent) Control() string {
 	return ""
 }
 
-// Controls returns the addresses of all known controls. It is safe for concurrent use.
+// Controls returns the addresses of all known control nodes. It is safe for concurrent use.
 func (a *Agent) Controls() []string {
 	all := slices.Concat(a.options.Controls, a.identity.Load().Controls, a.gossipControls())
 	slices.Sort(all)
@@ -192,11 +197,11 @@ func (a *Agent) gossipControls() []string {
 	return validAddresses(a.options.GossipControls())
 }
 
-// Stopping records that the process was asked to stop. From now on, its end does not count as a crash of the served release. Call it
-// before the node drains; the end of Run's context has the same effect later.
+// Stopping records that shutdown was requested, so that the exit does not count as a crash of the active
+// release. Call it before the node drains. Canceling Run's context has the same effect, but later.
 func (a *Agent) Stopping() { a.disk.trial.pause() }
 
-// reportRefusals keeps refusals for Status, and logs the new ones.
+// reportRefusals stores refusals for status reports and logs new ones.
 func (a *Agent) reportRefusals(release *fleetv1.Release, what string, refusals []*fleetv1.Refusal) {
 	for i, r := range refusals {
 		if i >= len(a.refusals) || a.refusals[i].GetReason() != r.GetReason() {
@@ -206,8 +211,8 @@ func (a *Agent) reportRefusals(release *fleetv1.Release, what string, refusals [
 	a.refusals = refusals
 }
 
-// Run keeps a stream to a control open until ctx ends. Then it announces that the node leaves, and returns when all its goroutines have
-// ended.
+// Run keeps a stream open to a control node until ctx is done. It then announces that the node is leaving and
+// waits for its goroutines to exit.
 func (a *Agent) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	watching.Go(func() { a.disk.trial.watch(ctx) })
@@ -216,7 +221,7 @@ func (a *Agent) Run(ctx context.Context) {
 	}
 	defer watching.Wait()
 	defer func() {
-		_ = a.locked(func() error { a.saveIssued(true); return nil }) // a new process has saved its own
+		_ = a.locked(func() error { a.saveIssued(true); return nil }) // a successor has saved its own copy
 	}()
 	var round controlRound
 	for ctx.Err() == nil {
@@ -246,7 +251,7 @@ func (a *Agent) Run(ctx context.Context) {
 		}
 		var moved *redirected
 		switch {
-		case to == nil: // the reasons are logged
+		case to == nil: // already logged
 		case errors.As(err, &moved):
 			a.options.Logger.Info("control is stopping; connecting to another one", "control", to.Address)
 			if round.several && moved.spread != nil {
@@ -268,10 +273,11 @@ func (a *Agent) Run(ctx context.Context) {
 	}
 }
 
-// logConnectionError logs an error once, not at each attempt.
+// logConnectionError logs an error unless it repeats the previous one for that address.
 func (a *Agent) logConnectionError(address string, err error) {
 	if _, until := a.identity.Load().Lifetime(); a.options.Now().After(until) {
-		err = fmt.Errorf("%w; the node's certificate expired on %s, and will be renewed when a control accepts it", err, until.Format(time.DateOnly))
+		err = fmt.Errorf("%w; the node's certificate expired on %s, and will be renewed when a control node accepts it",
+			err, until.Format(time.DateOnly))
 	}
 	if a.loggedErrors[address] != err.Error() {
 		a.loggedErrors[address] = err.Error()
@@ -279,18 +285,18 @@ func (a *Agent) logConnectionError(address string, err error) {
 	}
 }
 
-// maxMessageBytes limits one message from control. A resource is never split, and a single pool can fill a bundle.
+// maxMessageBytes limits a received message. Resources are never split, and a single pool can fill a bundle.
 const maxMessageBytes = bundle.MaxBytes + 1<<20
 
-// streamWindow is the fixed flow-control window: several parts of a bundle, so that a distant control need not wait after each part. With
-// a dynamic window, gRPC would send a ping for nearly every message.
+// streamWindow is the fixed flow control window. It covers several bundle parts, so that a distant control
+// node need not wait after each one. With a dynamic window, gRPC would send a ping for nearly every message.
 const streamWindow = 4 << 20
 
-// forgetDelay is how long control may take to end the registration of an ephemeral node that disconnected. If control rejects
-// the node within this time after a reconnect, the node was not revoked.
+// forgetDelay is the time a control node may need to unregister a disconnected ephemeral node. A rejection
+// within this time after reconnecting is not a revocation.
 const forgetDelay = 5 * time.Second
 
-// runSession opens one stream and serves it until it fails or ctx ends.
+// runSession opens a stream and serves it until it fails or ctx is done.
 func (a *Agent) runSession(ctx context.Context, to *established) error {
 	a.unregistered = false
 	conn, err := a.dial(to)
@@ -307,7 +313,7 @@ func (a *Agent) runSession(ctx context.Context, to *established) error {
 			return err
 		}
 	}
-	// The stream outlives ctx by a moment, to send Leaving.
+	// The stream briefly outlives ctx in order to send Leaving.
 	streamCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	opened := context.AfterFunc(ctx, cancel)
@@ -321,7 +327,7 @@ func (a *Agent) runSession(ctx context.Context, to *established) error {
 	c := newSession(a, to, conn, stream, cancel)
 	defer c.close()
 	err = c.run(ctx)
-	// Control decides whether the certificate has expired: its clock may be ahead of the node's.
+	// The control node's verdict on expiry wins, since its clock may be ahead of ours.
 	a.certificateRejected = status.Code(err) == codes.Unauthenticated
 	a.unregistered = status.Code(err) == codes.PermissionDenied
 	a.revoked = a.revoked || a.unregistered && !c.welcomed.IsZero() && a.options.Now().Sub(c.welcomed) > forgetDelay
@@ -337,7 +343,9 @@ func (a *Agent) dial(to *established) (*grpc.ClientConn, error) {
 		grpc.WithContextDialer(to.Dial),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: grpcbackoff.DefaultConfig, MinConnectTimeout: handshakeTimeout}),
 		grpc.WithTransportCredentials(a.controlCredentials(to)),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{
+			Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true,
+		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes)),
 		grpc.WithStaticStreamWindowSize(streamWindow),
 		grpc.WithStaticConnWindowSize(streamWindow),
@@ -349,8 +357,8 @@ func (a *Agent) dial(to *established) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// plainError strips the gRPC prefix from an error, such as `connection error: desc = "transport: Error while dialing: …"`. The network's
-// own error remains.
+// plainError strips gRPC prefixes such as `connection error: desc = "transport: Error while dialing: …"`,
+// leaving the underlying network error.
 func plainError(err error) error {
 	s, ok := status.FromError(err)
 	if !ok || err == nil {
@@ -389,10 +397,11 @@ func refusal(field string, err error) []*fleetv1.Refusal {
 	return []*fleetv1.Refusal{{Field: field, Reason: sanitize(err.Error())}}
 }
 
-// maxTextBytes limits a text that is sent to control.
+// maxTextBytes limits a string sent to the control node.
 const maxTextBytes = 1 << 10
 
-// sanitize makes a text valid for a protobuf message. It may quote foreign input, and a string that is not UTF-8 would end the stream.
+// sanitize makes text safe for a protobuf string field. The text may quote untrusted input, and invalid UTF-8
+// would abort the stream.
 func sanitize(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxTextBytes)], "\uFFFD")
 }

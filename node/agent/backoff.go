@@ -7,26 +7,26 @@ import (
 	"time"
 )
 
-// backoff returns growing pauses between attempts. Each pause is random within its whole range ("full jitter"), so that a fleet that lost
-// its control does not return in one burst. The zero value starts with the shortest range.
+// backoff computes exponential delays with full jitter, so that nodes do not all reconnect at once. The zero
+// value is ready to use.
 type backoff struct {
 	limit time.Duration
-	// shortest is the first range; 0: shortestPause.
+	// shortest is the initial upper bound. Zero means shortestPause.
 	shortest time.Duration
-	// override is the range of the next pause only; nil: none.
+	// override, if non-nil, is the upper bound for the next delay only.
 	override *time.Duration
 }
 
 const (
 	shortestPause = 250 * time.Millisecond
 	longestPause  = 5 * time.Second
-	// alternativePause is the first range if there is another control. It is short because an apply waits for nodes that have just lost
-	// their control.
+	// alternativePause is the initial upper bound if another control node is available. It is short because
+	// an apply waits for nodes that have just lost their stream.
 	alternativePause = 100 * time.Millisecond
 )
 
-// overrideNext sets the range of the next pause only. A control that stops requests it, so that its nodes do not reconnect all
-// at once.
+// overrideNext sets the upper bound for the next delay only. A stopping control node uses it to spread out
+// reconnects.
 func (b *backoff) overrideNext(limit time.Duration) {
 	limit = min(max(limit, 0), longestPause)
 	b.override = &limit
@@ -43,7 +43,7 @@ func (b *backoff) next() time.Duration {
 
 func (b *backoff) reset() { b.limit = 0 }
 
-// wait blocks for the next pause, or until ctx ends, and then returns the cause.
+// wait sleeps for the next delay. If ctx is done first, it returns the cause.
 func (b *backoff) wait(ctx context.Context) error { return pauseFor(ctx, b.next()) }
 
 func pauseFor(ctx context.Context, d time.Duration) error {

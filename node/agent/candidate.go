@@ -8,32 +8,33 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// candidate is a bundle that is compiled and staged on disk, ready to be served. It came from control or from a peer.
+// candidate is a bundle from a control node or peer that is compiled, staged on disk and ready to activate.
 type candidate struct {
 	release    *fleetv1.Release
 	bundle     *bundle.Bundle
 	generation *node.Generation
 	staged     *bundle.Staged // nil if a rollback could not be staged
 	stageErr   error          // why staged is nil
-	rollback   bool           // the served config is being rolled back
-	tries      uint64         // how often the release has been served, this time included
+	rollback   bool           // the active config is being rolled back
+	tries      uint64         // number of activations, including this one
 }
 
-// isOlder reports whether a release is from the same epoch as the served one, and older. A rollback is a new revision, so an older one
-// means that control has lost data.
+// isOlder reports whether offered precedes served within the same epoch. A rollback creates a new revision,
+// so an older one means that the control node has lost data.
 func isOlder(offered, served *fleetv1.Release) bool {
 	return served != nil && offered.GetEpoch() == served.GetEpoch() && offered.GetRevision() < served.GetRevision()
 }
 
-// prepare compiles and stages a bundle whose signature was verified. The refusals are nil on success. rollback is
-// set if the control node has marked the offer as one.
+// prepare compiles and stages a verified bundle. The refusals are nil on success. rollback is set if the
+// control node marked the offer as a rollback.
 func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback bool) (*candidate, []*fleetv1.Refusal) {
 	switch served := a.applied(); {
 	case release.GetEpoch() < a.disk.epoch:
-		return nil, refusal("", fmt.Errorf("the bundle has epoch %d, but the node has already served epoch %d: control has lost its newer data; pyservectl restore begins a higher epoch", release.GetEpoch(), a.disk.epoch))
+		return nil, refusal("", fmt.Errorf("the bundle has epoch %d, but the node has already served epoch %d: "+
+			"control has lost its newer data; pyservectl restore starts a higher epoch", release.GetEpoch(), a.disk.epoch))
 	case isOlder(release, served):
-		return nil, refusal("", fmt.Errorf("the node serves revision %d of the same epoch, which this control does not have: it has lost data; restore a backup, which begins another epoch",
-			served.GetRevision()))
+		return nil, refusal("", fmt.Errorf("the node serves revision %d of the same epoch, "+
+			"which this control node does not have: it has lost data; restore a backup to start a new epoch", served.GetRevision()))
 	}
 	if failed := a.disk.trial.failed(); failed != nil && sameRelease(failed, release) {
 		return nil, refusal("", crashError{release.GetRevision()})
@@ -52,9 +53,9 @@ func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback boo
 	return c, nil
 }
 
-// serve activates a candidate. It returns false if the node is draining. The trial mark is written before the activation, so that an
-// immediate crash counts. The bundle becomes current on disk afterwards: if the disk fails now, the node still serves the same revision as
-// the others, and reports the problem.
+// serve activates a candidate, and returns false if the node is draining. The trial mark is written first, so
+// that an immediate crash is counted. The bundle is committed to disk last: if that fails, the node still
+// serves the same revision as its peers and reports the problem.
 func (a *Agent) serve(c *candidate) bool {
 	replaced := a.applied()
 	previousPassed := a.passedTrial() && !c.rollback // a rolled-back bundle must not become the fallback
@@ -78,7 +79,7 @@ func (a *Agent) serve(c *candidate) bool {
 	return true
 }
 
-// servedBundle is what the node serves, for other goroutines.
+// servedBundle publishes the active bundle to other goroutines.
 type servedBundle struct {
 	release *fleetv1.Release
 	bundle  *bundle.Bundle
@@ -89,7 +90,7 @@ func (a *Agent) setServed(release *fleetv1.Release, b *bundle.Bundle) {
 	a.served.Store(&servedBundle{release, b})
 }
 
-// Served returns what the node serves, or nil. It is safe for concurrent use.
+// Served returns the active release and bundle, or nil. It is safe for concurrent use.
 func (a *Agent) Served() (*fleetv1.Release, *bundle.Bundle) {
 	served := a.served.Load()
 	if served == nil {
@@ -98,8 +99,8 @@ func (a *Agent) Served() (*fleetv1.Release, *bundle.Bundle) {
 	return served.release, served.bundle
 }
 
-// BundleForPeers returns what the node serves, or nil while a control is connected. Peers then get the bundle from that
-// control, which knows the revoked nodes. It is safe for concurrent use.
+// BundleForPeers is like Served, but returns nil while a control node is connected. Peers should then use the
+// control node, which knows which nodes are revoked. It is safe for concurrent use.
 func (a *Agent) BundleForPeers() (*fleetv1.Release, *bundle.Bundle) {
 	served := a.served.Load()
 	if served == nil || a.connected.Load() {

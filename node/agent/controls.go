@@ -12,22 +12,23 @@ import (
 	"github.com/pyserve/pyserve/cluster/dialer"
 )
 
-// maxControls limits how many controls a node remembers.
+// maxControls limits the number of remembered control node addresses.
 const maxControls = 32
 
-// controlRound tries all known controls once, then starts again. The order is random, so that the nodes of a lost control spread over the
-// others. The zero value is ready for use.
+// controlRound tries each known control node once per round. The order is random, so that the clients of a
+// failed control node spread over the others. The zero value is ready to use.
 type controlRound struct {
 	tried map[string]bool // in this round
 	last  string
-	// silent are the addresses that did not respond to the last attempt. They come last, because each may take until a timeout.
+	// silent holds the addresses that failed their last attempt. They are tried last, since each may time
+	// out.
 	silent map[string]bool
-	// several means that there is more than one control.
+	// several is set if more than one control node is known.
 	several bool
 }
 
-// next returns the addresses that remain in this round, in the order in which to try them. A new round does not start with the last
-// address if there is another.
+// next returns the remaining addresses of this round in dialing order. A new round avoids starting with the
+// most recently used address.
 func (c *controlRound) next(known ...[]string) []string {
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(known...))))
 	c.several = len(all) > 1
@@ -49,7 +50,7 @@ func (c *controlRound) next(known ...[]string) []string {
 	return remaining
 }
 
-// record notes whether an address has responded.
+// record stores the outcome of an attempt.
 func (c *controlRound) record(address string, responded bool) {
 	if c.tried == nil {
 		c.tried = map[string]bool{}
@@ -66,13 +67,13 @@ func (c *controlRound) record(address string, responded bool) {
 	}
 }
 
-// established is an open connection to a control.
+// established is an open connection to a control node.
 type established struct {
 	*dialer.Connection
-	foreign atomic.Bool // the last handshake showed an authority that the node does not trust
+	foreign atomic.Bool // the last handshake presented an untrusted CA
 }
 
-// connect opens a connection to the first control of the round that responds. failed gets the errors of the others.
+// connect dials the round's addresses and returns the first connection. It calls failed for each error.
 func (c *controlRound) connect(ctx context.Context, failed func(address string, err error), known ...[]string) (*established, error) {
 	addresses := c.next(known...)
 	conn, errs := dialer.First(ctx, addresses)
@@ -91,10 +92,11 @@ func (c *controlRound) connect(ctx context.Context, failed func(address string, 
 	return &established{Connection: conn}, nil
 }
 
-// handshakeTimeout limits the connection to a control, including TLS. A thousand nodes that arrive at once wait for seconds.
+// handshakeTimeout limits connection setup, including TLS, which takes seconds when a thousand nodes connect
+// at once.
 const handshakeTimeout = 10 * time.Second
 
-// validAddresses returns the endpoints that are valid addresses.
+// validAddresses filters out invalid addresses.
 func validAddresses(endpoints []string) []string {
 	var out []string
 	for _, endpoint := range endpoints[:min(len(endpoints), maxControls)] {

@@ -3,23 +3,23 @@ package agent
 import "time"
 
 const (
-	// copyProof is how long a process must have run before control's refusal proves that the identity was copied. Control refuses
-	// a process only if another one with the same identity has sent a message in the last 5 s. That cannot be the node's previous
-	// process: the lock of the data directory ensures that it ended before this one started.
+	// copyProof is the uptime after which a rejection proves that the identity was copied. A control node
+	// rejects a process only if another one with the same identity sent a message in the last 5 s. That
+	// cannot be our predecessor, which released the data directory lock before this process started.
 	copyProof = 10 * time.Second
-	// inUsePause is the range of the pause after such a refusal. It is short, so that the node soon knows whether its identity was
-	// copied.
+	// inUsePause bounds the delay after such a rejection. It is short, so that a copy is detected quickly.
 	inUsePause = 2 * time.Second
 )
 
-// identityInUse handles control's refusal of a second process with the node's identity.
+// identityInUse handles a rejection caused by another process with the same identity.
 func (a *Agent) identityInUse() {
 	a.pause.overrideNext(inUsePause)
 	if a.copied || a.options.Now().Sub(a.started) < copyProof {
-		return // after a power failure, control may not know yet that the previous process has ended
+		return // after a power failure, the previous process may still appear connected
 	}
-	a.options.Logger.Error("another process uses this node's identity, so this node is not ready and gets no changes; was its data directory copied? "+
-		"To make this a node of its own, start it with a --name that no other node has, and a join token", "node", a.identity.Load().Name)
+	a.options.Logger.Error("another process uses this node's identity, so this node is not ready and gets no changes; "+
+		"was its data directory copied? To make this a separate node, start it with a unique --name and a join token",
+		"node", a.identity.Load().Name)
 	a.setCopied(true)
 }
 

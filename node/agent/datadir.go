@@ -11,18 +11,18 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 )
 
-// bundlesDir is the directory of bundles in the data directory.
+// bundlesDir is the subdirectory of the data directory that holds bundles.
 const bundlesDir = "bundles"
 
 // DataDir is a node's data directory, locked against other processes until Close.
 type DataDir struct {
 	lock *os.File
-	// ReadOnly is the error of a test write; nil if the directory is writable.
+	// ReadOnly is the error from a test write, or nil if the directory is writable.
 	ReadOnly error
 }
 
-// OpenDataDir creates the directory with mode 0700 if needed, and locks it. It also succeeds for a directory that is not writable, since a
-// node can start from its contents.
+// OpenDataDir creates the directory with mode 0700 if needed and locks it. A read-only directory is accepted,
+// since a node can still start from it.
 func OpenDataDir(path string) (*DataDir, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, fmt.Errorf("--data-dir: %w", err)
@@ -41,24 +41,24 @@ func OpenDataDir(path string) (*DataDir, error) {
 	return &DataDir{lock: lock, ReadOnly: testWrite(path)}, nil
 }
 
-// RestrictSecrets makes the secret files of a data directory readable by their owner alone, and logs each change. A failure is
-// only logged, so that a node can start from a read-only disk.
+// RestrictSecrets makes the secret files in a data directory readable only by their owner and logs each
+// change. Failures are only logged, so that a node can start from a read-only disk.
 func RestrictSecrets(logger *slog.Logger, path string) {
 	if err := bundle.Restrict(logger, path, identityFile, issuedFile, bundlesDir); err != nil {
 		logger.Error("other users can read secret files in the data directory", "error", err)
 	}
 }
 
-// InheritDataDir returns a directory that another process has locked, and whose lock it has passed on.
+// InheritDataDir returns a DataDir for a lock inherited from another process.
 func InheritDataDir(path string, lock *os.File) *DataDir {
 	return &DataDir{lock: lock, ReadOnly: testWrite(path)}
 }
 
-// Lock returns the open lock file. The lock lasts until all processes that have the file have closed it.
+// Lock returns the open lock file. The lock is held until every process closes it.
 func (d *DataDir) Lock() *os.File { return d.lock }
 
-// openLock opens the lock file. If it cannot be created or written, opening it for reading is enough for a lock, and so is the directory
-// itself.
+// openLock opens the lock file. On a read-only disk it falls back to opening the file, or else the directory,
+// for reading, which suffices for flock.
 func openLock(path string) (*os.File, error) {
 	file := filepath.Join(path, "lock")
 	lock, err := os.OpenFile(file, os.O_CREATE|os.O_RDWR, 0o600)
@@ -81,5 +81,5 @@ func testWrite(path string) error {
 	return errors.Join(err, f.Close(), os.Remove(f.Name()))
 }
 
-// Close releases the lock. The end of the process releases it as well.
+// Close releases the lock, as does process exit.
 func (d *DataDir) Close() error { return d.lock.Close() }

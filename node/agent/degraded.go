@@ -17,11 +17,11 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 )
 
-// releaseKeyFile has a copy of the identity's release key, which verifies bundles. It is not secret. An attacker who could replace it
-// could replace the identity as well.
+// releaseKeyFile holds a copy of the public key that verifies bundles. An attacker who could replace it could
+// also replace the identity.
 const releaseKeyFile = "release-key.pem"
 
-// earlierKeyFile has the release key of the cluster that the node belonged to before, see joinCluster.
+// earlierKeyFile holds the release key of the node's previous cluster; see joinCluster.
 const earlierKeyFile = "earlier-release-key.pem"
 
 const (
@@ -29,15 +29,15 @@ const (
 	maxReleaseKeyBytes = 4 << 10
 )
 
-// DegradedIdentity returns an identity with the release key only, for a node whose identity file is damaged. It can verify the bundles on
-// disk, but not connect to anything. Use it with [Agent.RunDegraded].
+// DegradedIdentity returns an identity with only the release key, for a node whose identity file is corrupt.
+// It can verify bundles on disk but cannot connect to anything. Use it with [Agent.RunDegraded].
 func DegradedIdentity(dataDir, name string) (*Identity, error) {
 	key, err := loadReleaseKey(dataDir, releaseKeyFile)
 	if err != nil {
 		return nil, err
 	}
 	id := &Identity{Name: name, ReleaseKey: key}
-	id.releaseKeys, _ = loadReleaseKeys(dataDir) // New warns of errors
+	id.releaseKeys, _ = loadReleaseKeys(dataDir) // New logs any error
 	return id, nil
 }
 
@@ -75,7 +75,7 @@ func parseReleaseKey(data []byte) (ed25519.PublicKey, error) {
 	return release, nil
 }
 
-// saveReleaseKey writes the release key unless the file has it already.
+// saveReleaseKey writes the release key unless the file is up to date.
 func saveReleaseKey(dataDir, file string, key ed25519.PublicKey) error {
 	if known, err := loadReleaseKey(dataDir, file); err == nil && known.Equal(key) {
 		return nil
@@ -91,8 +91,8 @@ func saveReleaseKey(dataDir, file string, key ed25519.PublicKey) error {
 	return nil
 }
 
-// writeAtomically writes a file of the data directory with mode 0600, and syncs it. After a crash, the file is either the old or the new
-// one.
+// writeAtomically writes a file of the data directory with mode 0600, and syncs it. After a crash, the file
+// is either the old or the new one.
 func writeAtomically(dataDir, name string, data []byte) error {
 	f, err := os.CreateTemp(dataDir, name+"-*.tmp") // mode 0600
 	if err != nil {
@@ -113,8 +113,8 @@ func writeAtomically(dataDir, name string, data []byte) error {
 // degradedLogInterval is how often a degraded node logs its state.
 const degradedLogInterval = 10 * time.Minute
 
-// RunDegraded replaces Run for a node with a [DegradedIdentity]. The node serves what Boot loaded until ctx ends. It connects to no
-// control, does not gossip, and logs the reason regularly.
+// RunDegraded replaces Run for a node with a [DegradedIdentity]. The node serves the bundle loaded by Boot
+// until ctx is done, without a control connection or gossip, and logs the reason periodically.
 func (a *Agent) RunDegraded(ctx context.Context, why error) {
 	var watching sync.WaitGroup
 	watching.Go(func() { a.disk.trial.watch(ctx) })
@@ -122,7 +122,8 @@ func (a *Agent) RunDegraded(ctx context.Context, why error) {
 	again := time.NewTicker(degradedLogInterval)
 	defer again.Stop()
 	for {
-		a.options.Logger.Error("this node cannot connect to control: it serves its last known good bundle and receives no changes until it is enrolled again", "reason", why)
+		a.options.Logger.Error("this node cannot connect to control: it serves its last known good bundle "+
+			"and receives no changes until it is enrolled again", "reason", why)
 		select {
 		case <-again.C:
 		case <-ctx.Done():

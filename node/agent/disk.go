@@ -9,32 +9,32 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// diskState is what the agent knows of the bundles on its disk.
+// diskState tracks the bundles on disk.
 type diskState struct {
 	directory *bundle.Directory
 	// stage is directory.Stage, except in tests.
 	stage   func(*fleetv1.Release, *bundle.Bundle, uint64) (*bundle.Staged, error)
 	trial   *trial
-	stored  *fleetv1.Release // what the next start would serve; nil: nothing usable
+	stored  *fleetv1.Release // the release that a restart would serve, or nil
 	current bool             // stored is the current bundle, not the previous one
 	epoch   uint64           // the highest epoch seen; lower ones are rejected
-	skipped error            // why the current bundle, or both, cannot be used; nil: it can
-	unsaved *unsaved         // nil: the served release is on disk
+	skipped error            // why a bundle on disk is unusable, or nil
+	unsaved *unsaved         // nil if the active release is on disk
 }
 
-// unsaved is a served release that could not be saved.
+// unsaved is an active release that could not be saved.
 type unsaved struct {
 	release *fleetv1.Release
 	bundle  *bundle.Bundle
 	reason  error
-	next    time.Time // when to try again
+	next    time.Time // time of the next attempt
 }
 
-// savePause is the time between two attempts to save the served release.
+// savePause is the delay between attempts to save the active release.
 const savePause = 30 * time.Second
 
-// load returns the bundle to boot from. That is the current one, or the previous one if the current one is damaged or has crashed the
-// process too often. If there is no other, it returns the one that crashed.
+// load returns the bundle to boot from: the current one, or the previous one if the current one is corrupt or
+// has crashed the process too often. A crashing bundle is still returned if there is no alternative.
 func (a *Agent) load() (*fleetv1.Release, *bundle.Bundle, error) {
 	m := &a.disk
 	foreign := false
@@ -42,7 +42,7 @@ func (a *Agent) load() (*fleetv1.Release, *bundle.Bundle, error) {
 		if foreign, err = a.verifyStored(release, b); err != nil {
 			return err
 		}
-		return b.CheckSupported() // a newer version of the program may have stored it
+		return b.CheckSupported() // it may have been stored by a newer version
 	}
 	failed := m.trial.failed()
 	release, b, skipped, err := m.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
@@ -70,8 +70,8 @@ func (a *Agent) load() (*fleetv1.Release, *bundle.Bundle, error) {
 	return release, b, nil
 }
 
-// Boot lets the node serve the last known good bundle from disk. If there is none, or if it cannot be read or served, Boot logs the reason
-// and the node waits for control.
+// Boot activates the last known good bundle from disk. If there is none or it is unusable, Boot logs the
+// reason and the node waits for a control node.
 func (a *Agent) Boot() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -114,13 +114,13 @@ func (a *Agent) boot() {
 	}
 }
 
-// passedTrial reports whether the served release is current on disk and has passed its trial.
+// passedTrial reports whether the active release is current on disk and has passed its trial.
 func (a *Agent) passedTrial() bool {
 	m := &a.disk
 	return m.current && m.unsaved == nil && sameRelease(m.stored, a.options.Node.Applied()) && !m.trial.covers(m.stored)
 }
 
-// save makes a served bundle the current one on disk. previousPassed means that the previous bundle has passed its trial.
+// save commits the active bundle to disk. previousPassed is set if the previous bundle passed its trial.
 func (a *Agent) save(staged *bundle.Staged, release *fleetv1.Release, b *bundle.Bundle, previousPassed bool) {
 	m := &a.disk
 	if err := staged.Commit(previousPassed); err != nil {
@@ -136,7 +136,7 @@ func (a *Agent) reportUnsaved(release *fleetv1.Release, b *bundle.Bundle, err er
 		"revision", release.GetRevision(), "on_disk", a.disk.stored.GetRevision(), "error", err)
 }
 
-// retrySave tries again to save the served release.
+// retrySave retries a failed save of the active release.
 func (a *Agent) retrySave() {
 	u := a.disk.unsaved
 	if u == nil || a.options.Now().Before(u.next) {
@@ -147,13 +147,13 @@ func (a *Agent) retrySave() {
 		a.reportUnsaved(u.release, u.bundle, err)
 		return
 	}
-	// The first attempt may have failed half way, so the current bundle on disk may not be good.
+	// The first attempt may have failed partway, so the current bundle on disk is not a safe fallback.
 	if a.save(staged, u.release, u.bundle, false); a.disk.unsaved == nil {
 		a.options.Logger.Info("saved the served revision", "revision", u.release.GetRevision())
 	}
 }
 
-// describeStored names what the next start would serve instead of the served release.
+// describeStored describes what a restart would serve instead of the active release.
 func (m *diskState) describeStored(served *fleetv1.Release) string {
 	switch {
 	case m.stored == nil:
@@ -164,7 +164,7 @@ func (m *diskState) describeStored(served *fleetv1.Release) string {
 	return fmt.Sprintf("revision %d", m.stored.GetRevision())
 }
 
-// notes returns the problems that status shows beside the node's state.
+// notes returns the problems to show in the node's status.
 func (a *Agent) notes() []string {
 	var notes []string
 	m := &a.disk
@@ -172,7 +172,8 @@ func (a *Agent) notes() []string {
 	case m.skipped != nil && m.stored == nil:
 		notes = append(notes, fmt.Sprintf("no usable bundle on its disk: %v", m.skipped))
 	case m.skipped != nil:
-		notes = append(notes, fmt.Sprintf("the newest bundle on its disk is not usable, so it serves the previous one until control sends another: %v", m.skipped))
+		notes = append(notes, fmt.Sprintf("the newest bundle on its disk is not usable, "+
+			"so it serves the previous one until control sends another: %v", m.skipped))
 	}
 	if u := m.unsaved; u != nil {
 		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, and a restart without control would serve %s: %v",
@@ -183,17 +184,19 @@ func (a *Agent) notes() []string {
 		notes = append(notes, "serves the last configuration of the cluster that it belonged to before")
 	}
 	if limit := a.options.Node.AtConnectionLimit(); limit > 0 {
-		notes = append(notes, fmt.Sprintf("at its limit of %d client connections: it closes idle ones for new ones; raise the limit of open files (ulimit -n) for more", limit))
+		notes = append(notes, fmt.Sprintf("at its limit of %d client connections: it closes idle ones for new ones; "+
+			"raise the open file limit (ulimit -n)", limit))
 	}
 	if failure := a.options.Node.HTTP3Failure(); failure != "" {
 		notes = append(notes, failure)
 	}
 	if a.sourcePeer != "" {
-		notes = append(notes, fmt.Sprintf("revision %d came from peer %s, because no control was reachable", a.options.Node.Applied().GetRevision(), a.sourcePeer))
+		notes = append(notes, fmt.Sprintf("revision %d came from peer %s, because no control was reachable",
+			a.options.Node.Applied().GetRevision(), a.sourcePeer))
 	}
 	if failed := m.trial.failed(); failed != nil && sameRelease(failed, a.options.Node.Applied()) {
-		notes = append(notes, fmt.Sprintf("its process crashed %d times within %s of serving revision %d; it still serves it, because there is no older one on its disk",
-			maxCrashes, trialTime, failed.GetRevision()))
+		notes = append(notes, fmt.Sprintf("its process crashed %d times within %s of serving revision %d; "+
+			"it still serves it, because there is no older one on its disk", maxCrashes, trialTime, failed.GetRevision()))
 	}
 	for i := range notes {
 		notes[i] = sanitize(notes[i])

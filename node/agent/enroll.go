@@ -26,32 +26,33 @@ import (
 
 // EnrollOptions configure Enroll.
 type EnrollOptions struct {
-	// Controls are the addresses to try, at least one.
+	// Controls lists at least one address to try.
 	Controls []string
-	// Token is the join token: four fields joined by dots, the last of which is the SHA-256 of the authority's certificate, or a
-	// pre-shared token.
+	// Token is a pre-shared token, or a join token: four dot-separated fields, the last of which is the
+	// SHA-256 of the CA certificate.
 	Token string
-	// Name is the requested name of the node.
+	// Name is the requested node name.
 	Name string
-	// DataDir is the directory for the identity. It must exist.
+	// DataDir is the existing directory in which the identity is saved.
 	DataDir string
-	// Logger gets every failed attempt, at Debug if its reason is that of the attempt before. Required.
+	// Logger is required. Repeated identical failures are logged at debug level.
 	Logger *slog.Logger
-	// OnRetry is called before each pause; nil: nothing is.
+	// OnRetry, if non-nil, is called before each retry delay.
 	OnRetry func()
 }
 
-// RefusedError means that control rejected the request for good. Do not retry.
+// RefusedError is a permanent rejection. Callers should not retry.
 type RefusedError struct {
 	Reason string
-	// foreign means that control does not know the token because it belongs to another cluster.
+	// foreign is set if the token belongs to another cluster.
 	foreign bool
 }
 
 func (e *RefusedError) Error() string { return e.Reason }
 
-// Enroll exchanges the join token for an identity, and saves it in DataDir. While no control is reachable, it retries with growing pauses
-// until ctx ends. It returns a [*RefusedError] if control rejects the node, or if the control is not the one that created the token.
+// Enroll exchanges the join token for an identity and saves it in DataDir. While no control node is
+// reachable, it retries with backoff until ctx is done. It returns a [*RefusedError] if the node is rejected
+// or the token belongs to another cluster.
 func Enroll(ctx context.Context, o EnrollOptions) (*Identity, error) {
 	o.Token = strings.TrimSpace(o.Token)
 	if err := checkToken(o.Token); err != nil {
@@ -106,12 +107,11 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	if err != nil {
 		return nil, &RefusedError{Reason: err.Error()}
 	}
-	var wrongControl atomic.Pointer[error] // set in a goroutine of gRPC
+	var wrongControl atomic.Pointer[error] // set from a gRPC goroutine
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{
 		MinVersion: tls.VersionTLS13,
 		ServerName: controlServerName,
-		// The authority is not known yet, only its hash from the token. VerifyConnection verifies the chain against the certificate with
-		// that hash.
+		// Only the CA's hash is known, from the token. VerifyConnection checks the chain against that pin.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			err := verifyPinned(state, pin)
@@ -131,10 +131,13 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unauthenticated, codes.AlreadyExists, codes.InvalidArgument, codes.PermissionDenied, codes.Unimplemented:
-		return nil, &RefusedError{Reason: fmt.Sprintf("control at %s refuses to enrol node %q: %s", address, o.Name, status.Convert(err).Message())}
+		return nil, &RefusedError{Reason: fmt.Sprintf("control at %s refuses to enrol node %q: %s",
+			address, o.Name, status.Convert(err).Message())}
 	default:
 		if wrong := wrongControl.Load(); wrong != nil {
-			return nil, &RefusedError{Reason: fmt.Sprintf("the control at %s did not create this join token: %v", address, *wrong), foreign: true}
+			return nil, &RefusedError{
+				Reason: fmt.Sprintf("the control at %s did not create this join token: %v", address, *wrong), foreign: true,
+			}
 		}
 		return nil, plainError(err)
 	}
@@ -145,15 +148,16 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	return id, id.save(o.DataDir)
 }
 
-// enrollAgain registers an ephemeral node whose registration has ended, because control could not reach it for a while or
-// because it was restarted. The node keeps its key, which its gossip messages are signed with.
+// enrollAgain registers an ephemeral node that was unregistered after an outage or a restart. The node keeps
+// its key, which signs its gossip messages.
 func (a *Agent) enrollAgain(ctx context.Context, control *established) error {
 	old := a.identity.Load()
 	request, err := old.request()
 	if err != nil {
 		return err
 	}
-	fresh, err := enrollAt(ctx, control, old.KeyPEM, request, EnrollOptions{Token: a.options.Token, Name: old.Name, DataDir: a.options.DataDir})
+	fresh, err := enrollAt(ctx, control, old.KeyPEM, request,
+		EnrollOptions{Token: a.options.Token, Name: old.Name, DataDir: a.options.DataDir})
 	if err != nil {
 		return err
 	}
@@ -163,20 +167,21 @@ func (a *Agent) enrollAgain(ctx context.Context, control *established) error {
 	return nil
 }
 
-// checkToken checks the form of a join token.
+// checkToken validates the syntax of a join token.
 func checkToken(token string) error {
 	if preshared.IsPinned(token) {
 		_, err := authorityHash(token)
 		return err
 	}
 	if _, err := preshared.Parse(preshared.Join, token); err != nil {
-		return fmt.Errorf("this is not a join token, which is the whole line of control's join-token file or a token that was chosen beforehand: %w", err)
+		return fmt.Errorf("this is not a join token, which is the whole line of control's join-token file "+
+			"or a pre-shared token: %w", err)
 	}
 	return nil
 }
 
-// pinnedToken returns the join token with the hash of the authority. A pre-shared token gets it from control, which has to
-// prove first that it knows the token.
+// pinnedToken returns the join token with its CA hash. For a pre-shared token, the hash comes from the
+// control node, which must first prove that it knows the token.
 func pinnedToken(ctx context.Context, control *established, token string) (string, error) {
 	if preshared.IsPinned(token) {
 		return token, nil
@@ -196,11 +201,12 @@ func pinnedToken(ctx context.Context, control *established, token string) (strin
 	return chosen.Pinned(proved.GetAuthority()), nil
 }
 
-// authorityHash returns the hash of the authority's certificate from a join token.
+// authorityHash extracts the CA certificate hash from a join token.
 func authorityHash(token string) (string, error) {
 	fields := strings.Split(strings.TrimSpace(token), ".")
 	if len(fields) != 4 {
-		return "", errors.New("this is not a join token, which has four fields joined by dots; use the whole line of control's join-token file")
+		return "", errors.New("this is not a join token, which has four fields joined by dots; " +
+			"use the whole line of control's join-token file")
 	}
 	if fields[0] == "psc1" {
 		return "", errors.New("this is a control token; a node joins with the line of control's join-token file")
@@ -212,19 +218,20 @@ func authorityHash(token string) (string, error) {
 	return hex.EncodeToString(raw), nil // normalized to lower case
 }
 
-// verifyPinned verifies a control's certificate against the authority with the pinned hash. Control sends the authority's certificate with
-// its own.
+// verifyPinned verifies a control node's certificate against the pinned CA, which must be in the presented
+// chain.
 func verifyPinned(state tls.ConnectionState, pin string) error {
 	at := slices.IndexFunc(state.PeerCertificates, func(c *x509.Certificate) bool {
 		sum := sha256.Sum256(c.Raw)
 		return hex.EncodeToString(sum[:]) == pin
 	})
 	if at < 1 {
-		return errors.New("it belongs to another cluster, or its authority was replaced since the token was created (none of its authorities has the hash in the token)")
+		return errors.New("it belongs to another cluster, or its CA was replaced after the token was created " +
+			"(no CA matches the hash in the token)")
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(state.PeerCertificates[at])
-	// The chain includes a new authority's certificate for the one that it replaces.
+	// During a CA rotation, the chain includes the old CA cross-signed by the new one.
 	if err := skew.Verify(state.PeerCertificates, roots, controlServerName, x509.ExtKeyUsageServerAuth, nil); err != nil {
 		return fmt.Errorf("its certificate is not valid: %w", err)
 	}

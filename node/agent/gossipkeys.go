@@ -6,13 +6,13 @@ import (
 	"slices"
 )
 
-// Limits of the gossip keys that control sends.
+// Limits on received gossip keys.
 const (
 	maxGossipKeys  = 16
 	gossipKeyBytes = 32
 )
 
-// checkGossipKeys rejects invalid keys. If they were saved, the next start could not join gossip.
+// checkGossipKeys validates keys. Saving invalid ones would keep the node out of gossip after a restart.
 func checkGossipKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(keys) > maxGossipKeys {
 		return fmt.Errorf("there must be 1 to %d keys, not %d", maxGossipKeys, len(keys))
@@ -56,8 +56,8 @@ func (s *session) activate(id *Identity) {
 	}
 }
 
-// changeKeys replaces the gossip keys within a stream. It reports the result at once, because control waits for it before the next step of
-// the rotation.
+// changeKeys replaces the gossip keys mid-stream. It reports the result immediately, because the next
+// rotation step waits for it.
 func (s *session) changeKeys(keys [][]byte) error {
 	id := *s.agent.identity.Load()
 	if s.updateKeys(&id, keys) {

@@ -26,48 +26,49 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// controlServerName is the name in every control's certificate, whatever its address. Control is identified by its certificate,
-// not by its address.
+// controlServerName is the name in every control node's certificate, regardless of its address.
 const controlServerName = "control.pyserve.internal"
 
 const identityFile = "identity.json"
 
-// identityVersion is the format of the identity file. Programs of 0.1.0 reject every key that they do not know, the
-// version included. So new fields need a file of their own while a downgrade to that version must be possible.
+// identityVersion is the format version of the identity file. Release 0.1.0 rejects unknown keys, including
+// the version, so new fields need a separate file as long as downgrading to it is supported.
 const identityVersion = 1
 
 // maxIdentityBytes limits the size of the identity file.
 const maxIdentityBytes = 1 << 20
 
-// Identity has the node's credentials, the keys that it trusts, and the addresses that it needs to start without control. It is immutable.
+// Identity holds the node's credentials, its trusted keys, and the addresses it needs to start without a
+// control node. It is immutable.
 type Identity struct {
 	Name      string `json:"name"`
 	ClusterID string `json:"cluster_id"`
 	KeyPEM    string `json:"key"`
-	// CertificatePEM has the node's certificate. During a rotation of the authority, a second one links it to the old
-	// authority, for clients that trust only that one.
+	// CertificatePEM holds the node's certificate. During a CA rotation, a cross certificate follows for
+	// clients that trust only the old CA.
 	CertificatePEM string `json:"certificate"`
-	// CAPEM has the trusted authorities. The first one issued the certificate.
+	// CAPEM holds the trusted CAs, starting with the certificate's issuer.
 	CAPEM string `json:"ca"`
 	// ReleaseKey is the first of [Identity.ReleaseKeys].
 	ReleaseKey []byte `json:"release_key"`
-	// Voucher is control's signed statement, for gossip, that Name belongs to the certificate's key. Empty: not issued yet.
+	// Voucher is the control node's signed statement, used in gossip, that Name belongs to the certificate's
+	// key. It is empty until issued.
 	Voucher     []byte   `json:"voucher,omitempty"`
 	GossipKeys  [][]byte `json:"gossip_keys,omitempty"`
 	GossipSeeds []string `json:"gossip_seeds,omitempty"`
-	// Controls are the addresses that control sent.
+	// Controls are the control node addresses learned over the stream.
 	Controls []string `json:"controls,omitempty"`
 
-	// unknown has the keys of a later version's file.
+	// unknown preserves keys written by a later version.
 	unknown datafile.Unknown
-	// releaseKeys is empty until control replaces the cluster's first release key.
+	// releaseKeys is empty until the cluster's first release key is rotated.
 	releaseKeys releaseKeys
 
 	pair tls.Certificate
 	pool *x509.CertPool
 }
 
-// ErrNotEnrolled means that the data directory has no identity.
+// ErrNotEnrolled is returned if the data directory holds no identity.
 var ErrNotEnrolled = errors.New("not enrolled yet")
 
 // LoadIdentity reads the identity from a node's data directory. It returns [ErrNotEnrolled] if there is none.
@@ -91,7 +92,7 @@ func LoadIdentity(dataDir string) (*Identity, error) {
 	if err != nil {
 		return nil, damagedError(path, err)
 	}
-	if keys, err := loadReleaseKeys(dataDir); err == nil && keys.Cluster == id.ClusterID { // New warns of errors
+	if keys, err := loadReleaseKeys(dataDir); err == nil && keys.Cluster == id.ClusterID { // New logs any error
 		id.releaseKeys = keys
 	}
 	return id, nil
@@ -101,7 +102,8 @@ func damagedError(path string, how error) error {
 	if errors.As(how, new(*datafile.VersionError)) {
 		return fmt.Errorf("%s cannot be read: %w", path, how)
 	}
-	return fmt.Errorf("%s is damaged (%w); to enrol the node anew, run pyservectl node revoke with its name, remove the file and start the node with a join token", path, how)
+	return fmt.Errorf("%s is damaged (%w); to enroll the node again, run pyservectl node revoke with its name, "+
+		"remove the file and start the node with a join token", path, how)
 }
 
 func parseIdentity(data []byte) (*Identity, error) {
@@ -120,7 +122,7 @@ func (id *Identity) check() (err error) {
 	}
 	id.pool = x509.NewCertPool()
 	if !id.pool.AppendCertsFromPEM([]byte(id.CAPEM)) {
-		return errors.New("the authority's certificate is invalid")
+		return errors.New("invalid CA certificate")
 	}
 	if len(id.ReleaseKey) != 32 || id.Name == "" || id.ClusterID == "" {
 		return errors.New("a field is missing")
@@ -128,14 +130,14 @@ func (id *Identity) check() (err error) {
 	return nil
 }
 
-// keep copies from the replaced identity what control sends only over the stream: keys, seeds and addresses.
+// keep copies the values that arrive only over the stream (keys, seeds and addresses) from the old identity.
 func (id *Identity) keep(old *Identity) {
 	id.GossipKeys, id.GossipSeeds, id.Controls, id.unknown = old.GossipKeys, old.GossipSeeds, old.Controls, old.unknown
 	id.ReleaseKey, id.releaseKeys = old.ReleaseKey, old.releaseKeys
 }
 
-// save writes the identity atomically, with mode 0600. The release keys come first: if the process ends in between, the next start still
-// has the key of the bundle on its disk.
+// save writes the identity atomically with mode 0600. The release keys are written first, so that the bundle
+// on disk can still be verified after a crash between the two writes.
 func (id *Identity) save(dataDir string) error {
 	if len(id.releaseKeys.Trusted) > 0 {
 		if err := id.releaseKeys.save(dataDir); err != nil {
@@ -150,15 +152,15 @@ func (id *Identity) save(dataDir string) error {
 	if err := json.Indent(&indented, data, "", "  "); err != nil {
 		return fmt.Errorf("encode the node's identity: %w", err)
 	}
-	// Synced to disk: if a power cut undid it, the node would need a new token.
+	// The write is synced, since a node that loses its identity needs a new token.
 	if err := writeAtomically(dataDir, identityFile, append(indented.Bytes(), '\n')); err != nil {
 		return fmt.Errorf("write the node's identity: %w", err)
 	}
 	return nil
 }
 
-// tlsConfig is for connections to control. The node presents its certificate even if it has expired, and trusts only the cluster's
-// authorities.
+// tlsConfig returns the config for dialing control nodes. It presents the certificate even if expired, and
+// trusts only the cluster's CAs.
 func (id *Identity) tlsConfig(now func() time.Time) *tls.Config {
 	return skew.Client(&tls.Config{
 		Time:         now,
@@ -177,8 +179,8 @@ func (id *Identity) Lifetime() (from, until time.Time) {
 	return id.pair.Leaf.NotBefore, id.pair.Leaf.NotAfter
 }
 
-// renewAt returns when to renew the certificate: after half of its life, plus up to a tenth. The offset is derived from the certificate,
-// so that nodes that were enrolled together do not all renew at once.
+// renewAt returns when to renew the certificate: at half its lifetime, plus up to a tenth. The offset is
+// derived from the certificate, so that nodes enrolled together do not all renew at once.
 func (id *Identity) renewAt() time.Time {
 	from, until := id.Lifetime()
 	life := until.Sub(from)
@@ -187,9 +189,9 @@ func (id *Identity) renewAt() time.Time {
 	return from.Add(life/2 + later)
 }
 
-// authority returns the hash of the authority that issued the certificate.
+// authority returns the hash of the issuing CA.
 func (id *Identity) authority() []byte {
-	block, _ := pem.Decode([]byte(id.CAPEM)) // check has verified that there is one
+	block, _ := pem.Decode([]byte(id.CAPEM)) // validated by check
 	sum := sha256.Sum256(block.Bytes)
 	return sum[:]
 }
@@ -217,7 +219,7 @@ func newKey(name string) (keyPEM string, request []byte, err error) {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})), request, err
 }
 
-// newIdentity combines a key with what control issued for it.
+// newIdentity combines a key with the credentials issued for it.
 func newIdentity(name, keyPEM string, m *fleetv1.Identity) (*Identity, error) {
 	id := &Identity{
 		Name:           name,

@@ -19,8 +19,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// The keys of what control gives its nodes beside the bundle begin with one of these prefixes: issued certificates, open challenges, and
-// the backends and routes that operators have taken out of service.
+// Key prefixes of the state that the control node sends alongside the bundle: issued certificates, pending
+// challenges, drained backends and routes in maintenance.
 const (
 	certificatePrefix = "certificate/"
 	challengePrefix   = "challenge/"
@@ -28,25 +28,26 @@ const (
 	maintenancePrefix = "maintenance/"
 )
 
-// issuedSaveInterval is the shortest time between two writes of a file with more than smallIssuedBytes, and after a failure. Thousands of certificates
-// are megabytes, and control may issue several in a second.
+// issuedSaveInterval is the minimum delay between writes after a failure, or if the file exceeds
+// smallIssuedBytes. Thousands of certificates take megabytes, and several may be issued per second.
 const (
 	issuedSaveInterval = 5 * time.Second
 	smallIssuedBytes   = 1 << 20
 )
 
-// issuedState has the certificates that control has obtained, and its open challenges.
+// issuedState holds the ACME certificates and pending challenges.
 type issuedState struct {
-	entries map[string][]byte // encoded, by key; replaced by each change, never modified
+	entries map[string][]byte // encoded entries by key; copied on write
 	version *fleetv1.IssuedVersion
-	invalid error // why some of them are not used; nil: all are
-	// unsaved means that the file is outdated, and saveFailed why. saved is the time of the last write or attempt.
+	invalid error // why some entries are unusable, or nil
+	// unsaved is set while the file is stale, and saveFailed gives the reason. saved is the time of the last
+	// attempt.
 	unsaved    bool
 	saveFailed error
 	saved      time.Time
 }
 
-// loadIssued lets the node use what is on its disk, before it has reached a control.
+// loadIssued activates the entries on disk, before a control node is reached.
 func (a *Agent) loadIssued() {
 	m, err := readIssued(a.options.DataDir)
 	if err != nil {
@@ -66,8 +67,8 @@ func entriesOf(m *fleetv1.Issued) map[string][]byte {
 	return out
 }
 
-// addIssued handles one part of a change. The last part has a version. After it, the node uses the change and confirms it at
-// once, because control may wait for that before an authority validates a challenge.
+// addIssued handles one part of an update; the last part carries the version. The node then applies and
+// confirms the update immediately, because validation of a challenge may be waiting for it.
 func (s *session) addIssued(m *fleetv1.Issued) error {
 	a := s.agent
 	if s.issued == nil {
@@ -82,7 +83,7 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 	for _, key := range m.GetKept() {
 		value, ok := a.issued.entries[key]
 		if !ok {
-			a.issued.version = &fleetv1.IssuedVersion{} // the next stream begins with everything
+			a.issued.version = &fleetv1.IssuedVersion{} // request a full update on the next stream
 			return fmt.Errorf("control expects an issued entry that the node does not have: %q", key)
 		}
 		s.issued[key] = value
@@ -100,7 +101,7 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 	return s.sendStatus(false)
 }
 
-// useIssued replaces the certificates and challenges of the node. It does not save them.
+// useIssued replaces the node's certificates and challenges without saving them.
 func (a *Agent) useIssued(next map[string][]byte, version *fleetv1.IssuedVersion) {
 	state := &a.issued
 	before := state.entries
@@ -151,7 +152,9 @@ func (a *Agent) useCertificates() error {
 func (a *Agent) useChallenges() error {
 	var all []challenge.Challenge
 	return errors.Join(decodeIssued(a.issued.entries, challengePrefix, func(m *fleetv1.Challenge) {
-		all = append(all, challenge.Challenge{Host: m.GetHost(), Type: m.GetType(), Token: m.GetToken(), KeyAuthorization: m.GetKeyAuthorization()})
+		all = append(all, challenge.Challenge{
+			Host: m.GetHost(), Type: m.GetType(), Token: m.GetToken(), KeyAuthorization: m.GetKeyAuthorization(),
+		})
 	}), a.options.Node.SetChallenges(all))
 }
 
@@ -191,7 +194,7 @@ func (a *Agent) useMaintenance() error {
 	return errors.Join(append(problems, err)...)
 }
 
-// decodeIssued calls use for each entry with a prefix, in the order of the keys.
+// decodeIssued calls use for each entry with the given prefix, in key order.
 func decodeIssued[M any, P interface {
 	*M
 	proto.Message
@@ -211,7 +214,7 @@ func decodeIssued[M any, P interface {
 	return errors.Join(problems...)
 }
 
-// saveIssued writes the file if it is outdated. Unless now is set, it waits for [issuedSaveInterval] where that applies.
+// saveIssued writes the file if it is stale. Unless now is set, it respects [issuedSaveInterval].
 func (a *Agent) saveIssued(now bool) {
 	state := &a.issued
 	if !state.unsaved || keepsFile(state.saveFailed) != nil {
@@ -234,13 +237,15 @@ func (a *Agent) saveIssued(now bool) {
 	}
 }
 
-// issuedNotes returns the problems with issued certificates that status shows.
+// issuedNotes returns the problems with issued certificates to show in the node's status.
 func (a *Agent) issuedNotes() (notes []string) {
 	if err := a.issued.saveFailed; err != nil && a.issued.unsaved {
-		notes = append(notes, fmt.Sprintf("issued certificates are not saved on its disk, and a restart without control would serve older ones: %v", err))
+		notes = append(notes, fmt.Sprintf("issued certificates are not saved on its disk, "+
+			"and a restart without control would serve older ones: %v", err))
 	}
 	if err := a.issued.invalid; err != nil {
-		notes = append(notes, fmt.Sprintf("it cannot use everything that control has issued: %s", strings.ReplaceAll(err.Error(), "\n", "; ")))
+		notes = append(notes, fmt.Sprintf("it cannot use everything that control has issued: %s",
+			strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	return notes
 }

@@ -17,8 +17,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// issuedFile has the issued certificates with their keys, and the open challenges: a first line with the version, an encoded fleet.v1.Issued,
-// and the SHA-256 of both.
+// issuedFile stores issued certificates with their keys, and pending challenges. It consists of a version
+// line, an encoded fleet.v1.Issued, and the SHA-256 of both.
 const issuedFile = "issued-certificates"
 
 const (
@@ -26,7 +26,7 @@ const (
 	issuedVersion = 1
 )
 
-// readIssued returns the content of the file, or nothing if there is none.
+// readIssued reads the file. It returns nil if the file does not exist.
 func readIssued(dataDir string) (*fleetv1.Issued, error) {
 	data, err := os.ReadFile(filepath.Join(dataDir, issuedFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -72,7 +72,8 @@ func writeIssued(dataDir string, entries map[string][]byte, version *fleetv1.Iss
 	return writeAtomically(dataDir, issuedFile, append(data, sum[:]...))
 }
 
-// keepsFile returns err if a newer version has written the file, which must not be overwritten then. Otherwise it returns nil.
+// keepsFile returns err if it shows that a newer version wrote the file, which then must not be overwritten.
+// Otherwise it returns nil.
 func keepsFile(err error) error {
 	if errors.As(err, new(*datafile.VersionError)) {
 		return err

@@ -14,10 +14,12 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// errForeignControl means that a control's certificate is from an authority that the node does not trust.
-var errForeignControl = errors.New("this control belongs to another cluster, or has lost its data and made a new one; to join that, start the node with its join token")
+// errForeignControl is returned if a control node's certificate was issued by an untrusted CA.
+var errForeignControl = errors.New("this control belongs to another cluster, or has lost its data and created a new one; " +
+	"to join it, start the node with its join token")
 
-// controlCredentials authenticates the node to control. It records in to whether the control has a foreign authority.
+// controlCredentials returns the node's TLS credentials. They record in to whether the peer's CA is
+// untrusted.
 func (a *Agent) controlCredentials(to *established) credentials.TransportCredentials {
 	config := a.identity.Load().tlsConfig(a.options.Now)
 	verify := config.VerifyConnection
@@ -29,23 +31,24 @@ func (a *Agent) controlCredentials(to *established) credentials.TransportCredent
 	return credentials.NewTLS(config)
 }
 
-// joinCluster enrols the node in the cluster of a control with a foreign authority, if the join token belongs to that cluster.
-// The node keeps its name and key, and continues to serve. err is why the node could not connect.
+// joinCluster enrolls the node with a control node that has an untrusted CA, if the join token belongs to its
+// cluster. The node keeps its name and key and continues to serve. err is the original connection error.
 func (a *Agent) joinCluster(ctx context.Context, control *established, err error) error {
 	old := a.identity.Load()
 	request, requestErr := old.request()
 	if requestErr != nil {
 		return requestErr
 	}
-	if !a.foreign { // first, since a restart needs the key for the bundle on disk
+	if !a.foreign { // save the old key first: a restart needs it to verify the bundle on disk
 		if err := saveReleaseKey(a.options.DataDir, earlierKeyFile, old.ReleaseKey); err != nil {
 			return err
 		}
 	}
-	fresh, enrolErr := enrollAt(ctx, control, old.KeyPEM, request, EnrollOptions{Token: a.options.Token, Name: old.Name, DataDir: a.options.DataDir})
+	fresh, enrolErr := enrollAt(ctx, control, old.KeyPEM, request,
+		EnrollOptions{Token: a.options.Token, Name: old.Name, DataDir: a.options.DataDir})
 	var refused *RefusedError
 	if errors.As(enrolErr, &refused) && refused.foreign {
-		return err // the token is as old as the identity
+		return err // the token belongs to the old cluster too
 	}
 	if enrolErr != nil {
 		return fmt.Errorf("%w; its join token does not work either: %w", err, enrolErr)
@@ -56,13 +59,15 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 	a.identity.Store(fresh)
 	if fresh.ClusterID != old.ClusterID {
 		a.foreign, a.disk.epoch = true, 0
-		a.issued.version = &fleetv1.IssuedVersion{} // those of the old cluster serve until the new one sends its own
+		a.issued.version = &fleetv1.IssuedVersion{} // the old cluster's entries stay in use until replaced
 	}
-	a.options.Logger.Info("joined the cluster of this control with the join token; serving the last configuration until it sends one", "control", control.Address)
+	a.options.Logger.Info("joined the cluster of this control with the join token; serving the last configuration until it sends one",
+		"control", control.Address)
 	return nil
 }
 
-// applied returns the served release, or nil if it is from a cluster that the node has left: its epoch and revision mean nothing here.
+// applied returns the active release, or nil if it comes from a previous cluster, whose epochs and revisions
+// are not comparable.
 func (a *Agent) applied() *fleetv1.Release {
 	if a.foreign {
 		return nil
@@ -70,8 +75,8 @@ func (a *Agent) applied() *fleetv1.Release {
 	return a.options.Node.Applied()
 }
 
-// verifyStored verifies a bundle on disk. foreign means that it is from the node's previous cluster. That is so until the node
-// has served a configuration of the current one.
+// verifyStored verifies a bundle on disk. foreign is set if it was signed by the node's previous cluster,
+// which is the case until the node has served a config from the current one.
 func (a *Agent) verifyStored(release *fleetv1.Release, b *bundle.Bundle) (foreign bool, err error) {
 	err = bundle.Verify(a.identity.Load().diskKeys(), release, b)
 	if !errors.Is(err, bundle.ErrSignature) {

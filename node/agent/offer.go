@@ -14,11 +14,11 @@ import (
 type offer struct {
 	head             *fleetv1.Offer
 	parts            []*fleetv1.OfferPart
-	removed, changed int // resources in the parts
-	size             int // of their names and bodies
+	removed, changed int // number of resources in the parts
+	size             int // total bytes of names and bodies
 }
 
-// delta joins the parts, and releases them.
+// delta joins the parts and releases them.
 func (o *offer) delta() bundle.Delta {
 	d := bundle.Delta{Removed: make([]bundle.Key, 0, o.removed), Upserted: make([]bundle.Resource, 0, o.changed)}
 	var pace bundle.Pace
@@ -28,7 +28,7 @@ func (o *offer) delta() bundle.Delta {
 		if k != string(kind) {
 			kind = config.Kind(k)
 		}
-		return bundle.Key{Kind: kind, Name: name} // resources of one kind share its text
+		return bundle.Key{Kind: kind, Name: name} // resources of one kind share the string
 	}
 	for i, part := range o.parts {
 		for _, r := range part.GetRemoved() {
@@ -42,9 +42,9 @@ func (o *offer) delta() bundle.Delta {
 	return d
 }
 
-// prepared is a candidate that waits for Commit.
+// prepared is a candidate awaiting Commit.
 type prepared struct {
-	nonce uint64 // of the offer
+	nonce uint64 // the offer's nonce
 	candidate
 }
 
@@ -65,7 +65,8 @@ func (s *session) addPart(m *fleetv1.OfferPart) error {
 	if o == nil || o.head.GetNonce() != m.GetNonce() {
 		return nil // the offer was replaced by a newer one
 	}
-	// The parts are joined after the last one: two goroutines that compute could keep both processors of a small machine from requests.
+	// Parts are joined only after the last arrives: two busy goroutines could starve requests on a two-core
+	// machine.
 	o.parts = append(o.parts, m)
 	o.removed, o.changed = o.removed+len(m.GetRemoved()), o.changed+len(m.GetUpserted())
 	for _, r := range m.GetRemoved() {
@@ -98,7 +99,7 @@ func (s *session) prepare(o *offer) error {
 	}
 	ready, refusals := s.agent.prepare(release, b, o.head.GetRollback())
 	if refusals != nil && s.agent.options.Node.Stopping() {
-		// The node refuses only because it is stopping, which Status reports first. Older controls know it from the refusal alone.
+		// The only cause is shutdown, so report that first. Older control nodes infer it from the refusal.
 		if err := s.sendStatus(false); err != nil {
 			return err
 		}
@@ -112,7 +113,7 @@ func (s *session) prepare(o *offer) error {
 	return s.sendPrepared(nonce, nil)
 }
 
-// withDiskAdvice adds what to do about a full disk.
+// withDiskAdvice adds advice to a disk-full error.
 func withDiskAdvice(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return fmt.Errorf("%w; make room there and apply again", err)
@@ -125,7 +126,7 @@ func (s *session) refuse(nonce uint64, release *fleetv1.Release, refusals []*fle
 	return s.sendPrepared(nonce, refusals)
 }
 
-// assemble builds the offered bundle and verifies control's signature.
+// assemble builds the offered bundle and verifies its signature.
 func (s *session) assemble(o *offer) (*bundle.Bundle, error) {
 	delta := o.delta()
 	if raw := o.head.GetBaseDigest(); len(raw) > 0 {
@@ -148,21 +149,21 @@ func (s *session) sendPrepared(nonce uint64, refusals []*fleetv1.Refusal) error 
 	}})
 }
 
-// commit serves the prepared candidate.
+// commit activates the prepared candidate.
 func (s *session) commit(nonce uint64) error {
 	p, a := s.prepared, s.agent
 	if p == nil || p.nonce != nonce {
 		return nil
 	}
 	s.prepared = nil
-	if !a.serve(&p.candidate) { // the node is stopping, which control has to learn before the result
+	if !a.serve(&p.candidate) { // the node is stopping; report that before the result
 		if err := s.sendStatus(false); err != nil {
 			return err
 		}
 		return s.committed(nonce, a.applied())
 	}
 	a.sourcePeer = ""
-	// Status comes first: an apply returns at Committed, and a user who then queries the cluster has to see the new state.
+	// Send Status first: an apply returns on Committed, and a subsequent query must see the new state.
 	if err := s.sendStatus(true); err != nil {
 		return err
 	}

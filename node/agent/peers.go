@@ -15,7 +15,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Peer is another node and the release that it claims to serve. The claim is not verified.
+// Peer is another node and the release that it claims to serve. The claim is unverified.
 type Peer struct {
 	Name string
 	// Address is the gossip address, host:port.
@@ -24,32 +24,33 @@ type Peer struct {
 }
 
 const (
-	// awayTime is how long control must be unreachable before the node fetches from peers. Most restarts of a control take less. A node
-	// that serves nothing waits for emptyAwayTime only.
+	// awayTime is how long the control nodes must be unreachable before the node fetches from peers. Most
+	// restarts take less. A node without a bundle waits only emptyAwayTime.
 	awayTime      = 5 * time.Second
 	emptyAwayTime = time.Second
-	// followInterval is the time between two checks of the peers. followJitter spreads the requests of nodes that see a new revision at
+	// followInterval is the peer polling interval. followJitter spreads out nodes that see a new revision at
 	// the same time.
 	followInterval = 500 * time.Millisecond
 	followJitter   = 300 * time.Millisecond
-	// maxPeersContacted is how many peers are contacted in one attempt.
+	// maxPeersContacted limits the peers contacted per attempt.
 	maxPeersContacted = 3
-	// distrustTime is how long a peer is ignored after it sent invalid data. The time doubles with each repetition, up to
-	// maxDistrustTime, whatever the peer claims in gossip.
+	// distrustTime is how long a peer is ignored after sending invalid data. It doubles with each repetition
+	// up to maxDistrustTime, regardless of the peer's gossip claims.
 	distrustTime    = time.Minute
 	maxDistrustTime = time.Hour
-	// rejectedTime is how long a release that the node could not serve is not fetched again.
+	// rejectedTime is the delay before refetching a release that the node could not serve.
 	rejectedTime = 30 * time.Second
 )
 
-// Why a peer's release is rejected. A signature never expires, so it does not prove that a release is current.
+// Reasons to reject a peer's release. Signatures never expire, so they do not prove that a release is
+// current.
 var (
 	errOlder      = errors.New("the peer serves nothing newer")
 	errOtherEpoch = errors.New("the peer serves a release of another epoch, which only control may send")
 	errRejected   = errors.New("this node could not serve the peer's release a moment ago")
 )
 
-// peerCounts counts the results of fetches from peers.
+// peerCounts counts peer fetches by result.
 type peerCounts struct {
 	mu     sync.Mutex // guards counts
 	counts map[string]uint64
@@ -64,8 +65,9 @@ func (p *peerCounts) add(result string) {
 	p.counts[result]++
 }
 
-// PeerFetches returns how many fetches from peers had each result. Results of a release: "served", and "refused" if this node could not
-// serve it. Results of a single peer: "unanswered", "unsigned", "older", "other_epoch" and "damaged". It is safe for concurrent use.
+// PeerFetches returns the number of peer fetches by result. "served" and "refused" count releases;
+// "unanswered", "unsigned", "older", "other_epoch" and "damaged" count failures of individual peers. It is
+// safe for concurrent use.
 func (a *Agent) PeerFetches() map[string]uint64 {
 	out := map[string]uint64{"served": 0, "refused": 0, "unanswered": 0, "unsigned": 0, "older": 0, "other_epoch": 0, "damaged": 0}
 	a.peers.mu.Lock()
@@ -80,26 +82,27 @@ func (a *Agent) PeerIdentity() peer.Identity {
 	return peer.Identity{ClusterID: id.ClusterID, Certificate: id.pair, Authorities: id.pool, ReleaseKeys: id.ReleaseKeys()}
 }
 
-// peerFollower fetches releases from peers while control is unreachable. It belongs to one goroutine, so a bundle is fetched once however
-// many peers have it.
+// peerFollower fetches releases from peers while no control node is reachable. It is owned by one goroutine,
+// so each bundle is fetched only once.
 type peerFollower struct {
 	agent    *Agent
 	pause    backoff
-	nextPoll time.Time // the earliest time of the next attempt
-	// distrusted are peers that sent invalid data, by name.
+	nextPoll time.Time // earliest time of the next attempt
+	// distrusted holds the peers that sent invalid data, by name.
 	distrusted map[string]distrust
 	keys       [][]byte         // the release keys that distrusted depends on
 	rejected   *fleetv1.Release // the last release that could not be served
 	retryAt    time.Time        // when rejected may be fetched again
 }
 
-// distrust is how long to ignore one peer.
+// distrust records how long to ignore a peer.
 type distrust struct {
 	until time.Time
 	lasts time.Duration
 }
 
-// extend returns the distrust after another invalid response. After an hour without one, it starts with distrustTime again.
+// extend returns the distrust after another invalid response. It resets to distrustTime after an hour without
+// one.
 func (d distrust) extend(now time.Time) distrust {
 	lasts := distrustTime
 	if now.Before(d.until.Add(maxDistrustTime)) {
@@ -108,7 +111,7 @@ func (d distrust) extend(now time.Time) distrust {
 	return distrust{until: now.Add(lasts), lasts: lasts}
 }
 
-// followPeers runs a peerFollower until ctx ends.
+// followPeers runs a peerFollower until ctx is done.
 func (a *Agent) followPeers(ctx context.Context) {
 	f := &peerFollower{agent: a, distrusted: make(map[string]distrust)}
 	ticker := time.NewTicker(followInterval)
@@ -123,7 +126,8 @@ func (a *Agent) followPeers(ctx context.Context) {
 	}
 }
 
-// controlAway reports whether control has been unreachable long enough to use peers. The caller holds mu.
+// controlAway reports whether the control nodes have been unreachable long enough to use peers. The caller
+// holds mu.
 func (a *Agent) controlAway() bool {
 	wait := awayTime
 	if a.appliedBundle == nil {
@@ -140,7 +144,7 @@ func (f *peerFollower) poll(ctx context.Context) {
 	away := a.controlAway()
 	a.mu.Unlock()
 	if keys := a.identity.Load().ReleaseKeys(); !slices.EqualFunc(f.keys, keys, bytes.Equal) {
-		clear(f.distrusted) // they may have sent releases whose key this node did not know yet
+		clear(f.distrusted) // their releases may have been signed with a key that was unknown until now
 		f.keys = keys
 	}
 	if !away || now.Before(f.nextPoll) {
@@ -173,9 +177,9 @@ func (f *peerFollower) newerPeers(now time.Time) (nodes []peer.Node) {
 	return nodes[:min(len(nodes), maxPeersContacted)]
 }
 
-// checkRelease returns why a peer's release is rejected, or nil. The node accepts later revisions of the epoch that it serves. Another
-// epoch discards changes that were made after a backup, which only an operator may decide. A node that serves nothing accepts any epoch
-// that is not lower than the highest it has seen.
+// checkRelease validates a peer's release. The node accepts only later revisions of its current epoch,
+// because changing epochs discards changes made after a backup, which only an operator may decide. A node
+// without a bundle accepts any epoch at or above the highest it has seen.
 func (a *Agent) checkRelease(release *fleetv1.Release) error {
 	return a.locked(func() error { return a.checkReleaseLocked(release) })
 }
@@ -192,7 +196,7 @@ func (a *Agent) checkReleaseLocked(release *fleetv1.Release) error {
 	return nil
 }
 
-// fetch gets the newest release from the peers and serves it. It reports whether it succeeded.
+// fetch fetches and activates the peers' newest release, and reports whether it succeeded.
 func (f *peerFollower) fetch(ctx context.Context, nodes []peer.Node) bool {
 	a := f.agent
 	var base *bundle.Bundle
@@ -203,7 +207,7 @@ func (f *peerFollower) fetch(ctx context.Context, nodes []peer.Node) bool {
 		Identity: a.PeerIdentity(), Nodes: nodes, Base: base, Accept: f.accept, Failed: f.failed, Now: a.options.Now,
 	})
 	if err != nil {
-		return false // failed has logged the reason of each peer
+		return false // failed has logged each peer's error
 	}
 	return f.serve(fetched)
 }
@@ -238,10 +242,12 @@ func (f *peerFollower) failed(node peer.Node, err error) {
 	}
 	d := f.distrusted[node.Name].extend(a.options.Now())
 	f.distrusted[node.Name] = d
-	a.options.Logger.Warn("ignoring a peer that sent an invalid release", "peer", node.Name, "address", node.Address, "reason", err, "for", d.lasts)
+	a.options.Logger.Warn("ignoring a peer that sent an invalid release",
+		"peer", node.Name, "address", node.Address, "reason", err, "for", d.lasts)
 }
 
-// serve activates a fetched release. It returns false if control is back, or if the node serves something as new by now.
+// serve activates a fetched release. It returns false if a control node has reconnected or the release is no
+// longer newer.
 func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	a := f.agent
 	a.mu.Lock()
@@ -262,7 +268,7 @@ func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	}
 	a.sourcePeer = fetched.From
 	a.peers.add("served")
-	a.options.Logger.Info("fetched the revision from a peer, because no control is reachable", "revision", fetched.Release.GetRevision(), "peer", fetched.From,
-		"resources", fetched.Bodies, "bytes", fetched.Bytes)
+	a.options.Logger.Info("fetched the revision from a peer, because no control is reachable",
+		"revision", fetched.Release.GetRevision(), "peer", fetched.From, "resources", fetched.Bodies, "bytes", fetched.Bytes)
 	return true
 }

@@ -16,26 +16,26 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// releaseKeysFile has the public keys of the cluster once control has replaced its first one. They are not in the identity file, because
-// programs of 0.1.0 reject unknown keys there. Those programs use the identity's release key alone.
+// releaseKeysFile holds the cluster's public release keys after the first rotation. They are not in the
+// identity file, because 0.1.0 rejects unknown keys there; it uses only the identity's release key.
 const releaseKeysFile = "release-keys.json"
 
 const (
 	releaseKeysVersion  = 1
 	maxReleaseKeysBytes = 64 << 10
-	// maxReleaseKeys limits the keys that control may send, and maxFormerKeys those that are kept for the bundles on disk.
+	// maxReleaseKeys limits the trusted keys, and maxFormerKeys the retired keys kept for bundles on disk.
 	maxReleaseKeys = 16
 	maxFormerKeys  = 4
 )
 
 // releaseKeys is the content of the file.
 type releaseKeys struct {
-	// Cluster is the id of the cluster. The keys mean nothing after the node has joined another one.
+	// Cluster is the cluster ID. The keys are ignored after the node joins another cluster.
 	Cluster string `json:"cluster_id"`
-	// Trusted are the keys that control sent last. The first one belongs to the key that signs.
+	// Trusted are the most recently received keys, starting with the current signing key.
 	Trusted [][]byte `json:"trusted"`
-	// Former are keys that control has replaced. They verify only the bundles on this disk, which would otherwise be useless after a
-	// restart without control. An attacker who could write there could replace the trusted keys as well.
+	// Former are retired keys. They verify only the bundles on this disk, so that the node can restart
+	// without a control node. An attacker who could write those bundles could also replace the trusted keys.
 	Former [][]byte `json:"former,omitempty"`
 
 	unknown datafile.Unknown
@@ -105,9 +105,11 @@ func checkReleaseKeys(keys [][]byte) error {
 	return nil
 }
 
-// ReleaseKeys returns the public keys that verify releases and vouchers. The first one belongs to the key that signs.
+// ReleaseKeys returns the public keys that verify releases and vouchers, starting with the current signing
+// key.
 func (id *Identity) ReleaseKeys() [][]byte {
-	// The file may be older than the identity: after a crash between the two writes, or if an older program has renewed the certificate.
+	// The file may be older than the identity after a crash between the two writes, or if an older version
+	// renewed the certificate.
 	if trusted := id.releaseKeys.Trusted; len(trusted) > 0 && bytes.Equal(trusted[0], id.ReleaseKey) {
 		return trusted
 	}
@@ -128,7 +130,7 @@ func containsKey(keys [][]byte, key []byte) bool {
 	return slices.ContainsFunc(keys, func(other []byte) bool { return bytes.Equal(key, other) })
 }
 
-// setReleaseKeys trusts the keys from now on, and no others.
+// setReleaseKeys replaces the trusted keys.
 func (id *Identity) setReleaseKeys(trusted [][]byte) {
 	former := slices.DeleteFunc(id.diskKeys(), func(key []byte) bool { return containsKey(trusted, key) })
 	id.releaseKeys.Cluster = id.ClusterID
@@ -136,15 +138,15 @@ func (id *Identity) setReleaseKeys(trusted [][]byte) {
 	id.ReleaseKey = trusted[0]
 }
 
-// releaseKeysDigest identifies the trusted keys to control.
+// releaseKeysDigest identifies the trusted keys in status reports.
 func (id *Identity) releaseKeysDigest() []byte {
 	sum := sha256.Sum256(slices.Concat(id.ReleaseKeys()...))
 	return sum[:]
 }
 
-// updateReleaseKeys stores valid release keys in id, and reports whether they changed. The connection proves that they are the cluster's:
-// control has a certificate of the cluster's authority, which does not depend on the release key. So a node that was away while the key was
-// replaced learns the new one when it returns.
+// updateReleaseKeys stores valid release keys in id and reports whether they changed. They are authenticated
+// by the control node's TLS certificate, which does not depend on the release key, so a node that missed a
+// rotation learns the new key when it reconnects.
 func (s *session) updateReleaseKeys(id *Identity, keys [][]byte) bool {
 	if err := checkReleaseKeys(keys); err != nil {
 		s.agent.options.Logger.Error("control sent invalid release keys; keeping the current ones", "error", err)
@@ -158,8 +160,8 @@ func (s *session) updateReleaseKeys(id *Identity, keys [][]byte) bool {
 	return true
 }
 
-// changeReleaseKeys replaces the release keys within a stream, together with the voucher. It reports the result at once, because control
-// waits for it before the next step of the rotation.
+// changeReleaseKeys replaces the release keys and the voucher mid-stream. It reports the result immediately,
+// because the next rotation step waits for it.
 func (s *session) changeReleaseKeys(m *fleetv1.ReleaseKeys) error {
 	id := *s.agent.identity.Load()
 	changed := s.updateReleaseKeys(&id, m.GetKeys())
@@ -173,9 +175,11 @@ func (s *session) changeReleaseKeys(m *fleetv1.ReleaseKeys) error {
 	return s.sendStatus(false)
 }
 
-// warnOfReleaseKeys logs that the file cannot be read. The node then trusts the identity's key alone, until control sends the others.
+// warnOfReleaseKeys logs a warning if the file is unreadable. The node then trusts only the identity's key
+// until it receives the others.
 func (a *Agent) warnOfReleaseKeys() {
 	if _, err := loadReleaseKeys(a.options.DataDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		a.options.Logger.Warn("cannot read the replaced release keys; without control, this node cannot serve a bundle that they have signed", "error", err)
+		a.options.Logger.Warn("cannot read the replaced release keys; "+
+			"without a control node, this node cannot serve bundles signed with them", "error", err)
 	}
 }

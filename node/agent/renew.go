@@ -26,7 +26,7 @@ func (a *Agent) renew(ctx context.Context, conn *grpc.ClientConn, id *Identity) 
 	response, err := fleetv1.NewFleetClient(conn).Renew(ctx, &fleetv1.RenewRequest{CertificateRequest: request})
 	if err != nil {
 		code := status.Code(err)
-		a.unregistered = code == codes.PermissionDenied || code == codes.Unauthenticated // the latter: expired for too long
+		a.unregistered = code == codes.PermissionDenied || code == codes.Unauthenticated // Unauthenticated: expired too long ago
 		return nil, plainError(err)
 	}
 	fresh, err := newIdentity(id.Name, id.KeyPEM, response.GetIdentity())
@@ -34,12 +34,12 @@ func (a *Agent) renew(ctx context.Context, conn *grpc.ClientConn, id *Identity) 
 		return nil, err
 	}
 	if len(fresh.Voucher) == 0 {
-		fresh.Voucher = id.Voucher // older versions of control send none
+		fresh.Voucher = id.Voucher // older control nodes send none
 	}
 	fresh.keep(id)
 	from, until := fresh.Lifetime()
 	a.renewed = a.options.Now()
-	if ahead := a.renewed.Sub(from.Add(skew.Tolerance)); ahead.Abs() > skew.Tolerance { // a certificate is valid from skew.Tolerance before its issue
+	if ahead := a.renewed.Sub(from.Add(skew.Tolerance)); ahead.Abs() > skew.Tolerance { // certificates are backdated by skew.Tolerance
 		a.options.Logger.Warn("this machine's clock differs from control's: synchronize both", "ahead", ahead.Round(time.Second))
 	}
 	a.options.Logger.Info("renewed the node's certificate", "until", until)
@@ -52,14 +52,14 @@ func (a *Agent) renewalDue(id *Identity) bool {
 	return !now.Before(id.renewAt()) && now.Sub(a.renewed) >= renewalInterval
 }
 
-// expired reports whether the certificate has expired, by the node's clock or because a control rejected it.
+// expired reports whether the certificate has expired by the node's clock or was rejected by a control node.
 func (a *Agent) expired() bool {
 	_, until := a.identity.Load().Lifetime()
 	return a.certificateRejected || a.options.Now().After(until)
 }
 
-// renewExpired renews an expired certificate, for example of a machine that was off for some time. Control accepts an expired certificate
-// for this call only, so a new connection is needed afterwards.
+// renewExpired renews an expired certificate, for example after a long shutdown. An expired certificate is
+// accepted only for this call, so the caller must reconnect afterwards.
 func (a *Agent) renewExpired(ctx context.Context, conn *grpc.ClientConn) error {
 	fresh, err := a.renew(ctx, conn, a.identity.Load())
 	if err != nil {

@@ -7,23 +7,24 @@ import (
 	"time"
 )
 
-// errReplaced ends a session after Replace.
+// errReplaced terminates a session after Replace.
 var errReplaced = errors.New("another process continues as this node")
 
 const (
-	// freezePoll is how often Freeze looks for the end of a rollout.
+	// freezePoll is the interval at which Freeze checks whether a rollout has finished.
 	freezePoll = 20 * time.Millisecond
-	// replaceTimeout is how long the stream stays open after Replace. The new process opens its own within this time, which ends the
-	// old one, so control never sees the node disconnected.
+	// replaceTimeout is how long the stream stays open after Replace. The successor's stream supersedes it
+	// within this time, so the node never appears disconnected.
 	replaceTimeout = 10 * time.Second
 )
 
-// BootID identifies this process to control. A process that continues as the same node uses the same id (Options.BootID), so
-// that control treats it as a reconnect and not as a copy of the node.
+// BootID identifies this process to the control node. A successor reuses the ID (Options.BootID), so that it
+// counts as a reconnect rather than a copy of the node.
 func (a *Agent) BootID() string { return a.bootID }
 
-// Freeze stops all changes of the node and its data directory, so that another process can start from them. If control is changing the
-// configuration, it waits for the end. The caller must call Thaw or Replace soon: control receives no status meanwhile.
+// Freeze blocks all changes to the node and its data directory, so that another process can start from them.
+// It waits for a config change in progress. The caller must call Thaw or Replace promptly, since no status is
+// reported meanwhile.
 func (a *Agent) Freeze(ctx context.Context) error {
 	tick := time.NewTicker(freezePoll)
 	defer tick.Stop()
@@ -41,13 +42,15 @@ func (a *Agent) Freeze(ctx context.Context) error {
 	}
 	if u := a.disk.unsaved; u != nil && !sameContent(u.release, a.disk.stored) {
 		a.mu.Unlock()
-		return fmt.Errorf("revision %d is not saved on disk, and the new process would start with the previous one: %w", u.release.GetRevision(), u.reason)
+		return fmt.Errorf("revision %d is not saved on disk, and the new process would start with the previous one: %w",
+			u.release.GetRevision(), u.reason)
 	}
 	if a.saveIssued(true); a.issued.unsaved && keepsFile(a.issued.saveFailed) == nil {
 		defer a.mu.Unlock()
-		return fmt.Errorf("issued certificates are not saved on disk, and the new process would start with older ones: %w", a.issued.saveFailed)
+		return fmt.Errorf("issued certificates are not saved on disk, and the new process would start with older ones: %w",
+			a.issued.saveFailed)
 	}
-	a.disk.trial.pause() // the start of the new process is no crash
+	a.disk.trial.pause() // starting the successor is not a crash
 	return nil
 }
 
@@ -57,8 +60,8 @@ func (a *Agent) Thaw() {
 	a.mu.Unlock()
 }
 
-// Replace follows Freeze when another process continues as this node. From now on, the agent changes nothing, and ends without announcing
-// that the node leaves.
+// Replace completes a Freeze after another process has taken over. The agent then makes no more changes, and
+// exits without announcing that the node is leaving.
 func (a *Agent) Replace() {
 	a.disk.trial.release()
 	a.replaced = true
@@ -69,7 +72,8 @@ func (a *Agent) isReplaced() bool {
 	return errors.Is(a.locked(func() error { return nil }), errReplaced)
 }
 
-// awaitReplacement keeps the stream open until control ends it because of the new process, or limitShutdown does.
+// awaitReplacement keeps the stream open until the successor's stream supersedes it or limitShutdown cancels
+// it.
 func (s *session) awaitReplacement() error {
 	timer := time.NewTimer(replaceTimeout)
 	defer timer.Stop()
@@ -84,7 +88,7 @@ func (s *session) awaitReplacement() error {
 	}
 }
 
-// restart begins the trial again after a pause.
+// restart restarts the trial after a pause.
 func (t *trial) restart() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -94,7 +98,7 @@ func (t *trial) restart() {
 	}
 }
 
-// release leaves the mark on disk to another process.
+// release hands the mark on disk over to another process.
 func (t *trial) release() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -8,11 +8,12 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// A node refuses a new config that it cannot save. It does not refuse a rollback, since that would keep a broken config
-// in service. Control nodes before 0.3.0 do not mark rollbacks, so the node also recognizes them by their releases.
+// A node rejects a new config that it cannot save, but never a rollback, since that would keep a broken
+// config in service. Control nodes before 0.3.0 do not mark rollbacks, so the node also infers them from the
+// release.
 
-// endsRollout reports whether offered is an earlier revision in a later epoch, which is how a rollout in waves is
-// rolled back and a backup is restored.
+// endsRollout reports whether offered is an earlier revision in a later epoch, as after a rolled-back wave
+// rollout or a restore.
 func endsRollout(offered, served *fleetv1.Release) bool {
 	return offered.GetEpoch() > served.GetEpoch() && offered.GetRevision() < served.GetRevision()
 }
@@ -28,7 +29,7 @@ func (a *Agent) hasContent(release *fleetv1.Release) bool {
 	return stored != nil
 }
 
-// findStored returns the newest usable release on disk that matches, or nil, and whether it is the previous one.
+// findStored returns the newest usable matching release on disk, or nil, and whether it is the previous one.
 func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.Release, previous bool) {
 	stored, _, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
 		if !match(release) {
@@ -45,8 +46,9 @@ func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.R
 	return stored, skipped != nil
 }
 
-// saveRollback updates the disk for a served candidate that could not be staged. Without writing a file, it makes the
-// next start serve the same content, or else anything but the replaced release. The only bundle on disk is never removed.
+// saveRollback updates the disk for an active candidate that could not be staged. Without writing a file, it
+// ensures that a restart serves the same content, or at least not the replaced release. It never removes the
+// only bundle on disk.
 func (a *Agent) saveRollback(c *candidate, replaced *fleetv1.Release) {
 	m := &a.disk
 	stored, previous := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, c.release) })

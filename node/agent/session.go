@@ -18,47 +18,48 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// session is the life of one stream to control. The goroutine that calls run does all the work. The session's own goroutines only receive
-// messages and limit the time of the shutdown.
+// session is one stream to a control node. The goroutine that calls run does all the work; the other two only
+// receive messages and enforce the shutdown deadline.
 type session struct {
 	agent      *Agent
 	control    *established
-	openedWith string // PEM of the certificate that conn was opened with
+	openedWith string // PEM of the client certificate used by conn
 	conn       *grpc.ClientConn
 	stream     grpc.BidiStreamingClient[fleetv1.FromNode, fleetv1.ToNode]
 	received   chan *fleetv1.ToNode
 	failed     chan error // capacity 1
 	stop       chan struct{}
-	cancel     context.CancelFunc // of the stream
+	cancel     context.CancelFunc // cancels the stream
 	group      sync.WaitGroup
 
-	welcomed    time.Time // when control accepted the node; zero: it has not
+	welcomed    time.Time // when the node was accepted, or zero
 	offer       *offer
-	issued      map[string][]byte // the issued entries that are being received; nil: none
+	issued      map[string][]byte // issued entries being received, or nil
 	prepared    *prepared
-	reported    map[backendKey]node.BackendStatus // the backends that control knows; nil: none
-	failOpen    []string                          // the note about routes that use unhealthy backends; nil: none
-	authority   []byte                            // the authority to renew the certificate with; nil: any
-	nextRenewal time.Time                         // the earliest next attempt after a failure
+	reported    map[backendKey]node.BackendStatus // backends as last reported, or nil
+	failOpen    []string                          // status note about fail-open routes, or nil
+	authority   []byte                            // the CA that should issue the certificate; nil means any
+	nextRenewal time.Time                         // earliest retry after a failed renewal
 }
 
 type backendKey struct{ route, address string }
 
 const (
-	// statusInterval is how often Status is sent without any change.
+	// statusInterval is the interval of periodic status reports.
 	statusInterval = time.Second
-	// changePause is the shortest time between two scans of all backends.
+	// changePause is the minimum delay between full backend scans.
 	changePause = 100 * time.Millisecond
-	// leaveTimeout limits the time to announce that the node leaves.
+	// leaveTimeout limits the wait for Leaving to be delivered.
 	leaveTimeout = 2 * time.Second
-	// renewalPause follows a failed renewal of the certificate.
+	// renewalPause is the delay after a failed certificate renewal.
 	renewalPause = 10 * time.Minute
-	// renewalInterval is the least time between two renewals because of age. If the node's clock is ahead of control's by half a
-	// certificate's life, every new one looks old.
+	// renewalInterval is the minimum delay between routine renewals. If the node's clock is ahead by half a
+	// certificate's lifetime, every new certificate looks due.
 	renewalInterval = time.Hour
 )
 
-func newSession(a *Agent, control *established, conn *grpc.ClientConn, stream grpc.BidiStreamingClient[fleetv1.FromNode, fleetv1.ToNode], cancel context.CancelFunc) *session {
+func newSession(a *Agent, control *established, conn *grpc.ClientConn,
+	stream grpc.BidiStreamingClient[fleetv1.FromNode, fleetv1.ToNode], cancel context.CancelFunc) *session {
 	return &session{
 		agent: a, openedWith: a.identity.Load().CertificatePEM, control: control, conn: conn, stream: stream, cancel: cancel,
 		received: make(chan *fleetv1.ToNode),
@@ -68,7 +69,7 @@ func newSession(a *Agent, control *established, conn *grpc.ClientConn, stream gr
 }
 
 func (s *session) receive() {
-	var pace bundle.Pace // decoding the parts of a large bundle takes long
+	var pace bundle.Pace // decoding a large bundle is slow
 	for {
 		m, err := s.stream.Recv()
 		pace.LongStep()
@@ -84,7 +85,8 @@ func (s *session) receive() {
 	}
 }
 
-// limitShutdown ends the stream leaveTimeout after ctx. Otherwise Send could block forever, if control no longer reads.
+// limitShutdown cancels the stream leaveTimeout after ctx is done. Otherwise Send could block forever on a
+// peer that has stopped reading.
 func (s *session) limitShutdown(ctx context.Context) {
 	select {
 	case <-ctx.Done():
@@ -104,7 +106,7 @@ func (s *session) limitShutdown(ctx context.Context) {
 	}
 }
 
-// close ends the stream and discards an offer that was not committed.
+// close closes the stream and discards any uncommitted offer.
 func (s *session) close() {
 	close(s.stop)
 	s.cancel()
@@ -174,21 +176,23 @@ func (s *session) hello() error {
 	}}})
 }
 
-// sendFailure returns the reason for a failed Send: gRPC returns io.EOF to the sender, and the reason to the receiver.
+// sendFailure returns the cause of a failed Send. gRPC gives the sender only io.EOF and reports the cause to
+// the receiver.
 func (s *session) sendFailure(err error) error {
 	if !errors.Is(err, io.EOF) {
 		return err
 	}
 	for {
 		select {
-		case <-s.received: // messages before the error
+		case <-s.received: // discard messages that precede the error
 		case reason := <-s.failed:
 			return reason
 		}
 	}
 }
 
-// leave announces that the node leaves. It waits until control has closed the stream, or limitShutdown ends it.
+// leave announces that the node is leaving, and waits until the control node or limitShutdown closes the
+// stream.
 func (s *session) leave() error {
 	if s.agent.isReplaced() {
 		return s.awaitReplacement()
@@ -208,9 +212,9 @@ func (s *session) leave() error {
 	}
 }
 
-// redirected ends a stream whose control is about to stop. The node connects to another one.
+// redirected terminates a stream to a stopping control node, so that the node connects to another one.
 type redirected struct {
-	spread *durationpb.Duration // the time over which the nodes reconnect; nil: not set
+	spread *durationpb.Duration // period over which nodes should reconnect, or nil
 }
 
 func (*redirected) Error() string { return "control is stopping" }
@@ -231,7 +235,7 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 		return s.execute(m.Question)
 	case *fleetv1.ToNode_Authority:
 		s.authority = m.Authority.GetSha256()
-		return nil // the next tick renews
+		return nil // renewed on the next tick
 	case *fleetv1.ToNode_GossipKeys:
 		return s.changeKeys(m.GossipKeys.GetKeys())
 	case *fleetv1.ToNode_ReleaseKeys:
@@ -249,12 +253,12 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 	case *fleetv1.ToNode_Redirect:
 		return &redirected{m.Redirect.GetSpread()}
 	default:
-		return nil // a newer control may send unknown messages, but none that the node must understand
+		return nil // newer control nodes send only unknown messages that are safe to ignore
 	}
 }
 
-// execute runs a command and sends its result. A drain's result follows a Status, so that control lists the node as draining
-// when the command of the operator ends.
+// execute runs a command and sends its result. For a drain it sends Status first, so that the node is listed
+// as draining when the operator's command returns.
 func (s *session) execute(command *fleetv1.NodeCommand) error {
 	result := s.agent.options.Node.Execute(command)
 	if command.GetDrain() != nil {
@@ -265,7 +269,7 @@ func (s *session) execute(command *fleetv1.NodeCommand) error {
 	return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Answer{Answer: result}})
 }
 
-// welcome completes the connection. It also resets the backoff, since control has responded.
+// welcome completes the handshake and resets the backoff.
 func (s *session) welcome(ctx context.Context, m *fleetv1.Welcome) error {
 	a := s.agent
 	s.welcomed = a.options.Now()
@@ -298,7 +302,7 @@ func (s *session) welcome(ctx context.Context, m *fleetv1.Welcome) error {
 	return s.sendStatus(true)
 }
 
-// updateControls stores the current list of controls.
+// updateControls stores the current control node addresses.
 func (s *session) updateControls(endpoints []string) {
 	id := *s.agent.identity.Load()
 	controls := validAddresses(endpoints)
@@ -315,7 +319,8 @@ func (s *session) updateControls(endpoints []string) {
 func (s *session) saveIdentity(id *Identity) {
 	err := id.save(s.agent.options.DataDir)
 	if err != nil && !s.agent.identityUnsaved {
-		s.agent.options.Logger.Error("cannot save the node's identity and the addresses of the cluster; retrying, since the next start needs them", "error", err)
+		s.agent.options.Logger.Error("cannot save the node's identity and the addresses of the cluster; retrying, since the next start needs them",
+			"error", err)
 	}
 	s.agent.identityUnsaved = err != nil
 }
@@ -326,8 +331,8 @@ func (s *session) retrySaveIdentity() {
 	}
 }
 
-// refreshCertificate renews the certificate within a stream. A stream can outlive the certificate, and a node with an expired one could
-// not open the next stream.
+// refreshCertificate renews the certificate mid-stream. A stream can outlive its certificate, and an expired
+// one cannot open the next stream.
 func (s *session) refreshCertificate(ctx context.Context) {
 	id := *s.agent.identity.Load()
 	if !s.renewIfDue(ctx, &id) {
@@ -337,7 +342,7 @@ func (s *session) refreshCertificate(ctx context.Context) {
 	s.activate(&id)
 }
 
-// renewIfDue renews the certificate in id if that is due, and reports whether it did.
+// renewIfDue renews the certificate in id if it is due, and reports whether it did.
 func (s *session) renewIfDue(ctx context.Context, id *Identity) bool {
 	now := s.agent.options.Now()
 	if now.Before(s.nextRenewal) {
@@ -351,7 +356,7 @@ func (s *session) renewIfDue(ctx context.Context, id *Identity) bool {
 	return renewed
 }
 
-// renew replaces the certificate in id if half of its life is over, or if another authority issues certificates now.
+// renew replaces the certificate in id if it is past half its lifetime or the issuing CA has changed.
 func (s *session) renew(ctx context.Context, id *Identity) (bool, error) {
 	replaced := s.authority != nil && !bytes.Equal(s.authority, id.authority())
 	if !s.agent.renewalDue(id) && !replaced {
@@ -359,7 +364,7 @@ func (s *session) renew(ctx context.Context, id *Identity) (bool, error) {
 	}
 	conn := s.conn
 	if s.openedWith != id.CertificatePEM {
-		// The connection was opened with a certificate that was replaced since. Its authority may no longer be trusted.
+		// The connection uses a superseded certificate, whose CA may no longer be trusted.
 		var err error
 		if conn, err = s.agent.dial(s.control); err != nil {
 			return false, err
@@ -370,7 +375,7 @@ func (s *session) renew(ctx context.Context, id *Identity) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	s.authority = nil // one renewal is enough, whichever authority issued it
+	s.authority = nil // one renewal is enough, whichever CA issued it
 	*id = *fresh
 	return true, nil
 }

@@ -11,7 +11,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// sendStatus reports the state of the node. It scans the backends only if scan is set, since there can be very many.
+// sendStatus reports the node's state. It scans the backends, which may be numerous, only if scan is set.
 func (s *session) sendStatus(scan bool) error {
 	n := s.agent.options.Node
 	if scan || s.reported == nil {
@@ -22,10 +22,10 @@ func (s *session) sendStatus(scan bool) error {
 		s.failOpen = failOpenNote(n.EachBackend())
 	}
 	m := &fleetv1.Status{
-		Applied: s.agent.applied(), Listen: n.ListenAddress(), Draining: n.Draining(), Stopping: n.Stopping(), Refusals: s.agent.refusals,
-		PublicAddresses: s.agent.options.PublicAddresses,
-		Notes:           append(s.agent.notes(), s.failOpen...), BackendsFull: s.reported == nil, Authority: s.agent.identity.Load().authority(),
-		Issued: s.agent.issued.version, Listeners: n.Listeners(),
+		Applied: s.agent.applied(), Listen: n.ListenAddress(), Draining: n.Draining(), Stopping: n.Stopping(),
+		Refusals: s.agent.refusals, PublicAddresses: s.agent.options.PublicAddresses,
+		Notes: append(s.agent.notes(), s.failOpen...), BackendsFull: s.reported == nil,
+		Authority: s.agent.identity.Load().authority(), Issued: s.agent.issued.version, Listeners: n.Listeners(),
 	}
 	if !s.agent.identityUnsaved {
 		m.GossipKeys = s.agent.gossipKeysDigest
@@ -42,10 +42,10 @@ func (s *session) sendStatus(scan bool) error {
 	return s.sendBackends(m, n.EachBackend())
 }
 
-// maxNamedRoutes limits how many routes a note lists.
+// maxNamedRoutes limits the number of routes listed in a note.
 const maxNamedRoutes = 3
 
-// failOpenNote lists the routes that use unhealthy backends, or returns nil.
+// failOpenNote lists the routes that are failing open, or returns nil.
 func failOpenNote(backends iter.Seq[node.BackendStatus]) []string {
 	var routes []string
 	for s := range backends {
@@ -63,17 +63,17 @@ func failOpenNote(backends iter.Seq[node.BackendStatus]) []string {
 	return []string{sanitize("unhealthy backends are in use, since too few are healthy: " + strings.Join(routes, ", "))}
 }
 
-// maxStatusBytes limits the backends in one Status, well below the 4 MiB that control accepts.
+// maxStatusBytes limits the backend data in one Status, well below the control node's 4 MiB message limit.
 const maxStatusBytes = 1 << 20
 
-// sendBackends sends m with the backends that changed since the last report, in several messages if necessary. If a backend is gone, it
-// reports all of them again.
+// sendBackends sends m with the backends that changed since the last report, split over several messages if
+// necessary. If any backend was removed, it sends the full list.
 func (s *session) sendBackends(m *fleetv1.Status, backends iter.Seq[node.BackendStatus]) error {
 	if s.reported == nil || !s.reportedExist(backends) {
 		s.reported, m.BackendsFull = make(map[backendKey]node.BackendStatus), true
 	}
-	further := proto.CloneOf(m) // the next message, before it has any backends
-	further.BackendsFull = false
+	rest := proto.CloneOf(m) // template for continuation messages
+	rest.BackendsFull = false
 	size := 0
 	for backend := range backends {
 		key := backendKey{backend.Route, backend.Address}
@@ -87,7 +87,7 @@ func (s *session) sendBackends(m *fleetv1.Status, backends iter.Seq[node.Backend
 			if err := s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}}); err != nil {
 				return err
 			}
-			m, size = proto.CloneOf(further), proto.Size(b)+8
+			m, size = proto.CloneOf(rest), proto.Size(b)+8
 		}
 		m.Backends = append(m.Backends, b)
 	}

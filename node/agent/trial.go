@@ -15,24 +15,24 @@ import (
 const (
 	// trialTime is how long a release must be served to count as good.
 	trialTime = 30 * time.Second
-	// maxCrashes is how many crashes within trialTime make a release rejected.
+	// maxCrashes is the number of crashes within trialTime after which a release is rejected.
 	maxCrashes = 2
 )
 
-// trial tracks the release that is on trial, and stores a mark of it on disk. A trial begins when a release is activated, and starts again
-// if the release is served from disk. It ends after trialTime. If the process ends before that without being asked to stop, it counts as a
-// crash of the release.
+// trial tracks the release on trial and keeps a mark for it on disk. A trial starts when a release is
+// activated or loaded from disk, and lasts trialTime. An unrequested exit during that time counts as a crash
+// of the release.
 type trial struct {
 	directory *bundle.Directory
 	now       func() time.Time
 	logger    *slog.Logger
 
 	mu    sync.Mutex    // guards the fields below and the mark on disk
-	mark  *bundle.Trial // as on disk; nil: nothing is on trial
-	since time.Time     // when this process began to serve the release; zero: it does not
+	mark  *bundle.Trial // copy of the mark on disk, or nil
+	since time.Time     // when this process activated the release, or zero
 }
 
-// openTrial reads the mark. It ignores a damaged one, which must not keep the node from serving.
+// openTrial reads the mark. A corrupt mark is ignored, since it must not keep the node from serving.
 func openTrial(directory *bundle.Directory, now func() time.Time, logger *slog.Logger) *trial {
 	t := &trial{directory: directory, now: now, logger: logger}
 	mark, err := directory.Trial()
@@ -73,7 +73,7 @@ func (t *trial) isMarked(release *fleetv1.Release) bool {
 	return t.mark != nil && sameRelease(t.mark.Release, release)
 }
 
-// tries returns how often release will have been served after the next activation.
+// tries returns the release's activation count, including the next activation.
 func (t *trial) tries(release *fleetv1.Release) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -83,7 +83,7 @@ func (t *trial) tries(release *fleetv1.Release) uint64 {
 	return 1
 }
 
-// begin starts the trial of a release. Call it before the release is activated for the first time.
+// begin starts a release's trial. Call it before the first activation.
 func (t *trial) begin(release *fleetv1.Release, staged *bundle.Staged, tries uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -94,7 +94,7 @@ func (t *trial) begin(release *fleetv1.Release, staged *bundle.Staged, tries uin
 	t.mark, t.since = &bundle.Trial{Release: release, Tries: tries}, t.now()
 }
 
-// resume restarts the trial of a release that is served from disk, if it was on trial. Call it before the activation.
+// resume restarts an unfinished trial of a release loaded from disk. Call it before activation.
 func (t *trial) resume(release *fleetv1.Release) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -119,7 +119,7 @@ func (t *trial) logSaveError(release *fleetv1.Release, err error) {
 	t.logger.Error("cannot count crashes of this revision", "revision", release.GetRevision(), "error", err)
 }
 
-// watch ends the trial after trialTime. It runs until ctx ends.
+// watch ends each trial after trialTime. It runs until ctx is done.
 func (t *trial) watch(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -142,16 +142,17 @@ func (t *trial) endWhenDue() {
 		return
 	}
 	if err := t.directory.ClearTrial(); err != nil {
-		t.since = t.now() // retry, and log again, after another trialTime
-		t.logger.Error("cannot remove the trial mark of a revision that has passed its trial", "revision", t.mark.Release.GetRevision(), "error", err)
+		t.since = t.now() // retry after another trialTime
+		t.logger.Error("cannot remove the trial mark of a revision that has passed its trial",
+			"revision", t.mark.Release.GetRevision(), "error", err)
 		return
 	}
 	t.logger.Debug("a revision has passed its trial", "revision", t.mark.Release.GetRevision())
 	t.mark, t.since = nil, time.Time{}
 }
 
-// pause handles a requested stop. The release stays on trial, but its crashes are forgotten: after a restart by an operator,
-// the node tries the release again.
+// pause handles a requested shutdown. The release stays on trial but its crash count is reset, so the node
+// tries it again after an operator's restart.
 func (t *trial) pause() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -161,7 +162,7 @@ func (t *trial) pause() {
 	}
 }
 
-// withdraw removes the mark of a release that was not activated after all.
+// withdraw removes the mark of a release that was not activated.
 func (t *trial) withdraw(release *fleetv1.Release) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -178,10 +179,11 @@ func sameRelease(a, b *fleetv1.Release) bool {
 	return a.GetEpoch() == b.GetEpoch() && a.GetRevision() == b.GetRevision() && bytes.Equal(a.GetDigest(), b.GetDigest())
 }
 
-// crashError is the reason to reject a release that crashed the process too often.
+// crashError rejects a release that crashed the process too often.
 type crashError struct{ revision uint64 }
 
 func (e crashError) Error() string {
-	return fmt.Sprintf("this node's process crashed %d times within %s of serving revision %d; the node rejects it until another revision is applied, or the node is stopped and started",
+	return fmt.Sprintf("this node's process crashed %d times within %s of serving revision %d; "+
+		"the node rejects it until another revision is applied, or the node is stopped and started",
 		maxCrashes, trialTime, e.revision)
 }

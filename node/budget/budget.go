@@ -1,7 +1,8 @@
-// Package budget accounts for the memory that a node's traffic uses, and decides who may use more. It allocates nothing
-// itself: callers claim memory before they allocate it, and degrade in their own way if a claim is denied.
+// Package budget accounts for the memory used by a node's traffic and decides who may use more. It allocates
+// nothing: callers claim memory before allocating it, and degrade if a claim is denied.
 //
-// Every claim takes one lock, so short requests on open connections make none. docs/capacity.md describes the policy.
+// Every claim takes a shared lock, so short requests on open connections make no claims. docs/capacity.md
+// describes the policy.
 package budget
 
 import (
@@ -9,15 +10,15 @@ import (
 	"sync"
 )
 
-// Use is what memory is claimed for. As the budget fills, claims are denied in the order of the constants.
+// Use is the purpose of a claim. As the budget fills, uses are denied in the order of the constants.
 type Use uint8
 
 const (
-	Windows  Use = iota // flow control windows of HTTP/2 and HTTP/3, and frames that wait for a slow client
+	Windows  Use = iota // HTTP/2 and HTTP/3 flow control windows, and frames queued for slow clients
 	Encoders            // compression
 	Copies              // request bodies for mirrors and retries
 	Bodies              // buffered request bodies
-	Requests            // the buffers that every request in progress has
+	Requests            // per-request buffers
 	NumUses
 )
 
@@ -32,27 +33,28 @@ var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85,
 const (
 	// DefaultCap is the default limit of each use except Requests, in bytes.
 	DefaultCap = 256 << 20
-	// reservePercent of the budget is for the requests of routes that hold at most a quarter of that. It stays available
-	// when memory that could not be declined has pushed the other routes beyond their shares.
+	// reservePercent of the budget is set aside for requests of routes that hold at most a quarter of the
+	// reserve. It remains available when forced claims have pushed other routes beyond their shares.
 	reservePercent = 4
-	// A route may hold routeFactor times what remains free, and one client of a route clientFactor times. Alone, they get
-	// 7/8 and 3/4 of a use. Unlike a fixed share, this leaves memory for a newcomer however many others are greedy.
+	// A route may hold routeFactor times the remaining free memory, and one client of a route clientFactor
+	// times. Without competition they get 7/8 and 3/4 of a use. Unlike a fixed share, this always leaves
+	// memory for a newcomer.
 	routeFactor, clientFactor = 7, 3
 )
 
-// Budget is the memory for the traffic of a node. Its methods may be called concurrently.
+// Budget tracks a node's traffic memory. It is safe for concurrent use.
 type Budget struct {
 	limit, useCap int64
 
 	mu       sync.Mutex // guards the fields below
 	used     Amounts
-	reserved int64 // the part of used that is from the reserve
+	reserved int64 // the part of used taken from the reserve
 	denied   [NumUses]uint64
 	routes   map[string]Amounts
 	clients  map[client]Amounts
 }
 
-// Amounts are bytes for each use.
+// Amounts holds a byte count for each use.
 type Amounts [NumUses]int64
 
 // Total returns the sum of all uses.
@@ -63,13 +65,14 @@ func (a Amounts) Total() (sum int64) {
 	return sum
 }
 
-// client includes the route, because behind NAT or an untrusted load balancer all users have one address.
+// client includes the route, because users behind NAT or an untrusted load balancer share one address.
 type client struct {
 	route   string
 	address netip.Addr
 }
 
-// New returns a budget of limit bytes, of which each use except Requests gets at most useCap, and Bodies a quarter more.
+// New returns a budget of limit bytes. Each use except Requests is capped at useCap; Bodies gets a quarter
+// more.
 func New(limit, useCap int64) *Budget {
 	return &Budget{limit: limit, useCap: useCap, routes: map[string]Amounts{}, clients: map[client]Amounts{}}
 }
@@ -80,7 +83,7 @@ func (b *Budget) Limit() int64 { return b.limit }
 // MaxBody returns the size of the largest body that can be buffered, in bytes.
 func (b *Budget) MaxBody() int { return int(b.limit / 5 * 4) }
 
-// Usage returns the claimed bytes, and the number of claims that were denied so far.
+// Usage returns the claimed bytes and the number of denied claims.
 func (b *Budget) Usage() (used Amounts, denied [NumUses]uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -117,9 +120,9 @@ func (b *Budget) allows(c client, use Use, n int64) bool {
 		return fair(free, route.Total(), own.Total())
 	case Bodies:
 		if b.used[use] == own[use] && own[use]+n <= min(int64(b.MaxBody()), b.useCap) && total <= b.limit {
-			return true // for the only client that buffers; otherwise a body that is large for this budget would wait in vain
+			return true // the only buffering client; a body that is large for this budget would otherwise wait forever
 		}
-		// Releases up to 0.2.0 let one client buffer the whole cap, so the share for others is on top of it.
+		// Releases up to 0.2.0 let one client buffer the whole cap, so other clients' share is added on top.
 		left := b.useCap - b.used[use] - n
 		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/4, route[use], own[use]))
 	}
@@ -149,17 +152,17 @@ func addTo[K comparable](holders map[K]Amounts, key K, use Use, n int64) {
 	}
 }
 
-// Claim is memory that an owner holds for one use. The zero value holds nothing. Until it is released, a claim keeps the
-// owner and use with which it first got memory. It is not safe for concurrent use.
+// Claim is memory held by an owner for one use. The zero value is empty. A claim keeps the owner and use of
+// its first grant until it is released. It is not safe for concurrent use.
 type Claim struct {
 	owner    Owner
 	size     int64
-	reserved int64 // the part of size that is from the reserve
+	reserved int64 // the part of size taken from the reserve
 	use      Use
 	denied   bool // repeated attempts count as one denial
 }
 
-// Size returns the bytes that the claim holds.
+// Size returns the claimed bytes.
 func (c *Claim) Size() int { return int(c.size) }
 
 // Grow raises the claim to size bytes if the budget allows it, and reports whether the claim has at least that size.
@@ -167,7 +170,7 @@ func (c *Claim) Grow(o Owner, use Use, size int) bool {
 	return int64(size) <= c.size || c.resize(o, use, int64(size), false)
 }
 
-// Set changes the claim to size bytes even if that exceeds the budget. It is for memory that cannot be declined.
+// Set resizes the claim even if that exceeds the budget. It is for allocations that cannot be declined.
 func (c *Claim) Set(o Owner, use Use, size int) {
 	if int64(size) != c.size {
 		c.resize(o, use, int64(size), true)

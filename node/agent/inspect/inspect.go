@@ -1,10 +1,8 @@
-// Package inspect is a node's read-only operator service, for a cluster whose control is unreachable. It reports what the node does, and what
-// gossip knows of the other members.
+// Package inspect implements a node's read-only operator service, for use when no control node is reachable.
+// It reports the node's state and what gossip knows about the other members.
 //
-// The service has the same gRPC form as control's, so that pyservectl works with both. Package peer accepts the connections and authorizes the
-// callers.
-//
-// Order of calls: [New], then the service's methods, which are safe for concurrent use.
+// It implements the same gRPC service as a control node, so pyservectl works with both. Package peer accepts
+// the connections and authorizes callers. All methods are safe for concurrent use.
 package inspect
 
 import (
@@ -29,45 +27,45 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Member is another node or a control, as gossip reports it.
+// Member is another node or a control node, as reported by gossip.
 type Member struct {
 	Name string
-	// Node distinguishes nodes from controls.
+	// Node is false for control nodes.
 	Node bool
-	// Address is the gossip address, host:port. A node's operator service has the same address.
+	// Address is the gossip address (host:port), which also serves a node's operator service.
 	Address string
 	// Gossip is "alive", "dead" or "left".
 	Gossip   string
 	Draining bool
-	// Epoch, Revision and the first bytes of the digest describe the served release. Zero: none.
+	// Epoch, Revision and DigestPrefix identify the member's active release, if any.
 	Epoch, Revision uint64
 	DigestPrefix    []byte
-	// Since is when this node noticed the current value of Gossip.
+	// Since is when this node saw Gossip last change.
 	Since time.Time
-	// Version is the program's version; "": not known.
+	// Version is the member's PyServe version, or "" if unknown.
 	Version string
 }
 
 // Options configure a Service.
 type Options struct {
-	// Name and Version of this node.
+	// Name and Version describe this node.
 	Name, Version string
-	// Node is this node. Required.
+	// Node is required.
 	Node *node.Node
-	// Serving returns what this node serves, or a nil release. Required.
+	// Serving returns the active release and bundle, or nil. Required.
 	Serving func() (*fleetv1.Release, *bundle.Bundle)
-	// Gossip returns this node's gossip address, or "" if it does not take part.
+	// Gossip returns this node's gossip address, or "" if gossip is off.
 	Gossip func() string
 	// Members returns the other members. Required.
 	Members func() []Member
-	// Controls returns the addresses of the known controls. Connected returns the address of the connected one, or "".
+	// Controls returns the known control node addresses. Connected returns the connected one, or "".
 	Controls  func() []string
 	Connected func() string
-	// Sample gets the counters of another node. Required.
+	// Sample fetches another node's counters. Required.
 	Sample func(ctx context.Context, m Member, routes uint32) (*fleetv1.Sample, error)
 }
 
-// Service implements the reading methods of the operator service. The others return Unimplemented.
+// Service implements the read-only methods of the operator service. The others return Unimplemented.
 type Service struct {
 	operatorv1.UnimplementedOperatorServer
 	options Options
@@ -76,7 +74,7 @@ type Service struct {
 // New returns a Service.
 func New(o Options) *Service { return &Service{options: o} }
 
-// GetStatus returns the status of this node, and what gossip knows of the others.
+// GetStatus returns this node's status and the gossip state of the others.
 func (s *Service) GetStatus(context.Context, *operatorv1.GetStatusRequest) (*operatorv1.GetStatusResponse, error) {
 	return s.status(), nil
 }
@@ -84,17 +82,17 @@ func (s *Service) GetStatus(context.Context, *operatorv1.GetStatusRequest) (*ope
 // watchInterval is how often WatchStatus checks for changes.
 const watchInterval = time.Second
 
-// WatchStatus sends the status at once, and again after each change.
+// WatchStatus sends the status immediately and after each change.
 func (s *Service) WatchStatus(_ *operatorv1.GetStatusRequest, stream grpc.ServerStreamingServer[operatorv1.GetStatusResponse]) error {
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
-	var told *operatorv1.GetStatusResponse
+	var sent *operatorv1.GetStatusResponse
 	for {
-		if now := s.status(); !proto.Equal(told, now) {
+		if now := s.status(); !proto.Equal(sent, now) {
 			if err := stream.Send(now); err != nil {
 				return err
 			}
-			told = now
+			sent = now
 		}
 		select {
 		case <-tick.C:
@@ -104,8 +102,8 @@ func (s *Service) WatchStatus(_ *operatorv1.GetStatusRequest, stream grpc.Server
 	}
 }
 
-// status reports the cluster as converged if every node serves the same release as this one. A node does not know which release control
-// wants, and it cannot list nodes that joined after the last control was lost.
+// status reports the cluster as converged if every node serves the same release as this one. A node does not
+// know the desired release, and cannot list nodes that joined after the last control node was lost.
 func (s *Service) status() *operatorv1.GetStatusResponse {
 	release := s.options.Node.Applied()
 	m := &operatorv1.GetStatusResponse{Revision: release.GetRevision(), Digest: hex.EncodeToString(release.GetDigest())}
@@ -145,8 +143,8 @@ func (s *Service) ownStatus(release *fleetv1.Release) *operatorv1.NodeStatus {
 	return row
 }
 
-// memberStatus returns what gossip knows of a member. Gossip has only the start of its digest. If that matches our release, memberStatus
-// returns the whole digest.
+// memberStatus returns a member's gossip state. Gossip carries only a digest prefix; if it matches our
+// release, the full digest is reported.
 func memberStatus(m Member, ours *fleetv1.Release) *operatorv1.NodeStatus {
 	row := &operatorv1.NodeStatus{
 		Name: m.Name, State: "ready", Revision: m.Revision, Digest: hex.EncodeToString(m.DigestPrefix), Gossip: m.Gossip,
@@ -173,7 +171,8 @@ func memberStatus(m Member, ours *fleetv1.Release) *operatorv1.NodeStatus {
 }
 
 // ListRoutes returns the routes that this node serves.
-func (s *Service) ListRoutes(_ *operatorv1.ListRoutesRequest, stream grpc.ServerStreamingServer[operatorv1.ListRoutesResponse]) error {
+func (s *Service) ListRoutes(_ *operatorv1.ListRoutesRequest,
+	stream grpc.ServerStreamingServer[operatorv1.ListRoutesResponse]) error {
 	r, err := s.resources()
 	if err != nil {
 		return err
@@ -186,7 +185,7 @@ func (s *Service) ListRoutes(_ *operatorv1.ListRoutesRequest, stream grpc.Server
 	return nil
 }
 
-// resources returns the served resources, which are empty if nothing is served.
+// resources returns the active resources, which may be empty.
 func (s *Service) resources() (*config.Resources, error) {
 	_, b := s.options.Serving()
 	if b == nil {
@@ -199,11 +198,12 @@ func (s *Service) resources() (*config.Resources, error) {
 	return r, nil
 }
 
-// rowsPerMessage keeps messages far below the size that pyservectl accepts.
+// rowsPerMessage keeps messages well below pyservectl's size limit.
 const rowsPerMessage = 500
 
 // ListBackends returns the health of the backends as this node sees it.
-func (s *Service) ListBackends(_ *operatorv1.ListBackendsRequest, stream grpc.ServerStreamingServer[operatorv1.ListBackendsResponse]) error {
+func (s *Service) ListBackends(_ *operatorv1.ListBackendsRequest,
+	stream grpc.ServerStreamingServer[operatorv1.ListBackendsResponse]) error {
 	r, err := s.resources()
 	if err != nil {
 		return err
@@ -225,7 +225,8 @@ func (s *Service) ListBackends(_ *operatorv1.ListBackendsRequest, stream grpc.Se
 }
 
 // ListCertificates returns the certificates that this node serves.
-func (s *Service) ListCertificates(_ *operatorv1.ListCertificatesRequest, stream grpc.ServerStreamingServer[operatorv1.ListCertificatesResponse]) error {
+func (s *Service) ListCertificates(_ *operatorv1.ListCertificatesRequest,
+	stream grpc.ServerStreamingServer[operatorv1.ListCertificatesResponse]) error {
 	var rows []*operatorv1.CertificateSummary
 	for leaf, source := range s.options.Node.Certificates() {
 		row := config.SummarizeCertificate(leaf, source, time.Now())
@@ -241,7 +242,7 @@ func (s *Service) ListCertificates(_ *operatorv1.ListCertificatesRequest, stream
 	return nil
 }
 
-// ListMaintenance returns the routes that this node has closed.
+// ListMaintenance returns the routes in maintenance on this node.
 func (s *Service) ListMaintenance(context.Context, *operatorv1.ListMaintenanceRequest) (*operatorv1.ListMaintenanceResponse, error) {
 	m := &operatorv1.ListMaintenanceResponse{}
 	for route, closed := range s.options.Node.InMaintenance() {
@@ -261,7 +262,8 @@ func stateName(s fleetv1.BackendState) string {
 	return strings.ToLower(strings.TrimPrefix(s.String(), "BACKEND_STATE_"))
 }
 
-// ExplainBackend returns the reasons for this node's view of a backend. For another node, the error has the address to ask.
+// ExplainBackend explains this node's view of a backend. If another node is requested, the error gives its
+// address.
 func (s *Service) ExplainBackend(_ context.Context, request *operatorv1.ExplainBackendRequest) (*operatorv1.ExplainBackendResponse, error) {
 	if wanted := request.GetNode(); wanted != "" && wanted != s.options.Name {
 		return nil, s.otherNodeError(wanted)
@@ -272,26 +274,28 @@ func (s *Service) ExplainBackend(_ context.Context, request *operatorv1.ExplainB
 	}, nil
 }
 
-// ExplainFailure returns what happened to a request that failed at this node.
+// ExplainFailure describes a request that failed on this node.
 func (s *Service) ExplainFailure(_ context.Context, request *operatorv1.ExplainFailureRequest) (*operatorv1.ExplainFailureResponse, error) {
 	found := s.options.Node.FailedRequest(request.GetRequestId())
 	if found == nil {
-		return nil, status.Errorf(codes.NotFound, "node %s does not know the request %.200q; without a control, ask each node with --control", s.options.Name, request.GetRequestId())
+		return nil, status.Errorf(codes.NotFound, "node %s does not know the request %.200q; without a control, ask each node with --control",
+			s.options.Name, request.GetRequestId())
 	}
 	return &operatorv1.ExplainFailureResponse{Node: s.options.Name, Request: found}, nil
 }
 
-// otherNodeError returns an error with the address of another node.
+// otherNodeError returns an error that directs the caller to the named node.
 func (s *Service) otherNodeError(name string) error {
 	for _, member := range s.options.Members() {
 		if member.Node && member.Name == name {
-			return status.Errorf(codes.FailedPrecondition, "this is node %s, which explains only its own decisions: ask %s with --control %s", s.options.Name, name, member.Address)
+			return status.Errorf(codes.FailedPrecondition, "this is node %s, which explains only its own decisions: ask %s with --control %s",
+				s.options.Name, name, member.Address)
 		}
 	}
 	return status.Errorf(codes.NotFound, "this is node %s, which does not know a node %s", s.options.Name, name)
 }
 
-// ListControls returns the controls that this node knows, by address. Clients also use it to test the connection.
+// ListControls returns the known control nodes by address. Clients also use it to test the connection.
 func (s *Service) ListControls(context.Context, *operatorv1.ListControlsRequest) (*operatorv1.ListControlsResponse, error) {
 	m := &operatorv1.ListControlsResponse{}
 	for _, address := range s.options.Controls() {
@@ -300,11 +304,11 @@ func (s *Service) ListControls(context.Context, *operatorv1.ListControlsRequest)
 	return m, nil
 }
 
-// sampleTimeout limits the response time of the other nodes.
+// sampleTimeout limits the wait for other nodes.
 const sampleTimeout = 3 * time.Second
 
-// ListSamples returns the counters of this node and, unless the request is local, of all others. Dead nodes are listed with an error, so
-// that they are not overlooked.
+// ListSamples returns the counters of this node and, unless the request is local, of all others. Dead nodes
+// are listed with an error rather than omitted.
 func (s *Service) ListSamples(ctx context.Context, request *operatorv1.ListSamplesRequest) (*operatorv1.ListSamplesResponse, error) {
 	m := &operatorv1.ListSamplesResponse{}
 	m.Nodes = append(m.Nodes, &operatorv1.NodeSample{Node: s.options.Name, Sample: s.options.Node.Sample(int(request.GetRoutes()))})
@@ -314,7 +318,7 @@ func (s *Service) ListSamples(ctx context.Context, request *operatorv1.ListSampl
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	var mu sync.Mutex
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, member := range s.options.Members() {
 		if !member.Node || member.Name == s.options.Name || member.Gossip == "left" {
 			continue
@@ -325,7 +329,7 @@ func (s *Service) ListSamples(ctx context.Context, request *operatorv1.ListSampl
 			mu.Unlock()
 			continue
 		}
-		asking.Go(func() {
+		wg.Go(func() {
 			row := &operatorv1.NodeSample{Node: member.Name}
 			sample, err := s.options.Sample(ctx, member, request.GetRoutes())
 			if row.Sample = sample; err != nil {
@@ -336,7 +340,7 @@ func (s *Service) ListSamples(ctx context.Context, request *operatorv1.ListSampl
 			m.Nodes = append(m.Nodes, row)
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	slices.SortFunc(m.Nodes, func(a, b *operatorv1.NodeSample) int { return strings.Compare(a.Node, b.Node) })
 	return m, nil
 }

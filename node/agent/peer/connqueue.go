@@ -6,7 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// connQueue is a net.Listener for connections that were accepted elsewhere. It closes those beyond maxConnections.
+// connQueue is a net.Listener for connections accepted elsewhere. It closes connections beyond
+// maxConnections.
 type connQueue struct {
 	waiting  chan net.Conn
 	closed   chan struct{}
@@ -59,13 +60,13 @@ func (d *connQueue) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends Accept.
+// Close unblocks Accept.
 func (d *connQueue) Close() error {
 	d.once.Do(func() { close(d.closed) })
 	return nil
 }
 
-// Addr implements net.Listener. Nothing uses the address.
+// Addr implements net.Listener. The address is unused.
 func (d *connQueue) Addr() net.Addr { return &net.TCPAddr{} }
 
 // queuedConn frees its slot when it is closed.

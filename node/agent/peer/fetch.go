@@ -23,16 +23,16 @@ import (
 )
 
 const (
-	// headTimeout limits the first response of a peer, and fetchTimeout the whole transfer from one.
+	// headTimeout limits the wait for a peer's first response, and fetchTimeout the whole transfer.
 	headTimeout  = 3 * time.Second
 	fetchTimeout = 2 * time.Minute
-	// maxResponseBytes limits one message of a peer. A part of a manifest can end with a long name.
+	// maxResponseBytes limits a message from a peer. A manifest part may end with a long name.
 	maxResponseBytes = 1 << 20
-	// maxManifestBytes limits what is read of a manifest before its digest is verified.
+	// maxManifestBytes limits how much of a manifest is read before its digest is verified.
 	maxManifestBytes = 64 << 20
 )
 
-// ErrDamaged means that a peer sent another resource than the requested one.
+// ErrDamaged is returned if a peer sends a resource other than the requested one.
 var ErrDamaged = errors.New("a resource does not match its digest in the manifest")
 
 // Node is a peer.
@@ -47,9 +47,9 @@ type FetchOptions struct {
 	Identity Identity
 	// Nodes are tried in this order.
 	Nodes []Node
-	// Base is the served bundle, whose resources need not be fetched. Nil: none.
+	// Base is the active bundle, if any. Its resources are not fetched again.
 	Base *bundle.Bundle
-	// Accept returns an error to reject a release, whose signature is already verified. It is called concurrently. Required.
+	// Accept can reject a verified release by returning an error. It is called concurrently. Required.
 	Accept func(*fleetv1.Release) error
 	// Failed is called for each node that failed or sent invalid data. Required.
 	Failed func(Node, error)
@@ -63,16 +63,17 @@ type Fetched struct {
 	Bundle  *bundle.Bundle
 	// From is the node that completed the transfer.
 	From string
-	// Size and number of the fetched resources.
+	// Bytes and Bodies are the total size and number of fetched resources.
 	Bytes, Bodies int
 }
 
-// ErrNothing means that no node had an acceptable release, or none completed the transfer. Failed was called with the reasons.
+// ErrNothing is returned if no node had an acceptable release or completed the transfer. The reasons are
+// passed to Failed.
 var ErrNothing = errors.New("no peer has a newer configuration")
 
-// Fetch returns the newest acceptable bundle of any of the nodes. First it gets the release of each node. Then it fetches the manifest and
-// the resources that Base lacks from the first node that has the newest release, and continues with the next if one fails. It verifies
-// control's signature and all digests.
+// Fetch returns the newest acceptable bundle among the nodes. It queries each node's release, then fetches
+// the manifest and the resources missing from Base from the first node with the newest one, moving on to the
+// next on failure. It verifies the signature and all digests.
 func Fetch(ctx context.Context, o FetchOptions) (*Fetched, error) {
 	sources := findSources(ctx, o)
 	defer func() {
@@ -114,7 +115,7 @@ type source struct {
 	release *fleetv1.Release
 }
 
-// findSources connects to all nodes at once, because an unreachable one takes until the timeout.
+// findSources dials all nodes concurrently, because an unreachable one blocks until the timeout.
 func findSources(ctx context.Context, o FetchOptions) (sources []*source) {
 	found, failures := make([]*source, len(o.Nodes)), make([]error, len(o.Nodes))
 	var connecting sync.WaitGroup
@@ -132,7 +133,7 @@ func findSources(ctx context.Context, o FetchOptions) (sources []*source) {
 	return sources
 }
 
-// connect gets the release that a node serves, and verifies its signature.
+// connect fetches a node's active release and verifies its signature.
 func connect(ctx context.Context, o FetchOptions, node Node) (*source, error) {
 	conn, err := dial(o.Identity, node, o.Now)
 	if err != nil {
@@ -168,7 +169,7 @@ func dial(id Identity, node Node, now func() time.Time) (*grpc.ClientConn, error
 	return conn, nil
 }
 
-// Sample returns the counters of a node, with up to the given number of routes.
+// Sample returns a node's counters for up to the given number of routes.
 func Sample(ctx context.Context, id Identity, node Node, routes uint32) (*fleetv1.Sample, error) {
 	conn, err := dial(id, node, time.Now)
 	if err != nil {
@@ -193,7 +194,7 @@ func plainError(err error) error {
 	return err
 }
 
-// fetch is the state of one transfer. It survives a change of the node.
+// fetch is the state of a transfer. It is kept when the source node changes.
 type fetch struct {
 	options  FetchOptions
 	release  *fleetv1.Release
@@ -202,7 +203,7 @@ type fetch struct {
 	size     int
 }
 
-// fetchFrom gets everything that is missing from one node.
+// fetchFrom fetches all missing data from one node.
 func (f *fetch) fetchFrom(ctx context.Context, s *source) (*bundle.Bundle, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
@@ -243,7 +244,7 @@ func (f *fetch) readManifest(ctx context.Context, s *source) (*bundle.Manifest, 
 		if err != nil {
 			return nil, err
 		}
-		size++ // counts empty parts as well
+		size++ // count empty parts too
 		for _, e := range part.GetEntries() {
 			sum, err := bundle.ParseDigest(e.GetSha256())
 			if err != nil {
@@ -257,10 +258,10 @@ func (f *fetch) readManifest(ctx context.Context, s *source) (*bundle.Manifest, 
 	}
 }
 
-// readBodies stores each resource after its digest is verified. Those from before a failure are kept.
+// readBodies verifies and stores each resource. Resources read before a failure are kept.
 func (f *fetch) readBodies(ctx context.Context, s *source, wanted []bundle.Sum) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends a stream that is not read to its end
+	defer cancel() // closes a partly read stream
 	request := &peerv1.ResourcesRequest{Digest: f.release.GetDigest()}
 	for _, sum := range wanted {
 		request.Sha256 = append(request.Sha256, sum[:])

@@ -1,12 +1,10 @@
-// Package peer is a node's gRPC service for other nodes and for operators, and its clients. Nodes fetch bundles from each other while control
-// is unreachable, and share the quotas of cluster-wide rate limits at all times. Operators get the status of the node.
+// Package peer implements a node's gRPC service for other nodes and operators, and its clients. Nodes fetch
+// bundles from each other while no control node is reachable, and always share the quotas of cluster-wide
+// rate limits. Operators can query the node's status.
 //
-// The package owns authorization, mutual TLS and the limits on connections and transfers. It does not listen: the gossip port passes
-// connections to it. It does not select peers (package agent does) and applies nothing. A fetched bundle is verified against control's
-// signature before it is returned, so a peer need not be trusted.
-//
-// Order of calls: [NewServer], [Server.Serve] for each connection, [Server.Stop]. [Fetch] and [Sample] at any time. [NewQuotaClient],
-// [QuotaClient.SetNodes] and [QuotaClient.Request], [QuotaClient.Stop].
+// The package owns authorization, mutual TLS, and the connection and transfer limits. It does not listen; the
+// gossip port hands it connections. Package agent selects peers and applies bundles. A fetched bundle is
+// verified against the control plane's signature, so peers need not be trusted.
 package peer
 
 import (
@@ -21,21 +19,21 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/skew"
 )
 
-// serverName is the DNS name in every node's certificate, whatever its address.
+// serverName is the DNS name in every node's certificate, regardless of its address.
 const serverName = "node.pyserve.internal"
 
-// Identity has a node's credentials and the keys that it trusts.
+// Identity holds a node's credentials and trusted keys.
 type Identity struct {
 	ClusterID string
 	// Certificate includes the node's private key.
 	Certificate tls.Certificate
-	// Authorities issue the certificates of the cluster.
+	// Authorities are the cluster's CAs.
 	Authorities *x509.CertPool
-	// ReleaseKeys verify control's signatures.
+	// ReleaseKeys verify release signatures.
 	ReleaseKeys [][]byte
 }
 
-// serverTLS accepts nodes, controls and operators of the cluster with a valid certificate. authorize decides what each may call.
+// serverTLS accepts any valid certificate of the cluster. authorize decides what its holder may call.
 func serverTLS(identity func() Identity, now func() time.Time) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -46,7 +44,7 @@ func serverTLS(identity func() Identity, now func() time.Time) *tls.Config {
 				Time:                   now,
 				NextProtos:             []string{"h2"},
 				Certificates:           []tls.Certificate{id.Certificate},
-				ClientAuth:             tls.RequireAnyClientCert, // VerifyConnection verifies it
+				ClientAuth:             tls.RequireAnyClientCert, // checked by VerifyConnection
 				ClientCAs:              id.Authorities,
 				SessionTicketsDisabled: true,
 				VerifyConnection: func(state tls.ConnectionState) error {
@@ -85,10 +83,11 @@ const (
 	roleControl = "control"
 )
 
-// operatorRoles are the roles of people. Each of them may read.
+// operatorRoles are the user roles. All have read access.
 var operatorRoles = []string{"viewer", "editor", "operator", "admin"}
 
-// identityOf returns the role and name in a verified certificate. It returns an error if the certificate is not for this cluster.
+// identityOf returns the role and name in a verified certificate, or an error if it belongs to another
+// cluster.
 func identityOf(state tls.ConnectionState, cluster string) (role, name string, err error) {
 	if len(state.PeerCertificates) == 0 || len(state.PeerCertificates[0].URIs) != 1 {
 		return "", "", errors.New("the certificate has no identity")

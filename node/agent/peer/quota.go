@@ -13,7 +13,7 @@ import (
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 
-// Lend implements the service. It allocates quota to the node in the caller's certificate.
+// Lend allocates quota to the node named in the caller's certificate.
 func (s *Server) Lend(ctx context.Context, m *peerv1.LendRequest) (*peerv1.LendResponse, error) {
 	if s.options.AllocateQuota == nil {
 		return nil, status.Error(codes.Unimplemented, "this node does not share quotas")
@@ -29,11 +29,11 @@ func (s *Server) Lend(ctx context.Context, m *peerv1.LendRequest) (*peerv1.LendR
 	return response, nil
 }
 
-// redialAfter is how many failures in a row make the client open a new connection. The old one may lead to a machine that has vanished, or
-// use an expired certificate.
+// redialAfter is the number of consecutive failures after which the client reconnects. The old connection may
+// lead to a vanished machine or use an expired certificate.
 const redialAfter = 10
 
-// QuotaClient requests quota from other nodes. It keeps one connection to each. It is safe for concurrent use.
+// QuotaClient requests quota from other nodes, over one connection each. It is safe for concurrent use.
 type QuotaClient struct {
 	identity func() Identity
 
@@ -44,8 +44,8 @@ type QuotaClient struct {
 
 type quotaNode struct {
 	address  string
-	conn     *grpc.ClientConn // nil: not connected yet
-	failures int              // in a row
+	conn     *grpc.ClientConn // nil until first used
+	failures int              // consecutive failures
 }
 
 // NewQuotaClient returns a client without any nodes. identity is called for each new connection.
@@ -53,7 +53,7 @@ func NewQuotaClient(identity func() Identity) *QuotaClient {
 	return &QuotaClient{identity: identity, nodes: make(map[string]quotaNode)}
 }
 
-// SetNodes replaces the nodes, and closes the connections to those that are gone or have another address.
+// SetNodes replaces the node list and closes connections to nodes that left or changed address.
 func (c *QuotaClient) SetNodes(nodes []Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -69,14 +69,14 @@ func (c *QuotaClient) SetNodes(nodes []Node) {
 	}
 	for name, was := range c.nodes {
 		if was.conn != next[name].conn {
-			_ = was.conn.Close() // an error means that it is closed already
+			_ = was.conn.Close() // fails only if already closed
 		}
 	}
 	c.nodes = next
 }
 
-// Request sends a request to a node. It fails at once if the last attempt to connect has failed. An attempt to connect continues in the
-// background when ctx ends.
+// Request sends a request to a node. It fails immediately if the last dial failed. A dial continues in the
+// background after ctx is done.
 func (c *QuotaClient) Request(ctx context.Context, name string, m *peerv1.LendRequest) (*peerv1.LendResponse, error) {
 	conn, err := c.conn(name)
 	if err != nil {
@@ -108,7 +108,7 @@ func (c *QuotaClient) conn(name string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// countFailure counts failures in a row, and closes the connection after redialAfter.
+// countFailure counts consecutive failures and closes the connection after redialAfter.
 func (c *QuotaClient) countFailure(name string, conn *grpc.ClientConn, succeeded bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,7 +126,7 @@ func (c *QuotaClient) countFailure(name string, conn *grpc.ClientConn, succeeded
 	c.nodes[name] = node
 }
 
-// Stop closes all connections. The client cannot be used again.
+// Stop closes all connections. The client cannot be reused.
 func (c *QuotaClient) Stop(context.Context) error {
 	c.SetNodes(nil)
 	c.mu.Lock()

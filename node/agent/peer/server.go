@@ -24,21 +24,24 @@ import (
 )
 
 const (
-	// maxConnections limits the open connections, including handshakes. If rate limits are shared, every other node keeps one open.
+	// maxConnections limits open connections, including handshakes. With shared rate limits, every other node
+	// keeps one open.
 	maxConnections   = 256
 	handshakeTimeout = 5 * time.Second
-	// maxTransfers limits the concurrent transfers of manifests and resources. Each holds a few parts in memory.
+	// maxTransfers limits concurrent manifest and resource transfers. Each holds a few parts in memory.
 	maxTransfers = 4
-	// connectionAge and connectionAgeGrace limit the life of a connection, so that a slow reader cannot keep its slot.
+	// connectionAge and connectionAgeGrace limit a connection's lifetime, so that a slow reader cannot keep
+	// its slot.
 	connectionAge      = 2 * time.Minute
 	connectionAgeGrace = 3 * time.Minute
-	// maxResources limits the resources in one call, and maxRequestBytes its size.
+	// maxResources limits the number of resources per call, and maxRequestBytes the request size.
 	maxResources    = 4096
 	maxRequestBytes = 256 << 10
-	// partBytes limits the data in one message. partEntries limits the entries of a manifest in one message, whose names can be long.
+	// partBytes limits the data per message. partEntries limits the manifest entries per message, since names
+	// can be long.
 	partBytes   = 256 << 10
 	partEntries = 1000
-	// stopTimeout is how long Stop waits for transfers.
+	// stopTimeout is the grace period for transfers in Stop.
 	stopTimeout = time.Second
 )
 
@@ -46,15 +49,16 @@ const (
 type ServerOptions struct {
 	// Identity is called for each handshake. Required.
 	Identity func() Identity
-	// Bundle returns what peers may fetch, or a nil release for nothing. Required.
+	// Bundle returns the bundle that peers may fetch, or nil. Required.
 	Bundle func() (*fleetv1.Release, *bundle.Bundle)
-	// Operators handles calls of operators. Nil: they are rejected.
+	// Operators handles operator calls. If nil, they are rejected.
 	Operators operatorv1.OperatorServer
-	// AllocateQuota handles a node's request for quota. An error means that the request is invalid. Nil: unimplemented.
+	// AllocateQuota handles a quota request, and returns an error if it is invalid. If nil, Lend is
+	// unimplemented.
 	AllocateQuota func(from string, m *peerv1.LendRequest) (*peerv1.LendResponse, error)
 	// Logger is required.
 	Logger *slog.Logger
-	// Now is the clock for certificates; nil: time.Now.
+	// Now is the clock for certificate validation. If nil, time.Now is used.
 	Now func() time.Time
 }
 
@@ -111,8 +115,8 @@ func NewServer(o ServerOptions) *Server {
 	return s
 }
 
-// authorize checks the caller's role. Bundles contain private keys, so only nodes and controls may fetch them. Operators may read what
-// control would show them.
+// authorize checks the caller's role. Bundles contain private keys, so only nodes and control nodes may fetch
+// them. Operators may read what a control node would show them.
 func authorize(ctx context.Context, cluster, method string) error {
 	role, _, err := callerOf(ctx, cluster)
 	if err != nil {
@@ -129,7 +133,7 @@ func authorize(ctx context.Context, cluster, method string) error {
 	return status.Errorf(codes.PermissionDenied, "a certificate of the role %s may not call %s here", role, method)
 }
 
-// callerOf returns the role and name in the certificate of the connection.
+// callerOf returns the role and name in the caller's certificate.
 func callerOf(ctx context.Context, cluster string) (role, name string, err error) {
 	from, ok := grpcpeer.FromContext(ctx)
 	if !ok {
@@ -148,7 +152,7 @@ func callerOf(ctx context.Context, cluster string) (role, name string, err error
 // Serve takes over a connection, or closes it if there are too many. It does not block.
 func (s *Server) Serve(conn net.Conn) { s.queue.add(conn) }
 
-// Rejected returns how many connections and transfers were rejected because of the limits.
+// Rejected returns the number of connections and transfers rejected by the limits.
 func (s *Server) Rejected() uint64 { return s.rejected.Load() + s.queue.rejected.Load() }
 
 // Stop closes all connections. Transfers may finish within stopTimeout.
@@ -171,7 +175,7 @@ func (s *Server) Stop(ctx context.Context) error {
 	return nil
 }
 
-// Head implements the service.
+// Head returns the active release.
 func (s *Server) Head(context.Context, *peerv1.HeadRequest) (*peerv1.HeadResponse, error) {
 	release, _ := s.options.Bundle()
 	if release == nil {
@@ -180,7 +184,7 @@ func (s *Server) Head(context.Context, *peerv1.HeadRequest) (*peerv1.HeadRespons
 	return &peerv1.HeadResponse{Release: release}, nil
 }
 
-// startTransfer returns the requested bundle and reserves a transfer. Call end when it is finished.
+// startTransfer returns the requested bundle and reserves a transfer slot. The caller must call end.
 func (s *Server) startTransfer(digest []byte) (b *bundle.Bundle, end func(), err error) {
 	release, b := s.options.Bundle()
 	if release == nil || string(release.GetDigest()) != string(digest) {
@@ -195,7 +199,7 @@ func (s *Server) startTransfer(digest []byte) (b *bundle.Bundle, end func(), err
 	}
 }
 
-// Manifest implements the service.
+// Manifest streams the bundle's manifest.
 func (s *Server) Manifest(m *peerv1.ManifestRequest, stream grpc.ServerStreamingServer[peerv1.ManifestResponse]) error {
 	b, end, err := s.startTransfer(m.GetDigest())
 	if err != nil {
@@ -216,7 +220,7 @@ func (s *Server) Manifest(m *peerv1.ManifestRequest, stream grpc.ServerStreaming
 	return stream.Send(part)
 }
 
-// Resources implements the service.
+// Resources streams the requested resources in order.
 func (s *Server) Resources(m *peerv1.ResourcesRequest, stream grpc.ServerStreamingServer[peerv1.ResourcesResponse]) error {
 	if n := len(m.GetSha256()); n > maxResources {
 		return status.Errorf(codes.InvalidArgument, "%d resources requested, at most %d are allowed", n, maxResources)
