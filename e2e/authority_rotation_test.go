@@ -40,7 +40,7 @@ func TestAuthorityRotation(t *testing.T) {
 	c.node("n1").stop(t)
 	c.start(c.node("n1"))
 	c.converged()
-	pyserve(t, nil, c.nodeArgs("n4", filepath.Join(t.TempDir(), "n4"), oldToken)...).expectOneLine(t, "its authority was replaced since the token was created")
+	pyserve(t, nil, c.nodeArgs("n4", filepath.Join(t.TempDir(), "n4"), oldToken)...).expectOneLine(t, "its CA was replaced after the token was created")
 	fourth := launch(t, command{name: "n4", program: programs.pyserve, args: c.nodeArgs("n4", filepath.Join(t.TempDir(), "n4"), c.joinToken())})
 	c.connected("n4")
 	l.finish(t)
@@ -101,7 +101,7 @@ func TestIdentityWithThreeControls(t *testing.T) {
 	}
 	c4 := c.addControl("c4", c2)
 	c.controlsShow("c2", "c3", "c4", "control")
-	pyserve(t, nil, args("n3", c2, oldToken)...).expectOneLine(t, "its authority was replaced since the token was created")
+	pyserve(t, nil, args("n3", c2, oldToken)...).expectOneLine(t, "its CA was replaced after the token was created")
 	c.connected("n1")
 	c.connected("n2")
 	at(c4, "node", "revoke", "n1").must(t, 0, "node n1 revoked")

@@ -26,7 +26,7 @@ func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.restartControl()
-	n.logs(t, "this control belongs to another cluster, or has lost its data and made a new one; to join that, start the node with its join token")
+	n.logs(t, "this control belongs to another cluster, or has lost its data and created a new one; to join it, start the node with its join token")
 	serves()
 
 	n.stop(t)
