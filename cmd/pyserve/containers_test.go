@@ -26,7 +26,7 @@ func example(t *testing.T, name string) string {
 	return string(data)
 }
 
-// parseCommand returns the command of pyserve that runs with these arguments, after it has read its flags.
+// parseCommand returns the subcommand that the arguments select, with its flags parsed.
 func parseCommand(t *testing.T, arguments []string) *cobra.Command {
 	t.Helper()
 	cmd, flags, err := newRoot().Find(arguments)
@@ -49,9 +49,10 @@ func listensOn(cmd *cobra.Command, port string) bool {
 	return false
 }
 
-// TestKubernetesManifests compares the ports, paths, variables and names in the manifests with the programs and with each other.
+// TestKubernetesManifests checks the manifests' ports, paths, variables and names against the programs and
+// each other.
 func TestKubernetesManifests(t *testing.T) {
-	ports, services := map[string]map[string]bool{}, 0 // the ports of pods by the value of their label, each by name and number
+	ports, services := map[string]map[string]bool{}, 0 // pod ports, by name and number, keyed by label
 	var pods, clients []manifest
 	for _, name := range []string{"kubernetes/control.yaml", "kubernetes/node.yaml"} {
 		documents := yaml.NewDecoder(strings.NewReader(example(t, name)))
@@ -91,7 +92,7 @@ func TestKubernetesManifests(t *testing.T) {
 	}
 }
 
-// manifest has the fields of Kubernetes objects that refer to the program or to each other.
+// manifest holds the Kubernetes fields that refer to the program or to other objects.
 type manifest struct {
 	Kind     string
 	Metadata struct{ Name string }

@@ -69,7 +69,7 @@ func TestMisspelledVariablesAreFound(t *testing.T) {
 		"PYSERVE_LISTEN_=:80":     "PYSERVE_LISTEN",
 
 		"PYSERVE_CONTROL=c:7400":                             "",
-		"PYSERVE_NODES=3":                                    "", // of another command
+		"PYSERVE_NODES=3":                                    "", // belongs to another command
 		"PYSERVE_JOIN_TOKEN=psj1":                            "",
 		"PYSERVE_VERSION=1.2.0":                              "",
 		"PYSERVE_HOME=/opt":                                  "",

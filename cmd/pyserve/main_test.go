@@ -92,7 +92,7 @@ func TestAdvertisedAddress(t *testing.T) {
 			t.Errorf("%q on %s: got %q and %q, %v, %v", tt.flag, tt.bind, gossip, raft, err, errRaft)
 		}
 	}
-	// Others cannot connect to the unspecified address.
+	// The unspecified address cannot be advertised.
 	for _, ip := range []net.IP{net.IPv4zero, net.IPv6unspecified} {
 		got, err := reachableAddress(ip)
 		if parsed := net.ParseIP(got); err != nil || parsed == nil || parsed.IsUnspecified() {

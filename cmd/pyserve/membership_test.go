@@ -31,7 +31,7 @@ func TestRoomPerDrainingNode(t *testing.T) {
 		{[]cluster.Member{self, member("n2", 0)}, 0},
 		{[]cluster.Member{self, member("n2", 64), member("n3", 32, drains)}, 32},
 		{[]cluster.Member{self, member("n2", 64), member("n3", 32, dead), member("n1", 16, control)}, 64},
-		{[]cluster.Member{self, member("n2", 64), member("n3", -1)}, math.MaxInt}, // an older version does not report its room
+		{[]cluster.Member{self, member("n2", 64), member("n3", -1)}, math.MaxInt}, // older versions do not report capacity
 		{[]cluster.Member{self, member("n3", 64, drains)}, math.MaxInt},
 		{[]cluster.Member{self}, math.MaxInt},
 	} {

@@ -36,7 +36,7 @@ type describedMetric struct {
 	labels []string
 }
 
-// nodeMetrics and controlMetrics return the metrics of a program by name, also those without a series yet.
+// nodeMetrics and controlMetrics return a daemon's metrics by name, including those without a series yet.
 func nodeMetrics(t *testing.T) map[string]describedMetric {
 	registry := admin.NewRegistry()
 	n, err := node.New(node.Options{Registerer: registry, Memory: budget.New(1<<30, budget.DefaultCap)})
@@ -54,7 +54,7 @@ func controlMetrics(t *testing.T) map[string]describedMetric {
 	return describe(t, registry)
 }
 
-// A Desc has no accessors; its String method has everything.
+// Desc has no accessors, so parse its String output.
 var description = regexp.MustCompile(`^Desc\{fqName: ("(?:[^"\\]|\\.)*"), help: ("(?:[^"\\]|\\.)*"), .*variableLabels: \{(.*)\}\}$`)
 
 func describe(t *testing.T, registry *prometheus.Registry) map[string]describedMetric {
@@ -97,7 +97,8 @@ func metricsTable(metrics map[string]describedMetric) string {
 	return b.String()
 }
 
-// TestReferenceOfMetrics compares the tables of docs/monitoring/metrics.md with the code. With -update it writes them.
+// TestReferenceOfMetrics compares docs/monitoring/metrics.md with the code. With -update, it rewrites the
+// tables.
 func TestReferenceOfMetrics(t *testing.T) {
 	path := filepath.Join(monitoringFiles, "metrics.md")
 	data, err := os.ReadFile(path)
@@ -137,7 +138,7 @@ var (
 	matcher    = regexp.MustCompile(`([a-z_]+) *(?:=~|!~|!=|=) *\\?"`)
 )
 
-// TestAlertsAndDashboardUseExistingMetrics checks the names of metrics and labels in docs/monitoring.md and the files beside it.
+// TestAlertsAndDashboardUseExistingMetrics checks the metric and label names in the monitoring docs.
 func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	metrics := nodeMetrics(t)
 	maps.Copy(metrics, controlMetrics(t))
@@ -160,7 +161,7 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 			}
 		}
 		for _, s := range selector.FindAllStringSubmatch(string(data), -1) {
-			// Prometheus adds the labels of the target.
+			// Prometheus adds the target labels.
 			known := append([]string{"instance", "job", "cluster"}, metrics[histogram.ReplaceAllString(s[1], "$1")].labels...)
 			for _, m := range matcher.FindAllStringSubmatch(s[2], -1) {
 				if !slices.Contains(known, m[1]) {
@@ -201,7 +202,7 @@ func readDashboard(t *testing.T) (d dashboard) {
 	return d
 }
 
-// Grafana asks for the data source when it imports the dashboard, and every panel uses it.
+// Grafana prompts for the data source on import, and every panel must use it.
 func TestDashboardHasOneVariable(t *testing.T) {
 	d := readDashboard(t)
 	if v := d.Templating.List; len(v) != 1 || v[0].Name != "datasource" || v[0].Type != "datasource" || v[0].Query != "prometheus" {
@@ -228,7 +229,7 @@ func TestDashboardHasOneVariable(t *testing.T) {
 	}
 }
 
-// TestAlertsAreDocumented checks that each alert says what to do, and that docs/monitoring.md has more on it.
+// TestAlertsAreDocumented checks that each alert has a runbook and an entry in docs/monitoring.md.
 func TestAlertsAreDocumented(t *testing.T) {
 	rules, err := os.ReadFile(filepath.Join(monitoringFiles, "alerts.yaml"))
 	if err != nil {
@@ -253,7 +254,7 @@ func TestAlertsAreDocumented(t *testing.T) {
 	}
 }
 
-// promtool runs Prometheus' tool, and skips the test where it is not installed.
+// promtool runs promtool, skipping the test if it is not installed.
 func promtool(t *testing.T, arguments ...string) {
 	t.Helper()
 	program := testenv.Tool(t, "promtool")
@@ -285,7 +286,8 @@ func TestQueriesOfTheDashboard(t *testing.T) {
 	promtool(t, "check", "rules", path)
 }
 
-// TestExampleForPrometheus checks the first example of docs/monitoring.md. Debian's promtool does not know Kubernetes, which the second needs.
+// TestExampleForPrometheus checks the first example in docs/monitoring.md. The second needs Kubernetes
+// discovery, which Debian's promtool lacks.
 func TestExampleForPrometheus(t *testing.T) {
 	page, err := os.ReadFile(monitoringPage)
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
-// packageFile returns a file of the packages.
+// packageFile reads a file from the packaging directory.
 func packageFile(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("../internal/packaging", name))
@@ -50,14 +50,14 @@ func TestUnits(t *testing.T) {
 		}
 		settings := map[string]string{}
 		file := strings.TrimPrefix(value("EnvironmentFile"), "/etc/pyserve/")
-		// Settings that are commented out are examples, and must be right too.
+		// Commented-out settings are examples and must be valid too.
 		for _, line := range regexp.MustCompile(`(?m)^#?(PYSERVE_\w+)=(.*)$`).FindAllStringSubmatch(packageFile(t, "systemd/"+file), -1) {
 			settings[line[1]] = line[2]
 		}
 		if len(settings) < 4 {
 			t.Errorf("%s has only %v", file, settings)
 		}
-		used := map[string]bool{"PYSERVE_JOIN_TOKEN": true} // is no flag
+		used := map[string]bool{"PYSERVE_JOIN_TOKEN": true} // has no flag
 		if err := setFromEnvironment(cmd.Flags(), func(name string) (string, bool) {
 			used[name] = true
 			value, ok := settings[name]
@@ -73,7 +73,8 @@ func TestUnits(t *testing.T) {
 	}
 }
 
-// After=pyserve-control.service would keep a node from serving its stored configuration until the control of the same machine has started or failed.
+// After=pyserve-control.service would delay a node's stored config until the local control node has started
+// or failed.
 func TestNodeStartsWithoutControl(t *testing.T) {
 	if unit := packageFile(t, "systemd/pyserve-node.service"); strings.Contains(unit, "pyserve-control") {
 		t.Errorf("the node's unit depends on that of the control:\n%s", unit)
@@ -83,7 +84,7 @@ func TestNodeStartsWithoutControl(t *testing.T) {
 // TestUnitsAreValid checks the units with systemd's own tool.
 func TestUnitsAreValid(t *testing.T) {
 	analyze := testenv.Tool(t, "systemd-analyze")
-	program, err := os.Executable() // systemd wants one that exists
+	program, err := os.Executable() // the executable must exist
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +99,7 @@ func TestUnitsAreValid(t *testing.T) {
 		arguments = append(arguments, unit)
 	}
 	out, err := exec.CommandContext(t.Context(), analyze, arguments...).CombinedOutput()
-	if about := bytes.Contains(out, []byte(dir)); err != nil || about { // it also reports problems of this machine's units
+	if about := bytes.Contains(out, []byte(dir)); err != nil || about { // ignore problems in the host's units
 		t.Errorf("%v:\n%s", err, out)
 	}
 }
@@ -109,7 +110,7 @@ func TestExampleConfigOfThePackages(t *testing.T) {
 	}
 }
 
-// "systemctl start" returns when a node waits for control, and fails for a node that cannot join.
+// "systemctl start" returns while a node waits for a control node, but fails if the node cannot join.
 func TestSystemdWaitsForARefusal(t *testing.T) {
 	socket := systemdtest.Listen(t)
 	logger := slog.New(slog.DiscardHandler)

@@ -29,7 +29,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// testFleet is a set of nodes that share health votes over gossip, wired as in membership, in fake time.
+// testFleet is a set of nodes that share health votes over gossip in virtual time, wired as in membership.
 type testFleet struct {
 	t       *testing.T
 	network *gossiptest.Network
@@ -178,9 +178,9 @@ func (f *testFleet) dropped() map[string]uint64 {
 	return sum
 }
 
-// TestBackendFailuresReachAllNodes measures how long it takes until every node knows that all backends have failed. The
-// first 15 s are three failed probes, 5 s apart; the rest is gossip. BURST=10x100/0,10x1000/5 sets other numbers of nodes and
-// backends, and the percentage of lost packets, as `make bench-cluster` does.
+// TestBackendFailuresReachAllNodes measures the time until every node knows that all backends have failed.
+// The first 15 s are three failed probes, 5 s apart; the rest is gossip. BURST=10x100/0,10x1000/5 overrides
+// the nodes, backends and packet loss percentage, as in `make bench-cluster`.
 func TestBackendFailuresReachAllNodes(t *testing.T) {
 	sizes := "5x100/0,10x200/10"
 	if testing.Short() {

@@ -55,7 +55,7 @@ func TestBackupDoesNotReplaceADevice(t *testing.T) {
 	}
 }
 
-// fakeRestore is a control and its Restore stream. The plan and the restore take some time.
+// fakeRestore is a control node's Restore stream, with delays for the plan and the restore.
 type fakeRestore struct {
 	operatorv1.AccessClient
 	grpc.ClientStream
@@ -75,7 +75,7 @@ func (r *fakeRestore) Send(m *operatorv1.RestoreRequest) error {
 	return r.ended()
 }
 
-// ended returns the error that gRPC returns when the context has ended.
+// ended returns the error that gRPC returns once the context is done.
 func (r *fakeRestore) ended() error {
 	if r.ctx.Err() != nil {
 		return status.FromContextError(r.ctx.Err()).Err()

@@ -15,7 +15,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// fullDisk is an output that accepts nothing.
+// fullDisk is a writer that always fails with ENOSPC.
 type fullDisk struct{}
 
 func (fullDisk) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
@@ -41,7 +41,7 @@ func (fakeTokens) CreateToken(context.Context, *operatorv1.CreateTokenRequest, .
 	return &operatorv1.CreateTokenResponse{Token: "secret", Summary: &operatorv1.TokenSummary{Id: "5ac1"}}, nil
 }
 
-// A token stays valid until it is revoked, also if its output was lost.
+// A token stays valid until it is revoked, even if it could not be printed.
 func TestTokenThatCannotBeWrittenIsNamed(t *testing.T) {
 	cmd := &cobra.Command{}
 	cmd.SetOut(fullDisk{})

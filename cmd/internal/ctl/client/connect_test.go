@@ -16,7 +16,7 @@ func TestContextEndpointsAreUpdated(t *testing.T) {
 	for name, tt := range map[string]struct {
 		file, known, flag []string
 		responded         string
-		want              string // empty: the file does not change
+		want              string // empty if the file is unchanged
 	}{
 		"up to date":                  {file: []string{"a:1", "b:1"}, known: []string{"b:1", "a:1"}, responded: "a:1"},
 		"two controls have joined":    {file: []string{"a:1"}, known: []string{"a:1", "b:1", "c:1"}, responded: "a:1", want: "a:1 b:1 c:1"},

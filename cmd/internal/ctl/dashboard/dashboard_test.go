@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 )
 
-// TestDashboardIsForBrowsersWithItsKey has one browser with two dashboards, of two clusters.
+// One browser opens the dashboards of two clusters.
 func TestDashboardIsForBrowsersWithItsKey(t *testing.T) {
 	serve := func(key, once string) string {
 		server := httptest.NewServer(newHandler(client.Dialer{}, key, once))

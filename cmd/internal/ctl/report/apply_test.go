@@ -141,7 +141,7 @@ func TestShortChangeListIsComplete(t *testing.T) {
 	}
 }
 
-// brokenStream breaks off after one change.
+// brokenStream fails after one change.
 type brokenStream struct{ sent bool }
 
 func (b *brokenStream) Recv() (*operatorv1.ApplyEvent, error) {

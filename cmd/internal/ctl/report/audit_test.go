@@ -22,7 +22,7 @@ func sampleTrail() (audit.Anchor, []audit.Entry) {
 	return anchor, slices.Clone(entries)
 }
 
-// auditOutputOf prints a trail and returns standard output and standard error.
+// auditOutputOf prints an audit log and returns standard output and standard error.
 func auditOutputOf(f output.Format, limit int, anchor audit.Anchor, entries []audit.Entry) (out, errs string, err error) {
 	var o, e bytes.Buffer
 	err = PrintAudit(f, &o, &e, anchor, entries, limit)

@@ -57,7 +57,7 @@ func TestEventsJSONAndYAML(t *testing.T) {
 	}
 }
 
-// Sequence numbers are those of one control since its start.
+// Sequence numbers are per control node and reset when it restarts.
 func TestEventsAfterAReconnect(t *testing.T) {
 	start := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	event := func(sequence uint64, second int, subject string) *operatorv1.Event {

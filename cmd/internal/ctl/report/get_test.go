@@ -11,7 +11,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// controlsOnly responds to ListControls and to nothing else.
+// controlsOnly implements only ListControls.
 type controlsOnly struct {
 	operatorv1.OperatorClient
 	controls []*operatorv1.ControlSummary
@@ -21,7 +21,7 @@ func (c controlsOnly) ListControls(context.Context, *operatorv1.ListControlsRequ
 	return &operatorv1.ListControlsResponse{Controls: c.controls}, nil
 }
 
-// A node does not know whether the controls to which it has no connection can be reached.
+// A node cannot tell whether the control nodes that it is not connected to are reachable.
 func TestControlsThatANodeListsAreNotCalledUnreachable(t *testing.T) {
 	for _, tt := range []struct {
 		control *operatorv1.ControlSummary

@@ -14,7 +14,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// statusOnly responds to GetStatus and to nothing else.
+// statusOnly implements only GetStatus.
 type statusOnly struct {
 	operatorv1.OperatorClient
 	nodes []*operatorv1.NodeStatus

@@ -36,7 +36,7 @@ func planOf(t *testing.T, f output.Format, outcome operatorv1.ApplyOutcome, reas
 	return stdout.String(), stderr.String(), err != nil
 }
 
-// busyHour is the sample of an hour in which each request stands for ten.
+// busyHour returns a one-hour sample in which each request represents ten.
 func busyHour() *fleetv1.Replay {
 	return &fleetv1.Replay{
 		Sampled: 48210, Weight: 482100, Span: durationpb.New(time.Hour), Undecided: 12, UndecidedWeight: 120,

@@ -24,7 +24,7 @@ import (
 // listingServer is an operator client with fixed listings.
 type listingServer struct {
 	operatorv1.OperatorClient
-	controls       []*operatorv1.ControlSummary // nil: one leader
+	controls       []*operatorv1.ControlSummary // nil means a single leader
 	certificates   []*operatorv1.CertificateSummary
 	certificateErr error
 	backends       []*operatorv1.BackendSummary

@@ -60,7 +60,7 @@ func TestTopRatesBetweenTwoSamples(t *testing.T) {
 	}
 }
 
-// TestTopRatesOfBackends has one node that reports only its busiest backends, and one of an older version, which reports none.
+// One node reports only its busiest backends; the other runs an older version and reports none.
 func TestTopRatesOfBackends(t *testing.T) {
 	sample := func(at time.Duration, all uint32, counts map[string]uint64) *operatorv1.NodeSample {
 		s := sampleAt(at, 0)

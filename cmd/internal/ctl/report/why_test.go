@@ -93,7 +93,7 @@ func (k knowsRequest) ExplainFailure(_ context.Context, m *operatorv1.ExplainFai
 	return &operatorv1.ExplainFailureResponse{Node: "n1", Request: &fleetv1.FailedRequest{RequestId: k.id, Status: 502}}, nil
 }
 
-// Clients of trusted proxies choose the IDs of their requests.
+// Trusted proxies supply their own request IDs.
 func TestWhyFindsRequestsWithIDsLikeBackends(t *testing.T) {
 	c := &client.Conn{OperatorClient: knowsRequest{id: "abc:42"}}
 	var out, notes bytes.Buffer

@@ -13,10 +13,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// acceptOfPrometheus is what Prometheus 2.53 sends.
+// acceptOfPrometheus is the Accept header of Prometheus 2.53.
 const acceptOfPrometheus = "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;version=0.0.1;q=0.4,text/plain;version=0.0.4;q=0.3,*/*;q=0.2"
 
-// Prometheus prefers OpenMetrics. Dashboards find the same series, though tracing is turned on.
+// Prometheus prefers OpenMetrics, so enabling tracing must not change the series.
 func TestOpenMetricsHasTheSeriesOfTheTextFormat(t *testing.T) {
 	registry, tracing := NewRegistry(), false
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "seconds", Buckets: []float64{0.5, 1, 10, 1e7}}, []string{"route"})

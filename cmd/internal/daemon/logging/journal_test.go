@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// "journalctl -p warning" finds records by their priority, which is a number before each line.
+// "journalctl -p warning" filters by the priority prefix of each line.
 func TestJournalGetsPriorities(t *testing.T) {
 	for _, format := range []string{"text", "json"} {
 		for _, journal := range []bool{true, false} {
@@ -69,7 +69,7 @@ func writtenTo(t *testing.T, journal bool, write func()) string {
 		t.Fatal(err)
 	}
 	if !journal {
-		stat.Ino++ // the variable of another process
+		stat.Ino++ // JOURNAL_STREAM was inherited from another process
 	}
 	t.Setenv("JOURNAL_STREAM", fmt.Sprintf("%d:%d", stat.Dev, stat.Ino))
 	standardError := os.Stderr

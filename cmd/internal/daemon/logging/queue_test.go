@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// slowLog calls before ahead of each write, and fails with its error.
+// slowLog calls before on each write, and fails if it returns an error.
 type slowLog struct {
 	text   bytes.Buffer
 	before func() error

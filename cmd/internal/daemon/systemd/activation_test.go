@@ -42,7 +42,7 @@ func TestOtherSocketOfSystemd(t *testing.T) {
 	}
 }
 
-// A process that replaces another one inherits its variables, but not its sockets.
+// A successor process inherits the variables but not the sockets.
 func TestSocketsOfAnotherProcess(t *testing.T) {
 	t.Setenv("LISTEN_FDS", "1")
 	t.Setenv("LISTEN_PID", strconv.Itoa(os.Getppid()))

@@ -33,7 +33,7 @@ func TestSystemdShowsTheReasonOfAFailure(t *testing.T) {
 	}
 }
 
-// blockingCollector has a metric that can be collected only while its lock is free.
+// blockingCollector blocks in Collect until it receives from lock.
 type blockingCollector struct {
 	entered chan struct{}
 	lock    chan struct{}
@@ -56,7 +56,7 @@ func TestSystemdIsNotNotifiedOfADeadlock(t *testing.T) {
 	stop := StartWatchdog(false, registry, slog.New(slog.DiscardHandler))
 	for notifications := 1; ; notifications++ {
 		<-part.entered
-		// A process that was paused must be able to notify systemd before it does anything else.
+		// The ping must precede collection, so that a process that was paused meets its deadline.
 		if message := systemdtest.Read(t, socket); message != "WATCHDOG=1" {
 			t.Errorf("before the metrics are collected, systemd received %q", message)
 		}

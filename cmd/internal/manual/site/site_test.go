@@ -36,7 +36,7 @@ func TestLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, links := range map[string][]string{
-		"index.html": {`"a.html"`, `<h2>More</h2>`, `"sub/b.html"`}, // which the contents do not have
+		"index.html": {`"a.html"`, `<h2>More</h2>`, `"sub/b.html"`}, // not listed in the contents
 		"a.html":     {`"a.html#what-is-it-1"`, `"sub/b.html#b"`, `"` + repository + `LICENSE"`, `"index.html"`, `aria-current="page">A<`},
 		"sub/b.html": {`"../a.html#what-is-it"`, `"../style.css"`, `"../sub/b.html"`},
 	} {

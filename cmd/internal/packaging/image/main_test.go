@@ -41,7 +41,7 @@ func TestImagesAreReproducible(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(a, b) { // it contains the digest of everything else
+	if !bytes.Equal(a, b) { // index.json covers everything else by digest
 		t.Errorf("two images of the same programs differ:\n%s\n%s", a, b)
 	}
 }
