@@ -29,7 +29,7 @@ func setFromEnvironment(flags *pflag.FlagSet, lookup func(string) (string, bool)
 		}
 		name := variable(f)
 		value, ok := lookup(name)
-		if !ok || variables.IsOfService(name, value) {
+		if !ok || variables.IsServiceLink(name, value) {
 			return
 		}
 		value = unquote(value)

@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/agent/inspect"
 	"github.com/pyserve/pyserve/node/agent/peer"
+	"github.com/pyserve/pyserve/node/upstream/health"
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 
@@ -119,10 +120,10 @@ func (m *membership) setVoucher(c *cluster.Cluster, id *agent.Identity) {
 func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
-	var room cluster.Capacity
+	var capacity cluster.Capacity
 	for {
-		room = room.Next(m.node.Capacity())
-		facts := cluster.Facts{Draining: m.node.Draining(), Capacity: room, Version: version}
+		capacity = capacity.Next(m.node.Capacity())
+		facts := cluster.Facts{Draining: m.node.Draining(), Capacity: capacity, Version: version}
 		if applied := m.node.Applied(); applied != nil {
 			facts.Epoch, facts.Revision = applied.GetEpoch(), applied.GetRevision()
 			copy(facts.DigestPrefix[:], applied.GetDigest())
@@ -152,35 +153,31 @@ func (m *membership) peerCapacity() int {
 // nodes. It returns math.MaxInt (unlimited) if a node does not report its capacity or no other node is
 // known.
 func capacityPerDrainingNode(members []cluster.Member, self string) int {
-	all, stay, drain := 0, 0, 1
+	all, serving, draining := 0, 0, 1
 	for _, member := range members {
 		switch {
 		case member.Role != cluster.RoleNode || member.Name == self || member.State.Gone():
 		case member.Facts.Draining:
-			drain++
+			draining++
 		default:
-			room, known := member.Facts.Capacity.AtLeast()
+			capacity, known := member.Facts.Capacity.AtLeast()
 			if !known {
 				return math.MaxInt
 			}
-			stay++
-			all += room
+			serving++
+			all += capacity
 		}
 	}
-	if stay == 0 {
+	if serving == 0 {
 		return math.MaxInt
 	}
-	return all / drain
+	return all / draining
 }
 
 // servingPeers returns the other nodes that serve a config.
 func (m *membership) servingPeers() []agent.Peer {
-	c := m.joined()
-	if c == nil {
-		return nil
-	}
 	var out []agent.Peer
-	for _, member := range c.Members() {
+	for _, member := range m.all() {
 		if member.Role != cluster.RoleNode || member.Name == m.options.name || member.State.Gone() || member.Facts.Revision == 0 {
 			continue
 		}
@@ -193,11 +190,7 @@ func (m *membership) servingPeers() []agent.Peer {
 // while the cluster has a 0.1.0 member; it is then guessed from their gossip host and the ports in
 // --control.
 func (m *membership) controls() (addresses []string) {
-	c := m.joined()
-	if c == nil {
-		return nil
-	}
-	for _, member := range c.Members() {
+	for _, member := range m.all() {
 		switch {
 		case member.Role != cluster.RoleControl:
 		case member.Facts.Endpoint != "":
@@ -215,12 +208,8 @@ func (m *membership) controls() (addresses []string) {
 
 // members returns all members, for operators who query this node.
 func (m *membership) members() []inspect.Member {
-	c := m.joined()
-	if c == nil {
-		return nil
-	}
 	var out []inspect.Member
-	for _, member := range c.Members() {
+	for _, member := range m.all() {
 		out = append(out, inspect.Member{
 			Name: member.Name, Node: member.Role == cluster.RoleNode, Address: member.Address, Gossip: member.State.String(),
 			Draining: member.Facts.Draining, Epoch: member.Facts.Epoch, Revision: member.Facts.Revision,
@@ -228,6 +217,14 @@ func (m *membership) members() []inspect.Member {
 		})
 	}
 	return out
+}
+
+// all returns the gossip members, or nil if the node is not in gossip.
+func (m *membership) all() []cluster.Member {
+	if c := m.joined(); c != nil {
+		return c.Members()
+	}
+	return nil
 }
 
 // joined returns the cluster, or nil before the node has joined and after abandon.
@@ -317,4 +314,39 @@ func (m *membership) otherNodes(c *cluster.Cluster) (out []peer.Node) {
 		}
 	}
 	return out
+}
+
+// nodeNames returns the names of all live nodes, including this one.
+func (m *membership) nodeNames(c *cluster.Cluster) []string {
+	var names []string
+	for _, member := range c.Members() {
+		if member.Role == cluster.RoleNode && !member.State.Gone() {
+			names = append(names, member.Name)
+		}
+	}
+	return names
+}
+
+// publishVotes broadcasts this node's health votes and returns the signed message, or "" before the node has joined.
+func (m *membership) publishVotes(message []byte) (signed string) {
+	c := m.joined()
+	if c == nil {
+		return ""
+	}
+	signed, err := c.Publish(cluster.TopicHealth, message)
+	if err != nil && !errors.Is(err, cluster.ErrNotStarted) {
+		m.logger.Error("cannot publish health votes", "error", err)
+	}
+	return signed
+}
+
+// receiveVotes passes other nodes' votes to the health checker. Control nodes do not vote.
+func (m *membership) receiveVotes(message cluster.Message) {
+	if message.Topic != cluster.TopicHealth || message.From.Role != cluster.RoleNode {
+		return
+	}
+	votes := health.Received{From: message.From.Name, Payload: message.Payload, Age: message.Age, Signed: message.Signed}
+	if err := m.node.ReceiveVotes(votes); err != nil {
+		m.logger.Debug("rejected health votes", "member", message.From.Name, "error", err)
+	}
 }

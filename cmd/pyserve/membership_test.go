@@ -9,11 +9,11 @@ import (
 	"github.com/pyserve/pyserve/cluster/state"
 )
 
-func TestRoomPerDrainingNode(t *testing.T) {
-	member := func(name string, room int, change ...func(*cluster.Member)) cluster.Member {
+func TestCapacityPerDrainingNode(t *testing.T) {
+	member := func(name string, capacity int, change ...func(*cluster.Member)) cluster.Member {
 		m := cluster.Member{Name: name, Role: cluster.RoleNode, State: state.Alive}
-		if room >= 0 {
-			m.Facts.Capacity = m.Facts.Capacity.Next(room)
+		if capacity >= 0 {
+			m.Facts.Capacity = m.Facts.Capacity.Next(capacity)
 		}
 		for _, f := range change {
 			f(&m)

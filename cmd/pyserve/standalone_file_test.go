@@ -19,7 +19,7 @@ func writeRoutes(t *testing.T, routes string) string {
 	return file
 }
 
-func TestValidFileMeansTheSameAtStartAndAtReload(t *testing.T) {
+func TestStartAndReloadAgree(t *testing.T) {
 	for route, want := range map[string]string{
 		`{methods: ["*"]}`:                "/",
 		`{methods: [ANY]}`:                "/",

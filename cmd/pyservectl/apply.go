@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -137,11 +138,8 @@ func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) erro
 	v := report.NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, unlimited)
 	err := s.dialer.Retry(ctx, cmd.ErrOrStderr(), func(c *client.Conn) error {
 		v.Restart()
-		stream, err := c.Apply(ctx)
+		stream, err := startApply(ctx, c, requests)
 		if err != nil {
-			return client.RPCError(err)
-		}
-		if err := send(stream, requests); err != nil {
 			return err
 		}
 		return report.FollowApply(cmd.Context(), s.output, stream, v)
@@ -153,15 +151,66 @@ func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) erro
 	return err
 }
 
-func send(stream operatorv1.Operator_ApplyClient, requests []*operatorv1.ApplyRequest) error {
+// maxShownRemovals is the number of removed routes listed in the prompt.
+const maxShownRemovals = 5
+
+// confirmRemovals prompts before an apply removes more than half of the routes, which suggests the wrong
+// file. It prompts only on a terminal, so scripts are unaffected.
+func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags applyFlags) error {
+	in := cmd.InOrStdin()
+	if flags.yes || flags.dryRun || d.name == "standard input" || !output.IsTerminal(in) {
+		return nil
+	}
+	var removed []string
+	routes := 0
+	err := s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
+		stream, err := c.ListRoutes(ctx, &operatorv1.ListRoutesRequest{})
+		err = client.ReceiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) { routes += len(m.GetRoutes()) })
+		if err != nil || routes == 0 {
+			return err
+		}
+		response, err := sendDiff(ctx, c, d, 0)
+		for _, change := range response.GetChanges() {
+			if change.GetKind() == "route" && change.GetAction() == operatorv1.ChangeAction_CHANGE_ACTION_REMOVED {
+				removed = append(removed, change.GetName())
+			}
+		}
+		return err
+	})
+	if err != nil || 2*len(removed) <= routes {
+		return err
+	}
+	out := cmd.ErrOrStderr()
+	fmt.Fprintf(out, "this removes %d of %s:\n", len(removed), output.Count(routes, "route"))
+	for i, name := range removed {
+		if i == maxShownRemovals {
+			fmt.Fprintf(out, "  and %d more\n", len(removed)-maxShownRemovals)
+			break
+		}
+		fmt.Fprintf(out, "  %s\n", output.Printable(name))
+	}
+	yes, err := confirm(in, out, "Apply it?")
+	if err != nil {
+		return err
+	}
+	if !yes {
+		fmt.Fprintln(out, "nothing was changed")
+		return report.ErrNegative
+	}
+	return nil
+}
+
+// startApply opens an Apply stream and uploads the config.
+func startApply(ctx context.Context, c *client.Conn, requests []*operatorv1.ApplyRequest) (report.ApplyStream, error) {
+	stream, err := c.Apply(ctx)
+	if err != nil {
+		return nil, client.RPCError(err)
+	}
 	for _, request := range requests {
 		// On io.EOF the server has closed the stream, and Recv returns the reason.
 		if err := stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
-			return client.RPCError(err)
+			return nil, client.RPCError(err)
 		}
 	}
-	if err := stream.CloseSend(); err != nil {
-		return client.RPCError(err)
-	}
-	return nil
+	return stream, client.RPCError(stream.CloseSend())
 }

@@ -34,7 +34,7 @@ func TestBackupNamesAMissingDirectory(t *testing.T) {
 	}
 }
 
-func TestBackupNeedsTheNameOfAFile(t *testing.T) {
+func TestBackupRequiresFileName(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, path := range []string{"", "-"} {
 		if _, err := fetchBackup(t.Context(), fakeBackup{}, path); err == nil || !strings.Contains(err.Error(), "a file name is required") {

@@ -30,9 +30,8 @@ Control nodes replace their own admin.yaml and token files.`,
   pyservectl ca status
   pyservectl ca rotate --finish`,
 	}
-	status := &cobra.Command{Use: "status", Short: "Show the cluster CA and the nodes still awaiting a certificate from it", Example: "  pyservectl ca status"}
-	authorityRotation(s).register(s, rotate, status, "remove the old CA")
-	return group("ca", "Rotate the cluster CA", "  pyservectl ca rotate\n  pyservectl ca rotate --finish", rotate, status)
+	const status = "Show the cluster CA and the nodes still awaiting a certificate from it"
+	return authorityRotation(s).command(s, "ca", "Rotate the cluster CA", rotate, status)
 }
 
 func authorityRotation(s *settings) rotation[*operatorv1.AuthoritySummary] {
@@ -49,7 +48,7 @@ func authorityRotation(s *settings) rotation[*operatorv1.AuthoritySummary] {
 			m, err := c.FinishRotation(ctx, &operatorv1.FinishRotationRequest{})
 			return m.GetAuthority(), err
 		},
-		endFlag: "finish",
+		endFlag: "finish", endUsage: "remove the old CA",
 		settled: func(m *operatorv1.AuthoritySummary) bool { return len(m.GetPendingNodes()) == 0 },
 		print:   s.printAuthority,
 	}
@@ -68,10 +67,10 @@ func (s *settings) printAuthority(out io.Writer, m *operatorv1.AuthoritySummary)
 	a := authorityOutput{
 		m.GetSha256(), m.GetExpires().AsTime().Format(time.RFC3339), m.GetOldSha256(), output.OrEmpty(m.GetPendingNodes()), output.OrEmpty(m.GetAwayNodes()),
 	}
-	return s.printRotation(out, a, a.SHA256, func() error { return a.table(out) })
+	return s.output.Show(out, output.View{Value: a, Names: []string{a.SHA256}, Table: output.Lines(a.lines()...)})
 }
 
-func (a authorityOutput) table(out io.Writer) error {
+func (a authorityOutput) lines() []string {
 	lines := []string{fmt.Sprintf("CA %s issues certificates; it expires %s", output.ShortDigest(a.SHA256), a.Expires)}
 	if a.Old != "" {
 		lines = append(lines, fmt.Sprintf("CA %s is still trusted", output.ShortDigest(a.Old)))
@@ -85,6 +84,5 @@ func (a authorityOutput) table(out io.Writer) error {
 			lines = append(lines, "after replacing contexts and tokens, run: pyservectl ca rotate --finish")
 		}
 	}
-	_, err := fmt.Fprintln(out, strings.Join(lines, "\n"))
-	return err
+	return lines
 }

@@ -247,3 +247,44 @@ func sendDiff(ctx context.Context, c *client.Conn, d *document, revision uint64)
 	response, err := stream.CloseAndRecv()
 	return response, client.RPCError(err)
 }
+
+// fileArgument is a command's config file, given as an argument or, as in kubectl, with -f.
+type fileArgument struct{ flags []string }
+
+func (f *fileArgument) register(cmd *cobra.Command) {
+	cmd.Args = cobra.MaximumNArgs(1)
+	cmd.Flags().StringArrayVarP(&f.flags, "filename", "f", nil, "config `FILE`, as an alternative to the argument")
+}
+
+// path returns the file's path, "-" for standard input.
+func (f *fileArgument) path(args []string) (string, error) {
+	files := slices.Compact(slices.DeleteFunc(slices.Clone(f.flags), func(name string) bool { return name == "" }))
+	switch {
+	case len(files) > 1:
+		return "", errors.New("-f is given more than once, but the config must be a single file: merge the files")
+	case len(files) > 0 && len(args) > 0:
+		return "", errors.New("pass the config as FILE or with -f FILE, not both")
+	case len(files) > 0:
+		return files[0], nil
+	case len(args) > 0:
+		return args[0], nil
+	}
+	return "", errors.New("no config file given; use - for standard input")
+}
+
+func newSchemaCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "schema",
+		Short: "Print the JSON Schema for config files",
+		Long: `Print the JSON Schema (draft 7) for config files, for completion and validation in an editor.
+
+Editors with the YAML language server use it if the config starts with this line:
+  # yaml-language-server: $schema=./config.schema.json`,
+		Example: `  pyservectl schema > config.schema.json`,
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			_, err := cmd.OutOrStdout().Write(config.Schema())
+			return err
+		},
+	}
+}

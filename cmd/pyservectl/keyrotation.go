@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
@@ -56,11 +55,8 @@ type keyOutput struct {
 
 func newKeyOutput(m keySummary) keyOutput {
 	k := keyOutput{
-		Key: m.GetKey(), Old: m.GetOldKey(), New: m.GetNewKey(), Stage: m.GetStage(),
+		Key: m.GetKey(), Old: m.GetOldKey(), New: m.GetNewKey(), Stage: m.GetStage(), Since: output.RFC3339(m.GetSince()),
 		PendingNodes: []string{}, PendingControls: output.OrEmpty(m.GetPendingControls()), Away: []string{},
-	}
-	if m.GetSince() != nil {
-		k.Since = m.GetSince().AsTime().Format(time.RFC3339)
 	}
 	if nodes, ok := m.(interface {
 		GetPendingNodes() []string
@@ -114,19 +110,16 @@ func callToRotate[Request any, Summary keySummary, Response interface {
 // unused, and the member that blocked the rotation would block the wait too.
 func keyRotation(s *settings, texts keyTexts, rotate, get, cancel keyCall) rotation[keyOutput] {
 	return rotation[keyOutput]{
-		start: rotate, get: get, end: cancel, endFlag: "cancel", settled: keyOutput.settled,
+		start: rotate, get: get, end: cancel, settled: keyOutput.settled,
+		endFlag: "cancel", endUsage: "withdraw the new key; possible only while it is being distributed",
 		print: func(out io.Writer, k keyOutput) error {
-			return s.printRotation(out, k, k.Key, func() error { return k.table(out, texts) })
+			return s.output.Show(out, output.View{Value: k, Names: []string{k.Key}, Table: output.Lines(k.lines(texts)...)})
 		},
 	}
 }
 
-func (k keyOutput) table(out io.Writer, texts keyTexts) (err error) {
-	line := func(format string, args ...any) {
-		if err == nil {
-			_, err = fmt.Fprintf(out, format+"\n", args...)
-		}
-	}
+func (k keyOutput) lines(texts keyTexts) (lines []string) {
+	line := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	names := func(text string, names []string) {
 		if len(names) > 0 {
 			line("%s: %s", text, output.Printable(strings.Join(names, ", ")))
@@ -151,5 +144,106 @@ func (k keyOutput) table(out io.Writer, texts keyTexts) (err error) {
 	names(pendingControls, k.PendingControls)
 	names(texts.pendingNodes, k.PendingNodes)
 	names(texts.away, k.Away)
-	return err
+	return lines
+}
+
+func newGossipCommand(s *settings) *cobra.Command {
+	rotate := &cobra.Command{
+		Use:   "rotate",
+		Short: "Replace the gossip encryption key",
+		Long: `Replace the gossip encryption key, without affecting traffic or membership.
+
+The rotation has three steps: the new key is distributed, all members switch to it, and the old key
+is removed. Each step waits for every control node and connected node, and up to 30 seconds for
+recently disconnected nodes. Other nodes receive the key when they reconnect.
+
+The command returns when the old key has been removed. If it is interrupted, the rotation continues;
+run it again to follow the progress.
+
+If the first step is stuck because a member cannot receive the key, --cancel withdraws it. No member
+encrypts with the new key before the second step.`,
+		Example: `  pyservectl gossip rotate
+  pyservectl gossip status
+  pyservectl gossip rotate --cancel`,
+	}
+	const status = "Show the gossip encryption key and the members not yet using it"
+	texts := keyTexts{
+		pendingControls: waitsForControls,
+		uses:            "gossip is encrypted with", replaces: " in gossip",
+		pendingNodes: waitsForNodes,
+		away:         "these nodes are disconnected and will receive the key when they reconnect",
+	}
+	return keyRotation(s, texts,
+		callToRotate(rotate, operatorv1.AccessClient.RotateGossipKey),
+		callForKey(operatorv1.AccessClient.GetGossipKey),
+		callForKey(operatorv1.AccessClient.CancelGossipKey),
+	).command(s, "gossip", "Rotate the gossip encryption key", rotate, status)
+}
+
+func newReleaseCommand(s *settings) *cobra.Command {
+	rotate := &cobra.Command{
+		Use:   "rotate",
+		Short: "Replace the revision signing key",
+		Long: `Replace the revision signing key, identity/release.key in each control node's data directory. The
+key also signs the nodes' gossip vouchers. Traffic is not affected.
+
+The rotation has three steps: all members start trusting the new key, control nodes start signing
+with it, and the old key is distrusted. Each step waits for every control node and connected node,
+and up to 30 seconds for recently disconnected nodes. Other nodes receive the key when they
+reconnect.
+
+The command returns when no connected node trusts the old key. If it is interrupted, the rotation
+continues; run it again to follow the progress.
+
+If the first step is stuck because a member cannot receive the key, --cancel withdraws it.`,
+		Example: `  pyservectl release rotate
+  pyservectl release status
+  pyservectl release rotate --cancel`,
+	}
+	const status = "Show the revision signing key and the members not yet trusting it"
+	texts := keyTexts{
+		pendingControls: waitsForControls,
+		uses:            "revisions are signed with", replaces: " for revisions",
+		pendingNodes: waitsForNodes,
+		away:         "these nodes are disconnected and will receive the key when they reconnect",
+	}
+	return keyRotation(s, texts,
+		callToRotate(rotate, operatorv1.AccessClient.RotateReleaseKey),
+		callForKey(operatorv1.AccessClient.GetReleaseKey),
+		callForKey(operatorv1.AccessClient.CancelReleaseKey),
+	).command(s, "release", "Rotate the revision signing key", rotate, status)
+}
+
+func newSealCommand(s *settings) *cobra.Command {
+	rotate := &cobra.Command{
+		Use:   "rotate",
+		Short: "Replace the storage encryption key",
+		Long: `Replace the storage encryption key, identity/seal.key in each control node's data directory. The key
+also encrypts backups. Nodes and traffic are not affected.
+
+The rotation has three steps: the new key is distributed, all control nodes switch to it, and each
+re-encrypts its stored data and removes the old key. Every control node must be running.
+
+The command returns when no control node needs the old key. If it is interrupted, the rotation
+continues; run it again to follow the progress.
+
+Afterwards, back up a control node's identity directory again. Earlier backups need the old
+seal.key, so keep it with them; see "pyservectl restore --seal-key".
+
+If the first step is stuck because a control node cannot receive the key, --cancel withdraws it.`,
+		Example: `  pyservectl seal rotate
+  pyservectl seal status
+  pyservectl seal rotate --cancel`,
+	}
+	const status = "Show the storage encryption key and the control nodes not yet using it"
+	texts := keyTexts{
+		pendingControls: waitsForControls,
+		uses:            "storage is encrypted with",
+		unfinished:      "these control nodes still have data to re-encrypt, and must be running to do so",
+	}
+	return keyRotation(s, texts,
+		callToRotate(rotate, operatorv1.AccessClient.RotateSealKey),
+		callForKey(operatorv1.AccessClient.GetSealKey),
+		callForKey(operatorv1.AccessClient.CancelSealKey),
+	).command(s, "seal", "Rotate the storage encryption key", rotate, status)
 }

@@ -20,7 +20,7 @@ type fullDisk struct{}
 
 func (fullDisk) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
 
-func TestReportThatCannotBeWrittenIsAFailure(t *testing.T) {
+func TestWriteErrorFailsReport(t *testing.T) {
 	const valid, invalid = "server: {reverse_proxy: [{path: /, port: 3000}]}", "server: 5"
 	for document, want := range map[string]error{valid: nil, invalid: report.ErrNegative} {
 		for out, want := range map[io.Writer]error{io.Discard: want, fullDisk{}: syscall.ENOSPC} {
@@ -42,7 +42,7 @@ func (fakeTokens) CreateToken(context.Context, *operatorv1.CreateTokenRequest, .
 }
 
 // A token stays valid until it is revoked, even if it could not be printed.
-func TestTokenThatCannotBeWrittenIsNamed(t *testing.T) {
+func TestUnprintableTokenIsIdentified(t *testing.T) {
 	cmd := &cobra.Command{}
 	cmd.SetOut(fullDisk{})
 	err := new(settings).createToken(t.Context(), cmd, fakeTokens{}, &operatorv1.CreateTokenRequest{})

@@ -70,7 +70,7 @@ func newBackendUndrainCommand(s *settings) *cobra.Command {
 }
 
 func newMaintenanceCommand(s *settings) *cobra.Command {
-	var lasts time.Duration
+	var duration time.Duration
 	request := &operatorv1.BeginMaintenanceRequest{}
 	cmd := &cobra.Command{
 		Use: "maintenance [ROUTE --for DURATION]", ValidArgsFunction: s.completeOne(routeNames),
@@ -97,10 +97,10 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 				return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 					return report.ShowMaintenance(ctx, s.output, c, cmd.OutOrStdout())
 				})
-			case lasts <= 0:
+			case duration <= 0:
 				return errors.New("a duration is required, for example --for 30m")
 			}
-			request.Lasts = durationpb.New(lasts)
+			request.Lasts = durationpb.New(duration)
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				routes, err := report.SelectRoutes(ctx, c, args[0])
 				if err != nil {
@@ -114,7 +114,7 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&lasts, "for", 0, "duration of the maintenance, up to 30 days")
+	cmd.Flags().DurationVar(&duration, "for", 0, "duration of the maintenance, up to 30 days")
 	cmd.Flags().StringSliceVar(&request.Allow, "allow", nil, "client `ADDRESS` or network to keep serving; can be repeated")
 	cmd.AddCommand(&cobra.Command{
 		Use: "end ROUTE", ValidArgsFunction: s.completeOne(routeNames),

@@ -51,11 +51,8 @@ func (s *settings) plan(cmd *cobra.Command, d *document) error {
 	v := report.NewPlanView(report.NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, nil))
 	return s.dialer.Retry(ctx, cmd.ErrOrStderr(), func(c *client.Conn) error {
 		v.Restart()
-		stream, err := c.Apply(ctx)
+		stream, err := startApply(ctx, c, requests)
 		if err != nil {
-			return client.RPCError(err)
-		}
-		if err := send(stream, requests); err != nil {
 			return err
 		}
 		return report.FollowPlan(s.output, stream, v)

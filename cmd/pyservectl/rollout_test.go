@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 )
 
-func TestALostConnectionLeavesTheRolloutToBeChecked(t *testing.T) {
+func TestRolloutActionAfterLostConnection(t *testing.T) {
 	if err := changeError(client.ConnectionError{Reason: "EOF"}); !strings.Contains(err.Error(), "EOF; pyservectl rollout status shows") {
 		t.Errorf("the error is %v", err)
 	}
@@ -18,7 +18,7 @@ func TestALostConnectionLeavesTheRolloutToBeChecked(t *testing.T) {
 	}
 }
 
-func TestUnknownSubcommandsLeadToTheHelp(t *testing.T) {
+func TestUnknownSubcommandSuggestsHelp(t *testing.T) {
 	if _, _, err := run(t, "", "rollout", "stop"); err == nil || !strings.Contains(err.Error(), `rollout has no subcommand "stop"; see `) {
 		t.Errorf("the error is %v", err)
 	}

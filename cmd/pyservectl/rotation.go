@@ -17,8 +17,8 @@ import (
 type rotation[S any] struct {
 	start, get func(context.Context, operatorv1.AccessClient) (S, error)
 	// end finishes or cancels the rotation without waiting. It runs when endFlag is set.
-	end     func(context.Context, operatorv1.AccessClient) (S, error)
-	endFlag string
+	end               func(context.Context, operatorv1.AccessClient) (S, error)
+	endFlag, endUsage string
 	// settled reports whether there is nothing left to wait for.
 	settled func(S) bool
 	print   func(io.Writer, S) error
@@ -27,10 +27,11 @@ type rotation[S any] struct {
 // rotationPollInterval is the delay between polls of a rotation's state.
 const rotationPollInterval = 500 * time.Millisecond
 
-// register sets up the rotate and status commands.
-func (r rotation[S]) register(s *settings, rotate, status *cobra.Command, endUsage string) {
+// command returns the command group for the rotation. rotate needs only its help texts.
+func (r rotation[S]) command(s *settings, name, short string, rotate *cobra.Command, statusShort string) *cobra.Command {
+	status := &cobra.Command{Use: "status", Short: statusShort, Example: "  pyservectl " + name + " status"}
 	end := false
-	rotate.Flags().BoolVar(&end, r.endFlag, false, endUsage)
+	rotate.Flags().BoolVar(&end, r.endFlag, false, r.endUsage)
 	rotate.Args = cobra.NoArgs
 	rotate.RunE = func(cmd *cobra.Command, _ []string) error {
 		return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
@@ -46,6 +47,7 @@ func (r rotation[S]) register(s *settings, rotate, status *cobra.Command, endUsa
 			return r.show(ctx, cmd, c, r.get)
 		})
 	}
+	return group(name, short, rotate.Example, rotate, status)
 }
 
 // show makes one call and prints the state that it returns.
@@ -85,16 +87,4 @@ func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.A
 		}
 	}
 	return r.print(cmd.OutOrStdout(), state)
-}
-
-// printRotation prints a state in the format of --output. text prints the table.
-func (s *settings) printRotation(out io.Writer, state any, name string, text func() error) error {
-	if s.output.Structured() {
-		return s.output.Print(out, state)
-	}
-	if s.output == "name" {
-		_, err := fmt.Fprintln(out, name)
-		return err
-	}
-	return text()
 }

@@ -69,7 +69,7 @@ func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 
 // compareSamples prints the rates between two samples, once or until interrupted.
 func (s *settings) compareSamples(cmd *cobra.Command, c *client.Conn, o topFlags, first *bool) error {
-	look := func() (map[string]*operatorv1.NodeSample, error) {
+	sample := func() (map[string]*operatorv1.NodeSample, error) {
 		ctx, cancel := s.dialer.WithTimeout(cmd.Context())
 		defer cancel()
 		m, err := c.ListSamples(ctx, &operatorv1.ListSamplesRequest{Routes: report.SampledRoutes})
@@ -78,7 +78,7 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client.Conn, o topFlags
 		}
 		return report.SamplesByNode(m), nil
 	}
-	before, err := look()
+	before, err := sample()
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client.Conn, o topFlags
 		case <-cmd.Context().Done():
 			return nil // interrupted
 		}
-		after, err := look()
+		after, err := sample()
 		if err != nil {
 			return ignoreInterrupt(cmd.Context(), err)
 		}

@@ -50,6 +50,6 @@ Exit code 1 means that no node knows the request, or that no route has this back
 // isBackend reports whether argument looks like a backend address rather than a request ID.
 func isBackend(argument string) bool {
 	_, port, err := net.SplitHostPort(argument)
-	_, wrong := strconv.ParseUint(port, 10, 16)
-	return err == nil && wrong == nil || strings.HasPrefix(argument, "unix:")
+	_, errPort := strconv.ParseUint(port, 10, 16)
+	return err == nil && errPort == nil || strings.HasPrefix(argument, "unix:")
 }

@@ -46,6 +46,7 @@ func (c *Cleanups) Run(ctx context.Context) error {
 	return errors.Join(problems...)
 }
 
+// CloseListener returns a cleanup that closes l if it is still open.
 func CloseListener(l net.Listener) func(context.Context) error {
 	return func(context.Context) error {
 		if err := l.Close(); !errors.Is(err, net.ErrClosed) {

@@ -20,7 +20,7 @@ type Misspelled struct{ Name, Similar string }
 func FindMisspelled(environment, settings []string) (found []Misspelled) {
 	for _, entry := range environment {
 		name, value, _ := strings.Cut(entry, "=")
-		if len(name) < len(Prefix) || !strings.EqualFold(name[:len(Prefix)], Prefix) || IsOfService(name, value) {
+		if len(name) < len(Prefix) || !strings.EqualFold(name[:len(Prefix)], Prefix) || IsServiceLink(name, value) {
 			continue
 		}
 		word := name[len(Prefix):]
@@ -34,11 +34,11 @@ func FindMisspelled(environment, settings []string) (found []Misspelled) {
 	return found
 }
 
-// ofService matches the variables that Kubernetes injects for services named "pyserve" or "pyserve-*".
-var ofService = regexp.MustCompile(`^PYSERVE_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$`)
+// serviceLink matches the variables that Kubernetes injects for services named "pyserve" or "pyserve-*".
+var serviceLink = regexp.MustCompile(`^PYSERVE_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$`)
 
-// IsOfService reports whether a variable describes a Kubernetes service. PYSERVE_PORT does only if its
+// IsServiceLink reports whether a variable describes a Kubernetes service. PYSERVE_PORT does only if its
 // value is a URL such as tcp://10.0.0.1:8080; otherwise it sets a flag.
-func IsOfService(name, value string) bool {
-	return ofService.MatchString(name) && (name != "PYSERVE_PORT" || strings.Contains(value, "://"))
+func IsServiceLink(name, value string) bool {
+	return serviceLink.MatchString(name) && (name != "PYSERVE_PORT" || strings.Contains(value, "://"))
 }

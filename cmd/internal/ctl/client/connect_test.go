@@ -122,7 +122,7 @@ func TestConnectErrors(t *testing.T) {
 	}
 }
 
-func TestAdviceToTryAnotherAddress(t *testing.T) {
+func TestAddressHint(t *testing.T) {
 	away, refused := connectError("x:1", "admin.yaml", status.Error(codes.DeadlineExceeded, "")), connectError("x:1", "admin.yaml", status.Error(codes.PermissionDenied, "revoked"))
 	if got := addressHint(away, true); !strings.Contains(got, "also works with a node") {
 		t.Errorf("no control responds: %q", got)

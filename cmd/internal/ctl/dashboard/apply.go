@@ -82,9 +82,9 @@ func followApply(ctx context.Context, c *client.Conn, send func(event string, va
 
 // sendChanges serves the diff between the revisions "from" and "to".
 func sendChanges(d client.Dialer, w http.ResponseWriter, r *http.Request) {
-	from, wrongFrom := strconv.ParseUint(r.FormValue("from"), 10, 64)
-	to, wrongTo := strconv.ParseUint(r.FormValue("to"), 10, 64)
-	if wrongFrom != nil || wrongTo != nil {
+	from, errFrom := strconv.ParseUint(r.FormValue("from"), 10, 64)
+	to, errTo := strconv.ParseUint(r.FormValue("to"), 10, 64)
+	if errFrom != nil || errTo != nil {
 		http.Error(w, "from and to must be revision numbers", http.StatusBadRequest)
 		return
 	}

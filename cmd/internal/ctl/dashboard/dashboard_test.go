@@ -11,7 +11,7 @@ import (
 )
 
 // One browser opens the dashboards of two clusters.
-func TestDashboardIsForBrowsersWithItsKey(t *testing.T) {
+func TestDashboardRequiresKey(t *testing.T) {
 	serve := func(key, once string) string {
 		server := httptest.NewServer(newHandler(client.Dialer{}, key, once))
 		t.Cleanup(server.Close)

@@ -48,6 +48,27 @@ func (f Format) Show(out io.Writer, v View) error {
 	return v.Table(out)
 }
 
+// List returns the view of a listing, whose JSON form is an object with the given key. head holds the
+// space-separated column names. Cells that row returns beyond them are dropped.
+func List[T any](key string, items []T, name func(T) string, head string, row func(T) []string) View {
+	return View{Value: map[string]any{key: items}, Names: NamesOf(items, name), Table: func(w io.Writer) error {
+		columns := strings.Fields(head)
+		var rows [][]string
+		for _, item := range items {
+			rows = append(rows, row(item)[:len(columns)])
+		}
+		return Table(w, columns, rows)
+	}}
+}
+
+// IfWide returns wide for -o wide, and normal otherwise.
+func (f Format) IfWide(wide, normal string) string {
+	if f.Wide() {
+		return wide
+	}
+	return normal
+}
+
 // NamesOf returns the name of each item, for -o name.
 func NamesOf[T any](items []T, name func(T) string) []string {
 	names := make([]string, len(items))
@@ -183,13 +204,14 @@ const (
 	Yellow = "\x1b[33m"
 )
 
-func (p Painter) Paint(colour, text string) string {
+func (p Painter) Paint(color, text string) string {
 	if !p {
 		return text
 	}
-	return colour + text + "\x1b[0m"
+	return color + text + "\x1b[0m"
 }
 
+// ShortDigest abbreviates a digest for display.
 func ShortDigest(digest string) string { return digest[:min(len(digest), 12)] }
 
 // StartScreen separates successive tables: it clears a terminal, and otherwise prints an empty line.
@@ -209,5 +231,13 @@ func FieldPrinter(out io.Writer) func(name, value string) {
 		if value != "" {
 			fmt.Fprintf(out, "%-10s%s\n", name, Printable(value))
 		}
+	}
+}
+
+// Lines returns a [View.Table] that prints the given lines.
+func Lines(lines ...string) func(io.Writer) error {
+	return func(w io.Writer) error {
+		_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
+		return err
 	}
 }

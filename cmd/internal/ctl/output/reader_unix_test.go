@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestFollowingEndsWithTheReader(t *testing.T) {
+func TestCancelOnClosedPipe(t *testing.T) {
 	reader, writer, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -28,7 +28,7 @@ func TestFollowingEndsWithTheReader(t *testing.T) {
 	<-cmd.Context().Done()
 }
 
-func TestOutputThatCannotBePolledHasAReader(t *testing.T) {
+func TestIsPipeClosed(t *testing.T) {
 	for event, want := range map[int16]bool{unix.POLLERR: true, unix.POLLHUP: true, unix.POLLNVAL: false} {
 		if got := isPipeClosed(event); got != want {
 			t.Errorf("event %#x: got %t", event, got)

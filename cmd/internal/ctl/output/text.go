@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// Count formats n with noun, pluralized.
 func Count(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
@@ -15,6 +16,7 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
+// OrEmpty replaces a nil list, which would be null in JSON.
 func OrEmpty(list []string) []string {
 	if list == nil {
 		return []string{}
@@ -47,6 +49,7 @@ func Thousands(n uint64) string {
 	return text
 }
 
+// RFC3339 formats t in UTC, or returns "" if it is nil.
 func RFC3339(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return ""

@@ -200,7 +200,7 @@ func TestApplyRedrawsNodesOnTerminal(t *testing.T) {
 	}
 }
 
-func TestApplyInWavesSaysWhatItWaitsForAndWhatWasCompared(t *testing.T) {
+func TestApplyInWavesExplainsProgress(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var out bytes.Buffer
 		v := newApplyView(&out, io.Discard, "f", false)

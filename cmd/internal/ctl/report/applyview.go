@@ -48,6 +48,7 @@ func NewApplyView(f output.Format, out, errors io.Writer, file string, onWaves f
 	return v
 }
 
+// Phases maps node phases to their JSON values.
 var Phases = map[operatorv1.NodePhase]string{
 	operatorv1.NodePhase_NODE_PHASE_OFFERED:   "offered",
 	operatorv1.NodePhase_NODE_PHASE_PREPARED:  "prepared",
@@ -169,14 +170,14 @@ func (v *ApplyView) redraw() {
 }
 
 func (v *ApplyView) line(n NodeProgress) string {
-	colour := output.Yellow
+	color := output.Yellow
 	switch n.Phase {
 	case "serving":
-		colour = output.Green
+		color = output.Green
 	case "refused", "timed out":
-		colour = output.Red
+		color = output.Red
 	}
-	line := fmt.Sprintf("node %s: %s", output.Printable(n.Name), v.paint.Paint(colour, n.Phase))
+	line := fmt.Sprintf("node %s: %s", output.Printable(n.Name), v.paint.Paint(color, n.Phase))
 	if n.Note != "" {
 		line += ": " + output.Printable(n.Note)
 	}
@@ -213,12 +214,12 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 		}
 		fmt.Fprintf(v.out, "unchanged: %s, %s\n", revision, v.servedBy())
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN:
-		fmt.Fprintf(v.out, "dry run: %s could serve it; nothing was changed, %s is active\n", output.Count(v.countPhase("prepared"), "node"), revision)
+		fmt.Fprintf(v.out, "dry run: %s could serve it; nothing was changed, %s is active\n", output.Count(len(v.nodesIn("prepared")), "node"), revision)
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:
 		fmt.Fprintf(v.out, "stored: %s; nodes are updating: see pyservectl status -w\n", revision)
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE:
 		nodes := "not every connected node"
-		if v.countPhase("serving") == 0 && v.countPhase("timed out") == 0 {
+		if len(v.nodesIn("serving", "timed out")) == 0 {
 			nodes = "no node"
 		}
 		fmt.Fprintf(v.errors, "incomplete: %s is stored, but %s serves it: %s\n", revision, nodes, output.Printable(r.GetReason()))
@@ -230,32 +231,15 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 
 // hintSkip suggests --skip if only some nodes failed.
 func (v *ApplyView) hintSkip() {
-	var failed []string
-	for _, n := range v.result.Nodes {
-		if n.Phase == "refused" || n.Phase == "timed out" {
-			failed = append(failed, n.Name)
-		}
-	}
-	if len(failed) > 0 && v.countPhase("prepared")+v.countPhase("offered") > 0 {
+	failed := v.nodesIn("refused", "timed out")
+	if len(failed) > 0 && len(v.nodesIn("prepared", "offered")) > 0 {
 		fmt.Fprintf(v.errors, "to apply it to the other nodes anyway, add --skip %s\n", output.Printable(strings.Join(failed, ",")))
 	}
 }
 
 // servedBy describes how many nodes serve the revision, and which do not.
 func (v *ApplyView) servedBy() string {
-	var away []string
-	for _, n := range v.result.Nodes {
-		if n.Phase == "away" {
-			away = append(away, n.Name)
-		}
-	}
-	serving := v.countPhase("serving")
-	var skipped []string
-	for _, n := range v.result.Nodes {
-		if n.Phase == "skipped" {
-			skipped = append(skipped, n.Name)
-		}
-	}
+	away, skipped, serving := v.nodesIn("away"), v.nodesIn("skipped"), len(v.nodesIn("serving"))
 	switch {
 	case len(skipped) > 0:
 		return fmt.Sprintf("served by %s, but not by %s", output.Count(serving, "node"), strings.Join(append(skipped, away...), ", "))
@@ -269,12 +253,12 @@ func (v *ApplyView) servedBy() string {
 	return fmt.Sprintf("served by %s", output.Count(serving, "node"))
 }
 
-func (v *ApplyView) countPhase(phase string) int {
-	n := 0
-	for _, node := range v.result.Nodes {
-		if node.Phase == phase {
-			n++
+// nodesIn returns the names of the nodes in any of the phases.
+func (v *ApplyView) nodesIn(phases ...string) (names []string) {
+	for _, n := range v.result.Nodes {
+		if slices.Contains(phases, n.Phase) {
+			names = append(names, n.Name)
 		}
 	}
-	return n
+	return names
 }

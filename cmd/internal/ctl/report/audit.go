@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
@@ -97,41 +96,22 @@ func PrintAudit(f output.Format, w, notes io.Writer, anchor audit.Anchor, entrie
 			hex.EncodeToString(e.Previous[:]), hex.EncodeToString(e.Hash[:]), serial,
 		})
 	}
-	if err := printAuditOutput(f, w, notes, out); err != nil {
+	head := "ENTRY TIME ACTOR ROLE FROM METHOD WHAT OUTCOME" + f.IfWide(" CERTIFICATE HASH", "")
+	name := func(e auditEntryOutput) string { return fmt.Sprint(e.Sequence) }
+	v := output.List("entries", out.Entries, name, head, func(e auditEntryOutput) []string {
+		return []string{name(e), e.Time, e.Actor, e.Role, e.Address, e.Method, e.What, e.Outcome, e.Certificate, e.Hash}
+	})
+	v.Value = out
+	if err := f.Show(w, v); err != nil {
 		return err
 	}
 	if broken != nil {
 		fmt.Fprintln(notes, broken)
 		return ErrNegative
 	}
-	return nil
-}
-
-func printAuditOutput(f output.Format, w, notes io.Writer, a auditOutput) error {
-	return f.Show(w, output.View{
-		Value: a,
-		Names: output.NamesOf(a.Entries, func(e auditEntryOutput) string { return strconv.FormatUint(e.Sequence, 10) }),
-		Table: func(out io.Writer) error { return auditTable(f, out, notes, a) },
-	})
-}
-
-// auditTable prints the entries to out and, if the chain is intact, its newest hash to notes.
-func auditTable(f output.Format, out, notes io.Writer, a auditOutput) error {
-	head := []string{"ENTRY", "TIME", "ACTOR", "ROLE", "FROM", "METHOD", "WHAT", "OUTCOME"}
-	if f.Wide() {
-		head = append(head, "CERTIFICATE", "HASH")
+	if f.Structured() || f == "name" {
+		return nil
 	}
-	var rows [][]string
-	for _, e := range a.Entries {
-		row := []string{strconv.FormatUint(e.Sequence, 10), e.Time, e.Actor, e.Role, e.Address, e.Method, e.What, e.Outcome}
-		if f.Wide() {
-			row = append(row, e.Certificate, e.Hash)
-		}
-		rows = append(rows, row)
-	}
-	if err := output.Table(out, head, rows); err != nil || !a.Verified {
-		return err
-	}
-	_, err := fmt.Fprintf(notes, "the chain of entries %d to %d is intact; the newest has the hash %s\n", a.First, a.Last, a.Hash)
+	_, err := fmt.Fprintf(notes, "the chain of entries %d to %d is intact; the newest has the hash %s\n", out.First, out.Last, out.Hash)
 	return err
 }

@@ -2,11 +2,9 @@ package report
 
 import (
 	"context"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
@@ -29,10 +27,7 @@ func ListCertificates(ctx context.Context, c *client.Conn) (all []Certificate, e
 	stream, err := c.ListCertificates(ctx, &operatorv1.ListCertificatesRequest{})
 	return all, client.ReceiveAll(stream, err, func(m *operatorv1.ListCertificatesResponse) {
 		for _, c := range m.GetCertificates() {
-			row := Certificate{output.OrEmpty(c.GetNames()), c.GetIssuer(), c.GetSerial(), "", c.GetSource(), c.GetState(), c.GetReason(), output.OrEmpty(c.GetNodes())}
-			if c.GetExpires() != nil {
-				row.Expires = c.GetExpires().AsTime().Format(time.RFC3339)
-			}
+			row := Certificate{output.OrEmpty(c.GetNames()), c.GetIssuer(), c.GetSerial(), output.RFC3339(c.GetExpires()), c.GetSource(), c.GetState(), c.GetReason(), output.OrEmpty(c.GetNodes())}
 			all = append(all, row)
 		}
 	})
@@ -46,31 +41,13 @@ func GetCertificates(ctx context.Context, f output.Format, c *client.Conn, names
 	all, err = selectByName("certificate", all, names, func(c Certificate, name string) bool {
 		return slices.Contains(c.Names, strings.ToLower(name)) || c.Serial == name
 	})
-	if err != nil {
-		return output.View{}, err
-	}
-	if all == nil {
-		all = []Certificate{}
-	}
-	v := output.View{Value: map[string]any{"certificates": all}}
-	head, wide := []string{"NAMES", "ISSUER", "EXPIRES", "SOURCE", "STATE", "NODES", "REASON"}, f.Wide()
-	if wide {
-		head = append(head, "SERIAL")
-	}
-	var rows [][]string
-	for _, c := range all {
-		v.Names = append(v.Names, strings.Join(c.Names, ","))
+	head := "NAMES ISSUER EXPIRES SOURCE STATE NODES REASON" + f.IfWide(" SERIAL", "")
+	name := func(c Certificate) string { return strings.Join(c.Names, ",") }
+	return output.List("certificates", append([]Certificate{}, all...), name, head, func(c Certificate) []string {
 		date, _, _ := strings.Cut(c.Expires, "T")
-		nodes := strconv.Itoa(len(c.Nodes))
-		if wide {
-			date, nodes = c.Expires, strings.Join(c.Nodes, ",")
+		return []string{
+			output.JoinList(c.Names, f.Wide()), c.Issuer, f.IfWide(c.Expires, date), c.Source, c.State,
+			f.IfWide(strings.Join(c.Nodes, ","), strconv.Itoa(len(c.Nodes))), c.Reason, c.Serial,
 		}
-		row := []string{output.JoinList(c.Names, wide), c.Issuer, date, c.Source, c.State, nodes, c.Reason}
-		if wide {
-			row = append(row, c.Serial)
-		}
-		rows = append(rows, row)
-	}
-	v.Table = func(out io.Writer) error { return output.Table(out, head, rows) }
-	return v, nil
+	}), err
 }

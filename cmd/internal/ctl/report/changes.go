@@ -32,9 +32,9 @@ func ChangeOf(m *operatorv1.Change) Change {
 }
 
 func (c Change) print(to io.Writer, p output.Painter) {
-	sign, colour := map[string]string{"created": "+", "changed": "~", "removed": "-"}[c.Action],
+	sign, color := map[string]string{"created": "+", "changed": "~", "removed": "-"}[c.Action],
 		map[string]string{"created": output.Green, "changed": output.Yellow, "removed": output.Red}[c.Action]
-	fmt.Fprintf(to, "%s %s %s %s\n", p.Paint(colour, sign), c.Kind, output.Printable(c.Name), c.Action)
+	fmt.Fprintf(to, "%s %s %s %s\n", p.Paint(color, sign), c.Kind, output.Printable(c.Name), c.Action)
 	for _, detail := range c.Details {
 		fmt.Fprintf(to, "    %s\n", output.Printable(detail))
 	}

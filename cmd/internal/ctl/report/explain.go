@@ -39,6 +39,7 @@ type forwardOutput struct {
 	Headers []string `json:"headers"`
 }
 
+// Explain prints how a request would be routed. It returns ErrNegative if no route matches.
 func Explain(ctx context.Context, f output.Format, c *client.Conn, request *operatorv1.ExplainRequest, out io.Writer) error {
 	m, err := c.Explain(ctx, request)
 	if err != nil {

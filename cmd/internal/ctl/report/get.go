@@ -37,6 +37,7 @@ func selectByName[T any](kind string, items []T, names []string, has func(T, str
 	}), nil
 }
 
+// GetConfig returns the config of a revision; 0 selects the active revision.
 func GetConfig(ctx context.Context, c *client.Conn, wanted uint64) (output.View, error) {
 	var document bytes.Buffer
 	var revision uint64
@@ -93,23 +94,13 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 		return output.View{}, err
 	}
 	routes, err = selectByName("route", routes, names, func(r routeOutput, name string) bool { return r.Name == name || r.Path == name })
-	if err != nil {
-		return output.View{}, err
-	}
-	v := output.View{Value: map[string]any{"routes": routes}}
-	var rows [][]string
-	for _, r := range routes {
-		v.Names = append(v.Names, r.Name)
-		row := []string{r.Name, r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), output.YesNo(r.StripPath), output.YesNo(r.PreserveHost), output.JoinList(r.Backends, f.Wide())}
-		if r.Response != "" {
-			row[len(row)-1] = r.Response
+	const head = "NAME PATH MATCH HOSTS CONDITIONS STRIPS KEEPS-HOST BACKENDS"
+	return output.List("routes", routes, func(r routeOutput) string { return r.Name }, head, func(r routeOutput) []string {
+		return []string{
+			r.Name, r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), output.YesNo(r.StripPath),
+			output.YesNo(r.PreserveHost), cmp.Or(r.Response, output.JoinList(r.Backends, f.Wide())),
 		}
-		rows = append(rows, row)
-	}
-	v.Table = func(out io.Writer) error {
-		return output.Table(out, []string{"NAME", "PATH", "MATCH", "HOSTS", "CONDITIONS", "STRIPS", "KEEPS-HOST", "BACKENDS"}, rows)
-	}
-	return v, nil
+	}), err
 }
 
 type Backend struct {
@@ -164,23 +155,14 @@ func GetBackends(ctx context.Context, _ output.Format, c *client.Conn, names []s
 		return output.View{}, err
 	}
 	backends, err = selectByName("backend", backends, names, func(b Backend, name string) bool { return b.Address == name })
-	if err != nil {
-		return output.View{}, err
-	}
-	v := output.View{Value: map[string]any{"backends": backends}}
-	var rows [][]string
-	for _, b := range backends {
-		v.Names = append(v.Names, b.Address)
+	const head = "ROUTE ADDRESS WEIGHT STATE AGE REASON"
+	return output.List("backends", backends, func(b Backend) string { return b.Address }, head, func(b Backend) []string {
 		route := cmp.Or(b.Route, "-") // a drained backend that is no longer in the config
 		if b.Part > 0 {
 			route = fmt.Sprintf("%s (part %d)", route, b.Part)
 		}
-		rows = append(rows, []string{route, b.Address, strconv.FormatUint(uint64(b.Weight), 10), b.State, output.Age(b.since), b.reasonColumn()})
-	}
-	v.Table = func(out io.Writer) error {
-		return output.Table(out, []string{"ROUTE", "ADDRESS", "WEIGHT", "STATE", "AGE", "REASON"}, rows)
-	}
-	return v, nil
+		return []string{route, b.Address, fmt.Sprint(b.Weight), b.State, output.Age(b.since), b.reasonColumn()}
+	}), err
 }
 
 func GetNodes(ctx context.Context, f output.Format, c *client.Conn, names []string, all bool) (output.View, error) {
@@ -190,14 +172,11 @@ func GetNodes(ctx context.Context, f output.Format, c *client.Conn, names []stri
 		return output.View{}, client.RPCError(err)
 	}
 	nodes, err := selectByName("node", StatusOf(m).Nodes, names, func(n nodeStatus, name string) bool { return n.Name == name })
-	if err != nil {
-		return output.View{}, err
-	}
-	v := output.View{Value: map[string]any{"nodes": nodes}, Table: func(out io.Writer) error { return nodeTable(f, out, nodes) }}
-	for _, n := range nodes {
-		v.Names = append(v.Names, n.Name)
-	}
-	return v, nil
+	return output.View{
+		Value: map[string]any{"nodes": nodes},
+		Names: output.NamesOf(nodes, func(n nodeStatus) string { return n.Name }),
+		Table: func(out io.Writer) error { return nodeTable(f, out, nodes) },
+	}, err
 }
 
 // controlOutput is the JSON form of a control node.
@@ -228,35 +207,20 @@ func GetControls(ctx context.Context, f output.Format, c *client.Conn, names []s
 		})
 	}
 	controls, err = selectByName("control", controls, names, func(c controlOutput, name string) bool { return c.Name == name })
-	if err != nil {
-		return output.View{}, err
-	}
-	v := output.View{Value: map[string]any{"controls": controls}}
-	head, wide := []string{"NAME", "ADDRESS", "ROLE", "REACHABLE", "LAG", "GOSSIP", "VERSION"}, f.Wide()
-	if wide {
-		head = append(head, "COMMANDS")
-	}
-	var rows [][]string
-	for _, c := range controls {
-		v.Names = append(v.Names, c.Name)
-		reachable, lag := output.YesNo(c.Reachable), strconv.FormatUint(c.Lag, 10)
-		if c.Role == "" { // reported by a node, which has probed only the control node it is connected to
-			lag = ""
-			if !c.Reachable {
-				reachable = ""
-			}
+	head := "NAME ADDRESS ROLE REACHABLE LAG GOSSIP VERSION" + f.IfWide(" COMMANDS", "")
+	return output.List("controls", controls, func(c controlOutput) string { return c.Name }, head, controlOutput.row), err
+}
+
+func (c controlOutput) row() []string {
+	reachable, lag, commands := output.YesNo(c.Reachable), fmt.Sprint(c.Lag), ""
+	if c.Role == "" { // reported by a node, which has probed only the control node it is connected to
+		lag = ""
+		if !c.Reachable {
+			reachable = ""
 		}
-		row := []string{c.Name, c.Address, c.Role, reachable, lag, c.Gossip, c.Version}
-		switch {
-		case wide && c.CommandVersion > 0:
-			row = append(row, strconv.FormatUint(uint64(c.CommandVersion), 10))
-		case wide: // an older control node responded
-			row = append(row, "")
-		}
-		rows = append(rows, row)
 	}
-	v.Table = func(out io.Writer) error {
-		return output.Table(out, head, rows)
+	if c.CommandVersion > 0 { // older control nodes do not report it
+		commands = fmt.Sprint(c.CommandVersion)
 	}
-	return v, nil
+	return []string{c.Name, c.Address, c.Role, reachable, lag, c.Gossip, c.Version, commands}
 }

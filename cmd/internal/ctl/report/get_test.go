@@ -22,7 +22,7 @@ func (c controlsOnly) ListControls(context.Context, *operatorv1.ListControlsRequ
 }
 
 // A node cannot tell whether the control nodes that it is not connected to are reachable.
-func TestControlsThatANodeListsAreNotCalledUnreachable(t *testing.T) {
+func TestUnprobedControlsAreNotUnreachable(t *testing.T) {
 	for _, tt := range []struct {
 		control *operatorv1.ControlSummary
 		want    string
@@ -45,7 +45,7 @@ func TestControlsThatANodeListsAreNotCalledUnreachable(t *testing.T) {
 	}
 }
 
-func TestReasonOfABackend(t *testing.T) {
+func TestBackendReasonColumn(t *testing.T) {
 	for want, b := range map[string]Backend{
 		"": {},
 		"connection refused; still used: too few backends are healthy": {Reason: "connection refused", FailOpen: true},

@@ -83,10 +83,7 @@ func historyTable(f output.Format, out io.Writer, h History) error {
 	}
 	var rows [][]string
 	add := func(r RevisionSummary, label, message string) {
-		digest := output.ShortDigest(r.Digest)
-		if f.Wide() {
-			digest = r.Digest
-		}
+		digest := f.IfWide(r.Digest, output.ShortDigest(r.Digest))
 		rows = append(rows, []string{label, digest, r.Author, r.Created, message})
 	}
 	pending := h.RolledBack

@@ -2,7 +2,6 @@ package report
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"strings"
 
@@ -34,19 +33,12 @@ func ShowMaintenance(ctx context.Context, f output.Format, c *client.Conn, out i
 		return client.RPCError(err)
 	}
 	rows := MaintenanceRows(m)
-	return f.Show(out, output.View{
-		Value: map[string]any{"maintenance": rows},
-		Names: output.NamesOf(rows, func(r Maintenance) string { return r.Route }),
-		Table: func(out io.Writer) error {
-			if len(rows) == 0 {
-				_, err := fmt.Fprintln(out, "no route is in maintenance")
-				return err
-			}
-			var cells [][]string
-			for _, r := range rows {
-				cells = append(cells, []string{r.Route, r.Until, strings.Join(r.Allow, " "), r.Author})
-			}
-			return output.Table(out, []string{"ROUTE", "UNTIL", "ALLOWED", "BY"}, cells)
-		},
+	name := func(r Maintenance) string { return r.Route }
+	v := output.List("maintenance", rows, name, "ROUTE UNTIL ALLOWED BY", func(r Maintenance) []string {
+		return []string{r.Route, r.Until, strings.Join(r.Allow, " "), r.Author}
 	})
+	if len(rows) == 0 {
+		v.Table = output.Lines("no route is in maintenance")
+	}
+	return f.Show(out, v)
 }

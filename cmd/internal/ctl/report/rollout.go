@@ -32,10 +32,7 @@ func ShowRollout(f output.Format, out io.Writer, m *operatorv1.RolloutStatus) er
 	return f.Show(out, output.View{
 		Value: rolloutOf(m),
 		Names: []string{fmt.Sprint(m.GetRevision())},
-		Table: func(out io.Writer) error {
-			_, err := fmt.Fprintln(out, strings.Join(rolloutLines(m), "\n"))
-			return err
-		},
+		Table: output.Lines(rolloutLines(m)...),
 	})
 }
 

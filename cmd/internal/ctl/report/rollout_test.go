@@ -7,7 +7,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func TestRolledBackRolloutCountsTheNodesThatStillServeIt(t *testing.T) {
+func TestRolledBackRolloutCountsRemainingNodes(t *testing.T) {
 	for serving, want := range []string{"rolled back: revision 2; it fails", "rolled back: revision 2, still served by 1 of 4 nodes; it fails"} {
 		m := &operatorv1.RolloutStatus{Revision: 2, State: "rolled_back", New: uint32(serving), Old: 3, Reason: "it fails"}
 		if got := DescribeRollout(m); got != want {

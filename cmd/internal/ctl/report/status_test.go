@@ -122,7 +122,7 @@ func TestStatusTable(t *testing.T) {
 	}
 }
 
-func TestStatusSaysWhatToDoAboutDisconnectedNodes(t *testing.T) {
+func TestDisconnectedHint(t *testing.T) {
 	gone := nodeStatus{Name: "n2", State: "disconnected"}
 	for _, tt := range []struct {
 		status Status

@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const acceptOfPrometheus = "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;version=0.0.1;q=0.4,text/plain;version=0.0.4;q=0.3,*/*;q=0.2"
 
 // Prometheus prefers OpenMetrics, so enabling tracing must not change the series.
-func TestOpenMetricsHasTheSeriesOfTheTextFormat(t *testing.T) {
+func TestOpenMetricsSeriesMatchTextFormat(t *testing.T) {
 	registry, tracing := NewRegistry(), false
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "seconds", Buckets: []float64{0.5, 1, 10, 1e7}}, []string{"route"})
 	for _, route := range []string{"/a", "1.0", `,le="1.0`} {

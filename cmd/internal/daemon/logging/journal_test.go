@@ -25,7 +25,7 @@ func TestJournalGetsPriorities(t *testing.T) {
 	}
 }
 
-func TestJournalGetsTheReasonOfAFailure(t *testing.T) {
+func TestFailureTextHasJournalPriority(t *testing.T) {
 	for journal, want := range map[bool]string{true: "<3>pyserve: a\n<3>b\n", false: "pyserve: a\nb\n"} {
 		if got := writtenTo(t, journal, func() { os.Stderr.WriteString(FailureText(errors.New("a\nb"))) }); got != want {
 			t.Errorf("to the journal: %v: %q, want %q", journal, got, want)

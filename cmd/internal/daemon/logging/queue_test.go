@@ -80,7 +80,7 @@ func TestSlowLogLosesNothingAtExit(t *testing.T) {
 	})
 }
 
-func TestHealthyLogHasEachLineAtOnce(t *testing.T) {
+func TestHealthyLogIsSynchronous(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		to := &slowLog{before: func() error { <-time.After(time.Millisecond); return nil }}
 		io.WriteString(&Queue{to: to}, "a\n")

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestSocketsOfSystemd(t *testing.T) {
+func TestActivatedTCPSocket(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +31,7 @@ func TestSocketsOfSystemd(t *testing.T) {
 	defer sockets[0].Close()
 }
 
-func TestOtherSocketOfSystemd(t *testing.T) {
+func TestActivatedUnixSocketIsRejected(t *testing.T) {
 	pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestOtherSocketOfSystemd(t *testing.T) {
 }
 
 // A successor process inherits the variables but not the sockets.
-func TestSocketsOfAnotherProcess(t *testing.T) {
+func TestActivationChecksListenPID(t *testing.T) {
 	t.Setenv("LISTEN_FDS", "1")
 	t.Setenv("LISTEN_PID", strconv.Itoa(os.Getppid()))
 	if sockets, err := ActivatedSockets(); len(sockets) != 0 || err != nil {

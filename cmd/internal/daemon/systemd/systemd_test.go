@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestSystemdShowsTheReasonOfAFailure(t *testing.T) {
+func TestNotifyFailure(t *testing.T) {
 	socket := systemdtest.Listen(t)
 	for pid, want := range map[int]string{os.Getpid(): "STATUS=line 1: a READY=1", os.Getppid(): "the next message"} {
 		t.Setenv("SYSTEMD_EXEC_PID", strconv.Itoa(pid))
@@ -46,7 +46,7 @@ func (p blockingCollector) Collect(chan<- prometheus.Metric) {
 	<-p.lock
 }
 
-func TestSystemdIsNotNotifiedOfADeadlock(t *testing.T) {
+func TestDeadlockStopsWatchdog(t *testing.T) {
 	socket := systemdtest.Listen(t)
 	t.Setenv("WATCHDOG_USEC", "3000")
 	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
@@ -82,7 +82,7 @@ func TestSystemdIsNotNotifiedOfADeadlock(t *testing.T) {
 	close(part.entered)
 }
 
-func TestWatchdogOfAnotherProcess(t *testing.T) {
+func TestWatchdogChecksPID(t *testing.T) {
 	t.Setenv("WATCHDOG_USEC", "30000000")
 	t.Setenv("WATCHDOG_PID", "1")
 	if interval, err := watchdogInterval(false); interval != 0 || err != nil {

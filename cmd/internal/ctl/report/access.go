@@ -1,0 +1,125 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Token is the JSON form of a token. Token, the secret, is set only in the output of "token create".
+type Token struct {
+	Token   string `json:"token,omitempty"`
+	ID      string `json:"id"`
+	Kind    string `json:"kind"`
+	Created string `json:"created"`
+	Expires string `json:"expires"`
+	Uses    uint64 `json:"uses"`
+	MaxUses uint64 `json:"max_uses"`
+	Pattern string `json:"pattern"`
+	Author  string `json:"author"`
+	Valid   bool   `json:"valid"`
+	Replace bool   `json:"replace"`
+
+	expires time.Time
+}
+
+var tokenKindNames = map[operatorv1.TokenKind]string{
+	operatorv1.TokenKind_TOKEN_KIND_JOIN: "join", operatorv1.TokenKind_TOKEN_KIND_CONTROL: "control",
+}
+
+func TokenOf(m *operatorv1.TokenSummary) Token {
+	t := Token{
+		ID: m.GetId(), Kind: tokenKindNames[m.GetKind()], Created: m.GetCreated().AsTime().Format(time.RFC3339),
+		Uses: m.GetUses(), MaxUses: m.GetMaxUses(), Pattern: m.GetNodePattern(), Author: m.GetAuthor(), Valid: m.GetValid(),
+		Replace: m.GetReplace(),
+	}
+	if m.GetExpires() != nil {
+		t.expires = m.GetExpires().AsTime()
+		t.Expires = t.expires.Format(time.RFC3339)
+	}
+	return t
+}
+
+// Describe summarizes what the token admits, and for how long.
+func (t Token) Describe() string {
+	text := "admits nodes"
+	if t.Kind == "control" {
+		text = "admits control nodes"
+	}
+	if t.Pattern != "" {
+		text += " named " + t.Pattern
+	}
+	if t.Replace {
+		text += ", can replace a disconnected node"
+	}
+	switch {
+	case t.MaxUses == 1:
+		text += ", once"
+	case t.MaxUses > 1:
+		text += fmt.Sprintf(", up to %d times", t.MaxUses)
+	}
+	if t.expires.IsZero() {
+		return text + ", never expires"
+	}
+	return text + ", expires " + t.Expires
+}
+
+func PrintTokens(f output.Format, out io.Writer, tokens []Token) error {
+	head := "ID KIND CREATED EXPIRES USES " + f.IfWide("AUTHOR PATTERN", "PATTERN")
+	return f.Show(out, output.List("tokens", tokens, func(t Token) string { return t.ID }, head, func(t Token) []string {
+		expires, uses, pattern := cmp.Or(t.Expires, "never"), fmt.Sprint(t.Uses), cmp.Or(t.Pattern, "*")
+		if t.Expires != "" && time.Now().After(t.expires) {
+			expires = "expired"
+		}
+		if t.MaxUses > 0 {
+			uses += fmt.Sprint("/", t.MaxUses)
+		}
+		return []string{t.ID, t.Kind, t.Created, expires, uses, f.IfWide(t.Author, pattern), pattern}
+	}))
+}
+
+// Context is the JSON form of a context, without its credentials.
+type Context struct {
+	Name    string `json:"name"`
+	Role    string `json:"role"`
+	Issued  string `json:"issued"`
+	Expires string `json:"expires"`
+	Author  string `json:"author"`
+	Revoked bool   `json:"revoked"`
+	// EndsWithRotation is set if "ca rotate --finish" will invalidate the context, and Refused if it
+	// already has.
+	EndsWithRotation bool `json:"ends_with_rotation"`
+	Refused          bool `json:"refused"`
+}
+
+func PrintContexts(f output.Format, out io.Writer, contexts []Context, revokedNames []string) error {
+	return f.Show(out, output.View{
+		Value: map[string]any{"contexts": contexts, "revoked_names": append([]string{}, revokedNames...)},
+		Names: output.NamesOf(contexts, func(c Context) string { return c.Name }),
+		Table: func(out io.Writer) error { return contextTable(out, contexts, revokedNames) },
+	})
+}
+
+func contextTable(out io.Writer, contexts []Context, revokedNames []string) error {
+	var rows [][]string
+	for _, c := range contexts {
+		state := "good"
+		switch {
+		case c.Revoked:
+			state = "revoked"
+		case c.Refused:
+			state = "ended by ca rotate"
+		case c.EndsWithRotation:
+			state = "good until ca rotate --finish"
+		}
+		rows = append(rows, []string{c.Name, c.Role, c.Issued, c.Expires, state, c.Author})
+	}
+	for _, name := range revokedNames {
+		rows = append(rows, []string{name, "-", "-", "-", "revoked", "-"})
+	}
+	return output.Table(out, []string{"NAME", "ROLE", "ISSUED", "EXPIRES", "STATE", "AUTHOR"}, rows)
+}
