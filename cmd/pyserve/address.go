@@ -75,8 +75,8 @@ func reachableAddress(ip net.IP) (string, error) {
 	return "127.0.0.1", nil
 }
 
-// gossipAdvertise returns the address to advertise for gossip: the flag, "" for the bound address, or host if gossip is bound
-// to the unspecified address.
+// gossipAdvertise returns the address to advertise for gossip: the flag, "" for the bound address, or host
+// if gossip is bound to the unspecified address.
 func gossipAdvertise(flag, bind, host string) (string, error) {
 	if a, err := parseAdvertised("advertise-gossip", flag); err != nil || a.host != "" {
 		return a.String(), err
@@ -134,7 +134,8 @@ func localAddressFor(control string) string {
 func checkPublicAddresses(addresses []string) error {
 	for _, text := range addresses {
 		if a, err := netip.ParseAddr(text); err != nil || a.IsUnspecified() || a.IsMulticast() || a.Zone() != "" {
-			return fmt.Errorf("--public-address: %q is not a unicast IP address: use an address such as 203.0.113.7, without a port", text)
+			return fmt.Errorf("--public-address: %q is not a unicast IP address: use an address such as "+
+				"203.0.113.7, without a port", text)
 		}
 	}
 	return nil

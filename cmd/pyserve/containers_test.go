@@ -83,7 +83,8 @@ func TestKubernetesManifests(t *testing.T) {
 				target = port.Port
 			}
 			if !ok || !ports[selector][target] {
-				t.Errorf("the service %s sends to port %s of %q, which has only %v", m.Metadata.Name, target, selector, ports[selector])
+				t.Errorf("the service %s sends to port %s of %q, which has only %v", m.Metadata.Name,
+					target, selector, ports[selector])
 			}
 		}
 	}
@@ -157,7 +158,8 @@ func checkPod(t *testing.T, m manifest) map[string]bool {
 			admin = port.Name
 		}
 	}
-	if r, l := c.ReadinessProbe.HTTPGet, c.LivenessProbe.HTTPGet; r.Path != "/readyz" || l.Path != "/healthz" || r.Port != admin || l.Port != admin {
+	if r, l := c.ReadinessProbe.HTTPGet, c.LivenessProbe.HTTPGet; r.Path != "/readyz" || l.Path != "/healthz" ||
+		r.Port != admin || l.Port != admin {
 		t.Errorf("%s is probed at %+v and %+v, want the port %q", m.Metadata.Name, r, l, admin)
 	}
 	volumes, mounts, variables := map[string]bool{}, []string{}, map[string]bool{}

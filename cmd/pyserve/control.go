@@ -70,7 +70,8 @@ replicated to it is lost. Never restart the other control nodes with their old d
 				return err
 			}
 			if o.forgetAfter <= 0 {
-				return fmt.Errorf("--forget-after must be positive, not %s; to keep disconnected nodes listed, use a long duration such as 8760h", o.forgetAfter)
+				return fmt.Errorf("--forget-after must be positive, not %s; to keep disconnected nodes listed, use "+
+					"a long duration such as 8760h", o.forgetAfter)
 			}
 			return runControl(cmd.Context(), o, logger)
 		},
@@ -80,20 +81,28 @@ replicated to it is lost. Never restart the other control nodes with their old d
 	f.StringVar(&o.name, "name", defaultName(), "name of this control node, unique in the cluster")
 	f.StringVar(&o.listen, "listen", "127.0.0.1:7400", "gRPC address for nodes and pyservectl")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7401", "HTTP address for metrics, health and the dashboard")
-	f.StringVar(&o.dashboard, "dashboard", dashboardLogin, "dashboard access: login (through pyservectl dashboard) or open (also on --admin, without authentication)")
+	f.StringVar(&o.dashboard, "dashboard", dashboardLogin,
+		"dashboard access: login (through pyservectl dashboard) or open (also on --admin, without authentication)")
 	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
 	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7402", "gossip address, UDP and TCP")
 	f.StringVar(&o.raft, "raft", "127.0.0.1:7403", "replication address; used only with more than one control node")
-	f.StringVar(&o.advertise, "advertise", "", "HOST or HOST:PORT to advertise to nodes and other control nodes (default: the --listen address)")
-	f.StringVar(&o.advertiseGossip, "advertise-gossip", "", "HOST or HOST:PORT to advertise for gossip (default: the --advertise host and the --gossip port)")
-	f.StringVar(&o.advertiseRaft, "advertise-raft", "", "HOST or HOST:PORT to advertise for replication (default: the --advertise host and the --raft port)")
+	f.StringVar(&o.advertise, "advertise", "",
+		"HOST or HOST:PORT to advertise to nodes and other control nodes (default: the --listen address)")
+	f.StringVar(&o.advertiseGossip, "advertise-gossip", "",
+		"HOST or HOST:PORT to advertise for gossip (default: the --advertise host and the --gossip port)")
+	f.StringVar(&o.advertiseRaft, "advertise-raft", "",
+		"HOST or HOST:PORT to advertise for replication (default: the --advertise host and the --raft port)")
 	f.StringVar(&o.join, "join", "", "comma-separated addresses of control nodes to join as a replica")
 	f.StringVar(&o.tokenFile, "token-file", "", "file containing the control token, for --join")
-	f.IntVar(&o.bootstrapExpect, "bootstrap-expect", 0, "number of control nodes to wait for before creating the cluster (--join may include this control node)")
-	f.StringVar(&o.joinTokenFile, "join-token-file", "", "file containing a pre-shared join token, for the first start; generate it with: openssl rand -hex 32")
+	f.IntVar(&o.bootstrapExpect, "bootstrap-expect", 0,
+		"number of control nodes to wait for before creating the cluster (--join may include this control node)")
+	f.StringVar(&o.joinTokenFile, "join-token-file", "",
+		"file containing a pre-shared join token, for the first start; generate it with: openssl rand -hex 32")
 	f.StringVar(&o.controlTokenFile, "control-token-file", "", "file containing a pre-shared control token, for the first start")
-	f.DurationVar(&o.forgetAfter, "forget-after", time.Hour, "time after which a disconnected node is dropped from status and convergence checks; it can still reconnect")
-	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; called as PROGRAM present|cleanup NAME VALUE or PROGRAM set NAME TYPE TTL VALUE...")
+	f.DurationVar(&o.forgetAfter, "forget-after", time.Hour,
+		"time after which a disconnected node is dropped from status and convergence checks; it can still reconnect")
+	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; "+
+		"called as PROGRAM present|cleanup NAME VALUE or PROGRAM set NAME TYPE TTL VALUE...")
 	f.BoolVar(&o.forceSingle, "force-single", false, "make this the only control node, after the permanent loss of a majority")
 	return cmd
 }
@@ -146,7 +155,8 @@ func (o controlOptions) validate() error {
 	case o.bootstrapExpect < 0:
 		return errors.New("--bootstrap-expect must not be negative")
 	case o.bootstrapExpect > 1 && o.join == "":
-		return errors.New("--bootstrap-expect requires --join with the addresses of all control nodes, optionally including this one")
+		return errors.New("--bootstrap-expect requires --join with the addresses of all control nodes, optionally " +
+			"including this one")
 	case o.join != "" && o.forceSingle:
 		return errors.New("--force-single and --join are mutually exclusive")
 	}
@@ -172,7 +182,8 @@ func readSecret(flag, path string) (string, error) {
 	data, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return "", fmt.Errorf("--%s: %s %w; a control node creates it in its --data-dir on first start", flag, path, missingError{})
+		return "", fmt.Errorf("--%s: %s %w; a control node creates it in its --data-dir on first start",
+			flag, path, missingError{})
 	case err != nil:
 		return "", fmt.Errorf("--%s: %w", flag, err)
 	case len(data) == 0 || len(data) > 4096:

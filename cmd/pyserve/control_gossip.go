@@ -85,7 +85,9 @@ func (g *controlGossip) members(role cluster.Role) []control.Member {
 	var out []control.Member
 	for _, m := range c.Members() {
 		if m.Role == role {
-			out = append(out, control.Member{Name: m.Name, Address: m.Address, State: m.State.String(), Endpoint: m.Facts.Endpoint})
+			out = append(out, control.Member{
+				Name: m.Name, Address: m.Address, State: m.State.String(), Endpoint: m.Facts.Endpoint,
+			})
 		}
 	}
 	return out

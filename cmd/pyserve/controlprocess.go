@@ -117,7 +117,9 @@ func (p *controlProcess) listen(o controlOptions) (grpcListener, adminListener n
 }
 
 // openControl creates and starts the control node, without its servers. host is the advertised host.
-func (p *controlProcess) openControl(ctx context.Context, o controlOptions, host string, peers *api.Peers, gossip *controlGossip, logger *slog.Logger) error {
+func (p *controlProcess) openControl(
+	ctx context.Context, o controlOptions, host string, peers *api.Peers, gossip *controlGossip, logger *slog.Logger,
+) error {
 	raftAddress, err := raftAdvertise(o.advertiseRaft, o.raft, host)
 	if err != nil {
 		return err

@@ -32,7 +32,8 @@ var demoSource string
 
 // demoDocument returns the embedded config with the backends' ports filled in.
 func demoDocument(ports [2]int) []byte {
-	return []byte(strings.NewReplacer("port: 3001", fmt.Sprint("port: ", ports[0]), "port: 3002", fmt.Sprint("port: ", ports[1])).Replace(demoSource))
+	return []byte(strings.NewReplacer("port: 3001", fmt.Sprint("port: ", ports[0]), "port: 3002",
+		fmt.Sprint("port: ", ports[1])).Replace(demoSource))
 }
 
 func (u *up) startDemoBackend(name string) (port int, err error) {

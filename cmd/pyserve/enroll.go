@@ -45,7 +45,8 @@ func (o nodeOptions) joinToken() (string, error) {
 func (o nodeOptions) reenrollToken(logger *slog.Logger) string {
 	token, err := o.joinToken()
 	if o.ephemeral && (err != nil || token == "") {
-		logger.Warn("ephemeral node has no join token and cannot re-enroll after a long disconnection from the control node", "error", err)
+		logger.Warn("ephemeral node has no join token and cannot re-enroll after a long disconnection from the "+
+			"control node", "error", err)
 	}
 	return token
 }
@@ -53,13 +54,15 @@ func (o nodeOptions) reenrollToken(logger *slog.Logger) string {
 // enrollRenamed handles a data directory that belongs to another node, because it was copied or the host
 // was renamed. Given a join token, it enrolls a new node that keeps the last config.
 func enrollRenamed(ctx context.Context, o nodeOptions, owner string, logger *slog.Logger) (*agent.Identity, error) {
-	foreign := fmt.Errorf("--data-dir %s belongs to node %q, not to %q; give each node its own --data-dir, or pass a join token to enroll a new node",
+	foreign := fmt.Errorf("--data-dir %s belongs to node %q, not to %q; give each node its own --data-dir, or pass "+
+		"a join token to enroll a new node",
 		o.dataDir, owner, o.name)
 	token, err := o.joinToken()
 	if err != nil || token == "" {
 		return nil, errors.Join(foreign, err)
 	}
-	logger.Warn("data directory belongs to another node; enrolling as a new node", "data_dir", o.dataDir, "owner", owner, "node", o.name)
+	logger.Warn("data directory belongs to another node; enrolling as a new node", "data_dir", o.dataDir,
+		"owner", owner, "node", o.name)
 	id, err := enroll(ctx, o, logger)
 	if err != nil && ctx.Err() == nil {
 		return nil, fmt.Errorf("%w: %w", foreign, err)
@@ -73,7 +76,8 @@ func enroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (*agent.Ide
 		return nil, err
 	}
 	if token == "" {
-		return nil, errors.New("this node has not joined a cluster: pass --token-file FILE with the join token; see the file join-token in a control node's --data-dir")
+		return nil, errors.New("this node has not joined a cluster: pass --token-file FILE with the join token; " +
+			"see the file join-token in a control node's --data-dir")
 	}
 	return agent.Enroll(ctx, agent.EnrollOptions{
 		Controls: o.controls, Token: token, Name: o.name, DataDir: o.dataDir, Logger: logger,

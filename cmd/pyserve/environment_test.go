@@ -15,20 +15,35 @@ func TestEnvironmentSetsFlags(t *testing.T) {
 		want        string // name, nodes and controls
 		problem     string
 	}{
-		"nothing":                         {nil, nil, "default 3 [a]", ""},
-		"the command line":                {[]string{"--name", "x", "--data-dir", "d"}, nil, "x 3 [a]", ""},
-		"the environment":                 {nil, map[string]string{"PYSERVE_NAME": "y", "PYSERVE_NODES": "5", "PYSERVE_CONTROL": "b:1,c:2"}, "y 5 [b:1 c:2]", ""},
-		"both":                            {[]string{"--name", "x"}, map[string]string{"PYSERVE_NAME": "y"}, "x 3 [a]", ""},
-		"the default on the command line": {[]string{"--name", "default"}, map[string]string{"PYSERVE_NAME": "y"}, "default 3 [a]", ""},
-		"an empty value counts":           {nil, map[string]string{"PYSERVE_NAME": ""}, " 3 [a]", ""},
-		"not a number":                    {nil, map[string]string{"PYSERVE_NODES": "many", "PYSERVE_DATA_DIR": "d"}, "", "PYSERVE_NODES"},
-		"not a truth value":               {nil, map[string]string{"PYSERVE_EPHEMERAL": "yes", "PYSERVE_DATA_DIR": "d"}, "", `PYSERVE_EPHEMERAL: must be true or false, not "yes"`},
-		"quotes of an environment file":   {nil, map[string]string{"PYSERVE_NAME": "\"y\"\r", "PYSERVE_NODES": "'5'"}, "y 5 [a]", ""},
-		"quotes within a value":           {nil, map[string]string{"PYSERVE_NAME": `"y" "z"`}, `"y" "z" 3 [a]`, ""},
-		"a list with spaces":              {[]string{"--control", "b:1, c:2"}, nil, "default 3 [b:1 c:2]", ""},
-		"a variable without a flag":       {nil, map[string]string{"PYSERVE_HELP": "x", "PYSERVE_JOIN_TOKEN": "t"}, "default 3 [a]", ""},
-		"a service of Kubernetes":         {nil, map[string]string{"PYSERVE_NODES": "5", "PYSERVE_PORT": "tcp://10.96.0.7:8080"}, "default 5 [a]", ""},
-		"lower case is ignored":           {nil, map[string]string{"pyserve_name": "y"}, "default 3 [a]", ""},
+		"nothing":          {nil, nil, "default 3 [a]", ""},
+		"the command line": {[]string{"--name", "x", "--data-dir", "d"}, nil, "x 3 [a]", ""},
+		"the environment": {
+			nil, map[string]string{"PYSERVE_NAME": "y", "PYSERVE_NODES": "5", "PYSERVE_CONTROL": "b:1,c:2"}, "y 5 [b:1 c:2]", "",
+		},
+		"both": {[]string{"--name", "x"}, map[string]string{"PYSERVE_NAME": "y"}, "x 3 [a]", ""},
+		"the default on the command line": {
+			[]string{"--name", "default"}, map[string]string{"PYSERVE_NAME": "y"}, "default 3 [a]", "",
+		},
+		"an empty value counts": {nil, map[string]string{"PYSERVE_NAME": ""}, " 3 [a]", ""},
+		"not a number": {
+			nil, map[string]string{"PYSERVE_NODES": "many", "PYSERVE_DATA_DIR": "d"}, "", "PYSERVE_NODES",
+		},
+		"not a truth value": {
+			nil, map[string]string{"PYSERVE_EPHEMERAL": "yes", "PYSERVE_DATA_DIR": "d"}, "",
+			`PYSERVE_EPHEMERAL: must be true or false, not "yes"`,
+		},
+		"quotes of an environment file": {
+			nil, map[string]string{"PYSERVE_NAME": "\"y\"\r", "PYSERVE_NODES": "'5'"}, "y 5 [a]", "",
+		},
+		"quotes within a value": {nil, map[string]string{"PYSERVE_NAME": `"y" "z"`}, `"y" "z" 3 [a]`, ""},
+		"a list with spaces":    {[]string{"--control", "b:1, c:2"}, nil, "default 3 [b:1 c:2]", ""},
+		"a variable without a flag": {
+			nil, map[string]string{"PYSERVE_HELP": "x", "PYSERVE_JOIN_TOKEN": "t"}, "default 3 [a]", "",
+		},
+		"a service of Kubernetes": {
+			nil, map[string]string{"PYSERVE_NODES": "5", "PYSERVE_PORT": "tcp://10.96.0.7:8080"}, "default 5 [a]", "",
+		},
+		"lower case is ignored": {nil, map[string]string{"pyserve_name": "y"}, "default 3 [a]", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			flags := pflag.NewFlagSet("", pflag.ContinueOnError)

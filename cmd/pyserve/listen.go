@@ -21,10 +21,12 @@ func parseListen(flag string) (main string, further map[string]string, err error
 			name, address = config.MainListener, name
 		}
 		if _, _, err := net.SplitHostPort(address); err != nil || name == "" {
-			return "", nil, fmt.Errorf("--listen: invalid address %q: use HOST:PORT, or NAME=HOST:PORT for an additional listener", item)
+			return "", nil,
+				fmt.Errorf("--listen: invalid address %q: use HOST:PORT, or NAME=HOST:PORT for an additional listener", item)
 		}
 		if _, taken := further[name]; taken {
-			return "", nil, fmt.Errorf("--listen has two addresses for the listener %s: use NAME=HOST:PORT for additional listeners", name)
+			return "", nil,
+				fmt.Errorf("--listen has two addresses for the listener %s: use NAME=HOST:PORT for additional listeners", name)
 		}
 		further[name] = address
 	}

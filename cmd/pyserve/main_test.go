@@ -76,7 +76,8 @@ func TestAdvertisedAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := advertisedEndpoint(tt.flag, listening)
-		if err == nil && got.String() != tt.want || (err == nil) != (tt.problem == "") || err != nil && err.Error() != tt.problem {
+		if err == nil && got.String() != tt.want || (err == nil) != (tt.problem == "") || err != nil &&
+			err.Error() != tt.problem {
 			t.Errorf("%q on %s: got %q, %v, want %q", tt.flag, tt.listening, got, err, tt.want)
 		}
 	}
@@ -128,13 +129,15 @@ func TestNodeOptionsValidation(t *testing.T) {
 		change func(*nodeOptions)
 		want   string
 	}{
-		"valid":            {func(*nodeOptions) {}, ""},
-		"no name":          {func(o *nodeOptions) { o.name = "" }, "--name"},
-		"a path":           {func(o *nodeOptions) { o.name = "../x" }, "--name"},
-		"hidden":           {func(o *nodeOptions) { o.name = ".x" }, "--name"},
-		"no control":       {func(o *nodeOptions) { o.controls = nil }, "--control"},
-		"no port":          {func(o *nodeOptions) { o.controls = []string{"a:1", "b"} }, `--control: "b" is not host:port`},
-		"a port in use":    {func(o *nodeOptions) { o.listen = taken.Addr().String() }, "--listen: cannot listen on " + taken.Addr().String() + ": address already in use by this process"},
+		"valid":      {func(*nodeOptions) {}, ""},
+		"no name":    {func(o *nodeOptions) { o.name = "" }, "--name"},
+		"a path":     {func(o *nodeOptions) { o.name = "../x" }, "--name"},
+		"hidden":     {func(o *nodeOptions) { o.name = ".x" }, "--name"},
+		"no control": {func(o *nodeOptions) { o.controls = nil }, "--control"},
+		"no port":    {func(o *nodeOptions) { o.controls = []string{"a:1", "b"} }, `--control: "b" is not host:port`},
+		"a port in use": {func(o *nodeOptions) {
+			o.listen = taken.Addr().String()
+		}, "--listen: cannot listen on " + taken.Addr().String() + ": address already in use by this process"},
 		"gossip in use":    {func(o *nodeOptions) { o.gossip = taken.Addr().String() }, "--gossip"},
 		"nonsense address": {func(o *nodeOptions) { o.listen = "here" }, "--listen"},
 	} {
@@ -207,7 +210,9 @@ func TestAdminAddress(t *testing.T) {
 	}
 	reason := "no configuration to serve yet"
 	page := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "page") })
-	pages := admin.Pages{Metrics: admin.MetricsHandler(admin.NewRegistry(), nil), Ready: func() (bool, string) { return reason == "", reason }, Dashboard: page}
+	pages := admin.Pages{Metrics: admin.MetricsHandler(admin.NewRegistry(), nil), Ready: func() (bool, string) {
+		return reason == "", reason
+	}, Dashboard: page}
 	a := admin.Start(l, pages, slog.New(slog.DiscardHandler))
 	client := &http.Client{}
 	get := func(path string) (int, string) {
@@ -248,7 +253,8 @@ func TestPortInUseError(t *testing.T) {
 	}
 	defer l.Close()
 	_, err = daemon.Listen("admin", l.Addr().String())
-	if want := "--admin: cannot listen on " + l.Addr().String() + ": address already in use by this process"; err == nil || err.Error() != want {
+	if want := "--admin: cannot listen on " + l.Addr().String() +
+		": address already in use by this process"; err == nil || err.Error() != want {
 		t.Errorf("the error is %v, want %s", err, want)
 	}
 }
@@ -303,7 +309,8 @@ func TestUpRefusesForeignDataDir(t *testing.T) {
 
 func TestEveryCommandHasHelpAndExamples(t *testing.T) {
 	for _, cmd := range newRoot().Commands() {
-		if cmd.Name() != "version" && cmd.Name() != "completion" && cmd.Name() != "help" && (cmd.Short == "" || cmd.Example == "") {
+		if cmd.Name() != "version" && cmd.Name() != "completion" && cmd.Name() != "help" &&
+			(cmd.Short == "" || cmd.Example == "") {
 			t.Errorf("%s has no help or no examples", cmd.Name())
 		}
 	}
@@ -320,12 +327,17 @@ func TestEveryCommandHasHelpAndExamples(t *testing.T) {
 func TestFlagDefaults(t *testing.T) {
 	want := map[string]map[string]string{
 		"control": {
-			"data-dir": "./data/control", "name": defaultName(), "listen": "127.0.0.1:7400", "admin": "127.0.0.1:7401", "gossip": "127.0.0.1:7402",
-			"raft": "127.0.0.1:7403", "advertise": "", "advertise-gossip": "", "advertise-raft": "", "join": "", "token-file": "", "bootstrap-expect": "0", "join-token-file": "", "control-token-file": "", "log-format": "text", "log-level": "info",
+			"data-dir": "./data/control", "name": defaultName(), "listen": "127.0.0.1:7400", "admin": "127.0.0.1:7401",
+			"gossip": "127.0.0.1:7402",
+			"raft":   "127.0.0.1:7403", "advertise": "", "advertise-gossip": "", "advertise-raft": "",
+			"join": "", "token-file": "", "bootstrap-expect": "0", "join-token-file": "", "control-token-file": "",
+			"log-format": "text", "log-level": "info",
 		},
 		"node": {
-			"control": "[127.0.0.1:7400]", "token-file": "", "name": defaultName(), "data-dir": "", "listen": "", "admin": "127.0.0.1:7410",
-			"gossip": "127.0.0.1:7946", "advertise-gossip": "", "join": "[]", "config": "", "access-log": "", "access-log-format": "text", "log-format": "text", "log-level": "info",
+			"control": "[127.0.0.1:7400]", "token-file": "", "name": defaultName(), "data-dir": "",
+			"listen": "", "admin": "127.0.0.1:7410",
+			"gossip": "127.0.0.1:7946", "advertise-gossip": "", "join": "[]", "config": "", "access-log": "",
+			"access-log-format": "text", "log-format": "text", "log-level": "info",
 		},
 		"up": {"nodes": "3"},
 	}

@@ -59,7 +59,8 @@ func (m *membership) start(id *agent.Identity) error {
 	}
 	c, err := cluster.New(cluster.Options{
 		Name: id.Name, Role: cluster.RoleNode, ClusterID: id.ClusterID, Bind: m.options.gossip, Advertise: advertise,
-		Keys: id.GossipKeys, Key: id.Signer(), Issuers: id.ReleaseKeys(), Seeds: append(m.options.join, id.GossipSeeds...), Logger: m.logger,
+		Keys: id.GossipKeys, Key: id.Signer(), Issuers: id.ReleaseKeys(), Seeds: append(m.options.join,
+			id.GossipSeeds...), Logger: m.logger,
 		RememberFile: filepath.Join(m.options.dataDir, "peers.json"), HandleTLS: m.acceptTLS,
 		Receive: m.receiveVotes, State: m.node.Votes, JoinDelay: joinDelay,
 	})
@@ -181,7 +182,9 @@ func (m *membership) servingPeers() []agent.Peer {
 		if member.Role != cluster.RoleNode || member.Name == m.options.name || member.State.Gone() || member.Facts.Revision == 0 {
 			continue
 		}
-		out = append(out, agent.Peer{Name: member.Name, Address: member.Address, Epoch: member.Facts.Epoch, Revision: member.Facts.Revision})
+		out = append(out, agent.Peer{
+			Name: member.Name, Address: member.Address, Epoch: member.Facts.Epoch, Revision: member.Facts.Revision,
+		})
 	}
 	return out
 }
@@ -327,7 +330,8 @@ func (m *membership) nodeNames(c *cluster.Cluster) []string {
 	return names
 }
 
-// publishVotes broadcasts this node's health votes and returns the signed message, or "" before the node has joined.
+// publishVotes broadcasts this node's health votes and returns the signed message, or "" before the node
+// has joined.
 func (m *membership) publishVotes(message []byte) (signed string) {
 	c := m.joined()
 	if c == nil {

@@ -17,7 +17,8 @@ type gossipMetrics struct {
 func newGossipMetrics(of func() *cluster.Cluster) *gossipMetrics {
 	return &gossipMetrics{
 		current: of,
-		members: prometheus.NewDesc("pyserve_gossip_members", "Cluster members with a valid voucher from a control node, including this member.",
+		members: prometheus.NewDesc("pyserve_gossip_members",
+			"Cluster members with a valid voucher from a control node, including this member.",
 			[]string{"role", "state"}, nil),
 		dropped: prometheus.NewDesc("pyserve_gossip_dropped_total", "Gossip messages that were rejected or lost by this member.",
 			[]string{"reason"}, nil),
@@ -58,8 +59,10 @@ type peerMetrics struct {
 func newPeerMetrics(a *agent.Agent, s *peer.Server) *peerMetrics {
 	return &peerMetrics{
 		agent: a, server: s,
-		fetched: prometheus.NewDesc("pyserve_peer_fetches_total", "Attempts to fetch a newer config from other nodes, by result.", []string{"result"}, nil),
-		refused: prometheus.NewDesc("pyserve_peer_refused_total", "Connections and calls from other nodes that were rejected because this node was busy.", nil, nil),
+		fetched: prometheus.NewDesc("pyserve_peer_fetches_total",
+			"Attempts to fetch a newer config from other nodes, by result.", []string{"result"}, nil),
+		refused: prometheus.NewDesc("pyserve_peer_refused_total",
+			"Connections and calls from other nodes that were rejected because this node was busy.", nil, nil),
 	}
 }
 

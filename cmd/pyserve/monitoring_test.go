@@ -205,7 +205,8 @@ func readDashboard(t *testing.T) (d dashboard) {
 // Grafana prompts for the data source on import, and every panel must use it.
 func TestDashboardHasOneVariable(t *testing.T) {
 	d := readDashboard(t)
-	if v := d.Templating.List; len(v) != 1 || v[0].Name != "datasource" || v[0].Type != "datasource" || v[0].Query != "prometheus" {
+	if v := d.Templating.List; len(v) != 1 || v[0].Name != "datasource" || v[0].Type != "datasource" ||
+		v[0].Query != "prometheus" {
 		t.Errorf("the variables are %v", v)
 	}
 	want := dataSource{"prometheus", "${datasource}"}
@@ -265,7 +266,8 @@ func promtool(t *testing.T, arguments ...string) {
 
 func TestAlertRules(t *testing.T) {
 	promtool(t, "check", "rules", filepath.Join(monitoringFiles, "alerts.yaml"))
-	promtool(t, "test", "rules", filepath.Join(monitoringFiles, "alerts_test.yaml"), filepath.Join(monitoringFiles, "certificates_test.yaml"))
+	promtool(t, "test", "rules", filepath.Join(monitoringFiles, "alerts_test.yaml"),
+		filepath.Join(monitoringFiles, "certificates_test.yaml"))
 }
 
 // TestQueriesOfTheDashboard has promtool parse them as rules.
@@ -276,7 +278,8 @@ func TestQueriesOfTheDashboard(t *testing.T) {
 	for _, p := range readDashboard(t).Panels {
 		for _, target := range p.Targets {
 			queries++
-			fmt.Fprintf(&rules, "      - {record: query_%d, expr: %q}\n", queries, strings.ReplaceAll(target.Expr, "$__rate_interval", "1m"))
+			fmt.Fprintf(&rules, "      - {record: query_%d, expr: %q}\n", queries,
+				strings.ReplaceAll(target.Expr, "$__rate_interval", "1m"))
 		}
 	}
 	path := filepath.Join(t.TempDir(), "rules.yaml")

@@ -97,21 +97,28 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 	f.StringVar(&o.tokenFile, "token-file", "", "file containing the join token, for the first start")
 	f.StringVar(&o.name, "name", defaultName(), "name of this node, unique in the cluster")
 	f.StringVar(&o.dataDir, "data-dir", "", "directory for the node's identity and last config (default ./data/NAME)")
-	f.StringVar(&o.listen, "listen", "", "listen address, overriding server.host and server.port; append comma-separated NAME=HOST:PORT for additional listeners")
+	f.StringVar(&o.listen, "listen", "", "listen address, overriding server.host and server.port; append "+
+		"comma-separated NAME=HOST:PORT for additional listeners")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7410", "HTTP address for metrics and health")
 	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
 	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7946", "gossip address, UDP and TCP")
-	f.StringVar(&o.advertiseGossip, "advertise-gossip", "", "HOST or HOST:PORT to advertise for gossip, behind NAT or a port mapping (default: the --gossip address)")
-	f.StringSliceVar(&o.publicAddresses, "public-address", nil, "comma-separated IP addresses for server.dns to publish (default: the listen address, or the source address of the control connection)")
+	f.StringVar(&o.advertiseGossip, "advertise-gossip", "",
+		"HOST or HOST:PORT to advertise for gossip, behind NAT or a port mapping (default: the --gossip address)")
+	f.StringSliceVar(&o.publicAddresses, "public-address", nil, "comma-separated IP addresses for server.dns to "+
+		"publish (default: the listen address, or the source address of the control connection)")
 	f.StringSliceVar(&o.join, "join", nil, "comma-separated gossip addresses to join (default: provided by the control node)")
-	f.BoolVar(&o.ephemeral, "ephemeral", false, "deregister the node as soon as it disconnects; requires the join token on every start")
+	f.BoolVar(&o.ephemeral, "ephemeral", false,
+		"deregister the node as soon as it disconnects; requires the join token on every start")
 	f.StringVar(&o.accessLog, "access-log", "", "access log file, or - for standard output (default: no access log)")
 	f.StringVar(&o.accessLogFormat, "access-log-format", "text", "access log format: text or json")
-	f.StringSliceVar(&o.accessLogFields, "access-log-fields", nil, "comma-separated access log fields, such as time,client,status,trace_id (default: all)")
-	f.UintVar(&o.accessLogMaxSize, "access-log-max-size", 0, "size in MiB at which the access log is rotated to FILE.full.1 (default: no rotation)")
+	f.StringSliceVar(&o.accessLogFields, "access-log-fields", nil,
+		"comma-separated access log fields, such as time,client,status,trace_id (default: all)")
+	f.UintVar(&o.accessLogMaxSize, "access-log-max-size", 0,
+		"size in MiB at which the access log is rotated to FILE.full.1 (default: no rotation)")
 	f.UintVar(&o.accessLogKeep, "access-log-keep", 5, "number of rotated access logs to keep, with --access-log-max-size")
 	f.DurationVar(&o.handoverTimeout, "handover-timeout", time.Hour,
-		"grace period after SIGUSR2 for tunnels that stay in the old process, such as WebSockets over TLS; 0 closes them immediately")
+		"grace period after SIGUSR2 for tunnels that stay in the old process, such as WebSockets over TLS; 0 "+
+			"closes them immediately")
 	f.StringVar(&o.maxMemory, "max-memory", "",
 		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
 	f.StringVar(&o.config, "config", "", "run standalone from this config file, without a control node or gossip")

@@ -167,7 +167,8 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 
 func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) (*agent.Agent, error) {
 	return agent.New(agent.Options{
-		Node: p.node, Identity: id, Controls: o.controls, GossipControls: m.controls, DataDir: o.dataDir, Version: version, BootID: o.predecessor.BootID(),
+		Node: p.node, Identity: id, Controls: o.controls, GossipControls: m.controls, DataDir: o.dataDir,
+		Version: version, BootID: o.predecessor.BootID(),
 		Ephemeral: o.ephemeral, PublicAddresses: o.publicAddresses, Token: o.reenrollToken(logger),
 		OnCopied: func(copied bool) {
 			p.copied.Store(copied)
@@ -223,7 +224,8 @@ func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, log
 	m.quotas = peer.NewQuotaClient(a.PeerIdentity)
 	p.undo.Add(m.quotas.Stop)
 	server := peer.NewServer(peer.ServerOptions{
-		Identity: a.PeerIdentity, Bundle: a.BundleForPeers, Operators: operators, AllocateQuota: p.node.AllocateQuota, Logger: logger,
+		Identity: a.PeerIdentity, Bundle: a.BundleForPeers, Operators: operators, AllocateQuota: p.node.AllocateQuota,
+		Logger: logger,
 	})
 	p.undo.Add(server.Stop)
 	m.acceptTLS = server.Serve
@@ -257,9 +259,10 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 		return err
 	}
 	p.node, err = node.New(node.Options{
-		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry, AccessLog: p.accessLog,
-		PublishVotes: m.publishVotes, PeerCapacity: m.peerCapacity, RequestQuota: m.requestQuota, Inherited: inherited, InheritedHTTP3: o.predecessor.HTTP3Sockets(),
-		Activated: o.activated, Memory: memoryBudget,
+		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry,
+		AccessLog: p.accessLog, Memory: memoryBudget,
+		PublishVotes: m.publishVotes, PeerCapacity: m.peerCapacity, RequestQuota: m.requestQuota,
+		Inherited: inherited, InheritedHTTP3: o.predecessor.HTTP3Sockets(), Activated: o.activated,
 	})
 	if err != nil {
 		return err
@@ -316,7 +319,8 @@ func (p *nodeProcess) readiness() (ok bool, note string) {
 	case p.node.Draining():
 		return false, "draining"
 	case p.copied.Load():
-		return false, "another process uses this node's identity: was its data directory copied? Start this node with a unique --name and a join token"
+		return false, "another process uses this node's identity: was its data directory copied? Start this node " +
+			"with a unique --name and a join token"
 	case p.node.Ready() && limit > 0:
 		return true, fmt.Sprintf(", at the limit of %d client connections", limit)
 	case p.node.Ready():

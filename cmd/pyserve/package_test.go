@@ -51,7 +51,8 @@ func TestUnits(t *testing.T) {
 		settings := map[string]string{}
 		file := strings.TrimPrefix(value("EnvironmentFile"), "/etc/pyserve/")
 		// Commented-out settings are examples and must be valid too.
-		for _, line := range regexp.MustCompile(`(?m)^#?(PYSERVE_\w+)=(.*)$`).FindAllStringSubmatch(packageFile(t, "systemd/"+file), -1) {
+		for _, line := range regexp.MustCompile(`(?m)^#?(PYSERVE_\w+)=(.*)$`).FindAllStringSubmatch(packageFile(t,
+			"systemd/"+file), -1) {
 			settings[line[1]] = line[2]
 		}
 		if len(settings) < 4 {
@@ -129,7 +130,9 @@ func TestSystemdWaitsForARefusal(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {
-		_, err := enroll(ctx, nodeOptions{name: "n1", token: "00112233445566778899aabbccddeeff0123456789abcdeffedcba9876543210", controls: []string{porttest.Closed(t).String()}}, logger)
+		_, err := enroll(ctx, nodeOptions{name: "n1",
+			token:    "00112233445566778899aabbccddeeff0123456789abcdeffedcba9876543210",
+			controls: []string{porttest.Closed(t).String()}}, logger)
 		ended <- err
 	}()
 	if message := systemdtest.Read(t, socket); !strings.HasSuffix(message, "\nREADY=1") {
@@ -154,7 +157,8 @@ func TestSystemdWaitsForTheDrain(t *testing.T) {
 func TestSystemdWaitsForAReload(t *testing.T) {
 	socket := systemdtest.Listen(t)
 	h := &signalHandler{logger: slog.New(slog.DiscardHandler), reload: func() {
-		if message := systemdtest.Read(t, socket); !regexp.MustCompile(`^RELOADING=1\nMONOTONIC_USEC=[1-9]\d+$`).MatchString(message) {
+		if message := systemdtest.Read(t,
+			socket); !regexp.MustCompile(`^RELOADING=1\nMONOTONIC_USEC=[1-9]\d+$`).MatchString(message) {
 			t.Errorf("before the reload, systemd received %q", message)
 		}
 	}}

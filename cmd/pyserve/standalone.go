@@ -99,7 +99,8 @@ func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) 
 	}
 	if resources.ACME != nil {
 		if resources.Listener.GetCertificate() == "" {
-			return fmt.Errorf("%s: ssl.acme: requires a control node; %s. Or set ssl.cert_file and ssl.key_file", file, singleMachineACME)
+			return fmt.Errorf("%s: ssl.acme: requires a control node; %s. Or set ssl.cert_file and ssl.key_file",
+				file, singleMachineACME)
 		}
 		logger.Warn(file + ": ssl.acme: ignored on a standalone node; " + singleMachineACME)
 	}

@@ -67,7 +67,8 @@ and can be reused.`,
 	f := cmd.Flags()
 	f.IntVar(&o.nodes, "nodes", 3, "number of nodes")
 	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for the cluster's state")
-	f.IntVar(&o.port, "port", 8080, "port of the first node, incremented for each additional node; 0 picks free ports for everything")
+	f.IntVar(&o.port, "port", 8080,
+		"port of the first node, incremented for each additional node; 0 picks free ports for everything")
 	return cmd
 }
 
@@ -220,7 +221,8 @@ func (u *up) startNode(ctx context.Context, i int) error {
 	name := "n" + strconv.Itoa(i+1)
 	o := nodeOptions{
 		controls: []string{u.control.endpoint}, token: token, name: name, dataDir: filepath.Join(u.options.dataDir, name),
-		listen: u.address(u.options.port + i), ownPort: func(listener string) string { return u.listenerAddress(listener, i) }, admin: u.address(7410 + i), gossip: u.address(7946 + i),
+		listen: u.address(u.options.port + i), admin: u.address(7410 + i), gossip: u.address(7946 + i),
+		ownPort: func(listener string) string { return u.listenerAddress(listener, i) },
 	}
 	p, err := startNode(ctx, o, u.logger.With("process", name))
 	if err != nil {
@@ -329,7 +331,8 @@ func (u *up) printInstructions() {
 			fmt.Fprintf(&b, "  node n%-3d   %s://%s%s\n", i+1, scheme, l.GetListen(), name)
 		}
 	}
-	fmt.Fprintf(&b, "  dashboard   http://%s/\n\nTry these in another terminal, in the same directory:\n\n", u.control.adminAddress)
+	fmt.Fprintf(&b, "  dashboard   http://%s/\n\nTry these in another terminal, in the same directory:\n\n",
+		u.control.adminAddress)
 	if u.demo {
 		fmt.Fprintf(&b, "  curl -i http://%s/api/hello\n", first)
 	}

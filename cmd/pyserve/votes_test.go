@@ -50,7 +50,9 @@ type testNode struct {
 }
 
 func newFleet(t *testing.T, nodes, backends int) *testFleet {
-	f := &testFleet{t: t, network: gossiptest.NewNetwork(1), issuer: ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))}
+	f := &testFleet{
+		t: t, network: gossiptest.NewNetwork(1), issuer: ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize)),
+	}
 	f.network.SetLatency(time.Millisecond)
 	var names []string
 	for i := range nodes {
@@ -197,8 +199,8 @@ func TestBackendFailuresReachAllNodes(t *testing.T) {
 	}
 }
 
-// maxBurstTime bounds the time until the last node knows of the last failure: threshold × interval, some time for
-// delivery, and 3 ms for each backend, because gossip carries about 300 failures a second.
+// maxBurstTime bounds the time until the last node knows of the last failure: threshold × interval, some
+// time for delivery, and 3 ms for each backend, because gossip carries about 300 failures a second.
 func maxBurstTime(backends int) time.Duration {
 	return 17*time.Second + time.Duration(backends)*3*time.Millisecond
 }
@@ -231,7 +233,10 @@ func burst(t *testing.T, nodes, backends, loss int) {
 	within := f.network.Traffic().Since(before)
 	seconds := time.Since(killed).Seconds()
 	each := float64(nodes) * 1000
-	t.Logf("%d backends that fail at once are unhealthy on all %d nodes within %s, at %d %% packet loss; each node sends %.1f KB/s of packets "+
-		"meanwhile, %.1f KB/s before, and %.1f KB/s in full exchanges; lost messages: %v", backends, nodes, slowest.Round(100*time.Millisecond), loss,
-		float64(within.PacketBytes)/seconds/each, float64(rest.PacketBytes)/60/each, float64(rest.StreamBytes)/60/each, f.dropped())
+	t.Logf("%d backends that fail at once are unhealthy on all %d nodes within %s, at %d %% packet loss; each node "+
+		"sends %.1f KB/s of packets "+
+		"meanwhile, %.1f KB/s before, and %.1f KB/s in full exchanges; lost messages: %v", backends,
+		nodes, slowest.Round(100*time.Millisecond), loss,
+		float64(within.PacketBytes)/seconds/each, float64(rest.PacketBytes)/60/each, float64(rest.StreamBytes)/60/each,
+		f.dropped())
 }

@@ -37,7 +37,9 @@ const revocationAttempt = 10 * time.Second
 
 // revoke makes a revocation call. Revocations are idempotent, so it fails over to other control nodes until
 // --timeout expires. repeated tells run that an earlier attempt may have succeeded.
-func (s *settings) revoke(cmd *cobra.Command, run func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error) error {
+func (s *settings) revoke(
+	cmd *cobra.Command, run func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error,
+) error {
 	ctx, cancel := s.dialer.WithTimeout(cmd.Context())
 	defer cancel()
 	repeated := false
@@ -92,7 +94,8 @@ func restrictToOwner(out io.Writer) error {
 
 // lostSecret returns the error for a token or context that was created, and is valid, but could not be printed.
 func lostSecret(kind, name string, cause error) error {
-	return fmt.Errorf("%s %s was created, but cannot be written: %w; to revoke it, run: pyservectl %[1]s revoke %[2]s", kind, output.Printable(name), cause)
+	return fmt.Errorf("%s %s was created, but cannot be written: %w; to revoke it, run: pyservectl %[1]s revoke %[2]s",
+		kind, output.Printable(name), cause)
 }
 
 // printDone reports a completed action on an object.

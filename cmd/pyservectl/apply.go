@@ -71,7 +71,8 @@ config prints "unchanged" and creates no revision.`,
 	flags.register(cmd)
 	s.completeFlag(cmd, "skip", nodeNames)
 	registerAllowEmpty(cmd, &flags.allowEmpty)
-	cmd.Flags().BoolVar(&flags.yes, "yes", false, "do not ask for confirmation when more than half of the routes would be removed")
+	cmd.Flags().BoolVar(&flags.yes, "yes", false,
+		"do not ask for confirmation when more than half of the routes would be removed")
 	cmd.Flags().StringVar(&flags.strategy, "strategy", "", "rollout `STRATEGY`: all or waves (default: server.rollout)")
 	return cmd
 }
@@ -83,7 +84,8 @@ func (flags *applyFlags) register(cmd *cobra.Command) {
 	f.BoolVar(&flags.detach, "detach", false, "return as soon as the revision is stored, without waiting for nodes")
 	f.StringVar(&flags.message, "message", "", "message to record in the history")
 	f.Uint64Var(&flags.expect, "expect-revision", 0, "apply only if this revision is active")
-	f.StringSliceVar(&flags.skip, "skip", nil, "proceed without this `NODE` if it rejects the config or times out; it keeps its current config")
+	f.StringSliceVar(&flags.skip, "skip", nil,
+		"proceed without this `NODE` if it rejects the config or times out; it keeps its current config")
 }
 
 var strategies = map[string]operatorv1.RolloutStrategy{

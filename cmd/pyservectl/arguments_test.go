@@ -14,11 +14,13 @@ func TestPathsAreGuarded(t *testing.T) {
 	argumentstest.CheckPaths(t, newRoot, paths,
 		"--control", "--output", "--message", "--strategy", "--skip", "--from", "--header", "--node", "--allow", "--role",
 		"--node-pattern",
-		"pyservectl certificate renew", "pyservectl backend drain", "pyservectl backend undrain", "pyservectl context create", "pyservectl context revoke",
+		"pyservectl certificate renew", "pyservectl backend drain", "pyservectl backend undrain",
+		"pyservectl context create", "pyservectl context revoke",
 		"pyservectl control", "pyservectl control remove", "pyservectl drain", "pyservectl undrain", "pyservectl explain",
 		"pyservectl get", "pyservectl get backends", "pyservectl get certificates", "pyservectl get controls",
 		"pyservectl get listeners", "pyservectl get nodes", "pyservectl get routes", "pyservectl help", "pyservectl maintenance",
-		"pyservectl maintenance end", "pyservectl node revoke", "pyservectl rollback", "pyservectl token revoke", "pyservectl why",
+		"pyservectl maintenance end", "pyservectl node revoke", "pyservectl rollback", "pyservectl token revoke",
+		"pyservectl why",
 	)
 }
 
@@ -61,7 +63,8 @@ func TestSeveralConfigFilesAreRefused(t *testing.T) {
 }
 
 func TestRepeatedFlagWarns(t *testing.T) {
-	out, errs, err := run(t, "", "-o", "yaml", "version", "--output=json", "--control", "a:1", "--control", "b:1", "--timeout", "1s")
+	out, errs, err := run(t, "", "-o", "yaml", "version", "--output=json", "--control", "a:1", "--control",
+		"b:1", "--timeout", "1s")
 	if err != nil {
 		t.Fatal(err)
 	}

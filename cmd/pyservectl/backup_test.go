@@ -22,14 +22,17 @@ import (
 
 type fakeBackup struct{ operatorv1.AccessClient }
 
-func (fakeBackup) Backup(context.Context, *operatorv1.BackupRequest, ...grpc.CallOption) (grpc.ServerStreamingClient[operatorv1.BackupResponse], error) {
+func (fakeBackup) Backup(
+	context.Context, *operatorv1.BackupRequest, ...grpc.CallOption,
+) (grpc.ServerStreamingClient[operatorv1.BackupResponse], error) {
 	return nil, nil
 }
 
 func TestBackupNamesAMissingDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "none")
 	_, err := fetchBackup(t.Context(), fakeBackup{}, filepath.Join(dir, "a.backup"))
-	if want := "write the backup: cannot create a file in the directory " + dir + ": no such file or directory"; err == nil || err.Error() != want {
+	if want := "write the backup: cannot create a file in the directory " + dir +
+		": no such file or directory"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
@@ -37,7 +40,8 @@ func TestBackupNamesAMissingDirectory(t *testing.T) {
 func TestBackupRequiresFileName(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, path := range []string{"", "-"} {
-		if _, err := fetchBackup(t.Context(), fakeBackup{}, path); err == nil || !strings.Contains(err.Error(), "a file name is required") {
+		if _, err := fetchBackup(t.Context(), fakeBackup{}, path); err == nil ||
+			!strings.Contains(err.Error(), "a file name is required") {
 			t.Errorf("%q: the error is %v", path, err)
 		}
 	}
@@ -50,7 +54,8 @@ func TestBackupDoesNotReplaceADevice(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if _, err := fetchBackup(t.Context(), fakeBackup{}, socket); err == nil || !strings.Contains(err.Error(), "is not a regular file") {
+	if _, err := fetchBackup(t.Context(), fakeBackup{}, socket); err == nil ||
+		!strings.Contains(err.Error(), "is not a regular file") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -65,7 +70,9 @@ type fakeRestore struct {
 	confirmed bool
 }
 
-func (r *fakeRestore) Restore(ctx context.Context, _ ...grpc.CallOption) (grpc.BidiStreamingClient[operatorv1.RestoreRequest, operatorv1.RestoreResponse], error) {
+func (r *fakeRestore) Restore(
+	ctx context.Context, _ ...grpc.CallOption,
+) (grpc.BidiStreamingClient[operatorv1.RestoreRequest, operatorv1.RestoreResponse], error) {
 	r.ctx = ctx
 	return r, nil
 }

@@ -65,7 +65,8 @@ type authorityOutput struct {
 
 func (s *settings) printAuthority(out io.Writer, m *operatorv1.AuthoritySummary) error {
 	a := authorityOutput{
-		m.GetSha256(), m.GetExpires().AsTime().Format(time.RFC3339), m.GetOldSha256(), output.OrEmpty(m.GetPendingNodes()), output.OrEmpty(m.GetAwayNodes()),
+		m.GetSha256(), m.GetExpires().AsTime().Format(time.RFC3339), m.GetOldSha256(),
+		output.OrEmpty(m.GetPendingNodes()), output.OrEmpty(m.GetAwayNodes()),
 	}
 	return s.output.Show(out, output.View{Value: a, Names: []string{a.SHA256}, Table: output.Lines(a.lines()...)})
 }
@@ -78,7 +79,8 @@ func (a authorityOutput) lines() []string {
 			lines = append(lines, "these nodes still have certificates from it: "+output.Printable(strings.Join(a.Pending, ", ")))
 		}
 		if len(a.Away) > 0 {
-			lines = append(lines, "these nodes are disconnected and must rejoin after --finish: "+output.Printable(strings.Join(a.Away, ", ")))
+			lines = append(lines,
+				"these nodes are disconnected and must rejoin after --finish: "+output.Printable(strings.Join(a.Away, ", ")))
 		}
 		if len(a.Pending) == 0 {
 			lines = append(lines, "after replacing contexts and tokens, run: pyservectl ca rotate --finish")

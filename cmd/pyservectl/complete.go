@@ -83,7 +83,8 @@ func revisions(ctx context.Context, c *client.Conn) (numbers []string, err error
 	return numbers, client.ReceiveAll(stream, err, func(m *operatorv1.ListRevisionsResponse) {
 		for _, r := range m.GetRevisions() {
 			if r.GetWhole() {
-				numbers = append(numbers, cobra.CompletionWithDesc(strconv.FormatUint(r.GetRevision(), 10), output.Printable(r.GetMessage())))
+				numbers = append(numbers, cobra.CompletionWithDesc(strconv.FormatUint(r.GetRevision(), 10),
+					output.Printable(r.GetMessage())))
 			}
 		}
 	})

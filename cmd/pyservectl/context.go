@@ -56,7 +56,8 @@ Each role includes the permissions of the roles listed above it:
 				if err := s.printContext(cmd.OutOrStdout(), made); err != nil {
 					return lostSecret("context", args[0], err)
 				}
-				fmt.Fprintf(cmd.ErrOrStderr(), "context for %s, role %s, expires %s\n", args[0], role, m.GetExpires().AsTime().Format(time.RFC3339))
+				fmt.Fprintf(cmd.ErrOrStderr(), "context for %s, role %s, expires %s\n", args[0], role,
+					m.GetExpires().AsTime().Format(time.RFC3339))
 				return nil
 			})
 		},
@@ -113,7 +114,8 @@ directory still grants access to the cluster. Copies of the old admin.yaml stop 
 				}
 				what := "revoked"
 				if m.GetUnknown() {
-					fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster has no record of a context named %q; any certificate with that name is now rejected. Check the spelling with pyservectl context list\n", args[0])
+					fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster has no record of a context named %q; any "+
+						"certificate with that name is now rejected. Check the spelling with pyservectl context list\n", args[0])
 				} else if n := len(m.GetRevoked()); n != 1 && !repeated {
 					what = fmt.Sprintf("revoked (%d that were valid)", n)
 				}

@@ -46,7 +46,8 @@ Exit code 0 means that everything was converted, 1 that lines are listed, 2 that
 			}
 			problems := checkConverted(result.Document)
 			report.PrintProblems(errs, "written configuration", problems)
-			fmt.Fprintf(errs, "%s: %d of %s converted, %s\n", output.Printable(args[0]), result.Settings-result.Listed, output.Count(result.Settings, "setting"), output.Count(result.Routes, "route"))
+			fmt.Fprintf(errs, "%s: %d of %s converted, %s\n", output.Printable(args[0]), result.Settings-result.Listed,
+				output.Count(result.Settings, "setting"), output.Count(result.Routes, "route"))
 			if s.output.Structured() {
 				err = s.output.Print(cmd.OutOrStdout(), convertedJSON(result))
 			} else {
@@ -58,7 +59,8 @@ Exit code 0 means that everything was converted, 1 that lines are listed, 2 that
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&from, "from", "", "the `FORMAT` of the file: nginx, traefik, caddy or haproxy (default: recognized by the content)")
+	cmd.Flags().StringVar(&from, "from", "",
+		"the `FORMAT` of the file: nginx, traefik, caddy or haproxy (default: recognized by the content)")
 	return cmd
 }
 
@@ -92,8 +94,8 @@ func readForeign(name string, stdin io.Reader) (string, error) {
 	return strings.TrimPrefix(string(yamltext.UnixLines(config.Text(data))), "\uFEFF"), nil
 }
 
-// includedBeside returns a function that reads the files of include directives. Absolute names below /etc/nginx are also looked for next
-// to the converted file, which may be a copy from another machine.
+// includedBeside returns a function that reads the files of include directives. Absolute names below
+// /etc/nginx are also looked for next to the converted file, which may be a copy from another machine.
 func includedBeside(folder string) convert.Included {
 	return func(pattern string) ([]convert.File, error) {
 		patterns := []string{pattern}
@@ -126,7 +128,8 @@ func includedBeside(folder string) convert.Included {
 	}
 }
 
-// checkConverted returns the errors of a written configuration. The files that it names are not read: they may be on another machine.
+// checkConverted returns the errors of a written configuration. The files that it names are not read: they
+// may be on another machine.
 func checkConverted(document []byte) []report.Problem {
 	_, found := config.Parse(document, func(string) ([]byte, error) { return nil, config.ErrStored })
 	var problems []report.Problem
@@ -149,5 +152,7 @@ func convertedJSON(result *convert.Result) any {
 	for _, f := range result.Findings {
 		findings = append(findings, finding(f))
 	}
-	return map[string]any{"document": string(result.Document), "findings": findings, "settings": result.Settings, "listed": result.Listed}
+	return map[string]any{
+		"document": string(result.Document), "findings": findings, "settings": result.Settings, "listed": result.Listed,
+	}
 }

@@ -36,7 +36,8 @@ func TestConvert(t *testing.T) {
 	}
 
 	out, errs, err = run(t, strings.Replace(site, "%s", "\nproxy_cache x;", 1), "convert", "-")
-	if !errors.Is(err, report.ErrNegative) || !strings.Contains(errs, "standard input:2: proxy_cache x: ") || !strings.Contains(out, ":2: proxy_cache x: ") {
+	if !errors.Is(err, report.ErrNegative) || !strings.Contains(errs, "standard input:2: proxy_cache x: ") ||
+		!strings.Contains(out, ":2: proxy_cache x: ") {
 		t.Errorf("%v: %s%s", err, out, errs)
 	}
 
@@ -48,7 +49,8 @@ func TestConvert(t *testing.T) {
 		t.Errorf("%v: %s%s", err, out, errs)
 	}
 
-	for _, args := range [][]string{{"convert", filepath.Join(folder, "none")}, {"convert", write("a.txt", "hello")}, {"convert", "--from", "apache", plain}, {"convert"}} {
+	for _, args := range [][]string{{"convert", filepath.Join(folder, "none")}, {"convert", write("a.txt", "hello")},
+		{"convert", "--from", "apache", plain}, {"convert"}} {
 		if _, _, err := run(t, "", args...); err == nil || errors.Is(err, report.ErrNegative) {
 			t.Errorf("%v: the error is %v, want one for exit code 2", args, err)
 		}

@@ -29,19 +29,23 @@ func TestValidateIsOffline(t *testing.T) {
 	if out, errs, err := run(t, "", "validate", file); err != nil || out != file+" is valid: 1 route, 1 backend\n" || errs != "" {
 		t.Errorf("printed %q and %q, %v", out, errs, err)
 	}
-	if out, _, err := run(t, validDocument, "validate", "-"); err != nil || out != "standard input is valid: 1 route, 1 backend\n" {
+	if out, _, err := run(t, validDocument, "validate", "-"); err != nil ||
+		out != "standard input is valid: 1 route, 1 backend\n" {
 		t.Errorf("printed %q, %v", out, err)
 	}
 	write("server:\n  port: high\n  prot: 1\n")
 	out, _, err := run(t, "", "validate", file)
-	if lines := strings.Split(strings.TrimSpace(out), "\n"); !errors.Is(err, report.ErrNegative) || len(lines) < 2 || !strings.HasPrefix(lines[0], file+":2: server.port: ") {
+	if lines := strings.Split(strings.TrimSpace(out), "\n"); !errors.Is(err, report.ErrNegative) ||
+		len(lines) < 2 || !strings.HasPrefix(lines[0], file+":2: server.port: ") {
 		t.Errorf("printed %q, %v", out, err)
 	}
 	out, _, err = run(t, "", "validate", "-o", "json", file)
-	if keys := outputtest.KeysOf(t, []byte(out)); !errors.Is(err, report.ErrNegative) || !slices.Equal(keys[:5], []string{"problems", "line", "path", "message", "warning"}) {
+	if keys := outputtest.KeysOf(t, []byte(out)); !errors.Is(err, report.ErrNegative) ||
+		!slices.Equal(keys[:5], []string{"problems", "line", "path", "message", "warning"}) {
 		t.Errorf("printed %q, %v", out, err)
 	}
-	if _, _, err := run(t, "", "validate", filepath.Join(dir, "gone.yaml")); err == nil || errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), "cannot read the configuration") {
+	if _, _, err := run(t, "", "validate", filepath.Join(dir, "gone.yaml")); err == nil ||
+		errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), "cannot read the configuration") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -49,14 +53,17 @@ func TestValidateIsOffline(t *testing.T) {
 func TestInvalidFileIsNotSent(t *testing.T) {
 	t.Setenv("PYSERVE_CONTEXT", "/nowhere")
 	for _, command := range []string{"apply", "diff"} {
-		if _, errs, err := run(t, "server: {prot: 1}", command, "-"); !errors.Is(err, report.ErrNegative) || !strings.Contains(errs, "standard input:1: ") {
+		if _, errs, err := run(t, "server: {prot: 1}", command, "-"); !errors.Is(err, report.ErrNegative) ||
+			!strings.Contains(errs, "standard input:1: ") {
 			t.Errorf("%s printed %q, %v", command, errs, err)
 		}
-		if _, _, err := run(t, validDocument, command, "-"); err == nil || errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), "/nowhere") {
+		if _, _, err := run(t, validDocument, command, "-"); err == nil || errors.Is(err, report.ErrNegative) ||
+			!strings.Contains(err.Error(), "/nowhere") {
 			t.Errorf("%s without a context: %v", command, err)
 		}
 	}
-	if _, _, err := run(t, validDocument, "apply", "--strategy", "canary", "-"); err == nil || !strings.Contains(err.Error(), "must be all or waves") {
+	if _, _, err := run(t, validDocument, "apply", "--strategy", "canary", "-"); err == nil ||
+		!strings.Contains(err.Error(), "must be all or waves") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -64,8 +71,9 @@ func TestInvalidFileIsNotSent(t *testing.T) {
 func TestDocumentIncludesReferencedFiles(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"config.yaml": "server: {reverse_proxy: [{path: /}]}\nssl: {enabled: true, cert_file: ./c.pem, key_file: gone.pem}\n# " + strings.Repeat("x", 3<<20),
-		"c.pem":       "certificate",
+		"config.yaml": "server: {reverse_proxy: [{path: /}]}\nssl: {enabled: true, cert_file: ./c.pem, key_file: " +
+			"gone.pem}\n# " + strings.Repeat("x", 3<<20),
+		"c.pem": "certificate",
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -43,7 +43,9 @@ func (s *settings) events(cmd *cobra.Command, request *operatorv1.WatchEventsReq
 		return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 			stream, err := c.WatchEvents(ctx, request)
 			var failed error
-			err = client.ReceiveAll(stream, err, func(m *operatorv1.WatchEventsResponse) { failed = errors.Join(failed, p.Print(m)) })
+			err = client.ReceiveAll(stream, err, func(m *operatorv1.WatchEventsResponse) {
+				failed = errors.Join(failed, p.Print(m))
+			})
 			return ignoreInterrupt(cmd.Context(), errors.Join(err, failed))
 		})
 	}

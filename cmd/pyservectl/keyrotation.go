@@ -20,14 +20,17 @@ type keyTexts struct {
 	uses string
 	// replaces follows the two key IDs in the second step. It may be empty.
 	replaces string
-	// pendingNodes, pendingControls and away precede the names of members. unfinished replaces pendingControls after the last step.
+	// pendingNodes, pendingControls and away precede the names of members. unfinished replaces
+	// pendingControls after the last step.
 	pendingNodes, pendingControls, away, unfinished string
 }
 
 // Messages that precede the names of pending members.
 const (
-	waitsForControls = "waiting for these control nodes; start any that are stopped, or remove them with pyservectl control remove"
-	waitsForNodes    = "waiting for these nodes, for at most 30 s if they have disconnected; a connected node that is stuck may have a full disk or an older version"
+	waitsForControls = "waiting for these control nodes; start any that are stopped, or remove them with " +
+		"pyservectl control remove"
+	waitsForNodes = "waiting for these nodes, for at most 30 s if they have disconnected; a connected node that " +
+		"is stuck may have a full disk or an older version"
 )
 
 // keySummary is a key's state in the operator API. Keys used by nodes also have GetPendingNodes and
@@ -88,12 +91,13 @@ func callForKey[Request any, Summary keySummary, Response interface{ GetKey() Su
 	}
 }
 
-// callToRotate is callForKey for the method that starts a rotation. It prints a note on standard error if a rotation is already
-// running.
+// callToRotate is callForKey for the method that starts a rotation. It prints a note on standard error if a
+// rotation is already running.
 func callToRotate[Request any, Summary keySummary, Response interface {
 	GetKey() Summary
 	GetRunning() bool
-}](cmd *cobra.Command, method func(operatorv1.AccessClient, context.Context, *Request, ...grpc.CallOption) (Response, error)) keyCall {
+}](cmd *cobra.Command, method func(operatorv1.AccessClient, context.Context, *Request, ...grpc.CallOption) (Response,
+	error)) keyCall {
 	return func(ctx context.Context, c operatorv1.AccessClient) (keyOutput, error) {
 		response, err := method(c, ctx, new(Request))
 		if err != nil {

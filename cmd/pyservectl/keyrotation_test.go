@@ -13,7 +13,8 @@ import (
 
 func TestKeyOutputOfEachStage(t *testing.T) {
 	texts := keyTexts{
-		uses: "gossip is encrypted with", replaces: " in gossip", pendingNodes: "nodes", pendingControls: "controls", away: "away", unfinished: "unfinished",
+		uses: "gossip is encrypted with", replaces: " in gossip", pendingNodes: "nodes", pendingControls: "controls",
+		away: "away", unfinished: "unfinished",
 	}
 	since := timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
 	for name, tt := range map[string]struct {
@@ -26,8 +27,10 @@ func TestKeyOutputOfEachStage(t *testing.T) {
 			"gossip is encrypted with key a\n",
 		},
 		"distributed": {
-			&operatorv1.GossipKeySummary{Key: "a", NewKey: "b", Stage: "install", Since: since, PendingControls: []string{"c1"}, PendingNodes: []string{"n1", "n2"}}, false,
-			"gossip is encrypted with key a; key b is being distributed since 2026-01-02T03:04:05Z\ncontrols: c1\nnodes: n1, n2\n",
+			&operatorv1.GossipKeySummary{Key: "a", NewKey: "b", Stage: "install", Since: since,
+				PendingControls: []string{"c1"}, PendingNodes: []string{"n1", "n2"}}, false,
+			"gossip is encrypted with key a; key b is being distributed since 2026-01-02T03:04:05Z\ncontrols: " +
+				"c1\nnodes: n1, n2\n",
 		},
 		"in use": {
 			&operatorv1.GossipKeySummary{Key: "b", OldKey: "a", Stage: "use", AwayNodes: []string{"n3"}}, false,
@@ -40,7 +43,8 @@ func TestKeyOutputOfEachStage(t *testing.T) {
 	} {
 		k := newKeyOutput(tt.summary)
 		var table, raw bytes.Buffer
-		if err := keyRotation(&settings{}, texts, nil, nil, nil).print(&table, k); err != nil || table.String() != tt.want || k.settled() != tt.settled {
+		if err := keyRotation(&settings{}, texts, nil, nil, nil).print(&table, k); err != nil ||
+			table.String() != tt.want || k.settled() != tt.settled {
 			t.Errorf("%s: %q, %v, settled %v", name, table.String(), err, k.settled())
 		}
 		if err := keyRotation(&settings{output: "json"}, texts, nil, nil, nil).print(&raw, k); err != nil {

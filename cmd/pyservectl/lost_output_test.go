@@ -37,7 +37,9 @@ func TestWriteErrorFailsReport(t *testing.T) {
 
 type fakeTokens struct{ operatorv1.AccessClient }
 
-func (fakeTokens) CreateToken(context.Context, *operatorv1.CreateTokenRequest, ...grpc.CallOption) (*operatorv1.CreateTokenResponse, error) {
+func (fakeTokens) CreateToken(
+	context.Context, *operatorv1.CreateTokenRequest, ...grpc.CallOption,
+) (*operatorv1.CreateTokenResponse, error) {
 	return &operatorv1.CreateTokenResponse{Token: "secret", Summary: &operatorv1.TokenSummary{Id: "5ac1"}}, nil
 }
 

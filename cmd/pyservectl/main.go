@@ -60,7 +60,8 @@ type settings struct {
 // readOnlyCommands can be served by a node, from its own state and from gossip.
 var readOnlyCommands = map[string]bool{
 	"pyservectl status": true, "pyservectl get routes": true, "pyservectl get backends": true, "pyservectl get nodes": true,
-	"pyservectl get controls": true, "pyservectl get listeners": true, "pyservectl get certificates": true, "pyservectl why": true, "pyservectl top": true,
+	"pyservectl get controls": true, "pyservectl get listeners": true, "pyservectl get certificates": true,
+	"pyservectl why": true, "pyservectl top": true,
 }
 
 // paths lists the flags and positional arguments that take a path. The client checks PYSERVE_CONTEXT itself.
@@ -99,15 +100,21 @@ Exit codes:
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	f := root.PersistentFlags()
-	f.StringVar(&s.dialer.ContextFile, "context", "", "context `FILE` with the cluster's address and your credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
+	f.StringVar(&s.dialer.ContextFile, "context", "", "context `FILE` with the cluster's address and your "+
+		"credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
 	f.StringSliceVar(&s.dialer.Controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
 	f.StringVarP((*string)(&s.output), "output", "o", "table", "output `FORMAT`: table, wide, json, yaml or name")
 	f.DurationVar(&s.dialer.Timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")
-	root.AddCommand(requireOutput(newValidateCommand(s)), newSchemaCommand(), newConvertCommand(s), newApplyCommand(s), requireOutput(newDiffCommand(s)), requireOutput(newPlanCommand(s)), newStatusCommand(s), newGetCommand(s), newControlCommand(s), newBackupCommand(s), newRestoreCommand(s), newVersionCommand(s))
-	root.AddCommand(newHistoryCommand(s), newRollbackCommand(s), newRolloutCommand(s), requireOutput(newExplainCommand(s)), requireOutput(newWhyCommand(s)), newEventsCommand(s))
+	root.AddCommand(requireOutput(newValidateCommand(s)), newSchemaCommand(), newConvertCommand(s),
+		newApplyCommand(s), requireOutput(newDiffCommand(s)), requireOutput(newPlanCommand(s)), newStatusCommand(s),
+		newGetCommand(s), newControlCommand(s), newBackupCommand(s), newRestoreCommand(s), newVersionCommand(s))
+	root.AddCommand(newHistoryCommand(s), newRollbackCommand(s), newRolloutCommand(s),
+		requireOutput(newExplainCommand(s)), requireOutput(newWhyCommand(s)), newEventsCommand(s))
 	root.AddCommand(newCertificateCommand(s))
-	root.AddCommand(newDrainCommand(s), newUndrainCommand(s), newBackendCommand(s), newMaintenanceCommand(s), newTopCommand(s), newDashboardCommand(s))
-	root.AddCommand(newTokenCommand(s), newNodeCommand(s), newContextCommand(s), newAuditCommand(s), newAuthorityCommand(s), newGossipCommand(s), newReleaseCommand(s), newSealCommand(s), manual.NewCommand())
+	root.AddCommand(newDrainCommand(s), newUndrainCommand(s), newBackendCommand(s), newMaintenanceCommand(s),
+		newTopCommand(s), newDashboardCommand(s))
+	root.AddCommand(newTokenCommand(s), newNodeCommand(s), newContextCommand(s), newAuditCommand(s),
+		newAuthorityCommand(s), newGossipCommand(s), newReleaseCommand(s), newSealCommand(s), manual.NewCommand())
 	arguments.Check(root)
 	paths.Guard(root)
 	return root

@@ -36,13 +36,15 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 
 func TestUsageErrors(t *testing.T) {
 	for _, args := range [][]string{
-		{"version", "-o", "xml"}, {"version", "--control", "c1"}, {"version", "--timeout", "0s"}, {"version", "--timeout", "soon"}, {"get"}, {"nonsense"}, {"apply"}, {"apply", "a", "b"},
+		{"version", "-o", "xml"}, {"version", "--control", "c1"}, {"version", "--timeout", "0s"},
+		{"version", "--timeout", "soon"}, {"get"}, {"nonsense"}, {"apply"}, {"apply", "a", "b"},
 	} {
 		if _, _, err := run(t, "", args...); err == nil || errors.Is(err, report.ErrNegative) {
 			t.Errorf("%v: the error is %v, want one of usage", args, err)
 		}
 	}
-	if out, _, err := run(t, "", "version", "-o", "json", "--control", "c1:7400, c2:7400,"); err != nil || !strings.Contains(out, `"version"`) {
+	if out, _, err := run(t, "", "version", "-o", "json", "--control", "c1:7400, c2:7400,"); err != nil ||
+		!strings.Contains(out, `"version"`) {
 		t.Errorf("version -o json prints %q, %v", out, err)
 	}
 }

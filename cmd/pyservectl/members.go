@@ -83,7 +83,8 @@ If the machine may have been compromised, rotate the keys as described in docs/s
 				if tokens := m.GetTokens(); len(tokens) > 0 {
 					has = "the cluster's keys, an admin context and the tokens " + output.Printable(strings.Join(tokens, ", "))
 				}
-				fmt.Fprintf(cmd.ErrOrStderr(), "delete its data directory, which contains %s; if it may have been compromised, replace them, starting with: pyservectl ca rotate\n", has)
+				fmt.Fprintf(cmd.ErrOrStderr(), "delete its data directory, which contains %s; if it may have been "+
+					"compromised, replace them, starting with: pyservectl ca rotate\n", has)
 				return nil
 			})
 		},

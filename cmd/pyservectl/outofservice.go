@@ -45,7 +45,8 @@ drained, or not yet on every connected node.`,
 			request.Address = args[0]
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				m, err := c.DrainBackend(ctx, request)
-				return s.printDelivery(cmd, map[string]any{"drained": args[0]}, []string{args[0] + ": drained"}, m.GetDelivery(), err)
+				return s.printDelivery(cmd, map[string]any{"drained": args[0]}, []string{args[0] + ": drained"},
+					m.GetDelivery(), err)
 			})
 		},
 	}
@@ -63,7 +64,8 @@ func newBackendUndrainCommand(s *settings) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				m, err := c.UndrainBackend(ctx, &operatorv1.UndrainBackendRequest{Address: args[0]})
-				return s.printDelivery(cmd, map[string]any{"undrained": args[0]}, []string{args[0] + ": gets requests again"}, m.GetDelivery(), err)
+				return s.printDelivery(cmd, map[string]any{"undrained": args[0]},
+					[]string{args[0] + ": gets requests again"}, m.GetDelivery(), err)
 			})
 		},
 	}
@@ -137,8 +139,8 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 	return cmd
 }
 
-// changeRoutes calls change for each route and prints the outcome. Nodes apply changes in order, so the last delivery
-// covers all of them.
+// changeRoutes calls change for each route and prints the outcome. Nodes apply changes in order, so the
+// last delivery covers all of them.
 func (s *settings) changeRoutes(cmd *cobra.Command, key, target string, routes []string,
 	change func(route string) (outcome string, _ *operatorv1.Delivery, _ error)) error {
 	var lines []string
@@ -156,8 +158,11 @@ func (s *settings) changeRoutes(cmd *cobra.Command, key, target string, routes [
 	return s.printDelivery(cmd, map[string]any{key: target, "routes": routes}, lines, last, nil)
 }
 
-// printDelivery prints the outcome of a change, as value or as lines, and names the nodes that have not applied it.
-func (s *settings) printDelivery(cmd *cobra.Command, value map[string]any, lines []string, d *operatorv1.Delivery, err error) error {
+// printDelivery prints the outcome of a change, as value or as lines, and names the nodes that have not
+// applied it.
+func (s *settings) printDelivery(
+	cmd *cobra.Command, value map[string]any, lines []string, d *operatorv1.Delivery, err error,
+) error {
 	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.NotFound {
 		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", client.RPCError(err))
 		return report.ErrNegative
@@ -166,21 +171,26 @@ func (s *settings) printDelivery(cmd *cobra.Command, value map[string]any, lines
 		return client.RPCError(err)
 	}
 	if s.output.Structured() {
-		value["nodes"], value["waiting"], value["unsupported"] = d.GetNodes(), output.OrEmpty(d.GetWaiting()), output.OrEmpty(d.GetUnsupported())
+		value["nodes"], value["waiting"], value["unsupported"] = d.GetNodes(), output.OrEmpty(d.GetWaiting()),
+			output.OrEmpty(d.GetUnsupported())
 		err = s.output.Print(cmd.OutOrStdout(), value)
 	} else {
 		for _, line := range lines {
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s, on %s\n", output.Printable(line), output.Count(int(d.GetNodes()), "node"))
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s, on %s\n", output.Printable(line),
+				output.Count(int(d.GetNodes()), "node"))
 		}
 	}
 	if err != nil {
 		return err
 	}
 	if late := d.GetWaiting(); len(late) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: no confirmation from %s yet; they will apply the change when they can\n", output.Printable(strings.Join(late, ", ")))
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"pyservectl: no confirmation from %s yet; they will apply the change when they can\n",
+			output.Printable(strings.Join(late, ", ")))
 	}
 	if old := d.GetUnsupported(); len(old) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: the change has no effect on %s until they are upgraded\n", output.Printable(strings.Join(old, ", ")))
+		fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: the change has no effect on %s until they are upgraded\n",
+			output.Printable(strings.Join(old, ", ")))
 	}
 	if len(d.GetWaiting())+len(d.GetUnsupported()) > 0 {
 		return report.ErrNegative

@@ -14,7 +14,8 @@ import (
 
 func newRolloutCommand(s *settings) *cobra.Command {
 	status := &cobra.Command{
-		Use: "status", Short: "Show the latest rollout in waves", Example: "  pyservectl rollout status\n  pyservectl rollout status -o json", Args: cobra.NoArgs,
+		Use: "status", Short: "Show the latest rollout in waves",
+		Example: "  pyservectl rollout status\n  pyservectl rollout status -o json", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				m, err := c.GetRollout(ctx, &operatorv1.GetRolloutRequest{})
@@ -25,11 +26,15 @@ func newRolloutCommand(s *settings) *cobra.Command {
 			})
 		},
 	}
-	return group("rollout", "Monitor and control a rollout in waves", "  pyservectl rollout status\n  pyservectl rollout abort", status,
-		s.rolloutAction("pause", "Hold the rollout at the current wave; a regression still rolls it back", operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE),
+	return group("rollout", "Monitor and control a rollout in waves",
+		"  pyservectl rollout status\n  pyservectl rollout abort", status,
+		s.rolloutAction("pause", "Hold the rollout at the current wave; a regression still rolls it back",
+			operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE),
 		s.rolloutAction("resume", "Continue a paused rollout", operatorv1.RolloutAction_ROLLOUT_ACTION_RESUME),
-		s.rolloutAction("promote", "Apply the revision to all remaining nodes immediately", operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE),
-		s.rolloutAction("abort", "Abort the rollout and return all nodes to the active revision", operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT),
+		s.rolloutAction("promote", "Apply the revision to all remaining nodes immediately",
+			operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE),
+		s.rolloutAction("abort", "Abort the rollout and return all nodes to the active revision",
+			operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT),
 	)
 }
 

@@ -9,7 +9,8 @@ import (
 )
 
 func TestRolloutActionAfterLostConnection(t *testing.T) {
-	if err := changeError(client.ConnectionError{Reason: "EOF"}); !strings.Contains(err.Error(), "EOF; pyservectl rollout status shows") {
+	if err := changeError(client.ConnectionError{Reason: "EOF"}); !strings.Contains(err.Error(),
+		"EOF; pyservectl rollout status shows") {
 		t.Errorf("the error is %v", err)
 	}
 	refused := errors.New("no revision is being rolled out")
@@ -19,7 +20,8 @@ func TestRolloutActionAfterLostConnection(t *testing.T) {
 }
 
 func TestUnknownSubcommandSuggestsHelp(t *testing.T) {
-	if _, _, err := run(t, "", "rollout", "stop"); err == nil || !strings.Contains(err.Error(), `rollout has no subcommand "stop"; see `) {
+	if _, _, err := run(t, "", "rollout", "stop"); err == nil ||
+		!strings.Contains(err.Error(), `rollout has no subcommand "stop"; see `) {
 		t.Errorf("the error is %v", err)
 	}
 }

@@ -51,7 +51,10 @@ func (r rotation[S]) command(s *settings, name, short string, rotate *cobra.Comm
 }
 
 // show makes one call and prints the state that it returns.
-func (r rotation[S]) show(ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient, call func(context.Context, operatorv1.AccessClient) (S, error)) error {
+func (r rotation[S]) show(
+	ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient, call func(context.Context,
+		operatorv1.AccessClient) (S, error),
+) error {
 	state, err := call(ctx, c)
 	if err != nil {
 		return client.RPCError(err)

@@ -48,12 +48,15 @@ name for any token.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			request := &operatorv1.CreateTokenRequest{
-				Kind: operatorv1.TokenKind_TOKEN_KIND_JOIN, Ttl: durationpb.New(ttl), Uses: uses, NodePattern: pattern, Replace: replace,
+				Kind: operatorv1.TokenKind_TOKEN_KIND_JOIN, Ttl: durationpb.New(ttl), Uses: uses, NodePattern: pattern,
+				Replace: replace,
 			}
 			if forControl {
 				request.Kind = operatorv1.TokenKind_TOKEN_KIND_CONTROL
 			}
-			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error { return s.createToken(ctx, cmd, c, request) })
+			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
+				return s.createToken(ctx, cmd, c, request)
+			})
 		},
 	}
 	f := cmd.Flags()
@@ -66,13 +69,16 @@ name for any token.`,
 	return cmd
 }
 
-func (s *settings) createToken(ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient, request *operatorv1.CreateTokenRequest) error {
+func (s *settings) createToken(
+	ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient, request *operatorv1.CreateTokenRequest,
+) error {
 	m, err := c.CreateToken(ctx, request)
 	if err != nil {
 		return client.RPCError(err)
 	}
 	if request.GetReplace() && !m.GetSummary().GetReplace() {
-		fmt.Fprintln(cmd.ErrOrStderr(), "warning: this control node runs an older version, in which every token can replace nodes; after an upgrade, this token cannot")
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning: this control node runs an older version, in which every token "+
+			"can replace nodes; after an upgrade, this token cannot")
 	}
 	if err := s.printNewToken(cmd, m); err != nil {
 		return lostSecret("token", m.GetSummary().GetId(), err)
@@ -141,7 +147,9 @@ that node's next start.`,
 					return client.RPCError(err)
 				}
 				if file := m.GetFile(); file != "" {
-					fmt.Fprintf(cmd.ErrOrStderr(), "this token came from the control node's file %s, which is regenerated on its next start\n", output.Printable(file))
+					fmt.Fprintf(cmd.ErrOrStderr(),
+						"this token came from the control node's file %s, which is regenerated on its next start\n",
+						output.Printable(file))
 				}
 				return s.printDone(cmd, "token", m.GetSummary().GetId(), "revoked")
 			})

@@ -55,7 +55,9 @@ routes and backends with the most requests since node startup are considered.`,
 func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 	first := true
 	if o.watch {
-		return s.dialer.KeepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client.Conn) error { return s.compareSamples(cmd, c, o, &first) })
+		return s.dialer.KeepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client.Conn) error {
+			return s.compareSamples(cmd, c, o, &first)
+		})
 	}
 	connecting, cancel := s.dialer.WithTimeout(cmd.Context())
 	defer cancel()

@@ -1,5 +1,5 @@
-// Package arguments checks the command lines of both programs: the number of arguments, repeated flags, and secrets
-// passed instead of paths. It leaves the meaning of values to the commands.
+// Package arguments checks the command lines of both programs: the number of arguments, repeated flags, and
+// secrets passed instead of paths. It leaves the meaning of values to the commands.
 package arguments
 
 import (
@@ -75,10 +75,12 @@ func unknownSubcommand(cmd *cobra.Command, name string) error {
 	return fmt.Errorf("%s has no subcommand %q; see %s --help", cmd.Name(), name, cmd.CommandPath())
 }
 
-// hideContent replaces a flag error that quotes a file's content: PEM and YAML can begin with dashes, like a flag.
+// hideContent replaces a flag error that quotes a file's content: PEM and YAML can begin with dashes, like
+// a flag.
 func hideContent(cmd *cobra.Command, err error) error {
 	if content.MatchString(err.Error()) {
-		return fmt.Errorf("an argument looks like the content of a file, so it is not shown; pass the file's name instead; usage: %s",
+		return fmt.Errorf("an argument looks like the content of a file, so it is not shown; pass the file's name "+
+			"instead; usage: %s",
 			cmd.UseLine())
 	}
 	return err

@@ -23,8 +23,8 @@ const (
 	Output
 )
 
-// Paths lists where a program takes paths. A key is a flag ("--context"), or a command whose positional arguments are
-// paths ("pyservectl apply").
+// Paths lists where a program takes paths. A key is a flag ("--context"), or a command whose positional
+// arguments are paths ("pyservectl apply").
 type Paths map[string]Access
 
 // Guard keeps the commands below root from printing a secret that was passed instead of a path, as in
@@ -116,7 +116,8 @@ const (
 )
 
 var (
-	// content matches line breaks, PEM, a YAML or JSON mapping, a token issued by a control node, and a key in base64.
+	// content matches line breaks, PEM, a YAML or JSON mapping, a token issued by a control node, and a key
+	// in base64.
 	content   = regexp.MustCompile(`[\r\n]|-----BEGIN|^\s*\{.*:|^\s*ps[jc]1\.\S{20}|^[A-Za-z0-9+/]{40,}=+$`)
 	pathText  = regexp.MustCompile(`^[\pL\pN_.~@+()/ -]+$`)
 	extension = regexp.MustCompile(`\.[a-z][a-z0-9]{0,9}$`)

@@ -5,7 +5,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Repeated returns the single-value flags that were given more than once, such as "--timeout". The last value applies.
+// Repeated returns the single-value flags that were given more than once, such as "--timeout". The last
+// value applies.
 func Repeated(cmd *cobra.Command) (names []string) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		if v, ok := f.Value.(*countedValue); ok && v.count > 1 {

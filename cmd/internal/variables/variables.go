@@ -35,7 +35,8 @@ func FindMisspelled(environment, settings []string) (found []Misspelled) {
 }
 
 // serviceLink matches the variables that Kubernetes injects for services named "pyserve" or "pyserve-*".
-var serviceLink = regexp.MustCompile(`^PYSERVE_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$`)
+var serviceLink = regexp.MustCompile(
+	`^PYSERVE_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$`)
 
 // IsServiceLink reports whether a variable describes a Kubernetes service. PYSERVE_PORT does only if its
 // value is a URL such as tcp://10.0.0.1:8080; otherwise it sets a flag.

@@ -1,4 +1,5 @@
-// Package argumentstest checks that every command of a program guards its paths. It does not test what the commands do.
+// Package argumentstest checks that every command of a program guards its paths. It does not test what the
+// commands do.
 package argumentstest
 
 import (

@@ -68,7 +68,8 @@ func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
 			return place, nil
 		}
 	}
-	return "", fmt.Errorf("no context file found: pass admin.yaml from a control node's --data-dir with --context FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
+	return "", fmt.Errorf("no context file found: pass admin.yaml from a control node's --data-dir with --context "+
+		"FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
 }
 
 // loadContext rereads a regular file for each connection, so that long-running commands pick up a renewed
@@ -102,7 +103,10 @@ func (d *Dialer) Connect(ctx context.Context, warnings io.Writer) (*Conn, error)
 	if err != nil {
 		return nil, err
 	}
-	found := search{Dialer: d, warnings: warnings, file: file, tls: tlsConfig, remaining: d.addresses(operator.Endpoints), tried: map[string]bool{}}
+	found := search{
+		Dialer: d, warnings: warnings, file: file, tls: tlsConfig, remaining: d.addresses(operator.Endpoints),
+		tried: map[string]bool{},
+	}
 	c, err := found.run(ctx)
 	if err != nil {
 		return nil, err
@@ -118,7 +122,8 @@ func (d *Dialer) Connect(ctx context.Context, warnings io.Writer) (*Conn, error)
 type controlRequiredError struct{ address string }
 
 func (e controlRequiredError) Error() string {
-	return fmt.Sprintf("%s is a node, but this command requires a control node: pass its address with --control. Nodes support only status, get routes, get backends, get nodes, get controls, why and top", e.address)
+	return fmt.Sprintf("%s is a node, but this command requires a control node: pass its address with --control. "+
+		"Nodes support only status, get routes, get backends, get nodes, get controls, why and top", e.address)
 }
 
 // checkServer returns an error if the server is a node and the command requires a control node.
@@ -247,20 +252,29 @@ func connectError(address, file string, err error) error {
 	switch {
 	case errors.As(err, new(controlRequiredError)):
 		return err
-	case strings.Contains(message, "signed by unknown authority"), strings.Contains(message, "bad certificate"), strings.Contains(message, "unknown certificate"):
-		return fmt.Errorf("the server at %s does not belong to the cluster of %s, or the cluster CA has been rotated; after a rotation, use a new context (pyservectl context create) or a fresh copy of a control node's admin.yaml", address, file)
-	case strings.Contains(message, "not yet valid") && strings.Contains(message, " is before "): // x509 says "current time … is before …"
-		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both machines: %s", address, message)
+	case strings.Contains(message, "signed by unknown authority"), strings.Contains(message, "bad certificate"),
+		strings.Contains(message, "unknown certificate"):
+		return fmt.Errorf("the server at %s does not belong to the cluster of %s, or the cluster CA has been "+
+			"rotated; after a rotation, use a new context (pyservectl context create) or a fresh copy of a control "+
+			"node's admin.yaml", address, file)
+	// x509 says "current time … is before …"
+	case strings.Contains(message, "not yet valid") && strings.Contains(message, " is before "):
+		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both "+
+			"machines: %s", address, message)
 	case strings.Contains(message, "expired"):
-		return fmt.Errorf("the certificate in %s or of the control node at %s has expired, or a clock is wrong: %s", file, address, message)
+		return fmt.Errorf("the certificate in %s or of the control node at %s has expired, or a clock is wrong: %s",
+			file, address, message)
 	case strings.Contains(message, "first record does not look like a TLS handshake"):
-		return fmt.Errorf("the server at %s is not a control node: use a control node's --listen address, port 7400 by default", address)
+		return fmt.Errorf("the server at %s is not a control node: use a control node's --listen address, port "+
+			"7400 by default", address)
 	case strings.Contains(message, "connection refused"):
 		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: connection refused; is it running?", address)}
 	case s.Code() == codes.DeadlineExceeded:
 		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: timed out", address)}
 	case s.Code() == codes.Unavailable:
-		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: %s", address, strings.TrimPrefix(message, "connection error: "))}
+		return unreachableError{
+			fmt.Sprintf("cannot reach a control node at %s: %s", address, strings.TrimPrefix(message, "connection error: ")),
+		}
 	}
 	return fmt.Errorf("the control node at %s returned an error: %s", address, message)
 }

@@ -18,13 +18,25 @@ func TestContextEndpointsAreUpdated(t *testing.T) {
 		responded         string
 		want              string // empty if the file is unchanged
 	}{
-		"up to date":                  {file: []string{"a:1", "b:1"}, known: []string{"b:1", "a:1"}, responded: "a:1"},
-		"two controls have joined":    {file: []string{"a:1"}, known: []string{"a:1", "b:1", "c:1"}, responded: "a:1", want: "a:1 b:1 c:1"},
-		"the first one is gone":       {file: []string{"a:1", "b:1"}, known: []string{"b:1", "c:1"}, responded: "b:1", want: "b:1 c:1 a:1"},
-		"a tunnel is kept":            {file: []string{"localhost:9", "a:1"}, known: []string{"a:1"}, responded: "a:1", want: "a:1 localhost:9"},
-		"through a tunnel":            {file: []string{"localhost:9"}, known: []string{"a:1"}, responded: "localhost:9", want: "localhost:9 a:1"},
-		"--control does not go first": {file: []string{"a:1"}, known: []string{"a:1", "b:1"}, flag: []string{"x:1"}, responded: "x:1", want: "a:1 b:1"},
-		"--control, all known":        {file: []string{"a:1", "b:1"}, known: []string{"a:1", "b:1"}, flag: []string{"b:1"}, responded: "b:1"},
+		"up to date": {file: []string{"a:1", "b:1"}, known: []string{"b:1", "a:1"}, responded: "a:1"},
+		"two controls have joined": {
+			file: []string{"a:1"}, known: []string{"a:1", "b:1", "c:1"}, responded: "a:1", want: "a:1 b:1 c:1",
+		},
+		"the first one is gone": {
+			file: []string{"a:1", "b:1"}, known: []string{"b:1", "c:1"}, responded: "b:1", want: "b:1 c:1 a:1",
+		},
+		"a tunnel is kept": {
+			file: []string{"localhost:9", "a:1"}, known: []string{"a:1"}, responded: "a:1", want: "a:1 localhost:9",
+		},
+		"through a tunnel": {
+			file: []string{"localhost:9"}, known: []string{"a:1"}, responded: "localhost:9", want: "localhost:9 a:1",
+		},
+		"--control does not go first": {
+			file: []string{"a:1"}, known: []string{"a:1", "b:1"}, flag: []string{"x:1"}, responded: "x:1", want: "a:1 b:1",
+		},
+		"--control, all known": {
+			file: []string{"a:1", "b:1"}, known: []string{"a:1", "b:1"}, flag: []string{"b:1"}, responded: "b:1",
+		},
 	} {
 		s := &Dialer{knownControls: tt.known, Controls: tt.flag}
 		if got := strings.Join(s.updatedEndpoints(tt.file, tt.responded), " "); got != tt.want {
@@ -99,15 +111,19 @@ func TestConnectErrors(t *testing.T) {
 		err  error
 		want string
 	}{
-		{status.Error(codes.Unavailable, "connection error: dial tcp: connect: connection refused"), "cannot reach a control node at x:1: connection refused; is it running?"},
-		{status.Error(codes.Unavailable, "x509: certificate signed by unknown authority"), "does not belong to the cluster of admin.yaml"},
+		{status.Error(codes.Unavailable, "connection error: dial tcp: connect: connection refused"),
+			"cannot reach a control node at x:1: connection refused; is it running?"},
+		{status.Error(codes.Unavailable, "x509: certificate signed by unknown authority"),
+			"does not belong to the cluster of admin.yaml"},
 		{status.Error(codes.Unavailable, "remote error: tls: bad certificate"), "does not belong to the cluster of admin.yaml"},
 		{status.Error(codes.Unavailable, "certificate has expired"), "has expired, or a clock is wrong"},
-		{status.Error(codes.Unavailable, "x509: certificate has expired or is not yet valid: current time 2026-05-01T11:00:00Z is before 2026-05-01T12:00:00Z"),
+		{status.Error(codes.Unavailable, "x509: certificate has expired or is not yet valid: current time "+
+			"2026-05-01T11:00:00Z is before 2026-05-01T12:00:00Z"),
 			"is not valid yet: check the clocks"},
 		{status.Error(codes.DeadlineExceeded, "context deadline exceeded"), "cannot reach a control node at x:1: timed out"},
 		{status.Error(codes.Unavailable, "connection error: something"), "cannot reach a control node at x:1: something"},
-		{status.Error(codes.Unavailable, "tls: first record does not look like a TLS handshake"), "the server at x:1 is not a control node: use a control node's --listen"},
+		{status.Error(codes.Unavailable, "tls: first record does not look like a TLS handshake"),
+			"the server at x:1 is not a control node: use a control node's --listen"},
 		{status.Error(codes.PermissionDenied, "not you"), "the control node at x:1 returned an error: not you"},
 	} {
 		if got := connectError("x:1", "admin.yaml", tt.err); !strings.Contains(got.Error(), tt.want) {
@@ -123,7 +139,8 @@ func TestConnectErrors(t *testing.T) {
 }
 
 func TestAddressHint(t *testing.T) {
-	away, refused := connectError("x:1", "admin.yaml", status.Error(codes.DeadlineExceeded, "")), connectError("x:1", "admin.yaml", status.Error(codes.PermissionDenied, "revoked"))
+	away, refused := connectError("x:1", "admin.yaml", status.Error(codes.DeadlineExceeded, "")),
+		connectError("x:1", "admin.yaml", status.Error(codes.PermissionDenied, "revoked"))
 	if got := addressHint(away, true); !strings.Contains(got, "also works with a node") {
 		t.Errorf("no control responds: %q", got)
 	}

@@ -24,7 +24,8 @@ func ReceiveAll[M any](stream grpc.ServerStreamingClient[M], err error, take fun
 	}
 }
 
-// ReceiveRows returns the rows of all messages of a stream. Unlike ReceiveAll, it preserves the status code of an error.
+// ReceiveRows returns the rows of all messages of a stream. Unlike ReceiveAll, it preserves the status code
+// of an error.
 func ReceiveRows[M, R any](stream grpc.ServerStreamingClient[M], err error, rows func(*M) []R) ([]R, error) {
 	var all []R
 	for err == nil {

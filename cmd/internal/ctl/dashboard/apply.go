@@ -45,8 +45,10 @@ func applyOf(ctx context.Context, c *client.Conn) (*liveApply, error) {
 		return nil, ifSupported(err)
 	}
 	a := &liveApply{
-		Revision: m.GetRevision(), Author: m.GetAuthor(), Message: m.GetMessage(), DryRun: m.GetDryRun(), Began: output.RFC3339(m.GetBegan()), Ended: output.RFC3339(m.GetEnded()),
-		Outcome: report.Outcomes[m.GetResult().GetOutcome()], Reason: cmp.Or(m.GetError(), m.GetResult().GetReason()), Phases: map[string]int{}, Nodes: []report.NodeProgress{},
+		Revision: m.GetRevision(), Author: m.GetAuthor(), Message: m.GetMessage(), DryRun: m.GetDryRun(),
+		Began: output.RFC3339(m.GetBegan()), Ended: output.RFC3339(m.GetEnded()),
+		Outcome: report.Outcomes[m.GetResult().GetOutcome()], Reason: cmp.Or(m.GetError(), m.GetResult().GetReason()),
+		Phases: map[string]int{}, Nodes: []report.NodeProgress{},
 	}
 	for _, n := range m.GetNodes() {
 		phase := report.Phases[n.GetPhase()]

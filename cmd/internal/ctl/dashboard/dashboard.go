@@ -98,11 +98,15 @@ func newHandler(d client.Dialer, key, once string) http.Handler {
 		h.Set("Cache-Control", "no-store")
 		_, port, _ := net.SplitHostPort(r.Host) // the browser's view, which differs through a tunnel
 		if given := r.URL.Query().Get("key"); equalKeys(given, key) || equalKeys(given, once) && !used.Swap(true) {
-			http.SetCookie(w, &http.Cookie{Name: cookiePrefix + port, Value: key, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
+			http.SetCookie(w, &http.Cookie{
+				Name: cookiePrefix + port, Value: key, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode,
+			})
 			// Avoid a redirect: browsers omit SameSite=Strict cookies on a navigation started by another
 			// program.
 			h.Set("Content-Type", "text/html; charset=utf-8")
-			fmt.Fprint(w, `<!doctype html><meta charset="utf-8"><title>PyServe</title><link rel="icon" href="/icon.svg"><meta http-equiv="refresh" content="0; url=/"><a href="/">PyServe</a>`)
+			fmt.Fprint(w, `<!doctype html><meta charset="utf-8"><title>PyServe</title>`+
+				`<link rel="icon" href="/icon.svg">`+
+				`<meta http-equiv="refresh" content="0; url=/"><a href="/">PyServe</a>`)
 			return
 		}
 		cookie, err := r.Cookie(cookiePrefix + port)

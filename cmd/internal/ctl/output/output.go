@@ -89,7 +89,8 @@ func (f Format) Print(to io.Writer, value any) error {
 	}
 	if f == "yaml" {
 		var node yaml.Node
-		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil { // the parser rejects some raw characters
+		// the parser rejects some raw characters
+		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil {
 			return fmt.Errorf("encode the output: %w", err)
 		}
 		blockStyle(&node)
@@ -170,7 +171,8 @@ func Age(since time.Time) string {
 // CanRedraw reports whether w is a terminal with cursor movement.
 func CanRedraw(w io.Writer) bool { return IsTerminal(w) && os.Getenv("TERM") != "dumb" }
 
-// IsTerminal reports whether a stream is a terminal. /dev/null, which cron and systemd use, is a device but not a terminal.
+// IsTerminal reports whether a stream is a terminal. /dev/null, which cron and systemd use, is a device but
+// not a terminal.
 func IsTerminal(stream any) bool {
 	if checked, ok := stream.(*CheckedWriter); ok {
 		stream = checked.To

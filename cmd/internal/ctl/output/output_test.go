@@ -13,7 +13,10 @@ import (
 )
 
 func TestYAMLPreservesStrings(t *testing.T) {
-	texts := []string{"true", "3", "null", "~", "", "a: b", "# c", "é\tx", "two\nlines\n", "yes", "1e3", "- x", "'", `"`, "\u009b31m \u202e\ufeff\U000e0041\uffff", strings.Repeat("long \u202e ", 50)}
+	texts := []string{
+		"true", "3", "null", "~", "", "a: b", "# c", "é\tx", "two\nlines\n", "yes", "1e3", "- x", "'",
+		`"`, "\u009b31m \u202e\ufeff\U000e0041\uffff", strings.Repeat("long \u202e ", 50),
+	}
 	var out bytes.Buffer
 	if err := Format("yaml").Print(&out, map[string]any{"texts": texts, "number": 3, "none": nil, "flag": true}); err != nil {
 		t.Fatal(err)

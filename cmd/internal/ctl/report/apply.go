@@ -43,7 +43,8 @@ func FollowApply(ctx context.Context, f output.Format, stream ApplyStream, v *Ap
 		}
 		if ctx.Err() != nil {
 			if v.result.Rollout != nil {
-				return errors.New("interrupted; the rollout continues: see pyservectl rollout status, or stop it with pyservectl rollout abort")
+				return errors.New("interrupted; the rollout continues: see pyservectl rollout status, or stop it " +
+					"with pyservectl rollout abort")
 			}
 			return errors.New("interrupted; pyservectl status shows which revision is active")
 		}
@@ -68,9 +69,11 @@ var Outcomes = map[operatorv1.ApplyOutcome]string{
 }
 
 func applyResult(f output.Format, v *ApplyView, r *operatorv1.ApplyResult) error {
-	no := r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED || r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE
+	no := r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED ||
+		r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE
 	if f.Structured() {
-		v.result.Outcome, v.result.Revision, v.result.Digest, v.result.Reason = v.outcome(r), r.GetRevision(), r.GetDigest(), r.GetReason()
+		v.result.Outcome, v.result.Revision, v.result.Digest, v.result.Reason = v.outcome(r), r.GetRevision(),
+			r.GetDigest(), r.GetReason()
 		if err := f.Print(v.out, v.result); err != nil {
 			return err
 		}

@@ -18,7 +18,9 @@ import (
 )
 
 func nodeEvent(name string, phase operatorv1.NodePhase, note string) *operatorv1.ApplyEvent {
-	return &operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Node{Node: &operatorv1.NodeProgress{Name: name, Phase: phase, Note: note}}}
+	return &operatorv1.ApplyEvent{
+		Event: &operatorv1.ApplyEvent_Node{Node: &operatorv1.NodeProgress{Name: name, Phase: phase, Note: note}},
+	}
 }
 
 const (
@@ -33,7 +35,11 @@ const (
 
 func TestApplyOutput(t *testing.T) {
 	change := func(action operatorv1.ChangeAction, name string, details ...string) *operatorv1.ApplyEvent {
-		return &operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Change{Change: &operatorv1.Change{Action: action, Kind: "route", Name: name, Details: details}}}
+		return &operatorv1.ApplyEvent{
+			Event: &operatorv1.ApplyEvent_Change{
+				Change: &operatorv1.Change{Action: action, Kind: "route", Name: name, Details: details},
+			},
+		}
 	}
 	digest := strings.Repeat("ab", 32)
 	for name, tt := range map[string]struct {
@@ -46,34 +52,55 @@ func TestApplyOutput(t *testing.T) {
 		"applied": {
 			[]*operatorv1.ApplyEvent{
 				change(1, "/a"), change(2, "/b", "backends: + x:1"), change(3, "/c"),
-				nodeEvent("n1", offered, ""), nodeEvent("n2", offered, ""), nodeEvent("n1", prepared, ""), nodeEvent("n2", prepared, ""), nodeEvent("n1", committed, ""), nodeEvent("n2", committed, ""),
+				nodeEvent("n1", offered, ""), nodeEvent("n2", offered, ""), nodeEvent("n1", prepared, ""),
+				nodeEvent("n2", prepared, ""), nodeEvent("n1", committed, ""), nodeEvent("n2", committed, ""),
 			}, 1, "",
-			"+ route /a created\n~ route /b changed\n    backends: + x:1\n- route /c removed\nnode n1: serving\nnode n2: serving\napplied: revision 4 (abababababab), served by 2 nodes\n", "", false,
+			"+ route /a created\n~ route /b changed\n    backends: + x:1\n- route /c removed\nnode n1: " +
+				"serving\nnode n2: serving\napplied: revision 4 (abababababab), served by 2 nodes\n", "", false,
 		},
 		"one node disconnected": {
 			[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, ""), nodeEvent("n2", away, "its connection ended")}, 1, "",
-			"node n1: serving\nnode n2: away: its connection ended\napplied: revision 4 (abababababab), served by 1 node; these nodes are disconnected and will update when they reconnect: n2\n", "", false,
+			"node n1: serving\nnode n2: away: its connection ended\napplied: revision 4 (abababababab), served by " +
+				"1 node; these nodes are disconnected and will update when they reconnect: n2\n", "", false,
 		},
-		"no node":                     {nil, 1, "", "applied: revision 4 (abababababab), no node is connected; nodes will serve it when they connect\n", "", false},
-		"unchanged, no node involved": {nil, 2, "revision 4 is active already", "unchanged: revision 4 is active already\n", "", false},
-		"unchanged after a rollback":  {[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, "")}, 2, "revision 4 is active already", "node n1: serving\nunchanged: revision 4 is active already, served by 1 node\n", "", false},
-		"unchanged":                   {[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, "")}, 2, "", "node n1: serving\nunchanged: revision 4 (abababababab), served by 1 node\n", "", false},
+		"no node": {
+			nil, 1, "", "applied: revision 4 (abababababab), no node is connected; nodes will serve it when they " +
+				"connect\n", "", false,
+		},
+		"unchanged, no node involved": {
+			nil, 2, "revision 4 is active already", "unchanged: revision 4 is active already\n", "", false,
+		},
+		"unchanged after a rollback": {
+			[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, "")}, 2, "revision 4 is active already",
+			"node n1: serving\nunchanged: revision 4 is active already, served by 1 node\n", "", false,
+		},
+		"unchanged": {
+			[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, "")}, 2, "",
+			"node n1: serving\nunchanged: revision 4 (abababababab), served by 1 node\n", "", false,
+		},
 		"refused": {
-			[]*operatorv1.ApplyEvent{nodeEvent("n1", refused, "server.port: in\nuse")}, 3, "node n1 refuses it: server.port: in use",
-			"node n1: refused: server.port: in use\n", "refused, nothing was changed: node n1 refuses it: server.port: in use; revision 4 (abababababab) is active\n", true,
+			[]*operatorv1.ApplyEvent{nodeEvent("n1", refused, "server.port: in\nuse")}, 3,
+			"node n1 refuses it: server.port: in use",
+			"node n1: refused: server.port: in use\n", "refused, nothing was changed: node n1 refuses it: " +
+				"server.port: in use; revision 4 (abababababab) is active\n", true,
 		},
 		"one of two nodes refuses": {
-			[]*operatorv1.ApplyEvent{nodeEvent("n1", prepared, ""), nodeEvent("n2", refused, "port in use")}, 3, "node n2 refuses it: port in use",
+			[]*operatorv1.ApplyEvent{nodeEvent("n1", prepared, ""), nodeEvent("n2", refused, "port in use")},
+			3, "node n2 refuses it: port in use",
 			"node n2: refused: port in use\n",
-			"refused, nothing was changed: node n2 refuses it: port in use; revision 4 (abababababab) is active\nto apply it to the other nodes anyway, add --skip n2\n", true,
+			"refused, nothing was changed: node n2 refuses it: port in use; revision 4 (abababababab) is " +
+				"active\nto apply it to the other nodes anyway, add --skip n2\n", true,
 		},
 		"one node is skipped": {
-			[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, ""), nodeEvent("n2", skipped, "port in use"), nodeEvent("n3", away, "")}, 1, "",
-			"node n1: serving\nnode n2: skipped: port in use\nnode n3: away\napplied: revision 4 (abababababab), served by 1 node, but not by n2, n3\n", "", false,
+			[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, ""), nodeEvent("n2", skipped, "port in use"),
+				nodeEvent("n3", away, "")}, 1, "",
+			"node n1: serving\nnode n2: skipped: port in use\nnode n3: away\napplied: revision 4 (abababababab), " +
+				"served by 1 node, but not by n2, n3\n", "", false,
 		},
 		"no node is connected": {
 			[]*operatorv1.ApplyEvent{nodeEvent("n1", away, "")}, 1, "",
-			"node n1: away\napplied: revision 4 (abababababab), no node is connected; these will serve it when they reconnect: n1\n", "", false,
+			"node n1: away\napplied: revision 4 (abababababab), no node is connected; these will serve it when " +
+				"they reconnect: n1\n", "", false,
 		},
 		"every connected node is skipped": {
 			[]*operatorv1.ApplyEvent{nodeEvent("n1", skipped, "")}, 4, "every connected node is skipped", "node n1: skipped\n",
@@ -81,12 +108,17 @@ func TestApplyOutput(t *testing.T) {
 		},
 		"incomplete": {
 			[]*operatorv1.ApplyEvent{nodeEvent("n1", timedOut, "late")}, 4, "node n1 late",
-			"node n1: timed out: late\n", "incomplete: revision 4 (abababababab) is stored, but not every connected node serves it: node n1 late\n", true,
+			"node n1: timed out: late\n", "incomplete: revision 4 (abababababab) is stored, but not every " +
+				"connected node serves it: node n1 late\n", true,
 		},
-		"dry run":  {[]*operatorv1.ApplyEvent{nodeEvent("n1", prepared, "")}, 5, "", "dry run: 1 node could serve it; nothing was changed, revision 4 (abababababab) is active\n", "", false},
+		"dry run": {
+			[]*operatorv1.ApplyEvent{nodeEvent("n1", prepared, "")}, 5, "",
+			"dry run: 1 node could serve it; nothing was changed, revision 4 (abababababab) is active\n", "", false,
+		},
 		"detached": {nil, 6, "", "stored: revision 4 (abababababab); nodes are updating: see pyservectl status -w\n", "", false},
 		"warning": {
-			[]*operatorv1.ApplyEvent{{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{Line: 3, Path: "http", Message: "is not used", Warning: true}}}}, 6, "",
+			[]*operatorv1.ApplyEvent{{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{Line: 3,
+				Path: "http", Message: "is not used", Warning: true}}}}, 6, "",
 			"stored: revision 4 (abababababab); nodes are updating: see pyservectl status -w\n", "config.yaml:3: ", false,
 		},
 	} {
@@ -98,7 +130,8 @@ func TestApplyOutput(t *testing.T) {
 			}
 			f := output.Format("table")
 			err := applyResult(f, v, &operatorv1.ApplyResult{Outcome: tt.outcome, Revision: 4, Digest: digest, Reason: tt.reason})
-			if out.String() != tt.out || !strings.HasPrefix(errs.String(), tt.err) || tt.err == "" && errs.Len() > 0 || errors.Is(err, ErrNegative) != tt.no {
+			if out.String() != tt.out || !strings.HasPrefix(errs.String(), tt.err) || tt.err == "" &&
+				errs.Len() > 0 || errors.Is(err, ErrNegative) != tt.no {
 				t.Errorf("printed\n%s\nand\n%s\nwith %v", out.String(), errs.String(), err)
 			}
 		})
@@ -115,7 +148,9 @@ func printChanges(created int, all bool) string {
 		if i == created {
 			action = operatorv1.ChangeAction_CHANGE_ACTION_REMOVED
 		}
-		v.handle(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Change{Change: &operatorv1.Change{Action: action, Kind: "route", Name: "/x"}}})
+		v.handle(&operatorv1.ApplyEvent{
+			Event: &operatorv1.ApplyEvent_Change{Change: &operatorv1.Change{Action: action, Kind: "route", Name: "/x"}},
+		})
 	}
 	v.handle(nodeEvent("n1", committed, ""))
 	v.finish(&operatorv1.ApplyResult{Outcome: 1, Revision: 1, Digest: "d"})
@@ -125,18 +160,21 @@ func printChanges(created int, all bool) string {
 // Thousands of created routes must not hide a removal.
 func TestLongChangeListIsSummarized(t *testing.T) {
 	out := printChanges(MaxListedChanges, false)
-	want := fmt.Sprintf("- route /x removed\nand more: %d routes created; -o wide shows all\nnode n1: serving\n", MaxListedChanges-maxChangesPerAction)
+	want := fmt.Sprintf("- route /x removed\nand more: %d routes created; -o wide shows all\nnode n1: serving\n",
+		MaxListedChanges-maxChangesPerAction)
 	if strings.Count(out, "route /x created") != maxChangesPerAction || strings.Count(out, want) != 1 {
 		t.Errorf("printed\n%s", out)
 	}
-	if out := printChanges(MaxListedChanges, true); strings.Count(out, "route /x") != MaxListedChanges+1 || strings.Contains(out, "and more") {
+	if out := printChanges(MaxListedChanges, true); strings.Count(out, "route /x") != MaxListedChanges+1 ||
+		strings.Contains(out, "and more") {
 		t.Errorf("printed\n%s", out)
 	}
 }
 
 func TestShortChangeListIsComplete(t *testing.T) {
 	out := printChanges(MaxListedChanges-1, false)
-	if strings.Count(out, "route /x created\n") != MaxListedChanges-1 || !strings.Contains(out, "- route /x removed\nnode n1: serving\n") || strings.Contains(out, "and more") {
+	if strings.Count(out, "route /x created\n") != MaxListedChanges-1 ||
+		!strings.Contains(out, "- route /x removed\nnode n1: serving\n") || strings.Contains(out, "and more") {
 		t.Errorf("printed\n%s", out)
 	}
 }
@@ -178,11 +216,13 @@ func TestApplyJSON(t *testing.T) {
 	if err := applyResult("json", v, &operatorv1.ApplyResult{Outcome: 1, Revision: 1, Digest: "d"}); err != nil {
 		t.Fatal(err)
 	}
-	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, []string{"outcome", "revision", "digest", "reason", "problems", "changes", "nodes", "name", "phase", "note"}) || errs.Len() > 0 {
+	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, []string{"outcome", "revision",
+		"digest", "reason", "problems", "changes", "nodes", "name", "phase", "note"}) || errs.Len() > 0 {
 		t.Errorf("the keys are %v; %s", keys, errs.String())
 	}
 	var got applyOutput
-	if err := json.Unmarshal(out.Bytes(), &got); err != nil || got.Outcome != "applied" || len(got.Nodes) != 1 || got.Nodes[0].Phase != "serving" || got.Problems == nil || got.Changes == nil {
+	if err := json.Unmarshal(out.Bytes(), &got); err != nil || got.Outcome != "applied" || len(got.Nodes) != 1 ||
+		got.Nodes[0].Phase != "serving" || got.Problems == nil || got.Changes == nil {
 		t.Errorf("got %+v, %v", got, err)
 	}
 }
@@ -194,7 +234,8 @@ func TestApplyRedrawsNodesOnTerminal(t *testing.T) {
 	v.handle(nodeEvent("n1", offered, ""))
 	v.handle(nodeEvent("n2", offered, ""))
 	v.handle(nodeEvent("n1", committed, ""))
-	want := "\r\x1b[2Knode n1: offered\n\x1b[1A\r\x1b[2Knode n1: offered\n\r\x1b[2Knode n2: offered\n\x1b[2A\r\x1b[2Knode n1: serving\n\r\x1b[2Knode n2: offered\n"
+	want := "\r\x1b[2Knode n1: offered\n\x1b[1A\r\x1b[2Knode n1: offered\n\r\x1b[2Knode n2: " +
+		"offered\n\x1b[2A\r\x1b[2Knode n1: serving\n\r\x1b[2Knode n2: offered\n"
 	if out.String() != want {
 		t.Errorf("drew %q", out.String())
 	}
@@ -210,8 +251,11 @@ func TestApplyInWavesExplainsProgress(t *testing.T) {
 			m.Reason = "too little traffic yet"
 			time.Sleep(time.Second)
 		}
-		v.rollout(&operatorv1.RolloutStatus{Revision: 2, State: "done", Wave: 4, Waves: 4, New: 3, Reason: "9 requests are too few to compare any route"})
-		want := "running: wave 1 of 4, 1 of 3 nodes serve revision 2; comparing\nrunning: wave 1 of 4, 1 of 3 nodes serve revision 2; too little traffic yet\n" +
+		v.rollout(&operatorv1.RolloutStatus{
+			Revision: 2, State: "done", Wave: 4, Waves: 4, New: 3, Reason: "9 requests are too few to compare any route",
+		})
+		want := "running: wave 1 of 4, 1 of 3 nodes serve revision 2; comparing\nrunning: wave 1 of 4, 1 of 3 " +
+			"nodes serve revision 2; too little traffic yet\n" +
 			"done: revision 2 has reached all waves; 9 requests are too few to compare any route\n"
 		if out.String() != want {
 			t.Errorf("printed %q", out.String())
@@ -234,7 +278,8 @@ func TestApplyInWaves(t *testing.T) {
 		v.handle(progress("running", 2, 2, ""))
 		v.handle(progress("rolled_back", 2, 0, "route /api: 100% failed"))
 		err := applyResult(output.Format(format), v, &operatorv1.ApplyResult{
-			Outcome: operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, Revision: 7, Digest: "0123456789abcdef", Reason: "route /api: 100% failed",
+			Outcome: operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, Revision: 7, Digest: "0123456789abcdef",
+			Reason: "route /api: 100% failed",
 		})
 		if !errors.Is(err, ErrNegative) || unlimited != 1 {
 			t.Errorf("the error is %v; the timeout was ended %d times", err, unlimited)
@@ -242,7 +287,8 @@ func TestApplyInWaves(t *testing.T) {
 		return out.String(), errs.String()
 	}
 	out, errs := run(false, "table")
-	if want := "running: wave 1 of 4, 0 of 20 nodes serve revision 8; waiting for node n1\nrunning: wave 2 of 4, 2 of 20 nodes serve revision 8\n"; out != want {
+	if want := "running: wave 1 of 4, 0 of 20 nodes serve revision 8; waiting for node n1\nrunning: wave 2 of 4, 2 " +
+		"of 20 nodes serve revision 8\n"; out != want {
 		t.Errorf("printed %q", out)
 	}
 	if want := "rolled back: revision 8: route /api: 100% failed; revision 7 (0123456789ab) is active\n"; errs != want {

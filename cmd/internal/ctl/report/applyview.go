@@ -11,8 +11,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ApplyView shows the progress of an apply: a line for each changed object and for each node. On a terminal the node
-// lines are redrawn in place; elsewhere each is printed once, when the node has finished.
+// ApplyView shows the progress of an apply: a line for each changed object and for each node. On a terminal
+// the node lines are redrawn in place; elsewhere each is printed once, when the node has finished.
 type ApplyView struct {
 	out, errors io.Writer
 	file        string
@@ -105,7 +105,8 @@ func (v *ApplyView) handle(event *operatorv1.ApplyEvent) {
 // repeatWaves is the interval at which a wave's status is repeated if it cannot be redrawn in place.
 const repeatWaves = 20 * time.Second
 
-// rollout shows the progress of a rollout in waves: a few lines for each wave, which a terminal updates in place.
+// rollout shows the progress of a rollout in waves: a few lines for each wave, which a terminal updates in
+// place.
 func (v *ApplyView) rollout(m *operatorv1.RolloutStatus) {
 	before, now := v.result.Rollout, rolloutOf(m)
 	v.result.Rollout = &now
@@ -114,7 +115,8 @@ func (v *ApplyView) rollout(m *operatorv1.RolloutStatus) {
 	}
 	v.drawn = 0 // leave the node lines above
 	sameWave := before != nil && before.Wave == now.Wave && before.State == now.State
-	if v.quiet || now.State == "rolled_back" || now.State == "aborted" || sameWave && !v.live && time.Since(v.printed) < repeatWaves {
+	if v.quiet || now.State == "rolled_back" || now.State == "aborted" || sameWave && !v.live &&
+		time.Since(v.printed) < repeatWaves {
 		return
 	}
 	lines := rolloutLines(m)
@@ -194,10 +196,13 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 	if waves := v.result.Rollout; waves != nil {
 		switch r.GetOutcome() {
 		case operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:
-			fmt.Fprintf(v.out, "revision %d is being rolled out in waves: see pyservectl rollout status; %s is active\n", waves.Revision, revision)
+			fmt.Fprintf(v.out,
+				"revision %d is being rolled out in waves: see pyservectl rollout status; %s is active\n",
+				waves.Revision, revision)
 			return
 		case operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:
-			fmt.Fprintf(v.errors, "%s: revision %d: %s; %s is active\n", endStateLabels[waves.State], waves.Revision, output.Printable(r.GetReason()), revision)
+			fmt.Fprintf(v.errors, "%s: revision %d: %s; %s is active\n", endStateLabels[waves.State],
+				waves.Revision, output.Printable(r.GetReason()), revision)
 			return
 		}
 	}
@@ -214,7 +219,8 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 		}
 		fmt.Fprintf(v.out, "unchanged: %s, %s\n", revision, v.servedBy())
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN:
-		fmt.Fprintf(v.out, "dry run: %s could serve it; nothing was changed, %s is active\n", output.Count(len(v.nodesIn("prepared")), "node"), revision)
+		fmt.Fprintf(v.out, "dry run: %s could serve it; nothing was changed, %s is active\n",
+			output.Count(len(v.nodesIn("prepared")), "node"), revision)
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:
 		fmt.Fprintf(v.out, "stored: %s; nodes are updating: see pyservectl status -w\n", revision)
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE:
@@ -222,7 +228,8 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 		if len(v.nodesIn("serving", "timed out")) == 0 {
 			nodes = "no node"
 		}
-		fmt.Fprintf(v.errors, "incomplete: %s is stored, but %s serves it: %s\n", revision, nodes, output.Printable(r.GetReason()))
+		fmt.Fprintf(v.errors, "incomplete: %s is stored, but %s serves it: %s\n", revision, nodes,
+			output.Printable(r.GetReason()))
 	default:
 		fmt.Fprintf(v.errors, "refused, nothing was changed: %s; %s is active\n", output.Printable(r.GetReason()), revision)
 		v.hintSkip()
@@ -233,7 +240,8 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 func (v *ApplyView) hintSkip() {
 	failed := v.nodesIn("refused", "timed out")
 	if len(failed) > 0 && len(v.nodesIn("prepared", "offered")) > 0 {
-		fmt.Fprintf(v.errors, "to apply it to the other nodes anyway, add --skip %s\n", output.Printable(strings.Join(failed, ",")))
+		fmt.Fprintf(v.errors, "to apply it to the other nodes anyway, add --skip %s\n",
+			output.Printable(strings.Join(failed, ",")))
 	}
 }
 
@@ -242,11 +250,13 @@ func (v *ApplyView) servedBy() string {
 	away, skipped, serving := v.nodesIn("away"), v.nodesIn("skipped"), len(v.nodesIn("serving"))
 	switch {
 	case len(skipped) > 0:
-		return fmt.Sprintf("served by %s, but not by %s", output.Count(serving, "node"), strings.Join(append(skipped, away...), ", "))
+		return fmt.Sprintf("served by %s, but not by %s", output.Count(serving, "node"),
+			strings.Join(append(skipped, away...), ", "))
 	case len(away) > 0 && serving == 0:
 		return "no node is connected; these will serve it when they reconnect: " + strings.Join(away, ", ")
 	case len(away) > 0:
-		return fmt.Sprintf("served by %s; these nodes are disconnected and will update when they reconnect: %s", output.Count(serving, "node"), strings.Join(away, ", "))
+		return fmt.Sprintf("served by %s; these nodes are disconnected and will update when they reconnect: %s",
+			output.Count(serving, "node"), strings.Join(away, ", "))
 	case serving == 0:
 		return "no node is connected; nodes will serve it when they connect"
 	}

@@ -77,7 +77,10 @@ type auditEntryOutput struct {
 // PrintAudit prints the newest entries, and the result of verifying all of them.
 func PrintAudit(f output.Format, w, notes io.Writer, anchor audit.Anchor, entries []audit.Entry, limit int) error {
 	broken := audit.Verify(anchor, entries)
-	out := auditOutput{Verified: broken == nil, First: anchor.Sequence + 1, Last: anchor.Sequence, Hash: hex.EncodeToString(anchor.Hash[:]), Entries: []auditEntryOutput{}}
+	out := auditOutput{
+		Verified: broken == nil, First: anchor.Sequence + 1, Last: anchor.Sequence,
+		Hash: hex.EncodeToString(anchor.Hash[:]), Entries: []auditEntryOutput{},
+	}
 	if n := len(entries); n > 0 {
 		out.First, out.Last, out.Hash = entries[0].Sequence, entries[n-1].Sequence, hex.EncodeToString(entries[n-1].Hash[:])
 	}
@@ -112,6 +115,7 @@ func PrintAudit(f output.Format, w, notes io.Writer, anchor audit.Anchor, entrie
 	if f.Structured() || f == "name" {
 		return nil
 	}
-	_, err := fmt.Fprintf(notes, "the chain of entries %d to %d is intact; the newest has the hash %s\n", out.First, out.Last, out.Hash)
+	_, err := fmt.Fprintf(notes, "the chain of entries %d to %d is intact; the newest has the hash %s\n",
+		out.First, out.Last, out.Hash)
 	return err
 }

@@ -16,7 +16,10 @@ import (
 func sampleTrail() (audit.Anchor, []audit.Entry) {
 	var trail audit.Trail
 	for _, what := range []string{"revision 1", "revision 2", "revision 3"} {
-		trail.Append(audit.Entry{Time: time.Unix(1, 0), Actor: "alice", Role: "editor", Address: "10.0.0.1:5", Method: "Apply", What: what, Outcome: audit.Done})
+		trail.Append(audit.Entry{
+			Time: time.Unix(1, 0), Actor: "alice", Role: "editor", Address: "10.0.0.1:5", Method: "Apply",
+			What: what, Outcome: audit.Done,
+		})
 	}
 	anchor, entries := trail.Entries()
 	return anchor, slices.Clone(entries)
@@ -32,12 +35,14 @@ func auditOutputOf(f output.Format, limit int, anchor audit.Anchor, entries []au
 func TestAuditLimitStillVerifiesAll(t *testing.T) {
 	anchor, entries := sampleTrail()
 	out, errs, err := auditOutputOf("table", 2, anchor, entries)
-	if err != nil || strings.Contains(out, "revision 1") || !strings.Contains(out, "revision 3") || !strings.Contains(errs, "entries 1 to 3 is intact") {
+	if err != nil || strings.Contains(out, "revision 1") || !strings.Contains(out, "revision 3") ||
+		!strings.Contains(errs, "entries 1 to 3 is intact") {
 		t.Errorf("%v\n%s%s", err, out, errs)
 	}
 	entries[0].What = "nothing at all" // an entry that --limit hides
 	out, errs, err = auditOutputOf("table", 2, anchor, entries)
-	if !errors.Is(err, ErrNegative) || !strings.Contains(errs, "the audit trail is broken at entry 1: it was changed") || !strings.Contains(out, "revision 3") {
+	if !errors.Is(err, ErrNegative) ||
+		!strings.Contains(errs, "the audit trail is broken at entry 1: it was changed") || !strings.Contains(out, "revision 3") {
 		t.Errorf("%v\n%s%s", err, out, errs)
 	}
 }
@@ -54,7 +59,8 @@ func TestAuditJSON(t *testing.T) {
 		Reason   string
 		Entries  []struct{ Sequence uint64 }
 	}
-	if err := json.Unmarshal([]byte(out), &got); err != nil || got.Verified || got.BrokenAt != 2 || got.Reason == "" || len(got.Entries) != 2 {
+	if err := json.Unmarshal([]byte(out), &got); err != nil || got.Verified || got.BrokenAt != 2 ||
+		got.Reason == "" || len(got.Entries) != 2 {
 		t.Errorf("%v\n%s", err, out)
 	}
 	out, errs, err := auditOutputOf("json", 0, audit.Anchor{}, nil)

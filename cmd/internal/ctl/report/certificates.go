@@ -27,7 +27,10 @@ func ListCertificates(ctx context.Context, c *client.Conn) (all []Certificate, e
 	stream, err := c.ListCertificates(ctx, &operatorv1.ListCertificatesRequest{})
 	return all, client.ReceiveAll(stream, err, func(m *operatorv1.ListCertificatesResponse) {
 		for _, c := range m.GetCertificates() {
-			row := Certificate{output.OrEmpty(c.GetNames()), c.GetIssuer(), c.GetSerial(), output.RFC3339(c.GetExpires()), c.GetSource(), c.GetState(), c.GetReason(), output.OrEmpty(c.GetNodes())}
+			row := Certificate{
+				output.OrEmpty(c.GetNames()), c.GetIssuer(), c.GetSerial(), output.RFC3339(c.GetExpires()),
+				c.GetSource(), c.GetState(), c.GetReason(), output.OrEmpty(c.GetNodes()),
+			}
 			all = append(all, row)
 		}
 	})

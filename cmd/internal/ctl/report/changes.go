@@ -61,7 +61,9 @@ type changeList struct {
 }
 
 func newChangeList(out io.Writer, all bool) changeList {
-	return changeList{out: out, paint: output.NewPainter(out), all: all, complete: MaxListedChanges, perAction: maxChangesPerAction}
+	return changeList{
+		out: out, paint: output.NewPainter(out), all: all, complete: MaxListedChanges, perAction: maxChangesPerAction,
+	}
 }
 
 func (l *changeList) add(c Change) {

@@ -79,7 +79,9 @@ func (p *EventPrinter) classify(e *operatorv1.Event) (fresh, lost bool) {
 func (p *EventPrinter) Print(m *operatorv1.WatchEventsResponse) error {
 	events := make([]Event, 0, len(m.GetEvents())+1)
 	if n := m.GetMissed(); n > 0 {
-		events = append(events, Event{Kind: "missed", Message: output.Count(int(n), "event") + " dropped because the reader was too slow", Missed: n})
+		events = append(events, Event{
+			Kind: "missed", Message: output.Count(int(n), "event") + " dropped because the reader was too slow", Missed: n,
+		})
 	}
 	for _, e := range m.GetEvents() {
 		if p.reconnected {
@@ -88,8 +90,9 @@ func (p *EventPrinter) Print(m *operatorv1.WatchEventsResponse) error {
 				continue
 			}
 			if p.reconnected = false; lost {
-				events = append(events, Event{Kind: "missed", Message: "the control node changed or the connection was down too long: events after " +
-					p.last.GetTime().AsTime().Format(time.RFC3339) + " may be missing"})
+				events = append(events, Event{Kind: "missed",
+					Message: "the control node changed or the connection was down too long: events after " +
+						p.last.GetTime().AsTime().Format(time.RFC3339) + " may be missing"})
 			}
 		}
 		p.last = e
@@ -104,7 +107,10 @@ func (p *EventPrinter) Print(m *operatorv1.WatchEventsResponse) error {
 }
 
 func EventOf(e *operatorv1.Event) Event {
-	return Event{Sequence: e.GetSequence(), Time: e.GetTime().AsTime().Format(time.RFC3339), Kind: e.GetKind(), Subject: e.GetSubject(), Message: e.GetMessage()}
+	return Event{
+		Sequence: e.GetSequence(), Time: e.GetTime().AsTime().Format(time.RFC3339), Kind: e.GetKind(),
+		Subject: e.GetSubject(), Message: e.GetMessage(),
+	}
 }
 
 // event prints one event. The table has fixed column widths, because later rows are not known yet.

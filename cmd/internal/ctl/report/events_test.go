@@ -21,7 +21,9 @@ func printEvents(t *testing.T, format string) string {
 	at := timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
 	for _, m := range []*operatorv1.WatchEventsResponse{
 		{Events: []*operatorv1.Event{{Sequence: 1, Time: at, Kind: "node-connected", Subject: "n1", Message: "version\x1b v1"}}},
-		{Missed: 12, Events: []*operatorv1.Event{{Sequence: 14, Time: at, Kind: "backend-down", Subject: "10.0.0.1:80", Message: "node n1: refused"}}},
+		{Missed: 12, Events: []*operatorv1.Event{
+			{Sequence: 14, Time: at, Kind: "backend-down", Subject: "10.0.0.1:80", Message: "node n1: refused"},
+		}},
 	} {
 		if err := p.Print(m); err != nil {
 			t.Fatal(err)
@@ -45,7 +47,8 @@ func TestEventsTable(t *testing.T) {
 
 func TestEventsJSONAndYAML(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(printEvents(t, "json")), "\n")
-	if len(lines) != 3 || lines[0] != `{"sequence":1,"time":"2026-01-02T03:04:05Z","kind":"node-connected","subject":"n1","message":"version\u001b v1"}` {
+	if len(lines) != 3 ||
+		lines[0] != `{"sequence":1,"time":"2026-01-02T03:04:05Z","kind":"node-connected","subject":"n1","message":"version\u001b v1"}` {
 		t.Errorf("printed\n%s", strings.Join(lines, "\n"))
 	}
 	var e Event
@@ -61,7 +64,10 @@ func TestEventsJSONAndYAML(t *testing.T) {
 func TestEventsAfterAReconnect(t *testing.T) {
 	start := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	event := func(sequence uint64, second int, subject string) *operatorv1.Event {
-		return &operatorv1.Event{Sequence: sequence, Time: timestamppb.New(start.Add(time.Duration(second) * time.Second)), Kind: "node-connected", Subject: subject}
+		return &operatorv1.Event{
+			Sequence: sequence, Time: timestamppb.New(start.Add(time.Duration(second) * time.Second)),
+			Kind: "node-connected", Subject: subject,
+		}
 	}
 	for _, c := range []struct {
 		name     string
@@ -69,9 +75,12 @@ func TestEventsAfterAReconnect(t *testing.T) {
 		resent   []*operatorv1.Event
 		want     string
 	}{
-		{"a control whose clock is behind", 1, []*operatorv1.Event{event(1, -60, "old"), event(2, -50, "n2"), event(3, -40, "n3")}, "n7 missed n2 n3"},
-		{"the same control", 8, []*operatorv1.Event{event(6, 1, "n6"), event(7, 2, "n7"), event(8, 3, "n8"), event(9, 3, "n9")}, "n7 n8 n9"},
-		{"the same control, long after", 61, []*operatorv1.Event{event(60, 31, "n60"), event(61, 32, "n61")}, "n7 missed n60 n61"},
+		{"a control whose clock is behind", 1, []*operatorv1.Event{event(1, -60, "old"), event(2, -50, "n2"),
+			event(3, -40, "n3")}, "n7 missed n2 n3"},
+		{"the same control", 8, []*operatorv1.Event{event(6, 1, "n6"), event(7, 2, "n7"), event(8, 3, "n8"),
+			event(9, 3, "n9")}, "n7 n8 n9"},
+		{"the same control, long after", 61, []*operatorv1.Event{event(60, 31, "n60"), event(61, 32, "n61")},
+			"n7 missed n60 n61"},
 		{"a restarted control", 2, []*operatorv1.Event{event(1, 4, "n1"), event(2, 5, "n2")}, "n7 missed n1 n2"},
 		{"another control", 8, []*operatorv1.Event{event(7, 0, "old"), event(8, 1, "old"), event(9, 4, "n9")}, "n7 missed n9"},
 		{"nothing new", 7, []*operatorv1.Event{event(7, 2, "n7")}, "n7"},

@@ -57,7 +57,8 @@ func Explain(ctx context.Context, f output.Format, c *client.Conn, request *oper
 
 func explainOf(m *operatorv1.ExplainResponse) explainOutput {
 	e := explainOutput{
-		Route: m.GetRoute(), Backends: []string{}, Reason: m.GetReason(), Status: m.GetStatus(), Node: m.GetNode(), Revision: m.GetRevision(),
+		Route: m.GetRoute(), Backends: []string{}, Reason: m.GetReason(), Status: m.GetStatus(), Node: m.GetNode(),
+		Revision: m.GetRevision(),
 		Policies: output.OrEmpty(m.GetPolicies()), Part: m.GetPart(), Listener: m.GetListener(),
 	}
 	if f := m.GetForward(); f != nil {

@@ -85,7 +85,8 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 	err = client.ReceiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) {
 		for _, r := range m.GetRoutes() {
 			routes = append(routes, routeOutput{
-				r.GetName(), r.GetPath(), r.GetMatch(), output.OrEmpty(r.GetHosts()), r.GetStripPath(), r.GetPreserveHost(), output.OrEmpty(r.GetBackends()),
+				r.GetName(), r.GetPath(), r.GetMatch(), output.OrEmpty(r.GetHosts()), r.GetStripPath(),
+				r.GetPreserveHost(), output.OrEmpty(r.GetBackends()),
 				r.GetAnswer(), output.OrEmpty(r.GetConditions()),
 			})
 		}
@@ -93,7 +94,9 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 	if err != nil {
 		return output.View{}, err
 	}
-	routes, err = selectByName("route", routes, names, func(r routeOutput, name string) bool { return r.Name == name || r.Path == name })
+	routes, err = selectByName("route", routes, names, func(r routeOutput, name string) bool {
+		return r.Name == name || r.Path == name
+	})
 	const head = "NAME PATH MATCH HOSTS CONDITIONS STRIPS KEEPS-HOST BACKENDS"
 	return output.List("routes", routes, func(r routeOutput) string { return r.Name }, head, func(r routeOutput) []string {
 		return []string{
@@ -136,7 +139,8 @@ func ListBackends(ctx context.Context, c *client.Conn) ([]Backend, error) {
 	err = client.ReceiveAll(stream, err, func(m *operatorv1.ListBackendsResponse) {
 		for _, b := range m.GetBackends() {
 			row := Backend{
-				Route: b.GetRoute(), Part: b.GetPart(), Address: b.GetAddress(), State: b.GetState(), Reason: b.GetReason(), Weight: b.GetWeight(), Nodes: b.GetNodes(),
+				Route: b.GetRoute(), Part: b.GetPart(), Address: b.GetAddress(), State: b.GetState(),
+				Reason: b.GetReason(), Weight: b.GetWeight(), Nodes: b.GetNodes(),
 				FailOpen: b.GetFailOpen(),
 			}
 			if b.GetSince() != nil {

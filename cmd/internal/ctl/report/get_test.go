@@ -17,7 +17,9 @@ type controlsOnly struct {
 	controls []*operatorv1.ControlSummary
 }
 
-func (c controlsOnly) ListControls(context.Context, *operatorv1.ListControlsRequest, ...grpc.CallOption) (*operatorv1.ListControlsResponse, error) {
+func (c controlsOnly) ListControls(
+	context.Context, *operatorv1.ListControlsRequest, ...grpc.CallOption,
+) (*operatorv1.ListControlsResponse, error) {
 	return &operatorv1.ListControlsResponse{Controls: c.controls}, nil
 }
 
@@ -31,7 +33,8 @@ func TestUnprobedControlsAreNotUnreachable(t *testing.T) {
 		{&operatorv1.ControlSummary{Address: "10.0.0.1:7400", Reachable: true}, "- 10.0.0.1:7400 - yes - -"},
 		{&operatorv1.ControlSummary{Name: "c1", Address: "10.0.0.1:7400", Role: "follower"}, "c1 10.0.0.1:7400 follower no 0 -"},
 	} {
-		v, err := GetControls(t.Context(), "", &client.Conn{OperatorClient: controlsOnly{controls: []*operatorv1.ControlSummary{tt.control}}}, nil)
+		v, err := GetControls(t.Context(), "",
+			&client.Conn{OperatorClient: controlsOnly{controls: []*operatorv1.ControlSummary{tt.control}}}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

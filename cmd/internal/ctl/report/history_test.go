@@ -28,16 +28,19 @@ func TestHistoryTable(t *testing.T) {
 		"name": "300\n299\n1\n",
 	} {
 		var out bytes.Buffer
-		if err := printHistory(output.Format(format), &out, History{Revisions: sampleHistory()}); err != nil || out.String() != want {
+		if err := printHistory(output.Format(format), &out, History{Revisions: sampleHistory()}); err != nil ||
+			out.String() != want {
 			t.Errorf("%s: %v\n%s\nwant\n%s", format, err, out.String(), want)
 		}
 	}
 	var out bytes.Buffer
-	if err := printHistory("wide", &out, History{Revisions: sampleHistory()}); err != nil || !strings.Contains(out.String(), strings.Repeat("ab", 32)) {
+	if err := printHistory("wide", &out, History{Revisions: sampleHistory()}); err != nil ||
+		!strings.Contains(out.String(), strings.Repeat("ab", 32)) {
 		t.Errorf("wide: %v\n%s", err, out.String())
 	}
 	out.Reset()
-	if err := printHistory("table", &out, History{}); err != nil || out.String() != "nothing was applied yet: pyservectl apply FILE\n" {
+	if err := printHistory("table", &out, History{}); err != nil ||
+		out.String() != "nothing was applied yet: pyservectl apply FILE\n" {
 		t.Errorf("for an empty input: %q, %v", out.String(), err)
 	}
 }
@@ -48,12 +51,15 @@ func TestHistoryJSON(t *testing.T) {
 	if err := printHistory("json", &out, History{Revisions: sampleHistory()[:1]}); err != nil {
 		t.Fatal(err)
 	}
-	want := []string{"revisions", "revision", "digest", "parent", "author", "message", "created", "active", "whole", "rolled_back"}
+	want := []string{
+		"revisions", "revision", "digest", "parent", "author", "message", "created", "active", "whole", "rolled_back",
+	}
 	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, want) {
 		t.Errorf("the keys are %v", keys)
 	}
 	out.Reset()
-	if err := printHistory("json", &out, History{Revisions: []RevisionSummary{}}); err != nil || !strings.Contains(out.String(), `"revisions": []`) {
+	if err := printHistory("json", &out, History{Revisions: []RevisionSummary{}}); err != nil ||
+		!strings.Contains(out.String(), `"revisions": []`) {
 		t.Errorf("for an empty input: %q, %v", out.String(), err)
 	}
 }

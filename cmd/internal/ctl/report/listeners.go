@@ -62,7 +62,9 @@ func GetListeners(ctx context.Context, f output.Format, c *client.Conn, names []
 	if err != nil {
 		return output.View{}, client.RPCError(err)
 	}
-	listeners, err := selectByName("listener", ListenersOf(StatusOf(m).Nodes), names, func(l listenerOutput, name string) bool { return l.Name == name })
+	listeners, err := selectByName("listener", ListenersOf(StatusOf(m).Nodes), names, func(l listenerOutput, name string) bool {
+		return l.Name == name
+	})
 	if err != nil {
 		return output.View{}, err
 	}

@@ -20,7 +20,9 @@ type statusOnly struct {
 	nodes []*operatorv1.NodeStatus
 }
 
-func (c statusOnly) GetStatus(context.Context, *operatorv1.GetStatusRequest, ...grpc.CallOption) (*operatorv1.GetStatusResponse, error) {
+func (c statusOnly) GetStatus(
+	context.Context, *operatorv1.GetStatusRequest, ...grpc.CallOption,
+) (*operatorv1.GetStatusResponse, error) {
 	return &operatorv1.GetStatusResponse{Nodes: c.nodes}, nil
 }
 
@@ -38,9 +40,11 @@ func TestGetListeners(t *testing.T) {
 		names  []string
 		want   string
 	}{
-		{"table", nil, "NAME  TLS  LISTEN        NODES\nmain  yes  [::]:443      n1,n2\nhttp  no   127.0.0.1:80  n1\nhttp  no   127.0.0.1:81  n2\n"},
+		{"table", nil, "NAME  TLS  LISTEN        NODES\nmain  yes  [::]:443      n1,n2\nhttp  no   127.0.0.1:80  " +
+			"n1\nhttp  no   127.0.0.1:81  n2\n"},
 		{"name", nil, "main\nhttp\n"},
-		{"json", []string{"main"}, `{"listeners":[{"name":"main","tls":true,"nodes":[{"name":"n1","listen":"[::]:443"},{"name":"n2","listen":"[::]:443"}]}]}`},
+		{"json", []string{"main"},
+			`{"listeners":[{"name":"main","tls":true,"nodes":[{"name":"n1","listen":"[::]:443"},{"name":"n2","listen":"[::]:443"}]}]}`},
 	} {
 		f := output.Format(tt.output)
 		v, err := GetListeners(t.Context(), f, c, tt.names)

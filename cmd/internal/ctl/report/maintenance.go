@@ -22,7 +22,10 @@ type Maintenance struct {
 func MaintenanceRows(m *operatorv1.ListMaintenanceResponse) []Maintenance {
 	rows := []Maintenance{}
 	for _, r := range m.GetRoutes() {
-		rows = append(rows, Maintenance{r.GetRoute(), output.RFC3339(r.GetUntil()), append([]string{}, r.GetAllow()...), r.GetAuthor(), output.RFC3339(r.GetSince())})
+		rows = append(rows, Maintenance{
+			r.GetRoute(), output.RFC3339(r.GetUntil()), append([]string{}, r.GetAllow()...), r.GetAuthor(),
+			output.RFC3339(r.GetSince()),
+		})
 	}
 	return rows
 }

@@ -128,21 +128,27 @@ func share(part, all uint64) float64 {
 func (v *PlanView) plan(r *operatorv1.ApplyResult) planOutput {
 	sum := v.replay.GetSum()
 	p := planOutput{
-		Outcome: Outcomes[r.GetOutcome()], Revision: r.GetRevision(), Reason: r.GetReason(), Problems: v.result.Problems, Changes: v.result.Changes,
-		Sampled: sum.GetSampled(), Requests: sum.GetWeight(), Seconds: sum.GetSpan().AsDuration().Round(time.Second).Seconds(), Undecided: sum.GetUndecided(),
+		Outcome: Outcomes[r.GetOutcome()], Revision: r.GetRevision(), Reason: r.GetReason(),
+		Problems: v.result.Problems, Changes: v.result.Changes,
+		Sampled: sum.GetSampled(), Requests: sum.GetWeight(),
+		Seconds: sum.GetSpan().AsDuration().Round(time.Second).Seconds(), Undecided: sum.GetUndecided(),
 		Nodes: []plannedNode{}, Moved: []movedRequests{}, Unlisted: sum.GetRest().GetCount(),
 		Shares: sharesOf(v.replay), UnlistedShares: v.replay.GetUnlistedShares(),
 	}
 	for _, n := range v.result.Nodes {
 		one := plannedNode{NodeProgress: n}
-		if at := slices.IndexFunc(v.replay.GetNodes(), func(r *operatorv1.NodeReplay) bool { return r.GetName() == n.Name }); at >= 0 {
+		at := slices.IndexFunc(v.replay.GetNodes(), func(r *operatorv1.NodeReplay) bool { return r.GetName() == n.Name })
+		if at >= 0 {
 			one.Sampled = v.replay.GetNodes()[at].GetSampled()
 			one.Note = skipReason(v.replay.GetNodes()[at])
 		}
 		p.Nodes = append(p.Nodes, one)
 	}
 	for _, m := range sum.GetMoved() {
-		p.Moved = append(p.Moved, movedRequests{m.GetMethod(), m.GetHost(), m.GetPath(), m.GetCount(), share(m.GetWeight(), sum.GetWeight()), effectName(m.GetEffect()), m.GetFrom(), m.GetTo()})
+		p.Moved = append(p.Moved, movedRequests{
+			m.GetMethod(), m.GetHost(), m.GetPath(), m.GetCount(), share(m.GetWeight(), sum.GetWeight()),
+			effectName(m.GetEffect()), m.GetFrom(), m.GetTo(),
+		})
 	}
 	return p
 }
@@ -195,7 +201,8 @@ func (v *PlanView) printTraffic(all bool) {
 	}
 	for _, n := range v.replay.GetNodes() {
 		if reason := skipReason(n); reason != "" {
-			fmt.Fprintf(v.out, "requests to node %s are not included: %s\n", output.Printable(n.GetName()), output.Printable(reason))
+			fmt.Fprintf(v.out, "requests to node %s are not included: %s\n", output.Printable(n.GetName()),
+				output.Printable(reason))
 		}
 	}
 	sum := v.replay.GetSum()
@@ -211,14 +218,16 @@ func (v *PlanView) printTraffic(all bool) {
 	for _, l := range lines {
 		count, weight = count+l.count, weight+l.weight
 	}
-	of := fmt.Sprintf("of %s sampled requests of the last %s", output.Thousands(sum.GetSampled()), period(sum.GetSpan().AsDuration()))
+	of := fmt.Sprintf("of %s sampled requests of the last %s", output.Thousands(sum.GetSampled()),
+		period(sum.GetSpan().AsDuration()))
 	switch {
 	case count == 0 && len(v.replay.GetShares()) > 0:
 		fmt.Fprintf(v.out, "%s none would change its route\n", of)
 	case count == 0:
 		fmt.Fprintf(v.out, "%s none would go elsewhere\n", of)
 	default:
-		fmt.Fprintf(v.out, "%s %s would go elsewhere, %s of the traffic:\n", of, v.paint.Paint(output.Yellow, output.Thousands(count)), percent(weight, sum.GetWeight()))
+		fmt.Fprintf(v.out, "%s %s would go elsewhere, %s of the traffic:\n", of,
+			v.paint.Paint(output.Yellow, output.Thousands(count)), percent(weight, sum.GetWeight()))
 	}
 	shown := len(lines)
 	if !all {
@@ -240,7 +249,8 @@ func (v *PlanView) printTraffic(all bool) {
 		fmt.Fprintf(v.out, "%9s others%s\n", output.Thousands(unlisted), hint)
 	}
 	if n := sum.GetUndecided(); n > 0 {
-		fmt.Fprintf(v.out, "%s cannot be decided, %s of the traffic: routing depends on credentials, addresses or values that are not sampled\n",
+		fmt.Fprintf(v.out, "%s cannot be decided, %s of the traffic: routing depends on credentials, addresses or "+
+			"values that are not sampled\n",
 			output.Thousands(n), percent(sum.GetUndecidedWeight(), sum.GetWeight()))
 	}
 }
@@ -404,9 +414,11 @@ func (v *PlanView) printShares(all bool) {
 				backends = append(backends, "…")
 				break
 			}
-			backends = append(backends, fmt.Sprintf("%s %s → %s", output.Printable(b.Address), sharePercent(b.Before), sharePercent(b.After)))
+			backends = append(backends, fmt.Sprintf("%s %s → %s", output.Printable(b.Address), sharePercent(b.Before),
+				sharePercent(b.After)))
 		}
-		fmt.Fprintf(v.out, "  %s: %s of its requests would move: %s\n", output.Printable(c.Route), sharePercent(c.Moved), strings.Join(backends, ", "))
+		fmt.Fprintf(v.out, "  %s: %s of its requests would move: %s\n", output.Printable(c.Route),
+			sharePercent(c.Moved), strings.Join(backends, ", "))
 	}
 	if more := total - len(changes); more > 0 {
 		fmt.Fprintf(v.out, "  and %s more\n", output.Thousands(uint64(more)))

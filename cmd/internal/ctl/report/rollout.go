@@ -25,7 +25,9 @@ type rolloutNodes struct {
 }
 
 func rolloutOf(m *operatorv1.RolloutStatus) rolloutOutput {
-	return rolloutOutput{m.GetRevision(), m.GetState(), m.GetWave(), m.GetWaves(), rolloutNodes{m.GetNew(), m.GetOld()}, m.GetReason()}
+	return rolloutOutput{
+		m.GetRevision(), m.GetState(), m.GetWave(), m.GetWaves(), rolloutNodes{m.GetNew(), m.GetOld()}, m.GetReason(),
+	}
 }
 
 func ShowRollout(f output.Format, out io.Writer, m *operatorv1.RolloutStatus) error {
@@ -54,7 +56,8 @@ func rolloutLines(m *operatorv1.RolloutStatus) []string {
 
 // DescribeRollout returns the state of a rollout as a sentence.
 func DescribeRollout(m *operatorv1.RolloutStatus) string {
-	nodes := fmt.Sprintf("%d of %s serve revision %d", m.GetNew(), output.Count(int(m.GetNew()+m.GetOld()), "node"), m.GetRevision())
+	nodes := fmt.Sprintf("%d of %s serve revision %d", m.GetNew(), output.Count(int(m.GetNew()+m.GetOld()), "node"),
+		m.GetRevision())
 	reason := ""
 	if m.GetReason() != "" {
 		reason = "; " + output.Printable(m.GetReason())
@@ -66,7 +69,8 @@ func DescribeRollout(m *operatorv1.RolloutStatus) string {
 		return fmt.Sprintf("done: revision %d has reached all waves%s", m.GetRevision(), reason)
 	case "rolled_back", "aborted":
 		if m.GetNew() > 0 {
-			reason = fmt.Sprintf(", still served by %d of %s%s", m.GetNew(), output.Count(int(m.GetNew()+m.GetOld()), "node"), reason)
+			reason = fmt.Sprintf(", still served by %d of %s%s", m.GetNew(), output.Count(int(m.GetNew()+m.GetOld()),
+				"node"), reason)
 		}
 		return fmt.Sprintf("%s: revision %d%s", endStateLabels[m.GetState()], m.GetRevision(), reason)
 	}

@@ -15,8 +15,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// SelectRoutes returns the names of the routes that target refers to. target is a route name, a host, a URL or a path.
-// The error has the code NotFound if there is no such route, and FailedPrecondition if target is ambiguous.
+// SelectRoutes returns the names of the routes that target refers to. target is a route name, a host, a URL
+// or a path. The error has the code NotFound if there is no such route, and FailedPrecondition if target is
+// ambiguous.
 func SelectRoutes(ctx context.Context, c operatorv1.OperatorClient, target string) ([]string, error) {
 	stream, err := c.ListRoutes(ctx, &operatorv1.ListRoutesRequest{})
 	routes, err := client.ReceiveRows(stream, err, (*operatorv1.ListRoutesResponse).GetRoutes)
@@ -37,7 +38,8 @@ func SelectRoutes(ctx context.Context, c operatorv1.OperatorClient, target strin
 	otherSite := func(r *operatorv1.RouteSummary) bool { return !slices.Equal(r.GetHosts(), found[0].GetHosts()) }
 	switch {
 	case host == "" && slices.ContainsFunc(found, otherSite):
-		return nil, status.Errorf(codes.FailedPrecondition, "%q matches routes of different hosts (%s): pass a route name or a URL",
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"%q matches routes of different hosts (%s): pass a route name or a URL",
 			target, output.Printable(output.JoinList(names, false)))
 	case len(found) > 0:
 		return names, nil
@@ -47,8 +49,11 @@ func SelectRoutes(ctx context.Context, c operatorv1.OperatorClient, target strin
 	return selectServingRoute(ctx, c, routes, target, host, path)
 }
 
-// selectServingRoute asks a node which route serves a URL or path, because only nodes implement the matching rules.
-func selectServingRoute(ctx context.Context, c operatorv1.OperatorClient, routes []*operatorv1.RouteSummary, target, host, path string) ([]string, error) {
+// selectServingRoute asks a node which route serves a URL or path, because only nodes implement the
+// matching rules.
+func selectServingRoute(
+	ctx context.Context, c operatorv1.OperatorClient, routes []*operatorv1.RouteSummary, target, host, path string,
+) ([]string, error) {
 	m, err := c.Explain(ctx, &operatorv1.ExplainRequest{Method: "GET", Url: target})
 	if err != nil {
 		return nil, err
@@ -60,7 +65,8 @@ func selectServingRoute(ctx context.Context, c operatorv1.OperatorClient, routes
 	hasHosts := func(r *operatorv1.RouteSummary) bool { return len(r.GetHosts()) > 0 }
 	mayBeTypo := len(path) > 1 || host != "" && slices.ContainsFunc(routes, hasHosts)
 	if r := routes[at]; r.GetPath() == "/" && !hasHosts(r) && mayBeTypo { // a typo must not close every site
-		return nil, status.Errorf(codes.NotFound, "only the catch-all route %q serves %q: pass its name to select it", r.GetName(), target)
+		return nil, status.Errorf(codes.NotFound, "only the catch-all route %q serves %q: pass its name to select it",
+			r.GetName(), target)
 	}
 	return []string{m.GetRoute()}, nil
 }
@@ -85,11 +91,12 @@ func splitTarget(target string) (host, path string, ok bool) {
 }
 
 func noRouteError(target string) error {
-	return status.Errorf(codes.NotFound, "route %.300q: the active config has no route with this name, host or path; to list the routes, run: pyservectl get routes", target)
+	return status.Errorf(codes.NotFound, "route %.300q: the active config has no route with this name, host or "+
+		"path; to list the routes, run: pyservectl get routes", target)
 }
 
-// SelectClosedRoutes returns the routes in maintenance that target refers to. If there are none, it returns target itself,
-// which may be the name of a closed route that has been removed from the config.
+// SelectClosedRoutes returns the routes in maintenance that target refers to. If there are none, it returns
+// target itself, which may be the name of a closed route that has been removed from the config.
 func SelectClosedRoutes(ctx context.Context, c operatorv1.OperatorClient, target string) ([]string, error) {
 	m, err := c.ListMaintenance(ctx, &operatorv1.ListMaintenanceRequest{})
 	if err != nil {

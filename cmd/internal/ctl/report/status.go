@@ -165,7 +165,8 @@ func statusTable(f output.Format, out io.Writer, status Status) error {
 		}
 	}
 	for _, problem := range status.Problems {
-		if _, err := fmt.Fprintf(out, "%s %s\n", p.Paint(output.Red, "problem ("+problem.Kind+"):"), output.Printable(problem.Message)); err != nil {
+		if _, err := fmt.Fprintf(out, "%s %s\n", p.Paint(output.Red, "problem ("+problem.Kind+"):"),
+			output.Printable(problem.Message)); err != nil {
 			return err
 		}
 	}
@@ -229,9 +230,15 @@ func disconnectedHint(status Status) []string {
 	case status.Converged || len(names) == 0:
 		return nil
 	case len(names) == 1:
-		return []string{fmt.Sprintf("%s is disconnected: start it or check its log; to remove it permanently: pyservectl node revoke %[1]s", names[0])}
+		return []string{
+			fmt.Sprintf("%s is disconnected: start it or check its log; to remove it permanently: pyservectl node "+
+				"revoke %[1]s", names[0]),
+		}
 	}
-	return []string{fmt.Sprintf("%d nodes are disconnected: start them or check their logs; to remove one permanently: pyservectl node revoke NAME", len(names))}
+	return []string{
+		fmt.Sprintf("%d nodes are disconnected: start them or check their logs; to remove one permanently: "+
+			"pyservectl node revoke NAME", len(names)),
+	}
 }
 
 func statusSummary(status Status, p output.Painter) string {
@@ -239,9 +246,12 @@ func statusSummary(status Status, p output.Painter) string {
 	case status.Revision == 0:
 		return p.Paint(output.Yellow, "nothing was applied yet: pyservectl apply FILE")
 	case status.Converged:
-		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest), p.Paint(output.Green, "converged, every node serves it"))
+		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest),
+			p.Paint(output.Green, "converged, every node serves it"))
 	case !slices.ContainsFunc(status.Nodes, func(n nodeStatus) bool { return n.State != "left" }):
-		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest), p.Paint(output.Yellow, "no node is available to serve it"))
+		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest),
+			p.Paint(output.Yellow, "no node is available to serve it"))
 	}
-	return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest), p.Paint(output.Yellow, "not converged, not every node serves it"))
+	return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest),
+		p.Paint(output.Yellow, "not converged, not every node serves it"))
 }

@@ -30,7 +30,8 @@ func sampleStatus() Status {
 	return StatusOf(&operatorv1.GetStatusResponse{
 		Revision: 3, Digest: strings.Repeat("ab", 32), Converged: true,
 		Nodes: []*operatorv1.NodeStatus{{
-			Name: "n1", State: "ready", Revision: 3, Digest: strings.Repeat("ab", 32), Listen: "127.0.0.1:8081", Gossip: "alive", Since: since, Version: "v1",
+			Name: "n1", State: "ready", Revision: 3, Digest: strings.Repeat("ab", 32), Listen: "127.0.0.1:8081",
+			Gossip: "alive", Since: since, Version: "v1",
 		}},
 	})
 }
@@ -58,9 +59,12 @@ func TestStatusOfNodeUnknownToControl(t *testing.T) {
 }
 
 func TestStatusShowsNotesOfControl(t *testing.T) {
-	status := StatusOf(&operatorv1.GetStatusResponse{Revision: 3, Digest: strings.Repeat("ab", 32), Notes: []string{"control c1: its disk is full"}})
+	status := StatusOf(&operatorv1.GetStatusResponse{
+		Revision: 3, Digest: strings.Repeat("ab", 32), Notes: []string{"control c1: its disk is full"},
+	})
 	var out bytes.Buffer
-	if err := PrintStatus("table", &out, status); err != nil || !strings.HasPrefix(out.String(), "control c1: its disk is full\n") {
+	if err := PrintStatus("table", &out, status); err != nil ||
+		!strings.HasPrefix(out.String(), "control c1: its disk is full\n") {
 		t.Errorf("%v, printed\n%s", err, out.String())
 	}
 	out.Reset()
@@ -76,7 +80,9 @@ func TestStatusJSONAndYAML(t *testing.T) {
 	if err := PrintStatus(f, &out, sampleStatus()); err != nil {
 		t.Fatal(err)
 	}
-	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, []string{"revision", "digest", "converged", "nodes", "name", "state", "revision", "digest", "listen", "gossip", "note", "since", "version", "listeners", "cluster", "problems"}) {
+	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, []string{"revision", "digest",
+		"converged", "nodes", "name", "state", "revision", "digest", "listen", "gossip", "note", "since",
+		"version", "listeners", "cluster", "problems"}) {
 		t.Errorf("the keys are %v", keys)
 	}
 	var asJSON, asYAML any
@@ -98,7 +104,8 @@ func TestStatusJSONAndYAML(t *testing.T) {
 		t.Errorf("YAML says %s, JSON %s", b, a)
 	}
 	out.Reset()
-	if err := PrintStatus(f, &out, StatusOf(&operatorv1.GetStatusResponse{})); err != nil || !strings.Contains(out.String(), "nodes: []") {
+	if err := PrintStatus(f, &out, StatusOf(&operatorv1.GetStatusResponse{})); err != nil ||
+		!strings.Contains(out.String(), "nodes: []") {
 		t.Errorf("for an empty input: %q, %v", out.String(), err)
 	}
 }
@@ -108,9 +115,14 @@ func TestStatusTable(t *testing.T) {
 	status.Nodes[0].since = time.Time{}
 	status.Nodes = append(status.Nodes, nodeStatus{Name: "n2", State: "rejected", Note: "server.port: in use\n\x1b[31mred"})
 	for format, want := range map[string]string{
-		"table": "NAME  STATE     REVISION  LISTEN          GOSSIP  AGE  NOTE\nn1    ready     3         127.0.0.1:8081  alive   -\nn2    rejected  0         -               -       -    server.port: in use \\x1b[31mred\n\nrevision 3 (abababababab): converged, every node serves it\n",
-		"wide":  "NAME  STATE     REVISION  DIGEST        LISTEN          GOSSIP  AGE  VERSION  NOTE\nn1    ready     3         abababababab  127.0.0.1:8081  alive   -    v1\nn2    rejected  0         -             -               -       -    -        server.port: in use \\x1b[31mred\n\nrevision 3 (abababababab): converged, every node serves it\n",
-		"name":  "n1\nn2\n",
+		"table": "NAME  STATE     REVISION  LISTEN          GOSSIP  AGE  NOTE\nn1    ready     3         " +
+			"127.0.0.1:8081  alive   -\nn2    rejected  0         -               -       -    server.port: in use " +
+			"\\x1b[31mred\n\nrevision 3 (abababababab): converged, every node serves it\n",
+		"wide": "NAME  STATE     REVISION  DIGEST        LISTEN          GOSSIP  AGE  VERSION  NOTE\nn1    ready  " +
+			"   3         abababababab  127.0.0.1:8081  alive   -    v1\nn2    rejected  0         -             - " +
+			"              -       -    -        server.port: in use \\x1b[31mred\n\nrevision 3 (abababababab): " +
+			"converged, every node serves it\n",
+		"name": "n1\nn2\n",
 	} {
 		var out bytes.Buffer
 		if err := PrintStatus(output.Format(format), &out, status); err != nil {
@@ -130,8 +142,12 @@ func TestDisconnectedHint(t *testing.T) {
 	}{
 		{Status{Nodes: []nodeStatus{{Name: "n1", State: "ready"}}}, nil},
 		{Status{Nodes: []nodeStatus{gone}, Converged: true}, nil},
-		{Status{Nodes: []nodeStatus{{Name: "n1", State: "ready"}, gone}}, []string{"n2 is disconnected: start it or check its log; to remove it permanently: pyservectl node revoke n2"}},
-		{Status{Nodes: []nodeStatus{gone, gone}}, []string{"2 nodes are disconnected: start them or check their logs; to remove one permanently: pyservectl node revoke NAME"}},
+		{Status{Nodes: []nodeStatus{{Name: "n1", State: "ready"}, gone}}, []string{
+			"n2 is disconnected: start it or check its log; to remove it permanently: pyservectl node revoke n2",
+		}},
+		{Status{Nodes: []nodeStatus{gone, gone}}, []string{
+			"2 nodes are disconnected: start them or check their logs; to remove one permanently: pyservectl node revoke NAME",
+		}},
 	} {
 		if got := disconnectedHint(tt.status); !slices.Equal(got, tt.want) {
 			t.Errorf("got %q, want %q", got, tt.want)
@@ -146,9 +162,12 @@ func TestStatusSummary(t *testing.T) {
 	}{
 		{Status{}, "nothing was applied yet: pyservectl apply FILE"},
 		{Status{Revision: 2, Digest: "abc"}, "revision 2 (abc): no node is available to serve it"},
-		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{State: "left"}}}, "revision 2 (abc): no node is available to serve it"},
-		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{}}}, "revision 2 (abc): not converged, not every node serves it"},
-		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{}}, Converged: true}, "revision 2 (abc): converged, every node serves it"},
+		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{State: "left"}}},
+			"revision 2 (abc): no node is available to serve it"},
+		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{}}},
+			"revision 2 (abc): not converged, not every node serves it"},
+		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{}}, Converged: true},
+			"revision 2 (abc): converged, every node serves it"},
 	} {
 		if got := statusSummary(tt.status, false); got != tt.want {
 			t.Errorf("got %q, want %q", got, tt.want)

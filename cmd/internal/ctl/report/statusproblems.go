@@ -42,8 +42,8 @@ var problemChecks = []struct {
 
 var errLeaderUnknown = errors.New("a node does not know whether its control node has a leader")
 
-// AddProblems runs all checks. A check that the server does not support becomes a note, and one that fails becomes a
-// problem. They run concurrently because each call waits a second when there is no leader.
+// AddProblems runs all checks. A check that the server does not support becomes a note, and one that fails
+// becomes a problem. They run concurrently because each call waits a second when there is no leader.
 func (o *Status) AddProblems(ctx context.Context, c operatorv1.OperatorClient) {
 	found, errs := make([][]statusProblem, len(problemChecks)), make([]error, len(problemChecks))
 	var group sync.WaitGroup
@@ -136,7 +136,9 @@ func checkRoutes(ctx context.Context, c operatorv1.OperatorClient) (problems []s
 	}
 	for _, name := range order {
 		if outage := describeOutage(routes[name]); outage != "" {
-			problems = append(problems, statusProblem{Subject: name, Message: "route " + name + " has no healthy backend" + outage})
+			problems = append(problems, statusProblem{
+				Subject: name, Message: "route " + name + " has no healthy backend" + outage,
+			})
 		}
 	}
 	return problems, err

@@ -55,30 +55,42 @@ func streamOf[M any](m *M, err error) (grpc.ServerStreamingClient[M], error) {
 	return &oneMessage[M]{message: m, end: func() error { return io.EOF }}, nil
 }
 
-func (s *listingServer) ListControls(context.Context, *operatorv1.ListControlsRequest, ...grpc.CallOption) (*operatorv1.ListControlsResponse, error) {
+func (s *listingServer) ListControls(
+	context.Context, *operatorv1.ListControlsRequest, ...grpc.CallOption,
+) (*operatorv1.ListControlsResponse, error) {
 	if s.controls == nil {
 		return &operatorv1.ListControlsResponse{Controls: []*operatorv1.ControlSummary{{Role: "follower"}, {Role: "leader"}}}, nil
 	}
 	return &operatorv1.ListControlsResponse{Controls: s.controls}, nil
 }
 
-func (s *listingServer) ListCertificates(context.Context, *operatorv1.ListCertificatesRequest, ...grpc.CallOption) (grpc.ServerStreamingClient[operatorv1.ListCertificatesResponse], error) {
+func (s *listingServer) ListCertificates(
+	context.Context, *operatorv1.ListCertificatesRequest, ...grpc.CallOption,
+) (grpc.ServerStreamingClient[operatorv1.ListCertificatesResponse], error) {
 	return streamOf(&operatorv1.ListCertificatesResponse{Certificates: s.certificates}, s.certificateErr)
 }
 
-func (s *listingServer) ListBackends(context.Context, *operatorv1.ListBackendsRequest, ...grpc.CallOption) (grpc.ServerStreamingClient[operatorv1.ListBackendsResponse], error) {
+func (s *listingServer) ListBackends(
+	context.Context, *operatorv1.ListBackendsRequest, ...grpc.CallOption,
+) (grpc.ServerStreamingClient[operatorv1.ListBackendsResponse], error) {
 	return streamOf(&operatorv1.ListBackendsResponse{Backends: s.backends}, nil)
 }
 
-func (s *listingServer) ListRoutes(context.Context, *operatorv1.ListRoutesRequest, ...grpc.CallOption) (grpc.ServerStreamingClient[operatorv1.ListRoutesResponse], error) {
+func (s *listingServer) ListRoutes(
+	context.Context, *operatorv1.ListRoutesRequest, ...grpc.CallOption,
+) (grpc.ServerStreamingClient[operatorv1.ListRoutesResponse], error) {
 	return streamOf(&operatorv1.ListRoutesResponse{Routes: s.routes}, nil)
 }
 
-func (s *listingServer) Explain(context.Context, *operatorv1.ExplainRequest, ...grpc.CallOption) (*operatorv1.ExplainResponse, error) {
+func (s *listingServer) Explain(
+	context.Context, *operatorv1.ExplainRequest, ...grpc.CallOption,
+) (*operatorv1.ExplainResponse, error) {
 	return &operatorv1.ExplainResponse{Route: s.servedBy}, nil
 }
 
-func (s *listingServer) ListMaintenance(context.Context, *operatorv1.ListMaintenanceRequest, ...grpc.CallOption) (*operatorv1.ListMaintenanceResponse, error) {
+func (s *listingServer) ListMaintenance(
+	context.Context, *operatorv1.ListMaintenanceRequest, ...grpc.CallOption,
+) (*operatorv1.ListMaintenanceResponse, error) {
 	m := &operatorv1.ListMaintenanceResponse{}
 	if route, ok := s.closed.Load().(string); ok {
 		m.Routes = []*fleetv1.Maintenance{{Route: route, Until: timestamppb.New(time.Unix(0, 0))}}
@@ -86,7 +98,9 @@ func (s *listingServer) ListMaintenance(context.Context, *operatorv1.ListMainten
 	return m, nil
 }
 
-func (s *listingServer) WatchStatus(ctx context.Context, _ *operatorv1.GetStatusRequest, _ ...grpc.CallOption) (grpc.ServerStreamingClient[operatorv1.GetStatusResponse], error) {
+func (s *listingServer) WatchStatus(
+	ctx context.Context, _ *operatorv1.GetStatusRequest, _ ...grpc.CallOption,
+) (grpc.ServerStreamingClient[operatorv1.GetStatusResponse], error) {
 	end := func() error { <-ctx.Done(); return ctx.Err() }
 	return &oneMessage[operatorv1.GetStatusResponse]{message: &operatorv1.GetStatusResponse{Converged: true}, end: end}, nil
 }
@@ -102,32 +116,59 @@ func TestStatusProblems(t *testing.T) {
 	}
 	date := timestamppb.New(time.Unix(0, 0))
 	certificate := func(state, reason string, expires *timestamppb.Timestamp) *listingServer {
-		return &listingServer{certificates: []*operatorv1.CertificateSummary{{Names: []string{"a.example"}, State: state, Reason: reason, Expires: expires}}}
+		return &listingServer{
+			certificates: []*operatorv1.CertificateSummary{
+				{Names: []string{"a.example"}, State: state, Reason: reason, Expires: expires},
+			},
+		}
 	}
 	for name, tt := range map[string]struct {
 		server *listingServer
 		want   string // the start of the only problem or note; empty for none
 	}{
-		"healthy":                {backends(backend("healthy", 1), backend("unhealthy", 1)), ""},
-		"not checked yet":        {backends(backend("unknown", 1)), ""},
-		"unhealthy and ejected":  {backends(backend("unhealthy", 1), backend("ejected", 1)), "route_down shop: route shop has no healthy backend: a:1 is unhealthy (and 1 more)"},
-		"drained":                {backends(backend("draining", 1)), "route_down shop:"},
-		"weight 0":               {backends(backend("healthy", 0)), "route_down shop:"},
-		"drained and removed":    {backends(&operatorv1.BackendSummary{Address: "a:1", State: "draining"}), ""},
-		"down on one node":       {backends(backend("healthy", 1, "healthy", "unhealthy: refused", "healthy")), "route_down shop: route shop has no healthy backend on n2"},
-		"one backend per node":   {backends(backend("unhealthy", 1, "healthy", "unhealthy"), backend("unhealthy", 1, "unhealthy", "healthy")), ""},
-		"valid certificate":      {certificate("valid", "", date), ""},
-		"first order running":    {certificate("pending", "requested", nil), ""},
-		"failed order":           {certificate("failed", "no DNS record", nil), "certificate a.example: the certificate for a.example could not be issued: no DNS record"},
-		"failed renewal":         {certificate("valid", "not renewed: refused", date), "certificate a.example:"},
-		"expiring":               {certificate("expiring", "", date), "certificate a.example:"},
-		"expired":                {certificate("expired", "", date), "certificate a.example:"},
-		"not valid yet":          {certificate("pending", "", date), "certificate a.example:"},
-		"no leader":              {&listingServer{controls: []*operatorv1.ControlSummary{{Role: "follower", Reachable: true}}}, "no_leader : the control nodes have no leader"},
-		"node without a control": {&listingServer{controls: []*operatorv1.ControlSummary{{Address: "c:1"}}}, "no_leader : the node cannot reach"},
-		"node with a control":    {&listingServer{controls: []*operatorv1.ControlSummary{{}, {Reachable: true}}}, "note: no_leader was not checked"},
-		"older release":          {&listingServer{certificateErr: status.Error(codes.Unimplemented, "")}, "note: certificate was not checked"},
-		"failed check":           {&listingServer{certificateErr: status.Error(codes.Internal, "boom")}, "check_failed certificate: cannot check for certificate: boom"},
+		"healthy":         {backends(backend("healthy", 1), backend("unhealthy", 1)), ""},
+		"not checked yet": {backends(backend("unknown", 1)), ""},
+		"unhealthy and ejected": {
+			backends(backend("unhealthy", 1), backend("ejected", 1)),
+			"route_down shop: route shop has no healthy backend: a:1 is unhealthy (and 1 more)",
+		},
+		"drained":             {backends(backend("draining", 1)), "route_down shop:"},
+		"weight 0":            {backends(backend("healthy", 0)), "route_down shop:"},
+		"drained and removed": {backends(&operatorv1.BackendSummary{Address: "a:1", State: "draining"}), ""},
+		"down on one node": {
+			backends(backend("healthy", 1, "healthy", "unhealthy: refused", "healthy")),
+			"route_down shop: route shop has no healthy backend on n2",
+		},
+		"one backend per node": {
+			backends(backend("unhealthy", 1, "healthy", "unhealthy"), backend("unhealthy", 1, "unhealthy", "healthy")), "",
+		},
+		"valid certificate":   {certificate("valid", "", date), ""},
+		"first order running": {certificate("pending", "requested", nil), ""},
+		"failed order": {
+			certificate("failed", "no DNS record", nil),
+			"certificate a.example: the certificate for a.example could not be issued: no DNS record",
+		},
+		"failed renewal": {certificate("valid", "not renewed: refused", date), "certificate a.example:"},
+		"expiring":       {certificate("expiring", "", date), "certificate a.example:"},
+		"expired":        {certificate("expired", "", date), "certificate a.example:"},
+		"not valid yet":  {certificate("pending", "", date), "certificate a.example:"},
+		"no leader": {
+			&listingServer{controls: []*operatorv1.ControlSummary{{Role: "follower", Reachable: true}}},
+			"no_leader : the control nodes have no leader",
+		},
+		"node without a control": {
+			&listingServer{controls: []*operatorv1.ControlSummary{{Address: "c:1"}}}, "no_leader : the node cannot reach",
+		},
+		"node with a control": {
+			&listingServer{controls: []*operatorv1.ControlSummary{{}, {Reachable: true}}}, "note: no_leader was not checked",
+		},
+		"older release": {
+			&listingServer{certificateErr: status.Error(codes.Unimplemented, "")}, "note: certificate was not checked",
+		},
+		"failed check": {
+			&listingServer{certificateErr: status.Error(codes.Internal, "boom")},
+			"check_failed certificate: cannot check for certificate: boom",
+		},
 	} {
 		o := StatusOf(&operatorv1.GetStatusResponse{Converged: true})
 		o.AddProblems(t.Context(), tt.server)
@@ -157,7 +198,8 @@ func TestStatusProblemsAreBounded(t *testing.T) {
 	server := &listingServer{}
 	server.closed.Store("shop\x1b[2J")
 	for i := range 10_000 {
-		server.backends = append(server.backends, &operatorv1.BackendSummary{Route: fmt.Sprint("/", i), State: "unhealthy", Weight: 1})
+		server.backends = append(server.backends, &operatorv1.BackendSummary{Route: fmt.Sprint("/", i),
+			State: "unhealthy", Weight: 1})
 	}
 	o := sampleStatus()
 	o.AddProblems(t.Context(), server)

@@ -86,7 +86,8 @@ func topTable(out io.Writer, t Top) error {
 			strconv.FormatUint(n.Connections, 10), strconv.FormatUint(n.WebSockets, 10), n.Note)...))
 	}
 	rateHead := []string{"REQ/S", "5XX/S", "4XX/S", "IN/S", "OUT/S", "P50", "P99"}
-	if err := output.Table(out, slices.Concat([]string{"NODE"}, rateHead, []string{"IN FLIGHT", "CONNS", "WEBSOCKETS", "NOTE"}), rows); err != nil {
+	head := slices.Concat([]string{"NODE"}, rateHead, []string{"IN FLIGHT", "CONNS", "WEBSOCKETS", "NOTE"})
+	if err := output.Table(out, head, rows); err != nil {
 		return err
 	}
 	rows = nil
@@ -98,7 +99,9 @@ func topTable(out io.Writer, t Top) error {
 	}
 	rows = nil
 	for _, b := range t.Backends {
-		rows = append(rows, []string{b.Backend, number(b.Requests), number(b.Errors), number(b.Refused), milliseconds(b.P50), milliseconds(b.P99)})
+		rows = append(rows, []string{
+			b.Backend, number(b.Requests), number(b.Errors), number(b.Refused), milliseconds(b.P50), milliseconds(b.P99),
+		})
 	}
 	return printSection(out, []string{"BACKEND", "REQ/S", "5XX/S", "4XX/S", "P50", "P99"}, rows)
 }
@@ -115,7 +118,10 @@ func printSection(out io.Writer, head []string, rows [][]string) error {
 }
 
 func (r topRates) cells() []string {
-	return []string{number(r.Requests), number(r.Errors), number(r.Refused), size(r.Received), size(r.Sent), milliseconds(r.P50), milliseconds(r.P99)}
+	return []string{
+		number(r.Requests), number(r.Errors), number(r.Refused), size(r.Received), size(r.Sent), milliseconds(r.P50),
+		milliseconds(r.P99),
+	}
 }
 
 func number(n float64) string {

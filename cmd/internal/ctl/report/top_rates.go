@@ -75,7 +75,9 @@ func TopOf(before, after map[string]*operatorv1.NodeSample, limit int) Top {
 	slices.SortFunc(out.Nodes, func(a, b topNode) int { return cmp.Compare(a.Name, b.Name) })
 	eachBusiest(routes, limit, func(name string, r topRates) { out.Routes = append(out.Routes, topRoute{name, r}) })
 	eachBusiest(backends, limit, func(address string, r topRates) {
-		out.Backends = append(out.Backends, TopBackend{address, BackendRates{r.Requests, r.Errors, r.Refused, r.P50, r.P95, r.P99}})
+		out.Backends = append(out.Backends, TopBackend{
+			address, BackendRates{r.Requests, r.Errors, r.Refused, r.P50, r.P95, r.P99},
+		})
 	})
 	return out
 }
@@ -170,7 +172,8 @@ func rate(was, now uint64, seconds float64) float64 {
 func (d *rateSum) rates(bounds []float64) topRates {
 	return topRates{
 		Requests: d.requests, Errors: d.errors, Refused: d.refused, Received: d.received, Sent: d.sent,
-		P50: 1000 * quantile(0.5, d.buckets, bounds), P95: 1000 * quantile(0.95, d.buckets, bounds), P99: 1000 * quantile(0.99, d.buckets, bounds),
+		P50: 1000 * quantile(0.5, d.buckets, bounds), P95: 1000 * quantile(0.95, d.buckets, bounds),
+		P99: 1000 * quantile(0.99, d.buckets, bounds),
 	}
 }
 

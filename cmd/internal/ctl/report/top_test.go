@@ -18,7 +18,8 @@ import (
 func sampleAt(at time.Duration, requests uint64, routes ...*fleetv1.RouteCounts) *operatorv1.NodeSample {
 	return &operatorv1.NodeSample{Sample: &fleetv1.Sample{
 		At: durationpb.New(at), Load: &fleetv1.Load{Requests: 3, Tunnels: 4}, Connections: 5, Bounds: []float64{0.001, 0.01},
-		All: &fleetv1.Counts{Requests: requests, Buckets: []uint64{requests, 0, 0}}, Routes: routes, RouteCount: uint32(len(routes)),
+		All: &fleetv1.Counts{Requests: requests, Buckets: []uint64{requests, 0, 0}}, Routes: routes,
+		RouteCount: uint32(len(routes)),
 	}}
 }
 
@@ -42,7 +43,8 @@ func TestTopRatesBetweenTwoSamples(t *testing.T) {
 	if top.Seconds != 2 || len(top.Nodes) != 4 {
 		t.Fatalf("got %+v", top)
 	}
-	if n1 := top.Nodes[0]; n1.Requests != 100 || n1.InFlight != 3 || n1.WebSockets != 4 || n1.Connections != 5 || n1.P50 != 0.5 || n1.Note != "" {
+	if n1 := top.Nodes[0]; n1.Requests != 100 || n1.InFlight != 3 || n1.WebSockets != 4 || n1.Connections != 5 ||
+		n1.P50 != 0.5 || n1.Note != "" {
 		t.Errorf("n1 is %+v", n1)
 	}
 	if n3 := top.Nodes[2]; n3.Requests != 0 || n3.Note == "" {
@@ -66,13 +68,17 @@ func TestTopRatesOfBackends(t *testing.T) {
 		s := sampleAt(at, 0)
 		s.Sample.BackendCount = &all
 		for address, n := range counts {
-			s.Sample.Backends = append(s.Sample.Backends, &fleetv1.BackendCounts{Address: address, Counts: &fleetv1.Counts{Requests: n, Errors: n / 2}})
+			s.Sample.Backends = append(s.Sample.Backends, &fleetv1.BackendCounts{Address: address,
+				Counts: &fleetv1.Counts{Requests: n, Errors: n / 2}})
 		}
 		return s
 	}
-	before := map[string]*operatorv1.NodeSample{"n1": sample(time.Second, 2, map[string]uint64{"a:1": 10}), "n2": sample(time.Second, 1, map[string]uint64{"a:1": 10})}
+	before := map[string]*operatorv1.NodeSample{
+		"n1": sample(time.Second, 2, map[string]uint64{"a:1": 10}), "n2": sample(time.Second, 1, map[string]uint64{"a:1": 10}),
+	}
 	after := map[string]*operatorv1.NodeSample{
-		"n1": sample(3*time.Second, 2, map[string]uint64{"a:1": 30, "b:1": 1000}), "n2": sample(3*time.Second, 2, map[string]uint64{"a:1": 50, "b:1": 4}),
+		"n1": sample(3*time.Second, 2, map[string]uint64{"a:1": 30, "b:1": 1000}),
+		"n2": sample(3*time.Second, 2, map[string]uint64{"a:1": 50, "b:1": 4}),
 	}
 	top := TopOf(before, after, 10).Backends
 	want := []TopBackend{{"a:1", BackendRates{Requests: 30, Errors: 15}}, {"b:1", BackendRates{Requests: 2, Errors: 1}}}
@@ -116,7 +122,9 @@ func TestTopTable(t *testing.T) {
 	var out strings.Builder
 	f := output.Format("table")
 	err := PrintTop(f, &out, Top{
-		Nodes:  []topNode{{Name: "n1", Connections: 2, topRates: topRates{Requests: 1234.4, Errors: 0.5, Sent: 2.5e6, P50: 0.42, P99: 2500}}},
+		Nodes: []topNode{
+			{Name: "n1", Connections: 2, topRates: topRates{Requests: 1234.4, Errors: 0.5, Sent: 2.5e6, P50: 0.42, P99: 2500}},
+		},
 		Routes: []topRoute{{"/a", topRates{Requests: 3}}}, Backends: []TopBackend{{"10.0.0.1:80", BackendRates{Requests: 4}}},
 	})
 	if err != nil {
@@ -135,7 +143,8 @@ func TestTopNodeWithoutSample(t *testing.T) {
 	if err := PrintTop("table", &out, TopOf(looks, looks, 10)); err != nil {
 		t.Fatal(err)
 	}
-	if _, row, _ := strings.Cut(out.String(), "\n"); strings.Contains(strings.TrimPrefix(row, "n1"), "0") || !strings.Contains(row, "gossip has lost it") {
+	if _, row, _ := strings.Cut(out.String(), "\n"); strings.Contains(strings.TrimPrefix(row, "n1"), "0") ||
+		!strings.Contains(row, "gossip has lost it") {
 		t.Errorf("printed\n%s", &out)
 	}
 }

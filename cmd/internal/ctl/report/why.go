@@ -59,7 +59,9 @@ type whyOwn struct {
 }
 
 // WhyBackend prints a node's view of a backend's health.
-func WhyBackend(ctx context.Context, f output.Format, c *client.Conn, request *operatorv1.ExplainBackendRequest, out, notes io.Writer) error {
+func WhyBackend(
+	ctx context.Context, f output.Format, c *client.Conn, request *operatorv1.ExplainBackendRequest, out, notes io.Writer,
+) error {
 	m, err := c.ExplainBackend(ctx, request)
 	if err != nil {
 		return client.RPCError(err)
@@ -74,7 +76,9 @@ func WhyBackend(ctx context.Context, f output.Format, c *client.Conn, request *o
 		return err
 	}
 	if len(w.Backends) == 0 {
-		fmt.Fprintf(notes, "node %s has no route with the backend %s; to list the backends, run: pyservectl get backends\n", output.Printable(w.Node), output.Printable(request.GetAddress()))
+		fmt.Fprintf(notes,
+			"node %s has no route with the backend %s; to list the backends, run: pyservectl get backends\n",
+			output.Printable(w.Node), output.Printable(request.GetAddress()))
 		return ErrNegative
 	}
 	return nil
@@ -84,8 +88,10 @@ func whyOf(m *operatorv1.ExplainBackendResponse) whyOutput {
 	w := whyOutput{Node: m.GetNode(), Revision: m.GetRevision(), Backends: []whyBackend{}}
 	for _, e := range m.GetBackends() {
 		b := whyBackend{
-			Address: e.GetStatus().GetAddress(), Routes: append([]string{}, e.GetRoutes()...), Check: e.GetCheck(), State: stateName(e.GetStatus().GetState()),
-			Reason: e.GetStatus().GetReason(), Since: output.RFC3339(e.GetStatus().GetSince()), DecidedBy: e.GetDecidedBy(), Members: e.GetMembers(),
+			Address: e.GetStatus().GetAddress(), Routes: append([]string{}, e.GetRoutes()...), Check: e.GetCheck(),
+			State:  stateName(e.GetStatus().GetState()),
+			Reason: e.GetStatus().GetReason(), Since: output.RFC3339(e.GetStatus().GetSince()),
+			DecidedBy: e.GetDecidedBy(), Members: e.GetMembers(),
 			Probers: append([]string{}, e.GetProbers()...), Role: e.GetRole(), Refused: e.GetRefused(), Votes: []whyVote{},
 		}
 		if own := e.GetOwn(); own != nil {
@@ -226,12 +232,16 @@ func showFailed(f output.Format, out io.Writer, m *operatorv1.ExplainFailureResp
 
 func FailedRequestOf(node string, m *fleetv1.FailedRequest) FailedRequest {
 	f := FailedRequest{
-		RequestID: m.GetRequestId(), Node: node, Time: output.RFC3339(m.GetBegun()), Took: shortDuration(m.GetTook().AsDuration()), Method: m.GetMethod(), Host: m.GetHost(),
-		Path: m.GetPath(), Client: m.GetClient(), Route: m.GetRoute(), Status: m.GetStatus(), Class: m.GetClass(), Reason: m.GetSentence(), Error: m.GetError(),
+		RequestID: m.GetRequestId(), Node: node, Time: output.RFC3339(m.GetBegun()),
+		Took: shortDuration(m.GetTook().AsDuration()), Method: m.GetMethod(), Host: m.GetHost(),
+		Path: m.GetPath(), Client: m.GetClient(), Route: m.GetRoute(), Status: m.GetStatus(), Class: m.GetClass(),
+		Reason: m.GetSentence(), Error: m.GetError(),
 		Setting: m.GetSetting(), Attempts: []failedAttempt{},
 	}
 	for _, a := range m.GetAttempts() {
-		f.Attempts = append(f.Attempts, failedAttempt{a.GetBackend(), shortDuration(a.GetTook().AsDuration()), a.GetStatus(), a.GetError()})
+		f.Attempts = append(f.Attempts, failedAttempt{
+			a.GetBackend(), shortDuration(a.GetTook().AsDuration()), a.GetStatus(), a.GetError(),
+		})
 	}
 	return f
 }

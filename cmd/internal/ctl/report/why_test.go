@@ -24,11 +24,17 @@ import (
 func sampleWhy() whyOutput {
 	at := timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
 	return whyOf(&operatorv1.ExplainBackendResponse{Node: "n4", Revision: 3, Backends: []*fleetv1.Evidence{{
-		Status: &fleetv1.BackendStatus{Address: "10.0.0.1:80", State: fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, Reason: "connection\x1b refused", Since: at},
-		Routes: []string{"/a", "/b"}, Check: "tcp every 5s", DecidedBy: "majority", Members: 5, Probers: []string{"n1", "n2", "n3"}, Role: "listens",
+		Status: &fleetv1.BackendStatus{
+			Address: "10.0.0.1:80", State: fleetv1.BackendState_BACKEND_STATE_UNHEALTHY,
+			Reason: "connection\x1b refused", Since: at,
+		},
+		Routes: []string{"/a", "/b"}, Check: "tcp every 5s", DecidedBy: "majority", Members: 5,
+		Probers: []string{"n1", "n2", "n3"}, Role: "listens",
 		Votes: []*fleetv1.Vote{
-			{Node: "n1", State: "unhealthy", Reason: "connection refused", Since: at, Age: durationpb.New(1234 * time.Millisecond), Counted: true},
-			{Node: "n2", State: "unhealthy", Reason: "connection refused", Since: at, Age: durationpb.New(time.Second), Counted: true},
+			{Node: "n1", State: "unhealthy", Reason: "connection refused", Since: at,
+				Age: durationpb.New(1234 * time.Millisecond), Counted: true},
+			{Node: "n2", State: "unhealthy", Reason: "connection refused", Since: at, Age: durationpb.New(time.Second),
+				Counted: true},
 			{Node: "n3", State: "unsure", Since: at, Age: durationpb.New(2 * time.Second)},
 		},
 	}}})
@@ -65,13 +71,15 @@ func TestWhyJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	keys := outputtest.KeysOf(t, out.Bytes())
-	for _, key := range []string{"node", "revision", "backends", "address", "routes", "check", "state", "reason", "since", "decided_by", "probers", "votes", "counted", "own", "refused"} {
+	for _, key := range []string{"node", "revision", "backends", "address", "routes", "check", "state",
+		"reason", "since", "decided_by", "probers", "votes", "counted", "own", "refused"} {
 		if !slices.Contains(keys, key) {
 			t.Errorf("the keys are %v, without %s", keys, key)
 		}
 	}
 	out.Reset()
-	if err := printWhy(f, &out, whyOf(&operatorv1.ExplainBackendResponse{})); err != nil || !strings.Contains(out.String(), `"backends": []`) {
+	if err := printWhy(f, &out, whyOf(&operatorv1.ExplainBackendResponse{})); err != nil ||
+		!strings.Contains(out.String(), `"backends": []`) {
 		t.Errorf("for an empty input: %s, %v", out.String(), err)
 	}
 }
@@ -82,11 +90,15 @@ type knowsRequest struct {
 	id string
 }
 
-func (k knowsRequest) ExplainBackend(context.Context, *operatorv1.ExplainBackendRequest, ...grpc.CallOption) (*operatorv1.ExplainBackendResponse, error) {
+func (k knowsRequest) ExplainBackend(
+	context.Context, *operatorv1.ExplainBackendRequest, ...grpc.CallOption,
+) (*operatorv1.ExplainBackendResponse, error) {
 	return &operatorv1.ExplainBackendResponse{Node: "n1"}, nil
 }
 
-func (k knowsRequest) ExplainFailure(_ context.Context, m *operatorv1.ExplainFailureRequest, _ ...grpc.CallOption) (*operatorv1.ExplainFailureResponse, error) {
+func (k knowsRequest) ExplainFailure(
+	_ context.Context, m *operatorv1.ExplainFailureRequest, _ ...grpc.CallOption,
+) (*operatorv1.ExplainFailureResponse, error) {
 	if m.GetRequestId() != k.id {
 		return nil, status.Error(codes.NotFound, "no node knows the request")
 	}
@@ -97,10 +109,12 @@ func (k knowsRequest) ExplainFailure(_ context.Context, m *operatorv1.ExplainFai
 func TestWhyFindsRequestsWithIDsLikeBackends(t *testing.T) {
 	c := &client.Conn{OperatorClient: knowsRequest{id: "abc:42"}}
 	var out, notes bytes.Buffer
-	if err := WhyBackend(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:42"}, &out, &notes); err != nil || !strings.Contains(out.String(), "502") {
+	if err := WhyBackend(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:42"}, &out,
+		&notes); err != nil || !strings.Contains(out.String(), "502") {
 		t.Errorf("%v: %s%s", err, out.String(), notes.String())
 	}
-	if err := WhyBackend(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:43"}, &out, &notes); err != ErrNegative || !strings.Contains(notes.String(), "no route with the backend abc:43") {
+	if err := WhyBackend(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:43"}, &out,
+		&notes); err != ErrNegative || !strings.Contains(notes.String(), "no route with the backend abc:43") {
 		t.Errorf("an unknown one: %v: %s", err, notes.String())
 	}
 }

@@ -19,7 +19,8 @@ const acceptOfPrometheus = "application/openmetrics-text;version=1.0.0;q=0.5,app
 // Prometheus prefers OpenMetrics, so enabling tracing must not change the series.
 func TestOpenMetricsSeriesMatchTextFormat(t *testing.T) {
 	registry, tracing := NewRegistry(), false
-	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "seconds", Buckets: []float64{0.5, 1, 10, 1e7}}, []string{"route"})
+	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "seconds",
+		Buckets: []float64{0.5, 1, 10, 1e7}}, []string{"route"})
 	for _, route := range []string{"/a", "1.0", `,le="1.0`} {
 		seconds.WithLabelValues(route).(prometheus.ExemplarObserver).ObserveWithExemplar(0.7, prometheus.Labels{"trace_id": "4b"})
 	}
@@ -43,7 +44,8 @@ func TestOpenMetricsSeriesMatchTextFormat(t *testing.T) {
 	if !slices.Equal(before, after) || len(after) < 30 {
 		t.Errorf("the series are\n%s\nbefore:\n%s", strings.Join(after, "\n"), strings.Join(before, "\n"))
 	}
-	if want := `seconds_bucket{route="/a",le="1"} 1 # {trace_id="4b"} 0.7`; !strings.Contains(text, want) || !strings.HasSuffix(text, "# EOF\n") {
+	if want := `seconds_bucket{route="/a",le="1"} 1 # {trace_id="4b"} 0.7`; !strings.Contains(text, want) ||
+		!strings.HasSuffix(text, "# EOF\n") {
 		t.Errorf("%s is missing in\n%s", want, text)
 	}
 }

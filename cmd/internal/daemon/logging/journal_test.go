@@ -18,7 +18,8 @@ func TestJournalGetsPriorities(t *testing.T) {
 			records := logTo(t, format, journal)
 			for i, want := range []string{"<7>", "<6>", "<4>", "<3>"} {
 				if got := strings.HasPrefix(records[i], want); got != journal || !journal && strings.HasPrefix(records[i], "<") {
-					t.Errorf("%s, to the journal: %v: the record is %s, want it to begin with %s only in the journal", format, journal, records[i], want)
+					t.Errorf("%s, to the journal: %v: the record is %s, want it to begin with %s only in the journal",
+						format, journal, records[i], want)
 				}
 			}
 		}

@@ -108,8 +108,8 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 	}
 }
 
-// gcPercent lowers GOGC from 100 to 25 as large buffers take over the heap. They have no pointers, so the additional
-// collections are cheap.
+// gcPercent lowers GOGC from 100 to 25 as large buffers take over the heap. They have no pointers, so the
+// additional collections are cheap.
 func gcPercent(used budget.Amounts, live int64) int {
 	buffers := used.Total() - used[budget.Requests]
 	if buffers < 32<<20 {

@@ -44,7 +44,8 @@ func cgroupLimit(system fs.FS) int64 {
 		for group := path.Clean("/" + fields[2]); ; group = path.Dir(group) {
 			for _, file := range files {
 				text, _ := fs.ReadFile(system, path.Join(root, group, file))
-				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 { // "max" means unlimited
+				// "max" means unlimited
+				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 {
 					limit = min(limit, n)
 				}
 			}

@@ -25,7 +25,9 @@ func TestMemoryLimitOfContainer(t *testing.T) {
 			"proc/self/cgroup":                           "9:cpu,cpuacct:/kubepods/a\n8:memory:/kubepods/a\n0::/\n",
 			"sys/fs/cgroup/memory/memory.limit_in_bytes": "268435456\n",
 		}, 256 * mib},
-		"no limit":         {map[string]string{"proc/self/cgroup": "0::/a\n", "sys/fs/cgroup/a/memory.max": "max\n"}, math.MaxInt64},
+		"no limit": {
+			map[string]string{"proc/self/cgroup": "0::/a\n", "sys/fs/cgroup/a/memory.max": "max\n"}, math.MaxInt64,
+		},
 		"no control group": {nil, math.MaxInt64},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -31,7 +31,8 @@ func tcpSockets(first, count int) (sockets []*net.TCPListener, err error) {
 		file.Close()
 		tcp, ok := l.(*net.TCPListener)
 		if !ok {
-			return nil, fmt.Errorf("socket %d of the systemd socket unit is not a TCP socket: use ListenStream= with a port (%v)", fd-first+1, err)
+			return nil, fmt.Errorf("socket %d of the systemd socket unit is not a TCP socket: use ListenStream= "+
+				"with a port (%v)", fd-first+1, err)
 		}
 		sockets = append(sockets, tcp)
 	}

@@ -45,10 +45,12 @@ func NotifyReady(logger *slog.Logger) {
 	}
 }
 
-// ExtendStopTimeout asks systemd to wait for a drain. server.timeouts may allow more time than the unit's TimeoutStopSec.
+// ExtendStopTimeout asks systemd to wait for a drain. server.timeouts may allow more time than the unit's
+// TimeoutStopSec.
 func ExtendStopTimeout(limit time.Duration, logger *slog.Logger) {
 	if err := Notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", limit.Microseconds())); err != nil {
-		logger.Warn("cannot extend the stop timeout; systemd may kill this process during the drain", "needs", limit, "error", err)
+		logger.Warn("cannot extend the stop timeout; systemd may kill this process during the drain",
+			"needs", limit, "error", err)
 	}
 }
 

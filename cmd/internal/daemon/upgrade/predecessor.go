@@ -257,7 +257,9 @@ func (p *Predecessor) ClientSockets() (inherited []node.ListenSocket, err error)
 		if err != nil {
 			return nil, err
 		}
-		inherited = append(inherited, node.ListenSocket{Socket: l, Listener: cmp.Or(s.Listener, config.ListenerName), Address: s.Address, Hold: p.serving})
+		inherited = append(inherited, node.ListenSocket{
+			Socket: l, Listener: cmp.Or(s.Listener, config.ListenerName), Address: s.Address, Hold: p.serving,
+		})
 	}
 	return inherited, nil
 }

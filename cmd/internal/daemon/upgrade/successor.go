@@ -179,7 +179,8 @@ func (u *Upgrader) Wait() {
 	}
 	select {
 	case <-u.replaced:
-		u.logger.Info("replaced: waiting for open requests and tunnels; SIGTERM closes the tunnels, a second signal exits immediately")
+		u.logger.Info("replaced: waiting for open requests and tunnels; SIGTERM closes the tunnels, a second " +
+			"signal exits immediately")
 		u.retire()
 	default:
 		u.logger.Info("stopping: waiting for open requests; a second signal exits immediately")

@@ -84,14 +84,18 @@ func (s *site) readPage(name string) error {
 		return err
 	}
 	context := parser.NewContext(parser.WithIDs(anchors{}))
-	p := &page{path: name, source: source, document: s.markdown.Parser().Parse(text.NewReader(source), parser.WithContext(context))}
+	p := &page{
+		path: name, source: source, document: s.markdown.Parser().Parse(text.NewReader(source), parser.WithContext(context)),
+	}
 	for node := p.document.FirstChild(); node != nil; node = node.NextSibling() {
 		heading, ok := node.(*ast.Heading)
 		if !ok {
 			continue
 		}
 		id, _ := heading.AttributeString("id")
-		p.sections = append(p.sections, section{anchor: string(id.([]byte)), title: plainText(heading, source), level: heading.Level})
+		p.sections = append(p.sections, section{
+			anchor: string(id.([]byte)), title: plainText(heading, source), level: heading.Level,
+		})
 	}
 	if len(p.sections) == 0 || p.sections[0].level != 1 {
 		return fmt.Errorf("%s does not begin with a title", name)

@@ -25,10 +25,11 @@ func writeManual(t *testing.T, files map[string]string) string {
 
 func TestLinks(t *testing.T) {
 	root, out := writeManual(t, map[string]string{
-		"README.md":        "# Tool\n\n[a](docs/a.md#what-is-it)",
-		"LICENSE":          "",
-		"docs/README.md":   "# Manual\n\n## Start\n\n- [A](a.md)",
-		"docs/a.md":        "# A\n\n## What is `it`?\n\n## What is it\n\n[1](#what-is-it-1) [2](sub/b.md#b) [3](../LICENSE) [4](README.md)",
+		"README.md":      "# Tool\n\n[a](docs/a.md#what-is-it)",
+		"LICENSE":        "",
+		"docs/README.md": "# Manual\n\n## Start\n\n- [A](a.md)",
+		"docs/a.md": "# A\n\n## What is `it`?\n\n## What is it\n\n[1](#what-is-it-1) [2](sub/b.md#b) " +
+			"[3](../LICENSE) [4](README.md)",
 		"docs/sub/b.md":    "# B\n\n[1](../a.md#what-is-it)",
 		"docs/sub/b2.json": "{}",
 	}), t.TempDir()
@@ -37,7 +38,9 @@ func TestLinks(t *testing.T) {
 	}
 	for name, links := range map[string][]string{
 		"index.html": {`"a.html"`, `<h2>More</h2>`, `"sub/b.html"`}, // not listed in the contents
-		"a.html":     {`"a.html#what-is-it-1"`, `"sub/b.html#b"`, `"` + repository + `LICENSE"`, `"index.html"`, `aria-current="page">A<`},
+		"a.html": {
+			`"a.html#what-is-it-1"`, `"sub/b.html#b"`, `"` + repository + `LICENSE"`, `"index.html"`, `aria-current="page">A<`,
+		},
 		"sub/b.html": {`"../a.html#what-is-it"`, `"../style.css"`, `"../sub/b.html"`},
 	} {
 		page, err := os.ReadFile(filepath.Join(out, name))

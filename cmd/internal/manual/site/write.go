@@ -94,7 +94,8 @@ func (s *site) navigation(current *page, top string) (groups []navigation) {
 		_ = ast.Walk(node, func(n ast.Node, entering bool) (ast.WalkStatus, error) { // the callback never fails
 			link, ok := n.(*ast.Link)
 			if ok && entering && !strings.Contains(string(link.Destination), "://") {
-				group.Links = append(group.Links, s.navigationLink(string(link.Destination), plainText(link, index.source), current, top))
+				group.Links = append(group.Links, s.navigationLink(string(link.Destination),
+					plainText(link, index.source), current, top))
 			}
 			return ast.WalkContinue, nil
 		})
@@ -113,7 +114,9 @@ func (s *site) navigationLink(address, title string, current *page, top string) 
 	link := navigationLink{Title: title, Address: top + address, Current: address == webPath(current.path)}
 	for _, section := range current.sections {
 		if link.Current && section.level == 2 {
-			link.Sections = append(link.Sections, navigationLink{Title: section.title, Address: path.Base(address) + "#" + section.anchor})
+			link.Sections = append(link.Sections, navigationLink{
+				Title: section.title, Address: path.Base(address) + "#" + section.anchor,
+			})
 		}
 	}
 	return link

@@ -114,7 +114,8 @@ type file struct {
 	content []byte
 }
 
-// systemFiles returns a minimal root file system. A new volume mounted at /data inherits that directory's owner.
+// systemFiles returns a minimal root file system. A new volume mounted at /data inherits that directory's
+// owner.
 func systemFiles() []file {
 	return []file{
 		{name: "data/", mode: 0o700, owner: nonroot},
