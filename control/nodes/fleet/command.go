@@ -44,14 +44,14 @@ type command struct {
 // [ErrNotConnected], [ErrBusy] or [ErrDisconnected], or with the cause of ctx: old nodes do not respond at all.
 func (f *Fleet) SendCommand(ctx context.Context, name string, m *fleetv1.NodeCommand) (*fleetv1.NodeResult, error) {
 	if fl := f.followerOf(name); fl != nil {
-		return f.sendViaFollower(ctx, fl, name, m)
+		return fl.sendCommand(ctx, name, m)
 	}
 	c := &command{m: m, result: make(chan *fleetv1.NodeResult, 1)}
 	s, err := f.enqueue(name, c)
 	if err != nil {
 		return nil, fmt.Errorf("node %s %w", name, err)
 	}
-	defer f.dropCommand(s, c)
+	defer s.dropCommand(c)
 	select {
 	case result := <-c.result:
 		return result, nil
@@ -76,7 +76,60 @@ func (f *Fleet) followerOf(name string) *follower {
 	return fl
 }
 
-func (f *Fleet) sendViaFollower(ctx context.Context, fl *follower, name string, m *fleetv1.NodeCommand) (*fleetv1.NodeResult, error) {
+func (f *Fleet) enqueue(name string, c *command) (*session, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := f.sessions[name]
+	switch {
+	case s == nil:
+		return nil, ErrNotConnected
+	case len(s.commands) >= maxCommands:
+		return nil, ErrBusy
+	}
+	f.lastCommandID++
+	c.m.Id = f.lastCommandID
+	s.commands[c.m.Id] = c
+	s.wakeUp()
+	return s, nil
+}
+
+func (s *session) dropCommand(c *command) {
+	s.fleet.mu.Lock()
+	defer s.fleet.mu.Unlock()
+	delete(s.commands, c.m.GetId())
+}
+
+// nextCommand returns the function that sends the next command to a node, or nil. Offers have priority.
+func (s *session) nextCommand() func() error {
+	s.fleet.mu.Lock()
+	defer s.fleet.mu.Unlock()
+	for _, c := range s.commands {
+		if !c.sent {
+			c.sent = true
+			return func() error {
+				return s.transmit(&fleetv1.ToNode{Message: &fleetv1.ToNode_Question{Question: c.m}})
+			}
+		}
+	}
+	return nil
+}
+
+// handleResult delivers a result to its waiting caller, if there still is one. The caller holds mu.
+func (s *session) handleResult(m *fleetv1.NodeResult) {
+	c := s.commands[m.GetId()]
+	if c == nil || !c.sent {
+		return
+	}
+	delete(s.commands, m.GetId())
+	m.Backends = m.Backends[:min(len(m.Backends), maxResultBackends)]
+	if proto.Size(m) > maxResultBytes {
+		m = &fleetv1.NodeResult{Id: m.GetId(), Reason: "the node's result is too long to be shown"}
+	}
+	c.result <- m
+}
+
+func (fl *follower) sendCommand(ctx context.Context, name string, m *fleetv1.NodeCommand) (*fleetv1.NodeResult, error) {
+	f := fl.fleet
 	result := make(chan *replicav1.Answered, 1)
 	f.mu.Lock()
 	if len(fl.pendingCommands) >= maxFollowerCommands {
@@ -107,56 +160,4 @@ func (f *Fleet) sendViaFollower(ctx context.Context, fl *follower, name string, 
 	case <-ctx.Done():
 		return nil, fmt.Errorf("node %s did not respond in time: %w", name, context.Cause(ctx))
 	}
-}
-
-func (f *Fleet) enqueue(name string, c *command) (*session, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	s := f.sessions[name]
-	switch {
-	case s == nil:
-		return nil, ErrNotConnected
-	case len(s.commands) >= maxCommands:
-		return nil, ErrBusy
-	}
-	f.lastCommandID++
-	c.m.Id = f.lastCommandID
-	s.commands[c.m.Id] = c
-	s.wakeUp()
-	return s, nil
-}
-
-func (f *Fleet) dropCommand(s *session, c *command) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	delete(s.commands, c.m.GetId())
-}
-
-// nextNodeCommand returns the function that sends the next command to a node, or nil. Offers have priority.
-func (f *Fleet) nextNodeCommand(s *session) func() error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, c := range s.commands {
-		if !c.sent {
-			c.sent = true
-			return func() error {
-				return f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Question{Question: c.m}})
-			}
-		}
-	}
-	return nil
-}
-
-// handleResult delivers a result to its waiting caller, if there still is one. The caller holds mu.
-func (s *session) handleResult(m *fleetv1.NodeResult) {
-	c := s.commands[m.GetId()]
-	if c == nil || !c.sent {
-		return
-	}
-	delete(s.commands, m.GetId())
-	m.Backends = m.Backends[:min(len(m.Backends), maxResultBackends)]
-	if proto.Size(m) > maxResultBytes {
-		m = &fleetv1.NodeResult{Id: m.GetId(), Reason: "the node's result is too long to be shown"}
-	}
-	c.result <- m
 }

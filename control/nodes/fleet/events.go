@@ -19,13 +19,13 @@ func connectMessage(s *session) string {
 
 // journalRefusal records a refusal, but not again while the node repeats it: the bundle is offered every few seconds.
 // The caller holds mu.
-func (f *Fleet) journalRefusal(s *session, target *Target, refusals []*fleetv1.Refusal) {
+func (s *session) journalRefusal(target *Target, refusals []*fleetv1.Refusal) {
 	text := fmt.Sprintf("revision %d: %s", target.Release.GetRevision(), describeRefusals(refusals))
 	if s.journaledRefusal == text {
 		return
 	}
 	s.journaledRefusal = text
-	f.journalEvent(s, journal.NodeRefused, s.name, text)
+	s.journalEvent(journal.NodeRefused, s.name, text)
 }
 
 // One node may add maxNodeEvents to the journal per eventWindow, so that it cannot displace the events of others.
@@ -43,7 +43,8 @@ type eventBudget struct {
 
 // journalEvent records an event that a node reported, or only counts it if the node has used up its budget. The caller
 // holds mu.
-func (f *Fleet) journalEvent(s *session, kind journal.Kind, subject, message string) {
+func (s *session) journalEvent(kind journal.Kind, subject, message string) {
+	f := s.fleet
 	budget, now := &s.eventBudget, f.options.Now()
 	if now.Sub(budget.since) >= eventWindow {
 		if budget.dropped > 0 {
@@ -100,7 +101,7 @@ func (t *transitions) add(before, now *fleetv1.BackendStatus) {
 }
 
 // journalTransitions records the transitions. The caller holds mu.
-func (f *Fleet) journalTransitions(s *session, t transitions) {
+func (s *session) journalTransitions(t transitions) {
 	more := map[journal.Kind]int{}
 	for i, one := range t.order {
 		kind := journal.BackendUp
@@ -115,11 +116,11 @@ func (f *Fleet) journalTransitions(s *session, t transitions) {
 		if one.reason != "" {
 			text += ": " + one.reason
 		}
-		f.journalEvent(s, kind, one.address, text+"; "+routesText(t.routes[one]))
+		s.journalEvent(kind, one.address, text+"; "+routesText(t.routes[one]))
 	}
 	for _, kind := range []journal.Kind{journal.BackendDown, journal.BackendUp} {
 		if more[kind] > 0 {
-			f.journalEvent(s, kind, fmt.Sprintf("%d more", more[kind]), "node "+s.name)
+			s.journalEvent(kind, fmt.Sprintf("%d more", more[kind]), "node "+s.name)
 		}
 	}
 }

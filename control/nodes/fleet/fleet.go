@@ -241,7 +241,7 @@ func (f *Fleet) Propose(t *Target) []string {
 	f.proposalNonce = f.nonce
 	for name, s := range f.sessions {
 		f.offeredTo[name] = s
-		if log := f.refuseUnsupported(s, t); log != nil { // now, so that the apply names all such nodes
+		if log := s.refuseUnsupported(t); log != nil { // now, so that the apply names all such nodes
 			logs = append(logs, log)
 		}
 	}
@@ -350,7 +350,8 @@ func (f *Fleet) notify() {
 }
 
 // wanted returns what a node should prepare or serve. The caller holds mu.
-func (f *Fleet) wanted(s *session) *Target {
+func (s *session) wanted() *Target {
+	f := s.fleet
 	if f.proposed != nil && f.offeredTo[s.name] == s {
 		return f.proposed
 	}

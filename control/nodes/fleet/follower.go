@@ -308,11 +308,11 @@ func (f *Fleet) reports(proposed *Target, nonce uint64) []*replicav1.NodeReport 
 		out = append(out, reportOf(n))
 	}
 	for _, s := range f.sessions {
-		r := reportOf(f.view(s))
-		r.BootId, r.Silent = s.bootID, f.silent(s)
+		r := reportOf(s.view())
+		r.BootId, r.Silent = s.bootID, s.silent()
 		if proposed != nil && f.proposed == proposed {
 			r.Proposal = nonce
-			r.State = f.proposalState(s, proposed)
+			r.State = s.proposalState(proposed)
 		}
 		out = append(out, r)
 	}
@@ -320,9 +320,9 @@ func (f *Fleet) reports(proposed *Target, nonce uint64) []*replicav1.NodeReport 
 }
 
 // proposalState returns a node's state for a proposal. The caller holds mu.
-func (f *Fleet) proposalState(s *session, t *Target) replicav1.ProposalState {
+func (s *session) proposalState(t *Target) replicav1.ProposalState {
 	switch {
-	case f.offeredTo[s.name] != s:
+	case s.fleet.offeredTo[s.name] != s:
 		return replicav1.ProposalState_PROPOSAL_STATE_UNSPECIFIED
 	case s.refused != nil && s.refused.target == t:
 		return replicav1.ProposalState_PROPOSAL_STATE_REFUSED

@@ -138,8 +138,8 @@ func (i *issuedEntries) lacksIssued(has issuedState) (since uint64, lacks bool) 
 }
 
 // issuedUpdate returns the function that sends the certificates and challenges that a node lacks, or nil. The caller holds mu.
-func (f *Fleet) issuedUpdate(s *session) func() error {
-	current := f.issued
+func (s *session) issuedUpdate() func() error {
+	current := s.fleet.issued
 	if current == nil || s.issued == nil {
 		return nil
 	}
@@ -156,20 +156,20 @@ func (f *Fleet) issuedUpdate(s *session) func() error {
 		update = &sharedIssued{}
 		current.updates[since] = update
 	}
-	return func() error { return f.sendIssued(s, update.messages(current, since)) }
+	return func() error { return s.sendIssued(update.messages(current, since)) }
 }
 
-func (f *Fleet) sendIssued(s *session, parts []*fleetv1.ToNode) error {
+func (s *session) sendIssued(parts []*fleetv1.ToNode) error {
 	if len(parts) > 1 {
 		select {
-		case f.fullSends <- struct{}{}:
-			defer func() { <-f.fullSends }()
+		case s.fleet.fullSends <- struct{}{}:
+			defer func() { <-s.fleet.fullSends }()
 		case <-s.ctx.Done():
 			return context.Cause(s.ctx)
 		}
 	}
 	for _, part := range parts {
-		if err := f.transmit(s, part); err != nil {
+		if err := s.transmit(part); err != nil {
 			return err
 		}
 	}

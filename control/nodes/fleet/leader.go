@@ -50,6 +50,7 @@ type Follower struct {
 
 // follower is the leader's side of a stream. The fleet's mu guards all fields after the first group.
 type follower struct {
+	fleet  *Fleet
 	id     string
 	name   string
 	stream FollowerStream
@@ -85,7 +86,7 @@ func (f *Fleet) ServeFollower(name string, stream FollowerStream) error {
 	}
 	ctx, end := context.WithCancelCause(stream.Context())
 	fl := &follower{
-		id: first.GetAttendance().GetServerId(), name: name, stream: stream, ctx: ctx, end: end,
+		fleet: f, id: first.GetAttendance().GetServerId(), name: name, stream: stream, ctx: ctx, end: end,
 		wake: make(chan struct{}, 1), nodes: map[string]*remoteNode{}, copies: copies{}, lastReceived: f.options.Now(),
 		pendingCommands: map[uint64]chan *replicav1.Answered{},
 		commandVersion:  first.GetAttendance().GetCommandVersion(),
@@ -113,12 +114,12 @@ func (f *Fleet) addFollower(fl *follower) error {
 	}
 	if old := f.followers[fl.id]; old != nil {
 		old.end(ErrSuperseded)
-		f.disconnectNodes(old)
+		old.disconnectNodes()
 	}
 	f.followers[fl.id] = fl
 	f.options.Journal.Add(journal.ControlConnected, fl.name, "it is a follower of this control")
-	f.group.Go(func() { fl.end(f.sendTo(fl)) })
-	f.group.Go(func() { fl.end(f.receiveFrom(fl)) })
+	f.group.Go(func() { fl.end(fl.send()) })
+	f.group.Go(func() { fl.end(fl.receive()) })
 	fl.wakeUp()
 	f.notify()
 	return nil
@@ -129,7 +130,7 @@ func (f *Fleet) removeFollower(fl *follower) {
 	defer f.mu.Unlock()
 	if f.followers[fl.id] == fl {
 		delete(f.followers, fl.id)
-		f.disconnectNodes(fl)
+		fl.disconnectNodes()
 		f.options.Journal.Add(journal.ControlGone, fl.name, "its connection ended: "+context.Cause(fl.ctx).Error())
 		f.notify()
 	}
@@ -166,7 +167,8 @@ func (fl *follower) wakeUp() {
 	}
 }
 
-func (f *Fleet) receiveFrom(fl *follower) error {
+func (fl *follower) receive() error {
+	f := fl.fleet
 	for {
 		m, err := fl.stream.Recv()
 		if err != nil {
@@ -186,7 +188,7 @@ func (f *Fleet) receiveFrom(fl *follower) error {
 			fl.sealDigest = keysDigest(m.Attendance.GetSealKeys())
 			fl.releaseDigest = keysDigest(m.Attendance.GetReleaseKeys())
 		case *replicav1.FromFollower_Node:
-			f.applyReport(fl, m.Node)
+			fl.applyReport(m.Node)
 		case *replicav1.FromFollower_Answered:
 			if result := fl.pendingCommands[m.Answered.GetId()]; result != nil {
 				delete(fl.pendingCommands, m.Answered.GetId())
@@ -203,8 +205,8 @@ func (fl *follower) queueEndNode(m *replicav1.EndNode) {
 	fl.wakeUp()
 }
 
-// sendTo runs the only goroutine that writes to a follower's stream.
-func (f *Fleet) sendTo(fl *follower) error {
+// send runs the only goroutine that writes to a follower's stream.
+func (fl *follower) send() error {
 	for {
 		select {
 		case <-fl.ctx.Done():
@@ -212,7 +214,7 @@ func (f *Fleet) sendTo(fl *follower) error {
 		case <-fl.wake:
 		}
 		for {
-			act := f.nextForFollower(fl)
+			act := fl.next()
 			if act == nil {
 				break
 			}
@@ -223,30 +225,31 @@ func (f *Fleet) sendTo(fl *follower) error {
 	}
 }
 
-// nextForFollower returns the function that sends the next message to a follower, or nil. The caller must not hold mu.
-func (f *Fleet) nextForFollower(fl *follower) func() error {
+// next returns the function that sends the next message to a follower, or nil. The caller must not hold mu.
+func (fl *follower) next() func() error {
+	f := fl.fleet
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(fl.queuedEnds) > 0 {
 		m := fl.queuedEnds[0]
 		fl.queuedEnds = fl.queuedEnds[1:]
 		return func() error {
-			return f.transmitTo(fl, &replicav1.FromLeader{Message: &replicav1.FromLeader_EndNode{EndNode: m}})
+			return fl.transmit(&replicav1.FromLeader{Message: &replicav1.FromLeader_EndNode{EndNode: m}})
 		}
 	}
 	if fl.sentProposal == f.proposed {
-		return f.nextFollowerCommand(fl)
+		return fl.nextCommand()
 	}
 	if old, nonce := fl.sentProposal, fl.nonce; old != nil {
 		fl.sentProposal, fl.nonce = nil, 0
 		if old != f.target { // a committed proposal needs no abort: the log contains it
 			return func() error {
-				return f.transmitTo(fl, &replicav1.FromLeader{Message: &replicav1.FromLeader_Abort{Abort: &fleetv1.Abort{Nonce: nonce}}})
+				return fl.transmit(&replicav1.FromLeader{Message: &replicav1.FromLeader_Abort{Abort: &fleetv1.Abort{Nonce: nonce}}})
 			}
 		}
 	}
 	if f.proposed == nil {
-		return f.nextFollowerCommand(fl)
+		return fl.nextCommand()
 	}
 	fl.sentProposal, fl.nonce = f.proposed, f.proposalNonce
 	var base *bundle.Bundle
@@ -254,44 +257,44 @@ func (f *Fleet) nextForFollower(fl *follower) func() error {
 		base = f.target.Bundle
 	}
 	t, nonce := fl.sentProposal, fl.nonce
-	return func() error { return f.proposeTo(fl, t, nonce, base) }
+	return func() error { return fl.propose(t, nonce, base) }
 }
 
-// nextFollowerCommand returns the function that sends the next node command to a follower, or nil. Proposals have
+// nextCommand returns the function that sends the next node command to a follower, or nil. Proposals have
 // priority. The caller holds mu.
-func (f *Fleet) nextFollowerCommand(fl *follower) func() error {
+func (fl *follower) nextCommand() func() error {
 	if len(fl.queuedCommands) == 0 {
 		return nil
 	}
 	m := fl.queuedCommands[0]
 	fl.queuedCommands = fl.queuedCommands[1:]
 	return func() error {
-		return f.transmitTo(fl, &replicav1.FromLeader{Message: &replicav1.FromLeader_Asked{Asked: m}})
+		return fl.transmit(&replicav1.FromLeader{Message: &replicav1.FromLeader_Asked{Asked: m}})
 	}
 }
 
-// transmitTo sends one message, and ends the stream if the follower does not receive it in time.
-func (f *Fleet) transmitTo(fl *follower, m *replicav1.FromLeader) error {
-	stalled := time.AfterFunc(f.options.SendTimeout, func() { fl.end(ErrStalled) })
+// transmit sends one message, and ends the stream if the follower does not receive it in time.
+func (fl *follower) transmit(m *replicav1.FromLeader) error {
+	stalled := time.AfterFunc(fl.fleet.options.SendTimeout, func() { fl.end(ErrStalled) })
 	defer stalled.Stop()
 	return fl.stream.Send(m)
 }
 
-func (f *Fleet) proposeTo(fl *follower, t *Target, nonce uint64, base *bundle.Bundle) error {
+func (fl *follower) propose(t *Target, nonce uint64, base *bundle.Bundle) error {
 	head := &fleetv1.Offer{Nonce: nonce, Release: t.Release, Rollback: t.Rollback}
 	delta := bundle.Between(base, t.Bundle)
 	if base != nil {
 		head.BaseDigest = delta.Base[:]
 	}
-	if err := f.transmitTo(fl, &replicav1.FromLeader{Message: &replicav1.FromLeader_Offer{Offer: head}}); err != nil {
+	if err := fl.transmit(&replicav1.FromLeader{Message: &replicav1.FromLeader_Offer{Offer: head}}); err != nil {
 		return err
 	}
 	for part := range splitDelta(delta) {
-		if f.currentProposal() != t {
+		if fl.fleet.currentProposal() != t {
 			return nil
 		}
 		part.Nonce = nonce
-		if err := f.transmitTo(fl, &replicav1.FromLeader{Message: &replicav1.FromLeader_Part{Part: part}}); err != nil {
+		if err := fl.transmit(&replicav1.FromLeader{Message: &replicav1.FromLeader_Part{Part: part}}); err != nil {
 			return err
 		}
 	}

@@ -53,11 +53,11 @@ func (n Node) Serves(r *fleetv1.Release) bool { return sameRelease(n.Applied, r)
 func (n Node) Ahead(r *fleetv1.Release) bool { return n.Applied != nil && Newer(n.Applied, r) }
 
 // view returns the state of a session's node. The caller holds mu.
-func (f *Fleet) view(s *session) Node {
+func (s *session) view() Node {
 	n := s.node
 	n.Applied = s.applied
 	if r := s.refused; r != nil {
-		n.Refused, n.Rejected = r.target.Release.GetRevision(), r.target == f.target || f.isCandidate(r.target)
+		n.Refused, n.Rejected = r.target.Release.GetRevision(), r.target == s.fleet.target || s.fleet.isCandidate(r.target)
 		n.Refusals = r.refusals
 	}
 	return n
@@ -136,12 +136,12 @@ func (f *Fleet) lastMessage(name string) (connected, silent bool, last time.Time
 		localSeq = s.streamSeq
 	}
 	if at, remote := f.newestRemote(name, localSeq); remote != nil {
-		return true, f.silentAt(at, remote), time.Time{}
+		return true, at.silent(remote), time.Time{}
 	}
 	if s == nil {
 		return false, false, time.Time{}
 	}
-	return true, f.silent(s), s.lastReceived
+	return true, s.silent(), s.lastReceived
 }
 
 // Forget drops the state of a disconnected node.

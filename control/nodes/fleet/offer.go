@@ -18,7 +18,8 @@ import (
 const partBytes = 64 << 10
 
 // sendOffer sends a bundle, as a delta if base is not nil. It stops between two parts if the offer is superseded.
-func (f *Fleet) sendOffer(s *session, o *offer, base *bundle.Bundle) error {
+func (s *session) sendOffer(o *offer, base *bundle.Bundle) error {
+	f := s.fleet
 	if base == nil {
 		select {
 		case f.fullSends <- struct{}{}:
@@ -27,7 +28,7 @@ func (f *Fleet) sendOffer(s *session, o *offer, base *bundle.Bundle) error {
 			return context.Cause(s.ctx)
 		}
 	}
-	if f.superseded(s, o) {
+	if s.superseded(o) {
 		return nil
 	}
 	p := f.acquireDelta(base, o.target)
@@ -37,26 +38,26 @@ func (f *Fleet) sendOffer(s *session, o *offer, base *bundle.Bundle) error {
 		digest := base.Digest()
 		head.BaseDigest = digest[:]
 	}
-	if err := f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Offer{Offer: head}}); err != nil {
+	if err := s.transmit(&fleetv1.ToNode{Message: &fleetv1.ToNode_Offer{Offer: head}}); err != nil {
 		return err
 	}
 	for _, cut := range p.messages() {
-		if f.superseded(s, o) {
+		if s.superseded(o) {
 			return nil
 		}
 		// The parts are shared by all nodes; the nonce belongs to this one.
 		part := &fleetv1.OfferPart{Nonce: o.nonce, Removed: cut.Removed, Upserted: cut.Upserted, Last: cut.Last}
-		if err := f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_OfferPart{OfferPart: part}}); err != nil {
+		if err := s.transmit(&fleetv1.ToNode{Message: &fleetv1.ToNode_OfferPart{OfferPart: part}}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (f *Fleet) superseded(s *session, o *offer) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return s.offer != o || f.wanted(s) != o.target
+func (s *session) superseded(o *offer) bool {
+	s.fleet.mu.Lock()
+	defer s.fleet.mu.Unlock()
+	return s.offer != o || s.wanted() != o.target
 }
 
 // sharedDelta is a bundle encoded for all nodes that serve the same base. For 1,000 nodes and 10,000 routes, computing
@@ -160,7 +161,8 @@ func (r *refusal) blocks(t *Target, now time.Time) bool {
 }
 
 // startOffer starts an offer. The caller holds mu.
-func (f *Fleet) startOffer(s *session, want *Target) func() error {
+func (s *session) startOffer(want *Target) func() error {
+	f := s.fleet
 	f.nonce++
 	o := &offer{nonce: f.nonce, target: want}
 	s.offer, s.refused = o, nil
@@ -169,12 +171,12 @@ func (f *Fleet) startOffer(s *session, want *Target) func() error {
 		base = nil
 	}
 	o.full = base == nil
-	return func() error { return f.sendOffer(s, o, base) }
+	return func() error { return s.sendOffer(o, base) }
 }
 
 // refuseUnsupported refuses a target for a node that does not support all of its options. It returns nil if the node
 // does. The caller holds mu.
-func (f *Fleet) refuseUnsupported(s *session, target *Target) (log func()) {
+func (s *session) refuseUnsupported(target *Target) (log func()) {
 	missing := target.Bundle.MissingOptions(s.options)
 	if missing == nil {
 		return nil
@@ -184,39 +186,39 @@ func (f *Fleet) refuseUnsupported(s *session, target *Target) (log func()) {
 		without = "them"
 	}
 	reason := fmt.Sprintf("its version does not know `%s`: upgrade the node, or apply without %s", strings.Join(missing, "`, `"), without)
-	log = f.refuse(s, target, boundRefusals([]*fleetv1.Refusal{{Reason: reason}}))
-	s.refused.retry = f.options.Now().Add(untilReconnect)
-	f.notify()
+	log = s.refuse(target, boundRefusals([]*fleetv1.Refusal{{Reason: reason}}))
+	s.refused.retry = s.fleet.options.Now().Add(untilReconnect)
+	s.fleet.notify()
 	return log
 }
 
 // recordRefusal records why a node refused the offered bundle. It ignores a node that is stopping, because such a node refuses
 // every bundle.
-func (f *Fleet) recordRefusal(s *session, refusals []*fleetv1.Refusal) (log func()) {
+func (s *session) recordRefusal(refusals []*fleetv1.Refusal) (log func()) {
 	if s.node.Status.GetStopping() {
 		return nil
 	}
 	refusals = boundRefusals(refusals)
 	target := s.offer.target
 	s.offer.state, s.offer.refusals = rollout.Refused, refusals
-	if f.proposed != target {
+	if s.fleet.proposed != target {
 		s.offer = nil // the target is offered again later
 	}
-	return f.refuse(s, target, refusals)
+	return s.refuse(target, refusals)
 }
 
-func (f *Fleet) refuse(s *session, target *Target, refusals []*fleetv1.Refusal) (log func()) {
-	s.refused = &refusal{target: target, refusals: refusals, retry: f.options.Now().Add(s.retryDelay)}
-	f.journalRefusal(s, target, refusals)
+func (s *session) refuse(target *Target, refusals []*fleetv1.Refusal) (log func()) {
+	s.refused = &refusal{target: target, refusals: refusals, retry: s.fleet.options.Now().Add(s.retryDelay)}
+	s.journalRefusal(target, refusals)
 	return func() {
-		f.options.Logger.Warn("node refused a bundle", "node", s.name,
+		s.fleet.options.Logger.Warn("node refused a bundle", "node", s.name,
 			"revision", target.Release.GetRevision(), "reason", describeRefusals(refusals))
 	}
 }
 
-func (f *Fleet) recordCommit(s *session, applied *fleetv1.Release) (log func()) {
+func (s *session) recordCommit(applied *fleetv1.Release) (log func()) {
 	if !sameRelease(applied, s.offer.target.Release) {
-		return f.recordRefusal(s, []*fleetv1.Refusal{{Reason: "reports that it serves another bundle than the committed one"}})
+		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "reports that it serves another bundle than the committed one"}})
 	}
 	s.applied, s.needsFull, s.refused, s.offer, s.journaledRefusal = applied, false, nil, nil, ""
 	return nil
@@ -224,11 +226,11 @@ func (f *Fleet) recordCommit(s *session, applied *fleetv1.Release) (log func()) 
 
 // handleNeedFull sends the full bundle next. If the node could not read a full bundle, that counts as a refusal,
 // because another one would not help.
-func (f *Fleet) handleNeedFull(s *session, reason string) (log func()) {
+func (s *session) handleNeedFull(reason string) (log func()) {
 	if s.offer.full {
-		return f.recordRefusal(s, []*fleetv1.Refusal{{Reason: "cannot read the whole bundle: " + reason}})
+		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "cannot read the whole bundle: " + reason}})
 	}
 	s.needsFull, s.offer = true, nil
-	f.journalEvent(s, journal.NodeNeedsFull, s.name, reason)
-	return func() { f.options.Logger.Info("node needs the full bundle", "node", s.name, "reason", reason) }
+	s.journalEvent(journal.NodeNeedsFull, s.name, reason)
+	return func() { s.fleet.options.Logger.Info("node needs the full bundle", "node", s.name, "reason", reason) }
 }

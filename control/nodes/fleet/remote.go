@@ -20,7 +20,8 @@ type remoteNode struct {
 }
 
 // disconnectNodes marks the nodes of a follower whose stream has ended as disconnected. The caller holds mu.
-func (f *Fleet) disconnectNodes(fl *follower) {
+func (fl *follower) disconnectNodes() {
+	f := fl.fleet
 	for name, r := range fl.nodes {
 		n := nodeOf(r.report)
 		if n.Connected {
@@ -35,7 +36,8 @@ func (f *Fleet) disconnectNodes(fl *follower) {
 
 // applyReport stores a follower's report about a node. If another control reports the node too, the newer stream
 // counts. The caller holds mu.
-func (f *Fleet) applyReport(fl *follower, r *replicav1.NodeReport) {
+func (fl *follower) applyReport(r *replicav1.NodeReport) {
+	f := fl.fleet
 	if f.followers[fl.id] != fl || fl.nodes[r.GetName()] == nil && len(fl.nodes) >= maxReportedNodes {
 		return
 	}
@@ -56,15 +58,16 @@ func (f *Fleet) applyReport(fl *follower, r *replicav1.NodeReport) {
 	}
 	fl.nodes[r.GetName()] = next
 	if fl.complete { // until then, the reports describe the past
-		f.journalReport(fl, old, r, connected)
+		fl.journalReport(old, r, connected)
 	}
 	if connected {
-		f.resolveDuplicate(fl, r)
+		fl.resolveDuplicate(r)
 	}
 }
 
 // journalReport records what changed at a follower's node. The caller holds mu.
-func (f *Fleet) journalReport(fl *follower, old *remoteNode, r *replicav1.NodeReport, connected bool) {
+func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, connected bool) {
+	f := fl.fleet
 	name := r.GetName()
 	switch {
 	case connected:
@@ -82,21 +85,21 @@ func (f *Fleet) journalReport(fl *follower, old *remoteNode, r *replicav1.NodeRe
 // resolveDuplicate ends one of two streams if a node of a follower is also connected elsewhere. It ends the older
 // stream if both belong to the same process or the older one is silent. Otherwise it ends the newer stream, whose
 // identity was copied. The caller holds mu.
-func (f *Fleet) resolveDuplicate(fl *follower, r *replicav1.NodeReport) {
+func (fl *follower) resolveDuplicate(r *replicav1.NodeReport) {
 	name, boot := r.GetName(), r.GetBootId()
-	if s := f.sessions[name]; s != nil {
-		if s.bootID == boot || f.silent(s) {
+	if s := fl.fleet.sessions[name]; s != nil {
+		if s.bootID == boot || s.silent() {
 			s.end(ErrReplaced)
 		} else {
 			fl.queueEndNode(&replicav1.EndNode{Name: name, BootId: boot, Twice: true})
 		}
 	}
-	for _, other := range f.followers {
+	for _, other := range fl.fleet.followers {
 		had := other.nodes[name]
 		if other == fl || had == nil || !had.report.GetConnected() {
 			continue
 		}
-		if had.report.GetBootId() == boot || f.silentAt(other, had) {
+		if had.report.GetBootId() == boot || other.silent(had) {
 			other.queueEndNode(&replicav1.EndNode{Name: name, BootId: had.report.GetBootId()})
 		} else {
 			fl.queueEndNode(&replicav1.EndNode{Name: name, BootId: boot, Twice: true})
@@ -105,13 +108,13 @@ func (f *Fleet) resolveDuplicate(fl *follower, r *replicav1.NodeReport) {
 }
 
 // resolveLocalDuplicate is resolveDuplicate for a new stream of this control. The caller holds mu.
-func (f *Fleet) resolveLocalDuplicate(s *session) {
-	for _, fl := range f.followers {
+func (s *session) resolveLocalDuplicate() {
+	for _, fl := range s.fleet.followers {
 		had := fl.nodes[s.name]
 		if had == nil || !had.report.GetConnected() {
 			continue
 		}
-		if had.report.GetBootId() == s.bootID || f.silentAt(fl, had) {
+		if had.report.GetBootId() == s.bootID || fl.silent(had) {
 			fl.queueEndNode(&replicav1.EndNode{Name: s.name, BootId: had.report.GetBootId()})
 		} else {
 			s.end(ErrDuplicateIdentity)
@@ -119,10 +122,10 @@ func (f *Fleet) resolveLocalDuplicate(s *session) {
 	}
 }
 
-// silentAt reports whether a follower's node has stopped sending. All nodes of a silent follower count as silent: they may have
+// silent reports whether a follower's node has stopped sending. All nodes of a silent follower count as silent: they may have
 // run on the follower's machine, which has restarted. The caller holds mu.
-func (f *Fleet) silentAt(fl *follower, n *remoteNode) bool {
-	return n.report.GetSilent() || f.options.Now().Sub(fl.lastReceived) >= silenceTimeout
+func (fl *follower) silent(n *remoteNode) bool {
+	return n.report.GetSilent() || fl.fleet.options.Now().Sub(fl.lastReceived) >= silenceTimeout
 }
 
 // newestRemote returns a node's newest connected stream at a follower, if it is newer than localSeq, the sequence of
@@ -187,7 +190,7 @@ func (f *Fleet) allNodes() map[string]Node {
 	}
 	for name, s := range f.sessions {
 		if known := out[name]; !known.Connected || s.streamSeq > streamSeq[name] {
-			out[name] = f.view(s)
+			out[name] = s.view()
 		}
 	}
 	return out

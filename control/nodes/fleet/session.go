@@ -17,6 +17,7 @@ import (
 
 // session is the stream of one node. The fleet's mu guards all fields after the first group.
 type session struct {
+	fleet  *Fleet
 	name   string
 	stream Stream
 	wake   chan struct{} // capacity 1
@@ -138,7 +139,7 @@ func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*s
 	}
 	ctx, end := context.WithCancelCause(stream.Context())
 	s := &session{
-		name: name, stream: stream, ctx: ctx, end: end,
+		fleet: f, name: name, stream: stream, ctx: ctx, end: end,
 		wake:     make(chan struct{}, 1),
 		applied:  boundRelease(hello.GetApplied()),
 		backends: map[BackendKey]*fleetv1.BackendStatus{}, commands: map[uint64]*command{},
@@ -151,14 +152,14 @@ func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*s
 		learnsReleaseKeys: len(hello.GetReleaseKeys()) > 0,
 	}
 	s.retryDelay = f.options.RefusedRetryDelay
-	if f.missedReleaseKey(s) {
+	if s.missedReleaseKey() {
 		s.retryDelay = min(s.retryDelay, renewalTime)
 	}
 	before := f.disconnected[name]
 	if old := f.sessions[name]; old != nil {
 		before = old.node
 		// The same process may have reconnected. Another process may be a restart of one that is now silent.
-		if old.bootID != s.bootID && !f.silent(old) {
+		if old.bootID != s.bootID && !old.silent() {
 			end(ErrDuplicateIdentity)
 			return nil, ErrDuplicateIdentity
 		}
@@ -171,9 +172,9 @@ func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*s
 	f.sessions[name] = s
 	delete(f.disconnected, name)
 	f.options.Journal.Add(journal.NodeConnected, name, connectMessage(s))
-	f.resolveLocalDuplicate(s)
-	f.group.Go(func() { s.end(f.send(s)) })
-	f.group.Go(func() { s.end(f.receive(s)) })
+	s.resolveLocalDuplicate()
+	f.group.Go(func() { s.end(s.send()) })
+	f.group.Go(func() { s.end(s.receive()) })
 	s.wakeUp()
 	f.notify()
 	return s, nil
@@ -186,7 +187,7 @@ func (f *Fleet) removeSession(s *session, reason error) (left bool) {
 		return false // replaced by a newer session
 	}
 	delete(f.sessions, s.name)
-	last := f.view(s)
+	last := s.view()
 	last.Connected, last.Left, last.Since = false, s.leaving, f.options.Now()
 	f.disconnected[s.name] = last
 	if s.leaving {
@@ -200,7 +201,7 @@ func (f *Fleet) removeSession(s *session, reason error) (left bool) {
 
 // silent reports whether a node has stopped sending: its machine may be down although the connection is still open. The
 // caller holds mu.
-func (f *Fleet) silent(s *session) bool { return f.options.Now().Sub(s.lastReceived) >= silenceTimeout }
+func (s *session) silent() bool { return s.fleet.options.Now().Sub(s.lastReceived) >= silenceTimeout }
 
 func (s *session) wakeUp() {
 	select {
@@ -211,18 +212,18 @@ func (s *session) wakeUp() {
 
 // transmit sends one message, and ends the stream if the node does not receive it in time: Send itself can block for
 // ever.
-func (f *Fleet) transmit(s *session, m *fleetv1.ToNode) error {
-	stalled := time.AfterFunc(f.options.SendTimeout, func() { s.end(ErrStalled) })
+func (s *session) transmit(m *fleetv1.ToNode) error {
+	stalled := time.AfterFunc(s.fleet.options.SendTimeout, func() { s.end(ErrStalled) })
 	defer stalled.Stop()
 	return s.stream.Send(m)
 }
 
 // send runs the only goroutine that writes to the stream.
-func (f *Fleet) send(s *session) error {
-	welcome := &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: f.options.Welcome()}}
+func (s *session) send() error {
+	welcome := &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: s.fleet.options.Welcome()}}
 	s.sentControls, s.sentKeys = welcome.GetWelcome().GetControls(), welcome.GetWelcome().GetGossipKeys()
 	s.sentReleaseKeys = welcome.GetWelcome().GetReleaseKeys()
-	if err := f.transmit(s, welcome); err != nil {
+	if err := s.transmit(welcome); err != nil {
 		return err
 	}
 	retry := time.NewTicker(s.retryDelay)
@@ -235,9 +236,9 @@ func (f *Fleet) send(s *session) error {
 		case <-retry.C:
 		}
 		for {
-			act := f.next(s)
+			act := s.next()
 			if act == nil {
-				act = f.nextNodeCommand(s)
+				act = s.nextCommand()
 			}
 			if act == nil {
 				break
@@ -251,32 +252,33 @@ func (f *Fleet) send(s *session) error {
 
 // next returns the function that sends the next message to a node, or nil. A node that serves a newer release than the
 // target is not rolled back: it got that release from another control, and this one has not caught up yet.
-func (f *Fleet) next(s *session) func() error {
+func (s *session) next() func() error {
+	f := s.fleet
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.redirecting {
-		return f.redirect(s)
+		return s.redirect()
 	}
-	if update := f.authorityUpdate(s); update != nil {
+	if update := s.authorityUpdate(); update != nil {
 		return update
 	}
-	if update := f.gossipKeysUpdate(s); update != nil {
+	if update := s.gossipKeysUpdate(); update != nil {
 		return update
 	}
-	if update := f.releaseKeysUpdate(s); update != nil { // before an offer that the new key has signed
+	if update := s.releaseKeysUpdate(); update != nil { // before an offer that the new key has signed
 		return update
 	}
 	if f.controls != nil && !slices.Equal(f.controls, s.sentControls) {
 		s.sentControls = f.controls
-		return f.controlsUpdate(s, s.sentControls)
+		return s.controlsUpdate(s.sentControls)
 	}
-	if update := f.issuedUpdate(s); update != nil { // before the bundle: a new node is ready as soon as it serves one
+	if update := s.issuedUpdate(); update != nil { // before the bundle: a new node is ready as soon as it serves one
 		return update
 	}
 	if s.node.Status.GetStopping() {
 		return nil
 	}
-	want := f.wanted(s)
+	want := s.wanted()
 	if s.offer != nil && s.offer.commit {
 		return nil // the next delta needs the committed bundle as its base
 	}
@@ -284,7 +286,7 @@ func (f *Fleet) next(s *session) func() error {
 		nonce, open := s.offer.nonce, s.offer.state == rollout.Offered || s.offer.state == rollout.Prepared
 		s.offer = nil
 		if open {
-			return f.abort(s, nonce)
+			return s.abort(nonce)
 		}
 	}
 	if s.offer != nil && s.offer.state == rollout.Refused && f.proposed != want {
@@ -297,48 +299,49 @@ func (f *Fleet) next(s *session) func() error {
 		if sameRelease(s.applied, want.Release) || want != f.proposed && Newer(s.applied, want.Release) || s.refused.blocks(want, f.options.Now()) {
 			return nil
 		}
-		if log := f.refuseUnsupported(s, want); log != nil {
+		if log := s.refuseUnsupported(want); log != nil {
 			return func() error { log(); return nil }
 		}
-		return f.startOffer(s, want)
+		return s.startOffer(want)
 	}
 	if s.offer.state == rollout.Prepared && want != f.proposed {
 		s.offer.commit = true
-		return f.commit(s, s.offer.nonce)
+		return s.commit(s.offer.nonce)
 	}
 	return nil
 }
 
 // redirect sends the last message of a session and then ends it. The caller holds mu.
-func (f *Fleet) redirect(s *session) func() error {
-	m := &fleetv1.ToNode{Message: &fleetv1.ToNode_Redirect{Redirect: &fleetv1.Redirect{Spread: durationpb.New(f.redirectSpread)}}}
+func (s *session) redirect() func() error {
+	m := &fleetv1.ToNode{Message: &fleetv1.ToNode_Redirect{Redirect: &fleetv1.Redirect{Spread: durationpb.New(s.fleet.redirectSpread)}}}
 	return func() error {
-		if err := f.transmit(s, m); err != nil {
+		if err := s.transmit(m); err != nil {
 			return err
 		}
 		return ErrClosed
 	}
 }
 
-func (f *Fleet) controlsUpdate(s *session, endpoints []string) func() error {
+func (s *session) controlsUpdate(endpoints []string) func() error {
 	return func() error {
-		return f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Controls{Controls: &fleetv1.Controls{Endpoints: endpoints}}})
+		return s.transmit(&fleetv1.ToNode{Message: &fleetv1.ToNode_Controls{Controls: &fleetv1.Controls{Endpoints: endpoints}}})
 	}
 }
 
-func (f *Fleet) commit(s *session, nonce uint64) func() error {
+func (s *session) commit(nonce uint64) func() error {
 	return func() error {
-		return f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Commit{Commit: &fleetv1.Commit{Nonce: nonce}}})
+		return s.transmit(&fleetv1.ToNode{Message: &fleetv1.ToNode_Commit{Commit: &fleetv1.Commit{Nonce: nonce}}})
 	}
 }
 
-func (f *Fleet) abort(s *session, nonce uint64) func() error {
+func (s *session) abort(nonce uint64) func() error {
 	return func() error {
-		return f.transmit(s, &fleetv1.ToNode{Message: &fleetv1.ToNode_Abort{Abort: &fleetv1.Abort{Nonce: nonce}}})
+		return s.transmit(&fleetv1.ToNode{Message: &fleetv1.ToNode_Abort{Abort: &fleetv1.Abort{Nonce: nonce}}})
 	}
 }
 
-func (f *Fleet) receive(s *session) error {
+func (s *session) receive() error {
+	f := s.fleet
 	for {
 		m, err := s.stream.Recv()
 		if err != nil {
@@ -346,7 +349,7 @@ func (f *Fleet) receive(s *session) error {
 		}
 		f.mu.Lock()
 		s.lastReceived = f.options.Now()
-		changed, log := f.handle(s, m)
+		changed, log := s.handle(m)
 		if changed { // otherwise the sender has nothing to do, and the Status of every second wakes no goroutine
 			f.notify()
 			s.wakeUp()
@@ -360,30 +363,30 @@ func (f *Fleet) receive(s *session) error {
 
 // handle processes one message. It returns whether watchers need a signal, and a function that writes to the log, or
 // nil. Results with an outdated nonce are ignored. The caller holds mu.
-func (f *Fleet) handle(s *session, m *fleetv1.FromNode) (changed bool, log func()) {
+func (s *session) handle(m *fleetv1.FromNode) (changed bool, log func()) {
 	switch m := m.GetMessage().(type) {
 	case *fleetv1.FromNode_Prepared:
 		if o := s.offer; o != nil && o.nonce == m.Prepared.GetNonce() && o.state == rollout.Offered {
 			o.state = rollout.Prepared
 			if refusals := m.Prepared.GetRefusals(); len(refusals) > 0 {
-				return true, f.recordRefusal(s, refusals)
+				return true, s.recordRefusal(refusals)
 			}
 			return true, nil
 		}
 	case *fleetv1.FromNode_Committed:
 		if o := s.offer; o != nil && o.nonce == m.Committed.GetNonce() && o.commit {
-			return true, f.recordCommit(s, boundRelease(m.Committed.GetApplied()))
+			return true, s.recordCommit(boundRelease(m.Committed.GetApplied()))
 		}
 	case *fleetv1.FromNode_NeedFull:
 		if o := s.offer; o != nil && o.nonce == m.NeedFull.GetNonce() && o.state == rollout.Offered {
-			return true, f.handleNeedFull(s, clip(m.NeedFull.GetReason()))
+			return true, s.handleNeedFull(clip(m.NeedFull.GetReason()))
 		}
 	case *fleetv1.FromNode_Status:
 		notes := s.node.Status.GetNotes()
 		transitions := s.transitions(m.Status)
 		changed = s.updateStatus(m.Status)
-		f.journalTransitions(s, transitions)
-		return changed, f.reportNotes(s, notes, s.node.Status.GetNotes())
+		s.journalTransitions(transitions)
+		return changed, s.reportNotes(notes, s.node.Status.GetNotes())
 	case *fleetv1.FromNode_Answer:
 		s.handleResult(m.Answer)
 	case *fleetv1.FromNode_Leaving:

@@ -267,8 +267,11 @@ func FuzzHandle(f *testing.F) {
 		fleet := newFleet(Options{})
 		target := newTarget(t, 1, nil)
 		fleet.target = target
-		s := &session{name: "a", backends: map[BackendKey]*fleetv1.BackendStatus{}, offer: &offer{nonce: 1, target: target, state: rollout.Offered}}
-		if _, run := fleet.handle(s, m); run != nil {
+		s := &session{
+			fleet: fleet, name: "a", backends: map[BackendKey]*fleetv1.BackendStatus{},
+			offer: &offer{nonce: 1, target: target, state: rollout.Offered},
+		}
+		if _, run := s.handle(m); run != nil {
 			run()
 		}
 		if m.GetStatus() == nil && s.applied != nil {
@@ -281,7 +284,7 @@ func FuzzHandle(f *testing.F) {
 		if size != s.backendBytes {
 			t.Errorf("backends hold %d bytes, counted are %d", size, s.backendBytes)
 		}
-		if len(fleet.view(s).Reason()) > 4*maxListedRefusals*maxText {
+		if len(s.view().Reason()) > 4*maxListedRefusals*maxText {
 			t.Error("the reason is not bounded")
 		}
 	})

@@ -61,17 +61,17 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 }
 
 // reportNotes adds new notes to the journal. It returns a function that logs them, or nil.
-func (f *Fleet) reportNotes(s *session, before, now []string) (log func()) {
+func (s *session) reportNotes(before, now []string) (log func()) {
 	fresh := slices.DeleteFunc(slices.Clone(now), func(note string) bool { return slices.Contains(before, note) })
 	if len(fresh) == 0 {
 		return nil
 	}
 	for _, note := range fresh {
-		f.journalEvent(s, journal.NodeInTrouble, s.name, note)
+		s.journalEvent(journal.NodeInTrouble, s.name, note)
 	}
 	return func() {
 		for _, note := range fresh {
-			f.options.Logger.Warn("node reports a problem", "node", s.name, "note", note)
+			s.fleet.options.Logger.Warn("node reports a problem", "node", s.name, "note", note)
 		}
 	}
 }
