@@ -187,7 +187,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 		return err
 	}
 	host, _, _ := net.SplitHostPort(o.Endpoint) // was checked
-	c.fleet = fleet.New(fleet.Options{Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal, CommandVersion: c.store.CommandVersion(), Vacant: c.vacant, Host: host})
+	c.fleet = fleet.New(fleet.Options{Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal, CommandVersion: c.store.Replica.CommandVersion(), Vacant: c.vacant, Host: host})
 	c.assemble(started)
 	changed := c.store.Changed()
 	if err := errors.Join(c.Authorities.Apply(), c.GossipKeys.Apply(), c.ReleaseKeys.Apply()); err != nil {
@@ -282,7 +282,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 }
 
 // HandOver makes another control the leader, before this one stops.
-func (c *Control) HandOver(ctx context.Context) error { return c.store.TransferLeadership(ctx) }
+func (c *Control) HandOver(ctx context.Context) error { return c.store.Replica.TransferLeadership(ctx) }
 
 // redirectTimeout bounds how long EndStreams sends the nodes to other controls. Then their streams end without a
 // redirect.

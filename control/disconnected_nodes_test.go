@@ -141,7 +141,7 @@ func TestApplyIsPreparedAgainByANodeThatChangedTheControl(t *testing.T) {
 			c := start(t, optionsFor(t.TempDir()))
 			n := &fleettest.Node{Name: "n1", IgnoreOffers: true}
 			join(t, c, n)
-			err := c.store.PutServer(t.Context(), store.Server{
+			err := c.store.Membership.PutServer(t.Context(), store.Server{
 				ID: "c2", Name: "c2", RaftAddress: "127.0.0.1:1", Endpoint: "127.0.0.1:2", GossipAddress: "127.0.0.1:3", Joined: time.Now(),
 			})
 			if err != nil {
@@ -178,7 +178,7 @@ func TestApplyOfARevisionThatAnotherControlStoredWaitsForNodes(t *testing.T) {
 	mustApply(t, c, document(1))
 	first := c.store.Active()
 	mustApply(t, c, document(2))
-	err := c.store.PutServer(t.Context(), store.Server{
+	err := c.store.Membership.PutServer(t.Context(), store.Server{
 		ID: "c2", Name: "c2", RaftAddress: "127.0.0.1:1", Endpoint: "127.0.0.1:2", GossipAddress: "127.0.0.1:3", Joined: time.Now(),
 	})
 	if err != nil {

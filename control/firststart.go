@@ -124,11 +124,11 @@ const abandonAfter = 10 * time.Second
 // awaitJoined waits until this control has its vote. It fails with [ErrAbandoned].
 func (c *Control) awaitJoined(ctx context.Context) error {
 	if c.options.Replication.Bootstrap == nil {
-		return c.store.WaitJoined(ctx)
+		return c.store.Replica.WaitJoined(ctx)
 	}
 	for {
 		waiting, cancel := context.WithTimeout(ctx, abandonAfter)
-		err := c.store.WaitJoined(waiting)
+		err := c.store.Replica.WaitJoined(waiting)
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -161,14 +161,14 @@ func (c *Control) settle(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for led := c.options.Now(); ctx.Err() == nil; {
-		if c.describeState() != "" || len(c.store.Voters()) >= min(3, b.Expect()) {
+		if c.describeState() != "" || len(c.store.Replica.Voters()) >= min(3, b.Expect()) {
 			b.SetState(bootstrap.Member)
 			if err := removeMarker(c.options, unsettledFile); err != nil {
 				c.options.Logger.Warn("cannot remove a file of the first start", "error", err)
 			}
 			return
 		}
-		if _, ok := c.store.Leader(); ok {
+		if _, ok := c.store.Replica.Leader(); ok {
 			led = c.options.Now()
 			b.SetState(bootstrap.Member)
 		}

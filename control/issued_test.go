@@ -71,7 +71,7 @@ func TestNodesOfAFollowerAreKnownWhenItHasReportedAll(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	putEntry(t, c, "challenge/a", "a")
 	server := store.Server{ID: "c2/1", Name: "c2", RaftAddress: "127.0.0.1:7503", Endpoint: "127.0.0.1:7500", Joined: time.Now()}
-	if err := c.store.PutServer(t.Context(), server); err != nil {
+	if err := c.store.Membership.PutServer(t.Context(), server); err != nil {
 		t.Fatal(err)
 	}
 	if p := c.Issued.Progress("challenge/a"); !slices.Equal(p.Waiting, []string{"control c2"}) {

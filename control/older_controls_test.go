@@ -14,7 +14,7 @@ import (
 // connectReleasedControl connects the follower c2, which reports no version, as the release does.
 func connectReleasedControl(t *testing.T, c *Control) {
 	t.Helper()
-	err := c.store.PutServer(t.Context(), store.Server{
+	err := c.store.Membership.PutServer(t.Context(), store.Server{
 		ID: "c2/1", Name: "c2", RaftAddress: "127.0.0.1:1", Endpoint: "127.0.0.1:2", GossipAddress: "127.0.0.1:3", Joined: time.Now(),
 	})
 	if err != nil {

@@ -82,7 +82,7 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 		return err
 	}
 	// A cluster may have no leader for a long time. Without one, the store may not know the tokens in the files yet.
-	if len(c.store.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
+	if len(c.store.Replica.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
 		c.Tokens.DeferFiles()
 		return nil
 	}
@@ -97,8 +97,8 @@ const catchUpTimeout = 5 * time.Second
 
 // awaitCaughtUp waits until the store holds every committed write. It returns false if there is no leader.
 func (c *Control) awaitCaughtUp(ctx context.Context) bool {
-	for deadline := time.Now().Add(catchUpTimeout); !c.store.CaughtUp(); time.Sleep(10 * time.Millisecond) {
-		if _, ok := c.store.Leader(); !ok || ctx.Err() != nil || time.Now().After(deadline) {
+	for deadline := time.Now().Add(catchUpTimeout); !c.store.Replica.CaughtUp(); time.Sleep(10 * time.Millisecond) {
+		if _, ok := c.store.Replica.Leader(); !ok || ctx.Err() != nil || time.Now().After(deadline) {
 			return false
 		}
 	}

@@ -72,8 +72,8 @@ func (c *Control) joinAgain(ctx context.Context) error {
 // hasOwnCluster reports whether this control is the only one and was started without --join. The id of a control that
 // has joined contains a slash.
 func (c *Control) hasOwnCluster() bool {
-	voters := c.store.Voters()
-	return len(voters) == 1 && voters[0] == c.store.ID() && !strings.Contains(c.store.ID(), "/")
+	voters := c.store.Replica.Voters()
+	return len(voters) == 1 && voters[0] == c.store.Replica.ID() && !strings.Contains(c.store.Replica.ID(), "/")
 }
 
 // describeState names what users have stored here; empty: nothing.

@@ -139,7 +139,7 @@ func TestTokenOfAnotherClockExpiresLater(t *testing.T) {
 	o.Now = clock.Now
 	c := start(t, o)
 	other := store.Server{ID: "c2", Name: "c2", RaftAddress: "127.0.0.1:1", Endpoint: "127.0.0.1:2", Joined: clock.Now()}
-	if err := c.store.PutServer(t.Context(), other); err != nil {
+	if err := c.store.Membership.PutServer(t.Context(), other); err != nil {
 		t.Fatal(err)
 	}
 	token, _ := createToken(t, c, access.TokenRequest{TTL: time.Minute})

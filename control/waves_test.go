@@ -337,12 +337,12 @@ func TestOnlyRolloutsInWavesExcludeOlderControls(t *testing.T) {
 	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
 	older := uint32(7) // the last version without waves
 	mustApply(t, c, document(1, 3))
-	if err := c.store.CheckJoin("c2", older); err != nil {
+	if err := c.store.Membership.CheckJoin("c2", older); err != nil {
 		t.Errorf("after an apply to all nodes at once: %v", err)
 	}
 	result, _ := apply(t, c, document(1, 2), inWaves)
 	checkOutcome(t, result, appliedOutcome, 3, "")
-	if err := c.store.CheckJoin("c2", older); !errors.Is(err, store.ErrTooOld) {
+	if err := c.store.Membership.CheckJoin("c2", older); !errors.Is(err, store.ErrTooOld) {
 		t.Errorf("after a rollout in waves: %v", err)
 	}
 }

@@ -108,7 +108,7 @@ func (a *AdminContext) SetEndpoints(endpoints []string) {
 
 // Register stores a record of the context, so that it is listed and can be revoked. It does nothing when that is done.
 func (a *AdminContext) Register(ctx context.Context) {
-	if !a.unlisted.Load() || !a.store.CaughtUp() {
+	if !a.unlisted.Load() || !a.store.Replica.CaughtUp() {
 		return
 	}
 	admin, err := identity.LoadContext(a.path())

@@ -64,7 +64,7 @@ func (a *AuditTrail) append(ctx context.Context, entry audit.Entry) {
 
 // SummarizeRefusals records the refusals that were above the limit, one entry for each caller that may have one again.
 func (a *AuditTrail) SummarizeRefusals(ctx context.Context) {
-	if !a.store.CaughtUp() { // there may be no leader
+	if !a.store.Replica.CaughtUp() { // there may be no leader
 		return
 	}
 	for _, entry := range a.limiter.summaries(a.now()) {

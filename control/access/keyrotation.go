@@ -143,7 +143,7 @@ func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 // members returns all controls, and the registered nodes if they have the key, with the keys that they report.
 func (r *keyRotation) members() []keyring.Member {
 	members := []keyring.Member{{Name: r.options.Name, Control: true, Connected: true, Digest: r.ofControl()}}
-	for _, other := range r.store.OtherServers() {
+	for _, other := range r.store.Replica.OtherServers() {
 		m := keyring.Member{Name: other.Name, Control: true}
 		for _, f := range r.fleet.Followers() {
 			if f.ID == other.ID {

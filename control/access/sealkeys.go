@@ -108,7 +108,7 @@ func (k *SealKeys) apply(ctx context.Context) error {
 		return nil
 	}
 	// After a start, the state may be older than the keys on disk until the log is applied.
-	if !k.store.HasAppliedLog() {
+	if !k.store.Replica.HasAppliedLog() {
 		return nil
 	}
 	ring := k.store.SealKeys()
@@ -120,7 +120,7 @@ func (k *SealKeys) apply(ctx context.Context) error {
 		if err := k.use(keep); err != nil {
 			return err
 		}
-		if done, err := k.store.Reseal(ctx); err != nil || !done {
+		if done, err := k.store.Replica.Reseal(ctx); err != nil || !done {
 			return err
 		}
 	}
@@ -139,7 +139,7 @@ func (k *SealKeys) use(keys [][]byte) error {
 	if err := k.authority.SetSealKeys(keys); err != nil {
 		return err
 	}
-	return k.store.UseSealKeys(keys)
+	return k.store.Replica.UseSealKeys(keys)
 }
 
 // padInterval is how often the leader adds entries to the log for controls that wait for them.
@@ -164,7 +164,7 @@ func (k *SealKeys) advanceRotation(ctx context.Context) {
 	k.padded = time.Now()
 	attempt, cancel := context.WithTimeout(ctx, rotationTimeout)
 	defer cancel()
-	if err := k.store.PadLog(attempt); err != nil && ctx.Err() == nil {
+	if err := k.store.Replica.PadLog(attempt); err != nil && ctx.Err() == nil {
 		k.logger.Warn("cannot extend the log; trying again", "error", err)
 	}
 }

@@ -79,7 +79,7 @@ func (t *Tokens) DeferFiles() { t.filesPending.Store(true) }
 
 // EnsurePendingFiles does what EnsureFiles could not do at the start, once the cluster has a leader.
 func (t *Tokens) EnsurePendingFiles(ctx context.Context) {
-	if !t.filesPending.Load() || !t.store.CaughtUp() {
+	if !t.filesPending.Load() || !t.store.Replica.CaughtUp() {
 		return
 	}
 	if err := t.EnsureFiles(ctx); err != nil {

@@ -164,7 +164,7 @@ func (t *Tokens) Record(id string) (identity.TokenRecord, bool) {
 // because every control repeats the check, also one of an earlier version.
 func (t *Tokens) tolerate(token store.Token, now time.Time) time.Time {
 	expired := !token.Expires.IsZero() && !now.Before(token.Expires)
-	if expired && len(t.store.OtherServers()) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
+	if expired && len(t.store.Replica.OtherServers()) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
 		return token.Expires.Add(-1)
 	}
 	return now

@@ -95,8 +95,8 @@ func (e *Epochs) Restore(ctx context.Context, r *store.Restoration) (epoch uint6
 // because its store is new. A new store can belong to an old cluster whose identity files were kept.
 func (e *Epochs) BeginAtStart(ctx context.Context, forceSingle bool) error {
 	if forceSingle {
-		for _, lost := range e.store.OtherServers() {
-			if err := e.store.RemoveServerRecord(ctx, lost.ID); err != nil {
+		for _, lost := range e.store.Replica.OtherServers() {
+			if err := e.store.Membership.RemoveServerRecord(ctx, lost.ID); err != nil {
 				return err
 			}
 		}

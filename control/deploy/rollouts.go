@@ -130,7 +130,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 // releasedControls returns the names of the connected controls that run 0.1.0, which knows neither newer options nor secrets.
 func (r *Rollouts) releasedControls() (names []string) {
 	for _, f := range r.fleet.Followers() {
-		if server, ok := r.store.Server(f.ID); ok && f.CommandVersion == 0 {
+		if server, ok := r.store.Replica.Server(f.ID); ok && f.CommandVersion == 0 {
 			names = append(names, server.Name)
 		}
 	}

@@ -102,7 +102,7 @@ func (p *Presence) DisconnectedNodes() (names []string) {
 
 // DisconnectedControls returns the names of the controls that this one has no connection with.
 func (p *Presence) DisconnectedControls() (names []string) {
-	for _, other := range p.store.OtherServers() {
+	for _, other := range p.store.Replica.OtherServers() {
 		if !p.ControlConnected(other.ID) {
 			names = append(names, other.Name)
 		}
@@ -112,7 +112,7 @@ func (p *Presence) DisconnectedControls() (names []string) {
 
 // ControlConnected reports whether another control is the leader or a connected follower.
 func (p *Presence) ControlConnected(id string) bool {
-	leader, _ := p.store.Leader()
+	leader, _ := p.store.Replica.Leader()
 	return id == leader.ID || slices.ContainsFunc(p.fleet.Followers(), func(f fleet.Follower) bool { return f.ID == id })
 }
 
@@ -143,7 +143,7 @@ func (p *Presence) Reconnecting() (names []string) {
 		}
 	}
 	followers := p.fleet.Followers()
-	for _, other := range p.store.OtherServers() {
+	for _, other := range p.store.Replica.OtherServers() {
 		at := slices.IndexFunc(followers, func(f fleet.Follower) bool { return f.ID == other.ID })
 		if at < 0 && p.ControlWait() > 0 || at >= 0 && !followers[at].Complete {
 			names = append(names, "control "+other.Name)

@@ -29,12 +29,12 @@ func NewAnnouncer(o Options) *Announcer { return &Announcer{options: o, store: o
 // Record returns the record of this control as it should be stored.
 func (a *Announcer) Record() store.Server {
 	o := a.options
-	server, _ := a.store.Server(a.store.ID())
+	server, _ := a.store.Replica.Server(a.store.Replica.ID())
 	if server.Joined.IsZero() {
 		server.Joined = o.Now()
 	}
-	server.ID, server.Name, server.Version = a.store.ID(), o.Name, o.Version
-	server.CommandVersion = a.store.CommandVersion()
+	server.ID, server.Name, server.Version = a.store.Replica.ID(), o.Name, o.Version
+	server.CommandVersion = a.store.Replica.CommandVersion()
 	server.RaftAddress, server.Endpoint = o.RaftAddress, o.Endpoint
 	if o.GossipAddress != nil {
 		if address := o.GossipAddress(); address != "" {
@@ -47,10 +47,10 @@ func (a *Announcer) Record() store.Server {
 // put writes this control's record if it differs from the stored one.
 func (a *Announcer) put(ctx context.Context) error {
 	own := a.Record()
-	if known, ok := a.store.Server(own.ID); ok && known == own || own.RaftAddress == "" {
+	if known, ok := a.store.Replica.Server(own.ID); ok && known == own || own.RaftAddress == "" {
 		return nil
 	}
-	return a.store.PutServer(ctx, own)
+	return a.store.Membership.PutServer(ctx, own)
 }
 
 const (
@@ -68,7 +68,7 @@ func (a *Announcer) Run(ctx context.Context) {
 	logged := false
 	for ctx.Err() == nil {
 		interval := announceInterval
-		if _, led := a.store.Leader(); !led {
+		if _, led := a.store.Replica.Leader(); !led {
 			interval = searchInterval
 		}
 		if err := a.checkCopied(ctx); err != nil { // the other one was started first, after this one had been stopped
@@ -98,7 +98,7 @@ func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
 	m := a.announcement()
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
-	others := a.store.OtherServers()
+	others := a.store.Replica.OtherServers()
 	type result struct {
 		control string
 		err     error
@@ -151,7 +151,7 @@ func (a *Announcer) announcement() *replicav1.AnnounceRequest {
 // checkCopied returns [ErrCopied] if a control with this identity runs at the address that is stored for this one. It must be known
 // before the others use the new address. Usually the control has moved, and nothing responds there.
 func (a *Announcer) checkCopied(ctx context.Context) error {
-	stored, ok := a.store.Server(a.store.ID())
+	stored, ok := a.store.Replica.Server(a.store.Replica.ID())
 	if !ok || stored.Endpoint == "" || stored.Endpoint == a.options.Endpoint {
 		return nil
 	}

@@ -33,8 +33,8 @@ func (l *Leadership) IsLeader() bool { return l.store.IsLeader() }
 
 // Leader returns the endpoint of the leader. It is empty when there is no leader and when this control leads.
 func (l *Leadership) Leader() string {
-	leader, ok := l.store.Leader()
-	if !ok || leader.ID == l.store.ID() {
+	leader, ok := l.store.Replica.Leader()
+	if !ok || leader.ID == l.store.Replica.ID() {
 		return ""
 	}
 	return leader.Endpoint
@@ -44,12 +44,12 @@ func (l *Leadership) Leader() string {
 func (l *Leadership) Changed() <-chan struct{} { return l.store.Changed() }
 
 // Replicated reports whether the cluster has other controls.
-func (l *Leadership) Replicated() bool { return len(l.store.OtherServers()) > 0 }
+func (l *Leadership) Replicated() bool { return len(l.store.Replica.OtherServers()) > 0 }
 
 // Sole reports whether this is the cluster's only control node. No other can then make a conflicting decision, so it may
 // roll back nodes while its disk keeps it from being the leader.
 func (l *Leadership) Sole() bool {
-	return !l.Replicated() && slices.Equal(l.store.Voters(), []string{l.store.ID()})
+	return !l.Replicated() && slices.Equal(l.store.Replica.Voters(), []string{l.store.Replica.ID()})
 }
 
 // DirectsNodes reports whether this control node decides what the nodes serve. It may be unable to write.
@@ -59,10 +59,10 @@ func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.Sole()
 func (l *Leadership) Partial() bool { return l.Replicated() && !l.store.IsLeader() }
 
 // DiskError returns why this control cannot write to its disk, or nil. It still serves nodes, and recovers by itself.
-func (l *Leadership) DiskError() error { return l.store.DiskError() }
+func (l *Leadership) DiskError() error { return l.store.Replica.DiskError() }
 
 // Stalled reports whether this control is a follower whose disk does not take the leader's writes.
-func (l *Leadership) Stalled() bool { return l.store.DiskError() != nil && l.Leader() != "" }
+func (l *Leadership) Stalled() bool { return l.store.Replica.DiskError() != nil && l.Leader() != "" }
 
 // LeaderSince returns when this control became the leader, or now if RunLeader has not recorded it yet.
 func (l *Leadership) LeaderSince() time.Time {
@@ -80,7 +80,7 @@ func (l *Leadership) Confirm(ctx context.Context) error {
 	case !l.Replicated():
 		return nil // there is no other writer
 	}
-	if err := l.store.Sync(ctx); err != nil {
+	if err := l.store.Replica.Sync(ctx); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
 	return nil
@@ -88,7 +88,7 @@ func (l *Leadership) Confirm(ctx context.Context) error {
 
 // NotLeaderError returns the reason why this control is not the leader. Without other controls it can only be the disk.
 func (l *Leadership) NotLeaderError() error {
-	if problem := l.store.DiskError(); problem != nil && !l.Replicated() {
+	if problem := l.store.Replica.DiskError(); problem != nil && !l.Replicated() {
 		return problem
 	}
 	return ErrNotLeader
@@ -97,7 +97,7 @@ func (l *Leadership) NotLeaderError() error {
 // Endpoints returns the endpoints of all controls, this one first.
 func (l *Leadership) Endpoints() []string {
 	out := []string{l.endpoint}
-	for _, other := range l.store.OtherServers() {
+	for _, other := range l.store.Replica.OtherServers() {
 		if !slices.Contains(out, other.Endpoint) {
 			out = append(out, other.Endpoint)
 		}
@@ -107,7 +107,7 @@ func (l *Leadership) Endpoints() []string {
 
 // GossipSeeds returns the gossip addresses of the other controls.
 func (l *Leadership) GossipSeeds() (seeds []string) {
-	for _, other := range l.store.OtherServers() {
+	for _, other := range l.store.Replica.OtherServers() {
 		if other.GossipAddress != "" {
 			seeds = append(seeds, other.GossipAddress)
 		}

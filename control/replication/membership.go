@@ -82,7 +82,7 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	if err := m.checkNameFree(ctx, r.GetName()); err != nil {
 		return nil, err
 	}
-	if err := m.store.CheckJoin(r.GetName(), r.GetCommandVersion()); err != nil {
+	if err := m.store.Membership.CheckJoin(r.GetName(), r.GetCommandVersion()); err != nil {
 		return nil, err
 	}
 	if err := m.checkJoin(); err != nil {
@@ -99,7 +99,7 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 		return nil, err
 	}
 	id := store.NewServerID(r.GetName())
-	err = m.store.Admit(ctx, store.Server{
+	err = m.store.Membership.Admit(ctx, store.Server{
 		ID: id, Name: r.GetName(), RaftAddress: r.GetRaftAddress(), Endpoint: r.GetEndpoint(), Version: r.GetVersion(),
 		CommandVersion: r.GetCommandVersion(),
 	})
@@ -126,7 +126,7 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 		return fmt.Errorf("wait for the control that has the name: %w", err)
 	}
 	for _, f := range m.fleet.Followers() {
-		if server, ok := m.store.Server(f.ID); ok && server.Name == name {
+		if server, ok := m.store.Replica.Server(f.ID); ok && server.Name == name {
 			return taken
 		}
 	}
@@ -141,7 +141,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	if err := m.checkNameFree(ctx, name); err != nil {
 		return nil, fmt.Errorf("%w: stop it first, and, if it is the leader, wait until another control leads", err)
 	}
-	if slices.ContainsFunc(m.store.Servers(), func(s store.Server) bool { return s.Name == name }) {
+	if slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == name }) {
 		// First, so that a failure in between leaves no valid certificate.
 		if err := m.revokeCertificate(audit.WithoutNote(ctx), name); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of control %q, which was not removed: %w", name, err)
@@ -152,7 +152,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 			tokens = append(tokens, t.ID)
 		}
 	}
-	err = m.store.Remove(ctx, name)
+	err = m.store.Membership.Remove(ctx, name)
 	switch {
 	case errors.Is(err, store.ErrServerNotFound):
 		return nil, fmt.Errorf("%q: %w; pyservectl get controls lists them", name, ErrNoControl)
@@ -183,7 +183,7 @@ func (m *Membership) Check(peer identity.Peer) error {
 	}
 	_, removed := m.store.Revocation(ControlRevocation(peer.Name))
 	switch {
-	case !removed || slices.ContainsFunc(m.store.Servers(), func(s store.Server) bool { return s.Name == peer.Name }):
+	case !removed || slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == peer.Name }):
 		return nil
 	case m.store.IsLeader():
 		return fmt.Errorf("%q: %w", peer.Name, ErrRemoved)
@@ -195,9 +195,9 @@ func (m *Membership) Check(peer identity.Peer) error {
 // UpdateAddresses stores the addresses that another control has announced. name is the one in that control's
 // certificate.
 func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replicav1.AnnounceRequest) error {
-	known, ok := m.store.Server(r.GetServerId())
+	known, ok := m.store.Replica.Server(r.GetServerId())
 	switch {
-	case r.GetServerId() == m.store.ID() && r.GetInstance() != m.options.Instance && r.GetInstance() != "":
+	case r.GetServerId() == m.store.Replica.ID() && r.GetInstance() != m.options.Instance && r.GetInstance() != "":
 		m.options.Logger.Error("refused a control that was started with a copy of this one's data directory", "address", r.GetEndpoint())
 		return ErrCopied
 	case !ok && m.store.IsLeader():
@@ -212,10 +212,10 @@ func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replic
 	}
 	known.RaftAddress, known.Endpoint, known.GossipAddress, known.Version = r.GetRaftAddress(), r.GetEndpoint(), r.GetGossipAddress(), r.GetVersion()
 	known.CommandVersion = store.ReportedVersion(r.GetCommandVersion())
-	if err := m.store.SetMoved(known); err != nil {
+	if err := m.store.Membership.SetMoved(known); err != nil {
 		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
-	return m.store.PutServer(ctx, known)
+	return m.store.Membership.PutServer(ctx, known)
 }
 
 // checkPrevious returns [ErrCopied] if the control that announces new addresses also runs at the previous one. Usually it has moved, and nothing responds
@@ -224,7 +224,7 @@ func (m *Membership) checkPrevious(ctx context.Context, endpoint string, r *repl
 	if endpoint == "" || endpoint == r.GetEndpoint() || endpoint == m.options.Endpoint || r.GetInstance() == "" {
 		return nil
 	}
-	if _, led := m.store.Leader(); !led { // all may have moved, and an election waits for the new addresses
+	if _, led := m.store.Replica.Leader(); !led { // all may have moved, and an election waits for the new addresses
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout/2)

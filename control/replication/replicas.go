@@ -63,14 +63,14 @@ const maxVoterLag = 16
 
 // promoteFollowers gives a vote to each follower that has joined and caught up.
 func (r *Replicas) promoteFollowers(ctx context.Context) {
-	applied, _ := r.store.Applied()
-	voters := r.store.Voters()
+	applied, _ := r.store.Replica.Applied()
+	voters := r.store.Replica.Voters()
 	for _, f := range r.fleet.Followers() {
 		r.recordVersion(ctx, f)
 		if slices.Contains(voters, f.ID) || f.Applied+maxVoterLag < applied {
 			continue
 		}
-		if err := r.store.Promote(ctx, f.ID); err != nil {
+		if err := r.store.Membership.Promote(ctx, f.ID); err != nil {
 			r.logger.Warn("cannot give a control its vote yet", "id", f.ID, "error", err)
 		}
 	}
@@ -79,13 +79,13 @@ func (r *Replicas) promoteFollowers(ctx context.Context) {
 // recordVersion corrects the record of a follower that was upgraded or went back. A control of 0.1.0 neither
 // reports its version nor keeps those of the others in its snapshots.
 func (r *Replicas) recordVersion(ctx context.Context, f fleet.Follower) {
-	server, ok := r.store.Server(f.ID)
+	server, ok := r.store.Replica.Server(f.ID)
 	reads := store.ReportedVersion(f.CommandVersion)
 	if !ok || server.CommandVersion == reads {
 		return
 	}
 	server.CommandVersion = reads
-	if err := r.store.PutServer(ctx, server); err != nil {
+	if err := r.store.Membership.PutServer(ctx, server); err != nil {
 		r.logger.Warn("cannot store the version of a control yet", "control", server.Name, "error", err)
 	}
 }
@@ -100,7 +100,7 @@ func (r *Replicas) ServeFollower(name string, stream fleet.FollowerStream) error
 
 // Write appends a follower's command to the log. It fails with [store.ErrNotLeader].
 func (r *Replicas) Write(ctx context.Context, command []byte) error {
-	return r.store.ApplyCommand(ctx, command)
+	return r.store.Replica.ApplyCommand(ctx, command)
 }
 
 // followPause is the pause before the next attempt to reach the leader.
@@ -111,8 +111,8 @@ func (r *Replicas) FollowLeader(ctx context.Context) {
 	short := 0 // streams in succession that ended at once
 	for ctx.Err() == nil {
 		changed := r.store.Changed()
-		leader, ok := r.store.Leader()
-		if !ok || leader.ID == r.store.ID() || leader.Endpoint == "" {
+		leader, ok := r.store.Replica.Leader()
+		if !ok || leader.ID == r.store.Replica.ID() || leader.Endpoint == "" {
 			select {
 			case <-changed:
 			case <-ctx.Done():
@@ -152,7 +152,7 @@ func (r *Replicas) follow(ctx context.Context, leader store.Server) error {
 		defer close(watching)
 		for ctx.Err() == nil {
 			changed := r.store.Changed()
-			if now, ok := r.store.Leader(); ok && (now.ID != leader.ID || now.Endpoint != leader.Endpoint) {
+			if now, ok := r.store.Replica.Leader(); ok && (now.ID != leader.ID || now.Endpoint != leader.Endpoint) {
 				end(errors.New("another control leads"))
 				return
 			}
@@ -162,7 +162,7 @@ func (r *Replicas) follow(ctx context.Context, leader store.Server) error {
 			}
 		}
 	}()
-	err = r.fleet.FollowLeader(ctx, r.store.ID(), func() uint64 { applied, _ := r.store.Applied(); return applied }, stream)
+	err = r.fleet.FollowLeader(ctx, r.store.Replica.ID(), func() uint64 { applied, _ := r.store.Replica.Applied(); return applied }, stream)
 	end(err)
 	<-watching
 	return err

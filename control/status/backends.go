@@ -99,7 +99,7 @@ const verdictTimeout = 2 * time.Second
 // verdicts returns what the nodes of all controls report for each backend, sorted by node name.
 func (s *Backends) verdicts() map[fleet.BackendKey][]fleet.Verdict {
 	all := s.fleet.Verdicts()
-	others, peers := s.store.OtherServers(), s.peers
+	others, peers := s.store.Replica.OtherServers(), s.peers
 	if len(others) == 0 || peers == nil {
 		return all
 	}

@@ -55,7 +55,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	partial, status := leadership.Partial(), c.status.Nodes()
 	gauge(c.leads, asFloat(leadership.IsLeader()))
 	gauge(c.writable, asFloat(leadership.DiskError() == nil))
-	gauge(c.controls, float64(len(c.status.options.Store.OtherServers())+1))
+	gauge(c.controls, float64(len(c.status.options.Store.Replica.OtherServers())+1))
 	gauge(c.revision, float64(status.GetRevision()))
 	if partial {
 		return // so that sums over all controls are right

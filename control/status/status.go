@@ -62,7 +62,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 		m.Notes = append(m.Notes, note)
 	}
 	m.Notes = append(m.Notes, s.options.Notes()...)
-	m.ClusterVersion = s.options.Store.ClusterVersion()
+	m.ClusterVersion = s.options.Store.Replica.ClusterVersion()
 	if note := s.versionNote(); note != "" {
 		m.Notes = append(m.Notes, note)
 	}
@@ -93,7 +93,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 		}
 	}
 	m.Converged = present > 0 && served == present && candidate == nil
-	noteLoopbackGossip(m, nodes, append(s.options.Store.OtherServers(), s.options.Announcer.Record()))
+	noteLoopbackGossip(m, nodes, append(s.options.Store.Replica.OtherServers(), s.options.Announcer.Record()))
 	return m
 }
 
@@ -122,11 +122,11 @@ func (s *Status) AllNodes() *operatorv1.GetStatusResponse {
 // versionNote names the controls that are to be upgraded before new functions can be used; empty: none.
 func (s *Status) versionNote() string {
 	var old []string
-	highest := s.options.Store.CommandVersion()
-	for _, server := range s.options.Store.OtherServers() {
+	highest := s.options.Store.Replica.CommandVersion()
+	for _, server := range s.options.Store.Replica.OtherServers() {
 		highest = max(highest, server.CommandVersion)
 	}
-	for _, server := range append(s.options.Store.OtherServers(), s.options.Announcer.Record()) {
+	for _, server := range append(s.options.Store.Replica.OtherServers(), s.options.Announcer.Record()) {
 		if server.CommandVersion < highest {
 			old = append(old, server.Name)
 		}
@@ -135,7 +135,7 @@ func (s *Status) versionNote() string {
 		return ""
 	}
 	slices.Sort(old)
-	return fmt.Sprintf("new functions wait for the upgrade of control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.options.Store.ClusterVersion(), highest)
+	return fmt.Sprintf("new functions wait for the upgrade of control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
 }
 
 // addMainListener adds the listener of a node whose version reports only its address.
@@ -233,16 +233,16 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 
 // Controls returns the controls of the cluster, sorted by name, as this control sees them.
 func (s *Status) Controls() []*operatorv1.ControlSummary {
-	leader, _ := s.options.Store.Leader()
-	voters, gossip := s.options.Store.Voters(), replication.GossipStates(s.options.Controls)
-	applied, _ := s.options.Store.Applied()
+	leader, _ := s.options.Store.Replica.Leader()
+	voters, gossip := s.options.Store.Replica.Voters(), replication.GossipStates(s.options.Controls)
+	applied, _ := s.options.Store.Replica.Applied()
 	followers := map[string]uint64{}
 	for _, f := range s.options.Fleet.Followers() {
 		followers[f.ID] = f.Applied
 	}
 	own := s.options.Announcer.Record()
 	rows := []*operatorv1.ControlSummary{}
-	for _, server := range append(s.options.Store.OtherServers(), own) {
+	for _, server := range append(s.options.Store.Replica.OtherServers(), own) {
 		row := &operatorv1.ControlSummary{
 			Name: server.Name, Address: server.Endpoint, Role: "follower", Version: server.Version,
 			Gossip: gossip[server.Name], Voter: slices.Contains(voters, server.ID), CommandVersion: server.CommandVersion,

@@ -132,7 +132,7 @@ func TestRevisionStaysInMemoryIfItCannotBeArchived(t *testing.T) {
 	mustCommit(t, s, large("two"), "two")
 	checkArchived(t, s)
 	checkLarge(t, s, "one", "two")
-	if err := s.Sync(t.Context()); err != nil { // wait until the state machine is idle
+	if err := s.Replica.Sync(t.Context()); err != nil { // wait until the state machine is idle
 		t.Fatal(err)
 	}
 	s.machine.archive.dir = good

@@ -66,7 +66,7 @@ func (s *Store) AppendAudit(ctx context.Context, e audit.Entry) error {
 	c := &storev1.Command{
 		Action: &storev1.Command_AppendAudit{AppendAudit: &storev1.AppendAudit{}}, Audit: auditToProto(&e),
 	}
-	if err := s.write(ctx, c); err != nil {
+	if err := s.Replica.write(ctx, c); err != nil {
 		return fmt.Errorf("write the audit trail: %w", err)
 	}
 	return nil

@@ -42,7 +42,7 @@ func TestAuditEntryIsStoredWithItsWrite(t *testing.T) {
 	closeStore(t, s)
 	s = openIn(t, dir) // restored from the log
 	check(s)
-	if err := s.engine.raft.Snapshot().Error(); err != nil {
+	if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
 	closeStore(t, s)

@@ -85,7 +85,7 @@ func (s *Store) SetAuthorities(ctx context.Context, next, replaced []Authority) 
 		h := sha256.Sum256(replaced[0].Certificate)
 		m.Replaces = h[:]
 	}
-	if err := s.write(ctx, &storev1.Command{Action: &storev1.Command_SetAuthorities{SetAuthorities: m}}); err != nil {
+	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetAuthorities{SetAuthorities: m}}); err != nil {
 		return fmt.Errorf("change the cluster's authorities: %w", err)
 	}
 	return nil

@@ -255,15 +255,15 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 // content. After another error, [Store.Active] shows whether the
 // backup was restored.
 func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign func(epoch uint64, active *Snapshot) *fleetv1.Release) error {
-	if err := s.Sync(ctx); err != nil {
+	if err := s.Replica.Sync(ctx); err != nil {
 		return err
 	}
-	e, err := s.leaderEngine()
+	e, err := s.Replica.leaderEngine()
 	if err != nil {
 		return err
 	}
 	// Writes between here and the end would be lost with the replaced state.
-	resume, err := s.pauseWrites(e)
+	resume, err := s.Replica.pauseWrites(e)
 	if err != nil {
 		return fmt.Errorf("restore the backup: %w", err)
 	}
@@ -284,18 +284,18 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	}
 	c := next.capture()
 	// The followers receive the restored state as a snapshot.
-	if err := s.checkVersion(c.version()); err != nil {
+	if err := s.Replica.checkVersion(c.version()); err != nil {
 		return fmt.Errorf("restore the backup: %w", err)
 	}
 	c.seal = s.machine.seal
-	file, size, err := spool(s.options.Dir, c)
+	file, size, err := spool(s.Replica.options.Dir, c)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
 	err = e.raft.Restore(&raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Size: size}, file, restoreTimeout)
 	if err != nil {
-		return fmt.Errorf("restore the backup: %w", s.asNotLeader(err))
+		return fmt.Errorf("restore the backup: %w", s.Replica.asNotLeader(err))
 	}
 	markStored()
 	return nil

@@ -75,8 +75,8 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 			n1, ok1 := s.Node("n1")
 			n2, ok2 := s.Node("n2")
 			_, token := s.Token("t1")
-			if s.Active().Number != 1 || string(s.Active().Document) != "one" || ok1 || !ok2 || n2.KeyHash != [32]byte{2} || !token || len(s.Servers()) != 3 {
-				t.Errorf("%s is at %+v with %v %v %v and %v", name, s.Active(), n1, n2, token, s.Servers())
+			if s.Active().Number != 1 || string(s.Active().Document) != "one" || ok1 || !ok2 || n2.KeyHash != [32]byte{2} || !token || len(s.Replica.Servers()) != 3 {
+				t.Errorf("%s is at %+v with %v %v %v and %v", name, s.Active(), n1, n2, token, s.Replica.Servers())
 			}
 		}
 		if next := c.commit(map[string]string{"a": "three"}, "three"); next.Number != 2 || next.Release.GetEpoch() < 2 {

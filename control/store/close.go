@@ -6,38 +6,31 @@ import (
 	"time"
 )
 
-// Close stops the store and waits for its goroutines. Writes in progress are finished first. Further calls return the
-// first result.
-func (s *Store) Close() error {
-	s.closeOnce.Do(func() { s.closeErr = s.close() })
-	return s.closeErr
-}
-
-func (s *Store) close() error {
-	s.mu.Lock()
-	s.closed = true
-	s.mu.Unlock()
-	s.membershipMu.Lock()
-	defer s.membershipMu.Unlock()
+func (r *Replica) close() error {
+	r.mu.Lock()
+	r.closed = true
+	r.mu.Unlock()
+	r.membershipMu.Lock()
+	defer r.membershipMu.Unlock()
 	var problems []error
-	if s.storage != nil {
-		s.drainWrites()
-		close(s.storage.closing)
+	if r.storage != nil {
+		r.drainWrites()
+		close(r.storage.closing)
 	}
-	if e := s.engine; e != nil {
+	if e := r.engine; e != nil {
 		problems = append(problems, e.shutdown())
-		s.drainWrites()
+		r.drainWrites()
 		if e.network {
-			if err := s.storage.saveCommitted(s.machine.appliedIndex()); err != nil {
-				s.logger.Debug("cannot store the commit index", "error", err)
+			if err := r.storage.saveCommitted(r.machine.appliedIndex()); err != nil {
+				r.logger.Debug("cannot store the commit index", "error", err)
 			}
 		}
 	}
-	if s.storage != nil {
-		problems = append(problems, s.storage.Close())
+	if r.storage != nil {
+		problems = append(problems, r.storage.Close())
 	}
-	if s.lock != nil {
-		problems = append(problems, s.lock.Close()) // last: now another process may open the directory
+	if r.lock != nil {
+		problems = append(problems, r.lock.Close()) // last: now another process may open the directory
 	}
 	if err := errors.Join(problems...); err != nil {
 		return fmt.Errorf("close the store: %w", err)
@@ -47,10 +40,10 @@ func (s *Store) close() error {
 
 // awaitWrites waits for writes in progress, because raft never completes some futures once it is shut down. It reports
 // whether all writes ended within closeTimeout.
-func (s *Store) awaitWrites() bool {
+func (r *Replica) awaitWrites() bool {
 	settled := make(chan struct{})
 	go func() {
-		s.writes.Wait()
+		r.writes.Wait()
 		close(settled)
 	}()
 	timer := time.NewTimer(closeTimeout)
@@ -63,8 +56,8 @@ func (s *Store) awaitWrites() bool {
 	}
 }
 
-func (s *Store) drainWrites() {
-	if !s.awaitWrites() {
-		s.logger.Warn("closing the store although writes are still in progress")
+func (r *Replica) drainWrites() {
+	if !r.awaitWrites() {
+		r.logger.Warn("closing the store although writes are still in progress")
 	}
 }

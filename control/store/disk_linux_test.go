@@ -56,7 +56,7 @@ func fullDisk(dir string) {
 	if kept != nil {
 		before = kept.Number
 	}
-	fmt.Println("resumed:", s.Active().Number == before+1, s.DiskError(), s.Close())
+	fmt.Println("resumed:", s.Active().Number == before+1, s.Replica.DiskError(), s.Close())
 }
 
 func TestStoreRecoversFromAFullDisk(t *testing.T) {

@@ -77,10 +77,10 @@ func (a addressProvider) ServerAddr(id raft.ServerID) (raft.ServerAddress, error
 	return "", errors.New("its address is unknown")
 }
 
-func (s *Store) raftConfig(network bool) *raft.Config {
+func (r *Replica) raftConfig(network bool) *raft.Config {
 	conf := raft.DefaultConfig()
-	conf.Logger = &raftLogger{to: s.logger}
-	conf.LocalID = raft.ServerID(s.id)
+	conf.Logger = &raftLogger{to: r.logger}
+	conf.LocalID = raft.ServerID(r.id)
 	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = electionTimeout, electionTimeout, electionTimeout
 	if network {
 		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = heartbeatTimeout, heartbeatTimeout, leaseTimeout
@@ -94,21 +94,21 @@ func (s *Store) raftConfig(network bool) *raft.Config {
 }
 
 // startEngine starts raft, with the network if l is not nil.
-func (s *Store) startEngine(l net.Listener) (*engine, error) {
+func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 	e := &engine{network: l != nil, stop: make(chan struct{})}
-	conf := s.raftConfig(e.network)
-	_, transport := raft.NewInmemTransport(raft.ServerAddress(s.id))
+	conf := r.raftConfig(e.network)
+	_, transport := raft.NewInmemTransport(raft.ServerAddress(r.id))
 	over := raft.Transport(transport)
 	if e.network {
 		e.conns = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			ServerAddressProvider: addressProvider{s.machine}, Logger: conf.Logger, Stream: streamLayer{l, s.options.Network.Dial},
+			ServerAddressProvider: addressProvider{r.machine}, Logger: conf.Logger, Stream: streamLayer{l, r.options.Network.Dial},
 			MaxPool: maxPooledConns, MaxRPCsInFlight: 1, Timeout: rpcTimeout, MsgpackUseNewTimeFormat: true,
 		})
 		over = e.conns
 	}
-	s.machine.resetDelivered()
+	r.machine.resetDelivered()
 	var err error
-	if e.raft, err = raft.NewRaft(conf, s.machine, s.storage, s.storage, s.snapshots, over); err != nil {
+	if e.raft, err = raft.NewRaft(conf, r.machine, r.storage, r.storage, r.snapshots, over); err != nil {
 		if closer, ok := over.(raft.WithClose); ok {
 			err = errors.Join(err, closer.Close())
 		}
@@ -121,11 +121,11 @@ func (s *Store) startEngine(l net.Listener) (*engine, error) {
 	})
 	e.raft.RegisterObserver(observer)
 	e.group.Go(func() {
-		s.watchLeadership(e, observed)
+		r.watchLeadership(e, observed)
 		e.raft.DeregisterObserver(observer)
 	})
 	if e.network {
-		e.group.Go(func() { s.saveCommittedLoop(e) })
+		e.group.Go(func() { r.saveCommittedLoop(e) })
 	}
 	return e, nil
 }
@@ -135,7 +135,7 @@ const saveCommittedInterval = time.Second
 
 // saveCommittedLoop stores the commit index until the engine stops. raft does not store it, and a start without a
 // leader would otherwise show no entry after the last snapshot. An older index does no harm.
-func (s *Store) saveCommittedLoop(e *engine) {
+func (r *Replica) saveCommittedLoop(e *engine) {
 	ticker := time.NewTicker(saveCommittedInterval)
 	defer ticker.Stop()
 	for kept := uint64(0); ; {
@@ -144,7 +144,7 @@ func (s *Store) saveCommittedLoop(e *engine) {
 		case <-e.stop:
 			return
 		}
-		if applied := s.machine.appliedIndex(); applied > kept && s.storage.saveCommitted(applied) == nil {
+		if applied := r.machine.appliedIndex(); applied > kept && r.storage.saveCommitted(applied) == nil {
 			kept = applied
 		}
 	}
@@ -152,43 +152,43 @@ func (s *Store) saveCommittedLoop(e *engine) {
 
 // applyCommitted applies the entries after the snapshot that are known to be committed. raft applies them only when
 // there is a leader.
-func (s *Store) applyCommitted(snapshot uint64) error {
-	committed, err := s.storage.loadCommitted()
+func (r *Replica) applyCommitted(snapshot uint64) error {
+	committed, err := r.storage.loadCommitted()
 	if err != nil {
 		return fmt.Errorf("read the commit index: %w", err)
 	}
-	last, err := s.storage.LastIndex()
+	last, err := r.storage.LastIndex()
 	if err != nil {
 		return fmt.Errorf("read the log: %w", err)
 	}
 	for i := snapshot + 1; i <= min(committed, last); i++ {
 		var entry raft.Log
-		if err := s.storage.GetLog(i, &entry); err != nil {
+		if err := r.storage.GetLog(i, &entry); err != nil {
 			return fmt.Errorf("read entry %d of the log: %w", i, err)
 		}
 		if entry.Type == raft.LogCommand {
-			s.machine.Apply(&entry) // a refused command needs no action
+			r.machine.Apply(&entry) // a refused command needs no action
 		}
 	}
-	return s.machine.err()
+	return r.machine.err()
 }
 
 // watchLeadership tracks whether this server is the leader, and signals every change to readers.
-func (s *Store) watchLeadership(e *engine, observed <-chan raft.Observation) {
+func (r *Replica) watchLeadership(e *engine, observed <-chan raft.Observation) {
 	for {
 		select {
 		case leads := <-e.raft.LeaderCh():
-			e.isLeader.Store(leads && s.awaitBarrier(e))
+			e.isLeader.Store(leads && r.awaitBarrier(e))
 		case <-observed:
 		case <-e.stop:
 			return
 		}
-		s.machine.notify()
+		r.machine.notify()
 	}
 }
 
 // awaitBarrier waits until a new leader has applied everything that was ever committed.
-func (s *Store) awaitBarrier(e *engine) bool {
+func (r *Replica) awaitBarrier(e *engine) bool {
 	barrier := e.raft.Barrier(0)
 	done := make(chan error, 1)
 	go func() { done <- barrier.Error() }()
@@ -212,38 +212,38 @@ func (e *engine) shutdown() error {
 }
 
 // leaderEngine returns the engine if this control is the leader.
-func (s *Store) leaderEngine() (*engine, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed || s.engine == nil {
+func (r *Replica) leaderEngine() (*engine, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed || r.engine == nil {
 		return nil, ErrClosed
 	}
-	if !s.engine.isLeader.Load() || s.engine.raft.State() != raft.Leader {
+	if !r.engine.isLeader.Load() || r.engine.raft.State() != raft.Leader {
 		return nil, ErrNotLeader
 	}
-	return s.engine, nil
+	return r.engine, nil
 }
 
 // IsLeader reports whether this control is the leader and has applied everything that was ever committed.
-func (s *Store) IsLeader() bool {
-	_, err := s.leaderEngine()
+func (r *Replica) IsLeader() bool {
+	_, err := r.leaderEngine()
 	return err == nil
 }
 
 // Leader returns the current leader as far as this control knows. It returns false if there is none, for example during
 // an election or without a majority. Only the ID is set until the leader's record has arrived.
-func (s *Store) Leader() (Server, bool) {
-	s.mu.Lock()
-	e := s.engine
-	s.mu.Unlock()
+func (r *Replica) Leader() (Server, bool) {
+	r.mu.Lock()
+	e := r.engine
+	r.mu.Unlock()
 	if e == nil {
 		return Server{}, false
 	}
 	_, id := e.raft.LeaderWithID()
-	if id == "" || id == raft.ServerID(s.id) && !e.isLeader.Load() {
+	if id == "" || id == raft.ServerID(r.id) && !e.isLeader.Load() {
 		return Server{}, false
 	}
-	if server, ok := s.machine.server(string(id)); ok {
+	if server, ok := r.machine.server(string(id)); ok {
 		return server, true
 	}
 	return Server{ID: string(id)}, true
@@ -251,48 +251,48 @@ func (s *Store) Leader() (Server, bool) {
 
 // CaughtUp reports whether there is a leader and this control has applied its whole log. Without a leader it returns
 // false: entries after the last snapshot may not be committed.
-func (s *Store) CaughtUp() bool {
-	_, led := s.Leader()
-	return led && s.hasAppliedAll()
+func (r *Replica) CaughtUp() bool {
+	_, led := r.Leader()
+	return led && r.HasAppliedLog()
 }
 
 // ID returns this control's id in the raft configuration.
-func (s *Store) ID() string { return s.id }
+func (r *Replica) ID() string { return r.id }
 
 // Servers returns the records of all controls, ordered by id.
-func (s *Store) Servers() []Server {
-	return sorted(*s.machine.servers.Load())
+func (r *Replica) Servers() []Server {
+	return sorted(*r.machine.servers.Load())
 }
 
 // Server returns the record of the control with this id.
-func (s *Store) Server(id string) (Server, bool) {
-	return s.machine.server(id)
+func (r *Replica) Server(id string) (Server, bool) {
+	return r.machine.server(id)
 }
 
 // Applied returns the index of the last log entry that this control has applied, and of the last that it knows to be
 // committed. Compared with the leader's they show how far it is behind.
-func (s *Store) Applied() (applied, committed uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.engine == nil {
+func (r *Replica) Applied() (applied, committed uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.engine == nil {
 		return 0, 0
 	}
-	return s.engine.raft.AppliedIndex(), s.engine.raft.CommitIndex()
+	return r.engine.raft.AppliedIndex(), r.engine.raft.CommitIndex()
 }
 
 // Sync waits until this control, which must be the leader, has applied every write that returned before the call. Later
 // reads are at least that new. It fails with [ErrNotLeader].
-func (s *Store) Sync(ctx context.Context) error {
-	if _, err := s.leaderEngine(); err != nil {
+func (r *Replica) Sync(ctx context.Context) error {
+	if _, err := r.leaderEngine(); err != nil {
 		return err
 	}
 	// Write a barrier entry rather than use raft's cheaper leadership check: the leader of a new term does not know at
 	// first how far its predecessor had committed.
-	return s.asNotLeader(s.await(ctx, func(r *raft.Raft) raft.Future { return r.Barrier(0) }))
+	return r.asNotLeader(r.await(ctx, func(node *raft.Raft) raft.Future { return node.Barrier(0) }))
 }
 
 // asNotLeader maps raft's leadership errors to ErrNotLeader.
-func (s *Store) asNotLeader(err error) error {
+func (r *Replica) asNotLeader(err error) error {
 	if errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipLost) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		return fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
@@ -300,8 +300,8 @@ func (s *Store) asNotLeader(err error) error {
 }
 
 // OtherServers returns the other control nodes of the cluster, sorted by name.
-func (s *Store) OtherServers() []Server {
-	servers := slices.DeleteFunc(s.Servers(), func(server Server) bool { return server.ID == s.ID() })
+func (r *Replica) OtherServers() []Server {
+	servers := slices.DeleteFunc(r.Servers(), func(server Server) bool { return server.ID == r.ID() })
 	slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(a.Name, b.Name) })
 	return servers
 }

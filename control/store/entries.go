@@ -206,7 +206,7 @@ func entryDigest(value []byte) []byte {
 // Backups omit entries whose key begins with "challenge/", "acme/order/", "key/" or "rollout/".
 func (s *Store) PutEntry(ctx context.Context, key string, value, previous []byte) error {
 	m := &storev1.PutEntry{Entry: Entry{Key: key, Value: value}.toProto(), Replaces: entryDigest(previous)}
-	if err := s.write(ctx, &storev1.Command{Action: &storev1.Command_PutEntry{PutEntry: m}}); err != nil {
+	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_PutEntry{PutEntry: m}}); err != nil {
 		return fmt.Errorf("store the entry %q: %w", key, err)
 	}
 	return nil

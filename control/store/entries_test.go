@@ -97,7 +97,7 @@ func TestEntriesSurviveARestart(t *testing.T) {
 		if all, none := s.Entries(""), s.Entries("dns/"); len(all) != 4 || len(none) != 0 || s.Entry("certificate/b") != nil || string(s.Entry("acme/account")) != "of acme/account" {
 			t.Errorf("%s: got %s and %s", how, textOf(all), textOf(none))
 		}
-		if err := s.engine.raft.Snapshot().Error(); err != nil {
+		if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -183,7 +183,7 @@ func TestFollowerStoresEntriesThroughTheLeader(t *testing.T) {
 			t.Errorf("while the others have not reported their version: %v", err)
 		}
 		c.reportVersions("c1", "c2", "c3")
-		eventually(t, "the follower knows the cluster version", func() bool { return follower.ClusterVersion() == CommandVersion })
+		eventually(t, "the follower knows the cluster version", func() bool { return follower.Replica.ClusterVersion() == CommandVersion })
 		if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
 			t.Fatal(err)
 		}

@@ -1,9 +1,14 @@
 package store
 
 import (
+	"context"
+	"fmt"
 	"math/rand/v2"
 	"strconv"
 	"time"
+
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
 // epochsPerSecond is how many epochs can begin in one second. It keeps epochs below 2^53, which every JSON reader holds exactly.
@@ -29,3 +34,16 @@ func EpochAfter(known uint64, now time.Time) uint64 {
 
 // BeganLater reports whether epoch a began in a later second than b.
 func BeganLater(a, b uint64) bool { return a/epochsPerSecond > b/epochsPerSecond }
+
+// RaiseEpoch starts a new epoch with the active revision, for which sign signs the release again. Nodes follow a higher
+// epoch whatever revision they serve. [EpochAfter] returns an unused epoch.
+func (s *Store) RaiseEpoch(ctx context.Context, epoch uint64, sign func(epoch uint64, active *Snapshot) *fleetv1.Release) error {
+	c := &storev1.RaiseEpoch{Epoch: epoch}
+	if active := s.Active(); active != nil {
+		c.Release = sign(epoch, active)
+	}
+	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_RaiseEpoch{RaiseEpoch: c}}); err != nil {
+		return fmt.Errorf("raise the epoch: %w", err)
+	}
+	return nil
+}

@@ -13,7 +13,7 @@ const gapsVersion = 9
 // SkipRolledBack returns the first number from next on that is above those of all rolled-back revisions. While a control
 // node requires consecutive numbers, it returns next.
 func (s *Store) SkipRolledBack(next uint64) (uint64, error) {
-	if s.ClusterVersion() < gapsVersion {
+	if s.Replica.ClusterVersion() < gapsVersion {
 		return next, nil
 	}
 	all, err := s.RolledBack()

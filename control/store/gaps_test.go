@@ -51,9 +51,9 @@ func TestNumbersStayConsecutiveWithAnOlderControl(t *testing.T) {
 		if got, err := leader.SkipRolledBack(1); got != 2 {
 			t.Errorf("SkipRolledBack(1) = %d, %v; want 2", got, err)
 		}
-		for _, server := range leader.Servers() {
+		for _, server := range leader.Replica.Servers() {
 			server.CommandVersion = gapsVersion - 1
-			if err := leader.PutServer(t.Context(), server); err != nil {
+			if err := leader.Membership.PutServer(t.Context(), server); err != nil {
 				t.Fatal(err)
 			}
 		}

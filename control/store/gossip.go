@@ -71,7 +71,7 @@ func (s *Store) SetGossipKeys(ctx context.Context, next keyring.Ring, replaced *
 	if replaced != nil {
 		m.Replaces = replaced.Digest()
 	}
-	if err := s.write(ctx, &storev1.Command{Action: &storev1.Command_SetGossipKeys{SetGossipKeys: m}}); err != nil {
+	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetGossipKeys{SetGossipKeys: m}}); err != nil {
 		return fmt.Errorf("change the gossip keys: %w", err)
 	}
 	return nil

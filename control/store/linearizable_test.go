@@ -124,7 +124,7 @@ func (c *clients) leading() *Store {
 
 // attempt makes one attempt. It returns false if the outcome is unknown.
 func (c *clients) attempt(ctx context.Context, s *Store, in call, request RequestID) (outcome, bool) {
-	if s.Sync(ctx) != nil {
+	if s.Replica.Sync(ctx) != nil {
 		return outcome{unknown: true}, false
 	}
 	if in.document == "" {
@@ -165,12 +165,12 @@ func (c *trio) crash(name string) {
 	s := c.stores[name]
 	delete(c.stores, name)
 	c.mu.Unlock()
-	s.mu.Lock()
-	s.closed = true
-	e := s.engine
-	s.mu.Unlock()
-	close(s.storage.closing)
-	if err := errors.Join(e.shutdown(), s.storage.Close(), s.lock.Close()); err != nil {
+	s.Replica.mu.Lock()
+	s.Replica.closed = true
+	e := s.Replica.engine
+	s.Replica.mu.Unlock()
+	close(s.Replica.storage.closing)
+	if err := errors.Join(e.shutdown(), s.Replica.storage.Close(), s.Replica.lock.Close()); err != nil {
 		c.t.Error(err)
 	}
 }
@@ -263,7 +263,7 @@ func (c *clients) checkAllStored(t *testing.T) {
 	var s *Store
 	eventually(t, "a leader has all revisions", func() bool { // one that was cut off may not know yet that it leads no more
 		s = c.trio.leader()
-		return s.Sync(t.Context()) == nil
+		return s.Replica.Sync(t.Context()) == nil
 	})
 	kept := map[string]int{}
 	for _, r := range s.Revisions() {

@@ -266,3 +266,10 @@ func (m *machine) appliedIndex() uint64 {
 	defer m.mu.RUnlock()
 	return m.applied
 }
+
+// nextChange returns a channel that is closed at the next change.
+func (m *machine) nextChange() <-chan struct{} {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.changed
+}

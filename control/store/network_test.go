@@ -178,7 +178,7 @@ func newTrio(t testing.TB, names ...string) *trio {
 	t.Cleanup(c.closeAll)
 	c.open(names[0], "")
 	first := c.get(names[0])
-	if err := first.PutServer(t.Context(), c.server(names[0], first.ID())); err != nil {
+	if err := first.Membership.PutServer(t.Context(), c.server(names[0], first.Replica.ID())); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range names[1:] {
@@ -213,7 +213,7 @@ func (c *trio) forward(ctx context.Context, leader Server, command []byte) error
 	if s == nil {
 		return ErrNotLeader
 	}
-	return s.ApplyCommand(ctx, command)
+	return s.Replica.ApplyCommand(ctx, command)
 }
 
 func (c *trio) open(name, id string) *Store {
@@ -233,12 +233,12 @@ func (c *trio) join(name string) *Store {
 	c.t.Helper()
 	id := NewServerID(name)
 	leader := c.leader()
-	if err := leader.Admit(c.t.Context(), c.server(name, id)); err != nil {
+	if err := leader.Membership.Admit(c.t.Context(), c.server(name, id)); err != nil {
 		c.t.Fatal(err)
 	}
 	s := c.open(name, id)
 	c.promote(id)
-	if err := s.WaitJoined(c.t.Context()); err != nil {
+	if err := s.Replica.WaitJoined(c.t.Context()); err != nil {
 		c.t.Fatal(err)
 	}
 	return s
@@ -246,7 +246,7 @@ func (c *trio) join(name string) *Store {
 
 func (c *trio) promote(id string) {
 	c.t.Helper()
-	eventually(c.t, id+" has its vote", func() bool { return c.leader().Promote(c.t.Context(), id) == nil })
+	eventually(c.t, id+" has its vote", func() bool { return c.leader().Membership.Promote(c.t.Context(), id) == nil })
 }
 
 // leader waits until one of the stores is the leader.

@@ -61,7 +61,7 @@ func nodeFrom(m *storev1.Node) (Node, error) {
 // PutNode stores a node, replacing the one with the same name.
 func (s *Store) PutNode(ctx context.Context, n Node) error {
 	c := &storev1.Command{Action: &storev1.Command_PutNode{PutNode: &storev1.PutNode{Node: n.toProto()}}}
-	if err := s.write(ctx, c); err != nil {
+	if err := s.Replica.write(ctx, c); err != nil {
 		return fmt.Errorf("store node %.80q: %w", n.Name, err)
 	}
 	return nil
@@ -70,7 +70,7 @@ func (s *Store) PutNode(ctx context.Context, n Node) error {
 // RemoveNode removes a node. Removing an unknown node is no error.
 func (s *Store) RemoveNode(ctx context.Context, name string) error {
 	c := &storev1.Command{Action: &storev1.Command_RemoveNode{RemoveNode: &storev1.RemoveNode{Name: name}}}
-	if err := s.write(ctx, c); err != nil {
+	if err := s.Replica.write(ctx, c); err != nil {
 		return fmt.Errorf("remove node %.80q: %w", name, err)
 	}
 	return nil

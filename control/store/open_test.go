@@ -24,7 +24,7 @@ func TestReopenedStoreHasTheWholeState(t *testing.T) {
 			for i := range 80 {
 				mustCommit(t, s, map[string]string{"same": "same", "changing": fmt.Sprint(i)}, fmt.Sprint("document ", i))
 				if snapshots == 2 && (i == 30 || i == 60) || snapshots == 1 && i == 79 {
-					if err := s.engine.raft.Snapshot().Error(); err != nil {
+					if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -73,7 +73,7 @@ func commitsForever(dir string) {
 		}
 		fmt.Println(r.Number)
 		if r.Number%7 == 0 {
-			s.engine.raft.Snapshot()
+			s.Replica.engine.raft.Snapshot()
 		}
 	}
 }
@@ -143,7 +143,7 @@ func TestServerKeepsItsIDWhenTheControlIsRenamed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	servers := s.engine.raft.GetConfiguration().Configuration().Servers
+	servers := s.Replica.engine.raft.GetConfiguration().Configuration().Servers
 	if len(servers) != 1 || servers[0].ID != "c1" || s.Active().Number != 1 {
 		t.Fatalf("servers %v", servers)
 	}
@@ -204,7 +204,7 @@ func damaged(t *testing.T, harm func(dir string) error) error {
 	for i := range 20 {
 		mustCommit(t, s, map[string]string{"a": fmt.Sprint(i)}, strings.Repeat(fmt.Sprint(i), 10_000))
 		if i == 10 {
-			if err := s.engine.raft.Snapshot().Error(); err != nil {
+			if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -32,11 +32,11 @@ func TestJoinedStoreHasTheWholeState(t *testing.T) {
 			if s.Active().Number != 3 || string(s.Active().Document) != "three" || len(s.Nodes()) != 1 || len(s.Revisions()) != 3 {
 				t.Errorf("%s is at %+v", name, s.Active())
 			}
-			if leader, ok := s.Leader(); !ok || leader.Name != "c1" || leader.Endpoint != "c1:2" {
+			if leader, ok := s.Replica.Leader(); !ok || leader.Name != "c1" || leader.Endpoint != "c1:2" {
 				t.Errorf("%s reports the leader %+v", name, leader)
 			}
 		}
-		if voters := c.leader().Voters(); len(voters) != 3 {
+		if voters := c.leader().Replica.Voters(); len(voters) != 3 {
 			t.Errorf("the voters are %v", voters)
 		}
 	})
@@ -52,16 +52,16 @@ func TestJoinAndReturnBySnapshot(t *testing.T) {
 			c.commit(map[string]string{"a": fmt.Sprint(i)}, fmt.Sprint(i))
 		}
 		leader := c.leader()
-		if err := leader.engine.raft.Snapshot().Error(); err != nil {
+		if err := leader.Replica.engine.raft.Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
-		if first, err := leader.storage.FirstIndex(); err != nil || first < snapshotEntries {
+		if first, err := leader.Replica.storage.FirstIndex(); err != nil || first < snapshotEntries {
 			t.Fatalf("the log still begins at %d, %v", first, err)
 		}
 		last := leader.Active().Number
 		fresh := c.join("c4")
-		if fresh.Active() == nil || fresh.Active().Number != last || len(fresh.Servers()) != 4 {
-			t.Errorf("the joiner is at %+v with %v", fresh.Active(), fresh.Servers())
+		if fresh.Active() == nil || fresh.Active().Number != last || len(fresh.Replica.Servers()) != 4 {
+			t.Errorf("the joiner is at %+v with %v", fresh.Active(), fresh.Replica.Servers())
 		}
 		back := c.open("c3", "")
 		eventually(t, "c3 has caught up", func() bool { return back.Active() != nil && back.Active().Number == last })
@@ -109,13 +109,13 @@ func TestLeadershipTransferNeedsNoElectionTimeout(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
 		old := c.get("c1")
-		if err := old.TransferLeadership(t.Context()); err != nil {
+		if err := old.Replica.TransferLeadership(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if next := c.leader(); next == old {
 			t.Error("the same one leads")
 		}
-		if err := old.TransferLeadership(t.Context()); err != nil {
+		if err := old.Replica.TransferLeadership(t.Context()); err != nil {
 			t.Errorf("who does not lead: %v", err)
 		}
 	})
@@ -130,7 +130,7 @@ func TestLeadershipTransferSkipsStoppedControls(t *testing.T) {
 				c.commit(map[string]string{"a": "one"}, "one")
 				old := c.get("c1")
 				c.stop(gone)
-				if err := old.TransferLeadership(t.Context()); err != nil {
+				if err := old.Replica.TransferLeadership(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 				if next := c.leader(); next == old {
@@ -150,7 +150,7 @@ func TestWithoutAMajorityReadsWorkAndWritesFail(t *testing.T) {
 		c.stop("c1")
 		c.stop("c3")
 		left := c.get("c2")
-		eventually(t, "c2 sees no leader", func() bool { _, ok := left.Leader(); return !ok })
+		eventually(t, "c2 sees no leader", func() bool { _, ok := left.Replica.Leader(); return !ok })
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond+time.Microsecond) // between two attempts
 		defer cancel()
 		err := left.PutNode(ctx, Node{Name: "n1", Enrolled: someTime})
@@ -166,17 +166,17 @@ func TestWithoutAMajorityReadsWorkAndWritesFail(t *testing.T) {
 func TestEmptyDiskReplacesTheServerOfTheSameName(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
-		old := c.get("c3").ID()
+		old := c.get("c3").Replica.ID()
 		c.stop("c3")
 		delete(c.dirs, "c3")
 		fresh := c.join("c3")
-		if fresh.ID() == old {
+		if fresh.Replica.ID() == old {
 			t.Error("an empty disk votes as the one that was lost")
 		}
-		if servers := c.leader().Servers(); len(servers) != 3 {
+		if servers := c.leader().Replica.Servers(); len(servers) != 3 {
 			t.Errorf("the servers are %+v", servers)
 		}
-		if voters := c.leader().Voters(); len(voters) != 3 {
+		if voters := c.leader().Replica.Voters(); len(voters) != 3 {
 			t.Errorf("the voters are %v", voters)
 		}
 	})
@@ -189,14 +189,14 @@ func TestRemovedServerHasNoVote(t *testing.T) {
 		c.stop("c2")
 		c.stop("c3")
 		c.open("c2", "")
-		eventually(t, "c3 is removed", func() bool { return c.leader().Remove(t.Context(), "c3") == nil })
-		if err := c.leader().Remove(t.Context(), "c3"); !errors.Is(err, ErrServerNotFound) {
+		eventually(t, "c3 is removed", func() bool { return c.leader().Membership.Remove(t.Context(), "c3") == nil })
+		if err := c.leader().Membership.Remove(t.Context(), "c3"); !errors.Is(err, ErrServerNotFound) {
 			t.Errorf("a second time: %v", err)
 		}
-		if err := leader.Remove(t.Context(), c.nameOf(c.leader())); err == nil {
+		if err := leader.Membership.Remove(t.Context(), c.nameOf(c.leader())); err == nil {
 			t.Error("the leader removed itself")
 		}
-		if voters := c.leader().Voters(); len(voters) != 2 {
+		if voters := c.leader().Replica.Voters(); len(voters) != 2 {
 			t.Errorf("the voters are %v", voters)
 		}
 	})
@@ -205,7 +205,7 @@ func TestRemovedServerHasNoVote(t *testing.T) {
 func TestServerNamesAreUnique(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1")
-		err := c.get("c1").PutServer(t.Context(), c.server("c1", "other"))
+		err := c.get("c1").Membership.PutServer(t.Context(), c.server("c1", "other"))
 		if err == nil || !strings.Contains(err.Error(), "already") {
 			t.Errorf("got %v", err)
 		}
@@ -241,7 +241,7 @@ func TestAddressInUseFailsOnlyTheJoin(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		if err := c.get("c1").Admit(t.Context(), c.server("c2", "c2/1")); err == nil || !strings.Contains(err.Error(), "in use") {
+		if err := c.get("c1").Membership.Admit(t.Context(), c.server("c2", "c2/1")); err == nil || !strings.Contains(err.Error(), "in use") {
 			t.Errorf("got %v", err)
 		}
 		mustCommit(t, c.get("c1"), map[string]string{"a": "one"}, "one")
@@ -324,7 +324,7 @@ func TestForceSingleRecoversFromALostMajority(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.stores["c2"] = s
-		if voters := s.Voters(); len(voters) != 1 || voters[0] != s.ID() {
+		if voters := s.Replica.Voters(); len(voters) != 1 || voters[0] != s.Replica.ID() {
 			t.Errorf("the voters are %v", voters)
 		}
 		err = s.RaiseEpoch(t.Context(), 2, func(epoch uint64, active *Snapshot) *fleetv1.Release {
@@ -429,11 +429,17 @@ func TestStartWithoutALeaderRestoresCommittedEntries(t *testing.T) {
 		}
 		o := c.options("c3", "")
 		o.Logger = slog.New(slog.DiscardHandler)
-		s := &Store{options: o, now: o.Now, logger: o.Logger}
+		r := &Replica{options: o, now: o.Now, logger: o.Logger}
+		s := &Store{Replica: r}
 		defer s.Close()
+		members, err := r.load()
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.machine = r.machine
 		nobodyLeads, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := s.open(nobodyLeads); !errors.Is(err, context.Canceled) {
+		if err := r.startRaft(nobodyLeads, members); !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}
 		if _, known := s.Node("n1"); !known || s.Active() == nil || s.Active().Number != 1 {

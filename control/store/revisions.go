@@ -49,7 +49,7 @@ func (s *Store) commit(ctx context.Context, p *Proposal) error {
 	if s.needsUpload(c) {
 		return s.uploadRevision(ctx, p.Request, c)
 	}
-	return s.writeLocal(ctx, &storev1.Command{RequestId: p.Request[:], Action: &storev1.Command_CommitRevision{CommitRevision: c}})
+	return s.Replica.writeLocal(ctx, &storev1.Command{RequestId: p.Request[:], Action: &storev1.Command_CommitRevision{CommitRevision: c}})
 }
 
 // committedRevision returns the revision that a request committed. If another control is the leader, the entry may

@@ -40,39 +40,36 @@ func (s *Store) SealKeys() *keyring.Ring {
 }
 
 // SetSealKeys replaces the keys that [Store.SealKeys] returned. It fails with [ErrConflict] if they have changed since.
-// It does not change what this store uses: see [Store.UseSealKeys].
+// It does not change what this store uses: see [Replica.UseSealKeys].
 func (s *Store) SetSealKeys(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error {
 	m := &storev1.SetSealKeys{Keys: ringToProto(&next)}
 	if replaced != nil {
 		m.Replaces = replaced.Digest()
 	}
-	if err := s.write(ctx, &storev1.Command{Action: &storev1.Command_SetSealKeys{SetSealKeys: m}}); err != nil {
+	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetSealKeys{SetSealKeys: m}}); err != nil {
 		return fmt.Errorf("change the key of the store: %w", err)
 	}
 	return nil
 }
 
 // UseSealKeys replaces the keys of this store. The first one encrypts from now on. [Options.Key] must return the same keys
-// at the next start. Before a key is dropped, [Store.Reseal] must have returned true.
-func (s *Store) UseSealKeys(keys [][]byte) error { return s.machine.seal.use(slices.Concat(keys...)) }
-
-// HasAppliedLog reports whether the state contains every entry of this control's log, committed or not.
-func (s *Store) HasAppliedLog() bool { return s.hasAppliedAll() }
+// at the next start. Before a key is dropped, [Replica.Reseal] must have returned true.
+func (r *Replica) UseSealKeys(keys [][]byte) error { return r.machine.seal.use(slices.Concat(keys...)) }
 
 // Reseal replaces everything in the directory that is not encrypted with the current key, by a new snapshot, and removes
-// deleted entries from the log's file. It returns false if the log must first grow, see [Store.PadLog]: call it again later.
-func (s *Store) Reseal(ctx context.Context) (done bool, err error) {
-	if !s.hasAppliedAll() {
+// deleted entries from the log's file. It returns false if the log must first grow, see [Replica.PadLog]: call it again later.
+func (r *Replica) Reseal(ctx context.Context) (done bool, err error) {
+	if !r.HasAppliedLog() {
 		return false, nil
 	}
-	clean, err := s.isResealed()
+	clean, err := r.isResealed()
 	if err == nil && !clean {
-		if err = s.replaceOldEntries(ctx); err == nil {
-			clean, err = s.isResealed()
+		if err = r.replaceOldEntries(ctx); err == nil {
+			clean, err = r.isResealed()
 		}
 	}
 	if err == nil && clean {
-		err = s.log.rewrite()
+		err = r.log.rewrite()
 	}
 	if err != nil {
 		return false, fmt.Errorf("encrypt the store with the new key: %w", err)
@@ -81,22 +78,22 @@ func (s *Store) Reseal(ctx context.Context) (done bool, err error) {
 }
 
 // isResealed reports whether all log entries and snapshots are encrypted with the current key.
-func (s *Store) isResealed() (bool, error) {
-	if last, err := s.lastOldEntry(); err != nil || last > 0 {
+func (r *Replica) isResealed() (bool, error) {
+	if last, err := r.lastOldEntry(); err != nil || last > 0 {
 		return false, err
 	}
-	all, err := s.snapshots.List()
+	all, err := r.snapshots.List()
 	if err != nil {
 		return false, err
 	}
 	for _, snapshot := range all {
-		_, from, err := s.snapshots.Open(snapshot.ID)
+		_, from, err := r.snapshots.Open(snapshot.ID)
 		if err != nil {
 			return false, err
 		}
 		head := make([]byte, sealedHead)
 		_, err = io.ReadFull(from, head)
-		if err = errors.Join(err, from.Close()); err != nil || !s.machine.seal.isCurrent(head) {
+		if err = errors.Join(err, from.Close()); err != nil || !r.machine.seal.isCurrent(head) {
 			return false, err
 		}
 	}
@@ -104,62 +101,62 @@ func (s *Store) isResealed() (bool, error) {
 }
 
 // lastOldEntry returns the index of the last log entry that is not encrypted with the current key, or 0.
-func (s *Store) lastOldEntry() (uint64, error) {
-	first, err := s.storage.FirstIndex()
+func (r *Replica) lastOldEntry() (uint64, error) {
+	first, err := r.storage.FirstIndex()
 	if err != nil {
 		return 0, err
 	}
-	last, err := s.storage.LastIndex()
+	last, err := r.storage.LastIndex()
 	if err != nil {
 		return 0, err
 	}
 	for i := last; i >= first && i > 0; i-- {
 		var entry raft.Log
-		err := s.storage.GetLog(i, &entry)
+		err := r.storage.GetLog(i, &entry)
 		if errors.Is(err, raft.ErrLogNotFound) {
 			continue // a snapshot of the leader replaced it, and raft keeps some entries before
 		}
 		if err != nil {
 			return 0, err
 		}
-		if entry.Type == raft.LogCommand && !s.machine.seal.isCurrent(entry.Data) {
+		if entry.Type == raft.LogCommand && !r.machine.seal.isCurrent(entry.Data) {
 			return i, nil
 		}
 	}
 	return 0, nil
 }
 
-// PadLog adds as many empty entries to the log as raft keeps behind a snapshot, so that [Store.Reseal] can remove those
+// PadLog adds as many empty entries to the log as raft keeps behind a snapshot, so that [Replica.Reseal] can remove those
 // before, on every control. Only the leader can do this.
-func (s *Store) PadLog(ctx context.Context) error {
-	err := s.await(ctx, func(r *raft.Raft) raft.Future {
+func (r *Replica) PadLog(ctx context.Context) error {
+	err := r.await(ctx, func(node *raft.Raft) raft.Future {
 		for range snapshotEntries {
-			r.Barrier(0)
+			node.Barrier(0)
 		}
-		return r.Barrier(0)
+		return node.Barrier(0)
 	})
-	return s.asNotLeader(err)
+	return r.asNotLeader(err)
 }
 
 // replaceOldEntries takes a snapshot and removes all others. It does nothing while raft would keep old entries behind the
 // snapshot, for followers that lack some.
-func (s *Store) replaceOldEntries(ctx context.Context) error {
-	old, err := s.lastOldEntry()
+func (r *Replica) replaceOldEntries(ctx context.Context) error {
+	old, err := r.lastOldEntry()
 	if err != nil {
 		return err
 	}
-	last, err := s.storage.LastIndex()
+	last, err := r.storage.LastIndex()
 	if err != nil {
 		return err
 	}
 	if old > 0 && old+snapshotEntries > last {
 		return nil
 	}
-	err = s.await(ctx, func(r *raft.Raft) raft.Future { return r.Snapshot() })
+	err = r.await(ctx, func(node *raft.Raft) raft.Future { return node.Snapshot() })
 	if err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return err
 	}
-	newest, err := raft.NewFileSnapshotStoreWithLogger(s.options.Dir, 1, &raftLogger{to: s.logger})
+	newest, err := raft.NewFileSnapshotStoreWithLogger(r.options.Dir, 1, &raftLogger{to: r.logger})
 	if err != nil {
 		return err
 	}

@@ -19,22 +19,22 @@ func sealKeyOf(fill byte) []byte { return bytes.Repeat([]byte{fill}, SealKeyByte
 // reseal makes a store use the new key alone.
 func reseal(t *testing.T, s *Store, next, old []byte) {
 	t.Helper()
-	if err := s.UseSealKeys([][]byte{next, old}); err != nil {
+	if err := s.Replica.UseSealKeys([][]byte{next, old}); err != nil {
 		t.Fatal(err)
 	}
 	if s.IsLeader() {
-		if err := s.PadLog(t.Context()); err != nil {
+		if err := s.Replica.PadLog(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	eventually(t, "everything is encrypted with the new key", func() bool {
-		done, err := s.Reseal(t.Context())
+		done, err := s.Replica.Reseal(t.Context())
 		if err != nil {
 			t.Log(err)
 		}
 		return done
 	})
-	if err := s.UseSealKeys([][]byte{next}); err != nil {
+	if err := s.Replica.UseSealKeys([][]byte{next}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -107,13 +107,13 @@ func TestSealKeysAreReplacedOnEveryControlWhileOthersWrite(t *testing.T) {
 		old, next, names := sealKeyOf(7), sealKeyOf(8), []string{"c1", "c2", "c3"}
 		c.reportVersions(names...)
 		for _, name := range names {
-			if err := c.get(name).UseSealKeys([][]byte{old, next}); err != nil {
+			if err := c.get(name).Replica.UseSealKeys([][]byte{old, next}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		// One control after the other encrypts with the new key; every one can write, whichever leads.
 		for i, name := range names {
-			if err := c.get(name).UseSealKeys([][]byte{next, old}); err != nil {
+			if err := c.get(name).Replica.UseSealKeys([][]byte{next, old}); err != nil {
 				t.Fatal(err)
 			}
 			for _, writer := range names {
@@ -173,7 +173,7 @@ func TestControlThatWasAwayReplacesItsSealKey(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
 		old, next := sealKeyOf(7), sealKeyOf(8)
 		for _, s := range c.stores {
-			if err := s.UseSealKeys([][]byte{next, old}); err != nil {
+			if err := s.Replica.UseSealKeys([][]byte{next, old}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -184,7 +184,7 @@ func TestControlThatWasAwayReplacesItsSealKey(t *testing.T) {
 		c.stop(away)
 		leader := c.nameOf(c.leader())
 		for range 2 {
-			if err := c.get(leader).PadLog(t.Context()); err != nil {
+			if err := c.get(leader).Replica.PadLog(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -197,7 +197,7 @@ func TestControlThatWasAwayReplacesItsSealKey(t *testing.T) {
 		c.sealKey = slices.Concat(next, old)
 		c.open(away, "")
 		c.commit(map[string]string{"a": "two"}, "two")
-		if err := c.leader().PadLog(t.Context()); err != nil {
+		if err := c.leader().Replica.PadLog(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		reseal(t, c.get(away), next, old)

@@ -43,7 +43,7 @@ func (s *Store) Stage(ctx context.Context, p Proposal) ([]byte, error) {
 }
 
 // CheckRollout fails with [ErrTooOld] while a control has a version without rollouts in waves.
-func (s *Store) CheckRollout() error { return s.checkVersion(rolloutVersion) }
+func (s *Store) CheckRollout() error { return s.Replica.checkVersion(rolloutVersion) }
 
 // Staged returns what [Store.Stage] has stored. It fails if another revision has replaced it.
 func (s *Store) Staged(id []byte) (*bundle.Bundle, []byte, error) {

@@ -272,13 +272,13 @@ func (s *storage) pause() bool {
 
 // recoverSingle makes this server the only voter of its log. Entries that were not committed count as committed from
 // then on, because no other control can say whether they were.
-func (s *Store) recoverSingle() error {
-	_, transport := raft.NewInmemTransport(raft.ServerAddress(s.id))
-	err := raft.RecoverCluster(s.raftConfig(false), newMachine(s.machine.seal, s.options.Dir), s.storage, s.storage, s.snapshots, transport,
-		raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(s.id), Address: raft.ServerAddress(s.id)}}})
+func (r *Replica) recoverSingle() error {
+	_, transport := raft.NewInmemTransport(raft.ServerAddress(r.id))
+	err := raft.RecoverCluster(r.raftConfig(false), newMachine(r.machine.seal, r.options.Dir), r.storage, r.storage, r.snapshots, transport,
+		raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(r.id), Address: raft.ServerAddress(r.id)}}})
 	if err != nil {
 		return fmt.Errorf("make this control the only voter: %w", err)
 	}
-	s.logger.Warn("this control is the only voter now; changes that only the other controls had stored are lost", "id", s.id)
+	r.logger.Warn("this control is the only voter now; changes that only the other controls had stored are lost", "id", r.id)
 	return nil
 }

@@ -5,12 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"path/filepath"
 	"sync"
 	"time"
-
-	"github.com/hashicorp/raft"
 )
 
 const (
@@ -61,7 +57,7 @@ type Options struct {
 	// Server is the id under which an existing cluster admitted this control. An empty directory then starts as a
 	// replica. Empty: the first control of a new cluster.
 	Server string
-	// Forward sends a command to the leader, which passes it to [Store.ApplyCommand]. If nil, writes fail unless this
+	// Forward sends a command to the leader, which passes it to [Replica.ApplyCommand]. If nil, writes fail unless this
 	// control is the leader.
 	Forward func(ctx context.Context, leader Server, command []byte) error
 	// OnNoLeader is called repeatedly by Open while there is no leader. It can inform the other controls that this one
@@ -86,29 +82,18 @@ type Options struct {
 	versions *versions // of commands, for tests; nil: currentVersions
 }
 
-// Store is control's durable state. It is safe for concurrent use.
+// Store is the cluster's durable state: revisions, nodes, tokens, contexts, keys, entries and the audit trail. It is safe for
+// concurrent use.
 type Store struct {
-	options   Options
-	now       func() time.Time
-	logger    *slog.Logger
+	// Replica holds the log that the state is built from, and Membership changes who replicates it.
+	Replica    *Replica
+	Membership Membership
+
 	machine   *machine
-	storage   *storage
-	log       *logStore // below storage
-	snapshots raft.SnapshotStore
-	lock      *Lock
-	id        string // server id in raft's configuration
-	joining   bool   // the log was empty at the start; the leader fills it
-
-	membershipMu sync.Mutex // serializes Admit, which may replace engine, and Close; locked before mu
-
-	mu        sync.Mutex     // guards closed, engine and resumed; writes.Add only while not closed
-	closed    bool           // no new writes
-	engine    *engine        // nil: not started, or a restart failed
-	resumed   chan struct{}  // while writes are paused: closed when they resume
-	writes    sync.WaitGroup // writes in progress
-	uploading chan struct{}  // holds an element during the upload of a revision
+	now       func() time.Time
+	uploading chan struct{} // holds an element during the upload of a revision
 	closeOnce sync.Once
-	closeErr  error // result of Close
+	closeErr  error
 }
 
 // Open opens the store in the directory, or creates it. It returns when all committed entries are applied and the store
@@ -128,205 +113,20 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if o.DiskHangTimeout == 0 {
 		o.DiskHangTimeout = 10 * time.Second
 	}
-	s := &Store{options: o, now: o.Now, logger: o.Logger, lock: o.Lock, uploading: make(chan struct{}, 1)}
-	if err := s.open(ctx); err != nil {
+	r := &Replica{options: o, now: o.Now, logger: o.Logger, lock: o.Lock}
+	s := &Store{Replica: r, Membership: Membership{r}, now: o.Now, uploading: make(chan struct{}, 1)}
+	if o.OnNoLeader != nil {
+		r.onNoLeader = func() (int, error) { return o.OnNoLeader(s) }
+	}
+	members, err := r.load()
+	if err == nil {
+		s.machine = r.machine
+		err = r.startRaft(ctx, members)
+	}
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open the store: %w", err), s.Close())
 	}
 	return s, nil
-}
-
-// open stores what it opened in s, so that Close releases it after an error.
-func (s *Store) open(ctx context.Context) (err error) {
-	o := s.options
-	if s.lock == nil {
-		if s.lock, err = Acquire(o.Dir); err != nil {
-			return err
-		}
-	}
-	if err := prepareDirectory(o.Dir); err != nil {
-		return err
-	}
-	seal, err := openSealer(o)
-	if err != nil {
-		return err
-	}
-	s.machine = newMachine(seal, o.Dir)
-	s.snapshots, err = raft.NewFileSnapshotStoreWithLogger(o.Dir, keptSnapshots, &raftLogger{to: o.Logger})
-	if err != nil {
-		return fmt.Errorf("the data directory %s is not writable: %w", o.Dir, err)
-	}
-	bolt, server, err := openLog(o.Dir, o.Name, o.Server, s.snapshots)
-	if err != nil {
-		return err
-	}
-	s.id = server
-	s.log = &logStore{path: filepath.Join(o.Dir, logFile), bolt: bolt}
-	s.storage = newStorage(s.log, o)
-	if server != o.Name && o.Server == "" {
-		o.Logger.Debug("the store keeps the server id that it was made with", "id", server, "name", o.Name)
-	}
-	if o.ForceSingle {
-		if err := s.recoverSingle(); err != nil {
-			return err
-		}
-	}
-	index, members, err := restoreNewest(s.machine, s.snapshots)
-	if err != nil {
-		return err
-	}
-	found, err := checkLog(bolt, seal, filepath.Join(o.Dir, logFile), index)
-	if err != nil {
-		return err
-	}
-	if found.members != nil {
-		members = found.members
-	}
-	s.machine.setLoggedServers(found.servers)
-	if err := s.applyCommitted(index); err != nil {
-		return err
-	}
-	s.machine.onBroken = o.OnBroken
-	return s.startRaft(ctx, members)
-}
-
-func openSealer(o Options) (*sealer, error) {
-	key, err := o.Key(Exists(o.Dir))
-	if err != nil {
-		return nil, err
-	}
-	seal, err := newSealer(key)
-	if err == nil && o.versions != nil {
-		seal.versions = *o.versions
-	}
-	return seal, err
-}
-
-// startRaft starts raft, with the network unless this control is the only voter, and waits until committed entries are
-// applied.
-func (s *Store) startRaft(ctx context.Context, members []raft.Server) error {
-	s.joining = len(members) == 0
-	alone := len(members) == 1 && string(members[0].ID) == s.id
-	var l net.Listener
-	if !alone {
-		var err error
-		if l, err = s.listen(); err != nil {
-			return err
-		}
-	}
-	e, err := s.startEngine(l)
-	if err != nil {
-		return err
-	}
-	s.mu.Lock()
-	s.engine = e
-	s.mu.Unlock()
-	switch {
-	case alone:
-		return s.awaitLeadership(ctx, openTimeout)
-	case s.joining:
-		return nil // empty: see WaitJoined
-	}
-	return s.awaitCatchUp(ctx)
-}
-
-func (s *Store) listen() (net.Listener, error) {
-	if s.options.Network == nil {
-		return nil, errors.New("the cluster has several controls, but this one has no network to reach them")
-	}
-	return s.options.Network.Listen()
-}
-
-// awaitLeadership waits until this server is the leader and has applied its log.
-func (s *Store) awaitLeadership(ctx context.Context, timeout time.Duration) error {
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
-	for {
-		changed := s.Changed()
-		if s.IsLeader() {
-			return s.machine.err()
-		}
-		if err := s.machine.err(); err != nil {
-			return fmt.Errorf("apply the log: %w", err)
-		}
-		select {
-		case <-changed:
-		case <-timer.C:
-			return s.withDiskError(errors.New("the store did not become the leader"))
-		case <-ctx.Done():
-			return s.withDiskError(fmt.Errorf("the store did not become the leader: %w", ctx.Err()))
-		}
-	}
-}
-
-// awaitCatchUp waits until this control has applied what the leader has committed. Without a leader it gives up after a
-// while: the state can still be read and served to nodes.
-func (s *Store) awaitCatchUp(ctx context.Context) error {
-	timer := time.NewTimer(openTimeout)
-	defer timer.Stop()
-	poll, noLeader := time.NewTicker(10*time.Millisecond), time.NewTicker(noLeaderInterval)
-	defer poll.Stop()
-	defer noLeader.Stop()
-	extended, missed := false, 0
-	for {
-		applied, committed := s.Applied()
-		if _, led := s.Leader(); led && committed > 0 && applied >= committed && s.hasApplied(committed) || s.IsLeader() {
-			return s.machine.err()
-		}
-		if err := s.machine.err(); err != nil {
-			return fmt.Errorf("apply the log: %w", err)
-		}
-		select {
-		case <-poll.C:
-		case <-noLeader.C:
-			noQuorum, err := s.reportNoLeader()
-			if err != nil {
-				return err
-			}
-			if missed++; !noQuorum {
-				missed = 0
-			}
-			if missed == maxMissedQuorums {
-				s.warnNoLeader()
-				return nil
-			}
-		case <-timer.C:
-			if _, led := s.Leader(); led && !extended {
-				extended = true
-				timer.Reset(catchUpTimeout)
-				continue
-			}
-			s.warnNoLeader()
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// DiskError returns why this control's disk refuses writes, a [*DiskError], or nil. Reads are not affected, and writes
-// resume when the disk accepts them again.
-func (s *Store) DiskError() error { return s.storage.diskError() }
-
-func (s *Store) warnNoLeader() {
-	s.logger.Warn("no majority of the controls can be reached; serving the stored configuration, changes are refused")
-}
-
-// reportNoLeader calls OnNoLeader if there is no leader. noQuorum reports that too few controls were reached to elect
-// one.
-func (s *Store) reportNoLeader() (noQuorum bool, err error) {
-	if _, led := s.Leader(); led || s.options.OnNoLeader == nil {
-		return false, nil
-	}
-	reached, err := s.options.OnNoLeader(s)
-	return 1+reached < len(s.Voters())/2+1, err
-}
-
-// withDiskError adds the disk's error to err, if there is one.
-func (s *Store) withDiskError(err error) error {
-	if why := s.DiskError(); err != nil && why != nil && !errors.As(err, new(*DiskError)) {
-		return fmt.Errorf("%w (%w)", err, why)
-	}
-	return err
 }
 
 // Changed returns a channel that is closed at the next change of any kind. Call it before reading, so that no change is
@@ -337,8 +137,13 @@ func (s *Store) withDiskError(err error) error {
 //		use(s.Active())
 //		<-changed
 //	}
-func (s *Store) Changed() <-chan struct{} {
-	s.machine.mu.RLock()
-	defer s.machine.mu.RUnlock()
-	return s.machine.changed
+func (s *Store) Changed() <-chan struct{} { return s.machine.nextChange() }
+
+// IsLeader reports whether this control node is the leader, and so has the latest state. See [Replica.IsLeader].
+func (s *Store) IsLeader() bool { return s.Replica.IsLeader() }
+
+// Close stops the store and waits for its goroutines. Writes in progress finish first. Further calls return the first result.
+func (s *Store) Close() error {
+	s.closeOnce.Do(func() { s.closeErr = s.Replica.close() })
+	return s.closeErr
 }

@@ -257,8 +257,8 @@ func history(t testing.TB, s *Store) []byte {
 func TestUnknownCommandStopsTheMachine(t *testing.T) {
 	s := openIn(t, t.TempDir())
 	mustCommit(t, s, map[string]string{"a": "one"}, "")
-	f := s.engine.raft.Apply(sealed(t, &storev1.Command{Version: CommandVersion + 1}), time.Second)
-	if err := s.futureError(f); !errors.Is(err, errTooNew) {
+	f := s.Replica.engine.raft.Apply(sealed(t, &storev1.Command{Version: CommandVersion + 1}), time.Second)
+	if err := s.Replica.futureError(f); !errors.Is(err, errTooNew) {
 		t.Fatalf("got %v", err)
 	}
 	if _, err := s.Commit(t.Context(), proposal(s, routes(t, map[string]string{"a": "two"}), "")); !errors.Is(err, errTooNew) {
@@ -267,7 +267,7 @@ func TestUnknownCommandStopsTheMachine(t *testing.T) {
 	if s.Active().Number != 1 {
 		t.Fatalf("active is %d", s.Active().Number)
 	}
-	if err := s.engine.raft.Snapshot().Error(); err == nil {
+	if err := s.Replica.engine.raft.Snapshot().Error(); err == nil {
 		t.Fatal("a state that cannot go on was written as a snapshot")
 	}
 }
@@ -289,7 +289,7 @@ func TestWriteEndsWithItsContext(t *testing.T) {
 	defer cancel()
 	s.machine.mu.RLock()
 	go func() {
-		late <- s.await(ctx, func(r *raft.Raft) raft.Future {
+		late <- s.Replica.await(ctx, func(r *raft.Raft) raft.Future {
 			close(reached)
 			return r.Apply(mustEncode(t, s, p), time.Second)
 		})
@@ -366,7 +366,7 @@ func TestRoutineRaftMessagesAreLoggedAtDebug(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustCommit(t, s, map[string]string{"a": "one"}, "")
-		if err := s.engine.raft.Snapshot().Error(); err != nil {
+		if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
 		closeStore(t, s)

@@ -168,7 +168,7 @@ const TokenForNodes = "join"
 // PutToken stores a token, replacing the one with the same id.
 func (s *Store) PutToken(ctx context.Context, t Token) error {
 	c := &storev1.Command{Action: &storev1.Command_PutToken{PutToken: &storev1.PutToken{Token: t.toProto()}}}
-	if err := s.write(ctx, c); err != nil {
+	if err := s.Replica.write(ctx, c); err != nil {
 		return fmt.Errorf("store token %.80q: %w", t.ID, err)
 	}
 	return nil
@@ -177,7 +177,7 @@ func (s *Store) PutToken(ctx context.Context, t Token) error {
 // RemoveToken removes a token. It fails with [ErrTokenNotFound] if there is none.
 func (s *Store) RemoveToken(ctx context.Context, id string) error {
 	c := &storev1.Command{Action: &storev1.Command_RemoveToken{RemoveToken: &storev1.RemoveToken{Id: id}}}
-	if err := s.write(ctx, c); err != nil {
+	if err := s.Replica.write(ctx, c); err != nil {
 		return fmt.Errorf("remove token %.80q: %w", id, err)
 	}
 	return nil
@@ -194,7 +194,7 @@ func (s *Store) UseToken(ctx context.Context, id, kind string, n Node, request R
 	if request != (RequestID{}) {
 		c.RequestId = request[:]
 	}
-	if err := s.write(ctx, c); err != nil {
+	if err := s.Replica.write(ctx, c); err != nil {
 		return fmt.Errorf("admit %.80q with token %.80q: %w", n.Name, id, err)
 	}
 	return nil

@@ -91,7 +91,7 @@ func (u upload) revision(want []byte) (*storev1.CommitRevision, error) {
 // needsUpload reports whether a revision is uploaded in parts. A single control sends nothing over a network, and writes
 // one entry faster than many.
 func (s *Store) needsUpload(c *storev1.CommitRevision) bool {
-	return proto.Size(c) > minUploadBytes && s.replicated() && s.ClusterVersion() >= uploadVersion
+	return proto.Size(c) > minUploadBytes && s.Replica.replicated() && s.Replica.ClusterVersion() >= uploadVersion
 }
 
 // uploadRevision stores a revision in parts, between which other writes and heartbeats pass, and activates it. It
@@ -109,7 +109,7 @@ func (s *Store) uploadRevision(ctx context.Context, request RequestID, c *storev
 	if err := s.upload(ctx, parts, last.GetSha256()); err != nil {
 		return err
 	}
-	return s.writeLocal(ctx, &storev1.Command{RequestId: request[:], Action: &storev1.Command_CommitUpload{CommitUpload: last}})
+	return s.Replica.writeLocal(ctx, &storev1.Command{RequestId: request[:], Action: &storev1.Command_CommitUpload{CommitUpload: last}})
 }
 
 // beginUpload waits until no other upload is running, because it would replace the parts. The caller calls end when it no longer needs them.
@@ -129,7 +129,7 @@ func (s *Store) upload(ctx context.Context, parts []*storev1.UploadPart, sha256 
 		if part.GetOffset()+uint64(len(part.GetData())) <= held {
 			continue
 		}
-		if err := s.propose(ctx, &storev1.Command{Action: &storev1.Command_UploadPart{UploadPart: part}}); err != nil {
+		if err := s.Replica.propose(ctx, &storev1.Command{Action: &storev1.Command_UploadPart{UploadPart: part}}); err != nil {
 			return err
 		}
 	}

@@ -146,14 +146,14 @@ func newUploadTrio(t *testing.T) *trio {
 // partsInLog counts the parts of revisions in a store's log.
 func partsInLog(t *testing.T, s *Store) (parts int) {
 	t.Helper()
-	first, err := s.storage.FirstIndex()
-	last, err2 := s.storage.LastIndex()
+	first, err := s.Replica.storage.FirstIndex()
+	last, err2 := s.Replica.storage.LastIndex()
 	if err := errors.Join(err, err2); err != nil {
 		t.Fatal(err)
 	}
 	for i := first; i <= last; i++ {
 		var entry raft.Log
-		if err := s.storage.GetLog(i, &entry); err != nil {
+		if err := s.Replica.storage.GetLog(i, &entry); err != nil {
 			t.Fatal(err)
 		}
 		if entry.Type != raft.LogCommand {
@@ -183,7 +183,7 @@ func beginUpload(t *testing.T, s *Store, p Proposal, stored int) (all int) {
 		t.Fatal(err)
 	}
 	for _, part := range parts[:stored] {
-		if err := s.propose(t.Context(), &storev1.Command{Action: &storev1.Command_UploadPart{UploadPart: part}}); err != nil {
+		if err := s.Replica.propose(t.Context(), &storev1.Command{Action: &storev1.Command_UploadPart{UploadPart: part}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -228,10 +228,10 @@ func TestControlJoinsDuringAnUpload(t *testing.T) {
 		leader := c.leader()
 		p := proposal(leader, routes(t, map[string]string{"a": largeBody("one")}), "one")
 		beginUpload(t, leader, p, 3)
-		if err := leader.PadLog(t.Context()); err != nil {
+		if err := leader.Replica.PadLog(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if err := leader.engine.raft.Snapshot().Error(); err != nil {
+		if err := leader.Replica.engine.raft.Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
 		if got := partsInLog(t, leader); got != 0 {
@@ -256,10 +256,10 @@ func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 		c.reportVersions("c1", "c2") // c3 is of 0.1.0
 		c.commit(map[string]string{"a": largeBody("one")}, "one")
 		leader := c.leader()
-		if got := partsInLog(t, leader); got != 0 || leader.ClusterVersion() >= uploadVersion {
-			t.Errorf("%d parts were written in a cluster of version %d", got, leader.ClusterVersion())
+		if got := partsInLog(t, leader); got != 0 || leader.Replica.ClusterVersion() >= uploadVersion {
+			t.Errorf("%d parts were written in a cluster of version %d", got, leader.Replica.ClusterVersion())
 		}
-		if err := leader.CheckJoin("c4", 0); err != nil {
+		if err := leader.Membership.CheckJoin("c4", 0); err != nil {
 			t.Errorf("before the first upload, an old control that joins gets %v", err)
 		}
 		c.reportVersions("c3")
@@ -270,7 +270,7 @@ func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 		for _, name := range []string{"c1", "c2", "c3"} {
 			s := c.get(name)
 			eventually(t, name+" has the revision", func() bool { return s.Active().Number == 2 })
-			if err := s.engine.raft.Snapshot().Error(); err != nil {
+			if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
 				t.Fatal(err)
 			}
 			c.restart(name)
@@ -280,11 +280,11 @@ func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 		if c.get(follower) == leader {
 			follower = "c2"
 		}
-		if err := leader.PutServer(t.Context(), c.server(follower, c.get(follower).ID())); err != nil { // an old version
+		if err := leader.Membership.PutServer(t.Context(), c.server(follower, c.get(follower).Replica.ID())); err != nil { // an old version
 			t.Fatal(err)
 		}
-		if err := leader.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) || leader.ClusterVersion() != uploadVersion {
-			t.Errorf("after the first upload, an old control that joins gets %v; the cluster version is %d", err, leader.ClusterVersion())
+		if err := leader.Membership.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) || leader.Replica.ClusterVersion() != uploadVersion {
+			t.Errorf("after the first upload, an old control that joins gets %v; the cluster version is %d", err, leader.Replica.ClusterVersion())
 		}
 	})
 }
@@ -307,8 +307,8 @@ func TestBackupOmitsAnUnfinishedUpload(t *testing.T) {
 		if err := leader.Restore(t.Context(), r, 0, signAgain); err != nil {
 			t.Fatal(err)
 		}
-		if leader.uploadedBytes() != 0 || leader.ClusterVersion() < uploadVersion {
-			t.Errorf("after the restore, %d bytes are left of the upload, and the cluster version is %d", leader.uploadedBytes(), leader.ClusterVersion())
+		if leader.uploadedBytes() != 0 || leader.Replica.ClusterVersion() < uploadVersion {
+			t.Errorf("after the restore, %d bytes are left of the upload, and the cluster version is %d", leader.uploadedBytes(), leader.Replica.ClusterVersion())
 		}
 		c.commit(map[string]string{"a": largeBody("two")}, "two")
 	})

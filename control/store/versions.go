@@ -73,42 +73,33 @@ func (v versions) of(c *storev1.Command) uint32 {
 var ErrTooOld = errors.New("upgrade the controls first")
 
 // CommandVersion returns the highest version of commands that this control reads.
-func (s *Store) CommandVersion() uint32 { return s.machine.seal.versions.highest }
+func (r *Replica) CommandVersion() uint32 { return r.machine.seal.versions.highest }
 
 // ClusterVersion returns the highest version of commands that every control reads. It rises when the last control has
 // been upgraded. Commands of later versions are refused.
-func (s *Store) ClusterVersion() uint32 {
-	version := s.CommandVersion()
-	for _, server := range s.Servers() {
-		if server.ID != s.id {
+func (r *Replica) ClusterVersion() uint32 {
+	version := r.CommandVersion()
+	for _, server := range r.Servers() {
+		if server.ID != r.id {
 			version = min(version, server.CommandVersion)
 		}
 	}
-	return max(version, s.machine.usedVersion())
+	return max(version, r.machine.usedVersion())
 }
 
 // checkVersion returns [ErrTooOld] with the names of the controls that could not read a command of this version.
-func (s *Store) checkVersion(version uint32) error {
-	if version <= s.ClusterVersion() {
+func (r *Replica) checkVersion(version uint32) error {
+	if version <= r.ClusterVersion() {
 		return nil
 	}
 	var old []string
-	for _, server := range s.Servers() {
-		if server.ID != s.id && server.CommandVersion < version {
+	for _, server := range r.Servers() {
+		if server.ID != r.id && server.CommandVersion < version {
 			old = append(old, fmt.Sprintf("%s (%s)", server.Name, server.Version))
 		}
 	}
 	return refused{fmt.Errorf("%w: this change needs a newer version of pyserve on %s; a control that is gone for good also counts until pyservectl control remove NAME",
 		ErrTooOld, strings.Join(old, ", "))}
-}
-
-// CheckJoin returns [ErrTooOld] if a control could not read the commands that this cluster has written. As a voter it
-// would count towards the majority and not follow. announced is the version in its request; 0: it reported none.
-func (s *Store) CheckJoin(name string, announced uint32) error {
-	if ReportedVersion(announced) < s.machine.usedVersion() {
-		return fmt.Errorf("%w: control %q has an older version of pyserve than this cluster; install the version of the other controls on it, and start it again", ErrTooOld, name)
-	}
-	return nil
 }
 
 // ReportedVersion returns the highest version of commands that a control reads, from what it has reported; 0: nothing.

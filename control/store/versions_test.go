@@ -35,9 +35,9 @@ func (c *trio) reportVersions(names ...string) {
 	c.t.Helper()
 	for _, name := range names {
 		s := c.get(name)
-		server := c.server(name, s.ID())
-		server.CommandVersion, server.Version = s.CommandVersion(), "1.0"
-		if err := s.PutServer(c.t.Context(), server); err != nil {
+		server := c.server(name, s.Replica.ID())
+		server.CommandVersion, server.Version = s.Replica.CommandVersion(), "1.0"
+		if err := s.Membership.PutServer(c.t.Context(), server); err != nil {
 			c.t.Fatal(err)
 		}
 	}
@@ -64,23 +64,23 @@ func TestNewCommandsWaitForTheLastUpgrade(t *testing.T) {
 			}
 			c.commit(map[string]string{"a": name}, name) // old commands are written
 		}
-		if got := c.get("c1").ClusterVersion(); got != releasedVersion {
+		if got := c.get("c1").Replica.ClusterVersion(); got != releasedVersion {
 			t.Errorf("the cluster version is %d before the last upgrade", got)
 		}
 		c.restart("c3")
 		c.reportVersions("c3")
 		leader := c.leader()
-		if got := leader.ClusterVersion(); got != CommandVersion+1 {
+		if got := leader.Replica.ClusterVersion(); got != CommandVersion+1 {
 			t.Errorf("the cluster version is %d after the last upgrade", got)
 		}
-		if err := leader.CheckJoin("c4", 0); err != nil {
+		if err := leader.Membership.CheckJoin("c4", 0); err != nil {
 			t.Errorf("before a new command, an old control that joins gets %v", err)
 		}
 		eventually(t, "a new command is written", func() bool { return leader.PutToken(t.Context(), token) == nil })
-		if err := leader.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) {
+		if err := leader.Membership.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) {
 			t.Errorf("after a new command, an old control that joins gets %v", err)
 		}
-		if err := leader.CheckJoin("c4", CommandVersion+1); err != nil {
+		if err := leader.Membership.CheckJoin("c4", CommandVersion+1); err != nil {
 			t.Error(err)
 		}
 	})
@@ -118,12 +118,12 @@ func TestOldControlReturnsAfterANewCommand(t *testing.T) {
 		}
 		// An old record does not stop the functions that are in use.
 		old := c.server("c3", "")
-		for _, server := range c.leader().Servers() {
+		for _, server := range c.leader().Replica.Servers() {
 			if server.Name == "c3" {
 				old.ID = server.ID
 			}
 		}
-		if err := c.leader().PutServer(t.Context(), old); err != nil {
+		if err := c.leader().Membership.PutServer(t.Context(), old); err != nil {
 			t.Fatal(err)
 		}
 		if err := c.leader().PutToken(t.Context(), Token{ID: "t2", Kind: "node", Created: someTime}); err != nil {

@@ -25,8 +25,8 @@ const (
 
 // write adds a command to the log, through the leader if that is another control. It returns when the command is on
 // disk and applied, or refused. It retries safely: the command has a request id.
-func (s *Store) write(ctx context.Context, c *storev1.Command) (err error) {
-	markStored := attachAudit(ctx, c, s.now())
+func (r *Replica) write(ctx context.Context, c *storev1.Command) (err error) {
+	markStored := attachAudit(ctx, c, r.now())
 	defer func() {
 		if err == nil {
 			markStored()
@@ -36,22 +36,22 @@ func (s *Store) write(ctx context.Context, c *storev1.Command) (err error) {
 		id := NewRequestID()
 		c.RequestId = id[:]
 	}
-	data, err := s.machine.seal.encodeCommand(c)
+	data, err := r.machine.seal.encodeCommand(c)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout+time.Duration(len(data))*time.Second/minWriteRate)
 	defer cancel()
-	leaderWait := time.NewTimer(s.leaderWait())
+	leaderWait := time.NewTimer(r.leaderWait())
 	defer leaderWait.Stop()
 	maybeStored, foundLeader := false, true // whether an attempt may have reached the log; whether the last one found a leader
 	for {
 		if !foundLeader && ctx.Err() != nil {
-			return s.withDiskError(noLeaderError(ctx.Err(), maybeStored))
+			return r.withDiskError(noLeaderError(ctx.Err(), maybeStored))
 		}
-		err := s.attempt(ctx, c.GetVersion(), data)
+		err := r.attempt(ctx, c.GetVersion(), data)
 		if !retryable(err) {
-			return s.withDiskError(err)
+			return r.withDiskError(err)
 		}
 		foundLeader = false
 		maybeStored = maybeStored || !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, ErrNotLeader)
@@ -65,18 +65,18 @@ func (s *Store) write(ctx context.Context, c *storev1.Command) (err error) {
 			err = ctx.Err()
 		}
 		pause.Stop()
-		return s.withDiskError(noLeaderError(err, maybeStored))
+		return r.withDiskError(noLeaderError(err, maybeStored))
 	}
 }
 
 // writeLocal adds a command to this control's log, once and only if it is the leader. A revision must not be forwarded:
 // only the control that proposes it has had the nodes prepare it.
-func (s *Store) writeLocal(ctx context.Context, c *storev1.Command) error {
-	if !s.replicated() {
-		return s.write(ctx, c) // no other can lead
+func (r *Replica) writeLocal(ctx context.Context, c *storev1.Command) error {
+	if !r.replicated() {
+		return r.write(ctx, c) // no other can lead
 	}
-	markStored := attachAudit(ctx, c, s.now())
-	if err := s.propose(ctx, c); err != nil {
+	markStored := attachAudit(ctx, c, r.now())
+	if err := r.propose(ctx, c); err != nil {
 		return err
 	}
 	markStored()
@@ -84,18 +84,18 @@ func (s *Store) writeLocal(ctx context.Context, c *storev1.Command) error {
 }
 
 // propose makes one attempt to add a command to this control's log.
-func (s *Store) propose(ctx context.Context, c *storev1.Command) error {
-	data, err := s.machine.seal.encodeCommand(c)
+func (r *Replica) propose(ctx context.Context, c *storev1.Command) error {
+	data, err := r.machine.seal.encodeCommand(c)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout+time.Duration(len(data))*time.Second/minWriteRate)
 	defer cancel()
-	err = s.ApplyCommand(ctx, data)
+	err = r.ApplyCommand(ctx, data)
 	if !retryable(err) || errors.Is(err, ErrNotLeader) || errors.Is(err, ErrOutcomeUnknown) {
-		return s.withDiskError(err)
+		return r.withDiskError(err)
 	}
-	return s.withDiskError(fmt.Errorf("%w: %w", ErrOutcomeUnknown, err))
+	return r.withDiskError(fmt.Errorf("%w: %w", ErrOutcomeUnknown, err))
 }
 
 func noLeaderError(err error, maybeStored bool) error {
@@ -105,60 +105,60 @@ func noLeaderError(err error, maybeStored bool) error {
 	return fmt.Errorf("there is no leader, so nothing was changed: %w", err)
 }
 
-func (s *Store) leaderWait() time.Duration {
-	if s.replicated() {
+func (r *Replica) leaderWait() time.Duration {
+	if r.replicated() {
 		return electionWait
 	}
 	return leaderTimeout
 }
 
 // replicated reports whether another control may become the leader.
-func (s *Store) replicated() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.engine != nil && s.engine.network
+func (r *Replica) replicated() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.engine != nil && r.engine.network
 }
 
 // attempt applies a command here, or forwards it to the leader.
-func (s *Store) attempt(ctx context.Context, version uint32, data []byte) error {
-	err := s.ApplyCommand(ctx, data)
-	if !errors.Is(err, raft.ErrNotLeader) || s.options.Forward == nil {
+func (r *Replica) attempt(ctx context.Context, version uint32, data []byte) error {
+	err := r.ApplyCommand(ctx, data)
+	if !errors.Is(err, raft.ErrNotLeader) || r.options.Forward == nil {
 		return err
 	}
-	leader, ok := s.Leader()
-	if !ok || leader.ID == s.id || leader.Endpoint == "" {
+	leader, ok := r.Leader()
+	if !ok || leader.ID == r.id || leader.Endpoint == "" {
 		return err
 	}
 	if version > leader.CommandVersion {
-		return s.checkVersion(version) // the leader could not read the command
+		return r.checkVersion(version) // the leader could not read the command
 	}
-	return s.options.Forward(ctx, leader, data)
+	return r.options.Forward(ctx, leader, data)
 }
 
 // ApplyCommand adds an encoded command to the log. It fails with [ErrNotLeader] unless this control is the leader.
 // Other controls forward their writes to it.
-func (s *Store) ApplyCommand(ctx context.Context, command []byte) error {
-	c, err := s.machine.seal.decodeCommand(command)
+func (r *Replica) ApplyCommand(ctx context.Context, command []byte) error {
+	c, err := r.machine.seal.decodeCommand(command)
 	if err != nil {
 		return fmt.Errorf("the command cannot be read: %w", err)
 	}
 	if c.GetVersion() > releasedVersion {
-		if !s.IsLeader() { // then it may not know every control
+		if !r.IsLeader() { // then it may not know every control
 			return fmt.Errorf("%w: %w", ErrNotLeader, raft.ErrNotLeader)
 		}
-		if err := s.checkVersion(c.GetVersion()); err != nil {
+		if err := r.checkVersion(c.GetVersion()); err != nil {
 			return err
 		}
 	}
 	// A follower may have encrypted the command before it learned of a new key.
-	if command, err = s.machine.seal.reseal(command); err != nil {
+	if command, err = r.machine.seal.reseal(command); err != nil {
 		return fmt.Errorf("the command cannot be read: %w", err)
 	}
-	err = s.await(ctx, func(r *raft.Raft) raft.Future { return r.Apply(command, leaderTimeout) })
+	err = r.await(ctx, func(node *raft.Raft) raft.Future { return node.Apply(command, leaderTimeout) })
 	switch {
 	case errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return fmt.Errorf("%w: %w", ErrNotLeader, raft.ErrNotLeader)
-	case errors.As(err, new(*DiskError)) && s.replicated():
+	case errors.As(err, new(*DiskError)) && r.replicated():
 		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err) // another control, whose disk works, will become the leader
 	}
 	return err
@@ -179,24 +179,24 @@ func retryable(err error) bool {
 
 // await starts a raft operation and waits for its result, or for ctx, after which the outcome is unknown. For a
 // command, the error is also the state machine's refusal.
-func (s *Store) await(ctx context.Context, begin func(*raft.Raft) raft.Future) error {
+func (r *Replica) await(ctx context.Context, begin func(*raft.Raft) raft.Future) error {
 	done := make(chan error, 1)
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		s.mu.Lock()
-		resumed, e := s.resumed, s.engine
-		if s.closed || e == nil && resumed == nil {
-			s.mu.Unlock()
+		r.mu.Lock()
+		resumed, e := r.resumed, r.engine
+		if r.closed || e == nil && resumed == nil {
+			r.mu.Unlock()
 			return ErrClosed
 		}
 		if resumed == nil {
-			s.writes.Go(func() { done <- s.futureError(begin(e.raft)) })
-			s.mu.Unlock()
+			r.writes.Go(func() { done <- r.futureError(begin(e.raft)) })
+			r.mu.Unlock()
 			break
 		}
-		s.mu.Unlock()
+		r.mu.Unlock()
 		select {
 		case <-resumed:
 		case <-ctx.Done():
@@ -210,12 +210,12 @@ func (s *Store) await(ctx context.Context, begin func(*raft.Raft) raft.Future) e
 	}
 }
 
-func (s *Store) futureError(f raft.Future) error {
+func (r *Replica) futureError(f raft.Future) error {
 	switch err := f.Error(); {
 	case errors.Is(err, raft.ErrRaftShutdown):
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if !s.closed {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if !r.closed {
 			return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err) // raft is being restarted
 		}
 		return ErrClosed

@@ -57,7 +57,7 @@ func (w *Runner) Status() *operatorv1.RolloutStatus {
 // waitingFor returns why the running rollout does not advance.
 func (w *Runner) waitingFor() string {
 	reason, _ := w.waiting.Load().(string)
-	diskErr := w.store.DiskError()
+	diskErr := w.store.Replica.DiskError()
 	if !w.options.Leadership.DirectsNodes() {
 		reason = "no leader can be reached, so the nodes are neither compared nor rolled back"
 	} else if diskErr != nil {

@@ -41,7 +41,7 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 		wave, _ := w.progress(r)
 		audit.Describe(ctx, "revision %d, wave %d: nodes return to revision %d: %s", number, wave, active, reason)
 	}
-	err := w.store.DiskError()
+	err := w.store.Replica.DiskError()
 	if err == nil || !w.AbortsWithoutLeader() { // otherwise the write would only wait for a leader
 		err = w.store.PutRollout(ctx, next, r)
 	}
@@ -128,7 +128,7 @@ func (w *Runner) recordEnd() error {
 
 // unrecordedNote returns a note for the status if the end of the rollout is not stored yet.
 func (w *Runner) unrecordedNote() []string {
-	if err := w.store.DiskError(); err != nil && w.unrecorded.Load() != nil {
+	if err := w.store.Replica.DiskError(); err != nil && w.unrecorded.Load() != nil {
 		return []string{"this is not recorded yet: " + err.Error()}
 	}
 	return nil

@@ -1,0 +1,214 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Reasons why the set of controls is not changed.
+var (
+	// ErrNotLeader means that another control is the leader, or that there is none.
+	ErrNotLeader = errors.New("this control is not the leader")
+	// ErrServerNotFound means that there is no control with this name.
+	ErrServerNotFound = errors.New("there is no control of that name")
+)
+
+// membershipTimeout bounds each step of a change to the set of controls.
+const membershipTimeout = 10 * time.Second
+
+// Voters returns the ids of the controls that have a vote, in no particular order.
+func (r *Replica) Voters() []string {
+	var ids []string
+	for _, server := range r.raftServers() {
+		if server.Suffrage == raft.Voter {
+			ids = append(ids, string(server.ID))
+		}
+	}
+	return ids
+}
+
+func (r *Replica) raftServers() []raft.Server {
+	r.mu.Lock()
+	e := r.engine
+	r.mu.Unlock()
+	if e == nil {
+		return nil
+	}
+	f := e.raft.GetConfiguration()
+	if f.Error() != nil {
+		return nil
+	}
+	return f.Configuration().Servers
+}
+
+func (r *Replica) isVoter() bool {
+	for _, id := range r.Voters() {
+		if id == r.id {
+			return true
+		}
+	}
+	return false
+}
+
+// hasOwnRecord reports whether this server's own record is applied. The record precedes the vote in the log, but raft
+// reports the vote slightly before it counts the entry as applied.
+func (r *Replica) hasOwnRecord() bool {
+	r.machine.mu.RLock()
+	defer r.machine.mu.RUnlock()
+	_, ok := r.machine.state.servers[r.id]
+	return ok
+}
+
+// HasAppliedLog reports whether the state contains every entry of this replica's log, committed or not.
+func (r *Replica) HasAppliedLog() bool {
+	r.mu.Lock()
+	e := r.engine
+	r.mu.Unlock()
+	if e == nil {
+		return false
+	}
+	last := e.raft.LastIndex()
+	return e.raft.AppliedIndex() >= last && r.hasApplied(last)
+}
+
+// hasApplied reports whether the state contains the log up to index. raft's own index also counts entries that are
+// still being applied.
+func (r *Replica) hasApplied(index uint64) bool {
+	for ; index > 0; index-- {
+		var entry raft.Log
+		if r.storage.GetLog(index, &entry) != nil {
+			return true // the entry came in a snapshot, which raft applies synchronously
+		}
+		if entry.Type == raft.LogCommand {
+			r.machine.mu.RLock()
+			defer r.machine.mu.RUnlock()
+			return r.machine.applied >= index
+		}
+	}
+	return true
+}
+
+// WaitJoined waits until a control that was admitted with an empty disk has caught up and has its vote.
+func (r *Replica) WaitJoined(ctx context.Context) error {
+	if !r.joining && r.isVoter() {
+		return nil // it had its vote before
+	}
+	for {
+		changed := r.machine.nextChange()
+		if r.isVoter() && r.HasAppliedLog() && r.hasOwnRecord() {
+			return nil
+		}
+		// raft does not signal a change of its configuration.
+		timer := time.NewTimer(50 * time.Millisecond)
+		select {
+		case <-changed:
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return fmt.Errorf("this control did not catch up with the others: %w", context.Cause(ctx))
+		}
+		timer.Stop()
+	}
+}
+
+// TransferLeadership makes another control the leader before this one stops, so that no election timeout passes. It
+// does nothing if this control is not the leader or is the only one.
+func (r *Replica) TransferLeadership(ctx context.Context) error {
+	if _, err := r.leaderEngine(); err != nil || len(r.Voters()) < 2 {
+		return nil
+	}
+	err := r.transferTo(ctx, func(node *raft.Raft) raft.Future { return node.LeadershipTransfer() })
+	// raft chooses the control with the longest log, which may have just stopped. Try each of the others.
+	for _, id := range r.Voters() {
+		if _, leads := r.leaderEngine(); err == nil || leads != nil || ctx.Err() != nil {
+			break
+		}
+		if id != r.id {
+			err = r.transferTo(ctx, func(node *raft.Raft) raft.Future {
+				return node.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id))
+			})
+		}
+	}
+	if _, leads := r.leaderEngine(); err != nil && leads == nil {
+		return fmt.Errorf("transfer the leadership: %w", r.asNotLeader(err))
+	}
+	return nil
+}
+
+// transferTo starts a leadership transfer and waits for it. raft reports the end of a failed transfer slightly before
+// it accepts another, so it retries.
+func (r *Replica) transferTo(ctx context.Context, begin func(*raft.Raft) raft.Future) error {
+	for {
+		err := r.await(ctx, begin)
+		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
+			return err
+		}
+		pause := time.NewTimer(leaderRetryDelay)
+		select {
+		case <-pause.C:
+		case <-ctx.Done():
+			pause.Stop()
+			return err
+		}
+	}
+}
+
+// enableNetwork restarts raft with the network if it runs as the only voter. Writes wait meanwhile.
+func (r *Replica) enableNetwork(ctx context.Context) error {
+	e, err := r.leaderEngine()
+	if err != nil || e.network {
+		return err
+	}
+	l, err := r.listen() // first, because the address may be in use
+	if err != nil {
+		return err
+	}
+	resume, err := r.pauseWrites(e)
+	if err != nil {
+		return errors.Join(err, l.Close())
+	}
+	err = e.shutdown()
+	var next *engine
+	if err == nil {
+		next, err = r.startEngine(l)
+	}
+	r.mu.Lock()
+	r.engine = next
+	r.mu.Unlock()
+	resume()
+	if err != nil {
+		return fmt.Errorf("begin to replicate: %w", err) // the store stays closed until the process restarts
+	}
+	return r.awaitLeadership(ctx, membershipTimeout)
+}
+
+// errWritesPaused means that pauseWrites was called while writes were already paused, or the store is closing.
+var errWritesPaused = errors.New("the store is closing or has paused writes; try again")
+
+// pauseWrites waits for writes in progress and makes new ones wait until resume is called. It fails if e is no longer
+// the running engine, or if a write does not end in time.
+func (r *Replica) pauseWrites(e *engine) (resume func(), err error) {
+	r.mu.Lock()
+	if r.closed || r.engine != e || r.resumed != nil {
+		r.mu.Unlock()
+		return nil, errWritesPaused
+	}
+	paused := make(chan struct{})
+	r.resumed = paused
+	r.mu.Unlock()
+	resume = func() {
+		r.mu.Lock()
+		r.resumed = nil
+		r.mu.Unlock()
+		close(paused)
+	}
+	if !r.awaitWrites() {
+		resume()
+		return nil, r.withDiskError(fmt.Errorf("writes in progress did not end within %s; nothing was changed", closeTimeout))
+	}
+	return resume, nil
+}
