@@ -9,7 +9,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -220,26 +219,10 @@ func (c *Cluster) savePeers() {
 	}
 }
 
-// writePeers replaces the file atomically. CreateTemp sets mode 0600.
-func writePeers(path string, peers []peer) (err error) {
+func writePeers(path string, peers []peer) error {
 	data, err := encodePeers(peers)
 	if err != nil {
 		return err
 	}
-	file, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(file.Name()))
-		}
-	}()
-	_, err = file.Write(data)
-	// Without Sync, a crash of the machine could leave an empty file.
-	err = errors.Join(err, file.Sync(), file.Close())
-	if err != nil {
-		return err
-	}
-	return os.Rename(file.Name(), path)
+	return datafile.WriteFile(path, data)
 }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/pyserve/pyserve/config/datafile"
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/replication/bootstrap"
@@ -66,7 +67,7 @@ func beginFirstStart(o Options) error {
 			return fmt.Errorf("the %s token was issued by another cluster, and a new cluster needs one that you choose: openssl rand -hex 32", kind)
 		}
 	}
-	return identity.WriteSecret(filepath.Join(o.DataDir, firstStartFile), nil)
+	return datafile.WriteFile(filepath.Join(o.DataDir, firstStartFile), nil)
 }
 
 // prepareBootstrap sets the state that this control reports to the others, and moves away what is left of a cluster that it
@@ -95,7 +96,7 @@ func prepareBootstrap(o Options) error {
 	} else {
 		b.SetState(bootstrap.Empty)
 	}
-	return identity.WriteSecret(filepath.Join(o.DataDir, unsettledFile), nil)
+	return datafile.WriteFile(filepath.Join(o.DataDir, unsettledFile), nil)
 }
 
 // findCluster joins the cluster of the other controls, or returns "" if this control must create it.
@@ -148,7 +149,7 @@ func (c *Control) abandonIfLost(ctx context.Context) error {
 	if c.describeState() != "" || !b.Abandoned(ctx) {
 		return nil
 	}
-	if err := identity.WriteSecret(filepath.Join(c.options.DataDir, abandonedFile), nil); err != nil {
+	if err := datafile.WriteFile(filepath.Join(c.options.DataDir, abandonedFile), nil); err != nil {
 		return err
 	}
 	return ErrAbandoned

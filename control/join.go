@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/config/datafile"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/replication/bootstrap"
@@ -118,7 +119,7 @@ func joinRequestID(marker string) (store.RequestID, error) {
 		}
 	}
 	id := store.NewRequestID()
-	return id, identity.WriteSecret(marker, []byte(hex.EncodeToString(id[:])+"\n"))
+	return id, datafile.WriteFile(marker, []byte(hex.EncodeToString(id[:])+"\n"))
 }
 
 func storeDir(o Options) string { return filepath.Join(o.DataDir, "store") }

@@ -2,12 +2,12 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -15,7 +15,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
-	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/datafile"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -62,37 +62,28 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 	if err != nil {
 		return 0, client.RPCError(err)
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*.tmp") // mode 0600
+	var receiveErr error
+	err = datafile.Replace(path, 0o600, func(to io.Writer) error {
+		for {
+			m, err := stream.Recv()
+			switch {
+			case errors.Is(err, io.EOF) && size > 0:
+				return nil
+			case errors.Is(err, io.EOF):
+				receiveErr = errors.New("the control node sent an empty backup")
+				return receiveErr
+			case err != nil:
+				receiveErr = rpcError(err)
+				return receiveErr
+			}
+			if _, err := to.Write(m.GetData()); err != nil {
+				return err
+			}
+			size += int64(len(m.GetData()))
+		}
+	})
 	if err != nil {
-		if cause := new(os.PathError); errors.As(err, &cause) { // omit the temporary name
-			err = cause.Err
-		}
-		return 0, fmt.Errorf("write the backup: cannot create a file in the directory %s: %w", filepath.Dir(path), err)
-	}
-	defer func() {
-		if err != nil {
-			f.Close()
-			os.Remove(f.Name())
-		}
-	}()
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return 0, client.RPCError(err)
-		}
-		if _, err := f.Write(m.GetData()); err != nil {
-			return 0, fmt.Errorf("write the backup: %w", err)
-		}
-		size += int64(len(m.GetData()))
-	}
-	if size == 0 {
-		return 0, errors.New("the control node sent an empty backup")
-	}
-	if err := errors.Join(f.Sync(), f.Close(), os.Rename(f.Name(), path), bundle.SyncDirectory(filepath.Dir(path))); err != nil {
-		return 0, fmt.Errorf("write the backup: %w", err)
+		return 0, cmp.Or(receiveErr, fmt.Errorf("write the backup: %w", err))
 	}
 	return size, nil
 }

@@ -1,10 +1,10 @@
 package bundle
 
 import (
-	"errors"
 	"io"
 	"os"
-	"syscall"
+
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // fsOps are the calls that modify a directory, one per step, so that tests can make each step fail. Reads need no such
@@ -33,26 +33,5 @@ var osFS = fsOps{
 		}
 		return f, nil
 	},
-	link: os.Link, rename: os.Rename, remove: os.Remove, sync: SyncDirectory,
-}
-
-// SyncDirectory makes the names in a directory durable. Without it, a power failure can undo a rename. It succeeds on file
-// systems that cannot sync a directory, such as some network and FUSE ones: they give no better guarantee.
-func SyncDirectory(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return ignoreUnsupported(f.Sync())
-}
-
-// ignoreUnsupported returns nil for the errors of a sync that the file system does not implement.
-func ignoreUnsupported(err error) error {
-	for _, unsupported := range []error{syscall.EINVAL, syscall.ENOTSUP, syscall.ENOSYS, syscall.EBADF} {
-		if errors.Is(err, unsupported) {
-			return nil
-		}
-	}
-	return err
+	link: os.Link, rename: os.Rename, remove: os.Remove, sync: datafile.SyncDirectory,
 }

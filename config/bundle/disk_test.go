@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -235,20 +234,6 @@ func TestPreviousBundleIsTheLastProvenOne(t *testing.T) {
 	}
 	if got, err := loaded(d, 4); err != nil || got != 1 {
 		t.Errorf("behind it, revision %d is loaded, %v", got, err)
-	}
-}
-
-// A file system may be unable to sync a directory. That must not make the node refuse every revision.
-func TestUnsupportedSyncIsNoError(t *testing.T) {
-	for _, err := range []error{syscall.EINVAL, syscall.ENOTSUP, syscall.ENOSYS} {
-		if got := ignoreUnsupported(&os.PathError{Op: "sync", Path: "d", Err: err}); got != nil {
-			t.Error(got)
-		}
-	}
-	for _, err := range []error{syscall.EIO, syscall.ENOSPC, syscall.EROFS} {
-		if got := ignoreUnsupported(&os.PathError{Op: "sync", Path: "d", Err: err}); !errors.Is(got, err) {
-			t.Errorf("%v became %v", err, got)
-		}
 	}
 }
 

@@ -1,5 +1,5 @@
-// Package datafile handles what the files in the data directories have in common: a version, and keys that a later program
-// has added. It does not know the files; docs/files.md lists them.
+// Package datafile provides what the files in the data directories have in common: atomic writes, a format version, and keys
+// added by later releases. docs/files.md lists the files.
 //
 // A file without a version has version 1, since the released programs reject or ignore a key for it. A program that reads a
 // higher version than it knows returns a [VersionError] and leaves the file as it is. Unknown keys are kept when the file is

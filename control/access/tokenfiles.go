@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/datafile"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/replication"
@@ -51,7 +52,7 @@ func (t *Tokens) ensureFile(ctx context.Context, path string, kind identity.Toke
 	if exists {
 		t.setAsideIfDamaged(path, identity.TokenID(current), invalid)
 	}
-	return identity.WriteSecret(path, []byte(token+"\n"))
+	return datafile.WriteFile(path, []byte(token+"\n"))
 }
 
 // atStart returns a context for the audit entries of what control changes by itself.
@@ -98,7 +99,7 @@ func (t *Tokens) repinFiles() error {
 			continue // EnsureFiles creates it at the next start
 		}
 		if pinned, changed := t.authority.Repin(strings.TrimSpace(string(data))); changed {
-			if err := identity.WriteSecret(path, []byte(pinned+"\n")); err != nil {
+			if err := datafile.WriteFile(path, []byte(pinned+"\n")); err != nil {
 				return err
 			}
 		}

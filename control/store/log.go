@@ -16,7 +16,7 @@ import (
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // boltTimeout bounds the wait for bolt's own file lock, which no other process should hold.
@@ -77,7 +77,7 @@ func createLog(path, name, admitted string, snapshots raft.SnapshotStore) error 
 		return err
 	}
 	dir := filepath.Dir(path)
-	return errors.Join(bundle.SyncDirectory(dir), bundle.SyncDirectory(filepath.Dir(dir)))
+	return errors.Join(datafile.SyncDirectory(dir), datafile.SyncDirectory(filepath.Dir(dir)))
 }
 
 func bootstrap(log *raftboltdb.BoltStore, server string, snapshots raft.SnapshotStore) error {

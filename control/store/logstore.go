@@ -12,7 +12,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
-	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // logStore is the log on disk. Its file can be rewritten while raft uses it: bolt keeps deleted entries in the file
@@ -67,7 +67,7 @@ func compactBolt(path string) (err error) {
 	if err := os.Rename(unfinished, path); err != nil {
 		return err
 	}
-	return bundle.SyncDirectory(filepath.Dir(path))
+	return datafile.SyncDirectory(filepath.Dir(path))
 }
 
 func (l *logStore) use() (bolt *raftboltdb.BoltStore, done func()) {

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // releaseKeyFile holds a copy of the public key that verifies bundles. An attacker who could replace it could
@@ -85,29 +85,10 @@ func saveReleaseKey(dataDir, file string, key ed25519.PublicKey) error {
 		return fmt.Errorf("encode the release key: %w", err)
 	}
 	data := pem.EncodeToMemory(&pem.Block{Type: releaseKeyPEM, Bytes: der})
-	if err := writeAtomically(dataDir, file, data); err != nil {
+	if err := datafile.WriteFile(filepath.Join(dataDir, file), data); err != nil {
 		return fmt.Errorf("write the release key: %w", err)
 	}
 	return nil
-}
-
-// writeAtomically writes a file of the data directory with mode 0600, and syncs it. After a crash, the file
-// is either the old or the new one.
-func writeAtomically(dataDir, name string, data []byte) error {
-	f, err := os.CreateTemp(dataDir, name+"-*.tmp") // mode 0600
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	err = errors.Join(err, f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), filepath.Join(dataDir, name))
-	}
-	if err != nil {
-		os.Remove(f.Name())
-		return err
-	}
-	return bundle.SyncDirectory(dataDir)
 }
 
 // degradedLogInterval is how often a degraded node logs its state.

@@ -153,7 +153,7 @@ func (id *Identity) save(dataDir string) error {
 		return fmt.Errorf("encode the node's identity: %w", err)
 	}
 	// The write is synced, since a node that loses its identity needs a new token.
-	if err := writeAtomically(dataDir, identityFile, append(indented.Bytes(), '\n')); err != nil {
+	if err := datafile.WriteFile(filepath.Join(dataDir, identityFile), append(indented.Bytes(), '\n')); err != nil {
 		return fmt.Errorf("write the node's identity: %w", err)
 	}
 	return nil

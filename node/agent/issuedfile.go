@@ -69,7 +69,7 @@ func writeIssued(dataDir string, entries map[string][]byte, version *fleetv1.Iss
 		return err
 	}
 	sum := sha256.Sum256(data)
-	return writeAtomically(dataDir, issuedFile, append(data, sum[:]...))
+	return datafile.WriteFile(filepath.Join(dataDir, issuedFile), append(data, sum[:]...))
 }
 
 // keepsFile returns err if it shows that a newer version wrote the file, which then must not be overwritten.

@@ -87,7 +87,7 @@ func (k releaseKeys) save(dataDir string) error {
 	if _, err := parseReleaseKeys(stored); errors.As(err, new(*datafile.VersionError)) {
 		return fmt.Errorf("write the release keys: %w", err)
 	}
-	if err := writeAtomically(dataDir, releaseKeysFile, data); err != nil {
+	if err := datafile.WriteFile(filepath.Join(dataDir, releaseKeysFile), data); err != nil {
 		return fmt.Errorf("write the release keys: %w", err)
 	}
 	return nil

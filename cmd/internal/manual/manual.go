@@ -4,7 +4,6 @@ package manual
 
 import (
 	"bufio"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -13,6 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // NewCommand returns the hidden command "man DIR", for packagers.
@@ -31,28 +32,14 @@ func NewCommand() *cobra.Command {
 
 // writeTree writes the pages for cmd and its subcommands, such as pyserve-node.1.
 func writeTree(cmd *cobra.Command, dir string) error {
-	if err := save(filepath.Join(dir, pageName(cmd)+".1"), func(to io.Writer) error { return writePage(to, cmd) }); err != nil {
+	path := filepath.Join(dir, pageName(cmd)+".1")
+	if err := datafile.Replace(path, 0o644, func(to io.Writer) error { return writePage(to, cmd) }); err != nil {
 		return err
 	}
 	for _, c := range subcommands(cmd) {
 		if err := writeTree(c, dir); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// save replaces a file atomically, so that an error leaves the old content intact.
-func save(path string, write func(io.Writer) error) error {
-	f, err := os.Create(path + ".new")
-	if err != nil {
-		return err
-	}
-	if err = errors.Join(write(f), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
 	}
 	return nil
 }

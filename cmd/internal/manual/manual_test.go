@@ -1,37 +1,12 @@
 package manual
 
 import (
-	"errors"
-	"io"
 	"os"
 	"path/filepath"
-	"syscall"
 	"testing"
 
 	"github.com/spf13/cobra"
 )
-
-func TestFullDiskLeavesNoPartOfAPage(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, "tool.1")
-	for _, before := range []string{"", "of an earlier version"} {
-		if before != "" {
-			if err := os.WriteFile(path, []byte(before), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		err := save(path, func(to io.Writer) error {
-			io.WriteString(to, "a part")
-			return syscall.ENOSPC
-		})
-		if got, _ := os.ReadFile(path); !errors.Is(err, syscall.ENOSPC) || string(got) != before {
-			t.Errorf("got %q and the error %v, want %q", got, err, before)
-		}
-		if files, err := os.ReadDir(dir); err != nil || len(files) != min(len(before), 1) {
-			t.Errorf("%v is left, %v", files, err)
-		}
-	}
-}
 
 func TestPages(t *testing.T) {
 	root := &cobra.Command{Use: "tool", Short: "Run it", Version: "1.2.0", CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true}}

@@ -16,6 +16,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // ServerName is the DNS name in every control's certificate. Clients verify it whatever address they dial, so controls
@@ -174,7 +176,7 @@ func (a *Authority) SetSealKeys(keys [][]byte) error {
 	if slices.EqualFunc(next, a.SealKeys(), slices.Equal) {
 		return nil
 	}
-	if err := WriteSecret(filepath.Join(a.directory, SealFile), data); err != nil {
+	if err := datafile.WriteFile(filepath.Join(a.directory, SealFile), data); err != nil {
 		return fmt.Errorf("store the key of the store: %w", err)
 	}
 	a.mu.Lock()
@@ -208,7 +210,7 @@ func (a *Authority) SetGossipKeys(keys [][]byte) error {
 	if slices.EqualFunc(next, a.GossipKeys(), slices.Equal) {
 		return nil
 	}
-	if err := WriteSecret(filepath.Join(a.directory, GossipFile), data); err != nil {
+	if err := datafile.WriteFile(filepath.Join(a.directory, GossipFile), data); err != nil {
 		return fmt.Errorf("store the gossip keys: %w", err)
 	}
 	a.mu.Lock()

@@ -120,7 +120,7 @@ func (c *Context) Save(path string) error {
 	if err != nil {
 		return err
 	}
-	return WriteSecret(path, data)
+	return datafile.WriteFile(path, data)
 }
 
 // LoadContext reads the context file at path, which may be a pipe: the caller must then keep the result, because a
@@ -187,7 +187,7 @@ func SaveEndpoints(path string, endpoints []string) error {
 	if err := encoder.Encode(&document); err != nil {
 		return err
 	}
-	if err := WriteSecret(path, out.Bytes()); err != nil {
+	if err := datafile.WriteFile(path, out.Bytes()); err != nil {
 		return err
 	}
 	return keepOwner(path, before)

@@ -141,33 +141,6 @@ func TestOperatorOfAnotherClusterIsRefused(t *testing.T) {
 	}
 }
 
-func TestWriteSecretIsAtomic(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, "join-token")
-	for _, content := range []string{"one\n", "two\n"} {
-		if err := WriteSecret(path, []byte(content)); err != nil {
-			t.Fatal(err)
-		}
-		if data, _ := os.ReadFile(path); string(data) != content {
-			t.Fatalf("got %q", data)
-		}
-	}
-	// A file cannot replace a directory, not even for root.
-	taken := filepath.Join(dir, "taken")
-	if err := os.Mkdir(taken, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := WriteSecret(taken, nil); err == nil {
-		t.Error("want an error")
-	}
-	if err := WriteSecret(filepath.Join(dir, "missing", "x"), nil); err == nil {
-		t.Error("want an error")
-	}
-	if entries, _ := os.ReadDir(dir); len(entries) != 2 {
-		t.Errorf("left over: %v", entries)
-	}
-}
-
 func FuzzParseContext(f *testing.F) {
 	path, _ := savedContext(f, open(f, f.TempDir()))
 	data, _ := os.ReadFile(path)

@@ -18,7 +18,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
@@ -86,14 +85,14 @@ func (d keyDirectory) save(a *Authority) error {
 	}
 	defer os.RemoveAll(temporary) // no effect after the rename
 	for name, data := range files {
-		if err := WriteSecret(filepath.Join(temporary, name), data); err != nil {
+		if err := datafile.WriteFile(filepath.Join(temporary, name), data); err != nil {
 			return err
 		}
 	}
 	if err := os.Rename(temporary, d.path()); err != nil {
 		return fmt.Errorf("rename the identity directory: %w", err)
 	}
-	return bundle.SyncDirectory(d.parent)
+	return datafile.SyncDirectory(d.parent)
 }
 
 const unfinishedPattern = ".identity-*.tmp"

@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/cluster/trust/skew"
-	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // Export returns all files of the cluster's identity by name, for a new control. They give full control over the
@@ -43,7 +43,7 @@ func Import(o Options, files map[string][]byte) error {
 		if name != filepath.Base(name) || strings.HasPrefix(name, ".") || len(data) > maxKeyFile {
 			return fmt.Errorf("the control sent %.80q, which is not a file of an identity", name)
 		}
-		if err := WriteSecret(filepath.Join(next.path(), name), data); err != nil {
+		if err := datafile.WriteFile(filepath.Join(next.path(), name), data); err != nil {
 			return err
 		}
 	}
@@ -72,7 +72,7 @@ func (d keyDirectory) replace(next keyDirectory, received *Authority) error {
 	if err := os.Rename(next.path(), d.path()); err != nil {
 		return fmt.Errorf("rename the identity directory: %w", err)
 	}
-	return bundle.SyncDirectory(d.parent)
+	return datafile.SyncDirectory(d.parent)
 }
 
 var errNotControl = errors.New("the peer is not a control of this cluster")

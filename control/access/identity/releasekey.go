@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // ReleaseKey returns the key that signs releases and vouchers. Do not modify it.
@@ -53,7 +55,7 @@ func (a *Authority) SetReleaseKeys(seeds [][]byte) error {
 	if err != nil {
 		return fmt.Errorf("use the new release keys: %w", err)
 	}
-	if err := WriteSecret(filepath.Join(a.directory, ReleaseFile), data); err != nil {
+	if err := datafile.WriteFile(filepath.Join(a.directory, ReleaseFile), data); err != nil {
 		return fmt.Errorf("store the release keys: %w", err)
 	}
 	a.mu.Lock()

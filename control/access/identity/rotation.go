@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/pyserve/pyserve/config/datafile"
 )
 
 // maxIssuers is the maximum number of authorities: the current one, and its predecessor during a rotation.
@@ -185,7 +187,7 @@ func (a *Authority) saveIssuers(next []issuer) error {
 		if step.file == caFile {
 			data = crt
 		}
-		if err := WriteSecret(filepath.Join(a.directory, step.file), data); err != nil {
+		if err := datafile.WriteFile(filepath.Join(a.directory, step.file), data); err != nil {
 			return err
 		}
 	}

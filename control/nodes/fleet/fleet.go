@@ -295,7 +295,7 @@ func (f *Fleet) SetControls(endpoints []string) {
 }
 
 // Watch returns a channel that is signalled when a node connects, disconnects, or changes anything else that
-// [Fleet.Nodes] or [Fleet.Progress] shows, except the health of backends. Quick successive changes are combined into
+// [Fleet.Nodes] or [Fleet.AppendProgress] shows, except the health of backends. Quick successive changes are combined into
 // one signal. Call stop when done.
 func (f *Fleet) Watch() (changed <-chan struct{}, stop func()) {
 	ch := make(chan struct{}, 1)

@@ -124,3 +124,10 @@ func withFleet(t *testing.T, options Options, run func(t *testing.T, f *Fleet)) 
 		run(t, f)
 	})
 }
+
+// Progress returns a node's state for t, with a note that explains it.
+func (f *Fleet) Progress(name string, t *Target) (rollout.State, string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.progress(name, t)
+}

@@ -8,13 +8,6 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Progress returns a node's state for t, with a note that explains it.
-func (f *Fleet) Progress(name string, t *Target) (rollout.State, string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.progress(name, t)
-}
-
 // NodeProgress is a node's state for a target.
 type NodeProgress struct {
 	Name  string
