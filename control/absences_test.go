@@ -66,7 +66,7 @@ func TestAbsenceIsStored(t *testing.T) {
 	clock.advance(40 * time.Minute)
 	fleettest.Eventually(t, "the absence is stored", func() bool {
 		node, _ := c.store.Node("n1")
-		return !node.Gone.IsZero()
+		return !node.DisconnectedSince.IsZero()
 	})
 	if err := c.Stop(); err != nil {
 		t.Fatal(err)

@@ -36,11 +36,11 @@ func (c *Control) assemble(started time.Time) {
 	c.assembleAccess()
 	c.assembleCerts()
 
-	c.Nodes = nodes.NewRegistry(no, c.authority, c.presence, c.Tokens)
-	c.Membership = replication.NewMembership(ro, c.authority, c.announcer, c.rolloutLock, c.presence, c.Tokens, c.SealKeys.CheckJoin)
+	c.Nodes = nodes.NewRegistry(no, c.ca, c.presence, c.Tokens)
+	c.Membership = replication.NewMembership(ro, c.ca, c.announcer, c.rolloutLock, c.presence, c.Tokens, c.SealKeys.CheckJoin)
 	c.Backups = &Backups{
-		store: c.store, authority: c.authority, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes,
-		outOfService: c.OutOfService, authorities: c.Authorities, admin: c.admin, lock: c.rolloutLock,
+		store: c.store, ca: c.ca, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes,
+		outOfService: c.OutOfService, caRotation: c.CARotation, admin: c.admin, lock: c.rolloutLock,
 		dataDir: o.DataDir, logger: o.Logger,
 	}
 	c.Queries = status.NewQueries(c.fleet, c.Commands, c.Revisions, c.Waves.Tracker)
@@ -63,10 +63,10 @@ func (c *Control) replicationOptions(s *store.Store) replication.Options {
 func (c *Control) assembleDeploy() {
 	o := c.options
 	do := deploy.Options{
-		Store: c.store, Fleet: c.fleet, CA: c.authority, Leadership: c.Leadership, Lock: c.rolloutLock, Presence: c.presence,
+		Store: c.store, Fleet: c.fleet, CA: c.ca, Leadership: c.Leadership, Lock: c.rolloutLock, Presence: c.presence,
 		Journal: c.Journal, Logger: o.Logger, Now: o.Now,
 	}
-	tracker := waves.NewTracker(c.store, c.fleet, c.authority, o.Logger)
+	tracker := waves.NewTracker(c.store, c.fleet, c.ca, o.Logger)
 	c.epochs = deploy.NewEpochs(do)
 	c.Revisions = deploy.NewRevisions(do)
 	c.Backends = status.NewBackends(c.store, c.fleet, c.Revisions, o.Replication.Peers, o.Logger)
@@ -86,7 +86,7 @@ func (c *Control) assembleDeploy() {
 func (c *Control) assembleAccess() {
 	o := c.options
 	ao := access.Options{
-		DataDir: o.DataDir, Name: o.Name, Store: c.store, Fleet: c.fleet, CA: c.authority, Leadership: c.Leadership,
+		DataDir: o.DataDir, Name: o.Name, Store: c.store, Fleet: c.fleet, CA: c.ca, Leadership: c.Leadership,
 		Lock: c.rolloutLock, Presence: c.presence, Journal: c.Journal,
 		PresharedToken: o.PresharedToken, FirstStart: func() bool { return hasMarker(o, firstStartFile) },
 		GossipKeys: o.GossipKeys, GossipIssuers: o.GossipIssuers, Logger: o.Logger, Now: o.Now,
@@ -95,7 +95,7 @@ func (c *Control) assembleAccess() {
 	c.Contexts = access.NewContexts(ao)
 	c.admin = access.NewAdminContext(ao, c.Contexts)
 	c.Audit = access.NewAuditTrail(ao)
-	c.Authorities = access.NewCARotation(ao, c.Tokens, c.admin)
+	c.CARotation = access.NewCARotation(ao, c.Tokens, c.admin)
 	c.GossipKeys = access.NewGossipKeys(ao)
 	c.ReleaseKeys = access.NewReleaseKeys(ao, c.epochs)
 	c.SealKeys = access.NewSealKeys(ao)

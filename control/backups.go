@@ -34,12 +34,12 @@ const maxListedNames = 20
 // Backups writes and restores backups of the store.
 type Backups struct {
 	store        *store.Store
-	authority    *identity.Authority
+	ca           *identity.CA
 	leadership   *replication.Leadership
 	epochs       *deploy.Epochs
 	nodes        *nodes.Registry
 	outOfService *deploy.OutOfService
-	authorities  *access.CARotation
+	caRotation   *access.CARotation
 	admin        *access.AdminContext
 	lock         *replication.Lock
 	dataDir      string
@@ -53,7 +53,7 @@ func (b *Backups) Write(ctx context.Context, to io.Writer) error {
 			return err
 		}
 	}
-	info, err := b.store.Backup(b.authority.ClusterID(), to)
+	info, err := b.store.Backup(b.ca.ClusterID(), to)
 	if err != nil {
 		return err
 	}
@@ -78,14 +78,14 @@ func (b *Backups) Read(ctx context.Context, from io.ReadSeeker, size int64, seal
 	if _, err := from.Seek(0, io.SeekStart); err != nil {
 		return nil, nil, fmt.Errorf("read the backup: %w", err)
 	}
-	r, err := b.store.ReadBackup(b.authority.ClusterID(), from, size, keys)
+	r, err := b.store.ReadBackup(b.ca.ClusterID(), from, size, keys)
 	if err != nil {
 		return nil, nil, err
 	}
 	audit.Describe(ctx, "the backup of %s with revision %d", r.Info.Created.UTC().Format("2006-01-02 15:04:05"), r.Info.Revision)
 	plan := &operatorv1.RestorePlan{
 		Created: timestamppb.New(r.Info.Created), Revision: r.Info.Revision,
-		Returning: r.Returning[:min(len(r.Returning), maxListedNames)], ReturningCount: uint32(len(r.Returning)),
+		Returning: r.RestoredNodes[:min(len(r.RestoredNodes), maxListedNames)], ReturningCount: uint32(len(r.RestoredNodes)),
 		Merge: &operatorv1.RestoreMerge{
 			Contexts: uint32(r.Contexts), Revocations: uint32(r.Revocations), Tokens: uint32(r.Tokens),
 			AuditEntries: uint32(r.AuditEntries),
@@ -120,22 +120,22 @@ func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
 				"release 0.1.0 had none, or the cluster did not use them")
 		}
 	}
-	if !r.Lost {
+	if !r.HistoryLost {
 		return warnings
 	}
 	add("this cluster has lost its history, so revocations newer than the backup (%s) are gone: repeat every later "+
 		"context revoke, token revoke and node revoke. Later token uses, node registrations and audit entries are "+
 		"gone too. Contexts created later still work but are not listed; context revoke accepts their names",
 		r.Info.Created.UTC().Format(time.RFC3339))
-	if b.hasNewerCA(r) && !bytes.Equal(r.Authorities[0].Certificate, b.authority.CACertificates()[0]) {
+	if b.hasNewerCA(r) && !bytes.Equal(r.CAs[0].Certificate, b.ca.Certificates()[0]) {
 		add("the backup has a newer CA than identity/, and the restore switches to it; copy identity/ again afterwards")
 	}
 	const staleKey = "identity/%s differs from the key in use at the time of the backup; unless it is newer, " +
 		"it is a retired key: run pyservectl %s rotate"
-	if ring := r.GossipKeys; ring != nil && !bytes.Equal(ring.Keys[0], b.authority.GossipKeys()[0]) {
+	if ring := r.GossipKeys; ring != nil && !bytes.Equal(ring.Keys[0], b.ca.GossipKeys()[0]) {
 		add(staleKey, identity.GossipFile, "gossip")
 	}
-	if id := r.Info.ReleaseKeyID; id != "" && id != keyring.KeyID(b.authority.ReleaseSeeds()[0]) {
+	if id := r.Info.ReleaseKeyID; id != "" && id != keyring.KeyID(b.ca.ReleaseSeeds()[0]) {
 		add(staleKey, identity.ReleaseFile, "release")
 	}
 	return warnings
@@ -144,15 +144,15 @@ func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
 // hasNewerCA reports whether the backup's CA rotation is at least as advanced as the identity directory's. An outdated
 // CA would accept the contexts that the rotation has ended, and reject all newer certificates.
 func (b *Backups) hasNewerCA(r *store.Restoration) bool {
-	if len(r.Authorities) == 0 {
+	if len(r.CAs) == 0 {
 		return false
 	}
-	own, saved := b.authority.CACertificates(), r.Authorities[0].Certificate
+	own, saved := b.ca.Certificates(), r.CAs[0].Certificate
 	if bytes.Equal(saved, own[0]) {
-		return len(r.Authorities) <= len(own)
+		return len(r.CAs) <= len(own)
 	}
 	ca, err := x509.ParseCertificate(saved)
-	return err == nil && identity.IssuedAt(ca).After(b.authority.AuthoritySince())
+	return err == nil && identity.IssuedAt(ca).After(b.ca.Created())
 }
 
 // Restore merges a backup into the store and activates its revision, in a new epoch, so that all nodes follow it.
@@ -164,7 +164,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	defer release()
 	defer b.nodes.Freeze()()
 	warnings := b.warnings(r)
-	r.UseAuthorities = r.Lost && b.hasNewerCA(r)
+	r.UseCAs = r.HistoryLost && b.hasNewerCA(r)
 	renamed, err := b.outOfService.CloseSuccessorsIn(ctx, r.Bundle())
 	var epoch uint64
 	if err == nil {
@@ -188,7 +188,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 		b.logger.Warn("the restore may be incomplete", "reason", warning)
 	}
 	// The backup may have invalidated admin.yaml, which the operator's next command needs.
-	if err := errors.Join(b.authorities.Apply(), b.admin.Ensure()); err != nil {
+	if err := errors.Join(b.caRotation.Apply(), b.admin.Ensure()); err != nil {
 		return nil, fmt.Errorf("the backup was restored, but the data directory cannot be updated: %w", err)
 	}
 	return result, nil

@@ -133,7 +133,7 @@ func TestRevokeCoversAnUnrecordedPostdatedContext(t *testing.T) {
 	if _, _, err := c.Contexts.Revoke(t.Context(), "bob"); err != nil {
 		t.Fatal(err)
 	}
-	certificate, err := c.authority.IssueUser("bob", identity.RoleAdmin, requestFor(t, newKey(t)), time.Hour, c.Contexts.RevokedUntil("bob"))
+	certificate, err := c.ca.IssueUser("bob", identity.RoleAdmin, requestFor(t, newKey(t)), time.Hour, c.Contexts.RevokedUntil("bob"))
 	if err != nil {
 		t.Fatal(err)
 	}

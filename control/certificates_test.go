@@ -26,11 +26,11 @@ func certificateLines(c *Control) string {
 }
 
 func TestCertificatesOfNodesWithDifferentRevisions(t *testing.T) {
-	c, authority := start(t, optionsFor(t.TempDir())), certtest.New(t)
+	c, ca := start(t, optionsFor(t.TempDir())), certtest.New(t)
 	n1, n2 := &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "n2"}
 	join(t, c, n1, n2)
 	use := func(name string) Document {
-		pair := authority.Issue(t, name)
+		pair := ca.Issue(t, name)
 		return Document{Data: []byte(withCertificate), Files: map[string][]byte{"a.pem": pair.ChainPEM, "a.key": pair.KeyPEM}}
 	}
 	if got := certificateLines(c); got != "" {

@@ -132,17 +132,17 @@ type Control struct {
 
 	Tokens      *access.Tokens
 	Contexts    *access.Contexts    // certificates of users
-	Authorities *access.CARotation  // rotation of the certificate authority
+	CARotation  *access.CARotation  // rotation of the certificate authority
 	GossipKeys  *access.GossipKeys  // rotation of the gossip key
 	ReleaseKeys *access.ReleaseKeys // rotation of the key that signs revisions and vouchers
 	SealKeys    *access.SealKeys    // rotation of the key that encrypts the store
 	Audit       *access.AuditTrail
 	Journal     *journal.Journal // recent events that this control has seen
 
-	options   Options
-	authority *identity.Authority
-	store     *store.Store
-	fleet     *fleet.Fleet
+	options Options
+	ca      *identity.CA
+	store   *store.Store
+	fleet   *fleet.Fleet
 
 	activator   *deploy.Activator
 	admin       *access.AdminContext
@@ -187,10 +187,10 @@ func (c *Control) Start(ctx context.Context) (err error) {
 		return err
 	}
 	host, _, _ := net.SplitHostPort(o.Endpoint) // was checked
-	c.fleet = fleet.New(fleet.Options{Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal, CommandVersion: c.store.Replica.CommandVersion(), Vacant: c.vacant, Host: host})
+	c.fleet = fleet.New(fleet.Options{Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal, CommandVersion: c.store.Replica.CommandVersion(), Replaceable: c.replaceable, Host: host})
 	c.assemble(started)
 	changed := c.store.Changed()
-	if err := errors.Join(c.Authorities.Apply(), c.GossipKeys.Apply(), c.ReleaseKeys.Apply()); err != nil {
+	if err := errors.Join(c.CARotation.Apply(), c.GossipKeys.Apply(), c.ReleaseKeys.Apply()); err != nil {
 		return errors.Join(err, c.store.Close())
 	}
 	c.activator.FollowStore()
@@ -268,7 +268,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 					c.options.Logger.Error("cannot replace the revoked admin context; the next start tries again", "error", err)
 				}
 			}
-			if err := c.Authorities.Apply(); err != nil {
+			if err := c.CARotation.Apply(); err != nil {
 				c.options.Logger.Error("cannot apply the cluster's certificate authorities; trying again at the next change", "error", err)
 			}
 		case <-ticker.C:
@@ -314,34 +314,34 @@ func (c *Control) Stop() error {
 func (c *Control) Now() time.Time { return c.options.Now() }
 
 // ServerTLS returns the configuration of the server for nodes and operators.
-func (c *Control) ServerTLS() (*tls.Config, error) { return c.authority.ServerTLS(c.options.Name) }
+func (c *Control) ServerTLS() (*tls.Config, error) { return c.ca.ServerTLS(c.options.Name) }
 
 // PeerTLS returns the client configuration for connections to other controls.
 func (c *Control) PeerTLS() (*tls.Config, error) {
-	_, client, err := c.authority.PeerTLS(c.options.Name)
+	_, client, err := c.ca.PeerTLS(c.options.Name)
 	return client, err
 }
 
 // Peer returns the identity at the other end of a connection. It fails with [identity.ErrAnonymous] if the peer has no
 // certificate.
 func (c *Control) Peer(state tls.ConnectionState) (identity.Peer, error) {
-	return c.authority.PeerOf(state)
+	return c.ca.PeerOf(state)
 }
 
-// AuthorityHash returns the hash of the certificate authority, as it is in tokens.
-func (c *Control) AuthorityHash() [32]byte { return c.authority.AuthorityHash() }
+// CAHash returns the hash of the certificate authority, as it is in tokens.
+func (c *Control) CAHash() [32]byte { return c.ca.Hash() }
 
 // Name returns the name of this control.
 func (c *Control) Name() string { return c.options.Name }
 
-// vacantAfter is how long a node must be gone before a process with a copy of its identity may replace it. It exceeds the
+// replaceableAfter is how long a node must be gone before a process with a copy of its identity may replace it. It exceeds the
 // time of a reboot, during which the copy would otherwise take over.
-const vacantAfter = 10 * time.Minute
+const replaceableAfter = 10 * time.Minute
 
-// vacant reports whether a node has been gone for longer than vacantAfter.
-func (c *Control) vacant(name string) bool {
+// replaceable reports whether a node has been gone for longer than replaceableAfter.
+func (c *Control) replaceable(name string) bool {
 	node, ok := c.store.Node(name)
-	return ok && !node.Gone.IsZero() && c.options.Now().Sub(node.Gone) > vacantAfter
+	return ok && !node.DisconnectedSince.IsZero() && c.options.Now().Sub(node.DisconnectedSince) > replaceableAfter
 }
 
 // Collector returns the metrics of this control node.

@@ -187,7 +187,7 @@ func TestApplyOfARevisionThatAnotherControlStoredWaitsForNodes(t *testing.T) {
 	<-held
 	epoch, revision := c.store.Next()
 	_, err = c.store.Commit(t.Context(), store.Proposal{
-		Release: bundle.Sign(c.authority.ReleaseKey(), epoch, revision, first.Digest), Parent: 2, Bundle: first.Bundle, Document: first.Document,
+		Release: bundle.Sign(c.ca.ReleaseKey(), epoch, revision, first.Digest), Parent: 2, Bundle: first.Bundle, Document: first.Document,
 	})
 	if err != nil {
 		t.Fatal(err)

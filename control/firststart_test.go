@@ -34,7 +34,7 @@ func choose(t *testing.T, o Options) (Options, preshared.Token) {
 
 // pinned returns the token with the hash of the cluster's authority, as nodes send it.
 func pinned(c *Control, token preshared.Token) string {
-	hash := c.AuthorityHash()
+	hash := c.CAHash()
 	return token.Pinned(hash[:])
 }
 

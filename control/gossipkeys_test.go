@@ -174,12 +174,12 @@ func TestGossipKeyRotationWaitsForADisconnectedNodeForALimitedTime(t *testing.T)
 	rotateKey(t, c)
 	fleettest.Eventually(t, "n2 is waited for", func() bool {
 		s := c.GossipKeys.Status()
-		return slices.Equal(s.PendingNodes, []string{"n2"}) && slices.Equal(s.AwayNodes, []string{"n3"})
+		return slices.Equal(s.PendingNodes, []string{"n2"}) && slices.Equal(s.DisconnectedNodes, []string{"n3"})
 	})
 	checkStageStays(t, c, keyring.Install)
 	now.advance(reconnectGrace)
 	fleettest.Eventually(t, "the rotation no longer waits for n2", settled(c))
-	if away := c.GossipKeys.Status().AwayNodes; !slices.Equal(away, []string{"n2", "n3"}) {
+	if away := c.GossipKeys.Status().DisconnectedNodes; !slices.Equal(away, []string{"n2", "n3"}) {
 		t.Errorf("the disconnected nodes are %q", away)
 	}
 	n2.Connect(serving(c, registeredPeer(t, c, "n2")))
@@ -220,7 +220,7 @@ func TestGossipKeyRotationContinuesAfterARestart(t *testing.T) {
 	fleettest.Eventually(t, "the change has ended", settled(c))
 	n1.is(t, "a", "ab", "ab", "ba", "b")
 	data, err := os.ReadFile(file)
-	if err != nil || strings.TrimSpace(string(data)) != base64.StdEncoding.EncodeToString(c.authority.GossipKeys()[0]) {
+	if err != nil || strings.TrimSpace(string(data)) != base64.StdEncoding.EncodeToString(c.ca.GossipKeys()[0]) {
 		t.Errorf("the identity's file was left: %v", err)
 	}
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
@@ -257,25 +257,25 @@ func TestGossipKeysThatControlCannotApplyAreNotSentToNodes(t *testing.T) {
 
 func TestAuditTrailHasGossipKeyRotationWithoutTheKey(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	first := c.authority.GossipKeys()[0]
+	first := c.ca.GossipKeys()[0]
 	ctx, _ := audit.Begin(context.WithoutCancel(t.Context()), "alice", "admin", "", "RotateGossipKey")
 	if _, _, err := c.GossipKeys.Rotate(ctx); err != nil {
 		t.Fatal(err)
 	}
 	fleettest.Eventually(t, "it has ended", settled(c))
-	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"RotateGossipKey new key " + keyring.KeyID(c.authority.GossipKeys()[0]) + " is distributed: done"}) {
+	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"RotateGossipKey new key " + keyring.KeyID(c.ca.GossipKeys()[0]) + " is distributed: done"}) {
 		t.Errorf("alice's are %q", got)
 	}
 	own := slices.DeleteFunc(trail(t, c, "c1"), func(line string) bool { return !strings.HasPrefix(line, "RotateGossipKey ") })
 	if !slices.Equal(own, []string{
-		"RotateGossipKey key " + keyring.KeyID(c.authority.GossipKeys()[0]) + " is in use: done",
+		"RotateGossipKey key " + keyring.KeyID(c.ca.GossipKeys()[0]) + " is in use: done",
 		"RotateGossipKey key " + keyring.KeyID(first) + " is removed: done",
 	}) {
 		t.Errorf("control's are %q", own)
 	}
 	_, entries := c.Audit.Entries()
 	for _, e := range entries {
-		for _, key := range [][]byte{first, c.authority.GossipKeys()[0]} {
+		for _, key := range [][]byte{first, c.ca.GossipKeys()[0]} {
 			for _, text := range []string{e.What, e.Outcome} {
 				if strings.Contains(text, base64.StdEncoding.EncodeToString(key)) || strings.Contains(text, string(key)) {
 					t.Errorf("the trail holds a key: %q", text)

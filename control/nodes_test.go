@@ -167,7 +167,7 @@ func TestNameBelongsToItsFirstKeyUnlessTheTokenReplacesIt(t *testing.T) {
 	away.Close()
 	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
 	err = enrolWith(t, c, joinToken(t, c), "n1")
-	errorIs(t, err, nodes.ErrNameHeld)
+	errorIs(t, err, nodes.ErrNameReserved)
 	if err == nil || !strings.Contains(err.Error(), "pyservectl node revoke n1") {
 		t.Errorf("the error does not say what to do: %v", err)
 	}
@@ -223,7 +223,7 @@ func TestReplacementOfAVanishedNode(t *testing.T) {
 	token, _ := createToken(t, c, access.TokenRequest{Replace: true})
 	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), nodes.ErrNameTaken)
 	clock.advance(10 * time.Second)
-	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), nodes.ErrNameHeld)
+	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), nodes.ErrNameReserved)
 	if err := enrolWith(t, c, token, "n1"); err != nil {
 		t.Error(err)
 	}

@@ -37,7 +37,7 @@ func (c *Control) openStore(ctx context.Context) (err error) {
 // openStoreAs opens the store. serverID is the id that a cluster has assigned if this control has just joined, or "".
 func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID string) (err error) {
 	o := c.options
-	peerTLS := func() (server, client *tls.Config, err error) { return c.authority.PeerTLS(o.Name) }
+	peerTLS := func() (server, client *tls.Config, err error) { return c.ca.PeerTLS(o.Name) }
 	so := store.Options{
 		Dir: storeDir(o), Name: o.Name, Key: c.openIdentity, Logger: o.Logger, Now: o.Now, Lock: lock,
 		Network: storeNetwork(o.Replication, peerTLS), Server: serverID,
@@ -60,11 +60,11 @@ func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID st
 // the data directory has neither one nor a store (used is false).
 func (c *Control) openIdentity(used bool) (seal []byte, err error) {
 	o := c.options
-	c.authority, err = identity.Open(identity.Options{Dir: o.DataDir, MustExist: used, Now: o.Now, Logger: o.Logger})
+	c.ca, err = identity.Open(identity.Options{Dir: o.DataDir, MustExist: used, Now: o.Now, Logger: o.Logger})
 	if err != nil {
 		return nil, err
 	}
-	return slices.Concat(c.authority.SealKeys()...), nil
+	return slices.Concat(c.ca.SealKeys()...), nil
 }
 
 // prepareDataDir finishes a join and creates the admin context and the token files.

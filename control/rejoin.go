@@ -33,7 +33,7 @@ func (c *Control) joinAgain(ctx context.Context) error {
 	if chosen, err := preshared.Parse(preshared.Control, token); err == nil {
 		id = chosen.ID
 	}
-	if _, known := c.store.Token(id); known || c.authority.HasPin(token) {
+	if _, known := c.store.Token(id); known || c.ca.HasPin(token) {
 		o.Logger.Info("--join has no effect: the control token is of this control's own cluster")
 		return nil
 	}

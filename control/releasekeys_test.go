@@ -122,21 +122,21 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 	if err := n2.Leave(); err != nil {
 		t.Fatal(err)
 	}
-	old := c.authority.PublicReleaseKeys()
+	old := c.ca.PublicReleaseKeys()
 	ctx, _ := audit.Begin(t.Context(), "alice", "admin", "", "RotateReleaseKey")
 	begun, running, err := c.ReleaseKeys.Rotate(ctx)
 	if err != nil || running || begun.New == "" || begun.Key != keyring.KeyID(old[0]) {
 		t.Fatalf("%+v, %v, %v", begun, running, err)
 	}
 	fleettest.Eventually(t, "the new key is alone", releaseSettled(c))
-	after, keys := c.ReleaseKeys.Status(), c.authority.PublicReleaseKeys()
-	if after.Key != begun.New || len(keys) != 1 || keyring.KeyID(keys[0]) != after.Key || !slices.Equal(after.AwayNodes, []string{"n2"}) {
+	after, keys := c.ReleaseKeys.Status(), c.ca.PublicReleaseKeys()
+	if after.Key != begun.New || len(keys) != 1 || keyring.KeyID(keys[0]) != after.Key || !slices.Equal(after.DisconnectedNodes, []string{"n2"}) {
 		t.Errorf("%+v after %+v, with %d keys", after, begun, len(keys))
 	}
 	if got := n1.story(); !slices.Equal(got, []string{"k", "kk", "kk!", "k"}) {
 		t.Errorf("n1 received %q", got)
 	}
-	if _, err := voucher.Open(keys[0], c.authority.ClusterID(), "node:n1", n1.newest().GetVoucher()); err != nil {
+	if _, err := voucher.Open(keys[0], c.ca.ClusterID(), "node:n1", n1.newest().GetVoucher()); err != nil {
 		t.Errorf("the voucher of n1 is not signed with the new key: %v", err)
 	}
 	if got := gossip.Load(); got == nil || !slices.EqualFunc(*got, keys, bytes.Equal) {
@@ -216,7 +216,7 @@ func TestReleaseKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 			if err := c.store.SetReleaseKeys(t.Context(), test.ring, nil); err != nil {
 				t.Fatal(err)
 			}
-			if err := c.authority.SetReleaseKeys(test.disk); err != nil {
+			if err := c.ca.SetReleaseKeys(test.disk); err != nil {
 				t.Fatal(err)
 			}
 			n1.Close()
@@ -226,7 +226,7 @@ func TestReleaseKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 			c = start(t, o)
 			connect(t, c, peer, n1.Node)
 			fleettest.Eventually(t, "one key is left", releaseSettled(c))
-			if got := c.authority.ReleaseSeeds(); len(got) != 1 || !bytes.Equal(got[0], test.want) {
+			if got := c.ca.ReleaseSeeds(); len(got) != 1 || !bytes.Equal(got[0], test.want) {
 				t.Errorf("%d keys are in use, or the wrong one", len(got))
 			}
 			mustApply(t, c, document(2))

@@ -61,7 +61,7 @@ func TestApplyReachesEveryNode(t *testing.T) {
 	if !c.Status.Nodes().GetConverged() {
 		t.Errorf("not converged after the apply returned: %v", c.Status.Nodes())
 	}
-	if err := bundle.Verify(c.authority.PublicReleaseKeys(), nodes[0].Applied(), c.store.Active().Bundle); err != nil {
+	if err := bundle.Verify(c.ca.PublicReleaseKeys(), nodes[0].Applied(), c.store.Active().Bundle); err != nil {
 		t.Errorf("what the node was given is not signed: %v", err)
 	}
 }
@@ -256,7 +256,7 @@ func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 	first := c.store.Active()
 	epoch, revision := c.store.Next()
 	_, err := c.store.Commit(t.Context(), store.Proposal{
-		Release: bundle.Sign(c.authority.ReleaseKey(), epoch, revision, first.Digest), Parent: 1, Bundle: first.Bundle,
+		Release: bundle.Sign(c.ca.ReleaseKey(), epoch, revision, first.Digest), Parent: 1, Bundle: first.Bundle,
 		Document: append(first.Document, "\nextensions: [{type: security, config: {ip_filtering: {whitelist: [10.0.0.0/8]}}}]\n"...),
 	})
 	if err != nil {
@@ -293,7 +293,7 @@ func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 		}
 		epoch, revision := c.store.Next()
 		_, err = c.store.Commit(t.Context(), store.Proposal{
-			Release: bundle.Sign(c.authority.ReleaseKey(), epoch, revision, newer.Digest()), Parent: active.Number, Bundle: newer, Document: active.Document,
+			Release: bundle.Sign(c.ca.ReleaseKey(), epoch, revision, newer.Digest()), Parent: active.Number, Bundle: newer, Document: active.Document,
 		})
 		if err != nil {
 			t.Fatal(err)

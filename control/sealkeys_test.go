@@ -100,7 +100,7 @@ func TestSealKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 			if err := c.store.SetSealKeys(t.Context(), test.ring, nil); err != nil {
 				t.Fatal(err)
 			}
-			if err := c.authority.SetSealKeys(own(test.disk)); err != nil {
+			if err := c.ca.SetSealKeys(own(test.disk)); err != nil {
 				t.Fatal(err)
 			}
 			if err := c.Stop(); err != nil {

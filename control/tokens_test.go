@@ -62,7 +62,7 @@ func TestTokenIsValidForItsNumberOfUses(t *testing.T) {
 		}
 	}
 	err := enrolWith(t, c, token, "n3")
-	errorIs(t, err, store.ErrTokenUsedUp)
+	errorIs(t, err, store.ErrTokenExhausted)
 	if known, _ := c.store.Token(stored.ID); known.Uses != 2 || c.Tokens.Valid(known) {
 		t.Errorf("the token is %+v", known)
 	}
@@ -102,7 +102,7 @@ func TestRetryAfterALostResponseCostsNoSecondUse(t *testing.T) {
 	if known, _ := c.store.Token(stored.ID); known.Uses != 1 {
 		t.Errorf("the token is %+v", known)
 	}
-	errorIs(t, enrolWith(t, c, token, "n2"), store.ErrTokenUsedUp)
+	errorIs(t, enrolWith(t, c, token, "n2"), store.ErrTokenExhausted)
 }
 
 func TestTokenExpires(t *testing.T) {
@@ -177,7 +177,7 @@ func TestControlTokenDoesNotRegisterANode(t *testing.T) {
 		t.Error("the control is registered as a node")
 	}
 	err := c.Tokens.RedeemForControl(t.Context(), token, store.Node{Name: "c3", Enrolled: time.Now()}, nil)
-	errorIs(t, err, store.ErrTokenUsedUp)
+	errorIs(t, err, store.ErrTokenExhausted)
 }
 
 func TestRevokedTokenIsRefused(t *testing.T) {
@@ -266,7 +266,7 @@ func TestRevokedNodeIsDisconnectedAndNotListed(t *testing.T) {
 	}
 	errorIs(t, fleettest.Open(serving(c, peer)).Wait(), nodes.ErrNotRegistered)
 	_, err = c.Nodes.Revoke(t.Context(), "n9")
-	errorIs(t, err, nodes.ErrNoNode)
+	errorIs(t, err, nodes.ErrNodeNotFound)
 }
 
 // A node that was killed prevents convergence for a day, unless it is revoked.

@@ -136,7 +136,7 @@ func TestWavesReachEveryNode(t *testing.T) {
 }
 
 func TestNodesReturnFromAWorseRevision(t *testing.T) {
-	verdict := verdictOf(evidence.TooLittle, "")
+	verdict := verdictOf(evidence.Inconclusive, "")
 	c, nodes := fourNodes(t, t.TempDir(), verdict)
 	first, others := begin(t, c, nodes)
 	status := c.Status.Nodes()
@@ -178,7 +178,7 @@ func TestApplyInWavesReportsTheReasonOfItsEnd(t *testing.T) {
 }
 
 func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
-	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.TooLittle, ""))
+	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
 	prepare := o.prepareWaves
 	o.prepareWaves = func(c *Control, w *waves.Options) {
 		prepare(c, w)
@@ -202,7 +202,7 @@ func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
 }
 
 func TestANodeThatCrashesEndsTheRollout(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
 	first, others := begin(t, c, nodes)
 	if err := first.Close(); err == nil {
 		t.Error("the connection did not break")
@@ -216,7 +216,7 @@ func TestANodeThatCrashesEndsTheRollout(t *testing.T) {
 }
 
 func TestRollbackEndsARolloutInWaves(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
 	begin(t, c, nodes)
 	var s story
 	result, err := c.Rollouts.Rollback(t.Context(), "admin", 0, nil, s.emit)
@@ -231,7 +231,7 @@ func TestRollbackEndsARolloutInWaves(t *testing.T) {
 }
 
 func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
-	dir, verdict := t.TempDir(), verdictOf(evidence.TooLittle, "")
+	dir, verdict := t.TempDir(), verdictOf(evidence.Inconclusive, "")
 	c, err := New(judged(optionsFor(dir), verdict))
 	if err != nil {
 		t.Fatal(err)
@@ -296,7 +296,7 @@ func TestServerRolloutOfTheActiveOrTheNextConfiguration(t *testing.T) {
 func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 	var block atomic.Bool
 	blocked, resume := make(chan struct{}), make(chan struct{})
-	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.TooLittle, ""))
+	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
 	prepare := o.prepareWaves
 	o.prepareWaves = func(c *Control, w *waves.Options) {
 		prepare(c, w)

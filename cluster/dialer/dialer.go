@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// Stagger is how long an attempt is the only one before the next address is tried too. RFC 8305 recommends 250 ms.
-	Stagger = 250 * time.Millisecond
+	// AttemptDelay is how long an attempt is the only one before the next address is tried too. RFC 8305 recommends 250 ms.
+	AttemptDelay = 250 * time.Millisecond
 	// Timeout limits the lookup and the TCP handshake of one address. Within it, the kernel sends the first packet three times.
 	Timeout = 4 * time.Second
 	// patience is how long the remaining attempts may take after another server has refused: that one may only be restarting, and the
@@ -29,8 +29,8 @@ const (
 
 var errNoResponse = errors.New("dial tcp: no response")
 
-// ErrOutrun is the error of an address that did not respond before another one.
-var ErrOutrun = errors.New("another address responded first")
+// ErrSuperseded is the error of an address that did not respond before another one.
+var ErrSuperseded = errors.New("another address responded first")
 
 // Connection is an open connection to one of several addresses. gRPC takes it over: its dialer is Dial.
 type Connection struct {
@@ -140,7 +140,7 @@ func race(ctx context.Context, n int, attempt func(context.Context, int) (net.Co
 		at   int
 	}
 	results := make(chan result, n)
-	timer := time.NewTimer(Stagger)
+	timer := time.NewTimer(AttemptDelay)
 	defer timer.Stop()
 	var giveUp <-chan time.Time
 	refused, gaveUp := false, false
@@ -149,7 +149,7 @@ func race(ctx context.Context, n int, attempt func(context.Context, int) (net.Co
 		if started < n && winner == nil {
 			i := started
 			started++
-			timer.Reset(Stagger)
+			timer.Reset(AttemptDelay)
 			go func() {
 				conn, err := attempt(ctx, i)
 				results <- result{conn, err, i}
@@ -175,9 +175,9 @@ func race(ctx context.Context, n int, attempt func(context.Context, int) (net.Co
 				cancel()
 			case r.err == nil:
 				r.conn.Close()
-				errs[r.at] = ErrOutrun
+				errs[r.at] = ErrSuperseded
 			case winner != nil:
-				errs[r.at] = ErrOutrun
+				errs[r.at] = ErrSuperseded
 			case gaveUp:
 				errs[r.at] = errNoResponse
 			default:

@@ -44,10 +44,10 @@ func TestRace(t *testing.T) {
 		started int
 	}{
 		"the first responds":                    {[]time.Duration{ms, ms, ms}, 0, ms, 1},
-		"a silent address costs one stagger":    {[]time.Duration{silent, ms, ms}, 1, Stagger + ms, 2},
+		"a silent address costs one stagger":    {[]time.Duration{silent, ms, ms}, 1, AttemptDelay + ms, 2},
 		"a refusal costs no time":               {[]time.Duration{-1, -1, ms}, 2, ms, 3},
 		"a slow address may still be the first": {[]time.Duration{300 * ms, 200 * ms}, 0, 300 * ms, 2},
-		"a refusal makes a silent one shorter":  {[]time.Duration{silent, -1}, -1, Stagger + patience, 2},
+		"a refusal makes a silent one shorter":  {[]time.Duration{silent, -1}, -1, AttemptDelay + patience, 2},
 		"in any order":                          {[]time.Duration{-1, silent}, -1, patience, 2},
 		"all refuse":                            {[]time.Duration{-1, -1}, -1, 0, 2},
 	} {

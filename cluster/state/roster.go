@@ -14,14 +14,14 @@ type Roster struct {
 	members map[Origin]Member
 	// lower has the members that report a lower sequence than before, and since when.
 	lower   map[Origin]time.Time
-	returns map[Origin]comeback
+	returns map[Origin]rejoin
 }
 
 // settleTime is how long a member that died repeatedly must stay alive until it is listed as alive.
 const settleTime = 30 * time.Second
 
-// comeback is the return of a dead member at the same address.
-type comeback struct {
+// rejoin is the return of a dead member at the same address.
+type rejoin struct {
 	at time.Time // zero: it is dead again
 	// failed: it died again within settleTime. A member behind NAT or a firewall can refute its death, but others cannot reach it.
 	// Without settleTime its state would alternate between dead and alive.
@@ -42,7 +42,7 @@ type Change struct {
 
 // NewRoster returns an empty roster. It keeps members that are gone for the duration keep, at most limit of them.
 func NewRoster(keep time.Duration, limit int) *Roster {
-	return &Roster{keep: keep, limit: limit, members: make(map[Origin]Member), returns: make(map[Origin]comeback), lower: make(map[Origin]time.Time)}
+	return &Roster{keep: keep, limit: limit, members: make(map[Origin]Member), returns: make(map[Origin]rejoin), lower: make(map[Origin]time.Time)}
 }
 
 // Merge updates the roster with memberlist's complete list of members at the time now. It returns the changes, sorted by name.
@@ -129,7 +129,7 @@ func (r *Roster) settle(key Origin, old, m Member, now time.Time) Liveness {
 		}
 	case m.State == Dead && known && !back.at.IsZero():
 		if now.Sub(back.at) < settleTime {
-			r.returns[key] = comeback{failed: true}
+			r.returns[key] = rejoin{failed: true}
 		} else {
 			delete(r.returns, key)
 		}

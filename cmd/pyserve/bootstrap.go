@@ -202,7 +202,7 @@ func (s *discovery) bootstrap() *bootstrap.Bootstrap {
 
 // join joins the cluster through a discovered member.
 func (s *discovery) join(ctx context.Context, member bootstrap.Peer, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
-	return api.Join(ctx, member.Address, s.token.Pinned(member.Authority), m)
+	return api.Join(ctx, member.Address, s.token.Pinned(member.CAHash), m)
 }
 
 // lentListener lends a listener to a temporary server. Close only interrupts Accept, so the port stays open

@@ -73,7 +73,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 				receiveErr = errors.New("the control node sent an empty backup")
 				return receiveErr
 			case err != nil:
-				receiveErr = rpcError(err)
+				receiveErr = client.RPCError(err)
 				return receiveErr
 			}
 			if _, err := to.Write(m.GetData()); err != nil {

@@ -24,7 +24,7 @@ type Options struct {
 
 	Store      *store.Store
 	Fleet      *fleet.Fleet
-	CA         *identity.Authority
+	CA         *identity.CA
 	Leadership *replication.Leadership
 	Lock       *replication.Lock
 	Presence   *nodes.Presence

@@ -31,7 +31,7 @@ const minAdminLifetime = 90 * 24 * time.Hour
 type AdminContext struct {
 	options    Options
 	store      *store.Store
-	authority  *identity.Authority
+	ca         *identity.CA
 	leadership *replication.Leadership
 	contexts   *Contexts
 	unlisted   atomic.Bool // the store may not have a record of the context yet
@@ -41,7 +41,7 @@ type AdminContext struct {
 
 // NewAdminContext returns an AdminContext. It does not write the file.
 func NewAdminContext(o Options, c *Contexts) *AdminContext {
-	return &AdminContext{options: o, store: o.Store, authority: o.CA, leadership: o.Leadership, contexts: c}
+	return &AdminContext{options: o, store: o.Store, ca: o.CA, leadership: o.Leadership, contexts: c}
 }
 
 // Init is Ensure at startup, when the store may lack the record of an existing file.
@@ -69,7 +69,7 @@ func (a *AdminContext) Ensure() error {
 		a.options.Logger.Error("the administrator's context is left to the newer version that wrote it", "file", path, "error", damage)
 		return nil
 	}
-	admin, err := a.authority.NewContext(AdminName, a.leadership.Endpoints(), a.contexts.RevokedUntil(AdminName))
+	admin, err := a.ca.NewContext(AdminName, a.leadership.Endpoints(), a.contexts.RevokedUntil(AdminName))
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (a *AdminContext) Ensure() error {
 	}
 	defer a.unlisted.Store(true)
 	if _, missing := os.Lstat(path); damage != nil && !errors.Is(missing, fs.ErrNotExist) {
-		setAside(a.options.Logger, path, describeDamage(path))
+		quarantine(a.options.Logger, path, describeCorruption(path))
 	}
 	return admin.Save(path)
 }
@@ -87,7 +87,7 @@ func (a *AdminContext) valid(admin *identity.Context) bool {
 	until, err := admin.ExpiresAt()
 	issued, _, errIssued := admin.Issued()
 	return err == nil && errIssued == nil && !a.contexts.revoked(AdminName, issued) &&
-		a.authority.IsCurrent(admin) && admin.Cluster == a.authority.ClusterID() &&
+		a.ca.IsCurrent(admin) && admin.Cluster == a.ca.ClusterID() &&
 		slices.Equal(admin.Endpoints, a.leadership.Endpoints()) &&
 		until.Sub(a.options.Now()) > minAdminLifetime
 }
@@ -97,7 +97,7 @@ func (a *AdminContext) SetEndpoints(endpoints []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	admin, err := identity.LoadContext(a.path())
-	if err != nil || admin.Cluster != a.authority.ClusterID() || slices.Equal(admin.Endpoints, endpoints) {
+	if err != nil || admin.Cluster != a.ca.ClusterID() || slices.Equal(admin.Endpoints, endpoints) {
 		return
 	}
 	admin.Endpoints = endpoints
@@ -136,9 +136,9 @@ func (a *AdminContext) Register(ctx context.Context) {
 	a.unlisted.Store(false)
 }
 
-// describeDamage says why a context file cannot be read. It does not use the parser's error, which may quote a part of
+// describeCorruption says why a context file cannot be read. It does not use the parser's error, which may quote a part of
 // the private key.
-func describeDamage(path string) string {
+func describeCorruption(path string) string {
 	info, err := os.Stat(path)
 	var pathError *os.PathError
 	switch {

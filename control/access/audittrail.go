@@ -39,7 +39,7 @@ const UnknownCaller = "unknown"
 // the changes out of the trail.
 func (a *AuditTrail) Record(ctx context.Context, n *audit.Note, key, reason string) {
 	now := a.now()
-	entry, wanted := n.Refused(now, reason)
+	entry, wanted := n.PendingEntry(now, reason)
 	if !wanted {
 		return
 	}

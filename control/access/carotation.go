@@ -28,7 +28,7 @@ var ErrRotation = errors.New("the rotation cannot be finished")
 type CARotation struct {
 	store       *store.Store
 	fleet       *fleet.Fleet
-	authority   *identity.Authority
+	ca          *identity.CA
 	presence    *nodes.Presence
 	tokens      *Tokens
 	admin       *AdminContext
@@ -42,7 +42,7 @@ type CARotation struct {
 // NewCARotation returns a CARotation, which also updates the token files and the admin context.
 func NewCARotation(o Options, t *Tokens, admin *AdminContext) *CARotation {
 	return &CARotation{
-		store: o.Store, fleet: o.Fleet, authority: o.CA, presence: o.Presence, tokens: t, admin: admin, rolloutLock: o.Lock,
+		store: o.Store, fleet: o.Fleet, ca: o.CA, presence: o.Presence, tokens: t, admin: admin, rolloutLock: o.Lock,
 		journal: o.Journal,
 	}
 }
@@ -62,14 +62,14 @@ type CAStatus struct {
 	Expires   time.Time
 	// Pending are the connected nodes whose certificate is by another authority. Away are the registered nodes that are
 	// not connected: one with a certificate by the old authority must enrol again after the rotation has finished.
-	Pending, Away []string
+	Pending, Disconnected []string
 }
 
 // Status returns the state of the rotation.
 func (a *CARotation) Status() CAStatus {
-	hash := a.authority.AuthorityHash()
-	s := CAStatus{Hash: hex.EncodeToString(hash[:]), Expires: a.authority.AuthorityExpires()}
-	if stored := a.store.Authorities(); len(stored) > 1 {
+	hash := a.ca.Hash()
+	s := CAStatus{Hash: hex.EncodeToString(hash[:]), Expires: a.ca.Expires()}
+	if stored := a.store.CAs(); len(stored) > 1 {
 		old := identity.CertificateHash(stored[1].Certificate)
 		s.Old = hex.EncodeToString(old[:])
 	}
@@ -82,7 +82,7 @@ func (a *CARotation) Status() CAStatus {
 	}
 	for _, node := range a.store.Nodes() {
 		if !connected[node.Name] {
-			s.Away = append(s.Away, node.Name)
+			s.Disconnected = append(s.Disconnected, node.Name)
 		}
 	}
 	return s
@@ -92,12 +92,12 @@ func (a *CARotation) Status() CAStatus {
 // [CARotation.Finish], and issues the controls' own certificates, because every client trusts it. Rotate changes
 // nothing during a rotation.
 func (a *CARotation) Rotate(ctx context.Context) (CAStatus, error) {
-	current := a.store.Authorities()
+	current := a.store.CAs()
 	if len(current) > 1 {
 		audit.SetOutcome(ctx, "a rotation is already in progress")
 		return a.Status(), nil
 	}
-	own, err := a.authority.Issuers()
+	own, err := a.ca.Issuers()
 	if err != nil {
 		return CAStatus{}, err
 	}
@@ -105,14 +105,14 @@ func (a *CARotation) Rotate(ctx context.Context) (CAStatus, error) {
 	for _, c := range a.store.Contexts() {
 		lastIssued = later(lastIssued, c.Issued)
 	}
-	next, err := a.authority.NewIssuer(lastIssued)
+	next, err := a.ca.NewIssuer(lastIssued)
 	if err != nil {
 		return CAStatus{}, err
 	}
 	hash := identity.CertificateHash(next.Certificate)
 	audit.Describe(ctx, "new authority %s", hex.EncodeToString(hash[:]))
-	both := []store.Authority{store.Authority(next), store.Authority(own[0])}
-	if err := a.store.SetAuthorities(ctx, both, current); err != nil {
+	both := []store.CA{store.CA(next), store.CA(own[0])}
+	if err := a.store.SetCAs(ctx, both, current); err != nil {
 		return CAStatus{}, err
 	}
 	err = a.Apply()
@@ -123,7 +123,7 @@ func (a *CARotation) Rotate(ctx context.Context) (CAStatus, error) {
 // under way, and while a connected node or the caller still has a certificate by the old authority, or a control is
 // disconnected.
 func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus, error) {
-	status, current := a.Status(), a.store.Authorities()
+	status, current := a.Status(), a.store.CAs()
 	audit.Describe(ctx, "old authority %s", status.Old)
 	if len(current) < 2 {
 		return status, fmt.Errorf("%w: none is in progress", ErrRotation)
@@ -150,10 +150,10 @@ func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus
 		return status, fmt.Errorf("%w: these nodes still have certificates by the old authority, and renew them automatically: %s", ErrRotation, strings.Join(status.Pending, ", "))
 	case len(controls) > 0:
 		return status, fmt.Errorf("%w: these controls are disconnected and could not reconnect afterwards: %s; start them, or remove them with pyservectl control remove", ErrRotation, strings.Join(controls, ", "))
-	case caller.Authority != a.authority.AuthorityHash():
+	case caller.CAHash != a.ca.Hash():
 		return status, fmt.Errorf("%w: your context was issued by the old authority and would become invalid; finish with %s from a control's data directory, or with a new context (pyservectl context create)", ErrRotation, AdminFile)
 	}
-	if err := a.store.SetAuthorities(ctx, current[:1], current); err != nil {
+	if err := a.store.SetCAs(ctx, current[:1], current); err != nil {
 		return status, err
 	}
 	a.journal.Add(journal.KeyRotated, identity.CAKeyFile, fmt.Sprintf("authority %.12s has replaced authority %.12s", status.Hash, status.Old))
@@ -166,18 +166,18 @@ func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus
 func (a *CARotation) Apply() error {
 	a.applying.Lock()
 	defer a.applying.Unlock()
-	stored, own := a.store.Authorities(), a.authority.CACertificates()
-	same := slices.EqualFunc(stored, own, func(s store.Authority, der []byte) bool { return bytes.Equal(s.Certificate, der) })
+	stored, own := a.store.CAs(), a.ca.Certificates()
+	same := slices.EqualFunc(stored, own, func(s store.CA, der []byte) bool { return bytes.Equal(s.Certificate, der) })
 	if len(stored) > 0 && !same {
 		var all []identity.Issuer
 		for _, s := range stored {
 			all = append(all, identity.Issuer(s))
 		}
-		if err := a.authority.Install(all); err != nil {
+		if err := a.ca.Install(all); err != nil {
 			return err
 		}
 		removed := slices.ContainsFunc(own, func(der []byte) bool {
-			return !slices.ContainsFunc(stored, func(s store.Authority) bool { return bytes.Equal(s.Certificate, der) })
+			return !slices.ContainsFunc(stored, func(s store.CA) bool { return bytes.Equal(s.Certificate, der) })
 		})
 		if removed && a.onRemoved != nil {
 			a.onRemoved()
@@ -186,7 +186,7 @@ func (a *CARotation) Apply() error {
 			return err
 		}
 	}
-	hash := a.authority.AuthorityHash()
-	a.fleet.SetAuthority(hash[:])
+	hash := a.ca.Hash()
+	a.fleet.SetCAHash(hash[:])
 	return nil
 }

@@ -26,7 +26,7 @@ const defaultContextLifetime = 90 * 24 * time.Hour
 // Contexts issues and revokes the certificates of users. A context file holds such a certificate with its key.
 type Contexts struct {
 	store      *store.Store
-	authority  *identity.Authority
+	ca         *identity.CA
 	leadership *replication.Leadership
 	calls      identity.Sessions // of users
 	now        func() time.Time
@@ -35,7 +35,7 @@ type Contexts struct {
 
 // NewContexts returns a Contexts.
 func NewContexts(o Options) *Contexts {
-	return &Contexts{store: o.Store, authority: o.CA, leadership: o.Leadership, now: o.Now, logger: o.Logger}
+	return &Contexts{store: o.Store, ca: o.CA, leadership: o.Leadership, now: o.Now, logger: o.Logger}
 }
 
 // IssuedContext is a context without its private key, which only the caller has.
@@ -43,7 +43,7 @@ type IssuedContext struct {
 	Cluster     string
 	Endpoints   []string
 	Certificate []byte   // DER
-	Authorities [][]byte // DER
+	CAs         [][]byte // DER
 	Expires     time.Time
 }
 
@@ -56,7 +56,7 @@ func (c *Contexts) Create(ctx context.Context, author, name string, role identit
 	if lifetime < time.Minute || lifetime > identity.MaxContextLifetime {
 		return nil, fmt.Errorf("%w: the lifetime of a context is 1m to %dh, not %s", store.ErrInvalid, int(identity.MaxContextLifetime.Hours()), lifetime)
 	}
-	certificate, err := c.authority.IssueUser(name, role, request, lifetime, c.RevokedUntil(name))
+	certificate, err := c.ca.IssueUser(name, role, request, lifetime, c.RevokedUntil(name))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
@@ -79,8 +79,8 @@ func (c *Contexts) Create(ctx context.Context, author, name string, role identit
 	}
 	c.logger.Info("issued a context", "name", name, "role", role, "until", leaf.NotAfter)
 	return &IssuedContext{
-		Cluster: c.authority.ClusterID(), Endpoints: c.leadership.Endpoints(),
-		Certificate: certificate, Authorities: c.authority.CACertificates(), Expires: leaf.NotAfter,
+		Cluster: c.ca.ClusterID(), Endpoints: c.leadership.Endpoints(),
+		Certificate: certificate, CAs: c.ca.Certificates(), Expires: leaf.NotAfter,
 	}, nil
 }
 
@@ -98,7 +98,7 @@ type ContextState struct {
 // List returns the contexts that have not expired, sorted by name and time of issue.
 func (c *Contexts) List() []ContextState {
 	var out []ContextState
-	now, since, authorities := c.now(), c.authority.AuthoritySince(), len(c.store.Authorities())
+	now, since, authorities := c.now(), c.ca.Created(), len(c.store.CAs())
 	for _, issued := range c.store.Contexts() {
 		if now.Before(issued.Expires) {
 			out = append(out, ContextState{
@@ -137,7 +137,7 @@ func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextSt
 	audit.Describe(ctx, "context %q", name)
 	now := c.now()
 	// IssueUser postdates a certificate past the name's last revocation and the CA's creation.
-	until := later(now.Add(revocationSkew), later(c.RevokedUntil(name).Add(time.Second), c.authority.AuthoritySince()))
+	until := later(now.Add(revocationSkew), later(c.RevokedUntil(name).Add(time.Second), c.ca.Created()))
 	for _, issued := range c.List() {
 		if issued.Name != name {
 			continue

@@ -19,21 +19,21 @@ var ErrGossipKey = errors.New("the gossip key was not changed")
 // GossipKeys rotates the key that encrypts gossip, which every node and control has.
 type GossipKeys struct {
 	keyRotation
-	authority *identity.Authority
+	ca *identity.CA
 
 	applying sync.Mutex // held while this control's keys are updated from the store
 }
 
 // NewGossipKeys returns a GossipKeys.
 func NewGossipKeys(o Options) *GossipKeys {
-	common, authority := newKeyRotation(o), o.CA
+	common, ca := newKeyRotation(o), o.CA
 	common.name, common.method, common.failure = "gossip key", "RotateGossipKey", ErrGossipKey
 	common.file = identity.GossipFile
-	common.first, common.stored, common.replace = authority.GossipKeys, common.store.GossipKeys, common.store.SetGossipKeys
+	common.first, common.stored, common.replace = ca.GossipKeys, common.store.GossipKeys, common.store.SetGossipKeys
 	common.ofControl = func() []byte { return keyring.Ring{Keys: common.fleet.GossipKeys()}.Digest() }
 	common.ofFollower = func(f fleet.Follower) []byte { return f.GossipKeys }
 	common.ofNode = (*fleetv1.Status).GetGossipKeys
-	g := &GossipKeys{keyRotation: common, authority: authority}
+	g := &GossipKeys{keyRotation: common, ca: ca}
 	g.keyRotation.apply = g.Apply
 	return g
 }
@@ -52,7 +52,7 @@ func (g *GossipKeys) Apply() error {
 			return fmt.Errorf("set the keys of gossip: %w", err)
 		}
 	}
-	if err := g.authority.SetGossipKeys(ring.Keys); err != nil {
+	if err := g.ca.SetGossipKeys(ring.Keys); err != nil {
 		return err
 	}
 	g.fleet.SetGossipKeys(ring.Keys)

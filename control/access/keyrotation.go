@@ -26,9 +26,9 @@ type KeyStatus struct {
 	Stage         keyring.Stage
 	// Since is zero for the first key of the cluster.
 	Since time.Time
-	// PendingNodes and PendingControls have not applied the current step, for which the next one waits. AwayNodes
+	// PendingNodes and PendingControls have not applied the current step, for which the next one waits. DisconnectedNodes
 	// receive the keys when they reconnect. Keys that only controls have list no nodes.
-	PendingNodes, PendingControls, AwayNodes []string
+	PendingNodes, PendingControls, DisconnectedNodes []string
 }
 
 // keyRotation is the part that the rotations of all keys have in common. The leader stores the next step when every member has
@@ -132,9 +132,9 @@ func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 		}
 	}
 	for _, m := range away {
-		s.AwayNodes = append(s.AwayNodes, m.Name)
+		s.DisconnectedNodes = append(s.DisconnectedNodes, m.Name)
 	}
-	for _, names := range [][]string{s.PendingNodes, s.PendingControls, s.AwayNodes} {
+	for _, names := range [][]string{s.PendingNodes, s.PendingControls, s.DisconnectedNodes} {
 		slices.Sort(names)
 	}
 	return s

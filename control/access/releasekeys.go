@@ -32,7 +32,7 @@ type Epochs interface {
 // authority, which does not depend on the release key. So a node that was away learns the new key when it returns.
 type ReleaseKeys struct {
 	keyRotation
-	authority   *identity.Authority
+	ca          *identity.CA
 	epochs      Epochs
 	rolloutLock *replication.Lock
 
@@ -45,11 +45,11 @@ type ReleaseKeys struct {
 
 // NewReleaseKeys returns a ReleaseKeys.
 func NewReleaseKeys(o Options, e Epochs) *ReleaseKeys {
-	common, authority := newKeyRotation(o), o.CA
-	k := &ReleaseKeys{authority: authority, epochs: e, rolloutLock: o.Lock}
+	common, ca := newKeyRotation(o), o.CA
+	k := &ReleaseKeys{ca: ca, epochs: e, rolloutLock: o.Lock}
 	common.name, common.method, common.failure = "release key", "RotateReleaseKey", ErrReleaseKey
 	common.file = identity.ReleaseFile
-	common.first, common.replace = authority.ReleaseSeeds, common.store.SetReleaseKeys
+	common.first, common.replace = ca.ReleaseSeeds, common.store.SetReleaseKeys
 	common.stored = func() *keyring.Ring {
 		ring, err := common.store.ReleaseKeys()
 		if err != nil {
@@ -72,8 +72,8 @@ func (k *ReleaseKeys) IssueVoucher(public crypto.PublicKey) (issuers [][]byte, v
 	k.applying.Lock()
 	defer k.applying.Unlock()
 	k.gossipKey = public
-	voucher, err = k.authority.GossipVoucher(k.options.Name, public)
-	return k.authority.PublicReleaseKeys(), voucher, err
+	voucher, err = k.ca.GossipVoucher(k.options.Name, public)
+	return k.ca.PublicReleaseKeys(), voucher, err
 }
 
 // Apply updates this control to the stored keys: first on disk, then in gossip, and last what it sends to nodes and reports to the
@@ -89,11 +89,11 @@ func (k *ReleaseKeys) Apply() error {
 	if slices.EqualFunc(public, k.fleet.ReleaseKeys(), slices.Equal) {
 		return nil
 	}
-	if err := k.authority.SetReleaseKeys(ring.Keys); err != nil {
+	if err := k.ca.SetReleaseKeys(ring.Keys); err != nil {
 		return err
 	}
 	if use := k.options.GossipIssuers; use != nil && k.gossipKey != nil {
-		voucher, err := k.authority.GossipVoucher(k.options.Name, k.gossipKey)
+		voucher, err := k.ca.GossipVoucher(k.options.Name, k.gossipKey)
 		if err == nil {
 			err = use(public, voucher)
 		}
@@ -130,7 +130,7 @@ func (k *ReleaseKeys) Advance(ctx context.Context) {
 	}
 	defer release()
 	if ring.Stage == keyring.Use {
-		if !k.signAgain(ctx) {
+		if !k.resign(ctx) {
 			return
 		}
 		if k.allSign.IsZero() || !k.useSince.Equal(ring.Since) {
@@ -146,14 +146,14 @@ func (k *ReleaseKeys) Advance(ctx context.Context) {
 	_ = k.Apply() // before the next apply signs; ApplyOrLog logs and repeats a failure
 }
 
-// signAgain signs the active revision with the new key, unless that is done. This begins an epoch, so that the nodes receive the
+// resign signs the active revision with the new key, unless that is done. This begins an epoch, so that the nodes receive the
 // new signature, and store it with the bundle on their disks.
-func (k *ReleaseKeys) signAgain(ctx context.Context) bool {
+func (k *ReleaseKeys) resign(ctx context.Context) bool {
 	active := k.store.Active()
 	if active == nil {
 		return true
 	}
-	if _, err := bundle.VerifyRelease(k.authority.PublicReleaseKeys()[:1], active.Release); err == nil {
+	if _, err := bundle.VerifyRelease(k.ca.PublicReleaseKeys()[:1], active.Release); err == nil {
 		return true
 	}
 	attempt, cancel := context.WithTimeout(ctx, rotationTimeout)

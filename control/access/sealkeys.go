@@ -23,7 +23,7 @@ var ErrSealKey = errors.New("the key that encrypts the store was not changed")
 // pending controls still replace what the old key encrypts on their disks.
 type SealKeys struct {
 	keyRotation
-	authority   *identity.Authority
+	ca          *identity.CA
 	rolloutLock *replication.Lock
 	logger      *slog.Logger
 
@@ -32,12 +32,12 @@ type SealKeys struct {
 
 // NewSealKeys returns a SealKeys.
 func NewSealKeys(o Options) *SealKeys {
-	common, authority := newKeyRotation(o), o.CA
+	common, ca := newKeyRotation(o), o.CA
 	common.name, common.method, common.failure = "key", "RotateSealKey", ErrSealKey
-	common.first, common.stored, common.replace = authority.SealKeys, common.store.SealKeys, common.store.SetSealKeys
+	common.first, common.stored, common.replace = ca.SealKeys, common.store.SealKeys, common.store.SetSealKeys
 	common.ofControl = common.fleet.SealDigest
 	common.ofFollower = func(f fleet.Follower) []byte { return f.SealKeys }
-	return &SealKeys{keyRotation: common, authority: authority, rolloutLock: o.Lock, logger: common.options.Logger}
+	return &SealKeys{keyRotation: common, ca: ca, rolloutLock: o.Lock, logger: common.options.Logger}
 }
 
 // Rotate is keyRotation's, except that no control can join meanwhile, and that it waits for the last step of the rotation before.
@@ -101,7 +101,7 @@ func (k *SealKeys) Run(ctx context.Context) {
 // apply makes this control use the stored keys: first on disk, so that the next start has every key that it needs. A key is
 // dropped only when nothing on this disk is encrypted with it.
 func (k *SealKeys) apply(ctx context.Context) error {
-	own := k.authority.SealKeys()
+	own := k.ca.SealKeys()
 	done := func(ring *keyring.Ring) bool { return ring == nil || slices.EqualFunc(own, ring.Keys, bytes.Equal) }
 	k.fleet.SetSealDigest(keyring.Ring{Keys: own}.Digest())
 	if done(k.store.SealKeys()) {
@@ -136,7 +136,7 @@ func (k *SealKeys) apply(ctx context.Context) error {
 }
 
 func (k *SealKeys) use(keys [][]byte) error {
-	if err := k.authority.SetSealKeys(keys); err != nil {
+	if err := k.ca.SetSealKeys(keys); err != nil {
 		return err
 	}
 	return k.store.Replica.UseSealKeys(keys)

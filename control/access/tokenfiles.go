@@ -35,7 +35,7 @@ func (t *Tokens) ensureFile(ctx context.Context, path string, kind identity.Toke
 		return fmt.Errorf("look for the token: %w", err)
 	}
 	current := strings.TrimSpace(string(data))
-	chosen, err := t.chosen(ctx, kind, current)
+	chosen, err := t.presharedToken(ctx, kind, current)
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (t *Tokens) ensureFile(ctx context.Context, path string, kind identity.Toke
 		}
 	}
 	if exists {
-		t.setAsideIfDamaged(path, identity.TokenID(current), invalid)
+		t.quarantineIfCorrupt(path, identity.TokenID(current), invalid)
 	}
 	return datafile.WriteFile(path, []byte(token+"\n"))
 }
@@ -61,15 +61,15 @@ func (t *Tokens) atStart(ctx context.Context) context.Context {
 	return ctx
 }
 
-// setAsideIfDamaged keeps a copy of a damaged token file before it is replaced, but not of a revoked token. It logs the
+// quarantineIfCorrupt keeps a copy of a damaged token file before it is replaced, but not of a revoked token. It logs the
 // reason.
-func (t *Tokens) setAsideIfDamaged(path, id string, invalid error) {
+func (t *Tokens) quarantineIfCorrupt(path, id string, invalid error) {
 	_, known := t.store.Token(id)
 	switch {
 	case !errors.Is(invalid, identity.ErrTokenUnknown):
-		setAside(t.options.Logger, path, invalid.Error())
+		quarantine(t.options.Logger, path, invalid.Error())
 	case known:
-		setAside(t.options.Logger, path, "its secret is not that of token "+id)
+		quarantine(t.options.Logger, path, "its secret is not that of token "+id)
 	default:
 		t.options.Logger.Info("a token file of the data directory holds a revoked token; writing a new one", "file", path, "id", id)
 	}
@@ -98,7 +98,7 @@ func (t *Tokens) repinFiles() error {
 		if err != nil {
 			continue // EnsureFiles creates it at the next start
 		}
-		if pinned, changed := t.authority.Repin(strings.TrimSpace(string(data))); changed {
+		if pinned, changed := t.ca.Repin(strings.TrimSpace(string(data))); changed {
 			if err := datafile.WriteFile(path, []byte(pinned+"\n")); err != nil {
 				return err
 			}
@@ -107,13 +107,13 @@ func (t *Tokens) repinFiles() error {
 	return nil
 }
 
-// damagedSuffix is appended to the name of a damaged file. The file may still contain a secret.
-const damagedSuffix = ".damaged"
+// corruptSuffix is appended to the name of a damaged file. The file may still contain a secret.
+const corruptSuffix = ".damaged"
 
-// setAside renames a damaged file of the data directory, so that it can be examined, and makes it readable by its owner
+// quarantine renames a damaged file of the data directory, so that it can be examined, and makes it readable by its owner
 // only. It replaces an earlier copy. A failure is only logged: the file is written anew in any case.
-func setAside(logger *slog.Logger, path, reason string) {
-	aside := path + damagedSuffix
+func quarantine(logger *slog.Logger, path, reason string) {
+	aside := path + corruptSuffix
 	err := os.Chmod(path, 0o600)
 	if err == nil {
 		err = os.Rename(path, aside)
@@ -126,10 +126,10 @@ func setAside(logger *slog.Logger, path, reason string) {
 		"file", path, "reason", reason, "kept", aside)
 }
 
-// chosen returns the token that the user has chosen, in the form of a token file, or "" if there is none or the cluster does
+// presharedToken returns the token that the user has chosen, in the form of a token file, or "" if there is none or the cluster does
 // not accept it. In the first start of a cluster it registers the token. current is the content of the token file: if it was
 // brought along with the cluster's identity, it counts as chosen too.
-func (t *Tokens) chosen(ctx context.Context, kind identity.TokenKind, current string) (string, error) {
+func (t *Tokens) presharedToken(ctx context.Context, kind identity.TokenKind, current string) (string, error) {
 	first, token := t.options.FirstStart(), ""
 	if t.options.PresharedToken != nil {
 		chosen, err := t.options.PresharedToken(kind)
@@ -139,11 +139,11 @@ func (t *Tokens) chosen(ctx context.Context, kind identity.TokenKind, current st
 		case err != nil:
 			t.options.Logger.Info("cannot read the chosen token; it is needed for the first start only", "kind", kind.String(), "error", err)
 		case chosen != nil:
-			authority := t.authority.AuthorityHash()
-			token = chosen.Pinned(authority[:])
+			ca := t.ca.Hash()
+			token = chosen.Pinned(ca[:])
 		}
 	}
-	if token == "" && first && t.authority.HasPin(current) {
+	if token == "" && first && t.ca.HasPin(current) {
 		token = current
 	}
 	if token == "" || identity.CheckToken(token, kind, t.Record) == nil {

@@ -32,12 +32,12 @@ const MaxTokenLifetime = 10 * 365 * 24 * time.Hour
 type Tokens struct {
 	options      Options
 	store        *store.Store
-	authority    *identity.Authority
+	ca           *identity.CA
 	filesPending atomic.Bool // the token files could not be checked yet, because the cluster had no leader
 }
 
 // NewTokens returns a Tokens.
-func NewTokens(o Options) *Tokens { return &Tokens{options: o, store: o.Store, authority: o.CA} }
+func NewTokens(o Options) *Tokens { return &Tokens{options: o, store: o.Store, ca: o.CA} }
 
 // TokenRequest describes a token to create.
 type TokenRequest struct {
@@ -72,9 +72,9 @@ func (t *Tokens) Create(ctx context.Context, r TokenRequest) (string, store.Toke
 	if err := r.check(); err != nil {
 		return "", store.Token{}, err
 	}
-	token, record, err := t.authority.NewToken(r.Kind)
+	token, record, err := t.ca.NewToken(r.Kind)
 	if r.Replace {
-		token, record, err = t.authority.NewReplaceToken()
+		token, record, err = t.ca.NewReplaceToken()
 	}
 	if err != nil {
 		return "", store.Token{}, fmt.Errorf("%w: %w", store.ErrInvalid, err)
@@ -114,7 +114,7 @@ func (t *Tokens) List() []store.Token { return t.store.Tokens() }
 
 // Valid reports whether a token can still be used, by some name.
 func (t *Tokens) Valid(token store.Token) bool {
-	err := token.Admits(token.Kind, "", t.tolerate(token, t.options.Now()))
+	err := token.Validate(token.Kind, "", t.skewedTime(token, t.options.Now()))
 	return err == nil || errors.Is(err, store.ErrTokenName)
 }
 
@@ -159,10 +159,10 @@ func (t *Tokens) Record(id string) (identity.TokenRecord, bool) {
 	return identity.TokenRecord{ID: stored.ID, Kind: kind, Hash: stored.Hash, Created: stored.Created}, err == nil
 }
 
-// tolerate returns the time at which to check a token that is used now. With several controls, another clock than this one may
+// skewedTime returns the time at which to check a token that is used now. With several controls, another clock than this one may
 // have set its expiry, so the last moment before counts for [skew.Tolerance] longer. The time is changed instead of the check,
 // because every control repeats the check, also one of an earlier version.
-func (t *Tokens) tolerate(token store.Token, now time.Time) time.Time {
+func (t *Tokens) skewedTime(token store.Token, now time.Time) time.Time {
 	expired := !token.Expires.IsZero() && !now.Before(token.Expires)
 	if expired && len(t.store.Replica.OtherServers()) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
 		return token.Expires.Add(-1)
@@ -177,8 +177,8 @@ func (t *Tokens) RedeemForNode(ctx context.Context, token string, n store.Node) 
 	known, ok := t.store.Node(n.Name)
 	retry := ok && known.KeyHash == n.KeyHash && known.Token == id // the node did not receive the first response
 	if stored, ok := t.store.Token(id); ok && !retry {
-		n.Enrolled = t.tolerate(stored, n.Enrolled)
-		if err := stored.Admits(kind, n.Name, n.Enrolled); err != nil {
+		n.Enrolled = t.skewedTime(stored, n.Enrolled)
+		if err := stored.Validate(kind, n.Name, n.Enrolled); err != nil {
 			return err
 		}
 	}
@@ -197,7 +197,7 @@ func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Nod
 	if !ok {
 		return fmt.Errorf("token %.80q: %w", id, store.ErrTokenNotFound)
 	}
-	n.Enrolled = t.tolerate(stored, n.Enrolled)
+	n.Enrolled = t.skewedTime(stored, n.Enrolled)
 	var request store.RequestID
 	if join != (store.RequestID{}) {
 		// Operators choose the request ids of applies. The token's hash, which they do not know, keeps the two apart.
@@ -205,10 +205,10 @@ func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Nod
 		copy(request[:], sum[:])
 		if _, retry := t.store.Result(request); retry {
 			stored.MaxUses = 0
-			return stored.Admits(kind, n.Name, n.Enrolled)
+			return stored.Validate(kind, n.Name, n.Enrolled)
 		}
 	}
-	if err := stored.Admits(kind, n.Name, n.Enrolled); err != nil {
+	if err := stored.Validate(kind, n.Name, n.Enrolled); err != nil {
 		return err
 	}
 	return t.store.UseToken(ctx, id, kind, n, request)

@@ -86,7 +86,7 @@ func (a *accessServer) CreateContext(ctx context.Context, m *operatorv1.CreateCo
 	}
 	return &operatorv1.CreateContextResponse{
 		Cluster: issued.Cluster, Endpoints: issued.Endpoints, Certificate: issued.Certificate,
-		CaCertificates: issued.Authorities, Expires: timestamppb.New(issued.Expires),
+		CaCertificates: issued.CAs, Expires: timestamppb.New(issued.Expires),
 	}, nil
 }
 

@@ -7,5 +7,5 @@ import (
 )
 
 func (o *operator) FindFiles(_ context.Context, request *operatorv1.FindFilesRequest) (*operatorv1.FindFilesResponse, error) {
-	return &operatorv1.FindFilesResponse{Names: o.control.Revisions.HeldFiles(request.GetNames())}, nil
+	return &operatorv1.FindFilesResponse{Names: o.control.Revisions.StoredFiles(request.GetNames())}, nil
 }

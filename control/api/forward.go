@@ -213,7 +213,7 @@ func (i interceptor) forwardStream(stream grpc.ServerStream, conn *grpc.ClientCo
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if endless[method] {
+	if longRunning[method] {
 		go func() { // otherwise the call would delay the stop of this control
 			select {
 			case <-i.control.StreamsEnded():
@@ -235,7 +235,7 @@ func (i interceptor) forwardStream(stream grpc.ServerStream, conn *grpc.ClientCo
 		if errors.Is(err, io.EOF) {
 			return responded, nil
 		}
-		if err != nil && endless[method] && i.stopping() {
+		if err != nil && longRunning[method] && i.stopping() {
 			return responded, fleet.ErrClosed // the client calls another control; it would not after a cancelled call
 		}
 		if err != nil {

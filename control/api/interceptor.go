@@ -190,7 +190,7 @@ func (i interceptor) stream(server any, stream grpc.ServerStream, info *grpc.Str
 			return statusError(err)
 		}
 	}
-	if endless[info.FullMethod] {
+	if longRunning[info.FullMethod] {
 		watching, stop := i.untilOtherLeads(ctx)
 		defer stop()
 		ctx = watching

@@ -190,7 +190,7 @@ func (p *Peers) Announce(ctx context.Context, endpoint string, m *replicav1.Anno
 	case status.Code(err) == codes.FailedPrecondition:
 		return replication.ErrRemoved
 	case status.Code(err) == codes.AlreadyExists:
-		return replication.ErrCopied
+		return replication.ErrDuplicateIdentity
 	case conn.GetState() != connectivity.Ready:
 		return fmt.Errorf("%w: %s", replication.ErrUnreachable, status.Convert(err).Message())
 	}

@@ -35,7 +35,7 @@ const responseTime = time.Second
 func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *slog.Logger) *grpc.Server {
 	i := interceptor{control: c, peers: peers, logger: logger}
 	accepted := newConnections(tlsConfig, i.keepsConnection)
-	c.Authorities.OnRemoved(func() {
+	c.CARotation.OnRemoved(func() {
 		peers.replaceConnections()
 		time.AfterFunc(responseTime, func() {
 			accepted.closeInvalid()

@@ -39,7 +39,7 @@ type method struct {
 // methods returns the methods of all services that NewServer registers.
 func methods() []method {
 	var out []method
-	for service, info := range NewServer(&control.Control{Authorities: &access.CARotation{}}, &tls.Config{}, nil, nil).GetServiceInfo() {
+	for service, info := range NewServer(&control.Control{CARotation: &access.CARotation{}}, &tls.Config{}, nil, nil).GetServiceInfo() {
 		for _, m := range info.Methods {
 			found := method{name: "/" + service + "/" + m.Name}
 			if m.IsClientStream || m.IsServerStream {
@@ -207,16 +207,16 @@ func TestStatusCodeOfAnError(t *testing.T) {
 		{context.Canceled, codes.Canceled},
 		{context.DeadlineExceeded, codes.DeadlineExceeded},
 		{nodes.ErrNameTaken, codes.AlreadyExists},
-		{nodes.ErrNameHeld, codes.AlreadyExists},
+		{nodes.ErrNameReserved, codes.AlreadyExists},
 		{nodes.ErrSimilarName, codes.AlreadyExists},
 		{nodes.ErrNotRegistered, codes.PermissionDenied},
 		{nodes.ErrRevoked, codes.PermissionDenied},
-		{nodes.ErrNoNode, codes.NotFound},
+		{nodes.ErrNodeNotFound, codes.NotFound},
 		{access.ErrRotation, codes.FailedPrecondition},
 		{access.ErrGossipKey, codes.FailedPrecondition},
 		{store.ErrTokenNotFound, codes.NotFound},
 		{store.ErrTokenExpired, codes.PermissionDenied},
-		{store.ErrTokenUsedUp, codes.PermissionDenied},
+		{store.ErrTokenExhausted, codes.PermissionDenied},
 		{store.ErrTokenName, codes.PermissionDenied},
 		{store.ErrTokenKind, codes.PermissionDenied},
 		{store.ErrInvalid, codes.InvalidArgument},

@@ -21,7 +21,7 @@ import (
 type Options struct {
 	Store      *store.Store
 	Fleet      *fleet.Fleet
-	CA         *identity.Authority
+	CA         *identity.CA
 	Leadership *replication.Leadership
 	Lock       *replication.Lock
 	Presence   *nodes.Presence

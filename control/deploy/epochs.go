@@ -23,20 +23,20 @@ type Epochs struct {
 	options    Options
 	store      *store.Store
 	fleet      *fleet.Fleet
-	authority  *identity.Authority
+	ca         *identity.CA
 	leadership *replication.Leadership
 	begun      atomic.Uint64 // the last epoch that this process began; 0: none
 }
 
 // NewEpochs returns an Epochs.
 func NewEpochs(o Options) *Epochs {
-	return &Epochs{options: o, store: o.Store, fleet: o.Fleet, authority: o.CA, leadership: o.Leadership}
+	return &Epochs{options: o, store: o.Store, fleet: o.Fleet, ca: o.CA, leadership: o.Leadership}
 }
 
 // NewestServed returns the newest release that a node serves, or nil. It ignores releases without a valid signature.
 func (e *Epochs) NewestServed() *fleetv1.Release {
 	var newest *fleetv1.Release
-	keys := e.authority.PublicReleaseKeys()
+	keys := e.ca.PublicReleaseKeys()
 	for _, n := range e.fleet.Nodes() {
 		if newest != nil && !n.Ahead(newest) || n.Applied == nil {
 			continue
@@ -69,7 +69,7 @@ func (e *Epochs) newestKnown() uint64 {
 
 // Sign signs the release of a revision in an epoch.
 func (e *Epochs) Sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release {
-	return bundle.Sign(e.authority.ReleaseKey(), epoch, revision.Number, revision.Bundle.Digest())
+	return bundle.Sign(e.ca.ReleaseKey(), epoch, revision.Number, revision.Bundle.Digest())
 }
 
 // Begin begins an epoch with the active revision, which all nodes then follow.

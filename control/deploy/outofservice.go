@@ -72,7 +72,7 @@ func NewOutOfService(
 
 // DrainBackend takes a backend out of rotation. It fails with [ErrNotInConfiguration], and with [ErrLastBackend] unless the request forces it.
 func (o *OutOfService) DrainBackend(ctx context.Context, m *operatorv1.DrainBackendRequest, author string) (*operatorv1.Delivery, error) {
-	m.Address = asListed(m.GetAddress())
+	m.Address = normalizeAddress(m.GetAddress())
 	if len(m.GetMessage()) > maxDrainMessage {
 		return nil, fmt.Errorf("%w: the message has more than %d bytes", store.ErrInvalid, maxDrainMessage)
 	}
@@ -123,8 +123,8 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	return nil
 }
 
-// asListed returns a backend's address as the resources have it: a host name in lower case. The path of a socket stays as written.
-func asListed(address string) string {
+// normalizeAddress returns a backend's address as the resources have it: a host name in lower case. The path of a socket stays as written.
+func normalizeAddress(address string) string {
 	if strings.HasPrefix(address, "unix:") {
 		return address
 	}
@@ -133,7 +133,7 @@ func asListed(address string) string {
 
 // UndrainBackend returns a backend to rotation. It fails with [ErrInService].
 func (o *OutOfService) UndrainBackend(ctx context.Context, address, author string) (*operatorv1.Delivery, error) {
-	address = asListed(address)
+	address = normalizeAddress(address)
 	if o.store.Entry(DrainedPrefix+address) == nil {
 		return nil, fmt.Errorf("backend %.300q is not drained: %w", address, ErrInService)
 	}

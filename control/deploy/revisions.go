@@ -212,8 +212,8 @@ func (r *Revisions) activeHasNewerOptions() bool {
 	return active != nil && active.Bundle.MissingOptions(nil) != nil
 }
 
-// hidesMore reports whether next takes texts from files that the active document shows. Both have the same digest.
-func (r *Revisions) hidesMore(next *config.Resources) bool {
+// addsSecrets reports whether next takes texts from files that the active document shows. Both have the same digest.
+func (r *Revisions) addsSecrets(next *config.Resources) bool {
 	if len(next.Secrets) == 0 {
 		return false
 	}
@@ -302,8 +302,8 @@ func (r *Revisions) activeFiles() map[string][]byte {
 	return config.StoredFiles(active.Document, resources)
 }
 
-// HeldFiles returns those of the names for which control holds a file. It does not return the content.
-func (r *Revisions) HeldFiles(names []string) []string {
+// StoredFiles returns those of the names for which control holds a file. It does not return the content.
+func (r *Revisions) StoredFiles(names []string) []string {
 	var known []string
 	held := r.activeFiles()
 	for _, name := range names {

@@ -51,7 +51,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		epoch = r.epochs.Next()
 	}
 	digest := next.bundle.Digest()
-	target := &fleet.Target{Release: bundle.Sign(r.authority.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle, Rollback: next.rollback}
+	target := &fleet.Target{Release: bundle.Sign(r.ca.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle, Rollback: next.rollback}
 
 	audit.Describe(ctx, "revision %d, digest %s", revision, digest)
 	plan, err := r.prepare(ctx, target, o, emit)
@@ -136,7 +136,7 @@ func (r *Rollouts) prepare(ctx context.Context, target *fleet.Target, o *operato
 	}
 	before := r.fleet.Nodes()
 	plan, err := r.prepareOnce(ctx, target, o, emit)
-	if err != nil || plan.Next() != rollout.Abort || !plan.AllAway() {
+	if err != nil || plan.Next() != rollout.Abort || !plan.AllDisconnected() {
 		return plan, err
 	}
 	r.fleet.Withdraw(target)
@@ -194,7 +194,7 @@ func (r *Rollouts) commit(ctx context.Context, plan *rollout.Rollout, target *fl
 // awaitReconnect waits for a first node to commit if every node disconnected meanwhile, as after a failure of the control
 // that they were connected to.
 func (r *Rollouts) awaitReconnect(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, emit func(*operatorv1.ApplyEvent)) error {
-	if len(plan.In(rollout.Away)) == 0 {
+	if len(plan.In(rollout.Disconnected)) == 0 {
 		return nil
 	}
 	names := plan.Names()
@@ -290,20 +290,20 @@ func (r *Rollouts) updatePlan(plan *rollout.Rollout, names []string, target *fle
 func (r *Rollouts) emitDisconnected(plan *rollout.Rollout, emit func(*operatorv1.ApplyEvent)) {
 	for _, name := range r.presence.DisconnectedNodes() {
 		if !slices.Contains(plan.Names(), name) {
-			emit(nodeProgress(name, rollout.Away, r.fleet.DisconnectReason(name)))
+			emit(nodeProgress(name, rollout.Disconnected, r.fleet.DisconnectReason(name)))
 		}
 	}
 }
 
 var nodePhases = map[rollout.State]operatorv1.NodePhase{
-	rollout.Offered:   operatorv1.NodePhase_NODE_PHASE_OFFERED,
-	rollout.Prepared:  operatorv1.NodePhase_NODE_PHASE_PREPARED,
-	rollout.Committed: operatorv1.NodePhase_NODE_PHASE_COMMITTED,
-	rollout.Refused:   operatorv1.NodePhase_NODE_PHASE_REFUSED,
-	rollout.Away:      operatorv1.NodePhase_NODE_PHASE_AWAY,
-	rollout.TimedOut:  operatorv1.NodePhase_NODE_PHASE_TIMED_OUT,
-	rollout.Stopping:  operatorv1.NodePhase_NODE_PHASE_AWAY,
-	rollout.Skipped:   operatorv1.NodePhase_NODE_PHASE_SKIPPED,
+	rollout.Offered:      operatorv1.NodePhase_NODE_PHASE_OFFERED,
+	rollout.Prepared:     operatorv1.NodePhase_NODE_PHASE_PREPARED,
+	rollout.Committed:    operatorv1.NodePhase_NODE_PHASE_COMMITTED,
+	rollout.Refused:      operatorv1.NodePhase_NODE_PHASE_REFUSED,
+	rollout.Disconnected: operatorv1.NodePhase_NODE_PHASE_AWAY,
+	rollout.TimedOut:     operatorv1.NodePhase_NODE_PHASE_TIMED_OUT,
+	rollout.Stopping:     operatorv1.NodePhase_NODE_PHASE_AWAY,
+	rollout.Skipped:      operatorv1.NodePhase_NODE_PHASE_SKIPPED,
 }
 
 func nodeProgress(name string, state rollout.State, note string) *operatorv1.ApplyEvent {

@@ -27,7 +27,7 @@ import (
 type Rollouts struct {
 	store      *store.Store
 	fleet      *fleet.Fleet
-	authority  *identity.Authority
+	ca         *identity.CA
 	leadership *replication.Leadership
 	presence   *nodes.Presence
 	revisions  *Revisions
@@ -44,7 +44,7 @@ type Rollouts struct {
 // NewRollouts returns a Rollouts.
 func NewRollouts(o Options, a *Activator, w *waves.Runner) *Rollouts {
 	return &Rollouts{
-		store: o.Store, fleet: o.Fleet, authority: o.CA, leadership: o.Leadership, presence: o.Presence, lock: o.Lock,
+		store: o.Store, fleet: o.Fleet, ca: o.CA, leadership: o.Leadership, presence: o.Presence, lock: o.Lock,
 		revisions: a.revisions, epochs: a.epochs, outOfService: a.outOfService, activator: a, waves: w,
 		progress: &applyProgress{now: o.Now}, logger: o.Logger,
 	}
@@ -103,7 +103,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 	}
 	if active := r.store.Active(); active != nil {
 		// A corrected document replaces one that status warns of, even if the routes are the same.
-		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.hidesMore(resources) && r.revisions.RestrictionNote() == "" {
+		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) && r.revisions.RestrictionNote() == "" {
 			if !o.GetDryRun() {
 				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
 					return nil, err

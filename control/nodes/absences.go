@@ -52,15 +52,15 @@ func (n *Registry) RecordAbsences(ctx context.Context) {
 		}
 		switch {
 		case node.Connected:
-			next.Gone = time.Time{}
+			next.DisconnectedSince = time.Time{}
 		case next.Ephemeral && n.gone(node, gossip[node.Name]):
 			if err := n.forget(ctx, known); err != nil {
 				n.options.Logger.Warn("cannot end the registration of an ephemeral node; trying again", "node", node.Name, "error", err)
 				return
 			}
 			continue
-		case known.Gone.IsZero() && n.options.Now().Sub(n.presence.GoneSince(node)) > min(storedAbsence, n.options.ForgetAfter/4):
-			next.Gone = n.presence.GoneSince(node)
+		case known.DisconnectedSince.IsZero() && n.options.Now().Sub(n.presence.DisconnectedSince(node)) > min(storedAbsence, n.options.ForgetAfter/4):
+			next.DisconnectedSince = n.presence.DisconnectedSince(node)
 		}
 		if next == known {
 			continue
@@ -77,7 +77,7 @@ func (n *Registry) gone(node fleet.Node, gossip string) bool {
 	if node.Left {
 		return true
 	}
-	return n.presence.NodeWait() <= 0 && n.options.Now().Sub(n.presence.GoneSince(node)) > ephemeralAbsence &&
+	return n.presence.NodeWait() <= 0 && n.options.Now().Sub(n.presence.DisconnectedSince(node)) > ephemeralAbsence &&
 		gossip != "alive" && gossip != "suspect"
 }
 

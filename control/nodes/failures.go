@@ -12,8 +12,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ErrNoFailure is returned for a request ID that no node knows.
-var ErrNoFailure = errors.New("nodes keep the last 1,000 requests that failed, until they restart")
+// ErrFailureNotFound is returned for a request ID that no node knows.
+var ErrFailureNotFound = errors.New("nodes keep the last 1,000 requests that failed, until they restart")
 
 // maxRequestID is more than the longest request ID that nodes accept, in bytes.
 const maxRequestID = 200
@@ -60,7 +60,7 @@ func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.Fail
 	return all[:min(len(all), int(limit))]
 }
 
-// ExplainFailure asks all connected nodes for a failed request. It fails with [ErrNoFailure].
+// ExplainFailure asks all connected nodes for a failed request. It fails with [ErrFailureNotFound].
 func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
 	if id == "" || len(id) > maxRequestID {
 		return nil, fmt.Errorf("%w: a request ID has 1 to %d characters", ErrInvalidQuery, maxRequestID)
@@ -103,5 +103,5 @@ func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.Ex
 		slices.Sort(silent)
 		also = "; these could not be asked: " + strings.Join(silent, ", ")
 	}
-	return nil, fmt.Errorf("no node knows the request %q%s: %w", id, also, ErrNoFailure)
+	return nil, fmt.Errorf("no node knows the request %q%s: %w", id, also, ErrFailureNotFound)
 }

@@ -41,16 +41,16 @@ func (p *Presence) Nodes() []fleet.Node {
 func (p *Presence) RegisteredNodes() []fleet.Node {
 	byName := map[string]fleet.Node{}
 	for _, registered := range p.store.Nodes() {
-		byName[registered.Name] = fleet.Node{Name: registered.Name, Left: registered.Left, Since: registered.Gone}
+		byName[registered.Name] = fleet.Node{Name: registered.Name, Left: registered.Left, Since: registered.DisconnectedSince}
 	}
 	for _, node := range p.fleet.Nodes() {
 		if _, registered := byName[node.Name]; registered { // otherwise it was revoked, and its stream is ending
 			byName[node.Name] = node
 		}
 	}
-	for name, address := range p.fleet.Copies() {
+	for name, address := range p.fleet.DuplicateIdentities() {
 		if node, registered := byName[name]; registered {
-			node.Copy = fleet.CopyNote(address)
+			node.DuplicateNote = fleet.DuplicateNote(address)
 			byName[name] = node
 		}
 	}
@@ -59,12 +59,12 @@ func (p *Presence) RegisteredNodes() []fleet.Node {
 
 // Forgotten reports whether a node has been gone for longer than forgetAfter.
 func (p *Presence) Forgotten(n fleet.Node) bool {
-	return !n.Connected && p.now().Sub(p.GoneSince(n)) > p.forgetAfter
+	return !n.Connected && p.now().Sub(p.DisconnectedSince(n)) > p.forgetAfter
 }
 
-// GoneSince returns since when a disconnected node is known to be gone: at the latest since this control could have seen
+// DisconnectedSince returns since when a disconnected node is known to be gone: at the latest since this control could have seen
 // it.
-func (p *Presence) GoneSince(n fleet.Node) time.Time {
+func (p *Presence) DisconnectedSince(n fleet.Node) time.Time {
 	if !n.Since.IsZero() {
 		return n.Since
 	}
@@ -138,7 +138,7 @@ func (p *Presence) ControlWait() time.Duration {
 // Reconnecting returns the nodes that have been gone for only a moment, and the controls whose nodes this leader does not know yet.
 func (p *Presence) Reconnecting() (names []string) {
 	for _, node := range p.Nodes() {
-		if !node.Connected && !node.Left && p.now().Sub(p.GoneSince(node)) < ReconnectTime {
+		if !node.Connected && !node.Left && p.now().Sub(p.DisconnectedSince(node)) < ReconnectTime {
 			names = append(names, node.Name)
 		}
 	}

@@ -19,8 +19,8 @@ import (
 var (
 	// ErrNameTaken is returned when a connected node has the name.
 	ErrNameTaken = errors.New("the name is taken by a node that is connected; give each node a --name of its own")
-	// ErrNameHeld is returned when a disconnected node has the name, and the token does not allow to replace it.
-	ErrNameHeld = errors.New("the name belongs to a node that is away")
+	// ErrNameReserved is returned when a disconnected node has the name, and the token does not allow to replace it.
+	ErrNameReserved = errors.New("the name belongs to a node that is away")
 	// ErrSimilarName is returned when the name of a registered node differs in case only. Names become names of files
 	// and hosts, which may ignore case.
 	ErrSimilarName = errors.New("names that differ only in case are the same for some file systems and for DNS; give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
@@ -28,8 +28,8 @@ var (
 	ErrRevoked = errors.New("the node's registration was revoked; to enrol it again, remove identity.json from its data directory and start it with a join token")
 	// ErrNotRegistered is returned to a node whose name was enrolled again with another key.
 	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; remove this node's data directory and enrol it under a --name of its own")
-	// ErrNoNode is returned for a name that no registered node has.
-	ErrNoNode = errors.New("no node of that name is registered")
+	// ErrNodeNotFound is returned for a name that no registered node has.
+	ErrNodeNotFound = errors.New("no node of that name is registered")
 )
 
 // Tokens looks up and redeems join tokens.
@@ -44,7 +44,7 @@ type Registry struct {
 	options    Options
 	store      *store.Store
 	fleet      *fleet.Fleet
-	authority  *identity.Authority
+	ca         *identity.CA
 	leadership *replication.Leadership
 	presence   *Presence
 	tokens     Tokens
@@ -55,9 +55,9 @@ type Registry struct {
 }
 
 // NewRegistry returns a Registry. The caller runs RunAbsences and RunDepartures.
-func NewRegistry(o Options, ca *identity.Authority, p *Presence, t Tokens) *Registry {
+func NewRegistry(o Options, ca *identity.CA, p *Presence, t Tokens) *Registry {
 	return &Registry{
-		options: o, store: o.Store, fleet: o.Fleet, authority: ca, leadership: o.Leadership, presence: p, tokens: t,
+		options: o, store: o.Store, fleet: o.Fleet, ca: ca, leadership: o.Leadership, presence: p, tokens: t,
 		journal: o.Journal,
 	}
 }
@@ -78,7 +78,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	audit.SetActor(ctx, name, identity.RoleNode.String())
 	audit.Describe(ctx, "token %s", identity.TokenID(token))
-	issued, err := n.authority.IssueNode(name, request)
+	issued, err := n.ca.IssueNode(name, request)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
@@ -90,7 +90,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 		if err := n.presence.Await(ctx, n.presence.NodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
 			return nil, fmt.Errorf("wait for the node that has the name: %w", err)
 		}
-		if n.leadership.Partial() { // the new leader knows whether the node is connected
+		if n.leadership.IsFollower() { // the new leader knows whether the node is connected
 			return nil, replication.ErrNotLeader
 		}
 	}
@@ -110,7 +110,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	free := replaced.Ephemeral || n.presence.neverConnected(replaced) || !n.presence.lists(name)
 	if held && !free && !replaces {
 		return nil, fmt.Errorf("%q: %w. If this machine replaces that node, or lost its data directory, run this and start the node again: pyservectl node revoke %s. "+
-			"A token of `pyservectl token create --replace` needs no revocation. Otherwise give this node another --name", name, ErrNameHeld, name)
+			"A token of `pyservectl token create --replace` needs no revocation. Otherwise give this node another --name", name, ErrNameReserved, name)
 	}
 	// Not for registered nodes: two whose names differ in case only may be older than this check.
 	if _, known := n.store.Node(name); !known {
@@ -138,7 +138,7 @@ func (n *Registry) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity,
 	if err := n.CheckRegistered(peer); err != nil {
 		return nil, err
 	}
-	issued, err := n.authority.IssueNode(peer.Name, request)
+	issued, err := n.ca.IssueNode(peer.Name, request)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
@@ -156,13 +156,13 @@ func (n *Registry) Registered(name string) bool {
 
 // Revoke removes a node's registration. Every control ends the node's stream at once and rejects its certificate, and
 // status no longer lists it. The node keeps serving its last configuration. connected reports whether it was connected
-// to this control. Revoke fails with [ErrNoNode].
+// to this control. Revoke fails with [ErrNodeNotFound].
 func (n *Registry) Revoke(ctx context.Context, name string) (connected bool, err error) {
 	audit.Describe(ctx, "node %.80q", name) // a restore parses this text
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if _, known := n.store.Node(name); !known {
-		return false, fmt.Errorf("%.80q: %w", name, ErrNoNode)
+		return false, fmt.Errorf("%.80q: %w", name, ErrNodeNotFound)
 	}
 	connected = n.fleet.Connected(name)
 	if err := n.store.RemoveNode(ctx, name); err != nil {

@@ -66,7 +66,7 @@ func (s *nodeStream) Send(m *fleetv1.ToNode) error {
 // voucher returns the gossip voucher for the key that the node connected with. Without one (nil) the other members of
 // gossip ignore the node.
 func (n *Registry) voucher(peer identity.Peer) []byte {
-	raw, err := n.authority.IssueVoucher(peer.Role, peer.Name, peer.Key, peer.Expires)
+	raw, err := n.ca.IssueVoucher(peer.Role, peer.Name, peer.Key, peer.Expires)
 	if err != nil {
 		n.options.Logger.Error("cannot issue a gossip voucher for a node; other members will ignore it", "node", peer.Name, "error", err)
 	}

@@ -19,7 +19,7 @@ type Announcer struct {
 	store   *store.Store
 
 	mu      sync.Mutex
-	checked string    // guarded by mu; the endpoint where checkCopied has found no copy
+	checked string    // guarded by mu; the endpoint where checkDuplicate has found no copy
 	at      time.Time // guarded by mu; when
 }
 
@@ -71,7 +71,7 @@ func (a *Announcer) Run(ctx context.Context) {
 		if _, led := a.store.Replica.Leader(); !led {
 			interval = searchInterval
 		}
-		if err := a.checkCopied(ctx); err != nil { // the other one was started first, after this one had been stopped
+		if err := a.checkDuplicate(ctx); err != nil { // the other one was started first, after this one had been stopped
 			a.options.OnBroken(err)
 			return
 		}
@@ -90,9 +90,9 @@ func (a *Announcer) Run(ctx context.Context) {
 
 // SendToOthers sends this control's addresses to the other controls until one has stored them. The others use the
 // addresses, too, until a leader has stored them. It returns how many responded; all of them if one stored the record,
-// since a majority is then connected. It fails with [ErrRemoved] and [ErrCopied].
+// since a majority is then connected. It fails with [ErrRemoved] and [ErrDuplicateIdentity].
 func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
-	if err := a.checkCopied(ctx); err != nil {
+	if err := a.checkDuplicate(ctx); err != nil {
 		return 0, err
 	}
 	m := a.announcement()
@@ -116,7 +116,7 @@ func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
 		case r.err == nil:
 			stored = true
 			cancel()
-		case errors.Is(r.err, ErrRemoved), errors.Is(r.err, ErrCopied):
+		case errors.Is(r.err, ErrRemoved), errors.Is(r.err, ErrDuplicateIdentity):
 			err = r.err
 			cancel()
 		case !errors.Is(r.err, ErrUnreachable) && r.control != "":
@@ -135,7 +135,7 @@ func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
 // confirm sends this control's addresses to the other controls, although the local record has them. If another process uses this identity, they say so,
 // and this control ends.
 func (a *Announcer) confirm(ctx context.Context) {
-	if _, err := a.SendToOthers(ctx); errors.Is(err, ErrCopied) {
+	if _, err := a.SendToOthers(ctx); errors.Is(err, ErrDuplicateIdentity) {
 		a.options.OnBroken(err)
 	}
 }
@@ -148,9 +148,9 @@ func (a *Announcer) announcement() *replicav1.AnnounceRequest {
 	}
 }
 
-// checkCopied returns [ErrCopied] if a control with this identity runs at the address that is stored for this one. It must be known
+// checkDuplicate returns [ErrDuplicateIdentity] if a control with this identity runs at the address that is stored for this one. It must be known
 // before the others use the new address. Usually the control has moved, and nothing responds there.
-func (a *Announcer) checkCopied(ctx context.Context) error {
+func (a *Announcer) checkDuplicate(ctx context.Context) error {
 	stored, ok := a.store.Replica.Server(a.store.Replica.ID())
 	if !ok || stored.Endpoint == "" || stored.Endpoint == a.options.Endpoint {
 		return nil
@@ -160,7 +160,7 @@ func (a *Announcer) checkCopied(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
-	if err := a.options.Peers.Announce(ctx, stored.Endpoint, a.announcement()); errors.Is(err, ErrCopied) {
+	if err := a.options.Peers.Announce(ctx, stored.Endpoint, a.announcement()); errors.Is(err, ErrDuplicateIdentity) {
 		return fmt.Errorf("control %q at %s: %w", stored.Name, stored.Endpoint, err)
 	}
 	return nil // a control that responds otherwise has another identity
@@ -200,7 +200,7 @@ func memberEndpoint(member Member, last store.Server) string {
 	return net.JoinHostPort(host, port)
 }
 
-// checkInterval is how long checkCopied does not ask again at an address. A vanished one costs announceTimeout, and after a move of all controls that
+// checkInterval is how long checkDuplicate does not ask again at an address. A vanished one costs announceTimeout, and after a move of all controls that
 // would delay the election.
 const checkInterval = 30 * time.Second
 

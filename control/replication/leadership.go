@@ -46,17 +46,17 @@ func (l *Leadership) Changed() <-chan struct{} { return l.store.Changed() }
 // Replicated reports whether the cluster has other controls.
 func (l *Leadership) Replicated() bool { return len(l.store.Replica.OtherServers()) > 0 }
 
-// Sole reports whether this is the cluster's only control node. No other can then make a conflicting decision, so it may
+// IsStandalone reports whether this is the cluster's only control node. No other can then make a conflicting decision, so it may
 // roll back nodes while its disk keeps it from being the leader.
-func (l *Leadership) Sole() bool {
+func (l *Leadership) IsStandalone() bool {
 	return !l.Replicated() && slices.Equal(l.store.Replica.Voters(), []string{l.store.Replica.ID()})
 }
 
 // DirectsNodes reports whether this control node decides what the nodes serve. It may be unable to write.
-func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.Sole() }
+func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.IsStandalone() }
 
-// Partial reports whether this control is a follower: it knows the state of its own nodes only, the leader that of all.
-func (l *Leadership) Partial() bool { return l.Replicated() && !l.store.IsLeader() }
+// IsFollower reports whether this control is a follower: it knows the state of its own nodes only, the leader that of all.
+func (l *Leadership) IsFollower() bool { return l.Replicated() && !l.store.IsLeader() }
 
 // DiskError returns why this control cannot write to its disk, or nil. It still serves nodes, and recovers by itself.
 func (l *Leadership) DiskError() error { return l.store.Replica.DiskError() }

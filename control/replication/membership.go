@@ -19,8 +19,8 @@ import (
 var (
 	// ErrControlRunning is returned when a connected control has the name.
 	ErrControlRunning = errors.New("a control of that name is running")
-	// ErrNoControl is returned for a name that no control has.
-	ErrNoControl = errors.New("there is no control of that name")
+	// ErrControlNotFound is returned for a name that no control has.
+	ErrControlNotFound = errors.New("there is no control of that name")
 )
 
 // Presence reports which control nodes are connected.
@@ -43,7 +43,7 @@ type Membership struct {
 	options     Options
 	store       *store.Store
 	fleet       *fleet.Fleet
-	authority   *identity.Authority
+	ca          *identity.CA
 	presence    Presence
 	announcer   *Announcer
 	tokens      Tokens
@@ -53,10 +53,10 @@ type Membership struct {
 
 // NewMembership returns a Membership. checkJoin returns an error while no control node may join.
 func NewMembership(
-	o Options, ca *identity.Authority, a *Announcer, lock *Lock, p Presence, t Tokens, checkJoin func() error,
+	o Options, ca *identity.CA, a *Announcer, lock *Lock, p Presence, t Tokens, checkJoin func() error,
 ) *Membership {
 	return &Membership{
-		options: o, store: o.Store, fleet: o.Fleet, authority: ca, announcer: a, rolloutLock: lock, presence: p, tokens: t,
+		options: o, store: o.Store, fleet: o.Fleet, ca: ca, announcer: a, rolloutLock: lock, presence: p, tokens: t,
 		checkJoin: checkJoin,
 	}
 }
@@ -88,7 +88,7 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	if err := m.checkJoin(); err != nil {
 		return nil, err
 	}
-	files, err := m.authority.Export()
+	files, err := m.ca.Export()
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +135,7 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 
 // Remove removes a stopped control from the cluster, and revokes its certificate. It returns the ids of the tokens in its data
 // directory. They stay valid, like the admin context there: operators and machines use copies of them, and with the
-// authority's key in that directory others can be made anyway. Remove fails with [ErrNoControl], [ErrControlRunning] and [ErrNotLeader].
+// authority's key in that directory others can be made anyway. Remove fails with [ErrControlNotFound], [ErrControlRunning] and [ErrNotLeader].
 func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, err error) {
 	audit.Describe(ctx, "control %.80q", name)
 	if err := m.checkNameFree(ctx, name); err != nil {
@@ -155,7 +155,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	err = m.store.Membership.Remove(ctx, name)
 	switch {
 	case errors.Is(err, store.ErrServerNotFound):
-		return nil, fmt.Errorf("%q: %w; pyservectl get controls lists them", name, ErrNoControl)
+		return nil, fmt.Errorf("%q: %w; pyservectl get controls lists them", name, ErrControlNotFound)
 	case errors.Is(err, store.ErrNotLeader):
 		return nil, fmt.Errorf("%w: %w", ErrNotLeader, err)
 	case err == nil:
@@ -171,7 +171,7 @@ func ControlRevocation(name string) string { return "control:" + name }
 func (m *Membership) revokeCertificate(ctx context.Context, name string) error {
 	now := m.options.Now()
 	// Its copy of the authority's key can issue certificates for as long as that authority is valid.
-	r := store.Revocation{Name: ControlRevocation(name), Until: now, Ends: m.authority.AuthorityExpires()}
+	r := store.Revocation{Name: ControlRevocation(name), Until: now, Ends: m.ca.Expires()}
 	return m.store.RevokeContext(ctx, r, now)
 }
 
@@ -199,26 +199,26 @@ func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replic
 	switch {
 	case r.GetServerId() == m.store.Replica.ID() && r.GetInstance() != m.options.Instance && r.GetInstance() != "":
 		m.options.Logger.Error("refused a control that was started with a copy of this one's data directory", "address", r.GetEndpoint())
-		return ErrCopied
+		return ErrDuplicateIdentity
 	case !ok && m.store.IsLeader():
 		return fmt.Errorf("%q: %w", name, ErrRemoved)
 	case !ok: // a follower may not have applied the join yet
 		return fmt.Errorf("%q: %w, and does not know the control", name, ErrNotLeader)
 	case known.Name != name:
-		return fmt.Errorf("%q: %w", name, ErrNoControl)
+		return fmt.Errorf("%q: %w", name, ErrControlNotFound)
 	}
 	if err := m.checkPrevious(ctx, known.Endpoint, r); err != nil {
 		return err
 	}
 	known.RaftAddress, known.Endpoint, known.GossipAddress, known.Version = r.GetRaftAddress(), r.GetEndpoint(), r.GetGossipAddress(), r.GetVersion()
 	known.CommandVersion = store.ReportedVersion(r.GetCommandVersion())
-	if err := m.store.Membership.SetMoved(known); err != nil {
+	if err := m.store.Membership.OverrideAddresses(known); err != nil {
 		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
 	return m.store.Membership.PutServer(ctx, known)
 }
 
-// checkPrevious returns [ErrCopied] if the control that announces new addresses also runs at the previous one. Usually it has moved, and nothing responds
+// checkPrevious returns [ErrDuplicateIdentity] if the control that announces new addresses also runs at the previous one. Usually it has moved, and nothing responds
 // there.
 func (m *Membership) checkPrevious(ctx context.Context, endpoint string, r *replicav1.AnnounceRequest) error {
 	if endpoint == "" || endpoint == r.GetEndpoint() || endpoint == m.options.Endpoint || r.GetInstance() == "" {
@@ -229,7 +229,7 @@ func (m *Membership) checkPrevious(ctx context.Context, endpoint string, r *repl
 	}
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout/2)
 	defer cancel()
-	if err := m.options.Peers.Announce(ctx, endpoint, r); errors.Is(err, ErrCopied) {
+	if err := m.options.Peers.Announce(ctx, endpoint, r); errors.Is(err, ErrDuplicateIdentity) {
 		return err
 	}
 	return nil

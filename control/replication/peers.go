@@ -11,8 +11,8 @@ import (
 var (
 	// ErrRemoved is returned to a control that is no longer a member of the cluster.
 	ErrRemoved = errors.New("this control was removed from the cluster (pyservectl control remove), and its --data-dir is of no further use: to add it again, move that directory away and start it with --join and a control token")
-	// ErrCopied is returned to a control whose identity another running control uses.
-	ErrCopied = errors.New("another control with the same identity is running, because this --data-dir is a copy of its directory: delete the copy; to add another control, start it with --join, a control token and an empty --data-dir")
+	// ErrDuplicateIdentity is returned to a control whose identity another running control uses.
+	ErrDuplicateIdentity = errors.New("another control with the same identity is running, because this --data-dir is a copy of its directory: delete the copy; to add another control, start it with --join, a control token and an empty --data-dir")
 	// ErrUnreachable is returned when another control cannot be reached.
 	ErrUnreachable = errors.New("the control cannot be reached")
 )
@@ -26,7 +26,7 @@ type Peers interface {
 	// if the outcome is unknown.
 	Write(ctx context.Context, endpoint string, command []byte) error
 	// Announce stores the addresses of this control through any other one. It fails with [ErrRemoved] if this control
-	// is no longer a member, with [ErrCopied] if a control with the same identity responds, and with [ErrUnreachable].
+	// is no longer a member, with [ErrDuplicateIdentity] if a control with the same identity responds, and with [ErrUnreachable].
 	Announce(ctx context.Context, endpoint string, m *replicav1.AnnounceRequest) error
 	// Verdicts returns the backend states that the nodes connected to the control at endpoint report.
 	Verdicts(ctx context.Context, endpoint string) ([]*replicav1.NodeVerdict, error)

@@ -52,7 +52,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
 	}
 	leadership := c.status.options.Leadership
-	partial, status := leadership.Partial(), c.status.Nodes()
+	partial, status := leadership.IsFollower(), c.status.Nodes()
 	gauge(c.leads, asFloat(leadership.IsLeader()))
 	gauge(c.writable, asFloat(leadership.DiskError() == nil))
 	gauge(c.controls, float64(len(c.status.options.Store.Replica.OtherServers())+1))

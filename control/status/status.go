@@ -74,7 +74,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 		m.Revision, m.Digest = active.Number, active.Bundle.Digest().String()
 	}
 	gossip := replication.GossipStates(s.options.Members)
-	present, served, partial := 0, 0, s.options.Leadership.Partial()
+	present, served, partial := 0, 0, s.options.Leadership.IsFollower()
 	nodes := s.options.Presence.Nodes()
 	for _, node := range nodes {
 		row := nodeStatus(node, expected(candidate, node.Name, active), gossip[node.Name])
@@ -156,8 +156,8 @@ func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1
 	if n.Connected && len(n.Status.GetNotes()) > 0 {
 		note = joinNotes(note, strings.Join(n.Status.GetNotes(), "; "))
 	}
-	if n.Copy != "" {
-		note = joinNotes(note, n.Copy)
+	if n.DuplicateNote != "" {
+		note = joinNotes(note, n.DuplicateNote)
 	}
 	row := &operatorv1.NodeStatus{
 		Name: n.Name, State: state, Revision: n.Applied.GetRevision(), Listen: n.Status.GetListen(), Listeners: n.Status.GetListeners(),

@@ -127,7 +127,7 @@ func (v *version) read() (*storev1.CommitRevision, error) {
 		return nil, err
 	}
 	if len(m.GetBodies()) != len(m.GetUpserted()) {
-		return nil, errDamaged
+		return nil, errCorrupt
 	}
 	return m, nil
 }

@@ -25,7 +25,7 @@ func TestAuditEntryIsStoredWithItsWrite(t *testing.T) {
 	if err := s.PutNode(t.Context(), Node{Name: "n2", Enrolled: someTime}); err != nil { // not on behalf of a caller
 		t.Fatal(err)
 	}
-	if _, ok := note.Refused(someTime, ""); ok {
+	if _, ok := note.PendingEntry(someTime, ""); ok {
 		t.Error("the note is not kept")
 	}
 	check := func(s *Store) {
@@ -68,7 +68,7 @@ func TestAuditEntryOfARestoreIsStoredWithIt(t *testing.T) {
 	if err := s.Restore(ctx, r, 0, signAgain); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok := note.Refused(someTime, ""); ok {
+	if _, ok := note.PendingEntry(someTime, ""); ok {
 		t.Error("the note would be kept a second time")
 	}
 	check := func(s *Store) {
@@ -103,7 +103,7 @@ func TestFailedRestoreAddsNoAuditEntry(t *testing.T) {
 	if _, entries := s.Audit(); len(entries) > 0 {
 		t.Errorf("the trail holds %v", entries)
 	}
-	if _, ok := note.Refused(someTime, "it failed"); !ok {
+	if _, ok := note.PendingEntry(someTime, "it failed"); !ok {
 		t.Error("nothing is left to keep")
 	}
 }
@@ -117,7 +117,7 @@ func TestRefusedWriteAddsNoAuditEntry(t *testing.T) {
 	if _, entries := s.Audit(); len(entries) > 0 {
 		t.Errorf("the trail holds %v", entries)
 	}
-	e, ok := note.Refused(someTime, "there is none")
+	e, ok := note.PendingEntry(someTime, "there is none")
 	if !ok {
 		t.Fatal("nothing is left to keep")
 	}

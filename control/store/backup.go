@@ -180,13 +180,13 @@ type Restoration struct {
 	Info BackupInfo
 	// Merge is what a restore would have changed when the backup was read.
 	Merge
-	// Authorities and GossipKeys are the backup's; nil if they were never rotated.
-	Authorities []Authority
-	GossipKeys  *keyring.Ring
+	// CAs and GossipKeys are the backup's; nil if they were never rotated.
+	CAs        []CA
+	GossipKeys *keyring.Ring
 	// HasEntries reports whether the backed-up store ever held an [Entry].
 	HasEntries bool
-	// UseAuthorities makes [Store.Restore] replace the current CAs by Authorities.
-	UseAuthorities bool
+	// UseCAs makes [Store.Restore] replace the current CAs by Authorities.
+	UseCAs bool
 
 	state *state
 }
@@ -234,7 +234,7 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 		return nil, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
 	}
 	out := &Restoration{
-		Info: info, Authorities: restored.authorities, GossipKeys: restored.gossip, HasEntries: restored.entryChanges > 0,
+		Info: info, CAs: restored.cas, GossipKeys: restored.gossip, HasEntries: restored.entryChanges > 0,
 		state: restored,
 	}
 	s.machine.mu.RLock()
@@ -273,8 +273,8 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	next.epoch = EpochAfter(max(s.machine.state.epoch, next.epoch, served), s.now())
 	s.machine.state.carryOver(next)
 	s.machine.mu.RUnlock()
-	if r.UseAuthorities {
-		next.authorities = r.Authorities
+	if r.UseCAs {
+		next.cas = r.CAs
 	}
 	markStored := next.appendAudit(ctx, s.now())
 	if v := next.active; v != nil {
@@ -312,8 +312,8 @@ func (s *state) carryOver(next *state) {
 	next.servers = maps.Clone(s.servers)
 	next.results = results{order: s.results.order, known: maps.Clone(s.results.known)}
 	next.used = max(next.used, s.used)
-	next.authorities, next.gossip, next.seal = s.authorities, s.gossip, s.seal
-	if !merge.Lost {
+	next.cas, next.gossip, next.seal = s.cas, s.gossip, s.seal
+	if !merge.HistoryLost {
 		next.kept = next.kept.without(outOfServicePrefixes)
 	}
 	s.addEntries(next)

@@ -60,8 +60,8 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if r.Info.Revision != 1 || r.Info.Nodes != 2 || len(r.Returning) > 0 {
-			t.Errorf("the backup says %+v, returning %v", r.Info, r.Returning)
+		if r.Info.Revision != 1 || r.Info.Nodes != 2 || len(r.RestoredNodes) > 0 {
+			t.Errorf("the backup says %+v, returning %v", r.Info, r.RestoredNodes)
 		}
 		if s.Active().Number != 2 {
 			t.Fatal("reading it changed something")

@@ -63,7 +63,7 @@ func (s streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (ne
 	if err != nil {
 		return nil, err
 	}
-	return &movingConn{Conn: conn}, nil
+	return &progressConn{Conn: conn}, nil
 }
 
 // addressProvider looks up the current address of a server, because the raft configuration holds only ids.

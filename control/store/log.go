@@ -97,7 +97,7 @@ func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 	if err := checkSize(path); err != nil {
 		return nil, err
 	}
-	defer recoverDamage(path, &err)()
+	defer recoverCorruption(path, &err)()
 	log, err = raftboltdb.New(raftboltdb.Options{
 		Path: path,
 		BoltOptions: &bbolt.Options{
@@ -156,9 +156,9 @@ func checkSize(path string) error {
 	return nil
 }
 
-// recoverDamage turns a panic or memory fault while reading a memory-mapped file into an error. Usage: defer
-// recoverDamage(path, &err)().
-func recoverDamage(path string, err *error) func() {
+// recoverCorruption turns a panic or memory fault while reading a memory-mapped file into an error. Usage: defer
+// recoverCorruption(path, &err)().
+func recoverCorruption(path string, err *error) func() {
 	old := debug.SetPanicOnFault(true)
 	return func() {
 		debug.SetPanicOnFault(old)
@@ -189,7 +189,7 @@ func (f *logSummary) addCommand(seal *sealer, index uint64, data []byte) error {
 
 // checkLog reads every entry after the snapshot, because raft panics on a missing or damaged one.
 func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uint64) (found logSummary, err error) {
-	defer recoverDamage(path, &err)()
+	defer recoverCorruption(path, &err)()
 	first, err := log.FirstIndex()
 	if err != nil {
 		return found, fmt.Errorf("read the log %s: %w", path, err)

@@ -103,9 +103,9 @@ func (m Membership) PutServer(ctx context.Context, server Server) error {
 	return nil
 }
 
-// SetMoved uses the addresses that a control has announced until its record changes. After all controls have moved, they
+// OverrideAddresses uses the addresses that a control has announced until its record changes. After all controls have moved, they
 // find each other by it and can elect a leader, which stores the addresses. Unknown controls are ignored.
-func (m Membership) SetMoved(server Server) error {
+func (m Membership) OverrideAddresses(server Server) error {
 	if err := server.check(); err != nil {
 		return err
 	}

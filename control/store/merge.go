@@ -12,13 +12,13 @@ import (
 
 // Merge summarizes how a restore changes access to the cluster.
 type Merge struct {
-	// Lost reports that the backup has audit entries that the store lacks: the store is not the continuation of the
+	// HistoryLost reports that the backup has audit entries that the store lacks: the store is not the continuation of the
 	// backed-up one, so changes made after the backup may be lost.
-	Lost bool
+	HistoryLost bool
 	// Contexts, Revocations, Tokens and AuditEntries count the records that the backup adds.
 	Contexts, Revocations, Tokens, AuditEntries int
-	// Returning lists the nodes that the backup adds.
-	Returning []string
+	// RestoredNodes lists the nodes that the backup adds.
+	RestoredNodes []string
 	// RevokedNodes and RevokedTokens exist in the backup or in the store, but not after the restore.
 	RevokedNodes, RevokedTokens []string
 }
@@ -42,12 +42,12 @@ func mergeAccess(live, backup *state) (*state, Merge) {
 		merged.mergeTokens(backup.tokens, byLive, byBackup)
 	}
 	return merged, Merge{
-		Lost:          len(onlyBackup) > 0,
+		HistoryLost:   len(onlyBackup) > 0,
 		Contexts:      len(merged.contexts) - len(live.contexts),
 		Revocations:   len(merged.revocations) - len(live.revocations),
 		Tokens:        len(keysNotIn(live.tokens, merged.tokens)),
 		AuditEntries:  len(onlyBackup),
-		Returning:     keysNotIn(live.nodes, merged.nodes),
+		RestoredNodes: keysNotIn(live.nodes, merged.nodes),
 		RevokedNodes:  keysNotIn(merged.nodes, live.nodes, backup.nodes),
 		RevokedTokens: keysNotIn(merged.tokens, live.tokens, backup.tokens),
 	}

@@ -21,8 +21,8 @@ type Node struct {
 	Left bool
 	// Token is the id of the token that enrolled it.
 	Token string
-	// Gone is since when it has been disconnected; zero: it is connected, or was a moment ago.
-	Gone time.Time
+	// DisconnectedSince is since when it has been disconnected; zero: it is connected, or was a moment ago.
+	DisconnectedSince time.Time
 	// Ephemeral is set if the registration ends as soon as the node is gone.
 	Ephemeral bool
 }
@@ -31,8 +31,8 @@ func (n *Node) toProto() *storev1.Node {
 	m := &storev1.Node{
 		Name: n.Name, KeyHash: n.KeyHash[:], Enrolled: timestamppb.New(n.Enrolled), Left: n.Left, Token: n.Token, Ephemeral: n.Ephemeral,
 	}
-	if !n.Gone.IsZero() {
-		m.Gone = timestamppb.New(n.Gone)
+	if !n.DisconnectedSince.IsZero() {
+		m.Gone = timestamppb.New(n.DisconnectedSince)
 	}
 	return m
 }
@@ -51,7 +51,7 @@ func nodeFrom(m *storev1.Node) (Node, error) {
 	}
 	n := Node{Name: m.GetName(), KeyHash: hash, Enrolled: enrolled, Left: m.GetLeft(), Token: m.GetToken(), Ephemeral: m.GetEphemeral()}
 	if m.GetGone() != nil {
-		if n.Gone, err = timeFrom(m.GetGone()); err != nil {
+		if n.DisconnectedSince, err = timeFrom(m.GetGone()); err != nil {
 			return Node{}, err
 		}
 	}

@@ -143,8 +143,8 @@ func (k *sealKey) head(room int) []byte {
 	return append(append(make([]byte, 0, room), sealVersion), k.id...)
 }
 
-// errDamaged does not say more, so that it reveals nothing to a forger.
-var errDamaged = errors.New("it is damaged: its seal is not valid")
+// errCorrupt does not say more, so that it reveals nothing to a forger.
+var errCorrupt = errors.New("it is damaged: its seal is not valid")
 
 // seal encrypts the plain text that follows the first commandHead bytes of room, in place.
 func (k *sealer) seal(room []byte) []byte {
@@ -166,7 +166,7 @@ func (k *sealer) open(data []byte) ([]byte, error) {
 	}
 	plain, err := key.commands.Open(nil, data[sealedHead:commandHead], data[commandHead:], data[:sealedHead])
 	if err != nil {
-		return nil, errDamaged
+		return nil, errCorrupt
 	}
 	return plain, nil
 }
@@ -300,7 +300,7 @@ func (r *sealReader) chunk() error {
 	length := min(r.held, snapshotChunk+tagBytes)
 	r.opened, err = r.aead.Open(r.opened[:0], chunkNonce(r.counter, r.last), r.sealed[:length], nil)
 	if err != nil {
-		return errDamaged
+		return errCorrupt
 	}
 	r.plain = r.opened
 	r.counter++

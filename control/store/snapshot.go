@@ -69,7 +69,7 @@ type capture struct {
 	anchor    audit.Anchor
 	entries   []audit.Entry
 
-	authorities []Authority
+	authorities []CA
 	contexts    []Context
 	revocations []Revocation
 	gossip      *keyring.Ring
@@ -87,7 +87,7 @@ func (s *state) capture() *capture {
 	c := &capture{
 		epoch: s.epoch, active: s.active, past: s.past, summaries: s.summaries, nodes: sorted(s.nodes), tokens: sorted(s.tokens),
 		servers: sorted(s.servers), results: s.results.order,
-		authorities: s.authorities, contexts: sorted(s.contexts), revocations: sorted(s.revocations), gossip: s.gossip,
+		authorities: s.cas, contexts: sorted(s.contexts), revocations: sorted(s.revocations), gossip: s.gossip,
 		sealKeys: s.seal, kept: s.kept, entryChanges: s.entryChanges, entryRemovals: s.entryRemovals,
 		upload: s.upload, used: s.used,
 	}

@@ -278,14 +278,14 @@ func (r *snapshotReader) auditEntry(m *storev1.AuditEntry) error {
 }
 
 func (r *snapshotReader) authority(m *storev1.Authority) error {
-	a := Authority{m.GetCertificate(), m.GetKey()}
+	a := CA{m.GetCertificate(), m.GetKey()}
 	if err := a.check(); err != nil {
 		return err
 	}
-	if len(r.state.authorities) >= maxAuthorities {
+	if len(r.state.cas) >= maxAuthorities {
 		return errors.New("it is damaged: it holds too many authorities")
 	}
-	r.state.authorities = append(r.state.authorities, a)
+	r.state.cas = append(r.state.cas, a)
 	return nil
 }
 

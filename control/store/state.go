@@ -45,7 +45,7 @@ type state struct {
 	results   results
 	trail     audit.Trail
 	// Newest first; empty if the cluster still uses its first authority.
-	authorities []Authority
+	cas         []CA
 	contexts    map[string]Context // by key hash
 	revocations map[string]Revocation
 	gossip      *keyring.Ring // nil if the cluster still uses its first keys
@@ -140,7 +140,7 @@ func (s *state) dispatch(c *storev1.Command) error {
 	case *storev1.Command_UseToken:
 		return s.useToken(action.UseToken)
 	case *storev1.Command_SetAuthorities:
-		return s.setAuthorities(action.SetAuthorities)
+		return s.setCAs(action.SetAuthorities)
 	case *storev1.Command_SetGossipKeys:
 		return s.setGossipKeys(action.SetGossipKeys)
 	case *storev1.Command_SetSealKeys:

@@ -35,8 +35,8 @@ var (
 	ErrTokenNotFound = errors.New("there is no such token; it may have been revoked")
 	// ErrTokenExpired means that the token has expired.
 	ErrTokenExpired = errors.New("the token has expired")
-	// ErrTokenUsedUp means that the token has reached its maximum number of uses.
-	ErrTokenUsedUp = errors.New("the token is used up")
+	// ErrTokenExhausted means that the token has reached its maximum number of uses.
+	ErrTokenExhausted = errors.New("the token is used up")
 	// ErrTokenName means that the token does not match the name.
 	ErrTokenName = errors.New("the token is not for this name")
 	// ErrTokenKind means that the token is for another purpose.
@@ -47,8 +47,8 @@ var (
 // ErrTokenNotFound.
 const expiredTokenRetention = 7 * 24 * time.Hour
 
-// Admits checks whether the token may be used for this name at this time. It fails with the errors above.
-func (t *Token) Admits(kind, name string, at time.Time) error {
+// Validate checks whether the token may be used for this name at this time. It fails with the errors above.
+func (t *Token) Validate(kind, name string, at time.Time) error {
 	if t.Kind != kind {
 		return ErrTokenKind
 	}
@@ -56,7 +56,7 @@ func (t *Token) Admits(kind, name string, at time.Time) error {
 		return fmt.Errorf("%w: it was good until %s", ErrTokenExpired, t.Expires.UTC().Format(time.RFC3339))
 	}
 	if t.MaxUses > 0 && t.Uses >= t.MaxUses {
-		return fmt.Errorf("%w: it was for %d", ErrTokenUsedUp, t.MaxUses)
+		return fmt.Errorf("%w: it was for %d", ErrTokenExhausted, t.MaxUses)
 	}
 	if t.Pattern == "" {
 		return nil
@@ -149,7 +149,7 @@ func (s *state) useToken(c *storev1.UseToken) error {
 	if known, ok := s.nodes[newcomer.Name]; ok && known.KeyHash == newcomer.KeyHash && known.Token == t.ID && t.Kind == c.GetKind() {
 		return nil // a retry: the node did not get the first response
 	}
-	if err := t.Admits(c.GetKind(), newcomer.Name, at); err != nil {
+	if err := t.Validate(c.GetKind(), newcomer.Name, at); err != nil {
 		return err
 	}
 	if c.GetKind() == TokenForNodes {
@@ -185,7 +185,7 @@ func (s *Store) RemoveToken(ctx context.Context, id string) error {
 
 // UseToken counts a use of a token, whose secret the caller has checked. If the token is for nodes, it also enrols the
 // node, replacing the one with the same name. Of two simultaneous uses of a single-use token, one fails. Retries with
-// the same request id count as one use; a zero id means no retries. It fails with the errors of [Token.Admits] and with
+// the same request id count as one use; a zero id means no retries. It fails with the errors of [Token.Validate] and with
 // [ErrTokenNotFound].
 func (s *Store) UseToken(ctx context.Context, id, kind string, n Node, request RequestID) error {
 	c := &storev1.Command{Action: &storev1.Command_UseToken{UseToken: &storev1.UseToken{

@@ -51,7 +51,7 @@ func TestUseOfATokenIsDecidedByTheCommandAlone(t *testing.T) {
 	}
 	s := sampleState(t)
 	mustApply(t, s, useToken("t1", "join", "n4", someTime))
-	if err := s.apply(useToken("t1", "join", "n5", someTime)); !errors.Is(err, ErrTokenUsedUp) {
+	if err := s.apply(useToken("t1", "join", "n5", someTime)); !errors.Is(err, ErrTokenExhausted) {
 		t.Errorf("got %v", err)
 	}
 	if err := s.apply(&storev1.Command{Action: &storev1.Command_RemoveToken{RemoveToken: &storev1.RemoveToken{Id: "t2"}}}); !errors.Is(err, ErrTokenNotFound) {

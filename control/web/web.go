@@ -113,7 +113,7 @@ func setHeader(h http.Header) {
 }
 
 func newPage(c *control.Control) (*page, error) {
-	p := &page{Status: c.Status.Nodes(), Partial: c.Leadership.Partial(), Now: time.Now()}
+	p := &page{Status: c.Status.Nodes(), Partial: c.Leadership.IsFollower(), Now: time.Now()}
 	var err error
 	if p.Routes, err = c.Revisions.Routes(); err != nil {
 		return nil, err

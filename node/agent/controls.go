@@ -80,7 +80,7 @@ func (c *controlRound) connect(ctx context.Context, failed func(address string, 
 	for i, err := range errs {
 		if err != nil {
 			c.record(addresses[i], false)
-			if !errors.Is(err, dialer.ErrOutrun) && ctx.Err() == nil {
+			if !errors.Is(err, dialer.ErrSuperseded) && ctx.Err() == nil {
 				failed(addresses[i], err)
 			}
 		}

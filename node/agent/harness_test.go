@@ -38,7 +38,7 @@ func (c *clock) advance(by time.Duration) { c.ahead.Add(int64(by)) }
 type fakeControl struct {
 	fleetv1.UnimplementedFleetServer
 	clock        *clock
-	authority    *identity.Authority
+	authority    *identity.CA
 	address      string
 	server       *grpc.Server
 	streams      chan *fakeStream

@@ -184,7 +184,7 @@ func TestDataDirectoryIsLocked(t *testing.T) {
 	}
 }
 
-func joinToken(t *testing.T, a *identity.Authority, kind identity.TokenKind) string {
+func joinToken(t *testing.T, a *identity.CA, kind identity.TokenKind) string {
 	t.Helper()
 	token, _, err := a.NewToken(kind)
 	if err != nil {

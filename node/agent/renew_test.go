@@ -116,11 +116,11 @@ func TestRejectedCertificateIsRenewedFirst(t *testing.T) {
 // admin returns an administrator with a certificate from the issuing authority.
 func (c *realControl) admin(t *testing.T) identity.Peer {
 	t.Helper()
-	raw, err := hex.DecodeString(c.Authorities.Status().Hash)
+	raw, err := hex.DecodeString(c.CARotation.Status().Hash)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: [32]byte(raw)}
+	return identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: [32]byte(raw)}
 }
 
 func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
@@ -134,10 +134,10 @@ func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
 	}()
 	r.run()
 	nodetest.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
-	if _, err := c.Authorities.Rotate(t.Context()); err != nil {
+	if _, err := c.CARotation.Rotate(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "renewed", func() bool { return len(c.Authorities.Status().Pending) == 0 })
+	nodetest.Eventually(t, "renewed", func() bool { return len(c.CARotation.Status().Pending) == 0 })
 	if n := strings.Count(r.identity.Load().CAPEM, "BEGIN"); n != 2 {
 		t.Errorf("the node believes %d authorities", n)
 	}
@@ -147,7 +147,7 @@ func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := c.Authorities.Finish(t.Context(), c.admin(t)); err != nil {
+	if _, err := c.CARotation.Finish(t.Context(), c.admin(t)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Enroll(t.Context(), enrolOptions(t, before, "n4", c.address)); err == nil || !strings.Contains(err.Error(), "its CA was replaced after the token was created") {

@@ -119,7 +119,7 @@ func TestNoteBecomesOneEntry(t *testing.T) {
 	if _, ok := n.Entry(someTime); ok {
 		t.Error("a second write is a second entry")
 	}
-	if _, ok := n.Refused(someTime, "late"); ok {
+	if _, ok := n.PendingEntry(someTime, "late"); ok {
 		t.Error("what was done is refused as well")
 	}
 }
@@ -127,15 +127,15 @@ func TestNoteBecomesOneEntry(t *testing.T) {
 func TestNoteOfAFailedCall(t *testing.T) {
 	ctx, n := Begin(t.Context(), "alice", "editor", "", "Apply")
 	SetActor(ctx, "bob", "viewer")
-	if e, ok := n.Refused(someTime, "no"); !ok || e.Outcome != "no" || e.Actor != "bob" || !n.Identified() {
+	if e, ok := n.PendingEntry(someTime, "no"); !ok || e.Outcome != "no" || e.Actor != "bob" || !n.Identified() {
 		t.Errorf("got %+v, %t", e, ok)
 	}
 	SetOutcome(ctx, "unchanged")
-	if e, ok := n.Refused(someTime, ""); !ok || e.Outcome != "unchanged" {
+	if e, ok := n.PendingEntry(someTime, ""); !ok || e.Outcome != "unchanged" {
 		t.Errorf("got %+v, %t", e, ok)
 	}
 	Skip(ctx)
-	if _, ok := n.Refused(someTime, ""); ok {
+	if _, ok := n.PendingEntry(someTime, ""); ok {
 		t.Error("a dry run is kept")
 	}
 	long, n := Begin(t.Context(), strings.Repeat("é", maxText), "", "", "\xff")

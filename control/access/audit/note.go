@@ -89,9 +89,9 @@ func (n *Note) Identified() bool {
 // MarkStored records that the entry is in the trail.
 func (n *Note) MarkStored() { n.set(func(n *Note) { n.stored = true }) }
 
-// Refused returns the entry of a finished call that is not in the trail yet, or false if none is needed. reason is the
+// PendingEntry returns the entry of a finished call that is not in the trail yet, or false if none is needed. reason is the
 // error of the call; empty if the call used [SetOutcome].
-func (n *Note) Refused(now time.Time, reason string) (Entry, bool) {
+func (n *Note) PendingEntry(now time.Time, reason string) (Entry, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	e := n.entry

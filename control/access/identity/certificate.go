@@ -57,8 +57,8 @@ type Peer struct {
 	Expires time.Time `json:"Until"`
 	// Issued is when the certificate was issued, to the second.
 	Issued time.Time `json:"Issued"`
-	// Authority is the hash of the issuing authority, as [Authority.AuthorityHash].
-	Authority [32]byte `json:"Authority"`
+	// CAHash is the hash of the issuing authority, as [CA.Hash].
+	CAHash [32]byte `json:"Authority"`
 	// Serial is the certificate's serial number in hexadecimal. Older controls do not forward it.
 	Serial string `json:"Serial,omitempty"`
 }
@@ -70,10 +70,10 @@ func (p Peer) Expired(now time.Time) bool { return now.After(p.Expires) }
 // ErrAnonymous means that the peer sent no certificate.
 var ErrAnonymous = errors.New("the client sent no certificate")
 
-// PeerOf returns the identity of the peer of a connection that [Authority.ServerTLS] accepted. It fails with
+// PeerOf returns the identity of the peer of a connection that [CA.ServerTLS] accepted. It fails with
 // [ErrAnonymous] if there is no certificate, and if the certificate does not belong to this cluster. An expired
 // certificate is no error, see [Peer.Expired].
-func (a *Authority) PeerOf(state tls.ConnectionState) (Peer, error) {
+func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 	if len(state.PeerCertificates) == 0 {
 		return Peer{}, ErrAnonymous
 	}
@@ -99,7 +99,7 @@ func (a *Authority) PeerOf(state tls.ConnectionState) (Peer, error) {
 		key = voucher.Key{} // only some callers need the key, and they check it
 	}
 	return Peer{
-		Role: role, Name: name, KeyHash: sha256.Sum256(leaf.RawSubjectPublicKeyInfo), Key: key, Expires: leaf.NotAfter, Issued: IssuedAt(leaf), Authority: sha256.Sum256(by.Raw), Serial: Serial(leaf),
+		Role: role, Name: name, KeyHash: sha256.Sum256(leaf.RawSubjectPublicKeyInfo), Key: key, Expires: leaf.NotAfter, Issued: IssuedAt(leaf), CAHash: sha256.Sum256(by.Raw), Serial: Serial(leaf),
 	}, nil
 }
 
@@ -110,7 +110,7 @@ func Serial(leaf *x509.Certificate) string { return hex.EncodeToString(leaf.Seri
 func IssuedAt(leaf *x509.Certificate) time.Time { return leaf.NotBefore.Add(backdate) }
 
 // verifyClient accepts connections without a certificate, or with one that this cluster issued.
-func (a *Authority) verifyClient(state tls.ConnectionState) error {
+func (a *CA) verifyClient(state tls.ConnectionState) error {
 	if len(state.PeerCertificates) == 0 {
 		return nil
 	}
@@ -120,7 +120,7 @@ func (a *Authority) verifyClient(state tls.ConnectionState) error {
 
 // issuerOf returns the authority that issued a client's certificate. It accepts expired certificates: a rejected call
 // has a clearer error than a failed TLS handshake, and a node can renew its certificate.
-func (a *Authority) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
+func (a *CA) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
 	for _, i := range a.issuers() {
 		if a.now().After(leaf.NotAfter) {
 			if slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageClientAuth) && leaf.CheckSignatureFrom(i.certificate) == nil {
@@ -140,12 +140,12 @@ func (a *Authority) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) 
 	return nil, fmt.Errorf("the client certificate is not from cluster %s, or is not valid yet", a.clusterID)
 }
 
-func (a *Authority) identityURI(role Role, name string) *url.URL {
+func (a *CA) identityURI(role Role, name string) *url.URL {
 	return &url.URL{Scheme: "pyserve", Host: a.clusterID, Path: "/" + role.String() + "/" + name}
 }
 
 // issue signs a certificate that is valid from at. dnsName may be empty.
-func (a *Authority) issue(by issuer, at time.Time, public crypto.PublicKey, role Role, name, dnsName string, lifetime time.Duration, usage ...x509.ExtKeyUsage) ([]byte, error) {
+func (a *CA) issue(by issuer, at time.Time, public crypto.PublicKey, role Role, name, dnsName string, lifetime time.Duration, usage ...x509.ExtKeyUsage) ([]byte, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
@@ -166,7 +166,7 @@ func (a *Authority) issue(by issuer, at time.Time, public crypto.PublicKey, role
 
 // IssueNode issues the identity of the node with this name. Only the key of the PKCS #10 request is used; it must be
 // ECDSA P-256 or Ed25519, and sign the request. The caller checks that the name is available.
-func (a *Authority) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
+func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 	public, err := requestedKey(csrDER)
 	if err != nil {
 		return nil, err
@@ -196,10 +196,10 @@ func (a *Authority) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, er
 	return id, nil
 }
 
-// IssueUser issues a certificate to a user. Only the key of the PKCS #10 request is used, as in [Authority.IssueNode].
+// IssueUser issues a certificate to a user. Only the key of the PKCS #10 request is used, as in [CA.IssueNode].
 // The certificate's issue time is later than after, until which earlier certificates of the name are revoked, whatever
 // the clock says. A zero after means no revocation.
-func (a *Authority) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) (certificate []byte, err error) {
+func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) (certificate []byte, err error) {
 	if !role.IsUser() {
 		return nil, fmt.Errorf("%s is not a user role", role)
 	}
@@ -212,7 +212,7 @@ func (a *Authority) IssueUser(name string, role Role, csrDER []byte, lifetime ti
 		at = least // a certificate's time has whole seconds
 	}
 	if since := IssuedAt(by.certificate); at.Before(since) {
-		at = since // see AuthoritySince
+		at = since // see Created
 	}
 	return a.issue(by, at, public, role, name, "", lifetime, x509.ExtKeyUsageClientAuth)
 }
@@ -243,7 +243,7 @@ func requestedKey(csrDER []byte) (crypto.PublicKey, error) {
 // ServerTLS returns the configuration of control's listener: TLS 1.3 and a certificate for [ServerName] that is renewed
 // automatically. Client certificates are optional but must belong to this cluster; expired ones are accepted, see
 // [Peer.Expired]. The chain includes the authority's certificate, for a node that enrols and knows only its hash.
-func (a *Authority) ServerTLS(controlName string) (*tls.Config, error) {
+func (a *CA) ServerTLS(controlName string) (*tls.Config, error) {
 	s := &serverCertificate{authority: a, name: controlName}
 	if _, err := s.get(); err != nil {
 		return nil, err
@@ -263,7 +263,7 @@ func (a *Authority) ServerTLS(controlName string) (*tls.Config, error) {
 
 // serverCertificate is control's certificate. It is renewed after half of its lifetime.
 type serverCertificate struct {
-	authority *Authority
+	authority *CA
 	name      string
 
 	mu      sync.Mutex // guards the fields below
@@ -297,7 +297,7 @@ func isFresh(leaf *x509.Certificate, now time.Time) bool {
 	return !now.Before(leaf.NotBefore) && now.Before(middle)
 }
 
-func (a *Authority) issueServer(name string) (*tls.Certificate, error) {
+func (a *CA) issueServer(name string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("make control's key: %w", err)

@@ -36,7 +36,7 @@ func request(t testing.TB) ([]byte, *ecdsa.PrivateKey) {
 	return der, key
 }
 
-func issueNode(t testing.TB, a *Authority, name string) tls.Certificate {
+func issueNode(t testing.TB, a *CA, name string) tls.Certificate {
 	t.Helper()
 	csr, key := request(t)
 	id, err := a.IssueNode(name, csr)
@@ -176,7 +176,7 @@ func handshake(t *testing.T, server, client *tls.Config) (tls.ConnectionState, e
 	return seen.state, errors.Join(clientErr, seen.err)
 }
 
-func serverTLS(t *testing.T, a *Authority) *tls.Config {
+func serverTLS(t *testing.T, a *CA) *tls.Config {
 	t.Helper()
 	c, err := a.ServerTLS("c1")
 	if err != nil {
@@ -185,7 +185,7 @@ func serverTLS(t *testing.T, a *Authority) *tls.Config {
 	return c
 }
 
-func nodeClient(a *Authority, certificates ...tls.Certificate) *tls.Config {
+func nodeClient(a *CA, certificates ...tls.Certificate) *tls.Config {
 	roots := x509.NewCertPool()
 	roots.AddCert(a.ca)
 	return &tls.Config{MinVersion: tls.VersionTLS13, ServerName: ServerName, RootCAs: roots, Certificates: certificates, Time: a.now}
@@ -251,7 +251,7 @@ func TestCertificateWithoutProofOfItsKeyIsRejected(t *testing.T) {
 }
 
 // issueOdd issues a certificate with URIs that no valid certificate has.
-func issueOdd(t *testing.T, a *Authority, uris ...string) *x509.Certificate {
+func issueOdd(t *testing.T, a *CA, uris ...string) *x509.Certificate {
 	t.Helper()
 	_, key := request(t)
 	template := a.template(pkix.Name{CommonName: "n1"}, nodeLifetime, a.ca.NotAfter)

@@ -52,8 +52,8 @@ type Context struct {
 }
 
 // NewContext creates an administrator's context with a new key and a certificate for two years. after is that of
-// [Authority.IssueUser].
-func (a *Authority) NewContext(name string, endpoints []string, after time.Time) (*Context, error) {
+// [CA.IssueUser].
+func (a *CA) NewContext(name string, endpoints []string, after time.Time) (*Context, error) {
 	request, err := NewContextRequest()
 	if err != nil {
 		return nil, err
@@ -62,7 +62,7 @@ func (a *Authority) NewContext(name string, endpoints []string, after time.Time)
 	if err != nil {
 		return nil, err
 	}
-	return request.Context(a.clusterID, endpoints, certificate, a.CACertificates())
+	return request.Context(a.clusterID, endpoints, certificate, a.Certificates())
 }
 
 // ContextRequest is a context without a certificate. It has the only copy of the key.
@@ -252,17 +252,17 @@ func (c *Context) check() error {
 			return fmt.Errorf("the endpoint %.200q is not host:port", endpoint)
 		}
 	}
-	if _, err := c.authorities(); err != nil {
+	if _, err := c.caCertificates(); err != nil {
 		return err
 	}
 	_, err := c.keyPair()
 	return err
 }
 
-const maxAuthorities = 4
+const maxCAs = 4
 
-func (c *Context) authorities() (*x509.CertPool, error) {
-	blocks, err := decodePEMs(certificatePEM, []byte(c.CA), maxAuthorities)
+func (c *Context) caCertificates() (*x509.CertPool, error) {
+	blocks, err := decodePEMs(certificatePEM, []byte(c.CA), maxCAs)
 	if err != nil {
 		return nil, fmt.Errorf("ca: %w", err)
 	}
@@ -279,13 +279,13 @@ func (c *Context) authorities() (*x509.CertPool, error) {
 
 // IsCurrent reports whether the current authority issued the context, and the context trusts exactly the cluster's
 // authorities.
-func (a *Authority) IsCurrent(c *Context) bool {
+func (a *CA) IsCurrent(c *Context) bool {
 	pair, err := c.keyPair()
 	if err != nil {
 		return false
 	}
-	trusted, err := decodePEMs(certificatePEM, []byte(c.CA), maxAuthorities)
-	return err == nil && slices.EqualFunc(trusted, a.CACertificates(), bytes.Equal) &&
+	trusted, err := decodePEMs(certificatePEM, []byte(c.CA), maxCAs)
+	return err == nil && slices.EqualFunc(trusted, a.Certificates(), bytes.Equal) &&
 		pair.Leaf.CheckSignatureFrom(a.newest().certificate) == nil
 }
 
@@ -300,7 +300,7 @@ func (c *Context) keyPair() (tls.Certificate, error) {
 // ClientTLS returns the configuration for connections to a control: TLS 1.3, [ServerName], and only this cluster's
 // authorities.
 func (c *Context) ClientTLS() (*tls.Config, error) {
-	roots, err := c.authorities()
+	roots, err := c.caCertificates()
 	if err != nil {
 		return nil, err
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func savedContext(t testing.TB, a *Authority) (string, *Context) {
+func savedContext(t testing.TB, a *CA) (string, *Context) {
 	t.Helper()
 	c, err := a.NewContext("admin", []string{"127.0.0.1:7400", "[::1]:7400"}, time.Time{})
 	if err != nil {

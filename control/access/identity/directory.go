@@ -74,7 +74,7 @@ func (d keyDirectory) exists() (bool, error) {
 	return true, nil
 }
 
-func (d keyDirectory) save(a *Authority) error {
+func (d keyDirectory) save(a *CA) error {
 	files, err := a.files()
 	if err != nil {
 		return fmt.Errorf("encode the cluster's identity: %w", err)
@@ -129,7 +129,7 @@ func escapeGlob(path string) string {
 	return strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace(path)
 }
 
-func (a *Authority) files() (map[string][]byte, error) {
+func (a *CA) files() (map[string][]byte, error) {
 	crt, key, err := encodeIssuers(a.issuers())
 	if err != nil {
 		return nil, err
@@ -150,20 +150,20 @@ func (a *Authority) files() (map[string][]byte, error) {
 }
 
 // load reads all files into the authority. Its error names the first missing or damaged file.
-func (d keyDirectory) load(a *Authority) error {
+func (d keyDirectory) load(a *CA) error {
 	if err := d.checkVersion(); err != nil {
 		return fmt.Errorf("the cluster's identity in %s cannot be read: %w", d.path(), err)
 	}
 	for _, file := range []struct {
 		name string
-		take func(*Authority, []byte) error
+		take func(*CA, []byte) error
 	}{
-		{clusterFile, (*Authority).loadCluster},
-		{caFile, (*Authority).loadCA},
-		{CAKeyFile, (*Authority).loadCAKeys},
-		{ReleaseFile, (*Authority).loadReleaseKeys},
-		{GossipFile, (*Authority).loadGossipKeys},
-		{SealFile, (*Authority).loadSealKeys},
+		{clusterFile, (*CA).loadCluster},
+		{caFile, (*CA).loadCA},
+		{CAKeyFile, (*CA).loadCAKeys},
+		{ReleaseFile, (*CA).loadReleaseKeys},
+		{GossipFile, (*CA).loadGossipKeys},
+		{SealFile, (*CA).loadSealKeys},
 	} {
 		path := filepath.Join(d.path(), file.name)
 		data, err := d.read(path)
@@ -219,7 +219,7 @@ func (d keyDirectory) read(path string) ([]byte, error) {
 	return data, err
 }
 
-func (a *Authority) loadCluster(data []byte) error {
+func (a *CA) loadCluster(data []byte) error {
 	id := strings.TrimSpace(string(data))
 	if raw, err := hex.DecodeString(id); err != nil || len(raw) < 4 || len(raw) > 32 || id != strings.ToLower(id) {
 		return errors.New("it holds no cluster id")
@@ -229,14 +229,14 @@ func (a *Authority) loadCluster(data []byte) error {
 }
 
 // loadCA reads the certificates. loadCAKeys adds their keys.
-func (a *Authority) loadCA(data []byte) error {
+func (a *CA) loadCA(data []byte) error {
 	blocks, err := decodePEMs(certificatePEM, data, maxIssuers)
 	if err != nil {
 		return err
 	}
 	var all []issuer
 	for _, der := range blocks {
-		certificate, err := parseAuthority(der, a.clusterID)
+		certificate, err := parseCA(der, a.clusterID)
 		if err != nil {
 			return err
 		}
@@ -247,7 +247,7 @@ func (a *Authority) loadCA(data []byte) error {
 }
 
 // loadCAKeys finds the key of every certificate. The file may have more keys, after a crash during a rotation.
-func (a *Authority) loadCAKeys(data []byte) error {
+func (a *CA) loadCAKeys(data []byte) error {
 	blocks, err := decodePEMs(privateKeyPEM, data, 2*maxIssuers)
 	if err != nil {
 		return err
@@ -273,7 +273,7 @@ func (a *Authority) loadCAKeys(data []byte) error {
 	return nil
 }
 
-func (a *Authority) loadGossipKeys(data []byte) (err error) {
+func (a *CA) loadGossipKeys(data []byte) (err error) {
 	a.gossip, err = ParseKeys(data)
 	return err
 }
@@ -301,7 +301,7 @@ func encodeKeys(keys [][]byte) []byte {
 	return out.Bytes()
 }
 
-func (a *Authority) loadSealKeys(data []byte) (err error) {
+func (a *CA) loadSealKeys(data []byte) (err error) {
 	a.seal, err = ParseKeys(data)
 	return err
 }

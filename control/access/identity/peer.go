@@ -18,7 +18,7 @@ import (
 
 // Export returns all files of the cluster's identity by name, for a new control. They give full control over the
 // cluster.
-func (a *Authority) Export() (map[string][]byte, error) {
+func (a *CA) Export() (map[string][]byte, error) {
 	files, err := a.files()
 	if err != nil {
 		return nil, fmt.Errorf("encode the cluster's identity: %w", err)
@@ -47,20 +47,20 @@ func Import(o Options, files map[string][]byte) error {
 			return err
 		}
 	}
-	received := &Authority{now: o.Now, logger: o.Logger}
+	received := &CA{now: o.Now, logger: o.Logger}
 	if err := next.load(received); err != nil {
 		return fmt.Errorf("the control sent an identity that cannot be used: %w", err)
 	}
 	return d.replace(next, received)
 }
 
-func (d keyDirectory) replace(next keyDirectory, received *Authority) error {
+func (d keyDirectory) replace(next keyDirectory, received *CA) error {
 	made, err := d.exists()
 	if err != nil {
 		return err
 	}
 	if made {
-		own := &Authority{}
+		own := &CA{}
 		if err := d.load(own); err != nil {
 			return err
 		}
@@ -79,7 +79,7 @@ var errNotControl = errors.New("the peer is not a control of this cluster")
 
 // PeerTLS returns the configurations for connections between controls. Both sides must have a valid certificate of a control of
 // this cluster.
-func (a *Authority) PeerTLS(controlName string) (server, client *tls.Config, err error) {
+func (a *CA) PeerTLS(controlName string) (server, client *tls.Config, err error) {
 	if server, err = a.ServerTLS(controlName); err != nil {
 		return nil, nil, err
 	}
@@ -97,7 +97,7 @@ func (a *Authority) PeerTLS(controlName string) (server, client *tls.Config, err
 }
 
 // verifyControl runs during the handshake. The handshake fails later if the peer does not hold the certificate's key.
-func (a *Authority) verifyControl(state tls.ConnectionState) error {
+func (a *CA) verifyControl(state tls.ConnectionState) error {
 	state.HandshakeComplete = true
 	peer, err := a.PeerOf(state)
 	switch {

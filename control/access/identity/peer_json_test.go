@@ -9,7 +9,7 @@ import (
 
 func TestPeersAreReadByAllVersions(t *testing.T) {
 	peer := Peer{
-		Role: RoleEditor, Name: "alice", KeyHash: [32]byte{1}, Authority: [32]byte{2},
+		Role: RoleEditor, Name: "alice", KeyHash: [32]byte{1}, CAHash: [32]byte{2},
 		Expires: time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC), Issued: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 	}
 	zeros := strings.Repeat(",0", 31)

@@ -149,7 +149,7 @@ func TestTokenPinsTheClusterToJoin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for want, authority := range map[error]*Authority{nil: a, ErrOtherCluster: foreign} {
+	for want, authority := range map[error]*CA{nil: a, ErrOtherCluster: foreign} {
 		server, err := authority.ServerTLS("c1")
 		if err != nil {
 			t.Fatal(err)

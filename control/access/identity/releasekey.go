@@ -11,25 +11,25 @@ import (
 )
 
 // ReleaseKey returns the key that signs releases and vouchers. Do not modify it.
-func (a *Authority) ReleaseKey() ed25519.PrivateKey { return a.releaseKeys()[0] }
+func (a *CA) ReleaseKey() ed25519.PrivateKey { return a.releaseKeys()[0] }
 
-func (a *Authority) releaseKeys() []ed25519.PrivateKey {
+func (a *CA) releaseKeys() []ed25519.PrivateKey {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	return a.release
 }
 
-// PublicReleaseKeys returns the Ed25519 public keys that verify releases and vouchers, that of [Authority.ReleaseKey] first.
+// PublicReleaseKeys returns the Ed25519 public keys that verify releases and vouchers, that of [CA.ReleaseKey] first.
 // There is more than one only while the key is being replaced.
-func (a *Authority) PublicReleaseKeys() (keys [][]byte) {
+func (a *CA) PublicReleaseKeys() (keys [][]byte) {
 	for _, key := range a.releaseKeys() {
 		keys = append(keys, key.Public().(ed25519.PublicKey))
 	}
 	return keys
 }
 
-// ReleaseSeeds returns the seeds of the release keys in the same order, for [Authority.SetReleaseKeys] on another control.
-func (a *Authority) ReleaseSeeds() (seeds [][]byte) {
+// ReleaseSeeds returns the seeds of the release keys in the same order, for [CA.SetReleaseKeys] on another control.
+func (a *CA) ReleaseSeeds() (seeds [][]byte) {
 	for _, key := range a.releaseKeys() {
 		seeds = append(seeds, key.Seed())
 	}
@@ -37,7 +37,7 @@ func (a *Authority) ReleaseSeeds() (seeds [][]byte) {
 }
 
 // SetReleaseKeys replaces the release keys by those with these seeds, on disk first. After an error nothing has changed.
-func (a *Authority) SetReleaseKeys(seeds [][]byte) error {
+func (a *CA) SetReleaseKeys(seeds [][]byte) error {
 	if len(seeds) == 0 || len(seeds) > maxKeys {
 		return fmt.Errorf("use the new release keys: there are %d, want 1 to %d", len(seeds), maxKeys)
 	}
@@ -75,7 +75,7 @@ func encodeReleaseKeys(keys []ed25519.PrivateKey) (data []byte, err error) {
 	return data, nil
 }
 
-func (a *Authority) loadReleaseKeys(data []byte) error {
+func (a *CA) loadReleaseKeys(data []byte) error {
 	blocks, err := decodePEMs(privateKeyPEM, data, maxKeys)
 	if err != nil {
 		return err

@@ -73,7 +73,7 @@ const MaxTokenID = 31
 
 // NewToken creates a token, "PREFIX.ID.SECRET.PIN". PREFIX is psj1 for a node and psc1 for a control. PIN is the
 // SHA-256 of the authority's certificate in hexadecimal, which lets the bearer recognize the right cluster.
-func (a *Authority) NewToken(kind TokenKind) (string, TokenRecord, error) {
+func (a *CA) NewToken(kind TokenKind) (string, TokenRecord, error) {
 	return a.newToken(kind, "")
 }
 
@@ -82,14 +82,14 @@ func (a *Authority) NewToken(kind TokenKind) (string, TokenRecord, error) {
 const replacesSuffix = "-replace"
 
 // NewReplaceToken creates a token with which a node can take over the name of another node.
-func (a *Authority) NewReplaceToken() (string, TokenRecord, error) {
+func (a *CA) NewReplaceToken() (string, TokenRecord, error) {
 	return a.newToken(TokenJoin, replacesSuffix)
 }
 
-// TokenReplaces reports whether the token with this id was created by [Authority.NewReplaceToken].
+// TokenReplaces reports whether the token with this id was created by [CA.NewReplaceToken].
 func TokenReplaces(id string) bool { return strings.HasSuffix(id, replacesSuffix) }
 
-func (a *Authority) newToken(kind TokenKind, suffix string) (string, TokenRecord, error) {
+func (a *CA) newToken(kind TokenKind, suffix string) (string, TokenRecord, error) {
 	if kind == 0 || int(kind) >= len(tokenPrefixes) {
 		return "", TokenRecord{}, fmt.Errorf("there is no %s", kind)
 	}
@@ -97,7 +97,7 @@ func (a *Authority) newToken(kind TokenKind, suffix string) (string, TokenRecord
 	rand.Read(id) // never fails: crypto/rand ends the process instead
 	rand.Read(secret)
 	record := TokenRecord{ID: hex.EncodeToString(id) + suffix, Kind: kind, Hash: sha256.Sum256(secret), Created: a.now().UTC()}
-	pin := a.AuthorityHash()
+	pin := a.Hash()
 	token := strings.Join([]string{
 		tokenPrefixes[kind], record.ID, base64.RawURLEncoding.EncodeToString(secret), hex.EncodeToString(pin[:]),
 	}, ".")
@@ -136,10 +136,10 @@ func TokenID(token string) string {
 }
 
 // HasPin reports whether a token is for a cluster with this authority. It does not check the secret.
-func (a *Authority) HasPin(token string) bool {
+func (a *CA) HasPin(token string) bool {
 	_, pin, _ := strings.Cut(token, ".")
 	pin = pin[strings.LastIndex(pin, ".")+1:]
-	return slices.ContainsFunc(a.CACertificates(), func(der []byte) bool {
+	return slices.ContainsFunc(a.Certificates(), func(der []byte) bool {
 		hash := sha256.Sum256(der)
 		return pin == hex.EncodeToString(hash[:])
 	})
@@ -163,7 +163,7 @@ func parseToken(token string) (kind TokenKind, id string, secret []byte, err err
 	return kind, parts[1], secret, nil
 }
 
-// RecordOf returns the record of a token that the operator chose beforehand instead of [Authority.NewToken].
+// RecordOf returns the record of a token that the operator chose beforehand instead of [CA.NewToken].
 func RecordOf(token string, want TokenKind, created time.Time) (TokenRecord, error) {
 	kind, id, secret, err := parseToken(token)
 	if err == nil && kind != want {

@@ -14,7 +14,7 @@ import (
 
 // IssueVoucher issues a voucher that binds a name to a key, for use in gossip. It expires RenewGrace after the certificate, so
 // that members can verify each other even if control is away for longer than a certificate's lifetime.
-func (a *Authority) IssueVoucher(role Role, name string, key voucher.Key, certificateEnds time.Time) ([]byte, error) {
+func (a *CA) IssueVoucher(role Role, name string, key voucher.Key, certificateEnds time.Time) ([]byte, error) {
 	raw, err := voucher.Issue(a.ReleaseKey(), a.clusterID, role.String()+":"+name, key, certificateEnds.Add(RenewGrace))
 	if err != nil {
 		return nil, fmt.Errorf("issue a voucher for %s %q: %w", role, name, err)
@@ -22,7 +22,7 @@ func (a *Authority) IssueVoucher(role Role, name string, key voucher.Key, certif
 	return raw, nil
 }
 
-func (a *Authority) issueVoucherFor(role Role, name string, der []byte) ([]byte, error) {
+func (a *CA) issueVoucherFor(role Role, name string, der []byte) ([]byte, error) {
 	leaf, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, fmt.Errorf("parse the certificate: %w", err)
@@ -45,7 +45,7 @@ func NewGossipKey() (crypto.Signer, error) {
 
 // GossipVoucher issues the voucher for a control's gossip key. It is valid as long as the authority: an attacker who can steal
 // the key has the key that issues vouchers too.
-func (a *Authority) GossipVoucher(controlName string, public crypto.PublicKey) ([]byte, error) {
+func (a *CA) GossipVoucher(controlName string, public crypto.PublicKey) ([]byte, error) {
 	key, err := voucher.KeyOf(public)
 	if err != nil {
 		return nil, err

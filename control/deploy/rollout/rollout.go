@@ -26,8 +26,8 @@ const (
 	Committed
 	// Refused: the node cannot serve the bundle.
 	Refused
-	// Away: the node is not connected. It receives the newest bundle when it returns.
-	Away
+	// Disconnected: the node is not connected. It receives the newest bundle when it returns.
+	Disconnected
 	// TimedOut: the node did not respond within the phase.
 	TimedOut
 	// Skipped: the node refused or timed out, and the caller had allowed that.
@@ -94,7 +94,7 @@ func (r *Rollout) canFollow(from, to State) bool {
 		return true
 	case Prepared:
 		return to != Offered
-	case Away, TimedOut, Skipped:
+	case Disconnected, TimedOut, Skipped:
 		return r.committing && to == Committed
 	default:
 		return false
@@ -118,15 +118,15 @@ func (r *Rollout) Next() Step {
 	switch {
 	case waiting:
 		return Wait
-	case r.AllAway():
+	case r.AllDisconnected():
 		return Abort
 	}
 	return Commit
 }
 
-// AllAway reports whether nodes disconnected and none has prepared the bundle: the bundle may have crashed them.
-func (r *Rollout) AllAway() bool {
-	return len(r.In(Away)) > 0 && len(r.In(Prepared)) == 0
+// AllDisconnected reports whether nodes disconnected and none has prepared the bundle: the bundle may have crashed them.
+func (r *Rollout) AllDisconnected() bool {
+	return len(r.In(Disconnected)) > 0 && len(r.In(Prepared)) == 0
 }
 
 func (r *Rollout) nextCommitting() Step {
@@ -178,7 +178,7 @@ func (r *Rollout) timeoutNote() string {
 func (r *Rollout) State(name string) (State, string) {
 	n, ok := r.nodes[name]
 	if !ok {
-		return Away, ""
+		return Disconnected, ""
 	}
 	return n.state, n.note
 }
@@ -215,7 +215,7 @@ func (r *Rollout) Complete() bool {
 // Reason describes in one sentence why the rollout stopped or is incomplete, with the names of nodes. It is empty if
 // there is no problem.
 func (r *Rollout) Reason() string {
-	if !r.committing && r.AllAway() {
+	if !r.committing && r.AllDisconnected() {
 		return "every node disconnected while it prepared the revision, which may have crashed them"
 	}
 	var parts []string

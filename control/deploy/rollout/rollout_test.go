@@ -13,7 +13,7 @@ import (
 
 var states = map[string]State{
 	"offered": Offered, "prepared": Prepared, "committed": Committed,
-	"refused": Refused, "away": Away, "skipped": Skipped, "stopping": Stopping,
+	"refused": Refused, "away": Disconnected, "skipped": Skipped, "stopping": Stopping,
 }
 
 var steps = map[Step]string{Wait: "wait", Commit: "commit", Abort: "abort", Finished: "finished"}
@@ -83,7 +83,7 @@ func TestCommitRequiresThatEveryConnectedNodePrepared(t *testing.T) {
 		seen := map[string]State{}
 		for range rapid.IntRange(0, 12).Draw(t, "events") {
 			name := rapid.SampledFrom(names).Draw(t, "node")
-			state := rapid.SampledFrom([]State{Prepared, Refused, Away}).Draw(t, "state")
+			state := rapid.SampledFrom([]State{Prepared, Refused, Disconnected}).Draw(t, "state")
 			if r.Observe(name, state, "") {
 				seen[name] = state
 			}
@@ -91,7 +91,7 @@ func TestCommitRequiresThatEveryConnectedNodePrepared(t *testing.T) {
 				continue
 			}
 			for _, name := range names {
-				if s := seen[name]; s != Prepared && s != Away {
+				if s := seen[name]; s != Prepared && s != Disconnected {
 					t.Fatalf("commit while %s is %v", name, s)
 				}
 			}

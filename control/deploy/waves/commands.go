@@ -100,7 +100,7 @@ func (w *Runner) ChangeWithID(ctx context.Context, action operatorv1.RolloutActi
 			return nil, err
 		}
 	}
-	if action == operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE && w.options.Leadership.Sole() && w.Running() != nil {
+	if action == operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE && w.options.Leadership.IsStandalone() && w.Running() != nil {
 		if err := w.options.Presence.AwaitNodes(ctx); err != nil { // see endedBeforeRestart
 			return nil, err
 		}

@@ -53,12 +53,12 @@ func (w Policy) Progress(position, nodes int) (wave, total int) {
 type Health uint8
 
 const (
-	// Following: the node is connected, and does not serve its revision yet.
-	Following Health = iota
+	// Updating: the node is connected, and does not serve its revision yet.
+	Updating Health = iota
 	// Serving: the node serves its revision.
 	Serving
-	// Gone: the connection was lost a moment ago, and the node may return.
-	Gone
+	// Reconnecting: the connection was lost a moment ago, and the node may return.
+	Reconnecting
 	// Failed: the node refuses its revision, has crashed, or did not return.
 	Failed
 	// Excluded: the node was stopped or is draining, or the user has allowed it to fail. The rollout does not wait for it.
@@ -105,8 +105,8 @@ type Snapshot struct {
 type Action uint8
 
 const (
-	// Hold: wait for the next moment.
-	Hold Action = iota
+	// Wait: wait for the next moment.
+	Wait Action = iota
 	// Expand: the next wave begins.
 	Expand
 	// Complete: the revision becomes the active one, and all nodes commit it.
@@ -149,9 +149,9 @@ func (w Policy) Next(m Snapshot) Decision {
 	}
 	for _, n := range m.Members {
 		switch {
-		case n.Health == Gone, n.New && n.Health == Following && m.Elapsed < followTime:
+		case n.Health == Reconnecting, n.New && n.Health == Updating && m.Elapsed < followTime:
 			return Decision{Reason: "waiting for node " + n.Name}
-		case n.New && n.Health == Following:
+		case n.New && n.Health == Updating:
 			return Decision{Action: RollBack, Reason: fmt.Sprintf("node %s did not serve the revision within %s", n.Name, followTime)}
 		}
 	}

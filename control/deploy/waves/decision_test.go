@@ -56,17 +56,17 @@ func TestWavesDecide(t *testing.T) {
 	}{
 		"a worse result":                     {change: func(m *Snapshot) { m.Verdict, m.Finding = Worse, "route /api" }, want: RollBack, reason: "route /api"},
 		"a worse result while paused":        {change: func(m *Snapshot) { m.Paused, m.Verdict = true, Worse }, want: RollBack},
-		"paused":                             {change: func(m *Snapshot) { m.Paused = true }, want: Hold, reason: "paused"},
+		"paused":                             {change: func(m *Snapshot) { m.Paused = true }, want: Wait, reason: "paused"},
 		"a node of the wave fails":           {change: with(0, Failed), want: RollBack, reason: "node n1 refuses it: port in use"},
-		"a node of the wave is gone":         {change: with(0, Gone), want: Hold, reason: "node n1"},
-		"another node is gone":               {change: with(5, Gone), want: Hold, reason: "node n6"},
+		"a node of the wave is gone":         {change: with(0, Reconnecting), want: Wait, reason: "node n1"},
+		"another node is gone":               {change: with(5, Reconnecting), want: Wait, reason: "node n6"},
 		"another node fails":                 {change: with(5, Failed), want: Expand},
-		"a node of the wave takes long":      {change: with(0, Following), want: RollBack, reason: "did not serve"},
+		"a node of the wave takes long":      {change: with(0, Updating), want: RollBack, reason: "did not serve"},
 		"the node of the wave was stopped":   {change: with(0, Excluded), want: Expand},
-		"the wave has just begun":            {change: func(m *Snapshot) { m.Elapsed = time.Second }, want: Hold, reason: "comparing"},
-		"the nodes were just told to follow": {change: func(m *Snapshot) { m.Elapsed = time.Second; with(0, Following)(m) }, want: Hold, reason: "node n1"},
-		"a comparison takes its time":        {change: func(m *Snapshot) { m.Verdict, m.Elapsed, m.Finding = Inconclusive, 10*time.Second, "9 requests" }, want: Hold, reason: "comparing the nodes; 9 requests"},
-		"little traffic":                     {change: func(m *Snapshot) { m.Verdict, m.Finding = Inconclusive, "9 requests" }, want: Hold, reason: "waiting up to 10m0s for more traffic, then the next wave begins; 9 requests"},
+		"the wave has just begun":            {change: func(m *Snapshot) { m.Elapsed = time.Second }, want: Wait, reason: "comparing"},
+		"the nodes were just told to follow": {change: func(m *Snapshot) { m.Elapsed = time.Second; with(0, Updating)(m) }, want: Wait, reason: "node n1"},
+		"a comparison takes its time":        {change: func(m *Snapshot) { m.Verdict, m.Elapsed, m.Finding = Inconclusive, 10*time.Second, "9 requests" }, want: Wait, reason: "comparing the nodes; 9 requests"},
+		"little traffic":                     {change: func(m *Snapshot) { m.Verdict, m.Finding = Inconclusive, "9 requests" }, want: Wait, reason: "waiting up to 10m0s for more traffic, then the next wave begins; 9 requests"},
 		"little traffic for long":            {change: func(m *Snapshot) { m.Verdict, m.Elapsed, m.Finding = Inconclusive, 10*time.Minute, "9 requests" }, want: Expand, reason: "9 requests"},
 		"little traffic for long, stop": {change: func(m *Snapshot) { m.Verdict, m.Elapsed = Inconclusive, 10*time.Minute },
 			waves: func(w *Policy) { w.StopOnLowTraffic = true }, want: RollBack, reason: "within 10m0s"},
@@ -74,7 +74,7 @@ func TestWavesDecide(t *testing.T) {
 			for i := range m.Members {
 				m.Members[i].Health = Excluded
 			}
-		}, want: Hold, reason: "no node"},
+		}, want: Wait, reason: "no node"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, m := defaultWaves, Snapshot{Wave: 1, Members: members(20, 1), Elapsed: 2 * time.Minute, Verdict: NotWorse}

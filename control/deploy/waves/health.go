@@ -75,10 +75,10 @@ func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (He
 	switch {
 	case !n.Connected && n.Left:
 		return Excluded, ""
-	case !n.Connected && w.options.Now().Sub(w.options.Presence.GoneSince(n)) < reconnectGracePeriod:
-		return Gone, ""
+	case !n.Connected && w.options.Now().Sub(w.options.Presence.DisconnectedSince(n)) < reconnectGracePeriod:
+		return Reconnecting, ""
 	case !n.Connected && isNew && alone:
-		return Gone, ""
+		return Reconnecting, ""
 	case !n.Connected && isNew && replication.GossipStates(w.options.Members)[n.Name] == "alive":
 		return Failed, "disconnected from control after it received the revision, and did not return, though gossip sees it: the network between them may be cut"
 	case !n.Connected && isNew:
@@ -99,5 +99,5 @@ func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (He
 		}
 		return Serving, ""
 	}
-	return Following, ""
+	return Updating, ""
 }

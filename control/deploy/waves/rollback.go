@@ -88,13 +88,13 @@ type unrecordedEnd struct {
 
 // AbortsWithoutLeader reports whether a rollout is running that this control node can abort although it is not the leader.
 func (w *Runner) AbortsWithoutLeader() bool {
-	return !w.store.IsLeader() && w.options.Leadership.Sole() && w.Running() != nil
+	return !w.store.IsLeader() && w.options.Leadership.IsStandalone() && w.Running() != nil
 }
 
 // rollBackUnrecorded returns the nodes to the active revision after a write has failed with cause. It reports false if that
 // is unsafe: another control node could complete the rollout meanwhile.
 func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout, cause error) bool {
-	if !w.options.Leadership.Sole() || ctx.Err() != nil || errors.Is(cause, store.ErrConflict) {
+	if !w.options.Leadership.IsStandalone() || ctx.Err() != nil || errors.Is(cause, store.ErrConflict) {
 		return false
 	}
 	if w.unrecorded.Load() != nil {

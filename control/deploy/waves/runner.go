@@ -41,7 +41,7 @@ type Runner struct {
 func NewRunner(t *Tracker, o Options) *Runner {
 	o.Interval = cmp.Or(o.Interval, sampleInterval)
 	if o.NewComparison == nil {
-		o.NewComparison = func() func([]evidence.Sample) evidence.Result { return evidence.New().Look }
+		o.NewComparison = func() func([]evidence.Sample) evidence.Result { return evidence.New().Observe }
 	}
 	return &Runner{Tracker: t, options: o}
 }
@@ -174,7 +174,7 @@ func (w *Runner) snapshot(r *storev1.Rollout) Snapshot {
 		began = since // the comparison began again
 	}
 	m.Elapsed = now.Sub(began)
-	if slices.ContainsFunc(m.Members, func(n Member) bool { return n.New && n.Health == Following }) {
+	if slices.ContainsFunc(m.Members, func(n Member) bool { return n.New && n.Health == Updating }) {
 		w.served = time.Time{}
 	} else if w.served.IsZero() {
 		w.served, w.sampleNow = now, true

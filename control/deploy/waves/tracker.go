@@ -20,11 +20,11 @@ import (
 // Tracker reads the latest rollout in waves, and offers its revision to the nodes of the current wave. Every control node has
 // one; only the leader's [Runner] advances the rollout.
 type Tracker struct {
-	store     *store.Store
-	fleet     *fleet.Fleet
-	authority *identity.Authority
-	logger    *slog.Logger
-	staged    stagedTarget
+	store  *store.Store
+	fleet  *fleet.Fleet
+	ca     *identity.CA
+	logger *slog.Logger
+	staged stagedTarget
 
 	// unrecorded is nil unless the store lacks the end of the rollout. It is written while Runner.changing is held.
 	unrecorded atomic.Pointer[unrecordedEnd]
@@ -34,8 +34,8 @@ type Tracker struct {
 }
 
 // NewTracker returns a Tracker. ca verifies the signatures of staged revisions.
-func NewTracker(s *store.Store, f *fleet.Fleet, ca *identity.Authority, logger *slog.Logger) *Tracker {
-	return &Tracker{store: s, fleet: f, authority: ca, logger: logger}
+func NewTracker(s *store.Store, f *fleet.Fleet, ca *identity.CA, logger *slog.Logger) *Tracker {
+	return &Tracker{store: s, fleet: f, ca: ca, logger: logger}
 }
 
 // stagedTarget is the content of the rollout that the fleet has as its candidate.
@@ -117,7 +117,7 @@ func (t *Tracker) Content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := bundle.Verify(t.authority.PublicReleaseKeys(), release, b); err != nil {
+	if err := bundle.Verify(t.ca.PublicReleaseKeys(), release, b); err != nil {
 		return nil, nil, err
 	}
 	s.id, s.target, s.document = r.GetStaged(), &fleet.Target{Release: release, Bundle: b}, document

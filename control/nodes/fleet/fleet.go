@@ -51,8 +51,8 @@ type Options struct {
 	// because the node reads nothing meanwhile, and be shorter than the timeout of an apply, so that such a node does
 	// not delay it. 0 means 30 s.
 	SendTimeout time.Duration
-	// Vacant reports whether a node has been gone for so long that a process with a copy of its identity may take its place. Nil: never.
-	Vacant func(name string) bool
+	// Replaceable reports whether a node has been gone for so long that a process with a copy of its identity may take its place. Nil: never.
+	Replaceable func(name string) bool
 	// Host is the address of this control, which its nodes on the same machine have too.
 	Host string
 	// CommandVersion is reported to the leader: the highest version of the store's commands that this control reads.
@@ -85,8 +85,8 @@ type Fleet struct {
 	redirectSpread time.Duration        // period over which they reconnect
 	followers      map[string]*follower // connected followers by id; empty unless this control is the leader
 	watchers       map[chan struct{}]struct{}
-	// Hash of the authority that issues certificates; nil until SetAuthority.
-	authority  []byte
+	// Hash of the authority that issues certificates; nil until SetCAHash.
+	caHash     []byte
 	gossipKeys [][]byte       // empty until SetGossipKeys
 	issued     *issuedEntries // nil until SetIssued
 	sealDigest []byte         // nil until SetSealDigest

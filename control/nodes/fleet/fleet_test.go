@@ -282,7 +282,7 @@ func TestNewNodeIsOfferedTheTargetAndNotTheProposal(t *testing.T) {
 		if late.Applied().GetRevision() != 1 {
 			t.Fatalf("serves revision %d, want 1", late.Applied().GetRevision())
 		}
-		checkProgress(t, f, "late", proposed, rollout.Away)
+		checkProgress(t, f, "late", proposed, rollout.Disconnected)
 		f.SetTarget(proposed)
 		checkProgress(t, f, "late", proposed, rollout.Committed)
 	})

@@ -133,7 +133,7 @@ func (c *leaderClient) run(ctx context.Context, received <-chan *replicav1.FromL
 func (c *leaderClient) sendHeartbeat(complete bool) error {
 	return c.stream.Send(&replicav1.FromFollower{Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{
 		ServerId: c.id, AppliedIndex: c.applied(), Complete: complete,
-		GossipKeys: c.fleet.digest(), CommandVersion: c.fleet.options.CommandVersion, Copied: c.fleet.copyReports(),
+		GossipKeys: c.fleet.gossipKeysDigest(), CommandVersion: c.fleet.options.CommandVersion, Copied: c.fleet.copyReports(),
 		SealKeys: c.fleet.SealDigest(), ReleaseKeys: c.fleet.ReleaseKeysDigest(),
 	}}})
 }

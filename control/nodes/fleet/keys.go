@@ -10,27 +10,27 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// SetAuthority sets the hash of the authority that issues certificates. Every node receives it, now or when it
+// SetCAHash sets the hash of the authority that issues certificates. Every node receives it, now or when it
 // connects, and renews a certificate from another authority.
-func (f *Fleet) SetAuthority(hash []byte) {
+func (f *Fleet) SetCAHash(hash []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if bytes.Equal(hash, f.authority) {
+	if bytes.Equal(hash, f.caHash) {
 		return
 	}
-	f.authority = hash
+	f.caHash = hash
 	f.wakeAll()
 }
 
-// authorityUpdate returns the function that sends the authority to a node, or nil if the node already has it. The
+// caUpdate returns the function that sends the authority to a node, or nil if the node already has it. The
 // caller holds mu.
-func (s *session) authorityUpdate() func() error {
+func (s *session) caUpdate() func() error {
 	f := s.fleet
-	if bytes.Equal(s.sentAuthority, f.authority) {
+	if bytes.Equal(s.sentCAHash, f.caHash) {
 		return nil
 	}
-	s.sentAuthority = f.authority
-	hash := f.authority
+	s.sentCAHash = f.caHash
+	hash := f.caHash
 	if s.missedReleaseKey() {
 		hash = make([]byte, len(hash)) // no authority has this hash, so the node renews its certificate at once
 	}
@@ -79,8 +79,8 @@ func keysDigest(reported []byte) []byte {
 	return reported
 }
 
-// digest returns the digest of the current gossip keys, or nil if there are none.
-func (f *Fleet) digest() []byte {
+// gossipKeysDigest returns the digest of the current gossip keys, or nil if there are none.
+func (f *Fleet) gossipKeysDigest() []byte {
 	if keys := f.GossipKeys(); len(keys) > 0 {
 		return keyring.Ring{Keys: keys}.Digest()
 	}

@@ -16,8 +16,8 @@ import (
 
 // Reasons for the end of a follower's stream.
 var (
-	// ErrAttendance means that the stream did not begin with an Attendance message.
-	ErrAttendance = errors.New("the follower did not begin its stream with an Attendance message")
+	// ErrFollowerHello means that the stream did not begin with an Attendance message.
+	ErrFollowerHello = errors.New("the follower did not begin its stream with an Attendance message")
 	// ErrSuperseded means that the follower opened another stream.
 	ErrSuperseded = errors.New("the control opened a newer stream")
 	// ErrLeadershipLost means that this control is no longer the leader.
@@ -82,7 +82,7 @@ func (f *Fleet) ServeFollower(name string, stream FollowerStream) error {
 		return err
 	}
 	if first.GetAttendance().GetServerId() == "" {
-		return ErrAttendance
+		return ErrFollowerHello
 	}
 	ctx, end := context.WithCancelCause(stream.Context())
 	fl := &follower{

@@ -33,8 +33,8 @@ type Node struct {
 	Status *fleetv1.Status
 	// Host is the address that the node connects from, or control's own address for a node on the same machine. Empty: unknown.
 	Host string
-	// Copy describes a second process that uses the node's identity; empty: none is known. Only package control sets it.
-	Copy string
+	// DuplicateNote describes a second process that uses the node's identity; empty: none is known. Only package control sets it.
+	DuplicateNote string
 	// Refused is the revision that the node refused last, unless it has served one since. 0: none.
 	Refused uint64
 	// Rejected is set if the refused revision is the current target, not a withdrawn proposal.

@@ -37,7 +37,7 @@ func (f *Fleet) progress(name string, t *Target) (rollout.State, string) {
 		return f.remoteProgress(r.report, t)
 	}
 	if !here {
-		return rollout.Away, f.disconnectReason(name)
+		return rollout.Disconnected, f.disconnectReason(name)
 	}
 	switch {
 	case sameRelease(s.applied, t.Release):
@@ -49,7 +49,7 @@ func (f *Fleet) progress(name string, t *Target) (rollout.State, string) {
 	case s.refused != nil && s.refused.target == t:
 		return rollout.Refused, describeRefusals(s.refused.refusals)
 	case f.proposed == t && f.offeredTo[name] != s:
-		return rollout.Away, "it reconnected"
+		return rollout.Disconnected, "it reconnected"
 	}
 	return rollout.Offered, ""
 }

@@ -27,7 +27,7 @@ func TestOlderNodeThatMissedTheReleaseKeyRenews(t *testing.T) {
 	} {
 		withFleet(t, Options{}, func(t *testing.T, f *Fleet) {
 			f.SetReleaseKeys([][]byte{releaseKey.Public().(ed25519.PublicKey)})
-			f.SetAuthority(authority)
+			f.SetCAHash(authority)
 			conn := fleettest.Open(f.server("n1"))
 			hello := fleettest.Hello("n1", bundle.Sign(tt.signedBy, 1, 1, digest))
 			hello.GetHello().ReleaseKeys = tt.learns

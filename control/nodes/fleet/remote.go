@@ -164,7 +164,7 @@ func (f *Fleet) remoteProgress(r *replicav1.NodeReport, t *Target) (rollout.Stat
 	case replicav1.ProposalState_PROPOSAL_STATE_REFUSED:
 		return rollout.Refused, describeRefusals(r.GetRefusals())
 	case replicav1.ProposalState_PROPOSAL_STATE_UNSPECIFIED:
-		return rollout.Away, "it reconnected"
+		return rollout.Disconnected, "it reconnected"
 	}
 	return rollout.Offered, ""
 }

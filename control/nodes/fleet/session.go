@@ -24,20 +24,20 @@ type session struct {
 	ctx    context.Context
 	end    context.CancelCauseFunc
 
-	node          Node // what status shows
-	applied       *fleetv1.Release
-	offer         *offer
-	refused       *refusal
-	options       []string // configuration options that the node supports, without those of 0.1.0
-	needsFull     bool     // the last delta did not match: send the full bundle
-	leaving       bool
-	bootID        string
-	streamSeq     uint64    // orders the streams of one node
-	sentControls  []string  // endpoints of the controls, as last sent
-	lastReceived  time.Time // time of the last message
-	backends      map[BackendKey]*fleetv1.BackendStatus
-	sentAuthority []byte   // hash, as last sent
-	sentKeys      [][]byte // gossip keys, as last sent
+	node         Node // what status shows
+	applied      *fleetv1.Release
+	offer        *offer
+	refused      *refusal
+	options      []string // configuration options that the node supports, without those of 0.1.0
+	needsFull    bool     // the last delta did not match: send the full bundle
+	leaving      bool
+	bootID       string
+	streamSeq    uint64    // orders the streams of one node
+	sentControls []string  // endpoints of the controls, as last sent
+	lastReceived time.Time // time of the last message
+	backends     map[BackendKey]*fleetv1.BackendStatus
+	sentCAHash   []byte   // hash, as last sent
+	sentKeys     [][]byte // gossip keys, as last sent
 	// issued is what the node has, or will have when it has received all messages; nil: its version does not support them.
 	issued *issuedState
 
@@ -79,7 +79,7 @@ func (f *Fleet) Serve(name string, stream Stream) (left bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if hello.GetCopied() && (f.options.Vacant == nil || !f.options.Vacant(name)) {
+	if hello.GetCopied() && (f.options.Replaceable == nil || !f.options.Replaceable(name)) {
 		f.recordCopy(stream.Context(), name)
 		return false, ErrDuplicateIdentity
 	}
@@ -259,7 +259,7 @@ func (s *session) next() func() error {
 	if f.redirecting {
 		return s.redirect()
 	}
-	if update := s.authorityUpdate(); update != nil {
+	if update := s.caUpdate(); update != nil {
 		return update
 	}
 	if update := s.gossipKeysUpdate(); update != nil {

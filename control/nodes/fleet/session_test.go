@@ -28,7 +28,7 @@ func TestNewStreamOfANodeReplacesTheOldOne(t *testing.T) {
 		if err := old.Wait(); !errors.Is(err, ErrReplaced) {
 			t.Errorf("the older stream ended with %v", err)
 		}
-		checkProgress(t, f, "a", target, rollout.Away) // the new stream was not offered the proposal
+		checkProgress(t, f, "a", target, rollout.Disconnected) // the new stream was not offered the proposal
 		if nodes := f.Nodes(); len(nodes) != 1 || !nodes[0].Connected || nodes[0].Status.GetListen() != "127.0.0.1:8080" || !nodes[0].Status.GetDraining() {
 			t.Errorf("status shows %+v", nodes)
 		}
@@ -209,7 +209,7 @@ func TestBlockedStreamDoesNotDelayOtherNodes(t *testing.T) {
 				t.Errorf("a stuck stream ended with %v", err)
 			}
 		}
-		checkProgress(t, f, "s1", target, rollout.Away)
+		checkProgress(t, f, "s1", target, rollout.Disconnected)
 	})
 }
 

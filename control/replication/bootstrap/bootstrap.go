@@ -36,8 +36,8 @@ type Peer struct {
 	// Name is the control's name. Instance is random for each process: a control that has lost its disk has another one.
 	Name, Instance string
 	State          State
-	// Authority is the hash by which a cluster is recognized. Empty: the control does not serve it yet.
-	Authority []byte
+	// CAHash is the hash by which a cluster is recognized. Empty: the control does not serve it yet.
+	CAHash []byte
 	// Err means that the state is unknown. Then only Address is set.
 	Err error
 }
@@ -197,7 +197,7 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 			continue
 		case p.State == Unknown:
 			missing = append(missing, p.Name+" is starting")
-		case p.State == Member && len(p.Authority) > 0:
+		case p.State == Member && len(p.CAHash) > 0:
 			members = append(members, p)
 		case p.State == Member:
 			missing = append(missing, p.Name+" has a cluster and is still starting")
@@ -212,7 +212,7 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 	slices.SortFunc(members, func(a, b Peer) int { return cmp.Compare(a.Name, b.Name) })
 	first := slices.Min(keys(names))
 	switch {
-	case len(members) > 0 && slices.ContainsFunc(members, func(m Peer) bool { return !bytes.Equal(m.Authority, members[0].Authority) }):
+	case len(members) > 0 && slices.ContainsFunc(members, func(m Peer) bool { return !bytes.Equal(m.CAHash, members[0].CAHash) }):
 		return decision{reason: "there are two clusters, and this control cannot know which one to join: move the --data-dir of one of them away"}
 	case len(members) > 0:
 		return decision{action: joinCluster, members: members}

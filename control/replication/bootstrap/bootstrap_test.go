@@ -300,7 +300,7 @@ func (w *world) stateOf(m, from *machine) *Peer {
 	}
 	p := &Peer{Name: fmt.Sprint("c", m.index), Instance: m.instance, State: m.bootstrap.State()}
 	if m.open {
-		p.Authority = []byte(fmt.Sprint(slices.Index(w.clusters, m.cluster)))
+		p.CAHash = []byte(fmt.Sprint(slices.Index(w.clusters, m.cluster)))
 	}
 	return p
 }
@@ -331,7 +331,7 @@ func TestDecide(t *testing.T) {
 		return Peer{Address: name + ":7400", Name: name, Instance: "i-" + name, State: Empty}
 	}
 	member := func(name, cluster string) Peer {
-		return Peer{Address: name + ":7400", Name: name, Instance: "i-" + name, State: Member, Authority: []byte(cluster)}
+		return Peer{Address: name + ":7400", Name: name, Instance: "i-" + name, State: Member, CAHash: []byte(cluster)}
 	}
 	joining := Peer{Address: "c1:7400", Name: "c1", Instance: "i-c1", State: Joining}
 	for name, tt := range map[string]struct {

@@ -32,7 +32,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // patience limits every wait for a network event.
 const patience = 30 * time.Second
 
-func newAuthority(t *testing.T, now func() time.Time) *identity.Authority {
+func newAuthority(t *testing.T, now func() time.Time) *identity.CA {
 	t.Helper()
 	a, err := identity.Open(identity.Options{Dir: t.TempDir(), Now: now})
 	if err != nil {
@@ -42,7 +42,7 @@ func newAuthority(t *testing.T, now func() time.Time) *identity.Authority {
 }
 
 // enrol returns the identity of a new node.
-func enrol(t *testing.T, a *identity.Authority, name string) Identity {
+func enrol(t *testing.T, a *identity.CA, name string) Identity {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -143,7 +143,7 @@ func made(t *testing.T, bodies map[string][]byte) *bundle.Bundle {
 	return b
 }
 
-func sign(a *identity.Authority, epoch, revision uint64, b *bundle.Bundle) *fleetv1.Release {
+func sign(a *identity.CA, epoch, revision uint64, b *bundle.Bundle) *fleetv1.Release {
 	return bundle.Sign(a.ReleaseKey(), epoch, revision, b.Digest())
 }
 

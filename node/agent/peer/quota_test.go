@@ -30,7 +30,7 @@ type member struct {
 	quotas *QuotaClient
 }
 
-func newMember(t *testing.T, a *identity.Authority, name string) *member {
+func newMember(t *testing.T, a *identity.CA, name string) *member {
 	t.Helper()
 	id := enrol(t, a, name)
 	m := &member{quotas: NewQuotaClient(func() Identity { return id })}

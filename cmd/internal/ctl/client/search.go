@@ -92,7 +92,7 @@ func (s *search) openFirst(ctx context.Context) *dialer.Connection {
 	defer cancel()
 	open, errs := dialer.First(ctx, s.remaining)
 	for i, err := range errs {
-		if err != nil && !errors.Is(err, dialer.ErrOutrun) {
+		if err != nil && !errors.Is(err, dialer.ErrSuperseded) {
 			s.tried[s.remaining[i]] = true
 			s.problems = append(s.problems, connectError(s.remaining[i], s.file, status.Error(codes.Unavailable, err.Error())))
 		}

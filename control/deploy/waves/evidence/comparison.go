@@ -17,15 +17,15 @@ func New() *Comparison {
 	return &Comparison{nodes: map[string]*node{}, routes: map[string]*route{}}
 }
 
-// Look adds what the nodes have counted since the previous look, and returns the verdict on everything so far. samples may lack nodes.
+// Observe adds what the nodes have counted since the previous look, and returns the verdict on everything so far. samples may lack nodes.
 // The first sample of a node, and the first one after its update, only begin the count.
-func (c *Comparison) Look(samples []Sample) Result {
+func (c *Comparison) Observe(samples []Sample) Result {
 	if c.found != nil {
 		return *c.found
 	}
 	c.beginWave(samples)
 	others := c.othersHistory(samples)
-	looks := map[string]*look{}
+	looks := map[string]*observation{}
 	for i := range samples {
 		c.count(&samples[i], others, looks)
 	}
@@ -85,7 +85,7 @@ func (c *Comparison) othersHistory(samples []Sample) map[string]*history {
 }
 
 // count adds to looks what a node has counted since its previous sample.
-func (c *Comparison) count(s *Sample, others map[string]*history, looks map[string]*look) {
+func (c *Comparison) count(s *Sample, others map[string]*history, looks map[string]*observation) {
 	n := c.nodes[s.Node]
 	if n == nil {
 		n = newNode(s)
@@ -106,7 +106,7 @@ func (c *Comparison) count(s *Sample, others map[string]*history, looks map[stri
 	n.follow(s)
 }
 
-func (c *Comparison) countRoute(n *node, name string, now Counts, others map[string]*history, looks map[string]*look) {
+func (c *Comparison) countRoute(n *node, name string, now Counts, others map[string]*history, looks map[string]*observation) {
 	l, r := looks[name], c.routes[name]
 	if r == nil {
 		r = newRoute()
@@ -116,7 +116,7 @@ func (c *Comparison) countRoute(n *node, name string, now Counts, others map[str
 		}
 	}
 	if l == nil {
-		l = &look{}
+		l = &observation{}
 		looks[name] = l
 		r.chooseSlow(others[name])
 	}

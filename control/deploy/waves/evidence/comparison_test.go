@@ -152,8 +152,8 @@ func TestVerdicts(t *testing.T) {
 			}
 		}, verdict: Worse, route: "/0"},
 		{name: "a scanner finds no files", prepare: func(w *world) { w.nodes[0].routes[3].scanned = event{1 << 30, 50} }, verdict: NotWorse},
-		{name: "no traffic", rate: 1e-9, verdict: TooLittle},
-		{name: "little traffic", rate: 0.2, verdict: TooLittle},
+		{name: "no traffic", rate: 1e-9, verdict: Inconclusive},
+		{name: "little traffic", rate: 0.2, verdict: Inconclusive},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			w := newWorld(1, cmp.Or(test.nodes, 20), 5, cmp.Or(test.rate, 100), quiet)

@@ -30,7 +30,7 @@ func TestTheReasonSaysWhatWasCompared(t *testing.T) {
 func TestTooLittleTrafficNeverClaimsFullCoverage(t *testing.T) {
 	for seconds := 1; seconds <= 20; seconds++ {
 		o := newWorld(1, 4, 2, 100, noise{}).rollOut(seconds)
-		if o.Verdict == TooLittle && strings.Contains(o.Reason, "every route") {
+		if o.Verdict == Inconclusive && strings.Contains(o.Reason, "every route") {
 			t.Errorf("after %d s: the verdict is %s, but the reason is %q", seconds, o.Verdict, o.Reason)
 		}
 	}

@@ -3,7 +3,7 @@
 //
 // The package is pure: it has no clock, no connections and no goroutines. It does not decide which node gets the revision, and when.
 //
-// Order of calls: [New] before the first node commits; [Comparison.Look] with samples of all compared nodes every second or two, at least
+// Order of calls: [New] before the first node commits; [Comparison.Observe] with samples of all compared nodes every second or two, at least
 // once before the first node commits, and until the rollout ends.
 package evidence
 
@@ -42,8 +42,8 @@ type Sample struct {
 type Verdict uint8
 
 const (
-	// TooLittle: the nodes with the new revision have served too few requests to tell.
-	TooLittle Verdict = iota
+	// Inconclusive: the nodes with the new revision have served too few requests to tell.
+	Inconclusive Verdict = iota
 	// NotWorse: they have served enough requests since the last node was updated, and a broken route would have been noticed.
 	NotWorse
 	// Worse: the new revision breaks a route, or makes it slower.
@@ -60,12 +60,12 @@ func (v Verdict) String() string {
 	return "too little traffic to tell"
 }
 
-// Measure is what the nodes are compared by.
-type Measure uint8
+// Metric is what the nodes are compared by.
+type Metric uint8
 
 const (
 	// Errors are responses with a status of 500 or more, and those that a backend broke off.
-	Errors Measure = iota
+	Errors Metric = iota
 	// ClientErrors are responses with a status of 400 to 499.
 	ClientErrors
 	// Slow are requests that took longer than most requests of the route did before the rollout.
@@ -74,7 +74,7 @@ const (
 	measures = iota // those that are shares of a route's requests
 
 	// Lost are requests that no longer reach their route, and get a status of 400 to 499 elsewhere.
-	Lost Measure = iota - 1
+	Lost Metric = iota - 1
 )
 
 // Result is a verdict with its reason.
@@ -84,8 +84,8 @@ type Result struct {
 	Reason string
 	// Route is the route that decided; empty: all requests together.
 	Route string
-	// Measure, Updated and Others are the figures behind Worse: of the nodes with the new revision, and of the others at the same time.
-	Measure         Measure
+	// Metric, Updated and Others are the figures behind Worse: of the nodes with the new revision, and of the others at the same time.
+	Metric          Metric
 	Updated, Others Share
 }
 

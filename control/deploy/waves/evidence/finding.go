@@ -15,7 +15,7 @@ func (c *Comparison) finding(s *suspicion) Result {
 			return c.lost(name)
 		}
 	}
-	r := Result{Route: s.name, Measure: s.measure, Updated: s.updated.share(s.measure), Others: s.others.share(s.measure)}
+	r := Result{Route: s.name, Metric: s.measure, Updated: s.updated.share(s.measure), Others: s.others.share(s.measure)}
 	r.Reason = s.sentence(&r)
 	return r
 }
@@ -75,7 +75,7 @@ func (c *Comparison) lostRoute() (worst Result, ok bool) {
 // lost describes a route that the updated nodes do not find any more.
 func (c *Comparison) lost(route string) Result {
 	all := c.routes[allRequests]
-	r := Result{Route: route, Measure: Lost, Updated: all.start.updated.share(ClientErrors), Others: all.start.others.share(ClientErrors)}
+	r := Result{Route: route, Metric: Lost, Updated: all.start.updated.share(ClientErrors), Others: all.start.others.share(ClientErrors)}
 	r.Reason = fmt.Sprintf("%s gets no requests on nodes with the new revision; instead, %s of all %d requests there got a status of 400 to 499, %s of %d on the others",
 		nameOf(route), percent(r.Updated), r.Updated.Requests, percent(r.Others), r.Others.Requests)
 	return r
@@ -94,8 +94,8 @@ func nameOf(route string) string {
 
 // sentence describes the figures of a result.
 func (s *suspicion) sentence(r *Result) string {
-	what := map[Measure]string{Errors: "failed", ClientErrors: "got a status of 400 to 499", Slow: "were slow"}[r.Measure]
-	if r.Measure == Errors && s.updated.noResponse > s.updated.bad[Errors]/2 {
+	what := map[Metric]string{Errors: "failed", ClientErrors: "got a status of 400 to 499", Slow: "were slow"}[r.Metric]
+	if r.Metric == Errors && s.updated.noResponse > s.updated.bad[Errors]/2 {
 		what = "failed without a response of a backend"
 	}
 	return fmt.Sprintf("%s: %s of %d requests %s on nodes with the new revision, %s of %d on the others", nameOf(r.Route),

@@ -65,7 +65,7 @@ func (c *Comparison) judge() Result {
 type suspicion struct {
 	*route
 	name    string
-	measure Measure
+	measure Metric
 }
 
 // suspect returns the route with the most additional bad requests among those with this capital; nil: there is none. All requests together are
@@ -74,7 +74,7 @@ func (c *Comparison) suspect(capital float64) *suspicion {
 	var found *suspicion
 	most := 0.0
 	for name, r := range c.routes {
-		for m := range Measure(measures) {
+		for m := range Metric(measures) {
 			if total := r.bets[m].total(); total < capital || !r.harmed(m) || total < c.required(capital, r, m) {
 				continue
 			}
@@ -90,7 +90,7 @@ func (c *Comparison) suspect(capital float64) *suspicion {
 // required returns the capital that a route needs. It is more for what a disturbance of a single node can cause for a while: some errors, from one client,
 // and slow requests of most routes, from a busy machine. In a small cluster, such a disturbance often meets an updated node, so it is also more there
 // for what has not lasted since the update.
-func (c *Comparison) required(capital float64, r *route, m Measure) float64 {
+func (c *Comparison) required(capital float64, r *route, m Metric) float64 {
 	updated := 0
 	for _, n := range c.nodes {
 		if n.updated {
@@ -110,10 +110,10 @@ func (c *Comparison) required(capital float64, r *route, m Measure) float64 {
 }
 
 // steady reports whether the share of bad requests is about as high as now since the first update.
-func (r *route) steady(m Measure) bool { return r.timeline.steady(m, r.reference(m)) }
+func (r *route) steady(m Metric) bool { return r.timeline.steady(m, r.reference(m)) }
 
 // reference is the share of bad requests that is usual, or that the other nodes have.
-func (r *route) reference(m Measure) float64 { return max(r.others.rate(m), r.usual.rate(m)) }
+func (r *route) reference(m Metric) float64 { return max(r.others.rate(m), r.usual.rate(m)) }
 
 // mostAreSlow reports whether most routes are slower on the updated nodes.
 func (c *Comparison) mostAreSlow() bool {
@@ -133,7 +133,7 @@ func (c *Comparison) mostAreSlow() bool {
 // harmed reports whether the difference is large enough to matter, and whether requests are bad instead of good. One client that sends bad
 // requests to one node changes the shares too, but takes nothing from others. A small share of errors counts without this, because less traffic
 // than expected would hide it.
-func (r *route) harmed(m Measure) bool {
+func (r *route) harmed(m Metric) bool {
 	share, reference := r.updated.rate(m), r.reference(m)
 	switch {
 	case share < margin*reference || share < reference+relevantDifference[m]:
@@ -151,7 +151,7 @@ func (r *route) harmed(m Measure) bool {
 // replaced reports whether at least this share of the expected good requests is missing, and whether that explains the additional bad ones. Without the
 // second condition, a quiet minute of a node would turn any client with many bad requests into a broken route. Where hardly a good request is left, it is
 // not needed: clients that repeat failed requests cause several bad ones instead of one that is good.
-func (r *route) replaced(m Measure, share float64) bool {
+func (r *route) replaced(m Metric, share float64) bool {
 	expected := r.expected.good(m)
 	missing := expected - r.updated.good(m)
 	return missing > share*expected && (missing > explained*(r.updated.bad[m]-r.usual.bad[m]) || missing > 0.9*expected)
@@ -181,7 +181,7 @@ func (c *Comparison) sufficient(limit float64) Result {
 			continue
 		}
 		if !r.compared(limit) || r.recent < settled {
-			result.Verdict = TooLittle
+			result.Verdict = Inconclusive
 		}
 	}
 	result.Reason = c.coverage(limit, result.Verdict == NotWorse)

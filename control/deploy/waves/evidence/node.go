@@ -60,7 +60,7 @@ func (n *node) usual(name string, requests float64, others *history, slow int) t
 	t := tally{requests: requests}
 	all, own := others.tally(slow), n.past[name].tally(slow)
 	for m := range t.bad {
-		average := all.rate(Measure(m))
+		average := all.rate(Metric(m))
 		t.bad[m] = requests * (own.bad[m] + pastWeight*average) / (own.requests + pastWeight)
 	}
 	return t

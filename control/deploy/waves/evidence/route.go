@@ -28,14 +28,14 @@ var slack = [measures]float64{Errors: margin, ClientErrors: margin, Slow: 1.2}
 type route struct {
 	slow int // the first bucket of slow requests
 	// pending is not complete yet as an observation.
-	pending look
-	bets    [measures]wager
+	pending observation
+	bets    [measures]sequentialTest
 
 	// Sums of all observations since the first update. usual are the requests of the updated nodes as they would be by the past of these
 	// nodes, expected as they would be by what the others get now.
 	updated, others, usual, expected tally
 
-	start    start
+	start    earlyCounts
 	timeline timeline
 
 	// power is the logarithm of what a bet would have gained if half of the requests to updated nodes had failed.
@@ -44,8 +44,8 @@ type route struct {
 	observations, recent int
 }
 
-// look is what the two groups of nodes have counted for a route in the same seconds.
-type look struct {
+// observation is what the two groups of nodes have counted for a route in the same seconds.
+type observation struct {
 	looks           int
 	updated, others tally
 	usual           tally
@@ -56,7 +56,7 @@ type look struct {
 func newRoute() *route {
 	r := &route{slow: math.MaxInt}
 	for m := range r.bets {
-		r.bets[m] = newWager()
+		r.bets[m] = newSequentialTest()
 	}
 	return r
 }
@@ -69,13 +69,13 @@ func (r *route) chooseSlow(others *history) {
 }
 
 func (r *route) beginWave() {
-	r.pending, r.recent = look{}, 0
+	r.pending, r.recent = observation{}, 0
 	for m := range r.bets {
 		r.bets[m].deposit()
 	}
 }
 
-func (r *route) add(l *look, others *history) {
+func (r *route) add(l *observation, others *history) {
 	r.start.add(l, others)
 	p := &r.pending
 	p.looks++
@@ -97,18 +97,18 @@ func (r *route) add(l *look, others *history) {
 	r.updated.add(p.updated)
 	r.others.add(p.others)
 	r.usual.add(p.usual)
-	r.pending = look{}
+	r.pending = observation{}
 }
 
 // observe bets on a complete observation.
-func (r *route) observe(p *look, others *history, known bool) {
+func (r *route) observe(p *observation, others *history, known bool) {
 	r.observations++
 	r.recent++
 	var average tally
 	if known {
 		average = others.tally(r.slow)
 	}
-	for m := range Measure(measures) {
+	for m := range Metric(measures) {
 		expected := p.acceptable(m, &average, r.trend(m, &average))
 		if m == Errors {
 			r.power += potential(0.5, expected)
@@ -121,7 +121,7 @@ func (r *route) observe(p *look, others *history, known bool) {
 
 // trend compares the other nodes' share of slow requests since the first update to the one before: 0.5 if it has halved, and at most 1. Without this,
 // a busy hour in the past would hide a route that becomes slower in a quiet one. It is 1 for errors, which are too rare to show a trend.
-func (r *route) trend(m Measure, average *tally) float64 {
+func (r *route) trend(m Metric, average *tally) float64 {
 	before := average.rate(m)
 	if m != Slow || before == 0 {
 		return 1
@@ -131,7 +131,7 @@ func (r *route) trend(m Measure, average *tally) float64 {
 
 // acceptable returns the largest share of bad requests that says nothing against the new revision. average is what the other nodes have
 // counted before, and trend how that has changed.
-func (p *look) acceptable(m Measure, average *tally, trend float64) float64 {
+func (p *observation) acceptable(m Metric, average *tally, trend float64) float64 {
 	usual := p.usual.rate(m)
 	if average.requests == 0 || p.others.requests == 0 {
 		if m != Errors {

@@ -238,7 +238,7 @@ func (w *world) rollOut(most int) outcome {
 	c := New()
 	for range 5 {
 		w.step(1)
-		c.Look(w.samples())
+		c.Observe(w.samples())
 	}
 	waves := []int{1, len(w.nodes) / 10, len(w.nodes) / 2}
 	o := outcome{}
@@ -251,11 +251,11 @@ func (w *world) rollOut(most int) outcome {
 			for _, n := range w.nodes[:o.updated] {
 				n.Updated = true
 			}
-			c.Look(w.samples())
+			c.Observe(w.samples())
 		}
 		w.step(1)
 		o.seconds++
-		if o.Result = c.Look(w.samples()); o.Verdict == Worse {
+		if o.Result = c.Observe(w.samples()); o.Verdict == Worse {
 			return o
 		}
 	}

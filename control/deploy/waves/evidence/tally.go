@@ -25,19 +25,19 @@ func (t *tally) addScaled(more *tally, by float64) {
 }
 
 // rate returns the share of bad requests, and 0 without requests.
-func (t *tally) rate(m Measure) float64 {
+func (t *tally) rate(m Metric) float64 {
 	if t.requests == 0 {
 		return 0
 	}
 	return min(t.bad[m]/t.requests, 1)
 }
 
-func (t *tally) good(m Measure) float64 { return max(t.requests-t.bad[m], 0) }
+func (t *tally) good(m Metric) float64 { return max(t.requests-t.bad[m], 0) }
 
 // served returns the number of requests without an error of any side, however slow they were.
 func (t *tally) served() float64 { return max(t.requests-t.bad[Errors]-t.bad[ClientErrors], 0) }
 
-func (t *tally) share(m Measure) Share {
+func (t *tally) share(m Metric) Share {
 	return Share{Bad: uint64(min(t.bad[m], t.requests) + 0.5), Requests: uint64(t.requests + 0.5)}
 }
 

@@ -37,7 +37,7 @@ func (t *timeline) merge() {
 }
 
 // steady reports whether the first and the last quarter both have at least half of the additional share of bad requests that the whole time has.
-func (t *timeline) steady(m Measure, reference float64) bool {
+func (t *timeline) steady(m Metric, reference float64) bool {
 	if t.used < 4 {
 		return false
 	}

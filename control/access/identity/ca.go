@@ -54,8 +54,8 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Authority is a cluster's certificate authority with its other keys. It is safe for concurrent use.
-type Authority struct {
+// CA is a cluster's certificate authority with its other keys. It is safe for concurrent use.
+type CA struct {
 	now       func() time.Time
 	logger    *slog.Logger
 	directory string
@@ -73,7 +73,7 @@ type Authority struct {
 // Open loads the authority from the directory, or creates one if there is none. If a file is damaged or missing, it
 // returns an error that names the file: replacing a damaged authority would lock out every node. Two processes must not
 // call Open on one directory at once; the store's lock ensures that.
-func Open(o Options) (*Authority, error) {
+func Open(o Options) (*CA, error) {
 	if o.Dir == "" {
 		return nil, errors.New("identity: Options.Dir is empty")
 	}
@@ -84,7 +84,7 @@ func Open(o Options) (*Authority, error) {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	d := keyDirectory{parent: o.Dir, logger: o.Logger}
-	a := &Authority{now: o.Now, logger: o.Logger, directory: d.path()}
+	a := &CA{now: o.Now, logger: o.Logger, directory: d.path()}
 	made, err := d.exists()
 	if err != nil {
 		return nil, err
@@ -111,7 +111,7 @@ func Open(o Options) (*Authority, error) {
 	return a, nil
 }
 
-func (a *Authority) create() error {
+func (a *CA) create() error {
 	id := make([]byte, 6)
 	rand.Read(id) // never fails: crypto/rand ends the process instead
 	a.clusterID = hex.EncodeToString(id)
@@ -134,11 +134,11 @@ func (a *Authority) create() error {
 	return nil
 }
 
-func authorityName(clusterID string) string { return "pyserve " + clusterID }
+func caName(clusterID string) string { return "pyserve " + clusterID }
 
 // template returns the common fields of certificates. The certificate expires at limit at the latest, unless that is
 // zero.
-func (a *Authority) template(subject pkix.Name, lifetime time.Duration, limit time.Time) *x509.Certificate {
+func (a *CA) template(subject pkix.Name, lifetime time.Duration, limit time.Time) *x509.Certificate {
 	serial := make([]byte, 16)
 	rand.Read(serial)
 	now := a.now()
@@ -156,18 +156,18 @@ func (a *Authority) template(subject pkix.Name, lifetime time.Duration, limit ti
 }
 
 // ClusterID returns the cluster's id: twelve hexadecimal digits.
-func (a *Authority) ClusterID() string { return a.clusterID }
+func (a *CA) ClusterID() string { return a.clusterID }
 
 // SealKeys returns the 32-byte keys of the store on disk, the one for encryption first. There is more than one only while
 // the key is being replaced. All controls of a cluster share them.
-func (a *Authority) SealKeys() [][]byte {
+func (a *CA) SealKeys() [][]byte {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	return cloneKeys(a.seal)
 }
 
 // SetSealKeys replaces the keys of the store, on disk first. After an error nothing has changed.
-func (a *Authority) SetSealKeys(keys [][]byte) error {
+func (a *CA) SetSealKeys(keys [][]byte) error {
 	data := encodeKeys(keys)
 	next, err := ParseKeys(data)
 	if err != nil {
@@ -194,14 +194,14 @@ func cloneKeys(keys [][]byte) [][]byte {
 }
 
 // GossipKeys returns the AES-256 keys of the gossip layer, the one for encryption first.
-func (a *Authority) GossipKeys() [][]byte {
+func (a *CA) GossipKeys() [][]byte {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	return cloneKeys(a.gossip)
 }
 
 // SetGossipKeys replaces the gossip keys, on disk first. After an error nothing has changed.
-func (a *Authority) SetGossipKeys(keys [][]byte) error {
+func (a *CA) SetGossipKeys(keys [][]byte) error {
 	data := encodeKeys(keys)
 	next, err := ParseKeys(data)
 	if err != nil {

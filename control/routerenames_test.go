@@ -88,7 +88,7 @@ func TestMaintenanceFollowsTheRoute(t *testing.T) {
 }
 
 func TestMaintenanceCoversBothNamesDuringWaves(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
 	mustApply(t, c, routesDocument("name: a, path: /a", "name: b, path: /b"))
 	closeRoute(t, c, "a")
 	o := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}
@@ -127,7 +127,7 @@ func TestMaintenanceFollowsARestore(t *testing.T) {
 }
 
 func TestWavesDoNotMoveTheNameOfAClosedRoute(t *testing.T) {
-	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
 	mustApply(t, c, routesDocument("name: shop, path: /shop", "name: blog, path: /blog"))
 	closeRoute(t, c, "shop")
 	o := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}

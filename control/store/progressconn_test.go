@@ -32,7 +32,7 @@ func sendSlowly(t *testing.T, pause time.Duration) (err error) {
 			time.Sleep(pause)
 			there.Write([]byte("ok"))
 		})
-		c := &movingConn{Conn: here}
+		c := &progressConn{Conn: here}
 		c.SetDeadline(time.Now().Add(rpcTimeout))
 		if _, err = c.Write(make([]byte, 16*writeChunk)); err == nil {
 			_, err = io.ReadFull(c, make([]byte, 2))
@@ -65,7 +65,7 @@ func TestLongerDeadlineOfASnapshotIsKept(t *testing.T) {
 			time.Sleep(5 * rpcTimeout) // it loads the snapshot
 			there.Write([]byte("o"))
 		})
-		c := &movingConn{Conn: here}
+		c := &progressConn{Conn: here}
 		c.SetDeadline(time.Now().Add(10 * rpcTimeout))
 		if _, err := c.Write([]byte("s")); err != nil {
 			t.Fatal(err)

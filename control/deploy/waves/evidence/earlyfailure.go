@@ -1,8 +1,8 @@
 package evidence
 
-// start is what was counted for a route since the first update of a node, without waiting for complete observations. It shows within two seconds that
+// earlyCounts is what was counted for a route since the first update of a node, without waiting for complete observations. It shows within two seconds that
 // a route does not work at all with the new revision. A bet would need several more.
-type start struct {
+type earlyCounts struct {
 	looks int
 	// failing is the number of looks in which updated nodes had bad requests.
 	failing [measures]int
@@ -19,7 +19,7 @@ const (
 	leftovers = 0.1
 )
 
-func (s *start) add(l *look, others *history) {
+func (s *earlyCounts) add(l *observation, others *history) {
 	s.looks++
 	for m, bad := range l.updated.bad {
 		if bad > 0 {
@@ -35,17 +35,17 @@ func (s *start) add(l *look, others *history) {
 }
 
 // additional returns how many more requests of the updated nodes were bad than those of the others let expect.
-func (s *start) additional(m Measure) float64 { return s.updated.bad[m] - s.expected.bad[m] }
+func (s *earlyCounts) additional(m Metric) float64 { return s.updated.bad[m] - s.expected.bad[m] }
 
 // lasts reports whether the updated nodes have had bad requests most of the time, as a revision causes them. A scanner begins and ends at any time, and on a
 // route with few clients, its requests can be the only ones for a while.
-func (s *start) lasts(m Measure) bool {
+func (s *earlyCounts) lasts(m Metric) bool {
 	return s.failing[m] >= outrightLooks && 2*s.failing[m] >= s.looks
 }
 
 // failsOutright reports whether hardly a request has worked since the update, though requests worked on the same nodes before and work on the others. The bad
 // ones must have replaced the good ones: a client with many bad requests takes no good ones away, and a pause of the good ones brings no additional bad ones.
-func (s *start) failsOutright(m Measure) bool {
+func (s *earlyCounts) failsOutright(m Metric) bool {
 	expected := s.expected.served()
 	return s.lasts(m) && expected >= missingRequests && s.updated.served() <= leftovers*expected &&
 		s.additional(m) >= expected/2 && s.updated.rate(m) > 1-leftovers && s.usual.rate(m) < 0.5
@@ -54,7 +54,7 @@ func (s *start) failsOutright(m Measure) bool {
 // outright returns the route with the most requests of those that fail outright; nil: there is none.
 func (c *Comparison) outright() (found *suspicion) {
 	for name, r := range c.routes {
-		for _, m := range []Measure{Errors, ClientErrors} {
+		for _, m := range []Metric{Errors, ClientErrors} {
 			if name == allRequests || name == unrouted || !r.start.failsOutright(m) {
 				continue
 			}

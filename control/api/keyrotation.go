@@ -10,28 +10,28 @@ import (
 )
 
 func (a *accessServer) RotateAuthority(ctx context.Context, _ *operatorv1.RotateAuthorityRequest) (*operatorv1.RotateAuthorityResponse, error) {
-	status, err := a.control.Authorities.Rotate(ctx)
+	status, err := a.control.CARotation.Rotate(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &operatorv1.RotateAuthorityResponse{Authority: authoritySummary(status)}, nil
+	return &operatorv1.RotateAuthorityResponse{Authority: caSummary(status)}, nil
 }
 
 func (a *accessServer) FinishRotation(ctx context.Context, _ *operatorv1.FinishRotationRequest) (*operatorv1.FinishRotationResponse, error) {
-	status, err := a.control.Authorities.Finish(ctx, caller(ctx))
+	status, err := a.control.CARotation.Finish(ctx, caller(ctx))
 	if err != nil {
 		return nil, err
 	}
-	return &operatorv1.FinishRotationResponse{Authority: authoritySummary(status)}, nil
+	return &operatorv1.FinishRotationResponse{Authority: caSummary(status)}, nil
 }
 
 func (a *accessServer) GetAuthority(context.Context, *operatorv1.GetAuthorityRequest) (*operatorv1.GetAuthorityResponse, error) {
-	return &operatorv1.GetAuthorityResponse{Authority: authoritySummary(a.control.Authorities.Status())}, nil
+	return &operatorv1.GetAuthorityResponse{Authority: caSummary(a.control.CARotation.Status())}, nil
 }
 
-func authoritySummary(s access.CAStatus) *operatorv1.AuthoritySummary {
+func caSummary(s access.CAStatus) *operatorv1.AuthoritySummary {
 	return &operatorv1.AuthoritySummary{
-		Sha256: s.Hash, Expires: timestamppb.New(s.Expires), OldSha256: s.Old, PendingNodes: s.Pending, AwayNodes: s.Away,
+		Sha256: s.Hash, Expires: timestamppb.New(s.Expires), OldSha256: s.Old, PendingNodes: s.Pending, AwayNodes: s.Disconnected,
 	}
 }
 
@@ -58,7 +58,7 @@ func (a *accessServer) GetGossipKey(context.Context, *operatorv1.GetGossipKeyReq
 func gossipKeySummary(s access.KeyStatus) *operatorv1.GossipKeySummary {
 	return &operatorv1.GossipKeySummary{
 		Key: s.Key, OldKey: s.Old, NewKey: s.New, Stage: s.Stage.String(), Since: sinceOf(s),
-		PendingNodes: s.PendingNodes, PendingControls: s.PendingControls, AwayNodes: s.AwayNodes,
+		PendingNodes: s.PendingNodes, PendingControls: s.PendingControls, AwayNodes: s.DisconnectedNodes,
 	}
 }
 
@@ -85,7 +85,7 @@ func (a *accessServer) GetReleaseKey(context.Context, *operatorv1.GetReleaseKeyR
 func releaseKeySummary(s access.KeyStatus) *operatorv1.ReleaseKeySummary {
 	return &operatorv1.ReleaseKeySummary{
 		Key: s.Key, OldKey: s.Old, NewKey: s.New, Stage: s.Stage.String(), Since: sinceOf(s),
-		PendingNodes: s.PendingNodes, PendingControls: s.PendingControls, AwayNodes: s.AwayNodes,
+		PendingNodes: s.PendingNodes, PendingControls: s.PendingControls, AwayNodes: s.DisconnectedNodes,
 	}
 }
 

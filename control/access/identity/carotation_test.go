@@ -13,7 +13,7 @@ import (
 )
 
 // rotate adds a new authority and returns the old and the new one.
-func rotate(t *testing.T, a *Authority) (both []Issuer) {
+func rotate(t *testing.T, a *CA) (both []Issuer) {
 	t.Helper()
 	old, err := a.Issuers()
 	if err != nil {
@@ -45,7 +45,7 @@ func TestBothAuthoritiesAreTrustedDuringARotation(t *testing.T) {
 	oldRoot, oldNode := a.newest().certificate, issueNode(t, a, "n1")
 	both := rotate(t, a)
 	newRoot, newNode := a.newest().certificate, issueNode(t, a, "n2")
-	if newRoot.Equal(oldRoot) || len(a.CACertificates()) != 2 {
+	if newRoot.Equal(oldRoot) || len(a.Certificates()) != 2 {
 		t.Fatal("nothing was rotated")
 	}
 	for name, c := range map[string]*tls.Config{"an old node": believing(oldRoot), "a new node": believing(newRoot, oldRoot)} {
@@ -58,7 +58,7 @@ func TestBothAuthoritiesAreTrustedDuringARotation(t *testing.T) {
 			t.Fatalf("%s: %v", name, err)
 		}
 		peer, err := a.PeerOf(state)
-		if err != nil || (peer.Authority == a.AuthorityHash()) != (name == "a new node") {
+		if err != nil || (peer.CAHash == a.Hash()) != (name == "a new node") {
 			t.Errorf("%s is %+v, %v", name, peer, err)
 		}
 	}
@@ -133,14 +133,14 @@ func TestAuthoritiesSurviveARestart(t *testing.T) {
 	a := open(t, dir)
 	both := rotate(t, a)
 	again := open(t, dir)
-	if !slices.EqualFunc(again.CACertificates(), a.CACertificates(), slices.Equal) || again.AuthorityHash() != CertificateHash(both[0].Certificate) {
+	if !slices.EqualFunc(again.Certificates(), a.Certificates(), slices.Equal) || again.Hash() != CertificateHash(both[0].Certificate) {
 		t.Error("other authorities after a restart")
 	}
 	if err := again.Install(both[:1]); err != nil {
 		t.Fatal(err)
 	}
 	last := open(t, dir)
-	if all := last.CACertificates(); len(all) != 1 || !slices.Equal(all[0], both[0].Certificate) {
+	if all := last.Certificates(); len(all) != 1 || !slices.Equal(all[0], both[0].Certificate) {
 		t.Errorf("%d authorities after the end", len(all))
 	}
 	keys, err := os.ReadFile(filepath.Join(dir, "identity", CAKeyFile))
@@ -158,12 +158,12 @@ func TestIdentityLoadsAfterACrashDuringARotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hash := a.AuthorityHash()
+	hash := a.Hash()
 	rotate(t, a)
 	if err := os.WriteFile(filepath.Join(dir, "identity", caFile), crt, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if again := open(t, dir); again.AuthorityHash() != hash || len(again.CACertificates()) != 1 {
+	if again := open(t, dir); again.Hash() != hash || len(again.Certificates()) != 1 {
 		t.Error("other authorities than the certificates say")
 	}
 }
@@ -173,7 +173,7 @@ func TestInvalidAuthoritiesChangeNothing(t *testing.T) {
 	own, _ := a.Issuers()
 	foreign, _ := other.Issuers()
 	next, _ := a.NewIssuer(time.Time{})
-	hash := a.AuthorityHash()
+	hash := a.Hash()
 	for name, all := range map[string][]Issuer{
 		"none":              nil,
 		"three":             {next, own[0], own[0]},
@@ -186,7 +186,7 @@ func TestInvalidAuthoritiesChangeNothing(t *testing.T) {
 			t.Errorf("%s: taken", name)
 		}
 	}
-	if a.AuthorityHash() != hash {
+	if a.Hash() != hash {
 		t.Error("something changed")
 	}
 }

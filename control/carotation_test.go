@@ -29,26 +29,26 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	c := start(t, o)
 	ahead.Store(int64(nodes.ReconnectTime)) // the time for nodes to reconnect is over
-	old := c.authority.AuthorityHash()
+	old := c.ca.Hash()
 	me := func() identity.Peer {
-		return identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: c.authority.AuthorityHash()}
+		return identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: c.ca.Hash()}
 	}
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
 	enrol(t, c, "n2")
 	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 	reportAuthority(n, old[:])
-	fleettest.Eventually(t, "the certificate's authority is reported", func() bool { return len(c.Authorities.Status().Pending) == 0 })
-	_, err := c.Authorities.Finish(t.Context(), me())
+	fleettest.Eventually(t, "the certificate's authority is reported", func() bool { return len(c.CARotation.Status().Pending) == 0 })
+	_, err := c.CARotation.Finish(t.Context(), me())
 	errorIs(t, err, access.ErrRotation)
 
 	before := readAll(t, dir, JoinTokenFile, ControlTokenFile, AdminFile)
-	status, err := c.Authorities.Rotate(t.Context())
+	status, err := c.CARotation.Rotate(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	hash := c.authority.AuthorityHash()
-	if hash == old || status.Old == "" || status.Hash == status.Old || len(status.Pending) != 1 || len(status.Away) != 1 {
+	hash := c.ca.Hash()
+	if hash == old || status.Old == "" || status.Hash == status.Old || len(status.Pending) != 1 || len(status.Disconnected) != 1 {
 		t.Errorf("the status is %+v", status)
 	}
 	for file, text := range readAll(t, dir, JoinTokenFile, ControlTokenFile, AdminFile) {
@@ -59,31 +59,31 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 			t.Errorf("%s holds another token", file)
 		}
 	}
-	again, err := c.Authorities.Rotate(t.Context())
+	again, err := c.CARotation.Rotate(t.Context())
 	if err != nil || again.Hash != status.Hash {
 		t.Errorf("a second rotation: %+v, %v", again, err)
 	}
-	_, err = c.Authorities.Finish(t.Context(), me())
+	_, err = c.CARotation.Finish(t.Context(), me())
 	errorIs(t, err, access.ErrRotation)
 	if !strings.Contains(err.Error(), "n1") {
 		t.Errorf("the error names no node: %v", err)
 	}
 	reportAuthority(n, hash[:])
-	fleettest.Eventually(t, "renewed", func() bool { return len(c.Authorities.Status().Pending) == 0 })
-	_, err = c.Authorities.Finish(t.Context(), identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: old})
+	fleettest.Eventually(t, "renewed", func() bool { return len(c.CARotation.Status().Pending) == 0 })
+	_, err = c.CARotation.Finish(t.Context(), identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: old})
 	errorIs(t, err, access.ErrRotation)
 	if !strings.Contains(err.Error(), AdminFile) {
 		t.Errorf("the error does not name the way out: %v", err)
 	}
-	status, err = c.Authorities.Finish(t.Context(), me())
-	if err != nil || status.Old != "" || len(c.authority.CACertificates()) != 1 {
+	status, err = c.CARotation.Finish(t.Context(), me())
+	if err != nil || status.Old != "" || len(c.ca.Certificates()) != 1 {
 		t.Errorf("%+v, %v", status, err)
 	}
 	if err := enrolWith(t, c, joinToken(t, c), "n3"); err != nil {
 		t.Errorf("the token of the file: %v", err)
 	}
 	admin, err := identity.LoadContext(filepath.Join(dir, AdminFile))
-	if err != nil || !c.authority.IsCurrent(admin) {
+	if err != nil || !c.ca.IsCurrent(admin) {
 		t.Errorf("admin.yaml: %v", err)
 	}
 }
@@ -95,7 +95,7 @@ func TestRotationWaitsForNodesToReconnectAfterAStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	peer := enrol(t, c, "n1")
-	if _, err := c.Authorities.Rotate(t.Context()); err != nil {
+	if _, err := c.CARotation.Rotate(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.Stop(); err != nil {
@@ -110,12 +110,12 @@ func TestRotationWaitsForNodesToReconnectAfterAStart(t *testing.T) {
 	})
 	c = start(t, o)
 	arm()
-	_, err := c.Authorities.Finish(t.Context(), identity.Peer{Role: identity.RoleAdmin, Name: "admin", Authority: c.authority.AuthorityHash()})
+	_, err := c.CARotation.Finish(t.Context(), identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: c.ca.Hash()})
 	<-connected
 	defer n.Close()
 	errorIs(t, err, access.ErrRotation)
-	if err == nil || !strings.Contains(err.Error(), "n1") || len(c.authority.CACertificates()) != 2 {
-		t.Errorf("%d authorities, %v", len(c.authority.CACertificates()), err)
+	if err == nil || !strings.Contains(err.Error(), "n1") || len(c.ca.Certificates()) != 2 {
+		t.Errorf("%d authorities, %v", len(c.ca.Certificates()), err)
 	}
 }
 
@@ -125,23 +125,23 @@ func TestRotationContinuesAfterARestartWithAnOldIdentityFile(t *testing.T) {
 	if err := c.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	old, err := c.authority.Issuers()
+	old, err := c.ca.Issuers()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Authorities.Rotate(t.Context()); err != nil {
+	if _, err := c.CARotation.Rotate(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	hash := c.authority.AuthorityHash()
+	hash := c.ca.Hash()
 	// As after a crash between the write to the store and the files.
-	if err := c.authority.Install(old); err != nil {
+	if err := c.ca.Install(old); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	c = start(t, optionsFor(dir))
-	if c.authority.AuthorityHash() != hash || len(c.authority.CACertificates()) != 2 {
+	if c.ca.Hash() != hash || len(c.ca.Certificates()) != 2 {
 		t.Error("the store's authorities are not in use")
 	}
 }
@@ -149,19 +149,19 @@ func TestRotationContinuesAfterARestartWithAnOldIdentityFile(t *testing.T) {
 // Another control began the rotation: this one sees only the store.
 func TestRotationByAnotherControlIsApplied(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	next, err := c.authority.NewIssuer(time.Time{})
+	next, err := c.ca.NewIssuer(time.Time{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	own, err := c.authority.Issuers()
+	own, err := c.ca.Issuers()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.store.SetAuthorities(t.Context(), []store.Authority{store.Authority(next), store.Authority(own[0])}, nil); err != nil {
+	if err := c.store.SetCAs(t.Context(), []store.CA{store.CA(next), store.CA(own[0])}, nil); err != nil {
 		t.Fatal(err)
 	}
 	want := identity.CertificateHash(next.Certificate)
-	fleettest.Eventually(t, "followed", func() bool { return c.authority.AuthorityHash() == want })
+	fleettest.Eventually(t, "followed", func() bool { return c.ca.Hash() == want })
 }
 
 func TestNodesReceiveTheIssuingAuthority(t *testing.T) {
@@ -181,13 +181,13 @@ func TestNodesReceiveTheIssuingAuthority(t *testing.T) {
 			}
 		}
 	}
-	if hash := c.authority.AuthorityHash(); string(heard()) != string(hash[:]) {
+	if hash := c.ca.Hash(); string(heard()) != string(hash[:]) {
 		t.Error("the node received another authority")
 	}
-	if _, err := c.Authorities.Rotate(t.Context()); err != nil {
+	if _, err := c.CARotation.Rotate(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if hash := c.authority.AuthorityHash(); string(heard()) != string(hash[:]) {
+	if hash := c.ca.Hash(); string(heard()) != string(hash[:]) {
 		t.Error("the node did not receive the new authority")
 	}
 }
@@ -195,7 +195,7 @@ func TestNodesReceiveTheIssuingAuthority(t *testing.T) {
 func TestAuditTrailHasRotationWithoutItsKey(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	ctx, _ := audit.Begin(context.WithoutCancel(t.Context()), "alice", "admin", "", "RotateAuthority")
-	status, err := c.Authorities.Rotate(ctx)
+	status, err := c.CARotation.Rotate(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	pair := certtest.New(t).Issue(t, "a.example.com")
 	d := deploy.Document{Data: []byte(secured), Files: map[string][]byte{"./cert.pem": pair.ChainPEM, "./key.pem": pair.KeyPEM, "ca.pem": pair.ChainPEM}}
-	if held := c.Revisions.HeldFiles([]string{"./cert.pem"}); len(held) > 0 {
+	if held := c.Revisions.StoredFiles([]string{"./cert.pem"}); len(held) > 0 {
 		t.Errorf("before the first apply %v are held", held)
 	}
 	result, s := apply(t, c, Document{Data: d.Data}, nil)
@@ -47,7 +47,7 @@ func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
 	if err != nil || len(diff.GetChanges()) > 0 || len(diff.GetProblems()) != 3 {
 		t.Errorf("the difference is %v, %v", diff, err)
 	}
-	if held := c.Revisions.HeldFiles([]string{"./key.pem", "other.pem", "ca.pem"}); !slices.Equal(held, []string{"./key.pem", "ca.pem"}) {
+	if held := c.Revisions.StoredFiles([]string{"./key.pem", "other.pem", "ca.pem"}); !slices.Equal(held, []string{"./key.pem", "ca.pem"}) {
 		t.Errorf("held are %v", held)
 	}
 

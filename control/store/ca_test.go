@@ -25,7 +25,7 @@ func TestAuthoritiesReplaceOnlyTheExpectedOnes(t *testing.T) {
 	}
 	mustApply(t, s, setAuthorities(current[:], "new"))
 	again, err := readSnapshot(bytes.NewReader(written(t, s)), nil)
-	if err != nil || len(again.authorities) != 1 || string(again.authorities[0].Key) != "key of new" {
+	if err != nil || len(again.cas) != 1 || string(again.cas[0].Key) != "key of new" {
 		t.Errorf("restored: %v, %v", again, err)
 	}
 }
@@ -33,21 +33,21 @@ func TestAuthoritiesReplaceOnlyTheExpectedOnes(t *testing.T) {
 func TestAuthoritiesAreStoredEncrypted(t *testing.T) {
 	dir := t.TempDir()
 	s := openIn(t, dir)
-	if len(s.Authorities()) != 0 {
+	if len(s.CAs()) != 0 {
 		t.Fatal("there are some at the beginning")
 	}
-	first := []Authority{{[]byte("new"), []byte("key of new")}, {[]byte("old"), []byte("key of old")}}
-	if err := s.SetAuthorities(t.Context(), first, nil); err != nil {
+	first := []CA{{[]byte("new"), []byte("key of new")}, {[]byte("old"), []byte("key of old")}}
+	if err := s.SetCAs(t.Context(), first, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.SetAuthorities(t.Context(), first[:1], nil); !errors.Is(err, ErrConflict) {
+	if err := s.SetCAs(t.Context(), first[:1], nil); !errors.Is(err, ErrConflict) {
 		t.Errorf("got %v", err)
 	}
-	if err := s.SetAuthorities(t.Context(), first[:1], s.Authorities()); err != nil {
+	if err := s.SetCAs(t.Context(), first[:1], s.CAs()); err != nil {
 		t.Fatal(err)
 	}
 	closeStore(t, s)
-	if got := openIn(t, dir).Authorities(); len(got) != 1 || string(got[0].Certificate) != "new" {
+	if got := openIn(t, dir).CAs(); len(got) != 1 || string(got[0].Certificate) != "new" {
 		t.Errorf("got %q", got)
 	}
 }

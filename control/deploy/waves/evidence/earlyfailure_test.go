@@ -36,9 +36,9 @@ func TestAPauseOfGoodRequestsIsNoFailure(t *testing.T) {
 		"they fail everywhere":            {count(10, 10), count(20, 18), count(10, 0), false},
 		"they always failed on the node":  {count(10, 10), count(20, 0), count(10, 9), false},
 	} {
-		var s start
+		var s earlyCounts
 		for range outrightLooks { // half of the traffic of the others is expected
-			s.add(&look{updated: half(test.updated), others: half(test.others), usual: half(test.usual), volume: 1}, &history{volume: 2})
+			s.add(&observation{updated: half(test.updated), others: half(test.others), usual: half(test.usual), volume: 1}, &history{volume: 2})
 		}
 		if got := s.failsOutright(Errors); got != test.want {
 			t.Errorf("%s: got %t", name, got)
@@ -47,9 +47,9 @@ func TestAPauseOfGoodRequestsIsNoFailure(t *testing.T) {
 }
 
 func TestAScannerOfAQuietNodeIsNoFailure(t *testing.T) {
-	var s start
+	var s earlyCounts
 	for second := range 10 {
-		l := look{others: count(4, 0), volume: 1}
+		l := observation{others: count(4, 0), volume: 1}
 		if second < 3 {
 			l.updated, l.usual = count(10, 10), count(10, 1)
 		}

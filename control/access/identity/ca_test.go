@@ -16,7 +16,7 @@ type clock struct{ now time.Time }
 
 func (c *clock) Now() time.Time { return c.now }
 
-func open(t testing.TB, dir string) *Authority {
+func open(t testing.TB, dir string) *CA {
 	t.Helper()
 	a, err := Open(Options{Dir: dir})
 	if err != nil {
@@ -193,7 +193,7 @@ func TestOnlyValidGossipKeysAreStored(t *testing.T) {
 			t.Errorf("%s: taken", name)
 		}
 	}
-	for _, now := range []*Authority{a, open(t, dir)} {
+	for _, now := range []*CA{a, open(t, dir)} {
 		if !slices.EqualFunc(now.GossipKeys(), next, bytes.Equal) {
 			t.Errorf("there are %d keys, or others", len(now.GossipKeys()))
 		}

@@ -28,7 +28,7 @@ type waveOnDisk struct {
 
 func newWaveOnDisk(t *testing.T) *waveOnDisk {
 	t.Helper()
-	w := &waveOnDisk{dir: t.TempDir(), verdict: verdictOf(evidence.TooLittle, "")}
+	w := &waveOnDisk{dir: t.TempDir(), verdict: verdictOf(evidence.Inconclusive, "")}
 	w.nodes = []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
 	w.start(t)
 	t.Cleanup(func() {
@@ -205,7 +205,7 @@ func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 // pyservectl repeats a rollback if the leader changes during the call, as it does when the leader's disk fills up.
 func TestRepeatedRollbackEndsOnlyTheRollout(t *testing.T) {
 	t.Parallel()
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
 	mustApply(t, c, document(2))
 	result, _ := apply(t, c, document(3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true})
 	checkOutcome(t, result, detached, 2, "")

@@ -6,24 +6,24 @@ import (
 	"time"
 )
 
-// writeChunk is how much movingConn writes at once. A write of this size that takes rpcTimeout means a broken link.
+// writeChunk is how much progressConn writes at once. A write of this size that takes rpcTimeout means a broken link.
 const writeChunk = 64 << 10
 
-// movingConn extends its deadline while bytes move. raft sets one deadline for a whole call, so an entry that takes
+// progressConn extends its deadline while bytes move. raft sets one deadline for a whole call, so an entry that takes
 // longer over a slow link would be sent again and again, and no later entry would follow it.
-type movingConn struct {
+type progressConn struct {
 	net.Conn
 	deadline atomic.Pointer[time.Time] // as raft set it, with the monotonic clock: a jump of the wall clock changes nothing
 }
 
 // SetDeadline implements net.Conn.
-func (c *movingConn) SetDeadline(t time.Time) error {
+func (c *progressConn) SetDeadline(t time.Time) error {
 	c.deadline.Store(&t)
 	return c.Conn.SetDeadline(t)
 }
 
 // extend never shortens the deadline: raft allows more time for a snapshot, which the receiver also has to load.
-func (c *movingConn) extend() error {
+func (c *progressConn) extend() error {
 	set := c.deadline.Load()
 	if set == nil || set.IsZero() {
 		return nil
@@ -35,7 +35,7 @@ func (c *movingConn) extend() error {
 }
 
 // Write implements net.Conn.
-func (c *movingConn) Write(p []byte) (written int, err error) {
+func (c *progressConn) Write(p []byte) (written int, err error) {
 	for {
 		n, err := c.Conn.Write(p[:min(len(p), writeChunk)])
 		written, p = written+n, p[n:]
@@ -49,7 +49,7 @@ func (c *movingConn) Write(p []byte) (written int, err error) {
 }
 
 // Read implements net.Conn.
-func (c *movingConn) Read(p []byte) (int, error) {
+func (c *progressConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if err == nil {
 		err = c.extend()

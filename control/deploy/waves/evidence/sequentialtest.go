@@ -2,12 +2,12 @@ package evidence
 
 import "math"
 
-// wager tests whether a share is larger than expected, and may be looked at after every observation. It bets on the next observation: if
+// sequentialTest tests whether a share is larger than expected, and may be looked at after every observation. It bets on the next observation: if
 // the share is as expected or smaller, no strategy gains on average, and the capital reaches n times the deposits with a probability of
 // at most 1/n, ever (Ville's inequality). This needs no assumption about the distribution or about requests of one observation, which
 // may fail together. References: Shafer, "Testing by betting"; Waudby-Smith and Ramdas, "Estimating means of bounded random variables
 // by betting".
-type wager struct {
+type sequentialTest struct {
 	capital [len(stakes)]float64
 	reserve float64 // not bet yet
 }
@@ -22,10 +22,10 @@ const (
 	maxCapital = 1e100
 )
 
-func newWager() wager { return wager{reserve: 1} }
+func newSequentialTest() sequentialTest { return sequentialTest{reserve: 1} }
 
 // deposit bets half of the reserve from now on. Capital that was lost in one wave does not delay the verdict in the next one.
-func (w *wager) deposit() {
+func (w *sequentialTest) deposit() {
 	w.reserve /= 2
 	for i := range w.capital {
 		w.capital[i] += w.reserve / float64(len(stakes))
@@ -33,7 +33,7 @@ func (w *wager) deposit() {
 }
 
 // observe bets that the observed share, between 0 and 1, is larger than expected.
-func (w *wager) observe(share, expected float64) {
+func (w *sequentialTest) observe(share, expected float64) {
 	for i, stake := range stakes {
 		w.capital[i] = min(w.capital[i]*gain(stake, share, expected), maxCapital)
 	}
@@ -43,7 +43,7 @@ func gain(stake, share, expected float64) float64 {
 	return min(1+stake*(share/expected-1), maxGain)
 }
 
-func (w *wager) total() float64 {
+func (w *sequentialTest) total() float64 {
 	sum := w.reserve
 	for _, c := range w.capital {
 		sum += c

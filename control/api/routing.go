@@ -97,8 +97,8 @@ var servedBy = map[string]server{
 	operatorv1.Access_Restore_FullMethodName:          leaderOnly,
 }
 
-// endless are the methods whose responses do not end.
-var endless = map[string]bool{
+// longRunning are the methods whose responses do not end.
+var longRunning = map[string]bool{
 	operatorv1.Operator_WatchStatus_FullMethodName: true,
 	operatorv1.Operator_WatchEvents_FullMethodName: true,
 }

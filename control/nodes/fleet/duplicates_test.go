@@ -23,7 +23,7 @@ func connectCopy(f *Fleet) error {
 // Without this, a copy would become the node as soon as the node restarts.
 func TestCopyDoesNotReplaceARestartingNode(t *testing.T) {
 	vacant := false
-	withFleet(t, Options{Vacant: func(string) bool { return vacant }}, func(t *testing.T, f *Fleet) {
+	withFleet(t, Options{Replaceable: func(string) bool { return vacant }}, func(t *testing.T, f *Fleet) {
 		if err := connectCopy(f); !errors.Is(err, ErrDuplicateIdentity) {
 			t.Errorf("while the node restarts, the copy's stream ended with %v", err)
 		}
@@ -41,14 +41,14 @@ func TestCopyIsReportedWhileItTries(t *testing.T) {
 			connectCopy(f)
 			advance(copyMemory / 2)
 		}
-		if _, known := f.Copies()["a"]; !known {
+		if _, known := f.DuplicateIdentities()["a"]; !known {
 			t.Error("the copy is not reported")
 		}
 		advance(copyMemory)
 		if recent, _ := events.Recent(10); len(recent) != 1 || recent[0].Kind != journal.NodeCopied {
 			t.Errorf("the events are %v, want one for the copy", recent)
 		}
-		if copies := f.Copies(); len(copies) > 0 {
+		if copies := f.DuplicateIdentities(); len(copies) > 0 {
 			t.Errorf("long after its last attempt, the copies are %v", copies)
 		}
 	})
@@ -58,7 +58,7 @@ func TestLeaderReportsCopiesAtFollowers(t *testing.T) {
 	withFollower(t, func(t *testing.T, leader, follower *Fleet, _ *link) {
 		connectCopy(follower)
 		advance(2 * heartbeatInterval)
-		if _, known := leader.Copies()["a"]; !known {
+		if _, known := leader.DuplicateIdentities()["a"]; !known {
 			t.Error("the leader does not know of the copy")
 		}
 	})

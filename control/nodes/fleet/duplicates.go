@@ -55,20 +55,20 @@ func (f *Fleet) addCopy(c copies, name, address string) {
 	if !c.add(name, address, f.options.Now()) {
 		return
 	}
-	f.options.Journal.Add(journal.NodeCopied, name, CopyNote(address))
+	f.options.Journal.Add(journal.NodeCopied, name, DuplicateNote(address))
 	f.notify()
 }
 
-// CopyNote describes the second process at an address.
-func CopyNote(address string) string {
+// DuplicateNote describes the second process at an address.
+func DuplicateNote(address string) string {
 	if address == "" {
 		address = "another address"
 	}
 	return "a second process uses its identity, at " + address + ": its data directory was copied; that process is not ready"
 }
 
-// Copies returns the copied identities: the address of the second process by the node's name.
-func (f *Fleet) Copies() map[string]string {
+// DuplicateIdentities returns the copied identities: the address of the second process by the node's name.
+func (f *Fleet) DuplicateIdentities() map[string]string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	out := map[string]string{}

@@ -20,7 +20,7 @@ func TestHistoryKeepsRolledBackRevisions(t *testing.T) {
 	}
 	checkOutcome(t, result, refused, 1, "revision 2 was rolled back")
 
-	verdict.Store(&evidence.Result{Verdict: evidence.TooLittle})
+	verdict.Store(&evidence.Result{Verdict: evidence.Inconclusive})
 	apply(t, c, document(1, 3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Message: "second", Detach: true})
 	if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); err != nil {
 		t.Fatal(err)

@@ -28,7 +28,7 @@ func checkAborted(t *testing.T, c *Control, nodes []*fleettest.Node) {
 }
 
 func TestRestoreEndsARolloutInWaves(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.TooLittle, ""))
+	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
 	backup := backupOf(t, c)
 	begin(t, c, nodes)
 	restoreFrom(t, c, backup)
@@ -36,7 +36,7 @@ func TestRestoreEndsARolloutInWaves(t *testing.T) {
 }
 
 func TestANewReleaseKeyEndsARolloutInWaves(t *testing.T) {
-	c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.TooLittle, "")))
+	c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, "")))
 	nodes := []*fleettest.Node{newTrustingNode("n1").Node, newTrustingNode("n2").Node}
 	join(t, c, nodes...)
 	mustApply(t, c, document(1))
@@ -59,7 +59,7 @@ func TestRestoreAfterARolledBackRolloutIsInTheJournal(t *testing.T) {
 }
 
 func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
-	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.TooLittle, ""))
+	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
 	o.Members = func() []Member {
 		return []Member{{Name: "n1", State: "alive"}, {Name: "n2", State: "alive"}, {Name: "n3", State: "alive"}}
 	}
@@ -100,7 +100,7 @@ type interrupted struct {
 
 func startInterrupted(t *testing.T) *interrupted {
 	i := &interrupted{options: optionsFor(t.TempDir()), nodes: []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}}
-	i.Control = run(t, judged(i.options, verdictOf(evidence.TooLittle, "")))
+	i.Control = run(t, judged(i.options, verdictOf(evidence.Inconclusive, "")))
 	for _, n := range i.nodes {
 		n.Connect(serving(i.Control, enrol(t, i.Control, n.Name)))
 	}
@@ -146,7 +146,7 @@ func TestForceSingleEndsARolloutInWaves(t *testing.T) {
 	begin(t, i.Control, i.nodes)
 	o := i.options
 	o.Replication.ForceSingle = true
-	i.restart(t, o, evidence.TooLittle)
+	i.restart(t, o, evidence.Inconclusive)
 	checkAborted(t, i.Control, i.nodes)
 }
 

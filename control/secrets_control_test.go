@@ -80,7 +80,7 @@ func TestSecretOfControlsIsKeptAndHidden(t *testing.T) {
 	}
 
 	// The document applies without the file.
-	if held := c.Revisions.HeldFiles([]string{"tsig.key"}); len(held) != 1 {
+	if held := c.Revisions.StoredFiles([]string{"tsig.key"}); len(held) != 1 {
 		t.Errorf("held are %v", held)
 	}
 	result, _ = apply(t, c, Document{Data: []byte(withRecords)}, nil)

@@ -63,7 +63,7 @@ func (e *enrollment) ProveToken(ctx context.Context, m *fleetv1.ProveTokenReques
 	if err != nil {
 		return nil, err
 	}
-	authority := e.control.AuthorityHash()
+	authority := e.control.CAHash()
 	response := &fleetv1.ProveTokenResponse{Proof: proof, Authority: authority[:]}
 	if kind == identity.TokenControl {
 		state, instance := e.control.BootstrapState()
@@ -188,7 +188,7 @@ func stateOf(ctx context.Context, token preshared.Token, address string) bootstr
 	m, err := token.Verify(ctx, address, dialer.Dial)
 	if err == nil {
 		return bootstrap.Peer{
-			Address: address, Name: m.GetName(), Instance: string(m.GetInstance()), State: states[m.GetState()], Authority: m.GetAuthority(),
+			Address: address, Name: m.GetName(), Instance: string(m.GetInstance()), State: states[m.GetState()], CAHash: m.GetAuthority(),
 		}
 	}
 	var network *net.OpError

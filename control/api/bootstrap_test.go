@@ -62,7 +62,7 @@ func TestStartingControlRespondsToItsPeersOnly(t *testing.T) {
 		t.Errorf("before the state is known: got %+v", p)
 	}
 	state.SetState(bootstrap.Joining)
-	if p := look(token); p.Err != nil || p.Name != "c1" || p.Instance != "instance" || p.State != bootstrap.Joining || len(p.Authority) > 0 {
+	if p := look(token); p.Err != nil || p.Name != "c1" || p.Instance != "instance" || p.State != bootstrap.Joining || len(p.CAHash) > 0 {
 		t.Errorf("got %+v", p)
 	}
 	var refused *preshared.RefusedError

@@ -33,7 +33,7 @@ type Issuer struct {
 }
 
 // issuers returns the authorities, newest first.
-func (a *Authority) issuers() []issuer {
+func (a *CA) issuers() []issuer {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	all := []issuer{{a.ca, a.caKey}}
@@ -44,32 +44,32 @@ func (a *Authority) issuers() []issuer {
 }
 
 // newest returns the issuer of the certificates of nodes and users.
-func (a *Authority) newest() issuer { return a.issuers()[0] }
+func (a *CA) newest() issuer { return a.issuers()[0] }
 
 // oldest returns the authority that issues control's own certificate. Every peer trusts it, including those that do not
 // know a newer one yet.
-func (a *Authority) oldest() issuer {
+func (a *CA) oldest() issuer {
 	all := a.issuers()
 	return all[len(all)-1]
 }
 
-// AuthorityHash returns the SHA-256 of the issuing authority's certificate, DER.
-func (a *Authority) AuthorityHash() [sha256.Size]byte {
+// Hash returns the SHA-256 of the issuing authority's certificate, DER.
+func (a *CA) Hash() [sha256.Size]byte {
 	return sha256.Sum256(a.newest().certificate.Raw)
 }
 
 // CertificateHash returns the SHA-256 of a certificate, DER.
 func CertificateHash(der []byte) [sha256.Size]byte { return sha256.Sum256(der) }
 
-// AuthorityExpires returns when the issuing authority expires.
-func (a *Authority) AuthorityExpires() time.Time { return a.newest().certificate.NotAfter }
+// Expires returns when the issuing authority expires.
+func (a *CA) Expires() time.Time { return a.newest().certificate.NotAfter }
 
-// AuthoritySince returns when the issuing authority was created. All users' certificates by it were issued then or later, and
+// Created returns when the issuing authority was created. All users' certificates by it were issued then or later, and
 // all by its predecessors before.
-func (a *Authority) AuthoritySince() time.Time { return IssuedAt(a.newest().certificate) }
+func (a *CA) Created() time.Time { return IssuedAt(a.newest().certificate) }
 
-// CACertificates returns the trusted authorities of this cluster, DER, newest first.
-func (a *Authority) CACertificates() [][]byte {
+// Certificates returns the trusted authorities of this cluster, DER, newest first.
+func (a *CA) Certificates() [][]byte {
 	var out [][]byte
 	for _, i := range a.issuers() {
 		out = append(out, i.certificate.Raw)
@@ -77,7 +77,7 @@ func (a *Authority) CACertificates() [][]byte {
 	return out
 }
 
-func (a *Authority) pool() *x509.CertPool {
+func (a *CA) pool() *x509.CertPool {
 	pool := x509.NewCertPool()
 	for _, i := range a.issuers() {
 		pool.AddCert(i.certificate)
@@ -85,9 +85,9 @@ func (a *Authority) pool() *x509.CertPool {
 	return pool
 }
 
-// NewIssuer creates a new authority for the cluster. [Authority.Install] puts it to use. after is when the last user's
-// certificate was issued: see [Authority.AuthoritySince].
-func (a *Authority) NewIssuer(after time.Time) (Issuer, error) {
+// NewIssuer creates a new authority for the cluster. [CA.Install] puts it to use. after is when the last user's
+// certificate was issued: see [CA.Created].
+func (a *CA) NewIssuer(after time.Time) (Issuer, error) {
 	made, err := a.makeIssuer(after)
 	if err != nil {
 		return Issuer{}, fmt.Errorf("make an authority: %w", err)
@@ -95,12 +95,12 @@ func (a *Authority) NewIssuer(after time.Time) (Issuer, error) {
 	return made.export()
 }
 
-func (a *Authority) makeIssuer(after time.Time) (issuer, error) {
+func (a *CA) makeIssuer(after time.Time) (issuer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return issuer{}, err
 	}
-	template := a.template(pkix.Name{CommonName: authorityName(a.clusterID)}, authorityLifetime, time.Time{})
+	template := a.template(pkix.Name{CommonName: caName(a.clusterID)}, authorityLifetime, time.Time{})
 	if least := after.Add(time.Second - backdate); template.NotBefore.Before(least) {
 		template.NotBefore = least // certificates have whole seconds
 	}
@@ -123,8 +123,8 @@ func (i issuer) export() (Issuer, error) {
 	return Issuer{Certificate: i.certificate.Raw, Key: key}, nil
 }
 
-// Issuers returns the authorities, newest first, for [Authority.Install] on another control.
-func (a *Authority) Issuers() ([]Issuer, error) {
+// Issuers returns the authorities, newest first, for [CA.Install] on another control.
+func (a *CA) Issuers() ([]Issuer, error) {
 	var out []Issuer
 	for _, i := range a.issuers() {
 		exported, err := i.export()
@@ -138,7 +138,7 @@ func (a *Authority) Issuers() ([]Issuer, error) {
 
 // Install replaces the authorities, on disk first. all is ordered newest first: one authority, or two during a
 // rotation. After an error nothing has changed.
-func (a *Authority) Install(all []Issuer) error {
+func (a *CA) Install(all []Issuer) error {
 	next := make([]issuer, 0, len(all))
 	for _, raw := range all {
 		i, err := parseIssuer(raw, a.clusterID)
@@ -163,7 +163,7 @@ func shortHash(der []byte) string {
 	return hex.EncodeToString(sum[:6])
 }
 
-func (a *Authority) setIssuers(next []issuer) {
+func (a *CA) setIssuers(next []issuer) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.ca, a.caKey, a.previous = next[0].certificate, next[0].key, nil
@@ -174,7 +174,7 @@ func (a *Authority) setIssuers(next []issuer) {
 
 // saveIssuers writes the authorities to their two files. At every moment there is a key for each certificate, so the
 // identity loads even after a crash in between.
-func (a *Authority) saveIssuers(next []issuer) error {
+func (a *CA) saveIssuers(next []issuer) error {
 	for _, step := range []struct {
 		file string
 		all  []issuer
@@ -207,7 +207,7 @@ func encodeIssuers(all []issuer) (crt, key []byte, err error) {
 }
 
 func parseIssuer(raw Issuer, clusterID string) (issuer, error) {
-	certificate, err := parseAuthority(raw.Certificate, clusterID)
+	certificate, err := parseCA(raw.Certificate, clusterID)
 	if err != nil {
 		return issuer{}, err
 	}
@@ -221,12 +221,12 @@ func parseIssuer(raw Issuer, clusterID string) (issuer, error) {
 	return issuer{certificate, key}, nil
 }
 
-func parseAuthority(der []byte, clusterID string) (*x509.Certificate, error) {
+func parseCA(der []byte, clusterID string) (*x509.Certificate, error) {
 	certificate, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, err
 	}
-	if want := authorityName(clusterID); certificate.Subject.CommonName != want {
+	if want := caName(clusterID); certificate.Subject.CommonName != want {
 		return nil, fmt.Errorf("it is the certificate of %q, not of %q", certificate.Subject.CommonName, want)
 	}
 	if !certificate.IsCA {
@@ -255,11 +255,11 @@ func crossSign(subject, by issuer) ([]byte, error) {
 
 // Repin replaces the authority hash in a token by that of the issuing authority, and reports whether the token changed.
 // The secret stays the same, so control accepts both.
-func (a *Authority) Repin(token string) (string, bool) {
+func (a *CA) Repin(token string) (string, bool) {
 	if _, _, _, err := parseToken(token); err != nil {
 		return token, false
 	}
-	hash := a.AuthorityHash()
+	hash := a.Hash()
 	parts := strings.Split(token, ".")
 	parts[3] = hex.EncodeToString(hash[:])
 	pinned := strings.Join(parts, ".")
