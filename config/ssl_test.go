@@ -124,7 +124,8 @@ func TestRenegotiationIsStoredUnlessDefault(t *testing.T) {
 		certificate + "renegotiation: true": "unset", certificate + "renegotiation: false": "false",
 	} {
 		got := "unset"
-		if r := mustParse(t, routeEntry("{port: 443, ssl: true, tls: {"+settings+"}}"), files).Pools["/"].Tls.Renegotiation; r != nil {
+		parsed := mustParse(t, routeEntry("{port: 443, ssl: true, tls: {"+settings+"}}"), files)
+		if r := parsed.Pools["/"].Tls.Renegotiation; r != nil {
 			got = strconv.FormatBool(*r)
 		}
 		if got != want {

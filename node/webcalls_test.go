@@ -203,7 +203,8 @@ func TestLongCallsWithoutALength(t *testing.T) {
 func TestLongUnaryResponseKeepsTrailers(t *testing.T) {
 	port, _ := grpcBackend(t, new(calls), 0)
 	request := framed(t, &grpc_testing.SimpleRequest{Payload: payload(1 << 20)})[5:]
-	r, _ := webCall(t, newWebNode(t, Options{}, port, nil), "POST", "UnaryCall", "application/proto", bytes.NewReader(request), "Echo-Bin", "AP8")
+	n := newWebNode(t, Options{}, port, nil)
+	r, _ := webCall(t, n, "POST", "UnaryCall", "application/proto", bytes.NewReader(request), "Echo-Bin", "AP8")
 	if got := r.Header.Get("Trailer-Echo-Bin"); got != "AP8" {
 		t.Errorf("Trailer-Echo-Bin is %q, want AP8", got)
 	}

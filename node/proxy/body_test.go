@@ -144,7 +144,8 @@ func TestForbiddenTrailersAreDropped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := strings.Replace(dropped, "Connection: close\r\nUpgrade: x\r\nX-Named: 1\r\n", "", 1) + "X-Kept: 2\r\n\r\n"; trailers != want {
+	const hopByHop = "Connection: close\r\nUpgrade: x\r\nX-Named: 1\r\n"
+	if want := strings.Replace(dropped, hopByHop, "", 1) + "X-Kept: 2\r\n\r\n"; trailers != want {
 		t.Errorf("the client received the trailers %q, want %q", trailers, want)
 	}
 	if trailers, want := <-got, "Via: 1.0 fred\r\nX-Kept: 1\r\n\r\n"; trailers != want {

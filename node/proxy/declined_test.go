@@ -124,11 +124,13 @@ func TestDeclinedRequests(t *testing.T) {
 	}{
 		"REFUSED_STREAM for a while": {nil, until(5*time.Second, refuseStream), 204, 5 * time.Second, 25},
 		"GOAWAY for a while":         {nil, until(5*time.Second, goAway), 204, 5 * time.Second, 25},
-		"beyond the retry policy":    {&resourcev1.Retries{Attempts: 1}, until(5*time.Second, refuseStream), 204, 5 * time.Second, 25},
-		"REFUSED_STREAM forever":     {nil, refuseStream, 504, 10 * time.Second, 35},
-		"GOAWAY forever":             {nil, goAway, 504, 10 * time.Second, 35},
-		"retries are off":            {&resourcev1.Retries{}, refuseStream, 502, 0, 1},
-		"GOAWAY with an error":       {nil, func(s backendStream) { s.WriteGoAway(0, http2.ErrCodeProtocol, nil) }, 502, 0, 4},
+		"beyond the retry policy": {
+			&resourcev1.Retries{Attempts: 1}, until(5*time.Second, refuseStream), 204, 5 * time.Second, 25,
+		},
+		"REFUSED_STREAM forever": {nil, refuseStream, 504, 10 * time.Second, 35},
+		"GOAWAY forever":         {nil, goAway, 504, 10 * time.Second, 35},
+		"retries are off":        {&resourcev1.Retries{}, refuseStream, 502, 0, 1},
+		"GOAWAY with an error":   {nil, func(s backendStream) { s.WriteGoAway(0, http2.ErrCodeProtocol, nil) }, 502, 0, 4},
 		"one connection refuses": {nil, func(s backendStream) {
 			if s.connection == 1 {
 				refuseStream(s)
@@ -140,7 +142,8 @@ func TestDeclinedRequests(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) {
 				var sends atomic.Int32
-				route := &resourcev1.Route{Retries: c.retries, Timeouts: &resourcev1.Timeouts{ResponseHeader: Seconds(10 * time.Second)}}
+				timeouts := &resourcev1.Timeouts{ResponseHeader: Seconds(10 * time.Second)}
+				route := &resourcev1.Route{Retries: c.retries, Timeouts: timeouts}
 				front := http2Front(t, route, func(s backendStream) {
 					sends.Add(1)
 					c.handle(s)

@@ -76,13 +76,16 @@ func TestCallIsSilentBeforeHeader(t *testing.T) {
 		"grpc-timeout":       {nil, callHead(grpc, timeout), 10 * time.Minute},
 		"gRPC-Web":           {nil, callHead("application/grpc-web", timeout), 10 * time.Minute},
 		"Connect":            {nil, callHead("application/proto", "Connect-Timeout-Ms: 600000\r\n"), 10 * time.Minute},
-		"response_header":    {&resourcev1.Timeouts{ResponseHeader: Seconds(2 * time.Minute)}, callHead(grpc, timeout), 2 * time.Minute},
-		"not a call":         {&resourcev1.Timeouts{Idle: Seconds(0)}, callHead("text/plain", timeout), time.Minute},
+		"response_header": {
+			&resourcev1.Timeouts{ResponseHeader: Seconds(2 * time.Minute)}, callHead(grpc, timeout), 2 * time.Minute,
+		},
+		"not a call": {&resourcev1.Timeouts{Idle: Seconds(0)}, callHead("text/plain", timeout), time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) {
 				begun := time.Now()
-				w := NewWire(t, pipeTo(t, http2Front(t, &resourcev1.Route{GrpcWeb: true, Timeouts: c.timeouts}, func(s backendStream) {
+				route := &resourcev1.Route{GrpcWeb: true, Timeouts: c.timeouts}
+				w := NewWire(t, pipeTo(t, http2Front(t, route, func(s backendStream) {
 					select {
 					case <-time.After(20 * time.Minute):
 						s.headers(true, ":status", "200", "content-type", grpc, "grpc-status", "0")

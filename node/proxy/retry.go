@@ -86,7 +86,8 @@ func (x *Exchange) canRepeat(f *Failure) bool {
 	case cause == deadline.CauseNone && x.canMoveUpload(f):
 		return true
 	case x.route.retries == nil:
-		return cause == deadline.CauseNone && (!x.upload.started || x.upload.kept.buffered() || f != nil && f.unsent && x.upload.kept.whole.Load())
+		return cause == deadline.CauseNone &&
+			(!x.upload.started || x.upload.kept.buffered() || f != nil && f.unsent && x.upload.kept.whole.Load())
 	case cause != deadline.CauseNone && cause != deadline.CauseTimeout, x.UploadTimer.Expired(), x.clock.Now() >= x.RequestEnd.Load():
 		return false
 	case !x.upload.started, x.upload.kept.buffered():

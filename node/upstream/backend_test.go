@@ -172,7 +172,8 @@ func TestClientCertificateIgnoresAcceptableCAs(t *testing.T) {
 	server, client := authority.Issue(t, "127.0.0.1"), authority.Issue(t, "proxy.example")
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		spec := serveTLS(t, &tls.Config{
-			Certificates: []tls.Certificate{server.TLS}, ClientAuth: tls.RequestClientCert, ClientCAs: advertised, MaxVersion: version,
+			Certificates: []tls.Certificate{server.TLS}, ClientAuth: tls.RequestClientCert, ClientCAs: advertised,
+			MaxVersion: version,
 		}, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, len(r.TLS.PeerCertificates) > 0) })
 		spec.TLS = &resourcev1.BackendTls{CaPem: authority.PEM, ChainPem: client.ChainPEM, KeyPem: client.KeyPEM}
 		if got := request(t, acquire(t, newRegistry(t, Options{}), spec), "/"); got != "true" {
@@ -191,7 +192,9 @@ func TestRenegotiation(t *testing.T) {
 		"default":            {&resourcev1.BackendTls{}, tls.RenegotiateNever},
 		"on":                 {&resourcev1.BackendTls{Renegotiation: new(true)}, tls.RenegotiateFreelyAsClient},
 		"client certificate": {&resourcev1.BackendTls{ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM}, tls.RenegotiateFreelyAsClient},
-		"off":                {&resourcev1.BackendTls{ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM, Renegotiation: new(false)}, tls.RenegotiateNever},
+		"off": {
+			&resourcev1.BackendTls{ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM, Renegotiation: new(false)}, tls.RenegotiateNever,
+		},
 	} {
 		config, err := parseTLS(c.settings)
 		if err != nil {

@@ -4,6 +4,6 @@
 // It changes framing, header fields, statuses and errors. Messages pass unchanged, because the package does not know their
 // types. It does not choose a backend, and has no timeouts or policy.
 //
-// Order of calls: [Of] and [Check] for a request, then [NewConn] for the connection of each attempt. [ErrorResponse] creates the proxy's own error
-// responses.
+// Order of calls: [Of] and [Check] for a request, then [NewConn] for the connection of each attempt.
+// [ErrorResponse] creates the proxy's error responses.
 package grpcweb

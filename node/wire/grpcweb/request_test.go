@@ -188,7 +188,8 @@ func TestForwardedTimeoutDoesNotEndEarly(t *testing.T) {
 }
 
 func TestEmptyUnaryBodyIsNotCompressed(t *testing.T) {
-	text := lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/proto", "Content-Encoding: gzip", "Content-Length: 0", "")
+	text := lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/proto",
+		"Content-Encoding: gzip", "Content-Length: 0", "")
 	got, err := translateRequest(text, Unary, len(text))
 	if want := framed(0, ""); err != nil || !strings.HasSuffix(got, want) {
 		t.Errorf("got %q, %v; want the body %q", got, err, want)

@@ -90,7 +90,8 @@ func TestResponses(t *testing.T) {
 		"stream, an error": {stream, refusal("grpc-status: 7"),
 			lines("HTTP/1.1 200 OK", "Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") +
 				chunks(framed(2, `{"error":{"code":"permission_denied"}}`))},
-		"gRPC-Web, trailers only": {web, refusal("grpc-status: 5", "x-m: 1", "set-cookie: a=1", "date: d", "access-control-allow-origin: *"),
+		"gRPC-Web, trailers only": {web,
+			refusal("grpc-status: 5", "x-m: 1", "set-cookie: a=1", "date: d", "access-control-allow-origin: *"),
 			lines("HTTP/1.1 200 OK", "set-cookie: a=1", "date: d", "access-control-allow-origin: *",
 				"Content-Type: application/grpc-web+proto", "Transfer-Encoding: chunked", "") +
 				chunks(framed(0x80, "grpc-status: 5\r\nx-m: 1\r\nset-cookie: a=1\r\n"))},
@@ -145,10 +146,11 @@ func TestStreamInPieces(t *testing.T) {
 		}
 		got, err := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(string(out) + "0\r\n\r\n")))
 		if err != nil || string(got) != messages {
-			t.Errorf("pieces of %d: got %d bytes, %v; want the %d bytes of the complete messages", piece, len(got), err, len(messages))
+			t.Errorf("pieces of %d: got %d bytes, %v; want %d bytes", piece, len(got), err, len(messages))
 		}
 	}
-	if _, err := translateResponse(reply(long[:100], "grpc-status: 14"), request{protocol: Web}, 1000); !errors.Is(err, errPartialMessage) {
+	_, err := translateResponse(reply(long[:100], "grpc-status: 14"), request{protocol: Web}, 1000)
+	if !errors.Is(err, errPartialMessage) {
 		t.Errorf("a status within a long message: got %v, want %v", err, errPartialMessage)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxHeld is the longest message of a unary response, in bytes, that always waits for the status of the call. The HTTP status and the trailers of Connect
-// precede the message, and those of gRPC follow it. Conn.MayHold decides for longer messages.
+// maxHeld is the longest message of a unary response, in bytes, that always waits for the status of the call.
+// Connect sends the status and trailers before the message, gRPC after it. Conn.MayHold decides for longer messages.
 const maxHeld = 256 << 10
 
 var errLateStatus = errors.New("the backend reported an error after a long message of a unary call, which the client has got already")
