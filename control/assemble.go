@@ -6,6 +6,8 @@ import (
 	"github.com/pyserve/pyserve/control/status"
 
 	"github.com/pyserve/pyserve/control/access"
+	"github.com/pyserve/pyserve/control/certs"
+	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -102,24 +104,32 @@ func (c *Control) assembleAccess() {
 }
 
 func (c *Control) assembleCerts() {
+	o := c.certsOptions()
+	c.Issued = nodes.NewDelivery(c.store, c.fleet, c.presence,
+		acme.CertificatePrefix, acme.ChallengePrefix, deploy.DrainedPrefix, deploy.MaintenancePrefix)
+	c.dnsPublisher = certs.NewDNSPublisher(o)
+	c.Issuer = certs.NewIssuer(o, c.Issued, c.dnsPublisher)
+	c.Certificates = certs.NewInventory(o, c.Issuer)
+}
+
+func (c *Control) certsOptions() certs.Options {
 	o := c.options
-	c.Issued = &Issued{store: c.store, fleet: c.fleet, presence: c.presence}
-	providers := &dnsProviders{o.DNSHook, c.Revisions.Secret}
-	c.nodeRecords = &nodeRecords{
-		store: c.store, fleet: c.fleet, presence: c.presence, members: o.Members, provider: providers.open, journal: c.Journal, logger: o.Logger, now: o.Now,
+	co := certs.Options{
+		Store: c.store, Fleet: c.fleet, Presence: c.presence, Revisions: c.Revisions, Journal: c.Journal,
+		Members: o.Members, Version: o.Version, Logger: o.Logger, Now: o.Now,
 	}
-	c.Issuance = newIssuance(o, c.Issued, &Issuance{
-		store: c.store, presence: c.presence, revisions: c.Revisions, provider: providers.open, published: c.nodeRecords.Published, journal: c.Journal, logger: o.Logger,
-	})
-	c.Certificates = &Certificates{store: c.store, presence: c.presence, journal: c.Journal, now: o.Now, issuance: c.Issuance}
+	if o.DNSHook != nil { // a nil *Hook would make a non-nil Provider
+		co.DNSHook = o.DNSHook
+	}
+	return co
 }
 
 // certNotes returns the status notes about DNS records and certificates.
 func (c *Control) certNotes() (notes []string) {
-	if problem := c.nodeRecords.Problem(); problem != "" {
+	if problem := c.dnsPublisher.Problem(); problem != "" {
 		notes = append(notes, "DNS: "+problem)
 	}
-	if note := c.Certificates.note(); note != "" {
+	if note := c.Certificates.Note(); note != "" {
 		notes = append(notes, note)
 	}
 	return notes

@@ -28,6 +28,7 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
@@ -118,9 +119,9 @@ type Control struct {
 	Nodes        *nodes.Registry      // enrolment, streams, revocation
 	Drains       *nodes.Drains        // drain, undrain
 	OutOfService *deploy.OutOfService // backends and routes that operators have taken out of service
-	Issued       *Issued              // delivery of issued certificates and challenges
-	Certificates *Certificates        // which nodes serve them, and until when
-	Issuance     *Issuance            // certificates by ACME
+	Issued       *nodes.Delivery      // sends ACME certificates, challenges, drains and maintenance to nodes
+	Certificates *certs.Inventory     // lists the served certificates
+	Issuer       *certs.Issuer        // obtains and renews ACME certificates
 	Queries      *status.Queries      // explain, counters
 	Status       *status.Status       // of nodes, controls and backends
 	Backends     *status.Backends
@@ -144,13 +145,13 @@ type Control struct {
 	store   *store.Store
 	fleet   *fleet.Fleet
 
-	activator   *deploy.Activator
-	admin       *access.AdminContext
-	announcer   *replication.Announcer
-	epochs      *deploy.Epochs
-	presence    *nodes.Presence
-	nodeRecords *nodeRecords
-	rolloutLock *replication.Lock
+	activator    *deploy.Activator
+	admin        *access.AdminContext
+	announcer    *replication.Announcer
+	epochs       *deploy.Epochs
+	presence     *nodes.Presence
+	dnsPublisher *certs.DNSPublisher
+	rolloutLock  *replication.Lock
 
 	stopLoops context.CancelFunc
 	loops     sync.WaitGroup
@@ -195,7 +196,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	}
 	c.activator.FollowStore()
 	c.Waves.FollowStore()
-	c.Issued.followStore()
+	c.Issued.FollowStore()
 	loops, stop := context.WithCancel(context.Background())
 	c.stopLoops = stop
 	c.loops.Go(func() { c.followStore(loops, changed) })
@@ -207,9 +208,9 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.loops.Go(func() { c.GossipKeys.Run(loops) })
 	c.loops.Go(func() { c.ReleaseKeys.Run(loops) })
 	c.loops.Go(func() { c.SealKeys.Run(loops) })
-	c.loops.Go(func() { c.nodeRecords.run(loops) })
-	c.loops.Go(func() { c.Certificates.run(loops) })
-	c.loops.Go(func() { c.Issuance.run(loops) })
+	c.loops.Go(func() { c.dnsPublisher.Run(loops) })
+	c.loops.Go(func() { c.Certificates.Run(loops) })
+	c.loops.Go(func() { c.Issuer.Run(loops) })
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.Stop())
@@ -258,7 +259,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 			changed = c.store.Changed()
 			c.activator.FollowStore()
 			c.Waves.FollowStore()
-			c.Issued.followStore()
+			c.Issued.FollowStore()
 			c.Nodes.EndRevokedStreams()
 			c.Nodes.DropUnregistered()
 			c.Contexts.EndRevokedCalls()

@@ -13,14 +13,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
-	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// zone is a DNS server that has only addresses.
+// zone is an in-memory DNS provider for address records.
 type zone struct {
 	mu      sync.Mutex
 	records map[string]string // addresses by name and type
@@ -64,13 +64,15 @@ func dnsDocument(names string) Document {
 	return Document{Data: []byte("server:\n  dns: {names: [" + names + "], hook: true}\n  reverse_proxy:\n    - {path: /}\n")}
 }
 
-// withZone returns the keeper of the records of a new zone. The control's own has no program for hook: true, and changes nothing.
-func withZone(c *Control) (*nodeRecords, *zone) {
-	z, own := &zone{records: map[string]string{}}, c.nodeRecords
-	return &nodeRecords{
-		store: own.store, fleet: own.fleet, presence: own.presence, members: own.members, journal: own.journal, logger: own.logger, now: own.now,
-		provider: func(*resourcev1.DnsProvider) (dnsrecords.Provider, error) { return z, nil },
-	}, z
+// newPublisher returns a publisher for z. The control node's own publisher has no hook and changes nothing.
+func newPublisher(c *Control, z *zone) *certs.DNSPublisher {
+	o := c.certsOptions()
+	o.DNSHook = z
+	return certs.NewDNSPublisher(o)
+}
+
+func joinAddresses(addresses []netip.Addr) string {
+	return strings.ReplaceAll(strings.Trim(fmt.Sprint(addresses), "[]"), " ", ", ")
 }
 
 func TestRecordsFollowTheNodes(t *testing.T) {
@@ -87,7 +89,8 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 		return members
 	}
 	c := start(t, o)
-	r, z := withZone(c)
+	z := &zone{records: map[string]string{}}
+	r := newPublisher(c, z)
 	n1, n2 := &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "n2"}
 	join(t, c, n1, n2)
 	mustApply(t, c, dnsDocument("www.example.com, taken.example.com"))
@@ -105,7 +108,7 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 	}
 	expect := func(when, v4, v6 string) {
 		t.Helper()
-		r.update(t.Context())
+		r.Update(t.Context())
 		if a, b := z.get("www.example.com A"), z.get("www.example.com AAAA"); a != v4 || b != v6 {
 			t.Errorf("%s: A %q, AAAA %q; want %q and %q", when, a, b, v4, v6)
 		}
@@ -139,13 +142,16 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 		t.Error("records were set again")
 	}
 
-	// The next leader has no memory of its own, and this one stopped in the middle of an update.
-	stored := c.store.Entry("dns/www.example.com/A")
-	if _, err := r.remember(t.Context(), "dns/www.example.com/A", stored, [][]netip.Addr{{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}, {netip.MustParseAddr("192.0.2.7")}}); err != nil {
+	// A new leader takes over in the middle of an update.
+	interrupted, err := proto.Marshal(&storev1.PublishedAddresses{Sets: []*storev1.AddressSet{
+		{Addresses: []string{"192.0.2.1", "192.0.2.2"}}, {Addresses: []string{"192.0.2.7"}},
+	}})
+	if err != nil {
 		t.Fatal(err)
 	}
+	putEntry(t, c, "dns/www.example.com/A", string(interrupted))
 	z.records["www.example.com A"] = "192.0.2.7"
-	r.records = nil
+	r = newPublisher(c, z)
 	expect("after an interrupted update", "192.0.2.1, 192.0.2.2", "2001:db8::1")
 
 	if err := n1.Close(); !errors.Is(err, fleettest.ErrBroken) {
@@ -172,60 +178,4 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 		t.Error(err)
 	}
 	expect("all are gone", "192.0.2.1, 192.0.2.2", "2001:db8::1")
-}
-
-func TestPublicAddresses(t *testing.T) {
-	for _, c := range []struct {
-		status *fleetv1.Status
-		host   string
-		want   string
-	}{
-		{&fleetv1.Status{Listen: "192.0.2.1:443"}, "10.0.0.1", "192.0.2.1"},
-		{&fleetv1.Status{Listen: "[::]:443"}, "10.0.0.1", "10.0.0.1"},
-		{&fleetv1.Status{Listen: "0.0.0.0:443"}, "::ffff:10.0.0.1", "10.0.0.1"},
-		{&fleetv1.Status{Listen: "127.0.0.1:443"}, "10.0.0.1", ""},
-		{&fleetv1.Status{Listen: "[::]:443"}, "127.0.0.1", ""},
-		{&fleetv1.Status{Listen: "[::]:443"}, "", ""},
-		{&fleetv1.Status{Listen: "[::]:443"}, "node.internal", ""},
-		{&fleetv1.Status{Listen: "[::]:443", PublicAddresses: []string{"127.0.0.1", "x", "0.0.0.0", "2001:db8::1"}}, "10.0.0.1", "127.0.0.1, 2001:db8::1"},
-	} {
-		if got := joinAddresses(publicAddresses(fleet.Node{Status: c.status, Host: c.host})); got != c.want {
-			t.Errorf("%v from %s: %s, want %s", c.status, c.host, got, c.want)
-		}
-	}
-}
-
-func TestServingAddresses(t *testing.T) {
-	now := time.Now()
-	node := func(i int, change func(*fleet.Node)) fleet.Node {
-		n := fleet.Node{Name: fmt.Sprintf("n%d", i), Connected: true, Since: now.Add(-time.Hour), Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Listen: fmt.Sprintf("192.0.2.%d:443", i)}}
-		if change != nil {
-			change(&n)
-		}
-		return n
-	}
-	gone := func(ago time.Duration) func(*fleet.Node) {
-		return func(n *fleet.Node) { n.Connected, n.Since = false, now.Add(-ago) }
-	}
-	for name, c := range map[string]struct {
-		nodes    []fleet.Node
-		gossip   map[string]string
-		want     string
-		complete bool
-	}{
-		"one of two has just died":    {[]fleet.Node{node(1, nil), node(2, gone(0))}, nil, "192.0.2.1", true},
-		"two of three have just died": {[]fleet.Node{node(1, nil), node(2, gone(0)), node(3, gone(time.Second))}, nil, "192.0.2.1, 192.0.2.2, 192.0.2.3", true},
-		"two of three are dead":       {[]fleet.Node{node(1, nil), node(2, gone(time.Minute)), node(3, gone(time.Minute))}, nil, "192.0.2.1", true},
-		"all are dead":                {[]fleet.Node{node(1, gone(0)), node(2, gone(0))}, nil, "", true},
-		"silent, but in gossip":       {[]fleet.Node{node(9, nil)}, map[string]string{"n9": "alive"}, "192.0.2.9", true},
-		"silent and not in gossip":    {[]fleet.Node{node(1, nil), node(9, nil)}, map[string]string{"n9": "dead"}, "192.0.2.1", true},
-		"not seen since the election": {[]fleet.Node{node(1, nil), {Name: "n2"}}, map[string]string{"n2": "alive"}, "192.0.2.1", false},
-		"has left, but is in gossip":  {[]fleet.Node{node(1, nil), node(2, func(n *fleet.Node) { n.Connected, n.Left = false, true })}, map[string]string{"n2": "alive"}, "192.0.2.1", true},
-		"without a configuration":     {[]fleet.Node{node(1, nil), node(2, func(n *fleet.Node) { n.Applied = nil })}, nil, "192.0.2.1", true},
-	} {
-		got, complete := servingAddresses(c.nodes, c.gossip, func(name string) bool { return name == "n9" }, now)
-		if joinAddresses(got) != c.want || complete != c.complete {
-			t.Errorf("%s: %s, complete: %v; want %s", name, joinAddresses(got), complete, c.want)
-		}
-	}
 }

@@ -12,7 +12,7 @@ func (o *operator) RenewCertificate(
 	ctx context.Context, request *operatorv1.RenewCertificateRequest,
 ) (*operatorv1.RenewCertificateResponse, error) {
 	audit.Describe(ctx, "certificate %.300q", request.GetName())
-	if err := o.control.Issuance.Renew(ctx, request.GetName()); err != nil {
+	if err := o.control.Issuer.Renew(ctx, request.GetName()); err != nil {
 		return nil, err
 	}
 	return &operatorv1.RenewCertificateResponse{}, nil

@@ -1,4 +1,4 @@
-package control
+package certs
 
 import (
 	"crypto/sha256"
@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-func TestSettingsOfTheEngine(t *testing.T) {
+func TestSettingsOf(t *testing.T) {
 	key := []byte("zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W==\n")
 	sum := sha256.Sum256(key)
 	r := &config.Resources{

@@ -1,4 +1,4 @@
-package control
+package certs
 
 import (
 	"net"
@@ -12,15 +12,17 @@ import (
 // maxPublicAddresses bounds how many addresses of one node are published.
 const maxPublicAddresses = 16
 
-// lossConfirmation is how long the loss of most nodes must last before their records are removed: it may be this control that is cut off, and
-// the few nodes that are left would get all clients.
+// lossConfirmation delays removing the records when most nodes disappear at once. The leader itself may be cut off,
+// and the few remaining nodes would get all clients.
 const lossConfirmation = 15 * time.Second
 
-// servingAddresses returns the public addresses of the nodes that serve clients, sorted. gossip has the state of each node as gossip sees
-// it, and silent reports whether a connected node sends nothing.
+// servingAddresses returns the public addresses of the serving nodes, sorted. gossip maps a node to its gossip state,
+// and silent reports whether a connected node has stopped sending.
 //
-// A node without a stream serves as long as gossip sees it: it only lost control. If its address is unknown, complete is false.
-func servingAddresses(nodes []fleet.Node, gossip map[string]string, silent func(name string) bool, now time.Time) (addresses []netip.Addr, complete bool) {
+// A disconnected node counts as serving while gossip sees it. If its address is unknown, complete is false.
+func servingAddresses(
+	nodes []fleet.Node, gossip map[string]string, silent func(name string) bool, now time.Time,
+) (addresses []netip.Addr, complete bool) {
 	complete = true
 	var lost []netip.Addr // of the nodes that have just disappeared
 	serving, lostNodes := 0, 0
@@ -46,11 +48,12 @@ func servingAddresses(nodes []fleet.Node, gossip map[string]string, silent func(
 	return slices.Compact(addresses), complete
 }
 
-// publicAddresses returns the addresses at which clients reach a node: those of its --public-address, or the one that it listens on, or the
-// one that it connects from if it listens on all. Without --public-address, loopback addresses are not published.
+// publicAddresses returns a node's --public-address, else its listen address, else the source address of its stream.
+// Loopback addresses are published only if they are explicit.
 func publicAddresses(n fleet.Node) (out []netip.Addr) {
 	for _, text := range n.Status.GetPublicAddresses() {
-		if a, err := netip.ParseAddr(text); err == nil && !a.IsUnspecified() && !a.IsMulticast() && a.Zone() == "" && len(out) < maxPublicAddresses {
+		a, err := netip.ParseAddr(text)
+		if err == nil && !a.IsUnspecified() && !a.IsMulticast() && a.Zone() == "" && len(out) < maxPublicAddresses {
 			out = append(out, a.Unmap())
 		}
 	}

@@ -1,4 +1,4 @@
-package control
+package certs
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"log/slog"
 	"net/netip"
 	"slices"
 	"strings"
@@ -16,46 +15,41 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
-	"github.com/pyserve/pyserve/control/deploy"
-	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/store"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Issuance gets and renews certificates while this control leads, for the names of the active revision.
-type Issuance struct {
-	store     *store.Store
-	presence  *nodes.Presence
-	revisions *deploy.Revisions
-	provider  func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)
-	published func(name string) bool
-	journal   *journal.Journal
-	logger    *slog.Logger
-	engine    *acme.Engine
-	current   atomic.Pointer[revisionSettings]
+// leaderPoll is how often Run checks for leadership, which does not always come with a store change.
+const leaderPoll = time.Second
+
+// Issuer obtains and renews the ACME certificates of the active revision while this control node is the leader.
+type Issuer struct {
+	o       Options
+	engine  *acme.Engine
+	current atomic.Pointer[revisionSettings]
 }
 
-// revisionSettings are the settings of a revision. To find the names takes as long as there are routes.
+// revisionSettings caches a revision's settings, because finding the names scans all routes.
 type revisionSettings struct {
 	revision *store.Snapshot
 	settings acme.Settings
 }
 
-func newIssuance(o Options, issued *Issued, i *Issuance) *Issuance {
+// NewIssuer returns an idle issuer. Validation waits until delivery and publisher have made a name reachable.
+func NewIssuer(o Options, delivery *nodes.Delivery, publisher *DNSPublisher) *Issuer {
+	i := &Issuer{o: o}
 	i.engine = acme.New(acme.Options{
-		Store: entryStore{i.store}, Settings: i.settings, Changed: i.store.Changed, NodeAddresses: i.nodeAddresses, Published: i.published, Journal: i.journal,
-		Delivery:  func(key string) acme.Delivery { return acme.Delivery(issued.Progress(key)) },
-		UserAgent: "pyserve/" + o.Version, Logger: o.Logger, Now: o.Now,
+		Store: entryStore{o.Store}, Settings: i.settings, Changed: o.Store.Changed,
+		NodeAddresses: i.nodeAddresses, Published: publisher.Published,
+		Delivery:  func(key string) acme.Delivery { return acme.Delivery(delivery.Progress(key)) },
+		UserAgent: "pyserve/" + o.Version, Journal: o.Journal, Logger: o.Logger, Now: o.Now,
 	})
 	return i
 }
 
-// States returns where each name is on the way to its certificate. The leader knows more than other controls.
-func (i *Issuance) States() []acme.State { return i.engine.States() }
-
 // Renew starts a new order for a name without waiting for it. It fails with [acme.ErrNotManaged].
-func (i *Issuance) Renew(ctx context.Context, name string) error {
+func (i *Issuer) Renew(ctx context.Context, name string) error {
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	err := i.engine.Renew(ctx, name)
 	if !errors.Is(err, acme.ErrNotManaged) {
@@ -69,13 +63,13 @@ func (i *Issuance) Renew(ctx context.Context, name string) error {
 	return fmt.Errorf("%.300q: %w: %s", name, err, hint)
 }
 
-// run gets and renews certificates whenever this control leads, until ctx ends.
-func (i *Issuance) run(ctx context.Context) {
-	ticker := time.NewTicker(retryInterval) // a new leader is not always a change of the store
+// Run runs the ACME engine whenever this control node is the leader, until ctx is done.
+func (i *Issuer) Run(ctx context.Context) {
+	ticker := time.NewTicker(leaderPoll)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
-		// After an election, nodes reconnect first: they must be there to respond to the authority.
-		if i.store.IsLeader() && i.presence.NodeWait() <= 0 {
+		// After an election, wait for the nodes to reconnect: they respond to the challenges.
+		if i.o.Store.IsLeader() && i.o.Presence.NodeWait() <= 0 {
 			i.lead(ctx, ticker.C)
 		}
 		select {
@@ -85,16 +79,16 @@ func (i *Issuance) run(ctx context.Context) {
 	}
 }
 
-func (i *Issuance) lead(ctx context.Context, tick <-chan time.Time) {
+func (i *Issuer) lead(ctx context.Context, tick <-chan time.Time) {
 	ctx, stop := context.WithCancel(ctx)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		i.engine.Run(ctx)
 	}()
-	for i.store.IsLeader() && ctx.Err() == nil {
+	for i.o.Store.IsLeader() && ctx.Err() == nil {
 		select {
-		case <-i.store.Changed():
+		case <-i.o.Store.Changed():
 		case <-tick:
 		case <-ctx.Done():
 		}
@@ -103,9 +97,9 @@ func (i *Issuance) lead(ctx context.Context, tick <-chan time.Time) {
 	<-ended
 }
 
-// settings returns what the active revision asks for. It returns false if that is not known: certificates must not be removed then.
-func (i *Issuance) settings() (acme.Settings, bool) {
-	active := i.store.Active()
+// settings returns the active revision's settings, or false if they are unknown and no certificate may be removed.
+func (i *Issuer) settings() (acme.Settings, bool) {
+	active := i.o.Store.Active()
 	if active == nil {
 		return acme.Settings{}, false
 	}
@@ -114,12 +108,12 @@ func (i *Issuance) settings() (acme.Settings, bool) {
 	}
 	var s acme.Settings
 	if active.Bundle.Section(config.KindACME).Len() > 0 {
-		resources, err := i.revisions.Resources(active)
+		resources, err := i.o.Revisions.Resources(active)
 		if err != nil {
-			i.logger.Error("cannot read which names need a certificate", "error", err)
+			i.o.Logger.Error("cannot read the ACME settings of the active revision; certificates are not renewed", "error", err)
 			return acme.Settings{}, false
 		}
-		s = settingsOf(resources, i.provider)
+		s = settingsOf(resources, i.o.dnsProvider)
 	}
 	i.current.Store(&revisionSettings{active, s})
 	return s, true
@@ -161,10 +155,10 @@ func settingsOf(r *config.Resources, provider func(*resourcev1.DnsProvider) (dns
 	return s
 }
 
-// nodeAddresses returns the addresses at which the internet reaches the nodes, or nil if they are not known: a node with a private address is
-// behind a router or load balancer.
-func (i *Issuance) nodeAddresses() (all []netip.Addr) {
-	for _, n := range i.presence.Nodes() {
+// nodeAddresses returns the nodes' public addresses, or nil if any is unknown. A node with a private address is behind
+// NAT or a load balancer.
+func (i *Issuer) nodeAddresses() (all []netip.Addr) {
+	for _, n := range i.o.Presence.Nodes() {
 		own := publicAddresses(n)
 		if len(own) == 0 || slices.ContainsFunc(own, netip.Addr.IsPrivate) {
 			return nil
@@ -174,7 +168,7 @@ func (i *Issuance) nodeAddresses() (all []netip.Addr) {
 	return all
 }
 
-// entryStore has the entries of the store as the engine uses them.
+// entryStore adapts the store to [acme.Store].
 type entryStore struct{ *store.Store }
 
 func (s entryStore) Get(key string) []byte { return s.Entry(key) }

@@ -1,0 +1,58 @@
+// Package certs manages the certificates that nodes serve, and the DNS records that point to the nodes.
+//
+// [Issuer] obtains and renews ACME certificates with package acme, [Inventory] lists all certificates and reports
+// expiring ones, and [DNSPublisher] maintains the records of server.dns with package dnsrecords. The cluster's internal
+// CA is in control/access.
+package certs
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
+	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Options are shared by all parts of the package.
+type Options struct {
+	Store     *store.Store
+	Fleet     *fleet.Fleet
+	Presence  *nodes.Presence
+	Revisions *deploy.Revisions
+	Journal   *journal.Journal
+	// Members returns the nodes in gossip; nil if gossip does not run.
+	Members func() []replication.Member
+	// DNSHook runs the --dns-hook program; nil if there is none.
+	DNSHook dnsrecords.Provider
+	// Version is sent to CAs in the User-Agent header.
+	Version string
+	Logger  *slog.Logger
+	Now     func() time.Time
+}
+
+// dnsProvider returns the provider that a config section selects.
+func (o Options) dnsProvider(m *resourcev1.DnsProvider) (dnsrecords.Provider, error) {
+	if m.GetHook() {
+		if o.DNSHook == nil {
+			return nil, errors.New("hook: true requires --dns-hook: start every control node with it")
+		}
+		return o.DNSHook, nil
+	}
+	u := m.GetRfc2136()
+	key, err := config.ParseTSIGKey(o.Revisions.Secret(u.GetSecretSha256()))
+	if err != nil {
+		return nil, fmt.Errorf("the stored key for %s %w", u.GetServer(), err)
+	}
+	return &dnsrecords.Update{
+		Server: u.GetServer(), Zone: u.GetZone(), Key: u.GetKey(), Secret: key.Secret, Algorithm: u.GetAlgorithm(),
+	}, nil
+}

@@ -1,0 +1,294 @@
+package certs
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/replication"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// DNSPublisher sets the address records of server.dns to the serving nodes' addresses while this control node leads.
+//
+// It stores each new address set next to the current one before it changes the records. The next leader can thus
+// recognize the result of an interrupted update, and never replaces foreign records.
+type DNSPublisher struct {
+	o       Options
+	records map[recordKey]*recordState // only Update uses it
+
+	mu       sync.Mutex      // guards the fields below
+	problem  string          // empty if all records are up to date
+	upToDate map[string]bool // by name
+}
+
+// NewDNSPublisher returns an idle publisher.
+func NewDNSPublisher(o Options) *DNSPublisher { return &DNSPublisher{o: o} }
+
+type recordKey struct {
+	name   string
+	family dnsrecords.Family
+}
+
+// entry returns the store key of the published addresses.
+func (k recordKey) entry() string { return "dns/" + k.name + "/" + string(k.family) }
+
+// recordState is the leader's view of one RRset.
+type recordState struct {
+	next     dnsrecords.Set
+	checked  time.Time // when the records were last verified; zero after a failure
+	failures int
+	retry    time.Time
+	err      error
+}
+
+const (
+	// recordCheckInterval is how often unchanged records are verified.
+	recordCheckInterval = 10 * time.Minute
+	// Bounds of the exponential backoff after a failed update.
+	minRecordRetry, maxRecordRetry = 5 * time.Second, 5 * time.Minute
+	// recordPoll is how often the addresses are compared. A large fleet changes too often to react to each change.
+	recordPoll = time.Second
+	// storeTimeout bounds a write to the store.
+	storeTimeout = 5 * time.Second
+)
+
+// Run calls Update periodically until ctx is done.
+func (p *DNSPublisher) Run(ctx context.Context) {
+	ticker := time.NewTicker(recordPoll)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			p.Update(ctx)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Problem returns why records are out of date, or "". Only the leader knows.
+func (p *DNSPublisher) Problem() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.problem
+}
+
+// Published reports whether a name's records are up to date. It returns true for names outside server.dns.
+func (p *DNSPublisher) Published(name string) bool {
+	if !slices.Contains(p.settings().GetNames(), name) {
+		return true
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.upToDate[name]
+}
+
+func (p *DNSPublisher) setProblem(problem string) {
+	p.mu.Lock()
+	changed := p.problem != problem
+	p.problem = problem
+	p.mu.Unlock()
+	if changed && problem != "" {
+		p.o.Logger.Warn("DNS records are not up to date", "reason", problem)
+		p.o.Journal.Add(journal.DNSFailed, "server.dns", problem)
+	}
+}
+
+// Update brings the records up to date if this control node is the leader. It must not be called concurrently.
+func (p *DNSPublisher) Update(ctx context.Context) {
+	settings := p.settings()
+	if settings == nil || !p.o.Store.IsLeader() {
+		p.records = nil
+		p.setProblem("")
+		return
+	}
+	if p.o.Presence.NodeWait() > 0 {
+		return // after a start or an election, nodes reconnect first
+	}
+	provider, err := p.o.dnsProvider(&resourcev1.DnsProvider{Hook: settings.GetHook(), Rfc2136: settings.GetRfc2136()})
+	if err != nil {
+		p.setProblem(err.Error())
+		return
+	}
+	addresses, complete := servingAddresses(p.o.Presence.Nodes(), replication.GossipStates(p.o.Members), p.o.Fleet.Silent, p.o.Now())
+	if len(addresses) == 0 {
+		p.setProblem("no node serves at a publishable address, so the DNS records are unchanged: see pyserve node --public-address")
+		return
+	}
+	next := map[dnsrecords.Family][]netip.Addr{}
+	for _, a := range addresses {
+		next[dnsrecords.FamilyOf(a)] = append(next[dnsrecords.FamilyOf(a)], a)
+	}
+	var problems []string
+	upToDate := map[string]bool{}
+	for _, name := range settings.GetNames() {
+		upToDate[name] = true
+		for _, family := range []dnsrecords.Family{dnsrecords.IPv4, dnsrecords.IPv6} {
+			set := dnsrecords.Set{Addresses: next[family], TTL: settings.GetTtl().AsDuration()}
+			if err := p.sync(ctx, provider, recordKey{name, family}, set, complete); err != nil {
+				upToDate[name] = false
+				if !slices.Contains(problems, err.Error()) {
+					problems = append(problems, err.Error())
+				}
+			}
+		}
+	}
+	p.mu.Lock()
+	p.upToDate = upToDate
+	p.mu.Unlock()
+	p.setProblem(strings.Join(problems, "; "))
+}
+
+// settings returns server.dns of the active revision, or nil.
+func (p *DNSPublisher) settings() *resourcev1.DnsRecords {
+	active := p.o.Store.Active()
+	if active == nil || active.Bundle.Section(config.KindDNS).Len() == 0 {
+		return nil
+	}
+	settings := &resourcev1.DnsRecords{}
+	if err := active.Bundle.Section(config.KindDNS).At(0).Decode(settings); err != nil {
+		p.setProblem(err.Error())
+		return nil
+	}
+	return settings
+}
+
+// sync updates one RRset if needed. If complete is false, no address is removed.
+func (p *DNSPublisher) sync(ctx context.Context, provider dnsrecords.Provider, key recordKey, next dnsrecords.Set, complete bool) error {
+	stored := p.o.Store.Entry(key.entry())
+	published, err := publishedAddresses(stored)
+	if err != nil {
+		return fmt.Errorf("read the stored records of %s: %w", key.name, err)
+	}
+	if !complete && len(published) > 0 {
+		next.Addresses = union(next.Addresses, published[len(published)-1])
+	}
+	if len(next.Addresses) == 0 && published == nil {
+		return nil // the cluster has never published this family, so any record is foreign
+	}
+	state, now := p.records[key], p.o.Now()
+	if state == nil || !slices.Equal(state.next.Addresses, next.Addresses) || state.next.TTL != next.TTL {
+		state = &recordState{next: next}
+		if p.records == nil {
+			p.records = map[recordKey]*recordState{}
+		}
+		p.records[key] = state
+	}
+	if !state.checked.IsZero() && now.Sub(state.checked) < recordCheckInterval || now.Before(state.retry) {
+		return state.err
+	}
+	var changed bool
+	if changed, state.err = p.publish(ctx, provider, key, stored, published, next); state.err == nil {
+		if changed || state.failures > 0 {
+			p.report(key, next.Addresses)
+		}
+		state.checked, state.failures = now, 0
+		return nil
+	}
+	state.checked = time.Time{}
+	state.retry = now.Add(min(minRecordRetry<<min(state.failures, 10), maxRecordRetry))
+	state.failures++
+	return state.err
+}
+
+// publish adds next to the stored sets, updates the records, and then stores only next. It reports whether the
+// addresses changed.
+func (p *DNSPublisher) publish(
+	ctx context.Context, provider dnsrecords.Provider, key recordKey, stored []byte, published [][]netip.Addr, next dnsrecords.Set,
+) (changed bool, err error) {
+	if len(published) == 1 && slices.Equal(published[0], next.Addresses) {
+		return false, provider.Replace(ctx, key.name, key.family, next, published...)
+	}
+	if stored, err = p.storeSets(ctx, key, stored, append(slices.Clone(published), next.Addresses)); err != nil {
+		return false, err
+	}
+	if err := provider.Replace(ctx, key.name, key.family, next, published...); err != nil {
+		return false, err
+	}
+	final := [][]netip.Addr{next.Addresses}
+	if len(next.Addresses) == 0 {
+		final = nil // records that appear later are foreign
+	}
+	_, err = p.storeSets(ctx, key, stored, final)
+	return true, err
+}
+
+func (p *DNSPublisher) report(key recordKey, addresses []netip.Addr) {
+	message := fmt.Sprintf("%s records were removed", key.family)
+	if len(addresses) > 0 {
+		message = fmt.Sprintf("%s records: %s", key.family, joinAddresses(addresses))
+	}
+	p.o.Logger.Info("DNS records updated", "name", key.name, "records", message)
+	p.o.Journal.Add(journal.DNSUpdated, key.name, message)
+}
+
+func joinAddresses(addresses []netip.Addr) string {
+	texts := make([]string, len(addresses))
+	for i, a := range addresses {
+		texts[i] = a.String()
+	}
+	return strings.Join(texts, ", ")
+}
+
+// maxPublishedSets bounds the sets that an entry keeps while updates fail. The first and the latest sets are kept.
+const maxPublishedSets = 8
+
+// storeSets stores the sets that the records may have, and returns the entry's new value.
+func (p *DNSPublisher) storeSets(ctx context.Context, key recordKey, stored []byte, sets [][]netip.Addr) ([]byte, error) {
+	if extra := len(sets) - maxPublishedSets; extra > 0 {
+		sets = slices.Delete(sets, 1, 1+extra)
+	}
+	m := &storev1.PublishedAddresses{}
+	for _, set := range sets {
+		message := &storev1.AddressSet{}
+		for _, a := range set {
+			message.Addresses = append(message.Addresses, a.String())
+		}
+		m.Sets = append(m.Sets, message)
+	}
+	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	return value, p.o.Store.PutEntry(ctx, key.entry(), value, stored)
+}
+
+// publishedAddresses decodes an entry, which may be nil.
+func publishedAddresses(stored []byte) (sets [][]netip.Addr, err error) {
+	m := &storev1.PublishedAddresses{}
+	if err := proto.Unmarshal(stored, m); err != nil {
+		return nil, err
+	}
+	for _, message := range m.GetSets() {
+		set := []netip.Addr{}
+		for _, text := range message.GetAddresses() {
+			a, err := netip.ParseAddr(text)
+			if err != nil {
+				return nil, err
+			}
+			set = append(set, a)
+		}
+		sets = append(sets, set)
+	}
+	return sets, nil
+}
+
+// union returns the addresses of both lists, sorted.
+func union(a, b []netip.Addr) []netip.Addr {
+	all := slices.Concat(a, b)
+	slices.SortFunc(all, netip.Addr.Compare)
+	return slices.Compact(all)
+}

@@ -1,0 +1,117 @@
+package certs
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/control/journal"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// expiryCheckInterval is how often the leader looks for expiring certificates.
+const expiryCheckInterval = time.Hour
+
+// expiring returns the certificates that are overdue for renewal, earliest expiry first.
+func (c *Inventory) expiring() (rows []*operatorv1.CertificateSummary) {
+	if a := c.o.Store.Active(); a != nil {
+		for _, leaf := range c.leavesIn(a.Bundle.Digest(), a.Number) {
+			if config.ExpiresSoon(leaf.NotAfter, c.o.Now()) {
+				rows = append(rows, config.SummarizeCertificate(leaf, config.CertificateFromFile, c.o.Now()))
+			}
+		}
+	}
+	for _, row := range c.fromACME(nil) {
+		if row.State == "expired" || row.State == "expiring" {
+			rows = append(rows, row)
+		}
+	}
+	slices.SortFunc(rows, byExpiry)
+	return rows
+}
+
+func byExpiry(a, b *operatorv1.CertificateSummary) int {
+	return cmp.Or(a.GetExpires().AsTime().Compare(b.GetExpires().AsTime()), cmp.Compare(a.GetSerial(), b.GetSerial()))
+}
+
+// Run records an event on the leader when a certificate becomes overdue and when it expires, until ctx is done.
+func (c *Inventory) Run(ctx context.Context) {
+	tick := time.NewTicker(expiryCheckInterval)
+	defer tick.Stop()
+	var checked inventoryVersion
+	for {
+		changed := c.o.Store.Changed()
+		if now := c.version(); now != checked { // the store also changes when nodes come and go
+			c.reportExpiring()
+			checked = now
+		}
+		select {
+		case <-tick.C:
+			checked = inventoryVersion{}
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// inventoryVersion changes whenever the set of certificates may have changed.
+type inventoryVersion struct {
+	leads                    bool
+	revision, epoch, changes uint64
+}
+
+func (c *Inventory) version() inventoryVersion {
+	set := c.o.Store.EntrySet()
+	v := inventoryVersion{leads: c.o.Store.IsLeader(), epoch: set.Epoch, changes: set.Changes}
+	if active := c.o.Store.Active(); active != nil {
+		v.revision = active.Number
+	}
+	return v
+}
+
+func (c *Inventory) reportExpiring() {
+	if !c.o.Store.IsLeader() {
+		c.reported = nil
+		return
+	}
+	next := make(map[string]string)
+	for _, row := range c.expiring() {
+		key := row.GetIssuer() + row.GetSerial()
+		if next[key] = row.GetState(); c.reported[key] != row.GetState() {
+			c.o.Journal.Add(journal.CertificateEnding, firstName(row), expiryText(row))
+		}
+	}
+	c.reported = next
+}
+
+func firstName(row *operatorv1.CertificateSummary) string {
+	if len(row.GetNames()) == 0 {
+		return "serial " + row.GetSerial()
+	}
+	return row.GetNames()[0]
+}
+
+func expiryText(row *operatorv1.CertificateSummary) string {
+	verb := "expires"
+	if row.GetState() == "expired" {
+		verb = "expired"
+	}
+	return fmt.Sprintf("the certificate %s on %s: %s", verb, row.GetExpires().AsTime().Format(time.DateOnly), row.GetReason())
+}
+
+// Note summarizes the overdue certificates for the status, or returns "" if there are none.
+func (c *Inventory) Note() string {
+	rows := c.expiring()
+	if len(rows) == 0 {
+		return ""
+	}
+	note := firstName(rows[0]) + ": " + expiryText(rows[0])
+	if more := len(rows) - 1; more > 0 {
+		note += fmt.Sprintf("; %d more expire soon (pyservectl get certificates)", more)
+	}
+	return note
+}

@@ -1,0 +1,187 @@
+package certs
+
+import (
+	"cmp"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control/certs/acme"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Inventory lists the certificates that nodes serve, and reports those that are about to expire.
+type Inventory struct {
+	o      Options
+	issuer *Issuer
+
+	mu sync.Mutex // guards leaves
+	// leaves caches the certificates of the bundles in use. Parsing thousands for each status would be too slow.
+	leaves map[bundle.Digest][]*x509.Certificate
+
+	reported map[string]string // the last reported state, by issuer and serial; only Run uses it
+}
+
+// NewInventory returns an inventory of certificate files and of issuer's certificates.
+func NewInventory(o Options, issuer *Issuer) *Inventory { return &Inventory{o: o, issuer: issuer} }
+
+// List returns the certificates of the active revision, of other revisions that nodes still serve, and from ACME,
+// sorted by name. Only the leader knows all nodes.
+func (c *Inventory) List() []*operatorv1.CertificateSummary {
+	nodes := c.o.Presence.Nodes()
+	rows := append(c.fromFiles(nodes), c.fromACME(nodes)...)
+	slices.SortFunc(rows, func(a, b *operatorv1.CertificateSummary) int {
+		return cmp.Or(slices.Compare(a.GetNames(), b.GetNames()), byExpiry(a, b))
+	})
+	return rows
+}
+
+// fromFiles returns the certificates from files. A node serves all certificates of its applied revision.
+func (c *Inventory) fromFiles(nodes []fleet.Node) []*operatorv1.CertificateSummary {
+	servedBy, revisions, active := make(map[bundle.Digest][]string), make(map[bundle.Digest]uint64), bundle.Digest{}
+	if a := c.o.Store.Active(); a != nil {
+		active = a.Bundle.Digest()
+		servedBy[active], revisions[active] = nil, a.Number
+	}
+	for _, n := range nodes { // sorted by name
+		if digest, err := bundle.ParseDigest(n.Applied.GetDigest()); err == nil && n.Connected {
+			servedBy[digest] = append(servedBy[digest], n.Name)
+			revisions[digest] = n.Applied.GetRevision()
+		}
+	}
+	rows := make(map[string]*operatorv1.CertificateSummary)
+	newestFirst := func(a, b bundle.Digest) int { return cmp.Compare(revisions[b], revisions[a]) }
+	for _, digest := range slices.SortedFunc(maps.Keys(servedBy), newestFirst) {
+		for _, leaf := range c.leavesIn(digest, revisions[digest]) {
+			if row := rows[string(leaf.Raw)]; row != nil {
+				row.Nodes = slices.Sorted(slices.Values(slices.Concat(row.Nodes, servedBy[digest])))
+				continue
+			}
+			row := config.SummarizeCertificate(leaf, config.CertificateFromFile, c.o.Now())
+			row.Nodes = servedBy[digest] // shared by all rows of the revision
+			if digest != active {
+				row.Reason = fmt.Sprintf("from revision %d, which these nodes still serve", revisions[digest])
+			}
+			rows[string(leaf.Raw)] = row
+		}
+	}
+	c.forgetExcept(servedBy)
+	return slices.Collect(maps.Values(rows))
+}
+
+// leavesIn returns the certificates of a revision, or nil if the history no longer has it.
+func (c *Inventory) leavesIn(digest bundle.Digest, revision uint64) []*x509.Certificate {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	leaves, ok := c.leaves[digest]
+	if !ok {
+		snapshot := c.o.Store.Active()
+		if snapshot == nil || snapshot.Bundle.Digest() != digest {
+			var err error
+			if snapshot, err = c.o.Store.Get(revision); err != nil || snapshot.Bundle.Digest() != digest {
+				return nil
+			}
+		}
+		leaves = leavesOf(snapshot.Bundle.Section(config.KindCertificate))
+		if c.leaves == nil {
+			c.leaves = make(map[bundle.Digest][]*x509.Certificate)
+		}
+		c.leaves[digest] = leaves
+	}
+	return leaves
+}
+
+// forgetExcept evicts the bundles that no node serves.
+func (c *Inventory) forgetExcept(used map[bundle.Digest][]string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.leaves, func(digest bundle.Digest, _ []*x509.Certificate) bool {
+		_, isUsed := used[digest]
+		return !isUsed
+	})
+}
+
+// fromACME returns the ACME certificates, and the names that have none yet. A node serves a certificate if it has
+// confirmed the entry's last change or a later one.
+func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.CertificateSummary) {
+	set, states := c.o.Store.EntrySet(), map[string]acme.State{}
+	for _, s := range c.issuer.engine.States() {
+		states[s.Name] = s
+	}
+	for _, e := range set.WithPrefix(acme.CertificatePrefix) {
+		m := &fleetv1.IssuedCertificate{}
+		if proto.Unmarshal(e.Value, m) != nil {
+			continue
+		}
+		leaf := leafOf(m.GetChainPem())
+		if leaf == nil {
+			continue
+		}
+		row := config.SummarizeCertificate(leaf, config.CertificateFromACME, c.o.Now())
+		state := states[strings.TrimPrefix(e.Key, acme.CertificatePrefix)]
+		switch {
+		case state.Failed:
+			row.Reason = "not renewed: " + state.Describe() // pyservectl status matches the prefix
+		case row.GetState() == "valid":
+			row.Reason = state.Reason
+		}
+		if row.GetState() == "valid" && state.Failed && acme.IsUrgent(leaf, c.o.Now()) {
+			row.State = "expiring"
+		}
+		for _, n := range nodes {
+			if has := n.Status.GetIssued(); n.Connected && has.GetEpoch() == set.Epoch && has.GetNumber() >= e.Changed {
+				row.Nodes = append(row.Nodes, n.Name)
+			}
+		}
+		rows = append(rows, row)
+		delete(states, state.Name)
+	}
+	for _, s := range states {
+		row := &operatorv1.CertificateSummary{
+			Names: []string{s.Name}, Source: config.CertificateFromACME, State: "pending", Reason: s.Describe(),
+		}
+		if s.Failed {
+			row.State = "failed"
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+func leavesOf(section bundle.Section) []*x509.Certificate {
+	leaves := make([]*x509.Certificate, 0, section.Len())
+	for i := range section.Len() {
+		m := &resourcev1.Certificate{}
+		if section.At(i).Decode(m) != nil {
+			continue // written by a newer version
+		}
+		if leaf := leafOf(m.GetChainPem()); leaf != nil {
+			leaves = append(leaves, leaf)
+		}
+	}
+	return leaves
+}
+
+// leafOf returns the first certificate of a PEM chain, or nil if it is malformed.
+func leafOf(chain []byte) *x509.Certificate {
+	block, _ := pem.Decode(chain)
+	if block == nil {
+		return nil
+	}
+	leaf, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return nil
+	}
+	return leaf
+}
