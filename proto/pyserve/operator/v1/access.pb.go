@@ -29,7 +29,7 @@ const (
 	TokenKind_TOKEN_KIND_UNSPECIFIED TokenKind = 0
 	// Lets a node join.
 	TokenKind_TOKEN_KIND_JOIN TokenKind = 1
-	// Lets a control join.
+	// Lets a control node join.
 	TokenKind_TOKEN_KIND_CONTROL TokenKind = 2
 )
 
@@ -241,7 +241,7 @@ type RestorePart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Data  []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	Last  bool                   `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
-	// In the first part: the content of the seal.key that the backup needs. Empty: the cluster's current one.
+	// In the first part: the contents of the backup's seal.key. If empty, the cluster's current key is used.
 	SealKey       []byte `protobuf:"bytes,140,opt,name=seal_key,json=sealKey,proto3" json:"seal_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -420,16 +420,17 @@ func (*RestoreResponse_Result) isRestoreResponse_Message() {}
 type RestorePlan struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Created *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=created,proto3" json:"created,omitempty"`
-	// The revision that would be active; 0: none.
+	// The revision that would become active, or zero.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Digest   string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
-	// The active revision; 0: none.
+	// The active revision, or zero.
 	ActiveRevision uint64 `protobuf:"varint,4,opt,name=active_revision,json=activeRevision,proto3" json:"active_revision,omitempty"`
 	ActiveDigest   string `protobuf:"bytes,5,opt,name=active_digest,json=activeDigest,proto3" json:"active_digest,omitempty"`
-	// The names of the first nodes that would be registered again, and the number of all.
+	// The first few nodes that would be registered again, and their total number.
 	Returning      []string `protobuf:"bytes,6,rep,name=returning,proto3" json:"returning,omitempty"`
 	ReturningCount uint32   `protobuf:"varint,7,opt,name=returning_count,json=returningCount,proto3" json:"returning_count,omitempty"`
-	// Unset: the control node is older than 0.3.0 and ignores the backup's contexts, revocations, tokens and audit trail.
+	// Unset from control nodes before 0.3.0, which ignore the backup's contexts, revocations, tokens and audit
+	// trail.
 	Merge *RestoreMerge `protobuf:"bytes,8,opt,name=merge,proto3" json:"merge,omitempty"`
 	// What the restore cannot recover, and what to do about it.
 	Warnings      []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -538,7 +539,7 @@ type RestoreMerge struct {
 	Revocations  uint32 `protobuf:"varint,2,opt,name=revocations,proto3" json:"revocations,omitempty"`
 	Tokens       uint32 `protobuf:"varint,3,opt,name=tokens,proto3" json:"tokens,omitempty"`
 	AuditEntries uint32 `protobuf:"varint,4,opt,name=audit_entries,json=auditEntries,proto3" json:"audit_entries,omitempty"`
-	// Nodes and tokens that only one of backup and cluster has revoked. They are revoked after the restore.
+	// Nodes and tokens revoked in only the backup or only the cluster. The restore revokes them.
 	RevokedNodes  []string `protobuf:"bytes,5,rep,name=revoked_nodes,json=revokedNodes,proto3" json:"revoked_nodes,omitempty"`
 	RevokedTokens []string `protobuf:"bytes,6,rep,name=revoked_tokens,json=revokedTokens,proto3" json:"revoked_tokens,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -681,13 +682,13 @@ func (x *RestoreResult) GetEpoch() uint64 {
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  TokenKind              `protobuf:"varint,1,opt,name=kind,proto3,enum=pyserve.operator.v1.TokenKind" json:"kind,omitempty"`
-	// Unset or 0: the token does not expire.
+	// If unset or zero, the token does not expire.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// How many times the token can be used; 0: unlimited.
+	// The maximum number of uses. Zero means unlimited.
 	Uses uint64 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`
-	// The node names that can use the token, such as "edge-*"; empty: any.
+	// A pattern for allowed node names, such as "edge-*". Empty allows any name.
 	NodePattern string `protobuf:"bytes,4,opt,name=node_pattern,json=nodePattern,proto3" json:"node_pattern,omitempty"`
-	// A node can enrol under the name of another one that is disconnected, and replaces it.
+	// Whether a node may take over the name of a disconnected node.
 	Replace       bool `protobuf:"varint,80,opt,name=replace,proto3" json:"replace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -897,15 +898,15 @@ type TokenSummary struct {
 	Id      string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Kind    TokenKind              `protobuf:"varint,2,opt,name=kind,proto3,enum=pyserve.operator.v1.TokenKind" json:"kind,omitempty"`
 	Created *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=created,proto3" json:"created,omitempty"`
-	// Unset: the token does not expire.
+	// Unset if the token does not expire.
 	Expires *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
-	// How many times the token was and can be used; max_uses 0: unlimited.
+	// The number of uses so far, and the limit. A zero max_uses means unlimited.
 	Uses        uint64 `protobuf:"varint,5,opt,name=uses,proto3" json:"uses,omitempty"`
 	MaxUses     uint64 `protobuf:"varint,6,opt,name=max_uses,json=maxUses,proto3" json:"max_uses,omitempty"`
 	NodePattern string `protobuf:"bytes,7,opt,name=node_pattern,json=nodePattern,proto3" json:"node_pattern,omitempty"`
-	// Who created the token; a control's name for the tokens of its first start.
+	// The token's creator. For the initial tokens, this is the control node's name.
 	Author string `protobuf:"bytes,8,opt,name=author,proto3" json:"author,omitempty"`
-	// The token can be used now.
+	// Whether the token is currently usable.
 	Valid         bool `protobuf:"varint,9,opt,name=valid,proto3" json:"valid,omitempty"`
 	Replace       bool `protobuf:"varint,80,opt,name=replace,proto3" json:"replace,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1059,7 +1060,7 @@ func (x *RevokeTokenRequest) GetId() string {
 type RevokeTokenResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Summary *TokenSummary          `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
-	// The file of this control that contains the token; empty: none. Control replaces it at its next start.
+	// The file on this control node that contains the token, if any. It is replaced at the next start.
 	File          string `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1155,7 +1156,7 @@ func (x *RevokeNodeRequest) GetName() string {
 
 type RevokeNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node was connected, and its stream was ended.
+	// Whether the node was connected and has been disconnected.
 	Connected     bool `protobuf:"varint,1,opt,name=connected,proto3" json:"connected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1200,11 +1201,11 @@ func (x *RevokeNodeResponse) GetConnected() bool {
 
 type CreateContextRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name for the history and the audit trail, with the same rules as a node's name.
+	// The name shown in the history and the audit trail. The rules for node names apply.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// viewer, editor, operator or admin.
 	Role string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
-	// Unset or 0: 90 days. At most two years.
+	// At most two years. If unset or zero, 90 days.
 	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// A PKCS #10 certificate request, DER. The private key stays with the client.
 	CertificateRequest []byte `protobuf:"bytes,4,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
@@ -1276,7 +1277,7 @@ type CreateContextResponse struct {
 	Endpoints []string               `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// DER.
 	Certificate []byte `protobuf:"bytes,3,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The authorities to trust, DER.
+	// The trusted CAs, DER.
 	CaCertificates [][]byte               `protobuf:"bytes,4,rep,name=ca_certificates,json=caCertificates,proto3" json:"ca_certificates,omitempty"`
 	Expires        *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=expires,proto3" json:"expires,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -1444,12 +1445,12 @@ type ContextSummary struct {
 	Role    string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
 	Issued  *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=issued,proto3" json:"issued,omitempty"`
 	Expires *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
-	// Who created the context; a control's name for the context in its data directory.
+	// The context's creator. For the admin context in a data directory, this is the control node's name.
 	Author  string `protobuf:"bytes,5,opt,name=author,proto3" json:"author,omitempty"`
 	Revoked bool   `protobuf:"varint,6,opt,name=revoked,proto3" json:"revoked,omitempty"`
-	// An authority issued the context that is being replaced: the context ends with the rotation.
+	// The context's CA is being replaced, so the context stops working when the rotation finishes.
 	EndsWithRotation bool `protobuf:"varint,80,opt,name=ends_with_rotation,json=endsWithRotation,proto3" json:"ends_with_rotation,omitempty"`
-	// An authority issued the context that was replaced: no control accepts it.
+	// The context's CA has been replaced, so no control node accepts it.
 	Refused       bool `protobuf:"varint,81,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1589,7 +1590,7 @@ type RevokeContextResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The contexts that were revoked.
 	Revoked []*ContextSummary `protobuf:"bytes,1,rep,name=revoked,proto3" json:"revoked,omitempty"`
-	// The cluster has no record of an unexpired context with this name. The name is revoked nevertheless.
+	// The cluster has no record of an unexpired context with this name. The name is revoked anyway.
 	Unknown       bool `protobuf:"varint,2,opt,name=unknown,proto3" json:"unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1677,7 +1678,7 @@ func (*ListAuditRequest) Descriptor() ([]byte, []int) {
 
 type ListAuditResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In the first message: sequence and hash of the last entry that was deleted; 0 and 32 zeros: none.
+	// In the first message: the sequence and hash of the last deleted entry, or all zeros if there is none.
 	AnchorSequence uint64        `protobuf:"varint,1,opt,name=anchor_sequence,json=anchorSequence,proto3" json:"anchor_sequence,omitempty"`
 	AnchorHash     []byte        `protobuf:"bytes,2,opt,name=anchor_hash,json=anchorHash,proto3" json:"anchor_hash,omitempty"`
 	Entries        []*AuditEntry `protobuf:"bytes,3,rep,name=entries,proto3" json:"entries,omitempty"`
@@ -1742,7 +1743,7 @@ type AuditEntry struct {
 	// Starts at 1, without gaps.
 	Sequence uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	Time     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
-	// Who made the call, with which role, and from which address.
+	// The caller's name, role and address.
 	Actor   string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
 	Role    string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
 	Address string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
@@ -2100,12 +2101,12 @@ func (x *GetAuthorityResponse) GetAuthority() *AuthoritySummary {
 
 type AuthoritySummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Hexadecimal SHA-256 of the certificate of the authority that issues certificates.
+	// Hex SHA-256 of the issuing CA's certificate.
 	Sha256  string                 `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	Expires *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expires,proto3" json:"expires,omitempty"`
-	// The same for the old authority; empty: no rotation is running.
+	// The same for the old CA. Empty unless a rotation is running.
 	OldSha256 string `protobuf:"bytes,3,opt,name=old_sha256,json=oldSha256,proto3" json:"old_sha256,omitempty"`
-	// Connected nodes with a certificate from the old authority, sorted.
+	// Connected nodes with a certificate from the old CA, sorted.
 	PendingNodes []string `protobuf:"bytes,4,rep,name=pending_nodes,json=pendingNodes,proto3" json:"pending_nodes,omitempty"`
 	// Disconnected nodes, sorted. If they miss the rotation, they must join again.
 	AwayNodes     []string `protobuf:"bytes,5,rep,name=away_nodes,json=awayNodes,proto3" json:"away_nodes,omitempty"`
@@ -2427,17 +2428,18 @@ func (x *GetGossipKeyResponse) GetKey() *GossipKeySummary {
 	return nil
 }
 
-// GossipKeySummary is the state of the gossip key. Keys are identified by the start of their SHA-256, in hexadecimal.
+// GossipKeySummary is the state of the gossip key. Keys are identified by a hex prefix of their SHA-256.
 type GossipKeySummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The key that encrypts.
+	// The current encryption key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// During a rotation: the key that is being replaced, and the new key that is being distributed. Otherwise empty.
+	// During a rotation: the outgoing key, and the key being distributed. Otherwise empty.
 	OldKey string `protobuf:"bytes,2,opt,name=old_key,json=oldKey,proto3" json:"old_key,omitempty"`
 	NewKey string `protobuf:"bytes,3,opt,name=new_key,json=newKey,proto3" json:"new_key,omitempty"`
-	// "settled": no rotation; "install": the new key is being distributed; "use": members are starting to use it.
+	// "settled" outside a rotation, "install" while the new key is distributed, or "use" while members switch
+	// to it.
 	Stage string `protobuf:"bytes,4,opt,name=stage,proto3" json:"stage,omitempty"`
-	// When the stage began; unset: the key is the cluster's first.
+	// When the stage began. Unset for the cluster's first key.
 	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
 	// Members that have not completed the stage, sorted. The next stage waits for them.
 	PendingNodes    []string `protobuf:"bytes,6,rep,name=pending_nodes,json=pendingNodes,proto3" json:"pending_nodes,omitempty"`
@@ -2783,18 +2785,19 @@ func (x *GetReleaseKeyResponse) GetKey() *ReleaseKeySummary {
 	return nil
 }
 
-// ReleaseKeySummary is the state of the key that signs revisions and vouchers. Keys are identified by the start of the SHA-256 of
-// the public key, in hexadecimal.
+// ReleaseKeySummary is the state of the release signing key. Keys are identified by a hex prefix of the
+// public key's SHA-256.
 type ReleaseKeySummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The key that signs.
+	// The current signing key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// During a rotation: the key that is being replaced, and the new key that is being distributed. Otherwise empty.
+	// During a rotation: the outgoing key, and the key being distributed. Otherwise empty.
 	OldKey string `protobuf:"bytes,2,opt,name=old_key,json=oldKey,proto3" json:"old_key,omitempty"`
 	NewKey string `protobuf:"bytes,3,opt,name=new_key,json=newKey,proto3" json:"new_key,omitempty"`
-	// "settled": no rotation; "install": the nodes learn to trust the new key; "use": controls sign with it.
+	// "settled" outside a rotation, "install" while nodes learn the new key, or "use" while control nodes
+	// switch to it.
 	Stage string `protobuf:"bytes,4,opt,name=stage,proto3" json:"stage,omitempty"`
-	// When the stage began; unset: the key is the cluster's first.
+	// When the stage began. Unset for the cluster's first key.
 	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
 	// Members that have not completed the stage, sorted. The next stage waits for them.
 	PendingNodes    []string `protobuf:"bytes,6,rep,name=pending_nodes,json=pendingNodes,proto3" json:"pending_nodes,omitempty"`
@@ -3140,21 +3143,21 @@ func (x *GetSealKeyResponse) GetKey() *SealKeySummary {
 	return nil
 }
 
-// SealKeySummary is the state of the key that encrypts what controls store. Keys are identified by the start of their SHA-256, in
-// hexadecimal.
+// SealKeySummary is the state of the storage encryption key. Keys are identified by a hex prefix of their
+// SHA-256.
 type SealKeySummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The key that encrypts.
+	// The current encryption key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// During a rotation: the key that is being replaced, and the new key that is being distributed. Otherwise empty.
+	// During a rotation: the outgoing key, and the key being distributed. Otherwise empty.
 	OldKey string `protobuf:"bytes,2,opt,name=old_key,json=oldKey,proto3" json:"old_key,omitempty"`
 	NewKey string `protobuf:"bytes,3,opt,name=new_key,json=newKey,proto3" json:"new_key,omitempty"`
-	// "install": the new key is being distributed; "use": controls are starting to use it; "settled": the old key is no longer
-	// needed, and the pending controls are removing what it encrypts.
+	// "install" while the new key is distributed, "use" while control nodes switch to it, or "settled" once the
+	// old key is retired. Pending control nodes are then still removing data encrypted with it.
 	Stage string `protobuf:"bytes,4,opt,name=stage,proto3" json:"stage,omitempty"`
-	// When the stage began; unset: the key is the cluster's first.
+	// When the stage began. Unset for the cluster's first key.
 	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
-	// Controls that have not completed the stage, sorted.
+	// Control nodes that have not completed the stage, sorted.
 	PendingControls []string `protobuf:"bytes,6,rep,name=pending_controls,json=pendingControls,proto3" json:"pending_controls,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache

@@ -52,50 +52,52 @@ type AccessClient interface {
 	// CreateToken creates a token. Only this response contains its secret.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
-	// RevokeToken revokes a token. Nodes that have joined with it stay. NOT_FOUND: there is no such token.
+	// RevokeToken revokes a token, or returns NOT_FOUND. Nodes that joined with it stay registered.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
-	// RevokeNode removes a node: its stream ends, and its certificate is rejected. NOT_FOUND: there is no such node.
+	// RevokeNode unregisters a node, or returns NOT_FOUND. Its stream is closed and its certificate is
+	// rejected.
 	RevokeNode(ctx context.Context, in *RevokeNodeRequest, opts ...grpc.CallOption) (*RevokeNodeResponse, error)
 	// CreateContext issues an operator's certificate.
 	CreateContext(ctx context.Context, in *CreateContextRequest, opts ...grpc.CallOption) (*CreateContextResponse, error)
-	// ListContexts returns the contexts that have not expired, including revoked ones.
+	// ListContexts returns the unexpired contexts, including revoked ones.
 	ListContexts(ctx context.Context, in *ListContextsRequest, opts ...grpc.CallOption) (*ListContextsResponse, error)
-	// RevokeContext revokes all existing contexts of a name and ends their running calls. It also covers certificates that
-	// the cluster has no record of. Releases before 0.3.0 return NOT_FOUND for an unknown name.
+	// RevokeContext revokes all existing contexts with a name and cancels their calls. It also covers
+	// certificates that the cluster has no record of. Releases before 0.3.0 return NOT_FOUND for an unknown
+	// name.
 	RevokeContext(ctx context.Context, in *RevokeContextRequest, opts ...grpc.CallOption) (*RevokeContextResponse, error)
-	// RotateAuthority creates a new authority, which issues all certificates from then on. The old one stays valid. It does nothing
-	// if a rotation is running.
+	// RotateAuthority creates a new CA, which issues all certificates from then on. The old CA stays trusted.
+	// It is a no-op during a rotation.
 	RotateAuthority(ctx context.Context, in *RotateAuthorityRequest, opts ...grpc.CallOption) (*RotateAuthorityResponse, error)
-	// FinishRotation removes the old authority. FAILED_PRECONDITION: there is none, or it is still needed.
+	// FinishRotation removes the old CA. It returns FAILED_PRECONDITION if there is none or it is still needed.
 	FinishRotation(ctx context.Context, in *FinishRotationRequest, opts ...grpc.CallOption) (*FinishRotationResponse, error)
-	// RotateGossipKey starts to replace the gossip key, and returns without waiting for the end. It does nothing if a rotation is
-	// running. FAILED_PRECONDITION: a control is unreachable, or has a version that does not support this.
+	// RotateGossipKey starts a gossip key rotation and returns immediately. It is a no-op during a rotation,
+	// and returns FAILED_PRECONDITION if a control node is unreachable or too old.
 	RotateGossipKey(ctx context.Context, in *RotateGossipKeyRequest, opts ...grpc.CallOption) (*RotateGossipKeyResponse, error)
-	// CancelGossipKey withdraws a new key that is being distributed and not in use. FAILED_PRECONDITION: there is none.
+	// CancelGossipKey withdraws a new key that is not yet in use. It returns FAILED_PRECONDITION if there is
+	// none.
 	CancelGossipKey(ctx context.Context, in *CancelGossipKeyRequest, opts ...grpc.CallOption) (*CancelGossipKeyResponse, error)
-	// GetGossipKey returns the gossip key's id and the state of a rotation.
+	// GetGossipKey returns the gossip key's ID and rotation state.
 	GetGossipKey(ctx context.Context, in *GetGossipKeyRequest, opts ...grpc.CallOption) (*GetGossipKeyResponse, error)
-	// RotateSealKey starts to replace the key that encrypts what controls store, and returns without waiting for the end. It does
-	// nothing if a rotation is running. FAILED_PRECONDITION: a control is unreachable, or has a version that does not support this.
+	// RotateSealKey is like RotateGossipKey, for the storage encryption key.
 	RotateSealKey(ctx context.Context, in *RotateSealKeyRequest, opts ...grpc.CallOption) (*RotateSealKeyResponse, error)
-	// CancelSealKey withdraws a new key that is being distributed and not in use. FAILED_PRECONDITION: there is none.
+	// CancelSealKey is like CancelGossipKey, for the storage encryption key.
 	CancelSealKey(ctx context.Context, in *CancelSealKeyRequest, opts ...grpc.CallOption) (*CancelSealKeyResponse, error)
-	// GetSealKey returns the id of the key that encrypts what controls store, and the state of a rotation.
+	// GetSealKey returns the storage encryption key's ID and rotation state.
 	GetSealKey(ctx context.Context, in *GetSealKeyRequest, opts ...grpc.CallOption) (*GetSealKeyResponse, error)
-	// RotateReleaseKey starts to replace the key that signs revisions and vouchers, and returns without waiting for the end. It does
-	// nothing if a rotation is running. FAILED_PRECONDITION: a control is unreachable, or has a version that does not support this.
+	// RotateReleaseKey is like RotateGossipKey, for the key that signs revisions and vouchers.
 	RotateReleaseKey(ctx context.Context, in *RotateReleaseKeyRequest, opts ...grpc.CallOption) (*RotateReleaseKeyResponse, error)
-	// CancelReleaseKey withdraws a new key that is being distributed and not in use. FAILED_PRECONDITION: there is none.
+	// CancelReleaseKey is like CancelGossipKey, for the release key.
 	CancelReleaseKey(ctx context.Context, in *CancelReleaseKeyRequest, opts ...grpc.CallOption) (*CancelReleaseKeyResponse, error)
-	// GetReleaseKey returns the id of the key that signs revisions and vouchers, and the state of a rotation.
+	// GetReleaseKey returns the release key's ID and rotation state.
 	GetReleaseKey(ctx context.Context, in *GetReleaseKeyRequest, opts ...grpc.CallOption) (*GetReleaseKeyResponse, error)
 	GetAuthority(ctx context.Context, in *GetAuthorityRequest, opts ...grpc.CallOption) (*GetAuthorityResponse, error)
 	// ListAudit returns the whole audit trail, oldest first, in parts. The client can verify its hash chain.
 	ListAudit(ctx context.Context, in *ListAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListAuditResponse], error)
-	// Backup returns control's stored state, encrypted, in parts.
+	// Backup streams an encrypted copy of the control plane's state.
 	Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BackupResponse], error)
-	// Restore receives a backup in parts, and responds with the changes that it would make. After a confirmation it makes them and
-	// responds with the result. INVALID_ARGUMENT: the backup is incomplete or from another cluster. Nothing was changed then.
+	// Restore receives a backup in parts and responds with a plan. After confirmation it applies the plan and
+	// sends the result. It returns INVALID_ARGUMENT, without changing anything, if the backup is incomplete or
+	// from another cluster.
 	Restore(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RestoreRequest, RestoreResponse], error)
 }
 
@@ -357,50 +359,52 @@ type AccessServer interface {
 	// CreateToken creates a token. Only this response contains its secret.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
-	// RevokeToken revokes a token. Nodes that have joined with it stay. NOT_FOUND: there is no such token.
+	// RevokeToken revokes a token, or returns NOT_FOUND. Nodes that joined with it stay registered.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
-	// RevokeNode removes a node: its stream ends, and its certificate is rejected. NOT_FOUND: there is no such node.
+	// RevokeNode unregisters a node, or returns NOT_FOUND. Its stream is closed and its certificate is
+	// rejected.
 	RevokeNode(context.Context, *RevokeNodeRequest) (*RevokeNodeResponse, error)
 	// CreateContext issues an operator's certificate.
 	CreateContext(context.Context, *CreateContextRequest) (*CreateContextResponse, error)
-	// ListContexts returns the contexts that have not expired, including revoked ones.
+	// ListContexts returns the unexpired contexts, including revoked ones.
 	ListContexts(context.Context, *ListContextsRequest) (*ListContextsResponse, error)
-	// RevokeContext revokes all existing contexts of a name and ends their running calls. It also covers certificates that
-	// the cluster has no record of. Releases before 0.3.0 return NOT_FOUND for an unknown name.
+	// RevokeContext revokes all existing contexts with a name and cancels their calls. It also covers
+	// certificates that the cluster has no record of. Releases before 0.3.0 return NOT_FOUND for an unknown
+	// name.
 	RevokeContext(context.Context, *RevokeContextRequest) (*RevokeContextResponse, error)
-	// RotateAuthority creates a new authority, which issues all certificates from then on. The old one stays valid. It does nothing
-	// if a rotation is running.
+	// RotateAuthority creates a new CA, which issues all certificates from then on. The old CA stays trusted.
+	// It is a no-op during a rotation.
 	RotateAuthority(context.Context, *RotateAuthorityRequest) (*RotateAuthorityResponse, error)
-	// FinishRotation removes the old authority. FAILED_PRECONDITION: there is none, or it is still needed.
+	// FinishRotation removes the old CA. It returns FAILED_PRECONDITION if there is none or it is still needed.
 	FinishRotation(context.Context, *FinishRotationRequest) (*FinishRotationResponse, error)
-	// RotateGossipKey starts to replace the gossip key, and returns without waiting for the end. It does nothing if a rotation is
-	// running. FAILED_PRECONDITION: a control is unreachable, or has a version that does not support this.
+	// RotateGossipKey starts a gossip key rotation and returns immediately. It is a no-op during a rotation,
+	// and returns FAILED_PRECONDITION if a control node is unreachable or too old.
 	RotateGossipKey(context.Context, *RotateGossipKeyRequest) (*RotateGossipKeyResponse, error)
-	// CancelGossipKey withdraws a new key that is being distributed and not in use. FAILED_PRECONDITION: there is none.
+	// CancelGossipKey withdraws a new key that is not yet in use. It returns FAILED_PRECONDITION if there is
+	// none.
 	CancelGossipKey(context.Context, *CancelGossipKeyRequest) (*CancelGossipKeyResponse, error)
-	// GetGossipKey returns the gossip key's id and the state of a rotation.
+	// GetGossipKey returns the gossip key's ID and rotation state.
 	GetGossipKey(context.Context, *GetGossipKeyRequest) (*GetGossipKeyResponse, error)
-	// RotateSealKey starts to replace the key that encrypts what controls store, and returns without waiting for the end. It does
-	// nothing if a rotation is running. FAILED_PRECONDITION: a control is unreachable, or has a version that does not support this.
+	// RotateSealKey is like RotateGossipKey, for the storage encryption key.
 	RotateSealKey(context.Context, *RotateSealKeyRequest) (*RotateSealKeyResponse, error)
-	// CancelSealKey withdraws a new key that is being distributed and not in use. FAILED_PRECONDITION: there is none.
+	// CancelSealKey is like CancelGossipKey, for the storage encryption key.
 	CancelSealKey(context.Context, *CancelSealKeyRequest) (*CancelSealKeyResponse, error)
-	// GetSealKey returns the id of the key that encrypts what controls store, and the state of a rotation.
+	// GetSealKey returns the storage encryption key's ID and rotation state.
 	GetSealKey(context.Context, *GetSealKeyRequest) (*GetSealKeyResponse, error)
-	// RotateReleaseKey starts to replace the key that signs revisions and vouchers, and returns without waiting for the end. It does
-	// nothing if a rotation is running. FAILED_PRECONDITION: a control is unreachable, or has a version that does not support this.
+	// RotateReleaseKey is like RotateGossipKey, for the key that signs revisions and vouchers.
 	RotateReleaseKey(context.Context, *RotateReleaseKeyRequest) (*RotateReleaseKeyResponse, error)
-	// CancelReleaseKey withdraws a new key that is being distributed and not in use. FAILED_PRECONDITION: there is none.
+	// CancelReleaseKey is like CancelGossipKey, for the release key.
 	CancelReleaseKey(context.Context, *CancelReleaseKeyRequest) (*CancelReleaseKeyResponse, error)
-	// GetReleaseKey returns the id of the key that signs revisions and vouchers, and the state of a rotation.
+	// GetReleaseKey returns the release key's ID and rotation state.
 	GetReleaseKey(context.Context, *GetReleaseKeyRequest) (*GetReleaseKeyResponse, error)
 	GetAuthority(context.Context, *GetAuthorityRequest) (*GetAuthorityResponse, error)
 	// ListAudit returns the whole audit trail, oldest first, in parts. The client can verify its hash chain.
 	ListAudit(*ListAuditRequest, grpc.ServerStreamingServer[ListAuditResponse]) error
-	// Backup returns control's stored state, encrypted, in parts.
+	// Backup streams an encrypted copy of the control plane's state.
 	Backup(*BackupRequest, grpc.ServerStreamingServer[BackupResponse]) error
-	// Restore receives a backup in parts, and responds with the changes that it would make. After a confirmation it makes them and
-	// responds with the result. INVALID_ARGUMENT: the backup is incomplete or from another cluster. Nothing was changed then.
+	// Restore receives a backup in parts and responds with a plan. After confirmation it applies the plan and
+	// sends the result. It returns INVALID_ARGUMENT, without changing anything, if the backup is incomplete or
+	// from another cluster.
 	Restore(grpc.BidiStreamingServer[RestoreRequest, RestoreResponse]) error
 	mustEmbedUnimplementedAccessServer()
 }

@@ -31,9 +31,9 @@ const (
 	RolloutState_ROLLOUT_STATE_PAUSED      RolloutState = 2
 	// The revision is active.
 	RolloutState_ROLLOUT_STATE_DONE RolloutState = 3
-	// The comparison or a node has ended the rollout.
+	// Stopped by the comparison or by a node.
 	RolloutState_ROLLOUT_STATE_ROLLED_BACK RolloutState = 4
-	// A user has ended it.
+	// Stopped by an operator.
 	RolloutState_ROLLOUT_STATE_ABORTED RolloutState = 5
 )
 
@@ -84,28 +84,29 @@ func (RolloutState) EnumDescriptor() ([]byte, []int) {
 	return file_pyserve_store_v1_rollout_proto_rawDescGZIP(), []int{0}
 }
 
-// Rollout is the latest rollout in waves. It is kept after its end.
+// Rollout is the latest wave rollout. It is kept after it finishes.
 type Rollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The revision that is rolled out. Its epoch is higher than the active one.
+	// The revision being rolled out. Its epoch is higher than the active one.
 	Revision *Revision `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Identifies its content, which is staged until the revision becomes active.
 	Staged []byte `protobuf:"bytes,2,opt,name=staged,proto3" json:"staged,omitempty"`
-	// As in Command: the request that began the rollout.
+	// The ID of the request that started the rollout, as in Command.
 	RequestId []byte       `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	Settings  *v1.Rollout  `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
 	State     RolloutState `protobuf:"varint,5,opt,name=state,proto3,enum=pyserve.store.v1.RolloutState" json:"state,omitempty"`
-	// Why the rollout has ended, or what was compared before all nodes received the revision.
+	// Why the rollout stopped, or what was compared before all nodes received the revision.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The position in settings.waves, starting at 1; 0: no node has the revision yet.
+	// The position in settings.waves, starting at 1, or zero before any node has the revision.
 	Wave      uint32                 `protobuf:"varint,7,opt,name=wave,proto3" json:"wave,omitempty"`
 	WaveBegan *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=wave_began,json=waveBegan,proto3" json:"wave_began,omitempty"`
-	// Nodes get the new revision unless they are listed, if new_by_default; otherwise only the listed ones do. Sorted.
+	// If new_by_default is set, the nodes that keep the old revision; otherwise the nodes that get the new one.
+	// Sorted.
 	Exceptions   []string `protobuf:"bytes,9,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
 	NewByDefault bool     `protobuf:"varint,10,opt,name=new_by_default,json=newByDefault,proto3" json:"new_by_default,omitempty"`
 	// The nodes that may refuse the revision.
 	Skip []string `protobuf:"bytes,11,rep,name=skip,proto3" json:"skip,omitempty"`
-	// The revision has the content of an earlier one.
+	// Set if the revision restores earlier content.
 	Rollback bool `protobuf:"varint,12,opt,name=rollback,proto3" json:"rollback,omitempty"`
 	// The number of nodes from which the size of the current wave was computed. 0 if unknown.
 	Nodes uint32 `protobuf:"varint,13,opt,name=nodes,proto3" json:"nodes,omitempty"`
