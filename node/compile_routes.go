@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"fmt"
 	"iter"
 	"sync/atomic"
 
@@ -9,10 +10,10 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/route"
-	"github.com/pyserve/pyserve/node/source/errorpage"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -220,12 +221,7 @@ func (c *compiler) buildRoute(resource bundle.Resource) (built rule, ok bool) {
 	if !ok {
 		return rule{}, false
 	}
-	access, err := proxy.NewAccess(r, c.policy, c.addressList)
-	if err != nil {
-		c.refusals.addf(fieldRoutes, "route %s: %v", resource.Name, err)
-		return rule{}, false
-	}
-	value, err := proxy.NewRoute(resource.Name, r, pools[0], access)
+	value, err := c.newRoute(resource.Name, r, pools[0])
 	if err != nil {
 		c.refusals.addf(fieldRoutes, "route %s: %v", resource.Name, err)
 		return rule{}, false
@@ -233,24 +229,32 @@ func (c *compiler) buildRoute(resource bundle.Resource) (built rule, ok bool) {
 	if parts := r.GetSplit(); len(parts) > 0 {
 		value.Split(parts, pools)
 	}
+	value.Inherit(c.previous.route(resource.Name))
+	return ruleOf(r, value), true
+}
+
+func (c *compiler) newRoute(name string, r *resourcev1.Route, pool *upstream.Pool) (_ *proxy.Route, err error) {
+	var shared proxy.Resources
+	if shared.Access, err = proxy.NewAccess(r, c.policy, c.addressList); err != nil {
+		return nil, err
+	}
+	if r.GetErrorPages() != nil {
+		if shared.ErrorPages, err = errorpage.New(r.GetErrorPages(), c.text); err != nil {
+			return nil, err
+		}
+	}
 	if m := r.GetMirror(); m != nil {
 		b, err := c.registry.Acquire(upstream.Spec{Host: m.GetHost(), Port: m.GetPort()})
 		if err != nil {
-			c.refusals.addf(fieldRoutes, "route %s, mirror: %v", resource.Name, err)
-			return rule{}, false
+			return nil, fmt.Errorf("mirror: %w", err)
 		}
-		value.SetMirror(mirror.NewTarget(b, m.GetPercent()))
+		shared.Mirror = mirror.NewTarget(b, m.GetPercent())
 	}
-	if r.GetErrorPages() != nil {
-		pages, err := errorpage.New(r.GetErrorPages(), c.text)
-		if err != nil {
-			c.refusals.addf(fieldRoutes, "route %s: %v", resource.Name, err)
-			return rule{}, false
-		}
-		value.UsePages(pages)
+	compiled, err := proxy.NewRoute(name, r, pool, shared)
+	if err != nil && shared.Mirror != nil {
+		shared.Mirror.Backend().Release()
 	}
-	value.Inherit(c.previous.route(resource.Name))
-	return ruleOf(r, value), true
+	return compiled, err
 }
 
 // text returns a text of the bundle, parsed once for all routes; nil: there is none.

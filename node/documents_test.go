@@ -76,7 +76,7 @@ func FuzzAcceptedDocumentsCompile(f *testing.F) {
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			made, err := proxy.NewRoute(name, r, pools[0], access)
+			made, err := proxy.NewRoute(name, r, pools[0], proxy.Resources{Access: access})
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}

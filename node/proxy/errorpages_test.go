@@ -7,25 +7,25 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/node/filter/errorpage"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
-	"github.com/pyserve/pyserve/node/source/errorpage"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// usePages gives the only route of p a page for all server errors.
-func usePages(t testing.TB, p *Proxy, backend bool) {
+// withPages returns s with a page for all server errors.
+func withPages(t testing.TB, backend bool, s Site) Site {
 	t.Helper()
 	pages, err := errorpage.New(&resourcev1.ErrorPages{Backend: backend, Pages: []*resourcev1.ErrorPage{{First: 500, Last: 599, Type: "text/html"}}},
 		func(string) errorpage.Text { return errorpage.Parse("<p>own {status} {request_id}</p>") })
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.OnlyRoute().UsePages(pages)
+	s.ErrorPages = pages
+	return s
 }
 
 func TestOwnPageForTheProxysErrors(t *testing.T) {
-	p := Start(t, Whole(ClosedPort(t)))
-	usePages(t, p, false)
+	p := Start(t, withPages(t, false, Whole(ClosedPort(t))))
 	for fields, want := range map[string]string{
 		"":                             "text/html",
 		"Accept: */*\r\n":              "text/html",
@@ -67,8 +67,7 @@ func TestOwnPageForAFixedErrorWithoutABody(t *testing.T) {
 		{&resourcev1.Respond{Status: 404}, ""}, // the pages are for server errors
 		{&resourcev1.Respond{Status: 200}, ""},
 	} {
-		p := Start(t, answersItself("/", &resourcev1.Route{Respond: c.respond}))
-		usePages(t, p, false)
+		p := Start(t, withPages(t, false, answersItself("/", &resourcev1.Route{Respond: c.respond})))
 		w := Connect(t, p)
 		w.Say("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 		res, body, err := w.ReadResponse("GET")
@@ -98,8 +97,7 @@ func TestOwnPageForTheBackendsErrors(t *testing.T) {
 					io.WriteString(w, "\r\n"+body)
 				}
 			})
-			p := Start(t, Whole(b.Port()))
-			usePages(t, p, true)
+			p := Start(t, withPages(t, true, Whole(b.Port())))
 			w := Connect(t, p)
 			for range 2 {
 				w.Say(Ask("/"))

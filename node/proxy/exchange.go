@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
@@ -189,7 +190,7 @@ func (x *Exchange) Reject(status int, sentence string, err error, head []byte) *
 	defer x.ctx.Reset()
 	if head != nil {
 		x.Request.Reset()
-		x.accept = acceptIn(head)
+		x.accept = errorpage.AcceptIn(head)
 		defer func() { x.accept = "" }()
 	}
 	x.readClient()

@@ -4,6 +4,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/cors"
+	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/ip"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
@@ -19,6 +20,7 @@ import (
 //   - rate_limit precedes auth, to limit password guessing.
 //   - The operator's edits come last: other filters see what the client sent, and any header can be overridden.
 var filterTable = []filterEntry{
+	{"error_pages", prebuilt(func(s *routeSpec) *errorpage.Set { return s.route.errorPages })},
 	{"ip", prebuilt(func(s *routeSpec) *ip.Filter { return s.route.access.Addresses })},
 	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
 	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},

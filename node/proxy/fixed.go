@@ -7,7 +7,6 @@ import (
 
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
-	"github.com/pyserve/pyserve/node/source/errorpage"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
@@ -18,12 +17,9 @@ func (x *Exchange) respondFixed() *Failure {
 		// A 2xx response to CONNECT would open a WebSocket (RFC 8441 section 5, RFC 9220).
 		return refused(http.StatusBadRequest, "No WebSocket can be opened here.", nil)
 	}
-	body, page := x.fixedBody(fixed)
-	r := x.ctx.Respond(fixed.Status, body)
+	r := x.ctx.Respond(fixed.Status, fixed.Body(rewrite.VariablesOf(&x.ctx)))
 	r.Kind = filter.Content
-	if page != nil {
-		r.Header.AddContentType(page.Type)
-	} else if fixed.ContentType != "" {
+	if fixed.ContentType != "" {
 		r.Header.Add("Content-Type", fixed.ContentType)
 	}
 	if fixed.IsRedirect() {
@@ -38,24 +34,13 @@ func (x *Exchange) respondFixed() *Failure {
 	return x.respond(r)
 }
 
-// fixedBody returns the body of a fixed response. An error without one gets the route's error page. page is nil if it has none, or if the response has a body.
-func (x *Exchange) fixedBody(fixed *rewrite.Response) (body []byte, page *errorpage.Page) {
-	if body = fixed.Body(rewrite.VariablesOf(&x.ctx)); len(body) == 0 && fixed.Status >= 400 {
-		page = x.ownPage(fixed.Status)
-	}
-	if page != nil {
-		body = page.Append(nil, fixed.Status, string(x.client.RequestID))
-	}
-	return body, page
-}
-
 // describeFixed describes the fixed response to operators.
 func (x *Exchange) describeFixed(fixed *rewrite.Response) string {
 	if fixed.IsRedirect() {
 		return "The route redirects to " + string(fixed.AppendLocation(nil, rewrite.VariablesOf(&x.ctx)))
 	}
-	body, page := x.fixedBody(fixed)
-	if page != nil {
+	body := fixed.Body(rewrite.VariablesOf(&x.ctx))
+	if len(body) == 0 && x.route.errorPages != nil && x.route.errorPages.For(fixed.Status) != nil {
 		return "The route itself responds, with its error page."
 	}
 	return "The route itself responds, with a body of " + strconv.Itoa(len(body)) + " bytes."

@@ -16,13 +16,13 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/challenge"
 	"github.com/pyserve/pyserve/node/filter/compression"
 	"github.com/pyserve/pyserve/node/filter/cors"
+	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/retry"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
-	"github.com/pyserve/pyserve/node/source/errorpage"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
@@ -121,10 +121,18 @@ type Route struct {
 	sampled recentrequests.Mark
 }
 
+// Resources are the parts of a route that the caller builds, because they are shared or need more than the route's
+// own resource. Each is nil if unused.
+type Resources struct {
+	Access
+	Mirror     *mirror.Target
+	ErrorPages *errorpage.Set
+}
+
 // NewRoute compiles a route, except for what selects its requests. The caller closes the pool. For a route with a split, the pool
 // is that of any part; call Split next. access must have what the resource needs. The error names the key that is invalid.
-func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, access Access) (*Route, error) {
-	if err := access.check(r); err != nil {
+func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Resources) (*Route, error) {
+	if err := shared.check(r); err != nil {
 		return nil, err
 	}
 	if r.GetStripPath() && r.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX {
@@ -142,7 +150,8 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, access Acce
 		keepURLs: r.GetKeepBackendUrls(), hosts: strings.Join(r.GetHosts(), ","), listeners: r.GetListeners(),
 		conditions: strings.Join(config.ConditionsOf(r).Shown(), " "), timeouts: config.TimeoutsOf(r),
 		retries: retry.New(r.GetRetries(), 0), keepAlive: newKeepAlive(r.GetTimeouts()),
-		maxBody: int64(min(r.GetMaxBodyBytes(), math.MaxInt64)), grpcWeb: r.GetGrpcWeb(), buffering: int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)), access: access,
+		maxBody: int64(min(r.GetMaxBodyBytes(), math.MaxInt64)), grpcWeb: r.GetGrpcWeb(), buffering: int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)), access: shared.Access,
+		mirror: shared.Mirror, errorPages: shared.ErrorPages,
 	}
 	if r.GetCompression() != nil {
 		made.compression = compression.New(r.GetCompression())
@@ -172,14 +181,8 @@ func (r *Route) Inherit(before *Route) {
 	}
 }
 
-// SetMirror makes t get copies of the route's requests. Call it before Inherit.
-func (r *Route) SetMirror(t *mirror.Target) { r.mirror = t }
-
-// Mirror returns the target of SetMirror; nil: there is none.
+// Mirror returns the route's mirror, or nil.
 func (r *Route) Mirror() *mirror.Target { return r.mirror }
-
-// UsePages sets the pages for errors. Call it before r has a request.
-func (r *Route) UsePages(pages *errorpage.Set) { r.errorPages = pages }
 
 // RateLimit returns the route's rate limit, or nil.
 func (r *Route) RateLimit() *ratelimit.Filter { return filterOf[*ratelimit.Filter](&r.filters) }

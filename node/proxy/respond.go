@@ -40,11 +40,16 @@ func (x *Exchange) filterResponse(r *filter.Response) *Failure {
 			h.Buf = append(h.Buf, t.AltSvc...)
 		}
 	}
-	if x.route != nil {
-		for _, f := range x.route.filters.response {
-			if err := f.FilterResponse(&x.ctx, r); err != nil {
-				return HeadFailure(err)
-			}
+	var filters []filter.ResponseFilter
+	switch {
+	case x.route != nil:
+		filters = x.route.filters.response
+	case x.table != nil && x.table.ErrorPages != nil:
+		filters = []filter.ResponseFilter{x.table.ErrorPages}
+	}
+	for _, f := range filters {
+		if err := f.FilterResponse(&x.ctx, r); err != nil {
+			return HeadFailure(err)
 		}
 	}
 	if r.Private {
@@ -137,11 +142,6 @@ func (x *Exchange) relay() *Failure {
 	if x.recoding.varies {
 		r.Header.AddVary("Accept-Encoding")
 		r.Header.Buf = append(r.Header.Buf, x.recoding.fields...)
-	}
-	if page := x.pageForBackend(); page != nil {
-		r.Header.DelFunc(isAboutBody)
-		r.Header.AddContentType(page.Type)
-		r.Streamed, r.Body = false, page.Append(nil, r.Status, string(x.client.RequestID))
 	}
 	if f := x.filterResponse(r); f != nil {
 		return f

@@ -7,7 +7,7 @@ import (
 
 // sendResponse sends the response in x.Response to the client, with what the route's policies make of its body.
 func (x *Exchange) sendResponse() *Failure {
-	if x.route.compression != nil && x.pageForBackend() == nil {
+	if x.route.compression != nil && (x.route.errorPages == nil || !x.route.errorPages.Backend || x.Response.Status < 400) {
 		if coding := x.selectCoding(); coding != 0 {
 			var encoder budget.Claim
 			defer encoder.Release()

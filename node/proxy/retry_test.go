@@ -428,11 +428,11 @@ func TestHTTP2BodyIsReplayed(t *testing.T) {
 }
 
 func TestRouteInheritsRetryBudget(t *testing.T) {
-	before, err := proxy.NewRoute("/", &resourcev1.Route{Retries: upTo(1)}, upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Access{})
+	before, err := proxy.NewRoute("/", &resourcev1.Route{Retries: upTo(1)}, upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Resources{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	next, err := proxy.NewRoute("/", &resourcev1.Route{Retries: upTo(2)}, upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Access{})
+	next, err := proxy.NewRoute("/", &resourcev1.Route{Retries: upTo(2)}, upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Resources{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -444,7 +444,7 @@ func TestRouteInheritsRetryBudget(t *testing.T) {
 	if next.Inherit(before); next.Retries().Acquire() {
 		t.Error("the new route did not inherit the retry budget")
 	}
-	plain, err := proxy.NewRoute("/", &resourcev1.Route{}, upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Access{})
+	plain, err := proxy.NewRoute("/", &resourcev1.Route{}, upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Resources{})
 	if err != nil {
 		t.Fatal(err)
 	}

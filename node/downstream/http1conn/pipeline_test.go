@@ -65,12 +65,9 @@ func TestPipelinedBodyIsNotParsedAsRequest(t *testing.T) {
 // The copy for a mirror is given up in the middle of a long body that is still in the buffer. The rest of it must not become a request.
 func TestBodyTooLongForMirrorIsNotParsedAsRequest(t *testing.T) {
 	copied, _ := Scripted(t, Serve(Sized("copied")))
-	p := Start(t, Whole(Mirror(t).Port()), To("/copied", copied.Port()))
-	route, ok, _ := p.Table.Routes.Lookup([]byte("x"), []byte("/copied"), nil)
-	if !ok {
-		t.Fatal("no route")
-	}
-	route.SetMirror(mirror.NewTarget(p.Backends[0], 100))
+	echo, site := Mirror(t).Port(), To("/copied", copied.Port())
+	site.MirrorPort = echo
+	p := Start(t, Whole(echo), site)
 	// The buffer grows to 72 KiB for the first request, and gets the beginning of the second. The end of that one's head comes with its whole body.
 	first := strings.Repeat("a", 64<<10)
 	const smuggled = "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"

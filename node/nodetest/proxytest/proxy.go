@@ -24,6 +24,8 @@ import (
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	"github.com/pyserve/pyserve/node/filter/auth"
+	"github.com/pyserve/pyserve/node/filter/errorpage"
+	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	"github.com/pyserve/pyserve/node/proxy"
@@ -42,6 +44,9 @@ type Site struct {
 	Picks    upstream.PoolOptions
 	// Files are the resources of kind file that the route names.
 	Files map[string]string
+	// ErrorPages and MirrorPort are the route's custom error pages and the port of its mirror, if set.
+	ErrorPages *errorpage.Set
+	MirrorPort uint32
 }
 
 // access returns what the site needs to admit clients.
@@ -110,7 +115,7 @@ type Settings struct {
 	Client  netip.Addr // the client's address, as a proxy in front reports it
 	Stale   func() bool
 	Asleep  func(*socket.Conn) // called before each wake; may be nil
-	Options proxy.Options    // StartWith sets Tunnels and Meter
+	Options proxy.Options      // StartWith sets Tunnels and Meter
 	Unknown bool               // the backends' HTTP version is unknown; otherwise it is HTTP/1.1
 }
 
@@ -220,7 +225,15 @@ func newTable(t testing.TB, s Settings, sites []Site) (*proxy.Table, []*upstream
 			members = append(members, upstream.Member{Backend: b, Weight: 1})
 			all = append(all, b)
 		}
-		compiled, err := proxy.NewRoute(one.Route.Path, one.Route, upstream.NewPool(members, one.Picks), one.access(t))
+		shared := proxy.Resources{Access: one.access(t), ErrorPages: one.ErrorPages}
+		if one.MirrorPort != 0 {
+			b, err := registry.Acquire(upstream.Spec{Host: "127.0.0.1", Port: one.MirrorPort})
+			if err != nil {
+				t.Fatal(err)
+			}
+			shared.Mirror = mirror.NewTarget(b, 100)
+		}
+		compiled, err := proxy.NewRoute(one.Route.Path, one.Route, upstream.NewPool(members, one.Picks), shared)
 		if err != nil {
 			t.Fatal(err)
 		}

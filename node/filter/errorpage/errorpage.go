@@ -1,6 +1,5 @@
-// Package errorpage has the operator's own pages for error responses. It finds the page for a status, and fills in what belongs to the request.
-//
-// It does not decide which responses get a page, and writes no heads.
+// Package errorpage provides the bodies of error responses: the default ones, and the custom pages of the error_pages
+// option.
 package errorpage
 
 import (
