@@ -103,8 +103,6 @@ type Exchange struct {
 
 	FromBackend BackendInput
 	Response    http1.Response
-	compressor  *compressor // nil: the body is sent as it comes
-	recoding    recoding
 	out         []byte // the head for the backend, or the fields of the proxy's own response
 	result      result
 }
@@ -178,7 +176,6 @@ func (x *Exchange) reset() {
 	a.declines, a.aborted = declines{}, nil
 	r.status, r.headSent, r.sent, r.upstreamTook, r.class, r.attempts, r.grpcStatus = 0, false, 0, 0, "", nil, 0
 	x.errorHeader = nil
-	x.recoding.reset()
 }
 
 // Reject responds to a request that is not served, because it is invalid or did not come in time. head is what was read of it, if it could not
@@ -301,7 +298,7 @@ func (x *Exchange) serve() *Failure {
 		return x.relay()
 	}
 	x.claimResponse()
-	if f := x.sendResponse(); f != nil {
+	if f := x.relay(); f != nil {
 		return f
 	}
 	return x.attempt.aborted

@@ -3,6 +3,7 @@ package proxy
 import (
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/auth"
+	"github.com/pyserve/pyserve/node/filter/compression"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/ip"
@@ -21,6 +22,7 @@ import (
 //   - The operator's edits come last: other filters see what the client sent, and any header can be overridden.
 var filterTable = []filterEntry{
 	{"error_pages", prebuilt(func(s *routeSpec) *errorpage.Set { return s.route.errorPages })},
+	{"compression", option((*resourcev1.Route).GetCompression, compression.New)},
 	{"ip", prebuilt(func(s *routeSpec) *ip.Filter { return s.route.access.Addresses })},
 	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
 	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},

@@ -14,7 +14,6 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/challenge"
-	"github.com/pyserve/pyserve/node/filter/compression"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/mirror"
@@ -112,9 +111,8 @@ type Route struct {
 	buffering int64         // the longest body, which is read before a backend is selected
 	mirror    *mirror.Target
 
-	cors        *cors.Policy
-	compression *compression.Policy
-	errorPages  *errorpage.Set
+	cors       *cors.Policy
+	errorPages *errorpage.Set
 
 	counted sync.Once
 	counts  *meter.Route
@@ -152,9 +150,6 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 		retries: retry.New(r.GetRetries(), 0), keepAlive: newKeepAlive(r.GetTimeouts()),
 		maxBody: int64(min(r.GetMaxBodyBytes(), math.MaxInt64)), grpcWeb: r.GetGrpcWeb(), buffering: int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)), access: shared.Access,
 		mirror: shared.Mirror, errorPages: shared.ErrorPages,
-	}
-	if r.GetCompression() != nil {
-		made.compression = compression.New(r.GetCompression())
 	}
 	var err error
 	if made.rules, err = rewrite.New(r); err != nil {
@@ -248,8 +243,7 @@ type Proxy struct {
 	maintenance     atomic.Pointer[map[string]Maintenance] // by route; nil: there is none
 	memory          *budget.Budget
 	mirrors         *mirror.Sender
-	encoders        compression.Encoders
-	compressors     sync.Pool // of *compressor
+	filteredBodies  sync.Pool // of *filteredBody
 	shared          sync.Map  // see filter.Shared
 }
 

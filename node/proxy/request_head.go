@@ -5,7 +5,6 @@ import (
 	"strconv"
 
 	"github.com/pyserve/pyserve/node/filter"
-	"github.com/pyserve/pyserve/node/filter/compression"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/upstream"
@@ -127,11 +126,6 @@ func (x *Exchange) appendFields(out []byte, b *upstream.Backend) []byte {
 			}
 		case http1.Other:
 			if x.trace != nil && x.replacesTrace(r.Name(i)) {
-				continue
-			}
-			if x.route.compression != nil && compression.IsCondition(r.Name(i)) {
-				out = append(append(out, r.Name(i)...), ": "...)
-				out = append(compression.AppendOriginals(out, r.Value(i)), "\r\n"...)
 				continue
 			}
 			if r.Method == http1.OtherMethod && !x.route.keepURLs && http1.EqualFold(r.Name(i), "destination") {

@@ -105,24 +105,11 @@ type Response struct {
 	Body    Body
 }
 
-// Body is a streamed response body. A front end takes bytes from the buffer and calls Fill when it needs more.
-type Body interface {
-	Buffer() *BackendInput
-	// Fill blocks until the buffer has more bytes or the body has ended.
-	Fill() *Failure
-	// Trailer returns the trailers, once the body has ended.
-	Trailer() *http1.Fields
-	// Socket returns the connection from which the rest of the body can be spliced, or nil.
-	Socket() *socket.Conn
-	// Failure classifies an error in reading the body.
-	Failure(err error) *Failure
-}
-
 // backendBody is the body of the backend's response.
 type backendBody struct{ x *Exchange }
 
 func (b backendBody) Buffer() *BackendInput  { return &b.x.FromBackend }
-func (b backendBody) Fill() *Failure         { return b.x.ReadMore() }
+func (b backendBody) Fill() *Failure         { return b.x.readInto(&b.x.FromBackend) }
 func (b backendBody) Trailer() *http1.Fields { return b.x.FromBackend.Body.Trailer() }
 func (b backendBody) Socket() *socket.Conn   { return b.x.Unbuffered() }
 
@@ -139,9 +126,8 @@ func (x *Exchange) relay() *Failure {
 	r := x.ctx.Stream(a.Status, nil, a.ContentLength)
 	r.Kind = filter.Proxied
 	r.Header.Buf = x.appendResponseHeader(r.Header.Buf)
-	if x.recoding.varies {
-		r.Header.AddVary("Accept-Encoding")
-		r.Header.Buf = append(r.Header.Buf, x.recoding.fields...)
+	if len(x.route.filters.body) > 0 && a.Framing == http1.Chunked {
+		r.Length = x.FromBackend.bodySize()
 	}
 	if f := x.filterResponse(r); f != nil {
 		return f
@@ -164,7 +150,7 @@ func (x *Exchange) relay() *Failure {
 	if r.Status == http.StatusSwitchingProtocols {
 		return x.downstream.StartTunnel(&x.streamed)
 	}
-	return x.downstream.SendResponse(&x.streamed)
+	return x.stream(r, &x.streamed)
 }
 
 // isDated reports whether the backend's Date header is forwarded.

@@ -86,14 +86,6 @@ func (x *Exchange) InvalidResponse(err error) *Failure {
 	return x.ResponseFailure(err)
 }
 
-// ReadMore reads from the backend.
-func (x *Exchange) ReadMore() *Failure {
-	if x.compressor != nil {
-		return x.compressMore()
-	}
-	return x.readInto(&x.FromBackend)
-}
-
 func (x *Exchange) readInto(in *BackendInput) *Failure {
 	room := in.compact()
 	if len(room) == 0 { // trailers fill the buffer
@@ -134,7 +126,7 @@ func (x *Exchange) ResponseFailure(err error) *Failure {
 
 // Unbuffered returns the backend's connection if it has all of the rest of the response's body; nil: some is buffered, or it is not plain TCP.
 func (x *Exchange) Unbuffered() *socket.Conn {
-	if x.compressor != nil || !x.FromBackend.Empty() {
+	if !x.FromBackend.Empty() {
 		return nil
 	}
 	return x.attempt.conn.Plain()

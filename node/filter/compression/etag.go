@@ -22,12 +22,6 @@ func AppendTag(out, tag []byte) []byte {
 	return append(append(append(out, weak...), tag[:len(tag)-1]...), mark...)
 }
 
-// IsCondition reports whether a request field has a list of entity tags. If-Range is another matter: a part of a body does not continue a compressed
-// one.
-func IsCondition(name []byte) bool {
-	return http1.EqualFold(name, "if-none-match") || http1.EqualFold(name, "if-match")
-}
-
 // AppendOriginals appends the list of a conditional request with the backend's own tags.
 func AppendOriginals(out, list []byte) []byte {
 	for len(list) > 0 {

@@ -1,7 +1,5 @@
-// Package compression compresses response bodies: it decides which responses are compressed for which clients, and owns the encoders.
-//
-// It does not write heads or bodies. The order of calls for a response: [Policy.Varies], [Policy.Select], [Encoders.Start], Write and Flush or
-// Close, [Encoder.Release].
+// Package compression implements the compression option: it selects the responses to compress and their coding, adjusts
+// their headers, and pools the encoders.
 package compression
 
 import (
@@ -9,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -19,7 +18,7 @@ type Coding = resourcev1.Coding
 // numCodings is the number of values, with that of no coding.
 const numCodings = resourcev1.Coding_CODING_GZIP + 1
 
-// Name returns the coding as Content-Encoding has it.
+// Name returns the coding's name in Content-Encoding.
 func Name(c Coding) string { return names[c] }
 
 var names = map[Coding]string{resourcev1.Coding_CODING_ZSTD: "zstd", resourcev1.Coding_CODING_BR: "br", resourcev1.Coding_CODING_GZIP: "gzip"}
@@ -39,37 +38,34 @@ func New(c *resourcev1.Compression) *Policy {
 // IsLong reports whether a body with this length is long enough.
 func (p *Policy) IsLong(length int64) bool { return length > 0 && length >= p.least }
 
-// Varies reports whether the response to some clients is compressed, so that caches must compare Accept-Encoding. It is also true for responses
-// that describe such a response without its body, to HEAD or with status 304, and for parts of it.
-func (p *Policy) Varies(a *http1.Response) bool {
-	switch {
-	case a.Status < 200, a.ContentLength >= 0 && a.Status != 304 && a.Status != 206 && !p.IsLong(a.ContentLength), isEncoded(a), hasDigest(a):
-		return false
-	case hasDirective(&a.Head, "no-transform"): // RFC 9111 section 5.2.2.6
-		return false
-	}
-	kind := a.Get(http1.ContentType)
-	if kind == nil {
-		return a.Status == 304 // it usually has no type
-	}
-	return p.covers(kind)
-}
-
-// isEncoded reports whether the body has a content coding already.
-func isEncoded(a *http1.Response) bool {
-	coding := a.Get(http1.ContentEncoding)
-	return len(coding) > 0 && !http1.EqualFold(coding, "identity")
-}
-
-// hasDigest reports whether the backend has sent a checksum of the bytes (RFC 9530, RFC 1864). Without its field, a signature of the head would
-// no longer be valid either.
-func hasDigest(a *http1.Response) bool {
-	for _, name := range []string{"content-digest", "repr-digest", "digest", "content-md5"} {
-		if a.Lookup(name, 0) >= 0 {
-			return true
+// Varies reports whether some clients get the response compressed, so that caches must compare Accept-Encoding. That
+// includes responses that only describe such a body: 206, 304 and responses to HEAD.
+func (p *Policy) Varies(r *filter.Response) bool {
+	var mediaType []byte
+	for name, value := range r.Header.All {
+		switch {
+		case http1.EqualFold(name, "content-type") && mediaType == nil:
+			mediaType = value
+		case http1.EqualFold(name, "content-length") && r.Status != 304 && r.Status != 206 && !p.IsLong(r.Length),
+			http1.EqualFold(name, "content-encoding") && len(value) > 0 && !http1.EqualFold(value, "identity"),
+			isDigest(name):
+			return false
 		}
 	}
-	return false
+	switch {
+	case r.Status < 200, r.Header.HasToken("cache-control", "no-transform"): // RFC 9111 section 5.2.2.6
+		return false
+	case mediaType == nil:
+		return r.Status == 304 // which usually has no type
+	}
+	return p.covers(mediaType)
+}
+
+// isDigest reports whether a header is a checksum of the body (RFC 9530, RFC 1864). Removing it could invalidate a
+// signature of the headers.
+func isDigest(name []byte) bool {
+	return http1.EqualFold(name, "content-digest") || http1.EqualFold(name, "repr-digest") ||
+		http1.EqualFold(name, "digest") || http1.EqualFold(name, "content-md5")
 }
 
 func hasDirective(h *http1.Head, directive string) bool {

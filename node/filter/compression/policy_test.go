@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -24,13 +25,17 @@ func request(t testing.TB, fields string) *http1.Request {
 	return r
 }
 
-func response(t testing.TB, head string) *http1.Response {
+func response(t testing.TB, head string) *filter.Response {
 	t.Helper()
 	a, head := &http1.Response{}, "HTTP/1.1 "+head+"\r\n\r\n"
 	if n, err := a.Parse([]byte(head), http1.GET); err != nil || n != len(head) {
 		t.Fatalf("%q: %d %v", head, n, err)
 	}
-	return a
+	r := &filter.Response{Status: a.Status, Length: a.ContentLength}
+	for i := range a.Len() {
+		r.Header.Buf = a.AppendLine(r.Header.Buf, i)
+	}
+	return r
 }
 
 func policy(codings ...Coding) *Policy {

@@ -1,0 +1,92 @@
+package compression
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+
+	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// outputMemory is the size of the engine's buffer for compressed bytes.
+const outputMemory = 36 << 10
+
+// requestState is the filter's per-request state.
+type requestState struct {
+	coding  Coding // 0 if the body is not compressed
+	memory  budget.Claim
+	encoder Encoder
+}
+
+func (s *requestState) Reset() {
+	if s.encoder.codec != nil {
+		s.encoder.Release()
+	}
+	s.memory.Release()
+	*s = requestState{}
+}
+
+// FilterForward restores the backend's entity tags in conditional requests. If-Range is left alone, because a range of
+// the uncompressed body cannot continue a compressed one.
+func (p *Policy) FilterForward(_ *filter.Context, h *filter.Header) error {
+	if bytes.Contains(h.Buf[h.Start:], []byte(mark)) {
+		h.Rewrite("if-none-match", AppendOriginals)
+		h.Rewrite("if-match", AppendOriginals)
+	}
+	return nil
+}
+
+// FilterResponse selects the coding of a streamed response, and replaces the headers that describe the uncompressed
+// body. Other responses are short.
+func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
+	if !r.Streamed || !p.Varies(r) {
+		return nil
+	}
+	h := &r.Header
+	h.AddVary("Accept-Encoding")
+	if r.Status == http.StatusNotModified {
+		if tag, _ := h.Get("etag"); HasTag(c.Request, tag) { // so that the client recognizes its copy
+			h.Rewrite("etag", AppendTag)
+		}
+		return nil
+	}
+	coding := p.Select(c.Request)
+	if coding == 0 || r.Status == http.StatusNoContent || r.Status == http.StatusPartialContent ||
+		r.Length >= 0 && !p.IsLong(r.Length) || mayLeakSecret(c) {
+		return nil
+	}
+	if c.Request.Method != http1.HEAD { // which only describes the response to GET (RFC 9110 section 9.3.2)
+		s := filter.State[requestState](c)
+		if !s.memory.Grow(c.Owner(), budget.Encoders, Memory(coding)+outputMemory) {
+			return nil
+		}
+		s.coding = coding
+	}
+	h.DelFunc(func(name []byte) bool {
+		return http1.EqualFold(name, "content-length") || http1.EqualFold(name, "content-encoding") ||
+			http1.EqualFold(name, "accept-ranges")
+	})
+	h.Rewrite("etag", AppendTag)
+	h.Add("Content-Encoding", Name(coding))
+	return nil
+}
+
+// mayLeakSecret reports whether the request could be a BREACH probe, in which a cross-site page sends guesses with the
+// victim's credentials and observes the compressed length. Browsers send Sec-Fetch-Site with every HTTPS request.
+func mayLeakSecret(c *filter.Context) bool {
+	r := c.Request
+	return (r.Has(http1.Cookie) || r.Has(http1.Authorization)) && !c.OriginAllowed &&
+		string(r.EndToEnd("sec-fetch-site")) == "cross-site"
+}
+
+// FilterBody implements [filter.BodyFilter].
+func (p *Policy) FilterBody(c *filter.Context, dst io.Writer) filter.BodyWriter {
+	s := filter.State[requestState](c)
+	if s.coding == 0 {
+		return nil
+	}
+	s.encoder = filter.Shared[Encoders](c).Start(s.coding, dst)
+	return s.encoder.codec
+}

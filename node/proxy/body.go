@@ -1,0 +1,162 @@
+package proxy
+
+import (
+	"io"
+	"slices"
+	"sync"
+
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// Body is a streamed response body. A front end takes bytes from the buffer and calls Fill when it needs more.
+type Body interface {
+	Buffer() *BackendInput
+	// Fill blocks until the buffer has more bytes or the body has ended.
+	Fill() *Failure
+	// Trailer returns the trailers, once the body has ended.
+	Trailer() *http1.Fields
+	// Socket returns the connection from which the rest of the body can be spliced, or nil.
+	Socket() *socket.Conn
+	// Failure classifies an error in reading the body.
+	Failure(err error) *Failure
+}
+
+// filteredBody is a body that passes through body filters. The client pulls: the source is read only after the client
+// has taken the previous output, so a slow client holds no more than two buffers.
+type filteredBody struct {
+	Body    // the source
+	out     BackendInput
+	writers []filter.BodyWriter // the last one receives the source's data
+	flushes bool                // a body of unknown length may be a stream, so each read is passed on at once
+}
+
+// filterBody returns the output of the route's body filters, or nil if none of them applies.
+func (x *Exchange) filterBody(source Body, length int64) *filteredBody {
+	b, ok := x.filteredBodies.Get().(*filteredBody)
+	if !ok {
+		b = &filteredBody{out: BackendInput{buf: make([]byte, headroom, backendBufferSize)}}
+	}
+	b.Body, b.flushes = source, length < 0
+	b.out.buf = b.out.buf[:headroom]
+	var dst io.Writer = b
+	for _, f := range slices.Backward(x.route.filters.body) {
+		if w := f.FilterBody(&x.ctx, dst); w != nil {
+			b.writers, dst = append(b.writers, w), w
+		}
+	}
+	if len(b.writers) == 0 {
+		b.release(&x.filteredBodies)
+		return nil
+	}
+	return b
+}
+
+func (b *filteredBody) release(pool *sync.Pool) {
+	clear(b.writers)
+	if b.Body, b.writers = nil, b.writers[:0]; cap(b.out.buf) <= MaxPooledSize {
+		pool.Put(b)
+	}
+}
+
+// Write collects the output of the filters.
+func (b *filteredBody) Write(p []byte) (int, error) {
+	b.out.buf = append(b.out.buf, p...)
+	return len(p), nil
+}
+
+func (b *filteredBody) Buffer() *BackendInput { return &b.out }
+
+func (b *filteredBody) Socket() *socket.Conn { return nil }
+
+func (b *filteredBody) Fill() *Failure {
+	if f := b.Body.Fill(); f != nil {
+		return f
+	}
+	b.out.buf = b.out.buf[:headroom]
+	return b.transform()
+}
+
+// transform passes the source's buffered data through the filters.
+func (b *filteredBody) transform() *Failure {
+	in, wrote := b.Body.Buffer(), false
+	for {
+		data, n, err := in.Take(false)
+		if err != nil {
+			return b.Failure(err)
+		}
+		if n == 0 {
+			break
+		}
+		if len(data) > 0 {
+			if _, err := b.writers[len(b.writers)-1].Write(data); err != nil {
+				return internalError(err)
+			}
+			wrote = true
+		}
+	}
+	for _, w := range slices.Backward(b.writers) {
+		var err error
+		if in.Body.Done() {
+			err = w.Close()
+		} else if b.flushes && wrote {
+			err = w.Flush()
+		}
+		if err != nil {
+			return internalError(err)
+		}
+	}
+	b.out.start, b.out.end = headroom, len(b.out.buf)
+	b.out.buf = append(b.out.buf, make([]byte, chunkRoom)...)
+	length := int64(-1)
+	if in.Body.Done() {
+		length = int64(b.out.end - b.out.start)
+	}
+	b.out.expect(length)
+	return nil
+}
+
+// expect starts a body without chunk framing. length is -1 if it is unknown.
+func (in *BackendInput) expect(length int64) http1.Framing {
+	head := http1.Head{Framing: http1.Length, ContentLength: length}
+	if length < 0 {
+		head.Framing = http1.UntilClose
+	}
+	in.Body.Reset(&head)
+	return head.Framing
+}
+
+// bodySize returns the size of a body that is completely buffered, or -1. It consumes nothing.
+func (in *BackendInput) bodySize() (size int64) {
+	body, rest := in.Body, in.unread()
+	for !body.Done() {
+		data, n, err := body.Next(rest)
+		if n == 0 || err != nil {
+			return -1
+		}
+		size, rest = size+int64(len(data)), rest[n:]
+	}
+	return size
+}
+
+// stream sends a streamed response through the route's body filters.
+func (x *Exchange) stream(r *filter.Response, out *Response) *Failure {
+	var b *filteredBody
+	if len(x.route.filters.body) > 0 && out.Framing != http1.None {
+		b = x.filterBody(out.Body, r.Length)
+	}
+	if b != nil {
+		defer b.release(&x.filteredBodies)
+		if f := b.transform(); f != nil {
+			return f
+		}
+		r.Header.Del("content-length")
+		if out.Framing = http1.UntilClose; out.Body.Buffer().Body.Done() && b.Trailer().Len() == 0 {
+			out.Framing, r.Header.Buf = http1.Length, http1.AppendContentLength(r.Header.Buf, b.out.Body.Left())
+		}
+		out.Body = b
+	}
+	out.Status, out.Header = r.Status, r.Header.Buf
+	return x.downstream.SendResponse(out)
+}
