@@ -11,14 +11,6 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// mirrorField marks the copies of requests, so that backends can tell them from the originals. Clients cannot send it to a route with a mirror.
-const mirrorField = "x-pyserve-mirror"
-
-// isMirrorField also recognizes the name with underscores, which is the same for applications that get fields as environment variables.
-func isMirrorField(name []byte) bool {
-	return len(name) == len(mirrorField) && http1.EqualFold(bytes.ReplaceAll(name, []byte("_"), []byte("-")), mirrorField)
-}
-
 // sendCopy sends a copy of the request to the route's mirror. It is called after the response was sent, while the request is still in its buffers.
 func (x *Exchange) sendCopy() {
 	m := x.route.mirror
@@ -40,7 +32,7 @@ func (x *Exchange) appendCopy(b *upstream.Backend) bool {
 	if x.appendRequestHead(b) != nil {
 		return false
 	}
-	x.out = append(x.out[:len(x.out)-len("\r\n")], "X-PyServe-Mirror: 1\r\n\r\n"...)
+	x.out = append(x.out[:len(x.out)-len("\r\n")], mirror.Header+": 1\r\n\r\n"...)
 	switch kept := &x.upload.kept; {
 	case x.Request.Framing == http1.None:
 		return true

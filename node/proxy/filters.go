@@ -7,6 +7,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/ip"
+	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/filter/security"
@@ -29,6 +30,7 @@ var filterTable = []filterEntry{
 	{"rate_limit", compileRateLimit},
 	{"auth", prebuilt(func(s *routeSpec) *auth.Policy { return s.route.access.Auth })},
 	{"rewrite", prebuilt(func(s *routeSpec) *rewrite.Path { return s.route.rules.Path })},
+	{"mirror", prebuilt(func(s *routeSpec) *mirror.Target { return s.route.mirror })},
 	{"request_headers", prebuilt(func(s *routeSpec) *rewrite.RequestEdits { return s.route.rules.RequestHeaders })},
 	{"response_headers", prebuilt(func(s *routeSpec) *rewrite.ResponseEdits { return s.route.rules.ResponseHeaders })},
 }

@@ -171,9 +171,6 @@ func (r *Route) Inherit(before *Route) {
 	r.Policy.Inherit(&before.Policy)
 	r.retries.Inherit(before.retries)
 	r.filters.inherit(&before.filters)
-	if r.mirror != nil && before.mirror != nil {
-		r.mirror.Inherit(before.mirror)
-	}
 }
 
 // Mirror returns the route's mirror, or nil.

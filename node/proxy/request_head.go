@@ -30,11 +30,6 @@ func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
 	out = append(x.appendHost(append(out, "Host: "...), b), "\r\n"...)
 	start := len(out)
 	out = x.appendFields(out, b)
-	if x.route.mirror != nil {
-		h := filter.Header{Buf: out, Start: start}
-		h.DelFunc(isMirrorField)
-		out = h.Buf
-	}
 	out = x.client.Append(out, r, x.ctx.Target.SentPrefix)
 	if x.trace != nil {
 		out = append(x.trace.AppendParent(append(out, parentField+": "...)), "\r\n"...)

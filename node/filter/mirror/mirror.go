@@ -11,10 +11,12 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
@@ -52,8 +54,20 @@ func NewTarget(b *upstream.Backend, percent uint32) *Target {
 	return &Target{backend: b, percent: percent, counts: &counters{}}
 }
 
-// Inherit continues the counters of the route's earlier target. Call it before the first request.
-func (t *Target) Inherit(before *Target) { t.counts = before.counts }
+// Inherit continues the counters of the route's previous target.
+func (t *Target) Inherit(previous filter.Filter) { t.counts = previous.(*Target).counts }
+
+// Header marks mirrored requests, so that backends can tell them from originals.
+const Header = "X-PyServe-Mirror"
+
+// FilterForward removes a client's own marker, also if it is spelled with underscores: CGI applications cannot tell the
+// difference.
+func (t *Target) FilterForward(_ *filter.Context, h *filter.Header) error {
+	h.DelFunc(func(name []byte) bool {
+		return len(name) == len(Header) && strings.EqualFold(strings.ReplaceAll(string(name), "_", "-"), Header)
+	})
+	return nil
+}
 
 // Acquire is called by each generation that uses the target, and Release when it has ended. The last one releases the backend.
 func (t *Target) Acquire() { t.uses.Add(1) }
