@@ -63,3 +63,6 @@ type Inheritor interface {
 
 // ErrTooLong is the error of a filter whose edits make a header too large. The client gets 431.
 var ErrTooLong = errors.New("headers too large after route edits")
+
+// TooLongMessage is the client's message for ErrTooLong.
+const TooLongMessage = "The request is too long with what the route adds to it."

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"fmt"
 	"io"
 	"slices"
 	"sync"
@@ -21,6 +22,27 @@ type Body interface {
 	Socket() *socket.Conn
 	// Failure classifies an error in reading the body.
 	Failure(err error) *Failure
+}
+
+// readerBody is the body of a source's streamed response.
+type readerBody struct {
+	reader io.Reader
+	in     *BackendInput
+}
+
+func (b *readerBody) Buffer() *BackendInput  { return b.in }
+func (b *readerBody) Trailer() *http1.Fields { return b.in.Body.Trailer() }
+func (b *readerBody) Socket() *socket.Conn   { return nil }
+
+func (b *readerBody) Fill() *Failure {
+	if err := b.in.fill(b.reader); err != nil {
+		return b.Failure(err)
+	}
+	return nil
+}
+
+func (b *readerBody) Failure(err error) *Failure {
+	return internalError(fmt.Errorf("read the response body: %w", err))
 }
 
 // filteredBody is a body that passes through body filters. The client pulls: the source is read only after the client

@@ -1,6 +1,10 @@
 package proxy
 
-import "github.com/pyserve/pyserve/node/wire/http1"
+import (
+	"io"
+
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
 
 // Sizes of buffers, in bytes.
 const (
@@ -88,4 +92,21 @@ func (in *BackendInput) Chunk(data []byte) []byte {
 	begin := http1.PutChunkHeader(in.buf[:in.taken], int64(len(data)))
 	end := copy(in.buf[in.taken+len(data):], "\r\n")
 	return in.buf[begin : in.taken+len(data)+end]
+}
+
+// fill reads more of the body from r.
+func (in *BackendInput) fill(r io.Reader) error {
+	room := in.compact()
+	if len(room) == 0 { // trailers fill the buffer
+		in.grow()
+		room = in.compact()
+	}
+	n, err := r.Read(room)
+	if in.end += n; n > 0 {
+		return nil
+	}
+	if err == io.EOF {
+		return in.Body.EOF()
+	}
+	return err
 }

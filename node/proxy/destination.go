@@ -116,13 +116,13 @@ func (r *Route) admits(k *recentrequests.Key, old *Route) Effect {
 
 // effectAfter returns the effect for requests that had the old route, which may be nil.
 func (r *Route) effectAfter(old *Route) Effect {
-	fixed := r.rules.Fixed
+	fixed := r.fixedStatus != 0
 	switch {
-	case fixed != nil && old != nil && reflect.DeepEqual(fixed, old.rules.Fixed):
+	case fixed && old != nil && reflect.DeepEqual(r.filters.sources, old.filters.sources):
 		return Unchanged
-	case fixed != nil && fixed.IsRedirect():
+	case r.redirects:
 		return Redirected
-	case fixed != nil:
+	case fixed:
 		return Responded
 	case old == nil:
 		return Routed

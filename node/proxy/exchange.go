@@ -258,8 +258,10 @@ func (x *Exchange) serve() *Failure {
 	if r := x.filterRequest(); r != nil {
 		return x.respond(r)
 	}
-	if x.route.rules.Fixed != nil {
-		return x.respondFixed()
+	for _, s := range x.route.filters.sources {
+		if r := x.fromSource(s); r != nil {
+			return x.respond(r)
+		}
 	}
 	if f := x.checkHead(); f == errLengthOverLimit {
 		return x.bodyTooLong()

@@ -93,11 +93,10 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	if f == nil && x.route != nil {
 		f = e.filtered(x)
 	}
-	switch {
-	case f != nil || x.route == nil || e.EndedBy != "":
-	case x.route.rules.Fixed != nil:
-		f = e.fixed(x)
-	default:
+	if f == nil && x.route != nil && !x.result.headSent {
+		f = e.served(x)
+	}
+	if f == nil && x.route != nil && !x.result.headSent {
 		if f = x.checkHead(); f == nil {
 			f = e.aim(x)
 		}
@@ -121,6 +120,11 @@ func (q *explained) Version() string { return "1.1" }
 func (q *explained) SendOwn(status int, fields, _ []byte) error {
 	q.fields = string(fields)
 	q.x.BeginResponse(status)
+	return nil
+}
+
+func (q *explained) SendResponse(r *Response) *Failure {
+	q.x.BeginResponse(r.Status)
 	return nil
 }
 
@@ -165,13 +169,43 @@ func (e *Explanation) decided(x *Exchange) {
 	}
 }
 
-// fixed adds the response of a route without backends.
-func (e *Explanation) fixed(x *Exchange) *Failure {
-	if f := x.respondFixed(); f != nil {
+// served runs the route's sources, and describes the first response.
+func (e *Explanation) served(x *Exchange) *Failure {
+	for _, s := range x.route.filters.sources {
+		if e.skips(x, "a source", s) {
+			continue
+		}
+		r := x.fromSource(s)
+		if r == nil {
+			continue
+		}
+		location, redirects := r.Header.Get("location")
+		size := max(int64(len(r.Body)), r.Length)
+		e.Status, e.Sentence = r.Status, fmt.Sprintf("The route itself responds, with a body of %d bytes.", size)
+		if redirects {
+			e.Sentence = "The route redirects to " + string(location)
+		}
+		f := x.respond(r)
+		if size == 0 && len(r.Body) > 0 {
+			e.Sentence = "The route itself responds, with its error page."
+		}
+		e.Own = f == nil
 		return f
 	}
-	e.Status, e.Sentence, e.Own = x.route.rules.Fixed.Status, x.describeFixed(x.route.rules.Fixed), true
 	return nil
+}
+
+// skips reports whether a filter or source must not run for this explanation, and notes why.
+func (e *Explanation) skips(x *Exchange, name string, step any) bool {
+	explainer, ok := step.(filter.Explainer)
+	if !ok {
+		return false
+	}
+	reason := explainer.SkipReason(&x.ctx)
+	if reason != "" {
+		e.Open = append(e.Open, name+" was not applied, because "+reason)
+	}
+	return reason != ""
 }
 
 // aim adds the backend and the head that it would get.
@@ -202,14 +236,8 @@ func (e *Explanation) aim(x *Exchange) *Failure {
 // filtered lists the route's request filters, and runs those that allow it until one ends the request.
 func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
 	for _, f := range x.route.filters.request {
-		if e.Admission = append(e.Admission, f.key); e.EndedBy != "" {
+		if e.Admission = append(e.Admission, f.key); e.EndedBy != "" || e.skips(x, f.key, f.filter) {
 			continue
-		}
-		if explainer, ok := f.filter.(filter.Explainer); ok {
-			if reason := explainer.SkipReason(&x.ctx); reason != "" {
-				e.Open = append(e.Open, f.key+" was not applied, because "+reason)
-				continue
-			}
 		}
 		if r := f.filter.FilterRequest(&x.ctx); r != nil {
 			e.EndedBy, e.Status, e.Sentence = f.key, r.Status, "The proxy itself responds."

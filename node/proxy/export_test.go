@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"github.com/pyserve/pyserve/node/proxy/retry"
+	"github.com/pyserve/pyserve/node/source"
 	"github.com/pyserve/pyserve/node/upstream/selection"
 )
 
@@ -31,3 +32,6 @@ func (r *Route) LoseCounters() { r.counted.Do(func() {}) }
 
 // Cookies returns the keys of sticky cookies.
 func (p *Proxy) Cookies() *selection.Cookies { return p.cookies }
+
+// AddSource appends a source to the route.
+func (r *Route) AddSource(s source.Source) { r.filters.sources = append(r.filters.sources, s) }

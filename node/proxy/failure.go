@@ -10,6 +10,7 @@ import (
 	"os"
 	"runtime/debug"
 
+	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
@@ -216,4 +217,12 @@ func RejectReasons() []string {
 		reasons[i] = http1.Reason(i).String()
 	}
 	return reasons
+}
+
+// HeadFailure is the failure of a head that cannot be written.
+func HeadFailure(err error) *Failure {
+	if errors.Is(err, filter.ErrTooLong) {
+		return refused(http.StatusRequestHeaderFieldsTooLarge, filter.TooLongMessage, err)
+	}
+	return internalError(err)
 }

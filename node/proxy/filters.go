@@ -11,6 +11,9 @@ import (
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/filter/security"
+	"github.com/pyserve/pyserve/node/source"
+	"github.com/pyserve/pyserve/node/source/fixed"
+	"github.com/pyserve/pyserve/node/source/redirect"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -34,6 +37,10 @@ var filterTable = []filterEntry{
 	{"request_headers", prebuilt(func(s *routeSpec) *rewrite.RequestEdits { return s.route.rules.RequestHeaders })},
 	{"response_headers", prebuilt(func(s *routeSpec) *rewrite.ResponseEdits { return s.route.rules.ResponseHeaders })},
 }
+
+// sourceTable lists the constructors of all sources, in the order in which a route tries them. A constructor returns nil
+// if the route does not use the source.
+var sourceTable = []func(*resourcev1.Route) (source.Source, error){fixed.New, redirect.New}
 
 type filterEntry struct {
 	key     string
@@ -84,13 +91,14 @@ type keyed[F any] struct {
 	filter F
 }
 
-// chain holds the filters that a route uses, by phase.
+// chain holds the filters that a route uses, by phase, and its sources.
 type chain struct {
 	all      []keyed[filter.Filter]
 	request  []keyed[filter.RequestFilter]
 	forward  []filter.ForwardFilter
 	response []filter.ResponseFilter
 	body     []filter.BodyFilter
+	sources  []source.Source
 }
 
 func compileChain(spec *routeSpec) (c chain, err error) {
@@ -114,6 +122,15 @@ func compileChain(spec *routeSpec) (c chain, err error) {
 		}
 		if f, ok := f.(filter.BodyFilter); ok {
 			c.body = append(c.body, f)
+		}
+	}
+	for _, compile := range sourceTable {
+		s, err := compile(spec.resource)
+		if err != nil {
+			return chain{}, err
+		}
+		if s != nil {
+			c.sources = append(c.sources, s)
 		}
 	}
 	return c, nil

@@ -102,14 +102,17 @@ type Route struct {
 	retries      *retry.Policy
 
 	// The fields below are nil or 0 if the route does not use them.
-	filters   chain
-	access    Access
-	rules     rewrite.Rules
-	maxBody   int64
-	keepAlive time.Duration // of idle connections to the backends, see newKeepAlive
-	grpcWeb   bool          // calls of browsers are translated, see package grpcweb
-	buffering int64         // the longest body, which is read before a backend is selected
-	mirror    *mirror.Target
+	filters chain
+	// fixedStatus is the status of a route that always responds or redirects. It is 0 for a route with backends.
+	fixedStatus int
+	redirects   bool
+	access      Access
+	rules       rewrite.Rules
+	maxBody     int64
+	keepAlive   time.Duration // of idle connections to the backends, see newKeepAlive
+	grpcWeb     bool          // calls of browsers are translated, see package grpcweb
+	buffering   int64         // the longest body, which is read before a backend is selected
+	mirror      *mirror.Target
 
 	cors       *cors.Policy
 	errorPages *errorpage.Set
@@ -149,6 +152,7 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 		conditions: strings.Join(config.ConditionsOf(r).Shown(), " "), timeouts: config.TimeoutsOf(r),
 		retries: retry.New(r.GetRetries(), 0), keepAlive: newKeepAlive(r.GetTimeouts()),
 		maxBody: int64(min(r.GetMaxBodyBytes(), math.MaxInt64)), grpcWeb: r.GetGrpcWeb(), buffering: int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)), access: shared.Access,
+		fixedStatus: int(cmp.Or(r.GetRespond().GetStatus(), r.GetRedirect().GetStatus())), redirects: r.GetRedirect() != nil,
 		mirror: shared.Mirror, errorPages: shared.ErrorPages,
 	}
 	var err error

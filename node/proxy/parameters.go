@@ -29,7 +29,7 @@ func (t *Table) findByPath(host, path []byte, r route.Request, method []byte) (f
 // restrictsLike reports whether the route has all restrictions of another one. A route that responds with 404 is like no route.
 func (r *Route) restrictsLike(other *Route) bool {
 	if other.refuses() {
-		return r.refuses() || other.rules.Fixed.Status == http.StatusNotFound
+		return r.refuses() || other.fixedStatus == http.StatusNotFound
 	}
 	needed := r.access
 	if other.access.Auth == nil {

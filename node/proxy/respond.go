@@ -3,11 +3,11 @@ package proxy
 import (
 	"bytes"
 	"cmp"
-	"errors"
 	"log/slog"
 	"net/http"
 
 	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/source"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
@@ -21,6 +21,15 @@ func (x *Exchange) filterRequest() *filter.Response {
 		}
 	}
 	return nil
+}
+
+// fromSource returns a source's response, or nil if the source falls through.
+func (x *Exchange) fromSource(s source.Source) *filter.Response {
+	r := s.Serve(&x.ctx)
+	if r != nil && r.Kind != filter.Error {
+		r.Kind = filter.Content
+	}
+	return r
 }
 
 // filterResponse adds the listener's headers and runs the route's response filters. Every final response passes
@@ -74,8 +83,29 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 		x.counts().Failed(x.shard, f.Class.index())
 		defer x.logFailure(f, slog.LevelError)
 	}
+	if r.Reader != nil {
+		defer r.Reader.Close()
+		if r.Length >= 0 {
+			r.Header.Buf = http1.AppendContentLength(r.Header.Buf, r.Length)
+		}
+	}
+	if r.Kind == filter.Content && r.Status/100 == 2 && x.target.upgrade && x.downstream.Version() >= "2.0" {
+		// A 2xx response to CONNECT would open a WebSocket (RFC 8441 section 5, RFC 9220).
+		return refused(http.StatusBadRequest, "No WebSocket can be opened here.", nil)
+	}
 	if f := x.filterResponse(r); f != nil {
 		return f
+	}
+	if r.Streamed {
+		body := &readerBody{reader: r.Reader, in: &x.FromBackend}
+		body.in.reset()
+		x.streamed = Response{Reason: []byte(http.StatusText(r.Status)), Dated: r.Header.Has("date"), Body: body}
+		if x.Request.Method == http1.HEAD {
+			body.in.expect(0)
+		} else {
+			x.streamed.Framing = body.in.expect(r.Length)
+		}
+		return x.stream(r, &x.streamed)
 	}
 	if err := x.downstream.SendOwn(r.Status, r.Header.Buf, r.Body); err != nil {
 		return &Failure{Class: ClassClient, Err: err}
@@ -85,9 +115,6 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 
 func failureOf(r *filter.Response) *Failure {
 	f := &Failure{Class: ClassClient, Status: r.Status, Message: r.Message, Err: r.Err, setting: r.Setting}
-	if errors.Is(r.Err, filter.ErrTooLong) {
-		return HeadFailure(r.Err)
-	}
 	if r.Status >= http.StatusInternalServerError {
 		f.Class = ClassOurs
 	}
@@ -108,8 +135,13 @@ type Response struct {
 // backendBody is the body of the backend's response.
 type backendBody struct{ x *Exchange }
 
-func (b backendBody) Buffer() *BackendInput  { return &b.x.FromBackend }
-func (b backendBody) Fill() *Failure         { return b.x.readInto(&b.x.FromBackend) }
+func (b backendBody) Buffer() *BackendInput { return &b.x.FromBackend }
+func (b backendBody) Fill() *Failure {
+	if err := b.x.FromBackend.fill(b.x.attempt.conn); err != nil {
+		return b.x.ResponseFailure(err)
+	}
+	return nil
+}
 func (b backendBody) Trailer() *http1.Fields { return b.x.FromBackend.Body.Trailer() }
 func (b backendBody) Socket() *socket.Conn   { return b.x.Unbuffered() }
 

@@ -3,7 +3,6 @@ package proxy
 import (
 	"context"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/pyserve/pyserve/node/proxy/deadline"
@@ -86,31 +85,15 @@ func (x *Exchange) InvalidResponse(err error) *Failure {
 	return x.ResponseFailure(err)
 }
 
-func (x *Exchange) readInto(in *BackendInput) *Failure {
-	room := in.compact()
-	if len(room) == 0 { // trailers fill the buffer
-		in.grow()
-		room = in.compact()
-	}
-	n, err := x.attempt.conn.Read(room)
-	in.end += n
-	switch {
-	case n > 0:
-		return nil
-	case err == io.EOF:
-		if err = in.Body.EOF(); err == nil {
-			return nil
-		}
-	}
-	return x.ResponseFailure(err)
-}
-
 // ResponseFailure classifies an error that came after the head of the response was read. It returns nil if the rest of the
 // body reports the error to the client.
 func (x *Exchange) ResponseFailure(err error) *Failure {
 	f := x.interruption(err)
 	if f == nil {
 		f = x.uploadFailure()
+	}
+	if f == nil && x.attempt.conn == nil { // the response comes from a source
+		return internalError(err)
 	}
 	if f == nil {
 		f = &Failure{Class: ClassUpstreamAfter, Err: fmt.Errorf("read the response of %s: %w", x.attempt.conn.Backend().Address(), err)}

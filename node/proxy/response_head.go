@@ -58,7 +58,7 @@ func (x *Exchange) appendReference(out []byte, i int) []byte {
 
 // isOtherRoute reports whether a path of the request's host belongs to another route with a backend.
 func (x *Exchange) isOtherRoute(path []byte) bool {
-	return x.table.Routes.Claims(x.ctx.Target.Host, path, &x.Request, func(r *Route) bool { return r != x.route && r.rules.Fixed == nil })
+	return x.table.Routes.Claims(x.ctx.Target.Host, path, &x.Request, func(r *Route) bool { return r != x.route && r.fixedStatus == 0 })
 }
 
 // publicURLs translates between the URLs of b and those of the client.

@@ -33,8 +33,7 @@ func (r *Route) restricts() bool { return r.access != (Access{}) || r.refuses() 
 
 // refuses reports whether the route protects its paths by responding to all requests with an error.
 func (r *Route) refuses() bool {
-	fixed := r.rules.Fixed
-	return fixed != nil && (fixed.Status == http.StatusUnauthorized || fixed.Status == http.StatusForbidden || fixed.Status == http.StatusNotFound)
+	return r.fixedStatus == http.StatusUnauthorized || r.fixedStatus == http.StatusForbidden || r.fixedStatus == http.StatusNotFound
 }
 
 // loggable returns a request target or URL without API keys. The key can be that of another route: browsers send it in Referer, a client may have

@@ -12,6 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // Variables are the values of a request's variables.
@@ -62,6 +63,11 @@ type templatePart struct {
 	expression *regexp.Regexp // of VariableGroup
 	group      int
 	adjacent   bool // the group is one of an expression next to the template, not of the route's
+}
+
+// Part returns the text or the variable of part i.
+func (t Template) Part(i int) (literal string, variable config.Variable) {
+	return t[i].literal, t[i].variable
 }
 
 // Literal returns the text of a template without variables.
@@ -117,9 +123,16 @@ func (c *compiler) compile(text string) (Template, error) {
 	return c.compileWith(config.ParseTemplate, text)
 }
 
-// compileBody compiles the body of a response.
-func (c *compiler) compileBody(text string) (Template, error) {
-	return c.compileWith(config.ParseBody, text)
+func newCompiler(r *resourcev1.Route) *compiler {
+	return &compiler{path: r.GetPath(), regex: r.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX}
+}
+
+// Compile compiles a template that may refer to the groups of the route's regex.
+func Compile(r *resourcev1.Route, text string) (Template, error) { return newCompiler(r).compile(text) }
+
+// CompileBody is Compile for a response body, in which unknown braces are text.
+func CompileBody(r *resourcev1.Route, text string) (Template, error) {
+	return newCompiler(r).compileWith(config.ParseBody, text)
 }
 
 func (c *compiler) compileWith(parser parser, text string) (Template, error) {

@@ -1,0 +1,13 @@
+// Package source defines responses that do not come from a backend. Each kind of source is a package below this one,
+// and is listed in a table in package proxy.
+package source
+
+import "github.com/pyserve/pyserve/node/filter"
+
+// A Source responds to requests that have passed the route's request filters. Its response passes the same response
+// filters as a backend's. All requests of a route share its sources.
+type Source interface {
+	// Serve returns the result of c.Respond, c.Stream or c.Reject, or nil to fall through to the next source and finally
+	// to the route's backends. `pyservectl explain` calls it too, unless it implements [filter.Explainer].
+	Serve(c *filter.Context) *filter.Response
+}
