@@ -49,7 +49,8 @@ func TestHTTP2HeadFieldsAreNotTrailers(t *testing.T) {
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	o := c.Await(1)
-	if o.Body != "abc" || !o.Ended || !slices.Equal(o.Trailer["x-both"], []string{"2"}) || len(o.Trailer) != 1 {
+	if o.Body != "abc" || !o.Ended || !slices.Equal(o.Trailer["x-both"], []string{"2"}) ||
+		!slices.Equal(o.Trailer["x-real-ip"], []string{"2"}) || len(o.Trailer) != 2 {
 		t.Errorf("%v, trailers %v", o, o.Trailer)
 	}
 }
