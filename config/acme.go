@@ -1,7 +1,6 @@
 package config
 
 import (
-	"bytes"
 	"encoding/base64"
 	"errors"
 	"maps"
@@ -12,19 +11,8 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
-)
-
-// LetsEncrypt is the default CA's directory URL.
-const LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
-
-const letsEncryptStaging = "https://acme-staging-v02.api.letsencrypt.org/directory"
-
-// ACME challenge types.
-const (
-	ChallengeHTTP = "http-01"
-	ChallengeTLS  = "tls-alpn-01"
-	ChallengeDNS  = "dns-01"
 )
 
 // acmeSettings is the ssl.acme section as written.
@@ -59,11 +47,11 @@ var acmeSection = section[acmeSettings]{
 			}},
 		{name: "eab", form: "section", about: "external account binding, if the CA requires it",
 			read: func(r *reader, v value, s *acmeSettings) { take(&s.eab, v, r.externalAccount) }},
-		{name: "challenge", form: "http-01, tls-alpn-01 or dns-01", initial: ChallengeHTTP,
+		{name: "challenge", form: "http-01, tls-alpn-01 or dns-01", initial: model.ChallengeHTTP,
 			about: "how the CA validates a name: on port 80, on port 443, or with a TXT record",
 			read: func(r *reader, v value, s *acmeSettings) {
 				take(&s.challenge, v, func(v value) (string, bool) {
-					return r.choice(v, []string{ChallengeHTTP, ChallengeTLS, ChallengeDNS})
+					return r.choice(v, []string{model.ChallengeHTTP, model.ChallengeTLS, model.ChallengeDNS})
 				})
 			}},
 		{name: "dns", form: "section", about: "how to change DNS records for `dns-01`",
@@ -212,9 +200,9 @@ func (r *reader) acmeDirectory(v value) (string, bool) {
 	case strings.EqualFold(text, "letsencrypt") || strings.EqualFold(text, "production"):
 		r.errorf(v, "%s is not a URL: delete the line for Let's Encrypt", quote(text))
 	case strings.EqualFold(text, "staging") || strings.EqualFold(text, "letsencrypt-staging"):
-		r.errorf(v, "%s is not a URL: write %s", quote(text), letsEncryptStaging)
+		r.errorf(v, "%s is not a URL: write %s", quote(text), model.LetsEncryptStaging)
 	case err != nil || u.Hostname() == "" || u.User != nil || u.Fragment != "" || u.Scheme != "https" && u.Scheme != "http":
-		r.errorf(v, "%s is not an ACME directory URL: write one such as %s", quote(text), letsEncryptStaging)
+		r.errorf(v, "%s is not an ACME directory URL: write one such as %s", quote(text), model.LetsEncryptStaging)
 	case u.Scheme == "http" && !isLoopback(u.Hostname()):
 		r.errorf(v, "ACME requires TLS: write https://%s", strings.TrimPrefix(text, "http://"))
 	default:
@@ -259,8 +247,8 @@ func (r *reader) acme(v value) (*resourcev1.Acme, bool) {
 	}
 	fallback := s.fallback.value
 	out := &resourcev1.Acme{
-		Email: s.email.value, Hosts: s.hosts.value, Challenge: s.challenge.or(ChallengeHTTP),
-		Directory: s.directory.or(LetsEncrypt), CaPem: roots, Eab: s.eab.value, Profile: s.profile.value,
+		Email: s.email.value, Hosts: s.hosts.value, Challenge: s.challenge.or(model.ChallengeHTTP),
+		Directory: s.directory.or(model.LetsEncrypt), CaPem: roots, Eab: s.eab.value, Profile: s.profile.value,
 		Fallback: fallback.directory.value, FallbackCaPem: fallback.roots, FallbackEab: fallback.eab.value,
 	}
 	if out.Fallback == out.Directory {
@@ -269,9 +257,9 @@ func (r *reader) acme(v value) (*resourcev1.Acme, bool) {
 	r.acmeProvider(v, &s, out)
 	for _, host := range out.Hosts {
 		switch {
-		case strings.HasPrefix(host, "*.") && out.Challenge != ChallengeDNS:
+		case strings.HasPrefix(host, "*.") && out.Challenge != model.ChallengeDNS:
 			r.errorf(s.hosts.at, "%s is a wildcard: set challenge: dns-01, or list each name", quote(host))
-		case isPrivateName(host) && !mayBePrivateCA(out):
+		case model.IsPrivateName(host) && !model.MayBePrivateCA(out):
 			r.errorf(s.hosts.at, "%s is not a public name, so Let's Encrypt will not certify it: delete it, or use a private CA",
 				quote(host))
 		}
@@ -281,7 +269,7 @@ func (r *reader) acme(v value) (*resourcev1.Acme, bool) {
 
 // acmeProvider reads the dns section, which belongs to dns-01.
 func (r *reader) acmeProvider(at located, s *acmeSettings, out *resourcev1.Acme) {
-	switch isDNS := out.Challenge == ChallengeDNS; {
+	switch isDNS := out.Challenge == model.ChallengeDNS; {
 	case isDNS && !s.dns.isSet():
 		r.errorf(at, "dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true")
 	case isDNS:
@@ -292,12 +280,12 @@ func (r *reader) acmeProvider(at located, s *acmeSettings, out *resourcev1.Acme)
 }
 
 // checkACME reports names that the CA cannot validate, and a section that covers no name.
-func (r *reader) checkACME(s *sslSettings, out *Resources) {
+func (r *reader) checkACME(s *sslSettings, out *model.Resources) {
 	if out.ACME == nil || r.errorCount() > 0 {
 		return
 	}
 	at := s.acme.at
-	names, unchecked := out.acmeNames()
+	names, unchecked := out.ClassifyACMENames()
 	for _, wildcard := range unchecked {
 		r.warnf(at, "%s will get no certificate: set challenge: dns-01, or list each name", quote(wildcard))
 	}
@@ -311,37 +299,8 @@ func (r *reader) checkACME(s *sslSettings, out *Resources) {
 		return
 	}
 	listeners := slices.Collect(maps.Values(out.Listeners()))
-	hasPlainHTTP := slices.ContainsFunc(listeners, func(l *resourcev1.Listener) bool { return !IsSecure(l) })
-	if out.ACME.GetChallenge() == ChallengeHTTP && !hasPlainHTTP {
+	hasPlainHTTP := slices.ContainsFunc(listeners, func(l *resourcev1.Listener) bool { return !model.HasTLS(l) })
+	if out.ACME.GetChallenge() == model.ChallengeHTTP && !hasPlainHTTP {
 		r.warnf(at, "http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01")
 	}
-}
-
-func acmeDetails(a, b *resourcev1.Acme) []string {
-	first := a == nil
-	details := detailUnless("", first, "email", a.GetEmail(), b.GetEmail())
-	details = append(details, setDetails("hosts", a.GetHosts(), b.GetHosts())...)
-	details = append(details, detailUnless(LetsEncrypt, first, "directory", a.GetDirectory(), b.GetDirectory())...)
-	details = append(details, detailUnless("", first, "fallback", a.GetFallback(), b.GetFallback())...)
-	details = append(details, detailUnless("", first, "fallback: eab", a.GetFallbackEab().GetKeyId(), b.GetFallbackEab().GetKeyId())...)
-	details = append(details, detailUnless("", first, "profile", a.GetProfile(), b.GetProfile())...)
-	details = append(details, detailUnless(ChallengeHTTP, first, "challenge", a.GetChallenge(), b.GetChallenge())...)
-	details = append(details, detailUnless("", first, "eab", a.GetEab().GetKeyId(), b.GetEab().GetKeyId())...)
-	details = append(details, detailUnless("", first, "dns", describeProvider(a.GetDns()), describeProvider(b.GetDns()))...)
-	details = append(details, detailUnless("", first, "dns: resolver", a.GetResolver(), b.GetResolver())...)
-	for _, file := range []struct {
-		key  string
-		a, b []byte
-	}{
-		{"ca_file", a.GetCaPem(), b.GetCaPem()},
-		{"eab: hmac_file", a.GetEab().GetHmacSha256(), b.GetEab().GetHmacSha256()},
-		{"fallback: ca_file", a.GetFallbackCaPem(), b.GetFallbackCaPem()},
-		{"fallback: eab: hmac_file", a.GetFallbackEab().GetHmacSha256(), b.GetFallbackEab().GetHmacSha256()},
-		{"dns: secret_file", a.GetDns().GetRfc2136().GetSecretSha256(), b.GetDns().GetRfc2136().GetSecretSha256()},
-	} {
-		if !first && !bytes.Equal(file.a, file.b) {
-			details = append(details, file.key+": "+present(file.a, file.b))
-		}
-	}
-	return details
 }

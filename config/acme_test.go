@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 const macKey = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
@@ -23,7 +26,7 @@ func acmeDocument(hosts, settings string) string {
 func TestACMESettings(t *testing.T) {
 	files := map[string][]byte{"eab.key": []byte(macKey + "\n"), "tsig.key": []byte(tsigKeygen)}
 	r := mustParse(t, acmeDocument("shop.example.com", "email: ops@example.com"), nil)
-	if r.ACME.GetDirectory() != LetsEncrypt || r.ACME.GetChallenge() != ChallengeHTTP || !r.Listener.GetAcme() || r.Listener.GetCertificate() != "" {
+	if r.ACME.GetDirectory() != model.LetsEncrypt || r.ACME.GetChallenge() != model.ChallengeHTTP || !r.Listener.GetAcme() || r.Listener.GetCertificate() != "" {
 		t.Errorf("defaults: %v, listener %v", r.ACME, r.Listener)
 	}
 	r = mustParse(t, acmeDocument("'*.example.com'", "directory: 'https://ca.example/dir', eab: {key_id: kid-1, hmac_file: eab.key}, challenge: dns-01, dns: {rfc2136: {server: ns1, zone: example.com, secret_file: tsig.key}, resolver: 10.0.0.1}"), files)
@@ -53,7 +56,7 @@ func TestACMEFallback(t *testing.T) {
 	text := document("{directory: 'https://b.example', ca_file: b.pem, eab: {key_id: kid-2, hmac_file: b.key}}")
 	full := mustParse(t, text, files)
 	const want = "changed acme default\n  fallback: eab:  → kid-2\n  fallback: ca_file: added\n  fallback: eab: hmac_file: added"
-	if got := changesText(Diff(plain, full)); got != want {
+	if got := changesText(diff.Resources(plain, full)); got != want {
 		t.Errorf("got diff\n%s\nwant\n%s", got, want)
 	}
 	stored := StoredFiles([]byte(text), full)
@@ -81,8 +84,8 @@ func TestACMEProblems(t *testing.T) {
 		{"a.example.com", ready + ", hosts: [10.0.0.1]", []string{`4: ssl.acme.hosts[0]: "10.0.0.1" is an IP address: ssl.acme supports only host names`}},
 		{"a.example.com", ready + ", directory: 'http://ca.example/dir'", []string{"4: ssl.acme.directory: ACME requires TLS: write https://ca.example/dir"}},
 		{"a.example.com", ready + ", directory: 'http://127.0.0.1:14000/dir'", nil},
-		{"a.example.com", ready + ", directory: staging", []string{`4: ssl.acme.directory: "staging" is not a URL: write ` + letsEncryptStaging}},
-		{"a.example.com", ready + ", fallback: '" + LetsEncrypt + "'", []string{"4: ssl.acme.fallback: is the same as the primary CA: use another CA, or delete the line"}},
+		{"a.example.com", ready + ", directory: staging", []string{`4: ssl.acme.directory: "staging" is not a URL: write ` + model.LetsEncryptStaging}},
+		{"a.example.com", ready + ", fallback: '" + model.LetsEncrypt + "'", []string{"4: ssl.acme.fallback: is the same as the primary CA: use another CA, or delete the line"}},
 		{"a.example.com", ready + ", fallback: ''", nil},
 		{"a.example.com", ready + ", email: ops", []string{`4: ssl.acme.email: "ops" is not an email address: write one such as ops@example.com`}},
 		{"a.example.com", ready + ", eab: {key_id: '', hmac_file: ''}", nil},

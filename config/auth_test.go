@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/diff"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -155,8 +156,8 @@ func TestStoredAccessFiles(t *testing.T) {
 		}
 		return nil, fs.ErrNotExist
 	})
-	if again == nil || len(Diff(made, again)) > 0 {
-		t.Errorf("%s\n%v", joined(problems), Diff(made, again))
+	if again == nil || len(diff.Resources(made, again)) > 0 {
+		t.Errorf("%s\n%v", joined(problems), diff.Resources(made, again))
 	}
 	asText := "server: {reverse_proxy: [{path: /, respond: {body: {file: ./htpasswd}}}]}"
 	if _, problems := Parse([]byte(asText), func(name string) ([]byte, error) {
@@ -173,7 +174,7 @@ func TestDiffOfAccessFiles(t *testing.T) {
 	files := accessFiles()
 	before := mustParse(t, accessDocument, files)
 	files["./htpasswd"] = []byte(strings.Replace(usersFile, "bob", "ann", 1))
-	if got := changesText(Diff(before, mustParse(t, accessDocument, files))); !strings.Contains(got, "auth: basic users_file SHA-256 ") || strings.Contains(got, "$2y$") {
+	if got := changesText(diff.Resources(before, mustParse(t, accessDocument, files))); !strings.Contains(got, "auth: basic users_file SHA-256 ") || strings.Contains(got, "$2y$") {
 		t.Error(got)
 	}
 }

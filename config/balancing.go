@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -25,7 +27,7 @@ var hashPolicies = []resourcev1.BalancingPolicy{
 func enumWords(e protoreflect.EnumDescriptor) []string {
 	var words []string
 	for i := 1; i < e.Values().Len(); i++ {
-		words = append(words, enumText(e, e.Values().Get(i).Number()))
+		words = append(words, model.FormatEnum(e, e.Values().Get(i).Number()))
 	}
 	return words
 }
@@ -40,7 +42,7 @@ func enumerate(words []string, conjunction string) string {
 func hashPolicyNames() string {
 	var words []string
 	for _, p := range hashPolicies {
-		words = append(words, enumText(p.Descriptor(), p.Number()))
+		words = append(words, model.FormatEnum(p.Descriptor(), p.Number()))
 	}
 	return enumerate(words, "and")
 }
@@ -62,18 +64,6 @@ var balancingSection = section[resourcev1.LoadBalancing]{
 				r.count(v, 100, l.PanicPercent)
 			}},
 	},
-}
-
-// defaultPanicPercent makes a pool fail open if no backend is healthy, or only one of more than a hundred. Pools do not
-// store the default.
-const defaultPanicPercent = 1
-
-// PanicPercentOf returns the percentage of healthy backends below which a pool fails open. l may be nil.
-func PanicPercentOf(l *resourcev1.LoadBalancing) uint32 {
-	if l == nil || l.PanicPercent == nil {
-		return defaultPanicPercent
-	}
-	return l.GetPanicPercent()
 }
 
 var hashSection = section[resourcev1.LoadBalancing]{
@@ -101,7 +91,7 @@ func (r *reader) loadBalancing(v value) (*resourcev1.LoadBalancing, bool) {
 	if !balancingSection.read(r, v, l) || r.errorCount() != before {
 		return nil, false
 	}
-	if PanicPercentOf(l) == defaultPanicPercent {
+	if model.PanicPercentOf(l) == model.DefaultPanicPercent {
 		l.PanicPercent = nil
 	}
 	if slices.Contains(hashPolicies, l.Policy) {
@@ -181,7 +171,7 @@ func (r *reader) slowStart(v value) (*durationpb.Duration, bool) {
 	case d == 0:
 		return nil, true
 	case d < leastSlowStart:
-		r.errorf(v, "%s is too short to have an effect: write 1s or more, or 0s for no slow start", span(d))
+		r.errorf(v, "%s is too short to have an effect: write 1s or more, or 0s for no slow start", visible.Duration(d))
 		return nil, false
 	}
 	return durationpb.New(d), true

@@ -1,52 +1,14 @@
 package config
 
 import (
-	"bytes"
-	"cmp"
 	"crypto/x509"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
-
-// warnBeforeExpiry is how long before its end people are told to renew a certificate.
-const warnBeforeExpiry = 21 * 24 * time.Hour
-
-// ExpiresSoon reports whether a certificate that ends then should have been renewed.
-func ExpiresSoon(end, now time.Time) bool { return end.Sub(now) < warnBeforeExpiry }
-
-// CertificateNames returns the host names of a certificate in lower case. One without DNS names has its common name, which some clients
-// still accept.
-func CertificateNames(leaf *x509.Certificate) []string {
-	names := leaf.DNSNames
-	if len(names) == 0 && len(leaf.IPAddresses) == 0 && leaf.Subject.CommonName != "" {
-		names = []string{leaf.Subject.CommonName}
-	}
-	lower := make([]string, len(names))
-	for i, name := range names {
-		lower[i] = strings.ToLower(name)
-	}
-	return lower
-}
-
-// CompareCertificates orders certificates with the same name. Nodes send the first one that a client supports: ECDSA before RSA, which
-// takes ten times as much CPU time, then the one that expires last.
-func CompareCertificates(a, b *x509.Certificate) int {
-	return cmp.Or(cmp.Compare(keyRank(a), keyRank(b)), b.NotAfter.Compare(a.NotAfter), bytes.Compare(a.Raw, b.Raw))
-}
-
-func keyRank(c *x509.Certificate) int {
-	switch c.PublicKeyAlgorithm {
-	case x509.ECDSA:
-		return 0
-	case x509.RSA:
-		return 2
-	}
-	return 1
-}
 
 // certificateFiles are an item of ssl.certificates as written.
 type certificateFiles struct{ certFile, keyFile option[string] }
@@ -86,7 +48,7 @@ func (r *reader) certificateList(v value) (all []certificateFiles) {
 // addCertificates reads the files of all certificates if a listener uses them; otherwise they may not exist. usedByOther is whether a listener
 // other than the main one does. The default certificate is always called [CertificateName], and the others like their file, so that control
 // finds its stored copy by the name in the document. It returns the certificates whose content is known.
-func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out *Resources) []filePair {
+func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out *model.Resources) []filePair {
 	all := s.certificates
 	hasAny := s.certFile.isSet() || len(all) > 0 || s.hasACME
 	if !s.enabled.isSet() && hasAny && !usedByOther {
@@ -96,7 +58,7 @@ func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out
 		return nil
 	}
 	if s.enabled.value {
-		at, out.Listener.Certificate = s.enabled.at, CertificateName
+		at, out.Listener.Certificate = s.enabled.at, model.CertificateName
 	}
 	if s.certFile.isSet() || s.keyFile.isSet() || len(all) == 0 && !s.hasInvalidList && !s.hasACME {
 		if !s.certFile.isSet() {
@@ -117,14 +79,14 @@ func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out
 		}
 		used[file.value] = true
 		pair := r.keyPair(files.certFile, files.keyFile)
-		name := CertificateName
+		name := model.CertificateName
 		if i > 0 {
 			name = fileResource(file.value)
 		}
 		out.Certificates[name] = &resourcev1.Certificate{ChainPem: pair.chain, KeyPem: pair.key, Additional: i > 0}
 		if pair.leaf != nil {
 			pairs = append(pairs, filePair{file, pair.leaf})
-			if i > 0 && len(CertificateNames(pair.leaf)) == 0 {
+			if i > 0 && len(model.CertificateNames(pair.leaf)) == 0 {
 				r.warnf(file.at, "the certificate in %s has no host name, so no client gets it: write it as ssl.cert_file, the default", quote(file.value))
 			}
 		}
@@ -135,7 +97,7 @@ func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out
 
 // fileResource returns the name of a further certificate's resource.
 func fileResource(file string) string {
-	if file == CertificateName {
+	if file == model.CertificateName {
 		return "./" + file
 	}
 	return file
@@ -155,16 +117,16 @@ func (r *reader) warnOfSharedNames(pairs []filePair) {
 	}
 	best := make(map[claim]filePair)
 	for _, p := range pairs {
-		for _, name := range CertificateNames(p.leaf) {
-			c := claim{name, keyRank(p.leaf)}
-			if other, ok := best[c]; !ok || CompareCertificates(p.leaf, other.leaf) < 0 {
+		for _, name := range model.CertificateNames(p.leaf) {
+			c := claim{name, model.KeyRank(p.leaf)}
+			if other, ok := best[c]; !ok || model.CompareCertificates(p.leaf, other.leaf) < 0 {
 				best[c] = p
 			}
 		}
 	}
 	for _, p := range pairs {
-		names := CertificateNames(p.leaf)
-		lost := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return best[claim{name, keyRank(p.leaf)}].file == p.file })
+		names := model.CertificateNames(p.leaf)
+		lost := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return best[claim{name, model.KeyRank(p.leaf)}].file == p.file })
 		if len(lost) == 0 {
 			continue
 		}
@@ -172,7 +134,7 @@ func (r *reader) warnOfSharedNames(pairs []filePair) {
 		if len(lost) > 1 {
 			also = fmt.Sprintf(" and %d more names", len(lost)-1)
 		}
-		winner := best[claim{lost[0], keyRank(p.leaf)}]
+		winner := best[claim{lost[0], model.KeyRank(p.leaf)}]
 		r.warnf(p.file.at, "two certificates are for %s%s: clients get the one in %s, which expires on %s, and not the one in %s", lost[0], also,
 			quote(winner.file.value), winner.leaf.NotAfter.UTC().Format(time.DateOnly), quote(p.file.value))
 	}

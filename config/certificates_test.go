@@ -8,6 +8,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 const twoCertificates = `server: {reverse_proxy: [{}]}
@@ -24,10 +26,10 @@ func TestCertificateList(t *testing.T) {
 	files["a.pem"], files["a.key"] = a.pairFor("a.example")
 	files["b.pem"], files["b.key"] = a.pairFor("b.example")
 	r := mustParse(t, twoCertificates, files)
-	if got := names(r.Certificates); !slices.Equal(got, []string{"b.pem", CertificateName}) || r.Listener.Certificate != CertificateName {
+	if got := names(r.Certificates); !slices.Equal(got, []string{"b.pem", model.CertificateName}) || r.Listener.Certificate != model.CertificateName {
 		t.Errorf("the certificates are %q, and the default is %q", got, r.Listener.Certificate)
 	}
-	if first := r.Certificates[CertificateName]; !bytes.Equal(first.ChainPem, files["a.pem"]) || first.Additional || !r.Certificates["b.pem"].Additional {
+	if first := r.Certificates[model.CertificateName]; !bytes.Equal(first.ChainPem, files["a.pem"]) || first.Additional || !r.Certificates["b.pem"].Additional {
 		t.Error("the first certificate is not the default")
 	}
 	stored := StoredFiles([]byte(twoCertificates), r)
@@ -77,7 +79,7 @@ func TestChainIsPutInOrder(t *testing.T) {
 	want := slices.Concat(leaf, intermediate, top)
 	for _, order := range [][]byte{want, slices.Concat(leaf, top, intermediate), slices.Concat(top, intermediate, leaf), slices.Concat(intermediate, leaf, top)} {
 		r := mustParse(t, sslDocument, map[string][]byte{"./ssl/cert.pem": order, "./ssl/key.pem": key})
-		if got := r.Certificates[CertificateName].ChainPem; !bytes.Equal(got, want) {
+		if got := r.Certificates[model.CertificateName].ChainPem; !bytes.Equal(got, want) {
 			t.Errorf("the chain is not in order:\n%s", got)
 		}
 	}

@@ -4,23 +4,25 @@ import (
 	"testing"
 	"time"
 
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 func TestClientTimeouts(t *testing.T) {
-	usual := ClientTimeouts{RequestHeader: 30 * time.Second, KeepAlive: 90 * time.Second, Drain: 20 * time.Second, ShutdownDelay: 5 * time.Second}
+	usual := model.ClientTimeouts{RequestHeader: 30 * time.Second, KeepAlive: 90 * time.Second, Drain: 20 * time.Second, ShutdownDelay: 5 * time.Second}
 	for written, want := range map[string]struct {
 		resource *resourcev1.ClientTimeouts
-		change   func(*ClientTimeouts)
+		change   func(*model.ClientTimeouts)
 	}{
-		"":   {nil, func(*ClientTimeouts) {}},
-		"{}": {nil, func(*ClientTimeouts) {}},
-		"{request_header: 30s, keep_alive: 1m30s, drain: 20s, shutdown_delay: 5s}": {nil, func(*ClientTimeouts) {}},
-		"{keep_alive: 1h}": {&resourcev1.ClientTimeouts{KeepAlive: durationpb.New(time.Hour)}, func(t *ClientTimeouts) { t.KeepAlive = time.Hour }},
+		"":   {nil, func(*model.ClientTimeouts) {}},
+		"{}": {nil, func(*model.ClientTimeouts) {}},
+		"{request_header: 30s, keep_alive: 1m30s, drain: 20s, shutdown_delay: 5s}": {nil, func(*model.ClientTimeouts) {}},
+		"{keep_alive: 1h}": {&resourcev1.ClientTimeouts{KeepAlive: durationpb.New(time.Hour)}, func(t *model.ClientTimeouts) { t.KeepAlive = time.Hour }},
 		"{shutdown_delay: 0s, drain: 0}": {&resourcev1.ClientTimeouts{ShutdownDelay: durationpb.New(0), Drain: durationpb.New(0)},
-			func(t *ClientTimeouts) { t.ShutdownDelay, t.Drain = 0, 0 }},
+			func(t *model.ClientTimeouts) { t.ShutdownDelay, t.Drain = 0, 0 }},
 	} {
 		listener := mustParse(t, "server: {reverse_proxy: [{}], timeouts: "+written+"}", nil).Listener
 		if !proto.Equal(listener.Timeouts, want.resource) {
@@ -28,11 +30,11 @@ func TestClientTimeouts(t *testing.T) {
 		}
 		all := usual
 		want.change(&all)
-		if got := ClientTimeoutsOf(listener); got != all {
+		if got := model.ClientTimeoutsOf(listener); got != all {
 			t.Errorf("%s: got %+v, want %+v", written, got, all)
 		}
 	}
-	if got := ClientTimeoutsOf(nil); got != usual {
+	if got := model.ClientTimeoutsOf(nil); got != usual {
 		t.Errorf("no listener: %+v", got)
 	}
 }

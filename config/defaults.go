@@ -2,6 +2,8 @@ package config
 
 import (
 	"slices"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // defaultsSection declares server.defaults, which has the options that routes can share.
@@ -79,7 +81,7 @@ func (g *routeGroup) checkInherited(r *reader, templates []templateUse) {
 		if use.groups != nil {
 			continue
 		}
-		if _, err := ParseTemplate(use.text, groups); err != nil {
+		if _, err := model.ParseTemplate(use.text, groups); err != nil {
 			r.errorf(g.first.path.at, "%s, which server.defaults uses on line %d: %s", quote(use.text), use.at.line, err)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
 )
 
 // Each pair of documents means the same: one writes defaults, the other writes every option in its route.
@@ -31,7 +33,7 @@ func TestDefaultsMeanWhatRoutesWouldWrite(t *testing.T) {
 			return "server: {reverse_proxy: [" + routes + "], defaults: {" + defaults + "}}"
 		}
 		got, want := mustParse(t, document(c.defaults, c.routes), nil), mustParse(t, document("", c.written), nil)
-		if changes := Diff(want, got); changes != nil {
+		if changes := diff.Resources(want, got); changes != nil {
 			t.Errorf("%s: %s", name, changesText(changes))
 		}
 		for route := range want.Routes {

@@ -6,10 +6,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/config/diff"
 )
 
 // changesText returns changes as `pyservectl diff` prints them.
-func changesText(changes []Change) string {
+func changesText(changes []diff.Change) string {
 	var lines []string
 	for _, c := range changes {
 		lines = append(lines, fmt.Sprintf("%s %s %s", c.Action, c.Kind, c.Name))
@@ -60,10 +62,10 @@ func TestDiff(t *testing.T) {
 				return "server:\n  reverse_proxy:\n    - " + strings.ReplaceAll(entries, "\n", "\n    ") + "\n"
 			}
 			old, new := mustParse(t, document(test.old), files), mustParse(t, document(test.new), files)
-			if got := changesText(Diff(old, new)); got != test.want {
+			if got := changesText(diff.Resources(old, new)); got != test.want {
 				t.Errorf("got:\n%s\nwant:\n%s", got, test.want)
 			}
-			if changes := Diff(new, new); changes != nil {
+			if changes := diff.Resources(new, new); changes != nil {
 				t.Errorf("differs from itself:\n%s", changesText(changes))
 			}
 		})
@@ -81,13 +83,13 @@ func TestDiffOfListenerAndCertificate(t *testing.T) {
   trusted_proxies: - 10.0.0.0/8
 created certificate default
   certificate: expires 2027-01-02`
-	if got := changesText(Diff(plain, secure)); got != want {
+	if got := changesText(diff.Resources(plain, secure)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 	files["./ssl/cert.pem"], files["./ssl/key.pem"] = newAuthority(t).pair(time.Date(2028, 3, 4, 0, 0, 0, 0, time.UTC))
 	renewed := mustParse(t, strings.Replace(sslDocument, "server: {", "server: {port: 8080, trusted_proxies: [10.1.0.0/16], ", 1), files)
 	want = "changed certificate default\n  certificate: changed (expires 2028-03-04)"
-	if got := changesText(Diff(secure, renewed)); got != want {
+	if got := changesText(diff.Resources(secure, renewed)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
@@ -96,7 +98,7 @@ func TestDiffOfClientTimeouts(t *testing.T) {
 	usual := mustParse(t, "server: {timeouts: {drain: 20s}, reverse_proxy: [{}]}", nil)
 	own := mustParse(t, "server: {timeouts: {drain: 1m, shutdown_delay: 0s}, reverse_proxy: [{}]}", nil)
 	want := "changed listener default\n  timeouts: drain 20s → 1m\n  timeouts: shutdown_delay 5s → 0s"
-	if got := changesText(Diff(usual, own)); got != want {
+	if got := changesText(diff.Resources(usual, own)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
@@ -104,14 +106,14 @@ func TestDiffOfClientTimeouts(t *testing.T) {
 func TestDiffWithNothing(t *testing.T) {
 	r := mustParse(t, "server: {reverse_proxy: [{path: /b}, {path: /a}]}", nil)
 	want := "created listener default\n  host/port: *:8000\ncreated route /a\n  backends: + localhost:80\ncreated route /b\n  backends: + localhost:80"
-	if got := changesText(Diff(nil, r)); got != want {
+	if got := changesText(diff.Resources(nil, r)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 	want = "removed listener default\nremoved route /a\nremoved route /b"
-	if got := changesText(Diff(r, nil)); got != want {
+	if got := changesText(diff.Resources(r, nil)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
-	if changes := Diff(nil, nil); changes != nil {
+	if changes := diff.Resources(nil, nil); changes != nil {
 		t.Errorf("nothing differs from nothing: %v", changes)
 	}
 }
@@ -122,11 +124,11 @@ func TestDiffOfALargePoolIsShort(t *testing.T) {
 		fmt.Fprintf(&backends, "{port: %d}, ", i+1)
 	}
 	r := mustParse(t, routeEntry("backends: ["+backends.String()+"]"), nil)
-	details := Diff(nil, r)[1].Details
-	if len(details) != maxDetails+1 || details[maxDetails] != "and 80 more" {
+	details := diff.Resources(nil, r)[1].Details
+	if len(details) != 21 || details[20] != "and 80 more" {
 		t.Errorf("%d details, the last %q", len(details), details[len(details)-1])
 	}
-	if !reflect.DeepEqual(Diff(nil, r), Diff(nil, r)) {
+	if !reflect.DeepEqual(diff.Resources(nil, r), diff.Resources(nil, r)) {
 		t.Error("two diffs of the same differ")
 	}
 }

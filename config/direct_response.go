@@ -10,6 +10,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -91,15 +92,15 @@ func keepQuery(to string) string {
 
 // checkLocation rejects templates in which a client's path or query could become the scheme or the host of the target.
 // Otherwise the redirect would be open.
-func checkLocation(t Template) error {
+func checkLocation(t model.Template) error {
 	if len(t) == 0 {
 		return errors.New("the value is missing: write the target of the redirect")
 	}
-	if t[0].Variable == VariablePath {
+	if t[0].Variable == model.VariablePath {
 		return nil
 	}
-	if t[0].Variable == VariableScheme && len(t) > 1 && strings.HasPrefix(t[1].Literal, "://") {
-		return checkAuthority(append(Template{{Literal: t[1].Literal[len("://"):]}}, t[2:]...))
+	if t[0].Variable == model.VariableScheme && len(t) > 1 && strings.HasPrefix(t[1].Literal, "://") {
+		return checkAuthority(append(model.Template{{Literal: t[1].Literal[len("://"):]}}, t[2:]...))
 	}
 	first := t[0].Literal
 	_, authority, absolute := strings.Cut(first, "://")
@@ -109,18 +110,18 @@ func checkLocation(t Template) error {
 	case strings.HasPrefix(first, "/"):
 		return nil
 	case absolute && (strings.HasPrefix(first, "https://") || strings.HasPrefix(first, "http://")):
-		return checkAuthority(append(Template{{Literal: authority}}, t[1:]...))
+		return checkAuthority(append(model.Template{{Literal: authority}}, t[1:]...))
 	}
 	return errors.New("the target is not an absolute URL or path: begin with https://, http://, / or {path}")
 }
 
 // checkAuthority checks the template after "https://", up to the path. Groups are not allowed there, because their text
 // could end the host.
-func checkAuthority(t Template) error {
+func checkAuthority(t model.Template) error {
 	named := false
 	for _, part := range t {
 		switch part.Variable {
-		case NoVariable:
+		case model.NoVariable:
 			host := part.Literal
 			end := strings.IndexAny(host, "/?#")
 			if end >= 0 {
@@ -132,9 +133,9 @@ func checkAuthority(t Template) error {
 			if named = named || host != ""; end >= 0 {
 				return authorityEnds(named)
 			}
-		case VariablePath:
+		case model.VariablePath:
 			return authorityEnds(named)
-		case VariableHost:
+		case model.VariableHost:
 			named = true
 		default:
 			return errors.New("{host} is the only variable that is allowed in the host: write a / before other variables")

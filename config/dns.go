@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -19,7 +20,6 @@ const (
 	maxDNSNames = 100
 	// Bounds and default of ttl. Zero would disable caching in resolvers.
 	minDNSTTL, maxDNSTTL = time.Second, 24 * time.Hour
-	defaultDNSTTL        = 30 * time.Second
 )
 
 // dnsSettings is the server.dns section as written.
@@ -88,7 +88,7 @@ func (r *reader) dnsRecords(v value) (*resourcev1.DnsRecords, bool) {
 		}
 	}
 	return &resourcev1.DnsRecords{
-		Names: s.names.value, Ttl: durationpb.New(s.ttl.or(defaultDNSTTL)), Hook: provider.GetHook(), Rfc2136: provider.GetRfc2136(),
+		Names: s.names.value, Ttl: durationpb.New(s.ttl.or(model.DefaultDNSTTL)), Hook: provider.GetHook(), Rfc2136: provider.GetRfc2136(),
 	}, r.errorCount() == before
 }
 
@@ -241,38 +241,4 @@ func (r *reader) dnsServer(v value) (string, bool) {
 		return "", false
 	}
 	return net.JoinHostPort(host, port), true
-}
-
-// controlSecret returns the control-only file with this SHA-256, or nil.
-func (r *Resources) controlSecret(sum []byte) []byte {
-	if len(sum) != sha256.Size {
-		return nil
-	}
-	return r.ControlSecrets[[sha256.Size]byte(sum)]
-}
-
-// describeProvider describes a DNS provider for a diff, or returns "" if there is none.
-func describeProvider(m interface {
-	GetHook() bool
-	GetRfc2136() *resourcev1.DnsUpdate
-}) string {
-	u := m.GetRfc2136()
-	switch {
-	case m.GetHook():
-		return "hook"
-	case u == nil:
-		return ""
-	}
-	return "rfc2136 " + u.GetServer() + " zone " + u.GetZone() + " key " + u.GetKey() + " " + u.GetAlgorithm()
-}
-
-func dnsDetails(a, b *resourcev1.DnsRecords) []string {
-	first := a == nil
-	details := setDetails("names", a.GetNames(), b.GetNames())
-	details = append(details, detailUnless(span(defaultDNSTTL), first, "ttl", span(a.GetTtl().AsDuration()), span(b.GetTtl().AsDuration()))...)
-	details = append(details, detail(first, "records", describeProvider(a), describeProvider(b))...)
-	if !first && !slices.Equal(a.GetRfc2136().GetSecretSha256(), b.GetRfc2136().GetSecretSha256()) {
-		details = append(details, "secret_file: "+present(a.GetRfc2136().GetSecretSha256(), b.GetRfc2136().GetSecretSha256()))
-	}
-	return details
 }

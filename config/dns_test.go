@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 const (
@@ -82,7 +85,7 @@ func TestDNSRecords(t *testing.T) {
 	r := mustParse(t, dnsDocument("{names: [WWW.example.com, a.example.com, www.example.com], rfc2136: {server: ns1, zone: example.com., secret_file: tsig.key}}"), files)
 	sum := sha256.Sum256(files["tsig.key"])
 	update := r.DNS.GetRfc2136()
-	if got := strings.Join(r.DNS.GetNames(), " "); got != "a.example.com www.example.com" || r.DNS.GetTtl().AsDuration() != defaultDNSTTL {
+	if got := strings.Join(r.DNS.GetNames(), " "); got != "a.example.com www.example.com" || r.DNS.GetTtl().AsDuration() != model.DefaultDNSTTL {
 		t.Errorf("names %s, ttl %v", got, r.DNS.GetTtl())
 	}
 	if update.GetServer() != "ns1:53" || update.GetZone() != "example.com" || update.GetKey() != "edge" || update.GetAlgorithm() != "hmac-sha512" {
@@ -132,10 +135,10 @@ func TestDNSDiff(t *testing.T) {
   ttl: 30s → 1m
   records: rfc2136 ns1:53 zone example.com key edge hmac-sha512 → rfc2136 ns2:53 zone example.com key edge hmac-sha512
   secret_file: changed`
-	if got := changesText(Diff(before, after)); got != want {
+	if got := changesText(diff.Resources(before, after)); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
-	if got := changesText(Diff(before, before)); got != "" {
+	if got := changesText(diff.Resources(before, before)); got != "" {
 		t.Errorf("no change reads %q", got)
 	}
 }

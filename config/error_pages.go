@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
-	"fmt"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,6 +13,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -123,24 +123,8 @@ func (e *entry) pagesWithoutRoute() []*resourcev1.ErrorPage {
 	return e.errorPages.value.GetPages()
 }
 
-// errorPagesText describes error pages on one line, with the hashes of their contents.
-func errorPagesText(p *resourcev1.ErrorPages) string {
-	var parts []string
-	for _, page := range p.GetPages() {
-		statuses := strconv.Itoa(int(page.GetFirst()))
-		if page.GetFirst() != page.GetLast() {
-			statuses = statuses[:1] + "xx"
-		}
-		parts = append(parts, fmt.Sprintf("%s %s #%.8s", statuses, page.GetType(), page.GetText()))
-	}
-	if p.GetBackend() {
-		parts = append(parts, "also for the backend's errors")
-	}
-	return cmp.Or(strings.Join(parts, ", "), "off")
-}
-
 // addTexts adds the texts of error pages, and returns the size of those that out did not have.
-func (r *reader) addTexts(pages []*resourcev1.ErrorPage, out *Resources) (size int) {
+func (r *reader) addTexts(pages []*resourcev1.ErrorPage, out *model.Resources) (size int) {
 	for _, page := range pages {
 		text := r.texts[page.GetText()]
 		if text == nil || out.Texts[page.GetText()] != nil {

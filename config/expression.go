@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // beginning is what all paths that an expression matches have in common.
@@ -217,5 +219,5 @@ func inClass(ranges []rune, c rune) bool {
 
 // notInPath reports whether a character is always percent-encoded in a normalized path.
 func notInPath(c rune) bool {
-	return c >= 0x80 || !isUnreserved(byte(c)) && !strings.ContainsRune("/:@!$&'()*+,;=%", c)
+	return c >= 0x80 || !model.IsUnreserved(byte(c)) && !strings.ContainsRune("/:@!$&'()*+,;=%", c)
 }

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 // extensionSettings is one item of extensions, as written.
@@ -84,7 +86,7 @@ func (r *reader) extensions(v value, into *locationSet, security *securitySettin
 // extensionKind returns the type of an extension. It reports a misspelled "routing" and returns "".
 func (r *reader) extensionKind(e *extensionSettings) string {
 	kind := e.kind.value
-	guess := Nearest(kind, []string{"routing", "router", "routes", "security", "caching", "monitoring"})
+	guess := visible.Nearest(kind, []string{"routing", "router", "routes", "security", "caching", "monitoring"})
 	if e.config.isSet() && slices.ContainsFunc([]string{"rate_limiting", "ip_filtering", "csrf_protection", "security_headers"}, e.config.value.has) {
 		guess = "security" // a type that only looks like it, such as in full-width letters, must not drop the settings
 	}

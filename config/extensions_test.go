@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -24,7 +25,7 @@ func onlyRoute(t *testing.T, document string) (string, *resourcev1.Route, []stri
 	for name, route := range r.Routes {
 		var backends []string
 		for _, b := range r.Pools[route.Pool].GetBackends() {
-			backends = append(backends, fmt.Sprint(BackendAddress(b), " ", b.Tls))
+			backends = append(backends, fmt.Sprint(model.BackendAddress(b), " ", b.Tls))
 		}
 		return name, route, backends
 	}
@@ -33,7 +34,7 @@ func onlyRoute(t *testing.T, document string) (string, *resourcev1.Route, []stri
 }
 
 // byOrder returns the names of the routes in the order in which nodes try them.
-func byOrder(r *Resources) []string {
+func byOrder(r *model.Resources) []string {
 	all := names(r.Routes)
 	slices.SortStableFunc(all, func(a, b string) int { return cmp.Compare(r.Routes[a].Order, r.Routes[b].Order) })
 	return all
@@ -105,9 +106,9 @@ func TestProxyPass(t *testing.T) {
 
 func TestTimeoutOfALocation(t *testing.T) {
 	_, route, _ := onlyRoute(t, routing(`"~^/a": {proxy_pass: "http://b", timeout: 1.5}`))
-	want := defaultTimeouts
+	want := model.DefaultTimeouts
 	want.ResponseHeader, want.Idle = 1500e6, 1500e6
-	if got := TimeoutsOf(route); got != want {
+	if got := model.TimeoutsOf(route); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

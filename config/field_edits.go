@@ -9,6 +9,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -131,7 +132,7 @@ func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 				return
 			}
 			if text, ok := r.fieldValue(item, name.Value, e); ok {
-				if e.request && isCredential(name.Value, text) {
+				if e.request && model.IsCredential(name.Value, text) {
 					r.warnf(item, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
 				}
 				field := &resourcev1.Field{Name: name.Value, Value: text}
@@ -245,7 +246,7 @@ func (r *reader) fieldValue(v value, name string, e *fieldEdits) (string, bool) 
 		return "", false
 	}
 	r.warnOfInvisible(v, text)
-	var check func(Template) error
+	var check func(model.Template) error
 	if e.request && strings.EqualFold(name, "Host") {
 		check = checkHostTemplate
 	}
@@ -261,17 +262,17 @@ func (r *reader) warnOfInvisible(v value, text string) {
 }
 
 // checkHostTemplate rejects variables other than {host}, so that clients cannot choose the Host by their path or query.
-func checkHostTemplate(t Template) error {
+func checkHostTemplate(t model.Template) error {
 	if len(t) == 0 {
 		return errors.New("the value is missing: write the host to send to the backend")
 	}
 	for _, part := range t {
 		switch part.Variable {
-		case NoVariable:
+		case model.NoVariable:
 			if c := strings.IndexFunc(part.Literal, notInHost); c >= 0 {
 				return fmt.Errorf("%s is not valid in a host: write a host, optionally with a port", quote(part.Literal[c:c+1]))
 			}
-		case VariableHost:
+		case model.VariableHost:
 		default:
 			return errors.New("{host} is the only variable that is allowed in Host: write it, or a host name")
 		}
@@ -281,7 +282,7 @@ func checkHostTemplate(t Template) error {
 
 // notInHost reports whether a character is invalid in a host with a port. IPv6 addresses are in brackets.
 func notInHost(c rune) bool {
-	return c > 0x7F || !isUnreserved(byte(c)) && !strings.ContainsRune(":[]", c)
+	return c > 0x7F || !model.IsUnreserved(byte(c)) && !strings.ContainsRune(":[]", c)
 }
 
 func isControl(c rune) bool { return c < ' ' && c != '\t' || c == 0x7F }

@@ -3,6 +3,9 @@ package config
 import (
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 func TestAddressKeysOfOtherProxies(t *testing.T) {
@@ -29,7 +32,7 @@ func TestKeysForAnchors(t *testing.T) {
 	document := "x-timeouts: &slow {request: 5m}\nx-any: [1, {a: b}]\nserver:\n  reverse_proxy:\n    - timeouts: *slow\n"
 	r := mustParse(t, document, nil)
 	wantProblems(t, document, nil)
-	if got := TimeoutsOf(r.Routes["/"]).Request; got != 5*time.Minute {
+	if got := model.TimeoutsOf(r.Routes["/"]).Request; got != 5*time.Minute {
 		t.Errorf("the timeout is %s", got)
 	}
 	if err := compiledSchema(t).Validate(plain(t, document)); err != nil {
@@ -38,7 +41,7 @@ func TestKeysForAnchors(t *testing.T) {
 	wantProblems(t, ".common: &c {port: 1}\nserver: {reverse_proxy: [*c]}", nil, "1: \".common\": unknown key: write x-common for a section that only holds an anchor")
 	wantProblems(t, "x-a: &a {port: 1}\nx-b: &b {host: b}\n"+routeEntry("<<: *a\n<<: *b"), nil,
 		`6: server.reverse_proxy[0]: duplicate "<<", first on line 5: write one with a list, such as <<: [*a, *b]`)
-	wantProblems(t, "server: {x-a: 1}", nil, "1: server.x-a: unknown key: write "+oneOf(keysOf(&serverSection)))
+	wantProblems(t, "server: {x-a: 1}", nil, "1: server.x-a: unknown key: write "+visible.OneOf(keysOf(&serverSection)))
 }
 
 func TestKeysOfOtherProxies(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/config/yamltext"
 )
 
@@ -142,7 +143,7 @@ func hasKeyOf[T any](s *section[T], top *yaml.Node) bool {
 		known = append(known, k.name)
 	}
 	for i := 0; i < len(top.Content); i += 2 {
-		if name := top.Content[i].Value; slices.Contains(known, name) || top.Content[i].Tag == mergeTag || Nearest(name, known) != "" {
+		if name := top.Content[i].Value; slices.Contains(known, name) || top.Content[i].Tag == mergeTag || visible.Nearest(name, known) != "" {
 			return true
 		}
 	}

@@ -1,6 +1,10 @@
 package config
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/pyserve/pyserve/config/visible"
+)
 
 // foreignKeys maps the keys of other proxies, and own keys outside their section, as returned by fold, to what to write instead.
 var foreignKeys = []struct{ write, names string }{
@@ -46,7 +50,7 @@ var foreignKeys = []struct{ write, names string }{
 
 // foreignKey returns what to write for a key of another proxy in a section with the given keys, or "".
 func foreignKey(name string, keys []string) string {
-	name = fold(name)
+	name = visible.Fold(name)
 	for _, other := range foreignKeys {
 		written, _, _ := strings.Cut(strings.Replace(other.write, ":", " ", 1), " ")
 		for _, key := range keys {

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // FuzzParse checks that Parse terminates, returns either resources or an error, and is deterministic.
@@ -81,27 +84,27 @@ func FuzzParse(f *testing.F) {
 		if joined(problems) != joined(problemsAgain) {
 			t.Fatalf("problems differ:\n%s\nand:\n%s", joined(problems), joined(problemsAgain))
 		}
-		if changes := Diff(resources, again); changes != nil {
+		if changes := diff.Resources(resources, again); changes != nil {
 			t.Fatalf("differs from itself:\n%s", changesText(changes))
 		}
 	})
 }
 
 // checkTimeouts checks that all timeouts are within their bounds and in their canonical form.
-func checkTimeouts(t *testing.T, r *Resources) {
+func checkTimeouts(t *testing.T, r *model.Resources) {
 	t.Helper()
 	if r == nil {
 		return
 	}
 	limited := func(d time.Duration) bool { return d == 0 || d >= leastLimit && d <= mostLimit }
 	for name, route := range r.Routes {
-		got := TimeoutsOf(route)
+		got := model.TimeoutsOf(route)
 		if got.Connect < leastLimit || got.Connect > mostConnect || !limited(got.ResponseHeader) || !limited(got.Idle) ||
 			!limited(got.Request) || !limited(got.WebSocketIdle) || got.KeepAlive < 0 || got.KeepAlive > mostKeepAlive {
 			t.Fatalf("%s has timeouts out of their bounds: %+v", name, got)
 		}
-		if !proto.Equal(got.resource(), route.Timeouts) {
-			t.Fatalf("%s: %v is written as %v", name, route.Timeouts, got.resource())
+		if !proto.Equal(got.Resource(), route.Timeouts) {
+			t.Fatalf("%s: %v is written as %v", name, route.Timeouts, got.Resource())
 		}
 	}
 }

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // today is the current time in all tests.
@@ -30,7 +32,7 @@ func memory(files map[string][]byte) Files {
 }
 
 // mustParse returns the resources of a valid document.
-func mustParse(t *testing.T, document string, files map[string][]byte) *Resources {
+func mustParse(t *testing.T, document string, files map[string][]byte) *model.Resources {
 	t.Helper()
 	resources, problems := parse([]byte(document), memory(files), today)
 	if resources == nil || problems.HasErrors() {

@@ -10,16 +10,11 @@ import (
 	"strings"
 	"time"
 
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/types/known/durationpb"
-)
 
-// The defaults of a health check.
-const (
-	defaultInterval           = 5 * time.Second
-	defaultTimeout            = 2 * time.Second
-	defaultHealthyThreshold   = 2
-	defaultUnhealthyThreshold = 3
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // The bounds of a health check. Shorter intervals would overload the backends, and longer ones would find failures too
@@ -77,17 +72,6 @@ func (r *reader) probeTimeout(v value) (time.Duration, bool) {
 
 func (r *reader) threshold(v value) (uint32, bool) { return r.integer(v, 1, mostThreshold) }
 
-// defaultHealthCheck returns the health check of routes without their own.
-func defaultHealthCheck() *resourcev1.HealthCheck {
-	return &resourcev1.HealthCheck{
-		Type:               resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
-		Interval:           durationpb.New(defaultInterval),
-		Timeout:            durationpb.New(defaultTimeout),
-		HealthyThreshold:   defaultHealthyThreshold,
-		UnhealthyThreshold: defaultUnhealthyThreshold,
-	}
-}
-
 // healthCheck reads a health_check section.
 func (r *reader) healthCheck(v value) (*resourcev1.HealthCheck, bool) {
 	before := r.errorCount()
@@ -101,17 +85,17 @@ func (r *reader) healthCheck(v value) (*resourcev1.HealthCheck, bool) {
 		s.warnOfUnused(r)
 		return &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, r.errorCount() == before
 	}
-	interval := s.interval.or(defaultInterval)
-	timeout := s.timeout.or(min(defaultTimeout, interval))
+	interval := s.interval.or(model.DefaultProbeInterval)
+	timeout := s.timeout.or(min(model.DefaultProbeTimeout, interval))
 	if timeout > interval {
-		r.errorf(s.timeout.at, "%s is longer than the interval: write at most %s", span(timeout), span(interval))
+		r.errorf(s.timeout.at, "%s is longer than the interval: write at most %s", visible.Duration(timeout), visible.Duration(interval))
 	}
 	check := &resourcev1.HealthCheck{
 		Type:               resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
 		Interval:           durationpb.New(interval),
 		Timeout:            durationpb.New(timeout),
-		HealthyThreshold:   s.healthy.or(defaultHealthyThreshold),
-		UnhealthyThreshold: s.unhealthy.or(defaultUnhealthyThreshold),
+		HealthyThreshold:   s.healthy.or(model.DefaultHealthyThreshold),
+		UnhealthyThreshold: s.unhealthy.or(model.DefaultUnhealthyThreshold),
 	}
 	switch kind {
 	case "http":

@@ -5,9 +5,11 @@ import (
 	"testing"
 	"time"
 
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 func TestHealthChecks(t *testing.T) {
@@ -20,20 +22,20 @@ func TestHealthChecks(t *testing.T) {
 		f(c)
 		return c
 	}
-	grpc := defaultHealthCheck()
+	grpc := model.DefaultHealthCheck()
 	grpc.Type = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_GRPC
 	cart := proto.Clone(grpc).(*resourcev1.HealthCheck)
 	cart.Path = "/shop.Cart"
-	socket := defaultHealthCheck()
+	socket := model.DefaultHealthCheck()
 	socket.Type, socket.Path = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_WEBSOCKET, "/"
 	chat := proto.Clone(socket).(*resourcev1.HealthCheck)
 	chat.Path = "/chat%20room?probe=1"
-	short := defaultHealthCheck()
+	short := model.DefaultHealthCheck()
 	short.Interval, short.Timeout = durationpb.New(time.Second), durationpb.New(time.Second)
 	for written, want := range map[string]*resourcev1.HealthCheck{
-		"":                               defaultHealthCheck(),
-		"{}":                             defaultHealthCheck(),
-		"{type: tcp}":                    defaultHealthCheck(),
+		"":                               model.DefaultHealthCheck(),
+		"{}":                             model.DefaultHealthCheck(),
+		"{type: tcp}":                    model.DefaultHealthCheck(),
 		"{interval: 1s}":                 short,
 		"{type: none}":                   {Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE},
 		"{type: http}":                   http,

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
@@ -121,7 +122,7 @@ func BenchmarkDiff100000Routes(b *testing.B) {
 	other, _ := Parse(append(simpleRoutes(MaxRoutes-1), "    - {path: /new}\n"...), nil)
 	b.ReportAllocs()
 	for b.Loop() {
-		if changes := Diff(r, other); len(changes) != 2 {
+		if changes := diff.Resources(r, other); len(changes) != 2 {
 			b.Fatal(changesText(changes))
 		}
 	}

@@ -1,13 +1,12 @@
 package config
 
 import (
-	"bytes"
-	"cmp"
 	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -70,7 +69,7 @@ func (s *sslSettings) hasOnlyACME() bool {
 
 // secure adds the TLS settings to the listeners that have a certificate. The main listener always has the name of the subject header, which
 // no listener lets clients send.
-func (s *sslSettings) secure(out *Resources) {
+func (s *sslSettings) secure(out *model.Resources) {
 	if s.clientAuth.isSet() {
 		out.Listener.ClientAuth = s.clientAuth.value.resource(false)
 	}
@@ -100,11 +99,6 @@ type clientAuth struct {
 	caFile        option[string]
 	subjectHeader option[string]
 	ca            []byte
-}
-
-var clientAuthModes = map[resourcev1.ClientAuthMode]string{
-	resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUEST: "request",
-	resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUIRE: "require",
 }
 
 const defaultSubjectHeader = "X-Client-Subject"
@@ -167,28 +161,10 @@ func (c *clientAuth) resource(secure bool) *resourcev1.ClientAuth {
 	if !secure {
 		return out
 	}
-	for mode, word := range clientAuthModes {
+	for mode, word := range model.ClientAuthModes {
 		if word == c.mode.value {
 			out.Mode, out.CaPem = mode, c.ca
 		}
 	}
 	return out
-}
-
-// listenerTLSDetails describes the TLS settings that changed; for a new listener, those that are not the defaults.
-func listenerTLSDetails(first bool, a, b *resourcev1.Listener) []string {
-	version := func(l *resourcev1.Listener) string { return cmp.Or(l.GetMinVersion(), "1.2") }
-	hsts := func(l *resourcev1.Listener) string { return span(l.GetHsts().AsDuration()) }
-	mode := func(l *resourcev1.Listener) string {
-		return cmp.Or(clientAuthModes[l.GetClientAuth().GetMode()], "off")
-	}
-	header := func(l *resourcev1.Listener) string { return cmp.Or(l.GetClientAuth().GetSubjectHeader(), "none") }
-	details := detailUnless("1.2", first, "ssl: min_version", version(a), version(b))
-	details = append(details, detailUnless("0s", first, "ssl: hsts", hsts(a), hsts(b))...)
-	details = append(details, detailUnless("off", first, "ssl: client_auth", mode(a), mode(b))...)
-	details = append(details, detailUnless("none", first, "ssl: client_auth: subject_header", header(a), header(b))...)
-	if !first && !bytes.Equal(a.GetClientAuth().GetCaPem(), b.GetClientAuth().GetCaPem()) {
-		details = append(details, "ssl: client_auth: ca_file changed")
-	}
-	return details
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/config/diff"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -17,7 +18,7 @@ func TestTLSSettings(t *testing.T) {
 	}
 	plain := mustParse(t, sslDocument, files)
 	for _, defaults := range []string{"min_version: \"1.2\"", "hsts: 0s", "certificates: []"} {
-		if changes := Diff(plain, mustParse(t, sslDocument+"  "+defaults+"\n", files)); len(changes) > 0 {
+		if changes := diff.Resources(plain, mustParse(t, sslDocument+"  "+defaults+"\n", files)); len(changes) > 0 {
 			t.Errorf("%s is a change: %v", defaults, changes)
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -89,9 +91,9 @@ func (r *reader) listeners(v value) ([]listenerSettings, bool) {
 // newListenerName reads the name of a further listener.
 func (r *reader) newListenerName(v value) (string, bool) {
 	name, ok := r.listenerName(v)
-	if ok && (name == ListenerName || name == PlainListenerName) {
+	if ok && (name == model.ListenerName || name == model.PlainListenerName) {
 		r.errorf(v, "%s is the name of the listener of %s: write another name", quote(v.node.Value),
-			map[string]string{ListenerName: "server.port", PlainListenerName: "server.http_port"}[name])
+			map[string]string{model.ListenerName: "server.port", model.PlainListenerName: "server.http_port"}[name])
 		return "", false
 	}
 	return name, ok
@@ -103,13 +105,13 @@ func (r *reader) listenerName(v value) (string, bool) {
 	if !ok {
 		return "", false
 	}
-	odd := func(c rune) bool { return !isUnreserved(byte(c)) || c >= 0x80 || c == '~' }
+	odd := func(c rune) bool { return !model.IsUnreserved(byte(c)) || c >= 0x80 || c == '~' }
 	if name == "" || len(name) > longestListenerName || strings.ContainsFunc(name, odd) {
 		r.errorf(v, "%s is not a name: write up to %d letters, digits, dots, underscores and hyphens", quote(name), longestListenerName)
 		return "", false
 	}
-	if name == MainListener {
-		return ListenerName, true
+	if name == model.MainListener {
+		return model.ListenerName, true
 	}
 	return name, true
 }
@@ -136,9 +138,9 @@ func (r *reader) listenersOfRoute(v value) ([]string, bool) {
 }
 
 // addListeners adds the further listeners to out, which has the main one. certificate is whether the document has a certificate.
-func (r *reader) addListeners(s *serverSettings, out *Resources, certificate bool) {
+func (r *reader) addListeners(s *serverSettings, out *model.Resources, certificate bool) {
 	ports := listenerPorts{r: r}
-	ports.add(MainListener, s.port, out.Listener)
+	ports.add(model.MainListener, s.port, out.Listener)
 	further := make(map[string]*resourcev1.Listener)
 	if s.httpPort.isSet() {
 		plain := &resourcev1.Listener{
@@ -147,8 +149,8 @@ func (r *reader) addListeners(s *serverSettings, out *Resources, certificate boo
 		if out.Listener.Certificate == "" {
 			r.errorf(s.httpPort.at, "redirects to https, but ssl is off: switch it on with ssl: {enabled: true}, or write server.port for plain HTTP")
 		}
-		ports.add(PlainListenerName, s.httpPort, plain)
-		further[PlainListenerName] = plain
+		ports.add(model.PlainListenerName, s.httpPort, plain)
+		further[model.PlainListenerName] = plain
 	} else if s.httpsPort.isSet() && !s.http3.value {
 		r.warnf(s.httpsPort.at, "is not used: it is the port in the redirects of http_port, and for HTTP/3")
 	}
@@ -158,7 +160,7 @@ func (r *reader) addListeners(s *serverSettings, out *Resources, certificate boo
 			Additional: &resourcev1.AdditionalListener{Default: l.isDefault.value},
 		}
 		if l.ssl.value {
-			if resource.Certificate = CertificateName; !certificate {
+			if resource.Certificate = model.CertificateName; !certificate {
 				r.errorf(l.ssl.at, "TLS needs a certificate: write cert_file and key_file in the section ssl")
 			}
 		}
@@ -229,7 +231,7 @@ func (s *routeSet) checkListeners(all map[string]*resourcev1.Listener) {
 				s.r.errorf(g.first.listeners.at, "there is no listener %s%s", quote(name), listenerAdvice(name, all))
 				continue
 			}
-			if name == ListenerName || l.GetHttpsRedirect() || l.GetAdditional().GetDefault() {
+			if name == model.ListenerName || l.GetHttpsRedirect() || l.GetAdditional().GetDefault() {
 				s.refuseTwice(g, name)
 			}
 		}
@@ -242,22 +244,22 @@ func (s *routeSet) refuseTwice(g *routeGroup, listener string) {
 	for _, host := range g.first.claimedHosts() {
 		if other := s.claimant(claim{rule, site{host: host}}); other != nil {
 			s.r.errorf(g.first.listeners.at, "the listener %s already serves the route on %s, which matches the same requests and names no listener: write listeners there too",
-				ShownListener(listener), s.r.lineOf(other.first.at))
+				model.ShownListener(listener), s.r.lineOf(other.first.at))
 			return
 		}
 	}
 }
 
 func listenerAdvice(name string, all map[string]*resourcev1.Listener) string {
-	if name == PlainListenerName {
+	if name == model.PlainListenerName {
 		return ": write server.http_port, or another name"
 	}
 	var names []string
 	for _, one := range slices.Sorted(maps.Keys(all)) {
-		names = append(names, ShownListener(one))
+		names = append(names, model.ShownListener(one))
 	}
-	if near := Nearest(name, names); near != "" {
+	if near := visible.Nearest(name, names); near != "" {
 		return fmt.Sprintf(": did you mean %s?", near)
 	}
-	return fmt.Sprintf(": write %s, or add it to server.listeners", oneOf(names))
+	return fmt.Sprintf(": write %s, or add it to server.listeners", visible.OneOf(names))
 }

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -31,7 +32,7 @@ ssl: {enabled: true, cert_file: a.pem, key_file: a.key}
 	for name, want := range map[string]*resourcev1.Listener{
 		"http":     {Host: "10.0.0.1", Port: 80, ProxyProtocol: true, HttpsRedirect: true, HttpsPort: 8443},
 		"internal": {Port: 8081, Additional: &resourcev1.AdditionalListener{}},
-		"second":   {Host: "10.0.0.2", Port: 443, ProxyProtocol: true, Certificate: CertificateName, Additional: &resourcev1.AdditionalListener{Default: true}},
+		"second":   {Host: "10.0.0.2", Port: 443, ProxyProtocol: true, Certificate: model.CertificateName, Additional: &resourcev1.AdditionalListener{Default: true}},
 	} {
 		if got := r.FurtherListeners[name]; !proto.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", name, got, want)
@@ -54,7 +55,7 @@ func TestOnlyAFurtherListenerHasTLS(t *testing.T) {
 	r := mustParse(t, `server: {listeners: [{name: x, port: 1, ssl: true}], reverse_proxy: [{}]}
 ssl: {cert_file: a.pem, key_file: a.key}
 `, files)
-	if r.Listener.Certificate != "" || r.FurtherListeners["x"].Certificate != CertificateName || r.Certificates[CertificateName] == nil {
+	if r.Listener.Certificate != "" || r.FurtherListeners["x"].Certificate != model.CertificateName || r.Certificates[model.CertificateName] == nil {
 		t.Errorf("%v, %v, %v", r.Listener, r.FurtherListeners, r.Certificates)
 	}
 }

@@ -7,6 +7,8 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -34,7 +36,7 @@ func (r *reader) template(v value, form string) (string, bool) {
 		return r.text(v, form)
 	}
 	text, ok := r.literal(v)
-	return asTemplate(text), ok
+	return model.EscapeTemplate(text), ok
 }
 
 func (r *reader) markLiteral(l located) {
@@ -60,13 +62,13 @@ func (r *reader) warnOfBodyVariables(at place, respond *resourcev1.Respond, grou
 	const context = 32 // bytes on each side
 	body := respond.Body
 	isScript := strings.Contains(respond.ContentType, "javascript") || strings.Contains(body, "<script")
-	for _, m := range braced.FindAllStringIndex(body, -1) {
+	for _, m := range model.BracedWord.FindAllStringIndex(body, -1) {
 		name := body[m[0]+1 : m[1]-1]
 		before, after := body[max(0, m[0]-context):m[0]], body[m[1]:min(len(body), m[1]+context)]
 		switch {
 		case name[0] == '{':
-		case variableNames[name] == NoVariable && !slices.Contains(groups, name):
-			if guess := Nearest(name, groups); guess != "" {
+		case model.VariableNames[name] == model.NoVariable && !slices.Contains(groups, name):
+			if guess := visible.Nearest(name, groups); guess != "" {
 				r.warnf(at, "{%s} is not a group of the path, so it is literal text: did you mean {%s}?", name, guess)
 				return
 			}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -265,7 +267,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 // warnOfGroupsInBody warns about a group of the pattern in the text of return, which has no variables.
 func (l *location) warnOfGroupsInBody(r *reader, text string, e *entry) {
 	for _, word := range wordsInBraces(text) {
-		if Nearest(word, e.groups()) != "" {
+		if visible.Nearest(word, e.groups()) != "" {
 			r.warnf(l.returned.at, "{%s} is sent literally, because return has no variables: write a route with respond", word)
 			return
 		}
@@ -291,7 +293,7 @@ func (l *location) template(r *reader, at place, text string, e *entry) string {
 	}
 	return r.fromNginx(at, text, e, func(text string) string {
 		l.warnOfUnknownGroups(r, at, text, e)
-		text = asTemplate(text)
+		text = model.EscapeTemplate(text)
 		for _, group := range e.groups() {
 			text = strings.ReplaceAll(text, "{{"+group+"}", "{"+group+"}")
 		}
@@ -310,8 +312,8 @@ func (l *location) warnOfUnknownGroups(r *reader, at place, text string, e *entr
 		return
 	}
 	for _, word := range wordsInBraces(text) {
-		advice := "write (?P<" + short(word) + ">…) in the pattern"
-		switch guess := Nearest(word, groups); {
+		advice := "write (?P<" + visible.ShortWord(word) + ">…) in the pattern"
+		switch guess := visible.Nearest(word, groups); {
 		case slices.Contains(groups, word):
 			continue
 		case guess != "":
@@ -321,6 +323,6 @@ func (l *location) warnOfUnknownGroups(r *reader, at place, text string, e *entr
 		case len(word) == 1 && word >= "1" && word <= "9":
 			advice = "write $" + word
 		}
-		r.warnf(at, "{%s} is not a group of the pattern, so it is literal text: %s", short(word), advice)
+		r.warnf(at, "{%s} is not a group of the pattern, so it is literal text: %s", visible.ShortWord(word), advice)
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // queryAtEnd matches the variables that make nginx forward the query. Nodes always forward it.
@@ -23,7 +25,7 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 	authority, path, slash := strings.Cut(rest, "/")
 	if socket, is := socketPath(rest); is { // "unix:/run/app.sock:/path"
 		socket, path, _ = strings.Cut(socket, ":")
-		authority = socketScheme + socket
+		authority = model.SocketScheme + socket
 		path, slash = strings.CutPrefix(path, "/")
 	}
 	switch {
@@ -44,9 +46,9 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 	at := l.proxyPass.at
 	e.backends.value = []backend{b}
 	if l.timeout.isSet() {
-		t := defaultTimeouts
+		t := model.DefaultTimeouts
 		t.ResponseHeader, t.Idle = l.timeout.value, l.timeout.value
-		e.timeouts.value, e.timeouts.at = t.resource(), l.timeout.at
+		e.timeouts.value, e.timeouts.at = t.Resource(), l.timeout.at
 	}
 	switch {
 	case !slash || path == "":
@@ -155,15 +157,15 @@ func anchored(e *syntax.Regexp) bool {
 
 // checkForwardPath accepts templates that always yield a path. They may contain the request's path and the groups of
 // the expression.
-func checkForwardPath(t Template) error {
+func checkForwardPath(t model.Template) error {
 	var sample strings.Builder
 	for _, part := range t {
 		switch part.Variable {
-		case NoVariable:
+		case model.NoVariable:
 			sample.WriteString(part.Literal)
-		case VariablePath:
+		case model.VariablePath:
 			sample.WriteString("/x")
-		case VariableGroup:
+		case model.VariableGroup:
 			sample.WriteByte('x')
 		default:
 			return errors.New("a path can only contain {path} and groups of the pattern: delete the other variables")

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -52,7 +53,7 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 		expression = regexp.MustCompile(path)
 		path = "/" + strings.TrimPrefix(shortest(parsed), "/")
 	}
-	template, err := ParseTemplate(g.redirect.value.To, g.first.groups())
+	template, err := model.ParseTemplate(g.redirect.value.To, g.first.groups())
 	if err != nil {
 		return false
 	}
@@ -70,15 +71,15 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 		var to strings.Builder
 		for _, part := range template {
 			switch part.Variable {
-			case NoVariable:
+			case model.NoVariable:
 				to.WriteString(part.Literal)
-			case VariablePath:
+			case model.VariablePath:
 				to.WriteString(path)
-			case VariableHost:
+			case model.VariableHost:
 				to.WriteString(name)
-			case VariableScheme:
-				to.WriteString(schemeAt(listeners[cmp.Or(at.listener, ListenerName)]))
-			case VariableGroup:
+			case model.VariableScheme:
+				to.WriteString(schemeAt(listeners[cmp.Or(at.listener, model.ListenerName)]))
+			case model.VariableGroup:
 				to.WriteString(groups[expression.SubexpIndex(part.Group)])
 			}
 		}
@@ -89,7 +90,7 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 		if u.Host != "" {
 			listener := listenerOf(u, listeners)
 			if listeners[listener].GetHttpsRedirect() && !slices.Contains(g.first.listeners.value, listener) {
-				listener = ListenerName // it redirects there
+				listener = model.ListenerName // it redirects there
 			}
 			if listener == "" || !strings.EqualFold(u.Hostname(), name) {
 				return false
@@ -97,7 +98,7 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 			at.listener = listener
 		}
 		path, err = normalPath("/" + strings.TrimLeft(u.EscapedPath(), "/"))
-		if err != nil || !s.serves(g, at, listeners[cmp.Or(at.listener, ListenerName)], path, steps) {
+		if err != nil || !s.serves(g, at, listeners[cmp.Or(at.listener, model.ListenerName)], path, steps) {
 			return false
 		}
 	}
@@ -105,7 +106,7 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 }
 
 func schemeAt(l *resourcev1.Listener) string {
-	if HasTLS(l) {
+	if model.HasTLS(l) {
 		return "https"
 	}
 	return "http"
@@ -115,12 +116,12 @@ func schemeAt(l *resourcev1.Listener) string {
 func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) string {
 	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	for name, l := range listeners {
-		if HasTLS(l) == (u.Scheme == "https") && strconv.Itoa(int(l.Port)) == port {
+		if model.HasTLS(l) == (u.Scheme == "https") && strconv.Itoa(int(l.Port)) == port {
 			return name
 		}
 	}
-	for _, name := range []string{ListenerName, PlainListenerName} {
-		if l := listeners[name]; l != nil && HasTLS(l) == (u.Scheme == "https") && u.Port() == "" {
+	for _, name := range []string{model.ListenerName, model.PlainListenerName} {
+		if l := listeners[name]; l != nil && model.HasTLS(l) == (u.Scheme == "https") && u.Port() == "" {
 			return name
 		}
 	}
@@ -131,7 +132,7 @@ func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) string {
 func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path string, steps *int) bool {
 	own := site{host: at.host}
 	if g.first.listeners.isSet() {
-		own.listener = cmp.Or(at.listener, ListenerName)
+		own.listener = cmp.Or(at.listener, model.ListenerName)
 	}
 	if !slices.Contains(g.first.sites(), own) || own.listener == "" && l.GetAdditional() != nil && !l.GetAdditional().GetDefault() {
 		return false
@@ -143,7 +144,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 		return g.matches(path)
 	}
 	sites := []site{own}
-	if other := (site{cmp.Or(at.listener, ListenerName), at.host}); other != own {
+	if other := (site{cmp.Or(at.listener, model.ListenerName), at.host}); other != own {
 		sites = append(sites, other) // routes for this listener only
 	} else if l.GetAdditional() == nil || l.GetAdditional().GetDefault() {
 		sites = append(sites, site{host: at.host})

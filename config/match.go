@@ -7,6 +7,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -280,6 +281,6 @@ func (r *reader) expression(at located, text string) bool {
 }
 
 // conditions returns the conditions of an entry.
-func (e *entry) conditions() Conditions {
-	return Conditions{Methods: e.methods.value, Headers: e.headers.value, Query: e.query.value, Priority: e.priority.value}
+func (e *entry) conditions() model.Conditions {
+	return model.Conditions{Methods: e.methods.value, Headers: e.headers.value, Query: e.query.value, Priority: e.priority.value}
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -26,8 +28,8 @@ func TestConditionsInRouteNames(t *testing.T) {
 	} {
 		r := mustParse(t, routeEntry(entry), nil)
 		name := strings.Join(names(r.Routes), "|")
-		if name != want.name || RouteKey(r.Routes[name]) != want.key {
-			t.Errorf("%s: got %s, the key is %s; want %v", entry, name, RouteKey(r.Routes[name]), want)
+		if name != want.name || model.RouteKey(r.Routes[name]) != want.key {
+			t.Errorf("%s: got %s, the key is %s; want %v", entry, name, model.RouteKey(r.Routes[name]), want)
 			continue
 		}
 		if row := r.RouteSummaries()[0]; row.Name != name || strings.Contains(strings.Join(row.Conditions, " "), "s3cret") {
@@ -70,7 +72,7 @@ func TestNamesOfRoutes(t *testing.T) {
 		}
 	}
 	before := mustParse(t, document("path: /a", "path: /b"), nil)
-	if got := changesText(Diff(before, mustParse(t, document("path: /a, name: shop", "path: /b"), nil))); got != "changed route shop\n  name: shop" {
+	if got := changesText(diff.Resources(before, mustParse(t, document("path: /a, name: shop", "path: /b"), nil))); got != "changed route shop\n  name: shop" {
 		t.Errorf("a new name is reported as %q", got)
 	}
 }
@@ -176,10 +178,10 @@ func TestLimitsOfConditions(t *testing.T) {
 func TestRoutesDifferByConditions(t *testing.T) {
 	before := mustParse(t, routeEntry("{path: /a, methods: [GET]}"), nil)
 	after := mustParse(t, routeEntry("{path: /a, methods: [GET, HEAD]}"), nil)
-	if got := changesText(Diff(before, after)); !strings.Contains(got, "/a [GET,HEAD]") || !strings.Contains(got, "/a [GET]") {
+	if got := changesText(diff.Resources(before, after)); !strings.Contains(got, "/a [GET,HEAD]") || !strings.Contains(got, "/a [GET]") {
 		t.Error(got)
 	}
-	if got := Diff(before, mustParse(t, routeEntry("{path: /a, methods: [GET]}"), nil)); got != nil {
+	if got := diff.Resources(before, mustParse(t, routeEntry("{path: /a, methods: [GET]}"), nil)); got != nil {
 		t.Error(changesText(got))
 	}
 }

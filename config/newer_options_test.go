@@ -3,49 +3,16 @@ package config
 import (
 	"encoding/json"
 	"maps"
-	"os/exec"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
-
-func TestVersion1IsTheReleasedSchema(t *testing.T) {
-	released, err := exec.Command("git", "show", testenv.Commit(t, "0.1.0")+":proto/pyserve/resource/v1/resource.proto").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	comments := regexp.MustCompile(`//.*`)
-	types := regexp.MustCompile(`(?ms)^(message|enum) (\w+) \{(.*?)^\}`)
-	numbers := regexp.MustCompile(`= (\d+);`)
-	found := make(map[protoreflect.Name]int32)
-	for _, m := range types.FindAllStringSubmatch(comments.ReplaceAllString(string(released), ""), -1) {
-		var used []int
-		for _, n := range numbers.FindAllStringSubmatch(m[3], -1) {
-			number, _ := strconv.Atoi(n[1])
-			used = append(used, number)
-		}
-		highest := slices.Max(used)
-		if m[1] == "message" {
-			used = append(used, 0)
-		}
-		if len(used) != highest+1 {
-			t.Errorf("the numbers of %s have gaps: %d", m[2], used)
-		}
-		found[protoreflect.Name(m[2])] = int32(highest)
-	}
-	if !maps.Equal(found, version1) {
-		t.Errorf("0.1.0 has %v", found)
-	}
-}
 
 func TestEveryNewerOptionIsAConfigKey(t *testing.T) {
 	var schema map[string]any
@@ -54,8 +21,8 @@ func TestEveryNewerOptionIsAConfigKey(t *testing.T) {
 	}
 	keys := make(map[string]bool)
 	addSchemaKeys(keys, "", schema)
-	declared := slices.Collect(maps.Values(fieldKeys))
-	for _, option := range NewerOptions() {
+	declared := slices.Collect(maps.Values(model.FieldKeys))
+	for _, option := range model.NewerOptions() {
 		key, _, _ := strings.Cut(option, ": ")
 		last := key[strings.LastIndex(key, ".")+1:]
 		if !keys[key] && !keys["server.reverse_proxy."+key] && !slices.Contains(declared, last) {
@@ -94,9 +61,9 @@ func TestNewerOptionsOfDocuments(t *testing.T) {
 		"server: {reverse_proxy: [{" + route + "sticky: {same_site: strict}}, {path: /b, host: b, rewrite_redirects: off}]}": {"rewrite_redirects", "sticky.same_site", "sticky.same_site: strict"},
 	} {
 		resources, used := mustParse(t, document, map[string][]byte{"a.html": []byte("page")}), make(map[string]bool)
-		AddNewerOptions(used, KindListener, encode(t, resources.Listener))
+		model.AddNewerOptions(used, model.KindListener, encode(t, resources.Listener))
 		for _, route := range resources.Routes {
-			AddNewerOptions(used, KindRoute, encode(t, route))
+			model.AddNewerOptions(used, model.KindRoute, encode(t, route))
 		}
 		if got := slices.Sorted(maps.Keys(used)); !slices.Equal(got, want) {
 			t.Errorf("%s\n uses %q, want %q", document, got, want)
@@ -122,14 +89,14 @@ func TestUnknownFieldsAndValuesAreRefused(t *testing.T) {
 		"value 99 of Sticky.same_site": encode(t, &resourcev1.Route{Sticky: &resourcev1.Sticky{SameSite: 99}}),
 		"value 100 of Route.match":     encode(t, &resourcev1.Route{Match: 100}),
 	} {
-		if err := CheckKnown(KindRoute, body); err == nil || !strings.Contains(err.Error(), want) {
+		if err := model.CheckKnown(model.KindRoute, body); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
-	if err := CheckKnown("wasm", nil); err == nil {
+	if err := model.CheckKnown("wasm", nil); err == nil {
 		t.Error("an unknown kind is accepted")
 	}
-	if err := CheckKnown(KindRoute, encode(t, &resourcev1.Route{Path: "/", Match: 1, Sticky: &resourcev1.Sticky{SameSite: 3}})); err != nil {
+	if err := model.CheckKnown(model.KindRoute, encode(t, &resourcev1.Route{Path: "/", Match: 1, Sticky: &resourcev1.Sticky{SameSite: 3}})); err != nil {
 		t.Error(err)
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/yamltext"
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // maxListBytes is the size limit of a file with users, keys or addresses. A list of 500,000 networks has 8 MB.
@@ -57,19 +57,10 @@ func (r *reader) refuseLines(file option[string], problems []error) {
 	}
 }
 
-// FilesOf returns the names of the resources of kind file that a route uses. Empty names are for files that it does not use.
-func FilesOf(route *resourcev1.Route) []string {
-	if route.GetAuth() == nil && route.GetIp() == nil {
-		return nil
-	}
-	auth, ip := route.GetAuth(), route.GetIp()
-	return []string{auth.GetBasic().GetUsersFile(), auth.GetJwt().GetJwksFile(), auth.GetApiKey().GetKeysFile(), ip.GetAllowFile(), ip.GetDenyFile()}
-}
-
 // addFiles adds the files that the routes use.
-func (r *reader) addFiles(out *Resources) {
+func (r *reader) addFiles(out *model.Resources) {
 	for _, route := range out.Routes {
-		for _, name := range FilesOf(route) {
+		for _, name := range model.FilesOf(route) {
 			if text, ok := r.files.forNodes[name]; ok {
 				if out.Files == nil {
 					out.Files = make(map[string][]byte)

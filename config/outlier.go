@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -74,7 +75,7 @@ func (r *reader) outlierDetection(v value) (*resourcev1.OutlierDetection, bool) 
 	case o.MaxEjectionTime == nil:
 		o.MaxEjectionTime = durationpb.New(max(base, defaultMaxEjection))
 	case o.MaxEjectionTime.AsDuration() < base:
-		r.errorf(v, "max_ejection_time is shorter than base_ejection_time, which is %s: write at least that, or delete max_ejection_time", span(base))
+		r.errorf(v, "max_ejection_time is shorter than base_ejection_time, which is %s: write at least that, or delete max_ejection_time", visible.Duration(base))
 		return nil, false
 	}
 	if o.ConsecutiveFailures == 0 && o.FailurePercent == 0 {

@@ -9,6 +9,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -28,7 +29,7 @@ const (
 // [MaxProblems], and a count of the others. The resources are nil if any problem is an error.
 //
 // It calls files at most once for each name. If files is nil, no file can be read. Parse does not keep the document.
-func Parse(document []byte, files Files, tolerate ...Tolerance) (*Resources, Problems) {
+func Parse(document []byte, files Files, tolerate ...Tolerance) (*model.Resources, Problems) {
 	return parse(document, files, time.Now(), tolerate...)
 }
 
@@ -45,12 +46,12 @@ func NamedFiles(document []byte) []string {
 	return names
 }
 
-func parse(document []byte, files Files, now time.Time, tolerate ...Tolerance) (*Resources, Problems) {
+func parse(document []byte, files Files, now time.Time, tolerate ...Tolerance) (*model.Resources, Problems) {
 	return parseInPieces(pieceBytes, document, files, now, tolerate...)
 }
 
 // parseInPieces is parse with another limit for the length of a piece. 0: the document is parsed as a whole.
-func parseInPieces(size int, document []byte, files Files, now time.Time, tolerate ...Tolerance) (*Resources, Problems) {
+func parseInPieces(size int, document []byte, files Files, now time.Time, tolerate ...Tolerance) (*model.Resources, Problems) {
 	if files == nil {
 		files = func(string) ([]byte, error) { return nil, errors.New("files are not available") }
 	}
@@ -173,7 +174,7 @@ type serverSettings struct {
 	listeners      option[[]listenerSettings]
 	proxyProtocol  option[bool]
 	trustedProxies option[[]netip.Prefix]
-	timeouts       option[ClientTimeouts]
+	timeouts       option[model.ClientTimeouts]
 	requestSample  option[bool]
 	dns            option[*resourcev1.DnsRecords]
 	tracing        option[*resourcev1.Tracing]
@@ -275,7 +276,7 @@ func (r *reader) routes(v value) (*routeSet, bool) {
 }
 
 // document reads a whole document.
-func (r *reader) document(top value) *Resources {
+func (r *reader) document(top value) *model.Resources {
 	var d documentSettings
 	if !documentSection.read(r, top, &d) {
 		return nil
@@ -285,13 +286,13 @@ func (r *reader) document(top value) *Resources {
 			r.refuseRestrictions(top.at(name.Value, node))
 		}
 	}
-	out := &Resources{
+	out := &model.Resources{
 		Listener: &resourcev1.Listener{
 			Host: d.server.host.value, // empty: all addresses
 			Port: d.server.port.or(8000),
 
 			ProxyProtocol: d.server.proxyProtocol.value,
-			Timeouts:      d.server.timeouts.or(defaultClientTimeouts).resource(),
+			Timeouts:      d.server.timeouts.or(model.DefaultClientTimeouts).Resource(),
 			Tracing:       d.server.tracing.value,
 			ErrorPages:    d.server.defaults.value.pagesWithoutRoute(),
 
@@ -319,7 +320,7 @@ func (r *reader) document(top value) *Resources {
 	if out.Listener.Http3 = d.server.http3.value; out.Listener.Http3 {
 		out.Listener.Http3Port = d.server.httpsPort.value
 	}
-	r.addListeners(&d.server, out, out.Certificates[CertificateName] != nil || d.ssl.value.hasACME)
+	r.addListeners(&d.server, out, out.Certificates[model.CertificateName] != nil || d.ssl.value.hasACME)
 	d.ssl.value.secure(out)
 	routes := d.server.routes.value
 	if routes == nil {

@@ -8,19 +8,30 @@ import (
 	"strings"
 	"testing"
 
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // outline describes each route and its backends on one line.
-func outline(r *Resources) string {
+func outline(r *model.Resources) string {
 	var lines []string
 	for _, name := range names(r.Routes) {
 		route := r.Routes[name]
 		pool := r.Pools[route.Pool]
 		var backends []string
 		for _, b := range pool.Backends {
-			backends = append(backends, describeBackend(BackendAddress(b), b))
+			text := model.BackendAddress(b)
+			if b.Weight != 1 {
+				text += fmt.Sprintf(" weight %d", b.Weight)
+			}
+			if b.Tls {
+				text += " ssl"
+			}
+			backends = append(backends, text)
 		}
 		line := name + " -> " + strings.Join(backends, ", ")
 		if !route.StripPath {
@@ -77,14 +88,14 @@ func TestExamplesOfPyServesDocumentation(t *testing.T) {
 
 func TestDefaults(t *testing.T) {
 	r := mustParse(t, "server:\n  reverse_proxy:\n    - {}\n", nil)
-	want := &Resources{
+	want := &model.Resources{
 		Listener: &resourcev1.Listener{Port: 8000},
 		Routes: map[string]*resourcev1.Route{"/": {
 			Path: "/", Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, StripPath: true, Pool: "/",
 		}},
 		Pools: map[string]*resourcev1.Pool{"/": {
 			Backends:    []*resourcev1.Backend{{Host: "localhost", Port: 80, Weight: 1}},
-			HealthCheck: defaultHealthCheck(),
+			HealthCheck: model.DefaultHealthCheck(),
 		}},
 	}
 	if !proto.Equal(r.Listener, want.Listener) || !proto.Equal(r.Routes["/"], want.Routes["/"]) || !proto.Equal(r.Pools["/"], want.Pools["/"]) {
@@ -136,8 +147,8 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{"server: {ssl: {}}", "1: server.ssl: does not belong here: write it at the top, beside server"},
 		{"server: {prot: 1}", "1: server.prot: unknown key: did you mean port?"},
 		{"server: {trusted-proxies: []}", "1: server.trusted-proxies: unknown key: did you mean trusted_proxies?"},
-		{"server: {'a b': 1}", `1: server."a b": unknown key: write ` + oneOf(keysOf(&serverSection))},
-		{"server: {'': 1}", `1: server."": unknown key: write ` + oneOf(keysOf(&serverSection))},
+		{"server: {'a b': 1}", `1: server."a b": unknown key: write ` + visible.OneOf(keysOf(&serverSection))},
+		{"server: {'': 1}", `1: server."": unknown key: write ` + visible.OneOf(keysOf(&serverSection))},
 		{"ssl: {certfile: x}", "1: ssl.certfile: unknown key: did you mean cert_file?"},
 		{routeEntry("helth_check: {}"), "3: server.reverse_proxy[0].helth_check: unknown key: did you mean health_check?"},
 		{routeEntry("timeout: 5s"), "3: server.reverse_proxy[0].timeout: unknown key: did you mean timeouts?"},
@@ -294,7 +305,7 @@ func TestParseIsDeterministic(t *testing.T) {
 	first := mustParse(t, document.String(), nil)
 	for range 5 {
 		again := mustParse(t, document.String(), nil)
-		if changes := Diff(first, again); changes != nil {
+		if changes := diff.Resources(first, again); changes != nil {
 			t.Fatalf("differs from itself: %v", changes)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/config/credentials"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func passwordDocument(routes, locations string) string {
@@ -20,7 +21,7 @@ const (
 )
 
 // protected returns the routes that ask for a password, sorted.
-func protected(r *Resources) string {
+func protected(r *model.Resources) string {
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
 		if r.Routes[name].Auth != nil {
@@ -45,7 +46,7 @@ func TestPasswordOfALocation(t *testing.T) {
 			continue
 		}
 		route := r.Routes["= /docs.html"]
-		if b := r.Pools[route.Pool].GetBackends(); backend == "" && route.GetRespond().GetStatus() != 404 || backend != "" && BackendAddress(b[0]) != backend {
+		if b := r.Pools[route.Pool].GetBackends(); backend == "" && route.GetRespond().GetStatus() != 404 || backend != "" && model.BackendAddress(b[0]) != backend {
 			t.Errorf("%s: %v, %v", routes, route, b)
 		}
 		users, _, problems := credentials.ParseUsers(r.Files[route.Auth.GetBasic().UsersFile])
@@ -103,7 +104,7 @@ func TestLocationsThatCannotBeProtected(t *testing.T) {
 		"{a: {auth: {type: basic, username: ann, password: hunter2}}}":   `.a: "a" does not begin with "/": write "/a"`,
 	} {
 		wantProblems(t, passwordDocument("{path: /}", locations), nil, "3: server.locations"+want)
-		if len(MissingRestrictions([]byte(passwordDocument("{path: /}", locations)), &Resources{})) == 0 {
+		if len(MissingRestrictions([]byte(passwordDocument("{path: /}", locations)), &model.Resources{})) == 0 {
 			t.Errorf("%s is no restriction in a stored document", locations)
 		}
 	}

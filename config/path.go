@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"regexp/syntax"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 const (
@@ -117,14 +119,14 @@ func normalEncoding(text string) (string, error) {
 				return "", fmt.Errorf(`%s has a "%%" that is not a percent-encoding: write %%25 for a percent sign`, quote(text))
 			}
 			i += 2
-			if isUnreserved(decoded) {
+			if model.IsUnreserved(decoded) {
 				b.WriteByte(decoded)
 			} else {
 				b.Write([]byte{'%', upperHex[decoded>>4], upperHex[decoded&0xF]})
 			}
 		case c < ' ' || c == 0x7F:
 			return "", fmt.Errorf("%s has a control character: delete it", quote(text))
-		case isUnreserved(c) || strings.IndexByte("/:@!$&'()*+,;=", c) >= 0:
+		case model.IsUnreserved(c) || strings.IndexByte("/:@!$&'()*+,;=", c) >= 0:
 			b.WriteByte(c)
 		default:
 			b.Write([]byte{'%', upperHex[c>>4], upperHex[c&0xF]})
@@ -150,11 +152,6 @@ func unhex(text string) (byte, bool) {
 		}
 	}
 	return n, true
-}
-
-// isUnreserved reports whether c is unreserved (RFC 3986 section 2.3).
-func isUnreserved(c byte) bool {
-	return c >= '0' && c <= '9' || c|0x20 >= 'a' && c|0x20 <= 'z' || strings.IndexByte("-._~", c) >= 0
 }
 
 var lookaround = regexp.MustCompile(`\(\?<?[=!]`)

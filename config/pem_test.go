@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf16"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // inUTF16 encodes text with a byte order mark, like PowerShell's ">".
@@ -51,7 +53,7 @@ func TestPEMFormats(t *testing.T) {
 			if test.key != "" {
 				saved["./ssl/key.pem"] = []byte(test.key)
 			}
-			got := mustParse(t, sslDocument, saved).Certificates[CertificateName]
+			got := mustParse(t, sslDocument, saved).Certificates[model.CertificateName]
 			if string(got.ChainPem) != test.want || !bytes.Equal(got.KeyPem, files["./ssl/key.pem"]) {
 				t.Errorf("the chain is\n%s", got.ChainPem)
 			}
@@ -107,7 +109,7 @@ func TestTruncatedChainInActiveDocument(t *testing.T) {
 	leaf := files["./ssl/cert.pem"]
 	cut := slices.Concat(leaf, files["./ca.pem"][:100])
 	r, problems := parse([]byte(sslDocument), memory(map[string][]byte{"./ssl/cert.pem": cut, "./ssl/key.pem": files["./ssl/key.pem"]}), today, AcceptedBefore)
-	if r == nil || !bytes.Equal(r.Certificates[CertificateName].ChainPem, leaf) || !strings.Contains(joined(problems), "warning: certificate 2") {
+	if r == nil || !bytes.Equal(r.Certificates[model.CertificateName].ChainPem, leaf) || !strings.Contains(joined(problems), "warning: certificate 2") {
 		t.Errorf("got %v", joined(problems))
 	}
 }

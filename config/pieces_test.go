@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/diff"
 )
 
 // TestPiecesMeanTheSame parses the documents of the repository as a whole and with each route as a piece of its own.
@@ -30,7 +32,7 @@ func TestPiecesMeanTheSame(t *testing.T) {
 			if joined(problems) != joined(wantProblems) {
 				t.Errorf("problems of\n%s\nin pieces:\n%s\nas a whole:\n%s", document, joined(problems), joined(wantProblems))
 			}
-			if changes := Diff(want, got); (got == nil) != (want == nil) || changes != nil {
+			if changes := diff.Resources(want, got); (got == nil) != (want == nil) || changes != nil {
 				t.Errorf("resources of\n%s\ndiffer:\n%s", document, changesText(changes))
 			}
 		}

@@ -3,6 +3,8 @@ package config
 import (
 	"slices"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func TestPoliciesAreToldALineForEachKey(t *testing.T) {
@@ -19,7 +21,7 @@ func TestPoliciesAreToldALineForEachKey(t *testing.T) {
 		"redirect: {to: 'http://a'}\nmax_body_bytes: 7": {"max_body_bytes: 7"},
 	} {
 		r := mustParse(t, routeEntry(entry), nil)
-		if got := PoliciesOf(r.Routes["/"], r.Pools["/"]); !slices.Equal(got, want) {
+		if got := model.PoliciesOf(r.Routes["/"], r.Pools["/"]); !slices.Equal(got, want) {
 			t.Errorf("%s\ngot  %q\nwant %q", entry, got, want)
 		}
 	}

@@ -5,8 +5,10 @@ import (
 	"regexp"
 	"slices"
 
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 const (
@@ -192,7 +194,7 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 		if other := s.claimant(claim{rule, at}); other != nil {
 			if !slices.Equal(other.first.listeners.value, e.listeners.value) {
 				s.r.errorf(e.listeners.at, "the listener %s already has a route for %s on line %d: write the same listeners in both, or delete it from one",
-					ShownListener(at.listener), rule, other.first.at.line)
+					model.ShownListener(at.listener), rule, other.first.at.line)
 				return false
 			}
 			s.r.errorf(e.hosts.at, "%s already has a route for %s on line %d: write the same hosts in both, or delete it from one",
@@ -205,7 +207,7 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 
 // countConditional counts a route with conditions, and reports whether the limit allows it.
 func (s *routeSet) countConditional(e *entry) bool {
-	path := ruleText(nil, e.pathMatch(), e.path.or("/"), "")
+	path := model.RuleText(nil, e.pathMatch(), e.path.or("/"), "")
 	for _, of := range e.sites() {
 		at := claim{path, of}
 		if s.alike[at]++; s.alike[at] > maxAlike {
@@ -265,8 +267,8 @@ func (e *entry) isOfPyServe() bool {
 // warnShared warns of several entries for one route: PyServe sends all requests to the first, and the cluster balances
 // them.
 func (g *routeGroup) warnShared(r *reader) {
-	first := BackendAddress(g.backends[0].resource())
-	if slices.ContainsFunc(g.backends, func(b backend) bool { return BackendAddress(b.resource()) != first }) {
+	first := model.BackendAddress(g.backends[0].resource())
+	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {
 		r.warnf(g.secondEntry, "matches the same requests as the entry on line %d, and both backends get a share, but PyServe's Python server uses only the first: delete this entry, or write both in backends of one entry", g.first.at.line)
 	}
 }
@@ -280,8 +282,8 @@ func (g *routeGroup) directResponse() place {
 }
 
 // resources adds the routes and pools to out. The set cannot be used afterwards.
-func (s *routeSet) resources(out *Resources) {
-	check := defaultHealthCheck() // shared by all routes without their own, because resources are immutable
+func (s *routeSet) resources(out *model.Resources) {
+	check := model.DefaultHealthCheck() // shared by all routes without their own, because resources are immutable
 	size := s.r.addTexts(out.Listener.GetErrorPages(), out)
 	if s.defaults != nil {
 		for _, g := range s.groups {
@@ -350,7 +352,7 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	g.policies.store(pool.ProtoReflect(), poolFields)
 	if pool.SlowStart != nil && pool.LoadBalancing.GetHashOn() != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 		if !g.slowStart.at.isDefault() {
-			r.warnf(g.slowStart.at, "is not used with %s, because a growing share would move clients to another backend", enumText(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
+			r.warnf(g.slowStart.at, "is not used with %s, because a growing share would move clients to another backend", model.FormatEnum(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
 		}
 		pool.SlowStart = nil
 	}
@@ -387,7 +389,7 @@ func (g *routeGroup) uniqueBackends(r *reader) []*resourcev1.Backend {
 	for i := range g.backends {
 		b := &g.backends[i]
 		one := b.resource()
-		name := BackendAddress(one)
+		name := model.BackendAddress(one)
 		if first, ok := seen[name]; ok {
 			b.addWeight(r, out[first.index], one, first.line)
 			continue
@@ -412,11 +414,11 @@ func (b *backend) resource() *resourcev1.Backend {
 func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int) {
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:
-		r.errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them", BackendAddress(have), first)
+		r.errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them", model.BackendAddress(have), first)
 	case sum > maxWeight:
-		r.errorf(b.at, "%s is also on line %d of this route, and the sum of the weights is more than %d: keep one of them", BackendAddress(have), first, maxWeight)
+		r.errorf(b.at, "%s is also on line %d of this route, and the sum of the weights is more than %d: keep one of them", model.BackendAddress(have), first, maxWeight)
 	default:
 		have.Weight = sum
-		r.warnf(b.at, "%s is also on line %d of this route: it is one backend with weight %d", BackendAddress(have), first, sum)
+		r.warnf(b.at, "%s is also on line %d of this route: it is one backend with weight %d", model.BackendAddress(have), first, sum)
 	}
 }

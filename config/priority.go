@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func (r *reader) priority(v value) (int32, bool) {
@@ -37,7 +39,7 @@ func (s *routeSet) indexPriorities() priorityIndex {
 			continue
 		}
 		for _, of := range g.first.sites() {
-			at := claim{ruleText(nil, g.first.pathMatch(), g.first.path.or("/"), ""), of}
+			at := claim{model.RuleText(nil, g.first.pathMatch(), g.first.path.or("/"), ""), of}
 			if other := index[at]; other == nil || other.priority() < g.priority() {
 				index[at] = g
 			}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 // MaxProblems is the number of problems of a document that are listed. Further ones are only counted.
@@ -96,10 +98,10 @@ func (r *report) problems() Problems {
 	warningsMore := r.warningsMore + len(r.warnings) - room
 	var more []string
 	if r.errorsMore > 0 {
-		more = append(more, count(r.errorsMore, "more error"))
+		more = append(more, visible.Count(r.errorsMore, "more error"))
 	}
 	if warningsMore > 0 {
-		more = append(more, count(warningsMore, "more warning"))
+		more = append(more, visible.Count(warningsMore, "more warning"))
 	}
 	if more != nil {
 		all = append(all, Problem{
@@ -109,12 +111,4 @@ func (r *report) problems() Problems {
 		})
 	}
 	return all
-}
-
-// count returns "1 route" or "2 routes".
-func count(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

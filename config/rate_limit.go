@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -83,7 +84,7 @@ func (r *reader) rateLimit(v value) (*resourcev1.RateLimit, bool) {
 	}
 	per, burst := s.per.or(time.Second), s.burst.or(s.requests.value)
 	if per/time.Duration(s.requests.value) > mostFill/time.Duration(burst) {
-		r.errorf(v, "a burst of %d would take more than %s to refill: write a smaller burst, or a shorter per", burst, span(mostFill))
+		r.errorf(v, "a burst of %d would take more than %s to refill: write a smaller burst, or a shorter per", burst, visible.Duration(mostFill))
 		return nil, false
 	}
 	out := &resourcev1.RateLimit{

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -40,7 +41,7 @@ func (g *routeGroup) place(at site) claim {
 
 // placeFor returns the place of another path with the route's priority.
 func (g *routeGroup) placeFor(match resourcev1.PathMatch, path string, at site) claim {
-	return claim{ruleText(nil, match, path, Conditions{Priority: g.priority()}.String()), at}
+	return claim{model.RuleText(nil, match, path, model.Conditions{Priority: g.priority()}.String()), at}
 }
 
 func (s *routeSet) reach() *reach {
@@ -232,7 +233,7 @@ func (f *reach) samePathWinner(g *routeGroup, all []*routeGroup) *routeGroup {
 	return nil
 }
 
-func isWide(c Conditions) bool {
+func isWide(c model.Conditions) bool {
 	notExact := func(m *resourcev1.FieldMatch) bool {
 		_, exact := m.Condition.(*resourcev1.FieldMatch_Exact)
 		return !exact
@@ -241,7 +242,7 @@ func isWide(c Conditions) bool {
 }
 
 // covers reports whether all requests that meet b also meet a. It may return false for some conditions that do.
-func covers(a, b Conditions) bool {
+func covers(a, b model.Conditions) bool {
 	if len(a.Methods) > 0 && (len(b.Methods) == 0 || slices.ContainsFunc(b.Methods, func(m string) bool { return !slices.Contains(a.Methods, m) })) {
 		return false
 	}

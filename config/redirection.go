@@ -9,6 +9,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -69,7 +70,7 @@ func (r *reader) redirectionPairs(v value, into *[]redirection) {
 			r.warnf(at, "is not used: the list has more than %d redirects: write the others as routes with redirect", maxRedirections)
 			return
 		default:
-			if err := checkLocation(Template{{Literal: child.node.Value}}); err != nil {
+			if err := checkLocation(model.Template{{Literal: child.node.Value}}); err != nil {
 				r.warnf(at, "is not used: %s: %s", quote(child.node.Value), err)
 				continue
 			}

@@ -8,6 +8,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -46,14 +47,14 @@ const (
 
 // MissingRestrictions returns the problems of a stored document that are about restrictions of access: those that nodes do not support, and those that
 // served, the resources that were made from it, do not have, because an earlier version did not support them. The document's files are not needed.
-func MissingRestrictions(document []byte, served *Resources) Problems {
+func MissingRestrictions(document []byte, served *model.Resources) Problems {
 	all := []Tolerance{withoutAddresses, withoutPasswords, withoutRates}
 	problems := accessProblems(document, all)
 	if len(problems) == 0 {
 		return nil // most documents have no such setting, and need no comparison
 	}
 	missing := all // for a document that cannot be parsed
-	parseNames(document, func(names *Resources) bool {
+	parseNames(document, func(names *model.Resources) bool {
 		missing = lackingIn(served, names)
 		return len(missing) == 0
 	})
@@ -70,11 +71,11 @@ func accessProblems(document []byte, missing []Tolerance) Problems {
 }
 
 // lackingIn returns which policies a route of wanted has and the same route of served does not.
-func lackingIn(served, wanted *Resources) (missing []Tolerance) {
-	routes := byKey(served.Routes)
+func lackingIn(served, wanted *model.Resources) (missing []Tolerance) {
+	routes := model.RoutesByKey(served.Routes)
 	lacks := func(has func(*resourcev1.Route) bool) bool {
 		for _, r := range wanted.Routes {
-			if has(r) && !has(routes[RouteKey(r)]) {
+			if has(r) && !has(routes[model.RouteKey(r)]) {
 				return true
 			}
 		}

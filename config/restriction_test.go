@@ -3,6 +3,8 @@ package config
 import (
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func extension(kind, config string) string {
@@ -32,7 +34,7 @@ func TestAccessRestrictionsAreRejected(t *testing.T) {
 		if resources, problems := parse([]byte(extension("security", config)), nil, today, AcceptedBefore); resources != nil || strings.Contains(joined(problems), "hunter2") {
 			t.Errorf("%s in a document that runs already: %s", config, joined(problems))
 		}
-		if len(MissingRestrictions([]byte(extension("security", config)), &Resources{})) == 0 {
+		if len(MissingRestrictions([]byte(extension("security", config)), &model.Resources{})) == 0 {
 			t.Errorf("%s is no restriction in a stored document", config)
 		}
 	}
@@ -55,7 +57,7 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 		if _, problems := parse([]byte(route+written), nil, today); !strings.HasSuffix(joined(problems), "2: "+want) {
 			t.Errorf("%s: %s", written, joined(problems))
 		}
-		if len(MissingRestrictions([]byte(route+written), &Resources{})) == 0 {
+		if len(MissingRestrictions([]byte(route+written), &model.Resources{})) == 0 {
 			t.Errorf("%s is no restriction in a stored document", written)
 		}
 		if resources, _ := parse([]byte(route+written), nil, today, AcceptedBefore); resources != nil {

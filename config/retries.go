@@ -8,6 +8,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -106,7 +108,7 @@ func (r *reader) retriedStatuses(v value) (first, last uint32, ok bool) {
 		return status, status, true
 	}
 	statuses, err := parseStatusRange(text)
-	switch guess := Nearest(text, append([]string{connectFailure}, lowerCase(GRPCStatuses[1:])...)); {
+	switch guess := visible.Nearest(text, append([]string{connectFailure}, lowerCase(model.GRPCStatuses[1:])...)); {
 	case err == nil && statuses.First >= leastRetried:
 		return statuses.First, statuses.Last, true
 	case err == nil:

@@ -10,6 +10,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -116,10 +117,10 @@ func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
 		own, _ = syntax.Parse(out.Regex, syntax.Perl)
 	}
 	if own != nil || out.To != "" {
-		r.ownTemplate(e, s.to.at, &out.To, own, func(t Template) error { return checkReplacement(t, own) })
+		r.ownTemplate(e, s.to.at, &out.To, own, func(t model.Template) error { return checkReplacement(t, own) })
 	}
 	if out.AddPrefix != "" {
-		r.ownTemplate(e, s.prefix.at, &out.AddPrefix, own, func(t Template) error { return checkReplacement(t, nil) })
+		r.ownTemplate(e, s.prefix.at, &out.AddPrefix, own, func(t model.Template) error { return checkReplacement(t, nil) })
 	}
 	for _, field := range s.query.Set {
 		if at, ok := s.query.templates[field]; ok {
@@ -140,18 +141,18 @@ func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
 
 // checkReplacement accepts templates that yield a normalized path. own is the expression whose match they replace; nil: they are the
 // beginning of the path.
-func checkReplacement(t Template, own *syntax.Regexp) error {
+func checkReplacement(t model.Template, own *syntax.Regexp) error {
 	var sample strings.Builder
 	for _, part := range t {
 		switch part.Variable {
-		case NoVariable:
+		case model.NoVariable:
 			if i := strings.IndexAny(part.Literal, "?#"); i >= 0 {
 				return fmt.Errorf(`a path ends before %s: write parameters below query, such as query: {set: {id: "{1}"}}`, quote(part.Literal[i:i+1]))
 			}
 			sample.WriteString(part.Literal)
-		case VariablePath:
+		case model.VariablePath:
 			sample.WriteString("/x")
-		case VariableQuery:
+		case model.VariableQuery:
 			return errors.New("a path has no query, and the request's query is forwarded anyway: delete {query}")
 		default:
 			sample.WriteByte('x')
@@ -178,7 +179,7 @@ func checkReplacement(t Template, own *syntax.Regexp) error {
 }
 
 // checkSample replaces the match in a sample path. The result of a real path would not begin with a slash either.
-func checkSample(t Template, own *syntax.Regexp) error {
+func checkSample(t model.Template, own *syntax.Regexp) error {
 	expression, err := regexp.Compile(own.String())
 	if err != nil {
 		return nil // the node compiles the original text
@@ -192,12 +193,12 @@ func checkSample(t Template, own *syntax.Regexp) error {
 		out := sample[:m[0]]
 		for _, part := range t {
 			switch part.Variable {
-			case NoVariable:
+			case model.NoVariable:
 				out += part.Literal
-			case VariablePath:
+			case model.VariablePath:
 				out += sample
-			case VariableGroup:
-				if i := GroupIndex(expression, part.Group); m[2*i] >= 0 {
+			case model.VariableGroup:
+				if i := model.GroupIndex(expression, part.Group); m[2*i] >= 0 {
 					out += sample[m[2*i]:m[2*i+1]]
 				}
 			default:

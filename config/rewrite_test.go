@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -101,7 +102,7 @@ func TestSecretsInAQuery(t *testing.T) {
 	if got := r.Secrets.HideTarget("/a?x=1&key=a%7Bb%26c&lang=en"); got != "/a?x=1&key=(secret)&lang=en" {
 		t.Error(got)
 	}
-	lines := PoliciesOf(r.Routes["/a"], r.Pools["/a"])
+	lines := model.PoliciesOf(r.Routes["/a"], r.Pools["/a"])
 	if !slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(r.Secrets.HidePolicy(line), `"key", value "(secret)"`) }) {
 		t.Errorf("%q", lines)
 	}

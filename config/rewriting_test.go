@@ -5,6 +5,11 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -29,7 +34,7 @@ func TestTemplates(t *testing.T) {
 		"{{{path}}":              "'{'1'}'",
 		`{{"a":{{"b":"{host}"}}`: `'{"a":{"b":"'2'"}}'`,
 	} {
-		parts, err := ParseTemplate(text, []string{"user"})
+		parts, err := model.ParseTemplate(text, []string{"user"})
 		if err != nil {
 			t.Errorf("%s: %v", text, err)
 			continue
@@ -37,9 +42,9 @@ func TestTemplates(t *testing.T) {
 		var got strings.Builder
 		for _, p := range parts {
 			switch p.Variable {
-			case NoVariable:
+			case model.NoVariable:
 				got.WriteString("'" + p.Literal + "'")
-			case VariableGroup:
+			case model.VariableGroup:
 				got.WriteString("<" + p.Group + ">")
 			default:
 				got.WriteByte('0' + byte(p.Variable))
@@ -61,7 +66,7 @@ func TestInvalidTemplates(t *testing.T) {
 		"{query}":                    "{query} is both a variable and a group of the expression: rename the group",
 		strings.Repeat("{path}", 17): "the text has more than 16 variables: write fewer",
 	} {
-		if _, err := ParseTemplate(text, []string{"user", "query"}); err == nil || err.Error() != want {
+		if _, err := model.ParseTemplate(text, []string{"user", "query"}); err == nil || err.Error() != want {
 			t.Errorf("%s: %v, want %s", text, err, want)
 		}
 	}
@@ -74,7 +79,7 @@ func TestFieldEditsAreSorted(t *testing.T) {
 		Add:    []*resourcev1.Field{{Name: "X-B", Value: "4"}, {Name: "X-C", Value: "2"}, {Name: "X-C", Value: "3"}},
 		Remove: []string{"a", "b"},
 	}
-	if policyDetails("", want, a.RequestHeaders) != nil || a.ResponseHeaders != nil {
+	if !proto.Equal(want, a.RequestHeaders) || a.ResponseHeaders != nil {
 		t.Errorf("%v, %v", a.RequestHeaders, a.ResponseHeaders)
 	}
 	for _, nothing := range []string{"{}", "", "{set: {}, add: , remove: []}"} {
@@ -182,7 +187,7 @@ func TestProxyProtocolNeedsTrustedProxies(t *testing.T) {
 			t.Errorf("%s: %v", text, r.Listener)
 		}
 		without := mustParse(t, "server: {trusted_proxies: [10.0.0.1], reverse_proxy: [{}]}", nil)
-		if changes := changesText(Diff(without, r)); strings.Contains(changes, "proxy_protocol: false → true") != want {
+		if changes := changesText(diff.Resources(without, r)); strings.Contains(changes, "proxy_protocol: false → true") != want {
 			t.Errorf("%s: %q", text, changes)
 		}
 	}
@@ -194,7 +199,9 @@ func TestRouteWithResponseHasNoBackends(t *testing.T) {
 		if pool := r.Pools[r.Routes[name].Pool]; pool == nil || len(pool.Backends) != 0 || pool.HealthCheck != nil {
 			t.Errorf("%s: %v", name, pool)
 		}
-		if got := responseText(r.Routes[name]); got != answer {
+		rows := r.RouteSummaries()
+		row := rows[slices.IndexFunc(rows, func(row *operatorv1.RouteSummary) bool { return row.Name == name })]
+		if got := row.Answer; got != answer {
 			t.Errorf("%s: %q, want %q", name, got, answer)
 		}
 	}
@@ -207,14 +214,14 @@ func TestDiffOfRoutesWithResponses(t *testing.T) {
 	served := mustParse(t, routeEntry("{path: /, port: 81}"), nil)
 	answered := mustParse(t, routeEntry("{path: /, redirect: {to: 'http://a'}}"), nil)
 	for _, c := range []struct {
-		from, to *Resources
+		from, to *model.Resources
 		want     string
 	}{
 		{answered, answered, ""},
 		{served, answered, "changed route /\n  backends: - localhost:81\n  redirect: to \"http://a\", status 308"},
 		{answered, served, "changed route /\n  backends: + localhost:81\n  redirect: removed"},
 	} {
-		got := strings.Split(changesText(Diff(c.from, c.to)), "\n")
+		got := strings.Split(changesText(diff.Resources(c.from, c.to)), "\n")
 		want := strings.Split(c.want, "\n")
 		slices.Sort(got)
 		slices.Sort(want)
@@ -229,18 +236,18 @@ func FuzzTemplate(f *testing.F) {
 	for _, seed := range []string{"", "{path}", "{{", "a}b", "{{{host}}}", "{x}{y}", "{\x00}"} {
 		f.Add(seed)
 	}
-	names := map[Variable]string{VariablePath: "path", VariableHost: "host", VariableQuery: "query", VariableClientIP: "client_ip"}
+	names := map[model.Variable]string{model.VariablePath: "path", model.VariableHost: "host", model.VariableQuery: "query", model.VariableClientIP: "client_ip"}
 	f.Fuzz(func(t *testing.T, text string) {
-		parts, err := ParseTemplate(text, []string{"x", "y"})
+		parts, err := model.ParseTemplate(text, []string{"x", "y"})
 		if err != nil {
 			return
 		}
 		var again strings.Builder
 		for _, p := range parts {
 			switch p.Variable {
-			case NoVariable:
+			case model.NoVariable:
 				again.WriteString(strings.ReplaceAll(p.Literal, "{", "{{"))
-			case VariableGroup:
+			case model.VariableGroup:
 				again.WriteString("{" + p.Group + "}")
 			default:
 				again.WriteString("{" + names[p.Variable] + "}")

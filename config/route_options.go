@@ -3,12 +3,12 @@ package config
 import (
 	"reflect"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -60,8 +60,8 @@ func (g *routeGroup) ownPolicies() {
 	g.policies = g.first.policies
 }
 
-// routeOption declares an option of a route. The parser, server.defaults, the schema, the reference, the resources,
-// diff and explain all use this declaration.
+// routeOption declares an option of a route. The parser, server.defaults, the schema and the reference all use this
+// declaration. Diff and explain find the option through its field in the resource; see [model.Option].
 type routeOption struct {
 	// name is the option's key, and the name of its field in resourcev1.Route or resourcev1.Pool.
 	name string
@@ -73,62 +73,42 @@ type routeOption struct {
 
 	// The rest is for options that differ from most.
 
-	// field is the name of the resource's field where it is not the option's.
-	field protoreflect.Name
 	// withoutBackend is set if the option also applies to routes that redirect or respond.
 	withoutBackend bool
 	// perRoute is set if server.defaults cannot have the option.
 	perRoute bool
 	// emptyAgrees is set if an entry with an empty value agrees with any other entry of its route.
 	emptyAgrees bool
-	// routeDiff or poolDiff describes what differs; a is nil for a new route. Unset: the texts are made from the field.
-	routeDiff func(a, b *resourcev1.Route) []string
-	poolDiff  func(a, b *resourcev1.Pool) []string
-	// explain describes the option of a route for `pyservectl explain`. Unset: as in the diff of a new route.
-	explain func(*resourcev1.Route) []string
-	// isLimit is set if explain lists the option first, and also for routes that redirect or respond.
-	isLimit bool
 }
 
-// routeOptions are in the order in which the reference, diff and explain list them.
+// routeOptions are in the order in which the reference lists them.
 var routeOptions = []routeOption{
 	{name: "strip_path", form: "true or false", initial: "true", about: "`/api/x` is forwarded as `/x`; false for match regex",
 		value: func(p *policies) setting { return &p.stripPath },
-		read:  func(r *reader, v value, e *entry) { take(&e.stripPath, v, r.boolean) },
-		routeDiff: func(a, b *resourcev1.Route) []string {
-			isRegex := b.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX
-			return slices.Concat(detailUnless(!isRegex, a == nil, "strip_path", a.GetStripPath(), b.GetStripPath()),
-				detailUnless("", a == nil, "removed prefix", a.GetStripPrefix(), b.GetStripPrefix()),
-				detailUnless("", a == nil, "forwarded path", a.GetForwardPath(), b.GetForwardPath()))
-		},
-		explain: seenInRequest},
+		read:  func(r *reader, v value, e *entry) { take(&e.stripPath, v, r.boolean) }},
 	{name: "preserve_host", form: "true or false", initial: "false", about: "the backend gets the client's Host instead of its own",
-		value:   func(p *policies) setting { return &p.preserveHost },
-		read:    func(r *reader, v value, e *entry) { take(&e.preserveHost, v, r.boolean) },
-		explain: seenInRequest},
+		value: func(p *policies) setting { return &p.preserveHost },
+		read:  func(r *reader, v value, e *entry) { take(&e.preserveHost, v, r.boolean) }},
 	{name: "timeouts", form: "section", about: "how long the parts of a request may take",
 		value: func(p *policies) setting { return &p.timeouts },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.timeouts, v, noTimeouts.resource(), r.timeouts)
-		},
-		routeDiff: func(a, b *resourcev1.Route) []string { return timeoutDetails(a == nil, TimeoutsOf(a), TimeoutsOf(b)) },
-		explain:   func(route *resourcev1.Route) []string { return timeoutsText(TimeoutsOf(route)) }},
+			takeUnlessOff(r, &e.timeouts, v, noTimeouts.Resource(), r.timeouts)
+		}},
 	{name: "ip", form: "section", about: "which clients are served, by their address; the default is all",
 		value:          func(p *policies) setting { return &p.ip },
 		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.ip, v, nil, r.addresses) },
-		withoutBackend: true, isLimit: true},
+		withoutBackend: true},
 	{name: "rate_limit", form: "section", about: "how many requests are allowed; the default is no limit",
 		value:          func(p *policies) setting { return &p.rateLimit },
 		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.rateLimit, v, nil, r.rateLimit) },
-		withoutBackend: true, isLimit: true},
+		withoutBackend: true},
 	{name: "auth", form: "section", about: "how clients authenticate; the default is not at all",
 		value:          func(p *policies) setting { return &p.auth },
 		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.auth, v, nil, r.auth) },
-		withoutBackend: true, isLimit: true},
+		withoutBackend: true},
 	{name: "max_body_bytes", form: "number of bytes, 0 to 1099511627776", initial: "0", about: "the maximum length of a request body; longer requests get 413. 0: no limit",
-		value:   func(p *policies) setting { return &p.maxBody },
-		read:    func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.maxBody, v, 0, r.bodyLimit) },
-		isLimit: true},
+		value: func(p *policies) setting { return &p.maxBody },
+		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.maxBody, v, 0, r.bodyLimit) }},
 	{name: "rewrite_redirects", form: "true or false", initial: "true", about: "URLs of the backend in response headers become public ones, and public ones in `Destination` become the backend's; false: URLs are not changed",
 		value: func(p *policies) setting { return &p.keepURLs },
 		read: func(r *reader, v value, e *entry) {
@@ -136,10 +116,6 @@ var routeOptions = []routeOption{
 				rewrite, ok := r.boolean(v)
 				return !rewrite, ok
 			})
-		},
-		field: "keep_backend_urls",
-		routeDiff: func(a, b *resourcev1.Route) []string {
-			return detailUnless(true, a == nil, "rewrite_redirects", !a.GetKeepBackendUrls(), !b.GetKeepBackendUrls())
 		}},
 	{name: "rewrite", form: "section", about: "changes to the path and query that the backend gets; `strip_path` comes before",
 		value: func(p *policies) setting { return &p.rewrite },
@@ -151,7 +127,7 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			takeUnlessOff(r, &e.requestHeaders, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return r.fieldEdits(v, e, true) })
 		},
-		emptyAgrees: true, explain: seenInRequest},
+		emptyAgrees: true},
 	{name: "response_headers", form: "section", about: "changes to the header fields of responses, including those of `redirect` and `respond`",
 		value: func(p *policies) setting { return &p.responseHeaders },
 		read: func(r *reader, v value, e *entry) {
@@ -163,15 +139,14 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			take(&e.redirect, v, func(v value) (*resourcev1.Redirect, bool) { return r.redirect(v, e) })
 		},
-		withoutBackend: true, perRoute: true, explain: seenInRequest},
+		withoutBackend: true, perRoute: true},
 	{name: "respond", form: "section", about: "instead of backends: a fixed response",
 		value:          func(p *policies) setting { return &p.respond },
 		read:           func(r *reader, v value, e *entry) { take(&e.respond, v, r.respond) },
-		withoutBackend: true, perRoute: true, explain: seenInRequest, routeDiff: respondDetails},
+		withoutBackend: true, perRoute: true},
 	{name: "retries", form: "section", about: "when a request is retried; the default is one retry, if the connection failed and the request is safe to repeat",
-		value:   func(p *policies) setting { return &p.retries },
-		read:    func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.retries, v, noRetries(), r.retries) },
-		explain: func(route *resourcev1.Route) []string { return retriesText(route.GetRetries()) }},
+		value: func(p *policies) setting { return &p.retries },
+		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.retries, v, noRetries(), r.retries) }},
 	{name: "sticky", form: "section", about: "a cookie keeps each client on the backend of its first request",
 		value: func(p *policies) setting { return &p.sticky },
 		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.sticky, v, nil, r.sticky) }},
@@ -179,16 +154,12 @@ var routeOptions = []routeOption{
 		value: func(p *policies) setting { return &p.check },
 		read: func(r *reader, v value, e *entry) {
 			takeUnlessOff(r, &e.check, v, &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, r.healthCheck)
-		},
-		poolDiff: func(a, b *resourcev1.Pool) []string { return checkDetails(a.GetHealthCheck(), b.GetHealthCheck()) },
-		explain:  seenInBackends},
+		}},
 	{name: "tls", form: "section", about: "TLS to the backends that have `ssl: true`",
 		value: func(p *policies) setting { return &p.tls },
 		read: func(r *reader, v value, e *entry) {
 			takeUnlessOff(r, &e.tls, v, &resourcev1.BackendTls{}, r.backendTLS)
-		},
-		poolDiff: func(a, b *resourcev1.Pool) []string { return tlsDetails(a.GetTls(), b.GetTls()) },
-		explain:  seenInBackends},
+		}},
 	{name: "load_balancing", form: "section", about: "how backends are selected",
 		value: func(p *policies) setting { return &p.balancing },
 		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.balancing, v, nil, r.loadBalancing) }},
@@ -223,11 +194,8 @@ var routeOptions = []routeOption{
 		value: func(p *policies) setting { return &p.compression },
 		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.compression, v, nil, r.compression) }},
 	{name: "error_pages", form: "mapping of statuses to files", about: "own pages for the proxy's errors, such as `{404: not-found.html, 5xx: error.html}`; with `backend: true` also for those of the backends; those of `server.defaults` also for requests that no route matches",
-		value: func(p *policies) setting { return &p.errorPages },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.errorPages, v, nil, r.errorPages) },
-		routeDiff: func(a, b *resourcev1.Route) []string {
-			return detailUnless("off", a == nil, "error_pages", errorPagesText(a.GetErrorPages()), errorPagesText(b.GetErrorPages()))
-		},
+		value:          func(p *policies) setting { return &p.errorPages },
+		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.errorPages, v, nil, r.errorPages) },
 		withoutBackend: true},
 	{name: "security_headers", form: "true or false", initial: "false", about: "adds the usual security headers to responses without them: see [Responses](responses.md#security-headers)",
 		value:          func(p *policies) setting { return &p.securityHeaders },
@@ -240,39 +208,23 @@ const maxBodyLimit = 1 << 40
 
 func (r *reader) bodyLimit(v value) (uint64, bool) { return r.bytes(v, 0, maxBodyLimit) }
 
-// seenInRequest is for options whose effect explain shows in the forwarded request or in the response.
-func seenInRequest(*resourcev1.Route) []string { return nil }
-
-// seenInBackends is for options whose effect explain shows in the state of the backends.
-func seenInBackends(*resourcev1.Route) []string { return nil }
-
 // routeFields and poolFields are the options stored in a Route and in a Pool.
 var (
-	routeFields = optionsIn((*resourcev1.Route)(nil))
-	poolFields  = optionsIn((*resourcev1.Pool)(nil))
+	routeFields = optionsIn(model.RouteOptions)
+	poolFields  = optionsIn(model.PoolOptions)
 )
 
 // optionField is an option with its field in the resource.
 type optionField struct {
 	*routeOption
 	protoreflect.FieldDescriptor
-	// index is that of the field in the Go struct.
-	index int
 }
 
-func optionsIn(message proto.Message) (out []optionField) {
-	resource, structure := message.ProtoReflect().Descriptor(), reflect.TypeOf(message).Elem()
+func optionsIn(stored []model.Option) (out []optionField) {
 	for i := range routeOptions {
 		o := &routeOptions[i]
-		name := o.field
-		if name == "" {
-			name = protoreflect.Name(o.name)
-		}
-		if field := resource.Fields().ByName(name); field != nil {
-			goField, _ := structure.FieldByNameFunc(func(goName string) bool {
-				return strings.EqualFold(goName, strings.ReplaceAll(string(name), "_", ""))
-			})
-			out = append(out, optionField{o, field, goField.Index[0]})
+		if j := slices.IndexFunc(stored, func(s model.Option) bool { return s.Name == o.name }); j >= 0 {
+			out = append(out, optionField{o, stored[j].Field})
 		}
 	}
 	return out

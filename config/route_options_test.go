@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // optionExamples has a value for each option of a route that differs from the default.
@@ -57,15 +60,16 @@ func TestEveryRouteOptionIsParsedStoredAndDescribed(t *testing.T) {
 		without := mustParse(t, "server: {reverse_proxy: [{path: /a, host: b, port: 443, ssl: true}]}", files)
 		with := mustParse(t, "server: {reverse_proxy: [{path: /a, "+backend+o.name+": "+example+"}]}", files)
 		describes := func(line string) bool { return strings.HasPrefix(line, o.name+": ") }
-		if changes := Diff(without, with); len(changes) != 1 || !slices.ContainsFunc(changes[0].Details, describes) {
+		if changes := diff.Resources(without, with); len(changes) != 1 || !slices.ContainsFunc(changes[0].Details, describes) {
 			t.Errorf("%s: the diff is %q", o.name, changesText(changes))
 		}
-		if lines := PoliciesOf(with.Routes["/a"], with.Pools["/a"]); o.explain == nil && !slices.ContainsFunc(lines, describes) {
+		implicit := slices.Contains(strings.Fields("strip_path preserve_host request_headers redirect respond health_check tls"), o.name)
+		if lines := model.PoliciesOf(with.Routes["/a"], with.Pools["/a"]); !implicit && !slices.ContainsFunc(lines, describes) {
 			t.Errorf("%s: explain has %q", o.name, lines)
 		}
 		if o.initial != "" {
 			written := mustParse(t, "server: {reverse_proxy: [{path: /a, "+backend+o.name+": "+o.initial+"}]}", nil)
-			if changes := Diff(without, written); changes != nil {
+			if changes := diff.Resources(without, written); changes != nil {
 				t.Errorf("%s: %s is not the default: %s", o.name, o.initial, changesText(changes))
 			}
 		}
@@ -74,7 +78,7 @@ func TestEveryRouteOptionIsParsedStoredAndDescribed(t *testing.T) {
 		}
 		inherited := mustParse(t, "server: {defaults: {"+o.name+": "+example+"}, reverse_proxy: [{path: /a, "+backend+"}]}", files)
 		joined := mustParse(t, "server: {reverse_proxy: [{path: /a, "+backend+"}, {path: /a, "+backend+o.name+": "+example+"}]}", files)
-		for how, r := range map[string]*Resources{"server.defaults": inherited, "a second entry": joined} {
+		for how, r := range map[string]*model.Resources{"server.defaults": inherited, "a second entry": joined} {
 			if !proto.Equal(r.Routes["/a"], with.Routes["/a"]) || how == "server.defaults" && !proto.Equal(r.Pools["/a"], with.Pools["/a"]) {
 				t.Errorf("%s: set by %s, the route is %v %v", o.name, how, r.Routes["/a"], r.Pools["/a"])
 			}
@@ -100,5 +104,16 @@ func TestEveryPolicyBelongsToOneOption(t *testing.T) {
 	}
 	if stored := len(routeFields) + len(poolFields); stored != len(routeOptions) {
 		t.Errorf("%d of %d options have a field in a Route or Pool", stored, len(routeOptions))
+	}
+}
+
+func TestModelAndParserHaveTheSameOptions(t *testing.T) {
+	for _, stored := range slices.Concat(model.RouteOptions, model.PoolOptions) {
+		i := slices.IndexFunc(routeOptions, func(o routeOption) bool { return o.name == stored.Name })
+		if i < 0 {
+			t.Errorf("field %s has no option: declare it in routeOptions, or list it in model's matchFields", stored.Field.FullName())
+		} else if stored.NeedsBackend && routeOptions[i].withoutBackend {
+			t.Errorf("%s applies without a backend, but explain omits it there", stored.Name)
+		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/config/yamltext"
 )
 
@@ -46,8 +47,8 @@ func describe(node *yaml.Node) string {
 	}
 }
 
-// quote returns text in quotes for a message; see [yamltext.Quote].
-func quote(text string) string { return yamltext.Quote(text) }
+// quote returns text in quotes for a message; see [visible.Quote].
+func quote(text string) string { return visible.Quote(text) }
 
 // text reads a string. It accepts numbers as written, because `server_name: 10` is unambiguous, and rejects true and
 // false, which are never host names. form is what to write instead.
@@ -135,9 +136,9 @@ func (r *reader) whole(v value, least, most uint64) (uint64, bool) {
 	case v.node.Kind != yaml.ScalarNode:
 		r.wrongValue(v, form)
 	case decimal || isNumber && (strings.HasPrefix(written, "-") || isRangeError(err)):
-		r.errorf(v, "%s is out of range: %s", short(written), form)
+		r.errorf(v, "%s is out of range: %s", visible.ShortWord(written), form)
 	case isNumber:
-		r.errorf(v, "%s is not a plain whole number: %s", short(written), form)
+		r.errorf(v, "%s is not a plain whole number: %s", visible.ShortWord(written), form)
 	default:
 		r.wrongValue(v, form)
 	}
@@ -147,14 +148,6 @@ func (r *reader) whole(v value, least, most uint64) (uint64, bool) {
 func isRangeError(err error) bool { return errors.Is(err, strconv.ErrRange) }
 
 func (r *reader) port(v value) (uint32, bool) { return r.integer(v, 1, 65535) }
-
-// short truncates a very long number.
-func short(text string) string {
-	if len(text) > 24 {
-		return text[:24] + "…"
-	}
-	return text
-}
 
 // duration reads a duration with its unit, within bounds.
 func (r *reader) duration(v value, least, most time.Duration) (time.Duration, bool) {
@@ -169,27 +162,15 @@ func (r *reader) duration(v value, least, most time.Duration) (time.Duration, bo
 	d, ok := parseTime(written)
 	switch bare := strings.Trim(written, "0123456789.") == ""; {
 	case bare && written != "0" && written != "":
-		r.errorf(v, `%s has no unit: write "%ss" for seconds (ms, s, m and h are known)`, short(written), short(written))
+		r.errorf(v, `%s has no unit: write "%ss" for seconds (ms, s, m and h are known)`, visible.ShortWord(written), visible.ShortWord(written))
 	case !ok:
 		r.errorf(v, `%s is not a time: write a number and its unit (ms, s, m or h), such as "5s"`, quote(written))
 	case d < least || d > most:
-		r.errorf(v, "%s is out of range: write a time from %s to %s", quote(written), span(least), span(most))
+		r.errorf(v, "%s is out of range: write a time from %s to %s", quote(written), visible.Duration(least), visible.Duration(most))
 	default:
 		return d, true
 	}
 	return 0, false
-}
-
-// span formats a duration without trailing zero units: "1h", not "1h0m0s".
-func span(d time.Duration) string {
-	s := d.String()
-	if strings.HasSuffix(s, "m0s") {
-		s = strings.TrimSuffix(s, "0s")
-	}
-	if strings.HasSuffix(s, "h0m") {
-		s = strings.TrimSuffix(s, "0m")
-	}
-	return s
 }
 
 // choice reads one of the given words.
@@ -197,7 +178,7 @@ func (r *reader) choice(v value, words []string) (string, bool) {
 	if r.recordsShape(v, func() shape { return shape{"enum": words} }) {
 		return "", false
 	}
-	form := oneOf(words)
+	form := visible.OneOf(words)
 	word, ok := r.text(v, form)
 	if !ok {
 		return "", false
@@ -207,7 +188,7 @@ func (r *reader) choice(v value, words []string) (string, bool) {
 			return word, true
 		}
 	}
-	if guess := Nearest(word, words); guess != "" {
+	if guess := visible.Nearest(word, words); guess != "" {
 		r.errorf(v, "%s is not valid here: did you mean %s?", quote(word), guess)
 	} else {
 		r.errorf(v, "%s is not valid here: write %s", quote(word), form)

@@ -2,26 +2,16 @@ package config
 
 import (
 	"errors"
-	"maps"
 	"regexp"
-	"slices"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/proto"
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
-
-// Secrets are the texts that a document takes from files with {file: NAME}, as its resources contain them. Resources do not
-// mark them, so that nodes of every version can serve them; only the document tells which ones they are.
-type Secrets map[string]bool
-
-// hiddenText is shown in place of a secret.
-const hiddenText = "(secret)"
 
 // secretSettings is {file: NAME} as written.
 type secretSettings struct{ file option[string] }
@@ -36,21 +26,13 @@ var secretSection = section[secretSettings]{
 	},
 }
 
-// credentialName matches the names of header fields whose values are usually secret.
-var credentialName = regexp.MustCompile(`(?i)^(authorization|cookie)$|token|secret|password|api[-_]?key`)
-
-// isCredential reports whether a header's value is usually secret, although the document has it as a text.
-func isCredential(name, value string) bool {
-	return credentialName.MatchString(name) && value != "" && !strings.Contains(value, "{")
-}
-
 // isOfCredential reports whether a value belongs to a header field whose values are usually secret.
 func isOfCredential(l located) bool {
 	s := l.where().step
 	if s != nil && s.index != noIndex {
 		s = s.parent
 	}
-	return s != nil && credentialName.MatchString(s.key)
+	return s != nil && model.CredentialName.MatchString(s.key)
 }
 
 // mayBeSecret reports whether a value is a credential, or may be one in place of the path of its file.
@@ -73,7 +55,7 @@ func (r *reader) secretField(v value, name string) (string, bool) {
 	if !ok || isFileMarker(text) {
 		return text, ok
 	}
-	return r.keepSecret(asTemplate(text)), true
+	return r.keepSecret(model.EscapeTemplate(text)), true
 }
 
 // secretValue reads the value of a header field from a file, as it is sent.
@@ -165,15 +147,12 @@ func (r *reader) textOf(file option[string]) ([]byte, bool) {
 func (r *reader) keepSecret(text string) string {
 	if text != "" {
 		if r.secrets == nil {
-			r.secrets = make(Secrets)
+			r.secrets = make(model.Secrets)
 		}
 		r.secrets[text] = true
 	}
 	return text
 }
-
-// asTemplate returns a template without variables that yields the text.
-func asTemplate(text string) string { return strings.ReplaceAll(text, "{", "{{") }
 
 // fileMarker begins a text of which only the file is known; see [ErrStored]. No other text has a NUL. It also begins the name
 // under which [StoredFiles] has a text.
@@ -185,15 +164,15 @@ func isFileMarker(text string) bool { return strings.HasPrefix(text, fileMarker)
 var mayHaveSecrets = regexp.MustCompile(`\bfile\b`)
 
 // SecretsOf returns the secrets of resources that were made of a document and decoded from a bundle.
-func SecretsOf(document []byte, made *Resources) Secrets {
+func SecretsOf(document []byte, made *model.Resources) model.Secrets {
 	if made == nil || !mayHaveSecrets.Match(document) {
 		return nil
 	}
-	secrets, routes := make(Secrets), byKey(made.Routes)
-	parseNames(document, func(names *Resources) bool {
+	secrets, routes := make(model.Secrets), model.RoutesByKey(made.Routes)
+	parseNames(document, func(names *model.Resources) bool {
 		all := true
 		for _, route := range names.Routes {
-			same, ok := routes[RouteKey(route)]
+			same, ok := routes[model.RouteKey(route)]
 			all = all && ok
 			eachSecret(route, same, func(text, _, _ string) { secrets[text] = true })
 		}
@@ -203,127 +182,20 @@ func SecretsOf(document []byte, made *Resources) Secrets {
 	return secrets
 }
 
-// Cover reports whether s has all secrets of other.
-func (s Secrets) Cover(other Secrets) bool {
-	for text := range other {
-		if !s[text] {
-			return false
-		}
-	}
-	return true
-}
-
-// HideField returns a header field that a node sends, "Name: value", without its value if that is a secret.
-func (s Secrets) HideField(line string) string {
-	name, value, _ := strings.Cut(line, ": ")
-	if s[asTemplate(value)] {
-		return name + ": " + hiddenText
-	}
-	return line
-}
-
-// HideTarget returns a request target that a node sends, without the secrets in its query.
-func (s Secrets) HideTarget(target string) string {
-	path, query, _ := strings.Cut(target, "?")
-	if query == "" || len(s) == 0 {
-		return target
-	}
-	parameters := strings.Split(query, "&")
-	for i, parameter := range parameters {
-		name, value, _ := strings.Cut(parameter, "=")
-		for text := range s {
-			if value == EncodeParameter(strings.ReplaceAll(text, "{{", "{")) {
-				parameters[i] = name + "=" + hiddenText
-			}
-		}
-	}
-	return path + "?" + strings.Join(parameters, "&")
-}
-
-// HidePolicy returns a line of [PoliciesOf] without secrets.
-func (s Secrets) HidePolicy(line string) string {
-	for text := range s {
-		line = strings.ReplaceAll(line, strconv.Quote(text), strconv.Quote(hiddenText))
-	}
-	return line
-}
-
-// sentText is a text of a route that a document can take from a file.
-type sentText struct {
-	// key is where the document has it: "request_headers: Authorization".
-	key  string
-	text *string
-	// field is the name of the header field or query parameter; empty for a body, which is no template.
-	field string
-}
-
-func sentTexts(route *resourcev1.Route) (out []sentText) {
-	add := func(key string, edits *resourcev1.FieldEdits) {
-		for _, f := range slices.Concat(edits.GetSet(), edits.GetAdd()) {
-			out = append(out, sentText{key + ": " + f.Name, &f.Value, f.Name})
-		}
-	}
-	add("request_headers", route.GetRequestHeaders())
-	add("response_headers", route.GetResponseHeaders())
-	for _, f := range route.GetRewrite().GetQuery().GetSet() {
-		out = append(out, sentText{"rewrite: query " + f.Name, &f.Value, f.Name})
-	}
-	if respond := route.GetRespond(); respond != nil {
-		out = append(out, sentText{"respond: body", &respond.Body, ""})
-	}
-	return out
-}
-
 // eachSecret calls yield for each secret of a route, with its file and that file's content. named is the route with only the
 // names of the files, and made is the route itself, or nil.
 func eachSecret(named, made *resourcev1.Route, yield func(text, file, content string)) {
-	texts := sentTexts(made)
-	for i, t := range sentTexts(named) {
-		file, ok := strings.CutPrefix(*t.text, fileMarker)
-		if !ok || i >= len(texts) || texts[i].key != t.key {
+	texts := model.SentTexts(made)
+	for i, t := range model.SentTexts(named) {
+		file, ok := strings.CutPrefix(*t.Text, fileMarker)
+		if !ok || i >= len(texts) || texts[i].Key != t.Key {
 			continue
 		}
-		text := *texts[i].text
+		text := *texts[i].Text
 		content := text
-		if t.field != "" {
+		if t.Field != "" {
 			content = strings.ReplaceAll(text, "{{", "{")
 		}
 		yield(text, file, content)
 	}
-}
-
-// hideSecrets returns two versions of a route without secrets, and a line for each secret that differs between them. A text is
-// also hidden if it was or becomes a secret, or is a credential: apply runs in CI, whose logs many can read. a may be nil.
-func hideSecrets(a, b *resourcev1.Route, ofA, ofB Secrets) (hiddenA, hiddenB *resourcev1.Route, changed []string) {
-	if len(sentTexts(a))+len(sentTexts(b)) == 0 {
-		return a, b, nil
-	}
-	before, after, secret := make(map[string][]string), make(map[string][]string), make(map[string]bool)
-	for _, side := range []struct {
-		route *resourcev1.Route
-		texts map[string][]string
-	}{{a, before}, {b, after}} {
-		for _, t := range sentTexts(side.route) {
-			side.texts[t.key] = append(side.texts[t.key], *t.text)
-			secret[t.key] = secret[t.key] || ofA[*t.text] || ofB[*t.text] || isCredential(t.field, *t.text)
-		}
-	}
-	hide := func(route *resourcev1.Route) *resourcev1.Route {
-		if route == nil {
-			return nil
-		}
-		route = proto.CloneOf(route)
-		for _, t := range sentTexts(route) {
-			if secret[t.key] {
-				*t.text = hiddenText
-			}
-		}
-		return route
-	}
-	for _, key := range slices.Sorted(maps.Keys(secret)) {
-		if secret[key] && len(before[key]) == len(after[key]) && !slices.Equal(before[key], after[key]) {
-			changed = append(changed, key+": "+hiddenText+" changed")
-		}
-	}
-	return hide(a), hide(b), changed
 }

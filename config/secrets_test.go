@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -80,7 +82,7 @@ func TestDiffHidesSecrets(t *testing.T) {
 	literal := mustParse(t, strings.Replace(secretDocument, "{file: token}", "Bearer open", 1), secretFilesOf(""))
 	old.Secrets = SecretsOf([]byte(secretDocument), old)
 	for what, test := range map[string]struct {
-		from, to *Resources
+		from, to *model.Resources
 		want     string
 	}{
 		"new":        {nil, next, `Authorization", value "(secret)"`},
@@ -89,7 +91,7 @@ func TestDiffHidesSecrets(t *testing.T) {
 		"credential": {nil, mustParse(t, routeEntry("request_headers: {set: {X-Api-Key: Bearer}}"), nil), `X-Api-Key", value "(secret)"`},
 		"equal":      {old, old, ""},
 	} {
-		got := changesText(Diff(test.from, test.to))
+		got := changesText(diff.Resources(test.from, test.to))
 		if !strings.Contains(got, test.want) || test.want == "" && got != "" {
 			t.Errorf("%s: %s", what, got)
 		}
@@ -99,7 +101,7 @@ func TestDiffHidesSecrets(t *testing.T) {
 			}
 		}
 	}
-	lines := PoliciesOf(next.Routes["/a"], next.Pools["/a"])
+	lines := model.PoliciesOf(next.Routes["/a"], next.Pools["/a"])
 	for i := range lines {
 		lines[i] = next.Secrets.HidePolicy(lines[i])
 	}
@@ -123,7 +125,7 @@ func TestStoredFilesHaveTheSecrets(t *testing.T) {
 		return nil, fs.ErrNotExist
 	}
 	again, problems := Parse([]byte(secretDocument), heldFiles)
-	if again == nil || len(Diff(made, again)) > 0 || !again.Secrets.Cover(made.Secrets) {
+	if again == nil || len(diff.Resources(made, again)) > 0 || !again.Secrets.Cover(made.Secrets) {
 		t.Errorf("%q: %s", stored, joined(problems))
 	}
 	if (&resourcev1.Field{Value: "Bearer a{{b"}).Value != again.Routes["/a"].GetRequestHeaders().Set[0].Value {

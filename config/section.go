@@ -9,6 +9,8 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/config/yamltext"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -83,7 +85,7 @@ type reader struct {
 	// literals has the positions of values that are written as {literal: TEXT}.
 	literals map[spot]bool
 	// secrets are the texts that were read from files.
-	secrets Secrets
+	secrets model.Secrets
 	// controlSecrets become [Resources.ControlSecrets].
 	controlSecrets map[[sha256.Size]byte][]byte
 	// texts are those that routes share, by their names in the resources.
@@ -206,13 +208,13 @@ func (s *section[T]) unknown(name string, v value) string {
 	if write := foreignKey(name, here); write != "" {
 		return "unknown key: write " + write
 	}
-	if guess := Nearest(name, near); guess != "" {
+	if guess := visible.Nearest(name, near); guess != "" {
 		return fmt.Sprintf("unknown key: did you mean %s?", guess)
 	}
 	if rule := accessRule(name); rule != "" {
 		return rule
 	}
-	return fmt.Sprintf("unknown key: write %s", oneOf(here))
+	return fmt.Sprintf("unknown key: write %s", visible.OneOf(here))
 }
 
 // list calls item for each value of a list. Null is an empty list. For any other value, list reports a problem with

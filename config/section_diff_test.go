@@ -3,13 +3,16 @@ package config
 import (
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // The texts of health_check and tls are written by hand, since several keys depend on each other. So a key that the diff does not know
 // must fail a test.
 func TestDiffNamesEachKeyOfHealthCheckAndTLS(t *testing.T) {
 	files := sslFiles(t)
-	base := func(extra string) *Resources {
+	base := func(extra string) *model.Resources {
 		return mustParse(t, "server:\n  reverse_proxy:\n    - {path: /, port: 443, ssl: true"+extra+"}\n", files)
 	}
 	check := func(section, name, values, more, text string) {
@@ -19,13 +22,13 @@ func TestDiffNamesEachKeyOfHealthCheckAndTLS(t *testing.T) {
 			t.Errorf("%s: %s has no two values here", section, name)
 			return
 		}
-		with := func(value string) *Resources {
+		with := func(value string) *model.Resources {
 			if value != "" {
 				value = name + ": " + value
 			}
 			return base(", " + section + ": {" + strings.Trim(more+", "+value, ", ") + "}")
 		}
-		got := changesText(Diff(with(first), with(second)))
+		got := changesText(diff.Resources(with(first), with(second)))
 		if !strings.Contains(got, section+": "+text) {
 			t.Errorf("%s: a change of %s reads %q", section, name, got)
 		}

@@ -7,10 +7,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // limits describes the rate limit of each route: requests in a minute and burst.
-func limits(r *Resources) map[string]string {
+func limits(r *model.Resources) map[string]string {
 	out := make(map[string]string)
 	for name, route := range r.Routes {
 		if l := route.RateLimit; l != nil {

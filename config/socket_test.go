@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -20,7 +21,7 @@ func TestBackendsOnUnixSockets(t *testing.T) {
 		for _, p := range mustParse(t, written, nil).Pools {
 			got = append(got, p.GetBackends()...)
 		}
-		if len(got) != 1 || !proto.Equal(got[0], want) || BackendAddress(got[0]) != "unix:/run/app.sock" {
+		if len(got) != 1 || !proto.Equal(got[0], want) || model.BackendAddress(got[0]) != "unix:/run/app.sock" {
 			t.Errorf("%s: %v", written, got)
 		}
 	}

@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 const aSplit = `
@@ -22,7 +25,7 @@ func TestSplitHasAPoolForEachPart(t *testing.T) {
 	var got []string
 	for part, pool := range r.PoolsOf(route) {
 		for _, b := range pool.GetBackends() {
-			got = append(got, fmt.Sprintf("%d %s %d", part, BackendAddress(b), b.Weight))
+			got = append(got, fmt.Sprintf("%d %s %d", part, model.BackendAddress(b), b.Weight))
 		}
 	}
 	if strings.Join(got, ", ") != "1 a:1 1, 1 a:2 3, 2 b:1 1" || r.Pools[route.Split[1].Pool].Tls == nil || r.Pools[route.Split[0].Pool].Tls != nil {
@@ -55,12 +58,12 @@ func TestSplitProblems(t *testing.T) {
 		"split: [{wieght: 5}]":    "split[0].wieght: unknown key: did you mean weight?",
 		"split: [{weight: 1001}]": "split[0].weight: 1001 is out of range: write a whole number from 0 to 1000",
 		"split: [~]":              "split[0]: the value is missing: write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
-		"{port: 1, split: [{backends: [{port: 2}]}]}":                              "port: cannot be combined with split: delete it",
-		"{respond: {status: 200}, split: [{backends: [{port: 2}]}]}":               "split: cannot be combined with respond, which needs no backend: delete one of them",
-		"split: [{weight: 0, backends: [{port: 2}]}]":                              "split: warning: every part has weight 0: all requests will get 503",
-		"split: [{backends: [{port: 2, weight: 0}]}]":                              "split[0].backends[0]: warning: every backend of this part has weight 0: the other parts get its requests",
-		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]":     "split[1].backends[1]: localhost:2 is also in part 1, on line 3: write it in one part",
-		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", maxParts) + "{}]": "split[32]: a split has at most 32 parts: write fewer",
+		"{port: 1, split: [{backends: [{port: 2}]}]}":                                    "port: cannot be combined with split: delete it",
+		"{respond: {status: 200}, split: [{backends: [{port: 2}]}]}":                     "split: cannot be combined with respond, which needs no backend: delete one of them",
+		"split: [{weight: 0, backends: [{port: 2}]}]":                                    "split: warning: every part has weight 0: all requests will get 503",
+		"split: [{backends: [{port: 2, weight: 0}]}]":                                    "split[0].backends[0]: warning: every backend of this part has weight 0: the other parts get its requests",
+		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]":           "split[1].backends[1]: localhost:2 is also in part 1, on line 3: write it in one part",
+		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: a split has at most 32 parts: write fewer",
 	} {
 		wantProblems(t, routeEntry(entry), nil, "3: server.reverse_proxy[0]."+want)
 	}
@@ -74,7 +77,7 @@ func TestDiffOfSplits(t *testing.T) {
 	after := mustParse(t, routeEntry("{path: /a, split: [{weight: 90, backends: [{host: a, port: 1}]}, {weight: 10, backends: [{host: b, port: 1, weight: 2}, {host: c, port: 1}]}, {backends: [{host: d, port: 1}]}]}"), nil)
 	for _, c := range []struct {
 		name     string
-		old, new *Resources
+		old, new *model.Resources
 		want     string
 	}{
 		{"the same", before, before, ""},
@@ -84,7 +87,7 @@ func TestDiffOfSplits(t *testing.T) {
 			"split: part 2 backends: b:1 weight 1 → 2; split: part 3 weight: 1; split: part 3 backends: + d:1"},
 	} {
 		got := ""
-		if changes := Diff(c.old, c.new); len(changes) > 0 {
+		if changes := diff.Resources(c.old, c.new); len(changes) > 0 {
 			got = strings.Join(changes[0].Details, "; ")
 		}
 		if got != c.want {

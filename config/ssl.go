@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/pemfile"
 	"github.com/pyserve/pyserve/config/yamltext"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -212,7 +213,7 @@ func (r *reader) warnOfDates(file option[string], certificate *x509.Certificate)
 		r.warnf(file.at, "the certificate in %s expired on %s: clients will reject it", quote(file.value), certificate.NotAfter.UTC().Format(time.DateOnly))
 	case r.now.Before(certificate.NotBefore):
 		r.warnf(file.at, "the certificate in %s is not valid before %s: clients will reject it", quote(file.value), certificate.NotBefore.UTC().Format("2006-01-02 15:04 UTC"))
-	case ExpiresSoon(certificate.NotAfter, r.now):
+	case model.ExpiresSoon(certificate.NotAfter, r.now):
 		r.warnf(file.at, "the certificate in %s expires on %s: renew it", quote(file.value), certificate.NotAfter.UTC().Format(time.DateOnly))
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 const sslDocument = `server: {reverse_proxy: [{}]}
@@ -21,10 +23,10 @@ ssl:
 func TestCertificateIsReadFromFiles(t *testing.T) {
 	files := sslFiles(t)
 	r := mustParse(t, sslDocument, files)
-	if r.Listener.Certificate != CertificateName {
+	if r.Listener.Certificate != model.CertificateName {
 		t.Errorf("the listener's certificate is %q", r.Listener.Certificate)
 	}
-	c := r.Certificates[CertificateName]
+	c := r.Certificates[model.CertificateName]
 	if _, err := tls.X509KeyPair(c.ChainPem, c.KeyPem); err != nil {
 		t.Error(err)
 	}
@@ -34,7 +36,7 @@ func TestCertificateFileWithKey(t *testing.T) {
 	files := sslFiles(t)
 	both := slices.Concat([]byte("some words\n"), files["./ssl/key.pem"], files["./ssl/cert.pem"])
 	r := mustParse(t, sslDocument, map[string][]byte{"./ssl/cert.pem": both, "./ssl/key.pem": both})
-	if got := r.Certificates[CertificateName].ChainPem; !bytes.Equal(got, files["./ssl/cert.pem"]) {
+	if got := r.Certificates[model.CertificateName].ChainPem; !bytes.Equal(got, files["./ssl/cert.pem"]) {
 		t.Errorf("the chain is\n%s", got)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -112,7 +113,7 @@ func (g *routeGroup) sharesCookie(first map[cookieScope]*routeGroup, cookie stri
 func (g *routeGroup) addresses() []string {
 	all := make([]string, 0, len(g.backends))
 	for i := range g.backends {
-		all = append(all, BackendAddress(g.backends[i].resource()))
+		all = append(all, model.BackendAddress(g.backends[i].resource()))
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

@@ -3,18 +3,19 @@ package config
 import (
 	"bytes"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // StoredFiles recovers the files of a document from the resources that were made of it: certificates, keys, authorities and
 // [Secrets], by the names that the document uses; use [IsStored] to look for one. The document yields the same resources again with these files. A
 // document with errors has none.
-func StoredFiles(document []byte, made *Resources) map[string][]byte {
+func StoredFiles(document []byte, made *model.Resources) map[string][]byte {
 	if made == nil {
 		return nil
 	}
-	stored, routes := storedFiles{}, byKey(made.Routes) // by key, because another version may have chosen other names
-	parseNames(document, func(names *Resources) bool { return stored.addAll(names, made, routes) })
+	stored, routes := storedFiles{}, model.RoutesByKey(made.Routes) // by key, because another version may have chosen other names
+	parseNames(document, func(names *model.Resources) bool { return stored.addAll(names, made, routes) })
 	if len(stored) == 0 {
 		return nil
 	}
@@ -28,7 +29,7 @@ func IsStored(stored map[string][]byte, name string) bool {
 
 // parseNames parses a document without its files: the resources have the names of the files in place of their contents. If
 // use returns false, the document is parsed again as earlier versions did.
-func parseNames(document []byte, use func(names *Resources) bool) {
+func parseNames(document []byte, use func(names *model.Resources) bool) {
 	for _, tolerate := range [][]Tolerance{{AllowEmpty, checkingNames}, {AcceptedBefore, checkingNames}} {
 		names, _ := Parse(document, func(string) ([]byte, error) { return nil, ErrStored }, tolerate...)
 		if names != nil && use(names) {
@@ -39,7 +40,7 @@ func parseNames(document []byte, use func(names *Resources) bool) {
 
 // addAll adds the files of all routes. It reports whether made has all routes of names: an earlier version may have
 // read the paths differently.
-func (f storedFiles) addAll(names, made *Resources, routes map[string]*resourcev1.Route) bool {
+func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*resourcev1.Route) bool {
 	for name, c := range names.Certificates {
 		f.add(c.GetChainPem(), made.Certificates[name].GetChainPem())
 		f.add(c.GetKeyPem(), made.Certificates[name].GetKeyPem())
@@ -50,7 +51,7 @@ func (f storedFiles) addAll(names, made *Resources, routes map[string]*resourcev
 		{names.ACME.GetEab().GetHmacSha256(), made.ACME.GetEab().GetHmacSha256()},
 		{names.ACME.GetFallbackEab().GetHmacSha256(), made.ACME.GetFallbackEab().GetHmacSha256()},
 	} {
-		f.add(file.name, made.controlSecret(file.sum))
+		f.add(file.name, made.ControlSecret(file.sum))
 	}
 	f.add(names.Listener.GetClientAuth().GetCaPem(), made.Listener.GetClientAuth().GetCaPem())
 	f.add(names.ACME.GetCaPem(), made.ACME.GetCaPem())
@@ -60,9 +61,9 @@ func (f storedFiles) addAll(names, made *Resources, routes map[string]*resourcev
 	f.addPages(names.Listener.GetErrorPages(), made.Listener.GetErrorPages(), made)
 	all := true
 	for _, route := range names.Routes {
-		same, ok := routes[RouteKey(route)]
+		same, ok := routes[model.RouteKey(route)]
 		all = all && ok
-		a, b := names.anyPool(route).GetTls(), made.anyPool(same).GetTls()
+		a, b := names.AnyPool(route).GetTls(), made.AnyPool(same).GetTls()
 		f.add(a.GetCaPem(), b.GetCaPem())
 		f.add(a.GetChainPem(), b.GetChainPem())
 		f.add(a.GetKeyPem(), b.GetKeyPem())
@@ -78,7 +79,7 @@ func (f storedFiles) addAll(names, made *Resources, routes map[string]*resourcev
 }
 
 // addPages adds the files of error pages. named has their names in place of the texts.
-func (f storedFiles) addPages(named, same []*resourcev1.ErrorPage, made *Resources) {
+func (f storedFiles) addPages(named, same []*resourcev1.ErrorPage, made *model.Resources) {
 	for i, page := range same {
 		if i < len(named) && isFileMarker(named[i].GetText()) {
 			f[named[i].GetText()] = made.Texts[page.GetText()].GetContent()
@@ -87,9 +88,9 @@ func (f storedFiles) addPages(named, same []*resourcev1.ErrorPage, made *Resourc
 }
 
 // addNodeFiles adds the files of a route that nodes have as resources of their own.
-func (f storedFiles) addNodeFiles(named, same *resourcev1.Route, made *Resources) {
-	contents := FilesOf(same)
-	for i, name := range FilesOf(named) {
+func (f storedFiles) addNodeFiles(named, same *resourcev1.Route, made *model.Resources) {
+	contents := model.FilesOf(same)
+	for i, name := range model.FilesOf(named) {
 		if contents != nil && name != contents[i] { // else the document itself has the content
 			f.add([]byte(name), made.Files[contents[i]])
 		}

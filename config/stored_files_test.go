@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 const storedDocument = `
@@ -43,14 +46,14 @@ func TestStoredFilesMakeTheSameResources(t *testing.T) {
 			t.Errorf("pool %s differs", name)
 		}
 	}
-	if !proto.Equal(made.Certificates[CertificateName], again.Certificates[CertificateName]) || len(Diff(made, again)) > 0 {
-		t.Errorf("the difference is %v", Diff(made, again))
+	if !proto.Equal(made.Certificates[model.CertificateName], again.Certificates[model.CertificateName]) || len(diff.Resources(made, again)) > 0 {
+		t.Errorf("the difference is %v", diff.Resources(made, again))
 	}
 }
 
 func TestInvalidDocumentHasNoStoredFiles(t *testing.T) {
 	for _, document := range []string{"", "server: [", "server: {prot: 1}", "server: {}", "ssl: {enabled: false, cert_file: a, key_file: b}\nserver: {}"} {
-		if stored := StoredFiles([]byte(document), &Resources{}); len(stored) > 0 {
+		if stored := StoredFiles([]byte(document), &model.Resources{}); len(stored) > 0 {
 			t.Errorf("%q: %v", document, stored)
 		}
 	}
@@ -69,7 +72,7 @@ func TestStoredFileIsUsedWithAWarning(t *testing.T) {
 		`5: ssl.key_file: warning: "./ssl/key.pem" was not found: control uses its stored copy`,
 	}
 	r, problems := parse([]byte(sslDocument), func(name string) ([]byte, error) { return files[name], ErrStored }, today)
-	if joined(problems) != strings.Join(warnings, "\n") || !strings.Contains(string(r.Certificates[CertificateName].KeyPem), "PRIVATE KEY") {
+	if joined(problems) != strings.Join(warnings, "\n") || !strings.Contains(string(r.Certificates[model.CertificateName].KeyPem), "PRIVATE KEY") {
 		t.Errorf("problems:\n%s", joined(problems))
 	}
 	// a new certificate for the stored key

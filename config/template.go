@@ -8,126 +8,10 @@ import (
 	"regexp/syntax"
 	"slices"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 )
-
-// Variable is a part of the request that a template inserts.
-type Variable uint8
-
-const (
-	// NoVariable marks a literal part.
-	NoVariable Variable = iota
-	// VariablePath is the normalized, percent-encoded path, before any prefix is stripped.
-	VariablePath
-	// VariableHost is the host in the client's request, without the port.
-	VariableHost
-	// VariableQuery is the query without "?", byte for byte.
-	VariableQuery
-	// VariableClientIP is the client's address.
-	VariableClientIP
-	// VariableGroup is the text that a named group of the route's expression matched in the path.
-	VariableGroup
-	// VariableScheme is "http" or "https", as the client requested.
-	VariableScheme
-	// VariableMethod is the request's method.
-	VariableMethod
-	// VariableRequestID is the request's X-Request-ID.
-	VariableRequestID
-)
-
-var variableNames = map[string]Variable{
-	"path": VariablePath, "host": VariableHost, "query": VariableQuery, "client_ip": VariableClientIP,
-	"scheme": VariableScheme, "method": VariableMethod, "request_id": VariableRequestID,
-}
-
-// isFirst reports whether 0.1.0 has the variable. A group can have the name of any other one, and is then meant.
-func (v Variable) isFirst() bool { return v < VariableGroup }
-
-// TemplatePart is either literal text or a variable.
-type TemplatePart struct {
-	// Literal is empty for a variable.
-	Literal  string
-	Variable Variable
-	// Group is the name of the group, for VariableGroup.
-	Group string
-}
-
-// Template is text with variables of the request. A template without parts is the empty text.
-type Template []TemplatePart
-
-// maxVariables limits the length of the result: each variable may be as long as a request target.
-const maxVariables = 16
-
-// ParseTemplate parses a template. "{name}" is a variable or one of groups, and "{{" is a literal brace. An unpaired
-// "}" is literal. Errors state what to write instead.
-func ParseTemplate(text string, groups []string) (Template, error) {
-	var parts Template
-	var literal strings.Builder
-	end := func() {
-		if literal.Len() > 0 {
-			parts = append(parts, TemplatePart{Literal: literal.String()})
-			literal.Reset()
-		}
-	}
-	variables := 0
-	for rest := text; rest != ""; {
-		before, after, found := strings.Cut(rest, "{")
-		literal.WriteString(before)
-		if rest = after; !found {
-			break
-		}
-		if after, doubled := strings.CutPrefix(rest, "{"); doubled {
-			literal.WriteByte('{')
-			rest = after
-			continue
-		}
-		name, after, closed := strings.Cut(rest, "}")
-		part, err := variablePart(name, groups)
-		switch {
-		case !closed:
-			return nil, errors.New(`a "{" has no "}" after it: write "{{" for a brace`)
-		case err != nil:
-			return nil, err
-		}
-		if variables++; variables > maxVariables {
-			return nil, fmt.Errorf("the text has more than %d variables: write fewer", maxVariables)
-		}
-		end()
-		parts, rest = append(parts, part), after
-	}
-	end()
-	return parts, nil
-}
-
-// otherNames maps Caddy's placeholders to ours.
-var otherNames = map[string]string{
-	"uri": "{path}?{query}", "http.request.uri": "{path}?{query}", "http.request.uri.path": "{path}", "http.request.uri.query": "{query}",
-	"remote_host": "{client_ip}", "http.request.remote.host": "{client_ip}", "remote": "{client_ip}", "remote_addr": "{client_ip}",
-	"http.request.host": "{host}", "hostport": "{host}", "http.request.hostport": "{host}", "request_uri": "{path}?{query}",
-	"http.request.scheme": "{scheme}", "http.request.method": "{method}", "http.request.uuid": "{request_id}",
-}
-
-func variablePart(name string, groups []string) (TemplatePart, error) {
-	variable, known := variableNames[name]
-	switch group := slices.Contains(groups, name); {
-	case known && group && variable.isFirst():
-		return TemplatePart{}, fmt.Errorf("{%s} is both a variable and a group of the expression: rename the group", name)
-	case group:
-		return TemplatePart{Variable: VariableGroup, Group: name}, nil
-	case known:
-		return TemplatePart{Variable: variable}, nil
-	}
-	if strings.Trim(name, "0123456789") == "" && name != "" {
-		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}", short(name))
-	}
-	if same := otherNames[strings.ToLower(name)]; same != "" {
-		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: write %s", short(name), same)
-	}
-	names := append([]string{"path", "host", "query", "client_ip"}, groups...)
-	if guess := Nearest(name, names); guess != "" {
-		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? "{{" is a brace`, short(name), guess)
-	}
-	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: write {%s}, or "{{" for a brace`, short(name), strings.Join(names, "}, {"))
-}
 
 // nginxTemplates maps nginx variables to templates.
 var nginxTemplates = map[string]string{
@@ -215,7 +99,7 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 	if slices.Contains(e.groups(), name) { // nginx writes named groups as variables
 		return "{" + name + "}", true
 	}
-	if variable, ours := variableNames[name]; ours && variable.isFirst() {
+	if variable, ours := model.VariableNames[name]; ours && variable.IsReserved() {
 		r.warnf(at, "$%s is literal text here: write {%s}", name, name)
 		return "", false
 	}
@@ -227,7 +111,7 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 	}
 	if advice, ok := nginxAdvice(name); ok {
 		r.warnf(at, "$%s of nginx is not supported, so it is literal text: %s", name, advice)
-	} else if guess := Nearest(name, e.groups()); guess != "" {
+	} else if guess := visible.Nearest(name, e.groups()); guess != "" {
 		r.warnf(at, "$%s is not a group, so it is literal text: did you mean {%s}?", name, guess)
 	}
 	return "", false
@@ -311,7 +195,7 @@ func (e *entry) groups() []string {
 type templateUse struct {
 	at    place
 	text  string
-	check func(Template) error // optional further check
+	check func(model.Template) error // optional further check
 	// into receives the template if text may contain nginx variables. It is nil otherwise.
 	into *string
 	// isHeader is set for the value of a header.
@@ -320,7 +204,7 @@ type templateUse struct {
 	groups []string
 }
 
-func (e *entry) useTemplate(at place, text string, check func(Template) error) {
+func (e *entry) useTemplate(at place, text string, check func(model.Template) error) {
 	e.addTemplate(templateUse{at: at, text: text, check: check})
 }
 
@@ -370,7 +254,7 @@ func (r *reader) checkTemplates(e *entry) {
 		if use.groups != nil {
 			known = use.groups
 		}
-		t, err := ParseTemplate(use.text, known)
+		t, err := model.ParseTemplate(use.text, known)
 		if err == nil && use.check != nil {
 			err = use.check(t)
 		}

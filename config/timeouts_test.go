@@ -4,42 +4,44 @@ import (
 	"testing"
 	"time"
 
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 func TestTimeouts(t *testing.T) {
 	for written, want := range map[string]struct {
 		resource *resourcev1.Timeouts
-		change   func(*Timeouts)
+		change   func(*model.Timeouts)
 	}{
-		"{connect: 10m}":         {&resourcev1.Timeouts{Connect: durationpb.New(10 * time.Minute)}, func(t *Timeouts) { t.Connect = 10 * time.Minute }},
-		"{connect: 1ms}":         {&resourcev1.Timeouts{Connect: durationpb.New(time.Millisecond)}, func(t *Timeouts) { t.Connect = time.Millisecond }},
-		"{response_header: 0s}":  {&resourcev1.Timeouts{ResponseHeader: durationpb.New(0)}, func(t *Timeouts) { t.ResponseHeader = 0 }},
-		"{idle: 0}":              {&resourcev1.Timeouts{Idle: durationpb.New(0)}, func(t *Timeouts) { t.Idle = 0 }},
-		"{idle: 1m30s}":          {&resourcev1.Timeouts{Idle: durationpb.New(90 * time.Second)}, func(t *Timeouts) { t.Idle = 90 * time.Second }},
-		"{request: 8784h}":       {&resourcev1.Timeouts{Request: durationpb.New(8784 * time.Hour)}, func(t *Timeouts) { t.Request = 8784 * time.Hour }},
-		"{websocket_idle: '0s'}": {&resourcev1.Timeouts{WebsocketIdle: durationpb.New(0)}, func(t *Timeouts) { t.WebSocketIdle = 0 }},
+		"{connect: 10m}":         {&resourcev1.Timeouts{Connect: durationpb.New(10 * time.Minute)}, func(t *model.Timeouts) { t.Connect = 10 * time.Minute }},
+		"{connect: 1ms}":         {&resourcev1.Timeouts{Connect: durationpb.New(time.Millisecond)}, func(t *model.Timeouts) { t.Connect = time.Millisecond }},
+		"{response_header: 0s}":  {&resourcev1.Timeouts{ResponseHeader: durationpb.New(0)}, func(t *model.Timeouts) { t.ResponseHeader = 0 }},
+		"{idle: 0}":              {&resourcev1.Timeouts{Idle: durationpb.New(0)}, func(t *model.Timeouts) { t.Idle = 0 }},
+		"{idle: 1m30s}":          {&resourcev1.Timeouts{Idle: durationpb.New(90 * time.Second)}, func(t *model.Timeouts) { t.Idle = 90 * time.Second }},
+		"{request: 8784h}":       {&resourcev1.Timeouts{Request: durationpb.New(8784 * time.Hour)}, func(t *model.Timeouts) { t.Request = 8784 * time.Hour }},
+		"{websocket_idle: '0s'}": {&resourcev1.Timeouts{WebsocketIdle: durationpb.New(0)}, func(t *model.Timeouts) { t.WebSocketIdle = 0 }},
 		"{connect: 5s, request: 2s, idle: 60s}": {&resourcev1.Timeouts{Request: durationpb.New(2 * time.Second)},
-			func(t *Timeouts) { t.Request = 2 * time.Second }},
+			func(t *model.Timeouts) { t.Request = 2 * time.Second }},
 	} {
 		route := mustParse(t, routeEntry("timeouts: "+written), nil).Routes["/"]
 		if !proto.Equal(route.Timeouts, want.resource) {
 			t.Errorf("%s: the resource has %v, want %v", written, route.Timeouts, want.resource)
 		}
-		all := TimeoutsOf(nil)
+		all := model.TimeoutsOf(nil)
 		want.change(&all)
-		if got := TimeoutsOf(route); got != all {
+		if got := model.TimeoutsOf(route); got != all {
 			t.Errorf("%s: got %+v, want %+v", written, got, all)
 		}
 	}
 }
 
 func TestDefaultTimeoutsAreThoseOfTheContract(t *testing.T) {
-	want := Timeouts{Connect: 5 * time.Second, ResponseHeader: 60 * time.Second, Idle: 60 * time.Second, Request: 0, WebSocketIdle: time.Hour, KeepAlive: time.Minute}
+	want := model.Timeouts{Connect: 5 * time.Second, ResponseHeader: 60 * time.Second, Idle: 60 * time.Second, Request: 0, WebSocketIdle: time.Hour, KeepAlive: time.Minute}
 	for what, route := range map[string]*resourcev1.Route{"nil": nil, "no timeouts": {}, "empty timeouts": {Timeouts: &resourcev1.Timeouts{}}} {
-		if got := TimeoutsOf(route); got != want {
+		if got := model.TimeoutsOf(route); got != want {
 			t.Errorf("%s: got %+v, want %+v", what, got, want)
 		}
 	}
@@ -88,7 +90,7 @@ func TestTimeoutsOfOneEntryAreThoseOfTheRoute(t *testing.T) {
 	const entries = "server:\n  reverse_proxy:\n    - {path: /a, host: a}\n    - {path: /a, host: b, timeouts: {idle: 2m}}\n" +
 		"    - {path: /a, host: c, timeouts: {idle: 120s, connect: 5s}}\n    - {path: /b}\n"
 	r := mustParse(t, entries, nil)
-	if a, b := TimeoutsOf(r.Routes["/a"]).Idle, TimeoutsOf(r.Routes["/b"]).Idle; a != 2*time.Minute || b != time.Minute {
+	if a, b := model.TimeoutsOf(r.Routes["/a"]).Idle, model.TimeoutsOf(r.Routes["/b"]).Idle; a != 2*time.Minute || b != time.Minute {
 		t.Errorf("idle is %s and %s", a, b)
 	}
 }

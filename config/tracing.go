@@ -1,9 +1,7 @@
 package config
 
 import (
-	"bytes"
 	"cmp"
-	"fmt"
 	"net"
 	"net/url"
 	"slices"
@@ -12,6 +10,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -23,8 +22,6 @@ const (
 	portOTLPGRPC = "4317"
 	portOTLPHTTP = "4318"
 	pathOTLP     = "/v1/traces"
-
-	defaultService = "pyserve"
 )
 
 // tracingSettings is the server.tracing section as written.
@@ -63,7 +60,7 @@ var tracingSection = section[tracingSettings]{
 			about: "continue the traces and sampling decisions of `trusted_proxies`; " +
 				"set false if such a proxy passes its clients' `traceparent` through",
 			read: func(r *reader, v value, s *tracingSettings) { take(&s.continueTraces, v, r.boolean) }},
-		{name: "service", form: "text", initial: defaultService, about: "the `service.name` of the spans",
+		{name: "service", form: "text", initial: model.DefaultTracingService, about: "the `service.name` of the spans",
 			read: func(r *reader, v value, s *tracingSettings) {
 				take(&s.service, v, func(v value) (string, bool) { return r.text(v, "a name such as edge") })
 			}},
@@ -93,7 +90,7 @@ func (r *reader) tracing(v value) (*resourcev1.Tracing, bool) {
 	}
 	return &resourcev1.Tracing{
 		Endpoint: endpoint.String(), Protocol: protocol, Headers: s.headers.value, CaPem: authorities,
-		Percent: s.percent.or(100), ContinueTraces: s.continueTraces.or(true), Service: cmp.Or(s.service.value, defaultService),
+		Percent: s.percent.or(100), ContinueTraces: s.continueTraces.or(true), Service: cmp.Or(s.service.value, model.DefaultTracingService),
 	}, r.errorCount() == before
 }
 
@@ -197,7 +194,7 @@ func (r *reader) tracingHeader(v value, name string) (string, bool) {
 	case len(text) > longestFieldValue || strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' }):
 		r.errorf(v, "invalid header value: write at most %d printable ASCII characters", longestFieldValue)
 		return "", false
-	case isCredential(name, text):
+	case model.IsCredential(name, text):
 		r.warnf(v, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
 	}
 	return text, true
@@ -212,45 +209,4 @@ func eachTracingSecret(named, made *resourcev1.Tracing, yield func(text, file st
 			yield(made.Headers[at].Value, file)
 		}
 	}
-}
-
-// tracingDetails describes what changed, omitting header values.
-func tracingDetails(a, b *resourcev1.Tracing) []string {
-	switch {
-	case b == nil && a == nil:
-		return nil
-	case b == nil:
-		return []string{"tracing: off"}
-	}
-	first := a == nil
-	details := detail(first, "tracing: endpoint", a.GetEndpoint(), b.GetEndpoint())
-	details = append(details, detail(first, "tracing: protocol", a.GetProtocol(), b.GetProtocol())...)
-	details = append(details, detail(first, "tracing: percent", a.GetPercent(), b.GetPercent())...)
-	details = append(details,
-		detailUnless(true, first, "tracing: continue_traces", a.GetContinueTraces(), b.GetContinueTraces())...)
-	details = append(details, detailUnless(defaultService, first, "tracing: service", a.GetService(), b.GetService())...)
-	if !bytes.Equal(a.GetCaPem(), b.GetCaPem()) {
-		details = append(details, "tracing: ca_file "+present(a.GetCaPem(), b.GetCaPem()))
-	}
-	values := func(t *resourcev1.Tracing) map[string]string {
-		all := make(map[string]string)
-		for _, f := range t.GetHeaders() {
-			all[f.Name] = f.Value
-		}
-		return all
-	}
-	before, after := values(a), values(b)
-	names := func(t *resourcev1.Tracing) (names []string) {
-		for _, f := range t.GetHeaders() {
-			names = append(names, f.Name)
-		}
-		return names
-	}
-	details = append(details, setDetails("tracing: headers", names(a), names(b))...)
-	for _, name := range names(b) {
-		if was, ok := before[name]; ok && was != after[name] {
-			details = append(details, fmt.Sprintf("tracing: headers: %s changed", name))
-		}
-	}
-	return details
 }

@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -76,7 +78,7 @@ func TestKeyOfTheCollectorIsSecret(t *testing.T) {
 		t.Errorf("the stored files make another listener: %s", joined(problems))
 	}
 	files["key"] = []byte("0ther")
-	text := changesText(append(Diff(nil, made), Diff(made, mustParse(t, document, files))...))
+	text := changesText(append(diff.Resources(nil, made), diff.Resources(made, mustParse(t, document, files))...))
 	if strings.Contains(text, "s3cret") || strings.Contains(text, "0ther") || !strings.Contains(text, "tracing: headers: authorization changed") {
 		t.Error(text)
 	}
@@ -89,18 +91,18 @@ func TestDiffNamesEachKeyOfTracing(t *testing.T) {
 	}
 	files := storedSample(t)
 	for _, k := range tracingSection.keys {
-		with := func(value string) *Resources {
+		with := func(value string) *model.Resources {
 			text := k.name + ": " + value
 			if k.name != "endpoint" {
 				text += `, endpoint: "https://a"`
 			}
 			return mustParse(t, tracingDocument("{"+text+"}"), files)
 		}
-		if got := changesText(Diff(with(values[k.name][0]), with(values[k.name][1]))); !strings.Contains(got, "tracing: "+k.name) {
+		if got := changesText(diff.Resources(with(values[k.name][0]), with(values[k.name][1]))); !strings.Contains(got, "tracing: "+k.name) {
 			t.Errorf("a change of %s reads %q", k.name, got)
 		}
 	}
-	if got := changesText(Diff(mustParse(t, tracingDocument(`{endpoint: "http://a"}`), nil), mustParse(t, tracingDocument("off"), nil))); !strings.Contains(got, "tracing: off") {
+	if got := changesText(diff.Resources(mustParse(t, tracingDocument(`{endpoint: "http://a"}`), nil), mustParse(t, tracingDocument("off"), nil))); !strings.Contains(got, "tracing: off") {
 		t.Error(got)
 	}
 }

@@ -3,6 +3,8 @@ package config
 import (
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func TestDurations(t *testing.T) {
@@ -11,7 +13,7 @@ func TestDurations(t *testing.T) {
 		"1 minute 30 sec": 90 * time.Second, "2 Hours": 2 * time.Hour, "250 msec": 250 * time.Millisecond, "1.5 min": 90 * time.Second, ".5h": 30 * time.Minute,
 	} {
 		r := mustParse(t, routeEntry("timeouts: {request: "+written+"}"), nil)
-		if got := TimeoutsOf(r.Routes["/"]).Request; got != want {
+		if got := model.TimeoutsOf(r.Routes["/"]).Request; got != want {
 			t.Errorf("%s was read as %s", written, got)
 		}
 		if err := compiledSchema(t).Validate(plain(t, routeEntry("timeouts: {request: "+written+"}"))); err != nil && written != "2 Hours" {

@@ -3,11 +3,10 @@ package yamltext
 import (
 	"bytes"
 	"fmt"
-	"regexp"
-	"strconv"
-	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 // oddCharacters look like an ASCII character or are invisible, and YAML reads them as text. Word processors, chats and web
@@ -83,25 +82,5 @@ func LineSeparators(document []byte) []Problem {
 
 // Unfilled returns the message for a placeholder of a template engine or a shell.
 func Unfilled(placeholder string) string {
-	return Quote(placeholder) + " is an unfilled placeholder: fill it in first, for example with envsubst, or write the value"
-}
-
-// credentials matches the user name and password in a URL. Messages never show them.
-var credentials = regexp.MustCompile(`://[^/\s@]*:[^/\s]*@`)
-
-// Quote returns text in quotes for a message: control characters escaped, credentials in URLs removed, and at most 80 bytes
-// long.
-func Quote(text string) string {
-	const longest = 80
-	if strings.Contains(text, "@") {
-		text = credentials.ReplaceAllString(text, "://…@")
-	}
-	if len(text) <= longest {
-		return strconv.Quote(text)
-	}
-	cut := longest
-	for cut > 0 && !utf8.RuneStart(text[cut]) {
-		cut--
-	}
-	return strconv.Quote(text[:cut]) + "…"
+	return visible.Quote(placeholder) + " is an unfilled placeholder: fill it in first, for example with envsubst, or write the value"
 }

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 func isUTF32(document []byte) bool {
@@ -57,7 +59,7 @@ func commentOutMarkers(text []byte) ([]byte, *Problem) {
 			comments = append(comments, at)
 			first = false
 		case bytes.HasPrefix(line, []byte("%YAML")):
-			return nil, &Problem{Line: number, Column: 1, Message: Quote(string(content)) + " is not supported: write %YAML 1.2, or delete the line"}
+			return nil, &Problem{Line: number, Column: 1, Message: visible.Quote(string(content)) + " is not supported: write %YAML 1.2, or delete the line"}
 		case line[0] != '%':
 			at = len(text)
 		}

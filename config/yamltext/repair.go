@@ -7,6 +7,8 @@ import (
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 // repairer replaces the characters and placeholders of other programs in a text that is not valid YAML. If the result
@@ -241,7 +243,7 @@ func (r *repairer) odd() {
 		}
 		_, closing := utf8.DecodeRune(line[end:])
 		inner := string(line[:end])
-		r.replace(size+end+closing, "'"+strings.ReplaceAll(inner, "'", "''")+"'", "unexpected "+name+" before "+Quote(inner)+": write a plain one ("+plain+")")
+		r.replace(size+end+closing, "'"+strings.ReplaceAll(inner, "'", "''")+"'", "unexpected "+name+" before "+visible.Quote(inner)+": write a plain one ("+plain+")")
 		r.start = false
 		return
 	}

@@ -1,4 +1,4 @@
-package config
+package diff
 
 import (
 	"bytes"
@@ -7,8 +7,11 @@ import (
 	"slices"
 	"strings"
 
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 func poolDetails(a, b *resourcev1.Pool) []string {
@@ -17,8 +20,15 @@ func poolDetails(a, b *resourcev1.Pool) []string {
 
 // sharedDetails compares the options of two pools, which all pools of a route share.
 func sharedDetails(a, b *resourcev1.Pool) (details []string) {
-	for i := range poolFields {
-		details = append(details, poolFields[i].poolChanges(a, b)...)
+	for i := range model.PoolOptions {
+		switch o := &model.PoolOptions[i]; o.Name {
+		case "health_check":
+			details = append(details, checkDetails(a.GetHealthCheck(), b.GetHealthCheck())...)
+		case "tls":
+			details = append(details, tlsDetails(a.GetTls(), b.GetTls())...)
+		default:
+			details = append(details, optionDetails(o, a, b)...)
+		}
 	}
 	return details
 }
@@ -30,11 +40,11 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 	}
 	before := make(map[string]*resourcev1.Backend, len(a))
 	for _, one := range a {
-		before[BackendAddress(one)] = one
+		before[model.BackendAddress(one)] = one
 	}
 	var added, changed, removed, stayed []string
 	for _, one := range b {
-		name := BackendAddress(one)
+		name := model.BackendAddress(one)
 		was, ok := before[name]
 		if !ok {
 			added = append(added, "backends: + "+describeBackend(name, one))
@@ -54,7 +64,7 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 	}
 	var order []string // of those that stayed, as it was
 	for _, one := range a {
-		if name := BackendAddress(one); before[name] != nil {
+		if name := model.BackendAddress(one); before[name] != nil {
 			removed = append(removed, "backends: - "+name)
 		} else {
 			order = append(order, name)
@@ -76,7 +86,7 @@ func http2Text(m resourcev1.Http2) string {
 	if m == resourcev1.Http2_HTTP2_UNSPECIFIED {
 		return "as the route"
 	}
-	return enumText(m.Descriptor(), m.Number())
+	return model.FormatEnum(m.Descriptor(), m.Number())
 }
 
 func describeBackend(name string, b *resourcev1.Backend) string {
@@ -98,7 +108,7 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 	case b == nil:
 		return nil // a route that redirects or responds has no backends to probe
 	case a == nil:
-		if proto.Equal(b, defaultHealthCheck()) {
+		if proto.Equal(b, model.DefaultHealthCheck()) {
 			return nil
 		}
 		return []string{"health_check: " + describeCheck(b)}
@@ -116,10 +126,10 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 	}
 	compare("path", a.GetPath() == b.GetPath(), (*resourcev1.HealthCheck).GetPath)
 	compare("interval", a.GetInterval().AsDuration() == b.GetInterval().AsDuration(), func(c *resourcev1.HealthCheck) string {
-		return span(c.GetInterval().AsDuration())
+		return visible.Duration(c.GetInterval().AsDuration())
 	})
 	compare("timeout", a.GetTimeout().AsDuration() == b.GetTimeout().AsDuration(), func(c *resourcev1.HealthCheck) string {
-		return span(c.GetTimeout().AsDuration())
+		return visible.Duration(c.GetTimeout().AsDuration())
 	})
 	compare("healthy_threshold", a.GetHealthyThreshold() == b.GetHealthyThreshold(), func(c *resourcev1.HealthCheck) string {
 		return fmt.Sprint(c.GetHealthyThreshold())
@@ -134,7 +144,7 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 		if c.GetExpectedBody() == "" {
 			return ""
 		}
-		return quote(c.GetExpectedBody())
+		return visible.Quote(c.GetExpectedBody())
 	})
 	return details
 }
@@ -146,7 +156,7 @@ func describeCheck(c *resourcev1.HealthCheck) string {
 	if c.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
 		return "none"
 	}
-	words := []string{checkType(c), c.GetPath(), "every", span(c.GetInterval().AsDuration())}
+	words := []string{checkType(c), c.GetPath(), "every", visible.Duration(c.GetInterval().AsDuration())}
 	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ")
 }
 
@@ -190,4 +200,50 @@ func tlsDetails(a, b *resourcev1.BackendTls) []string {
 	}
 	details = append(details, detail(false, "tls: renegotiation", renegotiation(a), renegotiation(b))...)
 	return append(details, detail(false, "tls: insecure_skip_verify", a.GetInsecureSkipVerify(), b.GetInsecureSkipVerify())...)
+}
+
+// routePools describes the differences between the pools of two routes. Options other than backends are the same in all
+// pools of a route.
+func routePools(old, new *model.Resources, a, b *resourcev1.Route) []string {
+	if len(a.GetSplit()) == 0 && len(b.GetSplit()) == 0 {
+		return poolDetails(old.Pools[a.GetPool()], new.Pools[b.GetPool()])
+	}
+	before, after := partsOf(old, a), partsOf(new, b)
+	var details []string
+	for number := range model.MaxParts + 1 {
+		p, was := before[number]
+		q, is := after[number]
+		name, beside := "", number == 0
+		if !beside {
+			name = fmt.Sprintf("split: part %d ", number)
+			switch {
+			case was && !is:
+				details = append(details, name+"removed")
+				continue
+			case is:
+				details = append(details, detail(!was, name+"weight", p.weight, q.weight)...)
+			}
+		}
+		for _, d := range backendDetails(p.pool.GetBackends(), q.pool.GetBackends()) {
+			details = append(details, name+d)
+		}
+	}
+	return append(details, sharedDetails(old.AnyPool(a), new.AnyPool(b))...)
+}
+
+type weighedPool struct {
+	weight uint32
+	pool   *resourcev1.Pool
+}
+
+func partsOf(r *model.Resources, route *resourcev1.Route) map[int]weighedPool {
+	parts := make(map[int]weighedPool)
+	for number, pool := range r.PoolsOf(route) {
+		p := weighedPool{pool: pool}
+		if number > 0 {
+			p.weight = route.GetSplit()[number-1].GetWeight()
+		}
+		parts[number] = p
+	}
+	return parts
 }

@@ -1,4 +1,4 @@
-package config
+package model
 
 import "strings"
 
@@ -12,7 +12,7 @@ func encodeParameter(text string, keepsEncodings bool) string {
 	const digits = "0123456789ABCDEF"
 	var out strings.Builder
 	for _, c := range []byte(text) {
-		if isUnreserved(c) || strings.IndexByte("/:@!$'()*,?", c) >= 0 || keepsEncodings && c == '%' {
+		if IsUnreserved(c) || strings.IndexByte("/:@!$'()*,?", c) >= 0 || keepsEncodings && c == '%' {
 			out.WriteByte(c)
 			continue
 		}
@@ -21,4 +21,9 @@ func encodeParameter(text string, keepsEncodings bool) string {
 		out.WriteByte(digits[c&15])
 	}
 	return out.String()
+}
+
+// IsUnreserved reports whether c is unreserved (RFC 3986 section 2.3).
+func IsUnreserved(c byte) bool {
+	return c >= '0' && c <= '9' || c|0x20 >= 'a' && c|0x20 <= 'z' || strings.IndexByte("-._~", c) >= 0
 }

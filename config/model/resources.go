@@ -1,7 +1,10 @@
-package config
+// Package model defines a parsed config as nodes and control nodes use it: resources, conditions, templates and
+// timeouts. It does not parse YAML; package config does.
+package model
 
 import (
 	"crypto/sha256"
+	"iter"
 	"maps"
 	"net"
 	"strconv"
@@ -75,9 +78,6 @@ type Resources struct {
 	ControlSecrets map[[sha256.Size]byte][]byte
 }
 
-// IsSecure reports whether a listener speaks TLS.
-func IsSecure(l *resourcev1.Listener) bool { return l.GetCertificate() != "" || l.GetAcme() }
-
 // Listeners returns all listeners by name.
 func (r *Resources) Listeners() map[string]*resourcev1.Listener {
 	all := make(map[string]*resourcev1.Listener, 1+len(r.FurtherListeners))
@@ -103,7 +103,74 @@ func ShownListener(resource string) string {
 // socket. It names the backend in status and logs.
 func BackendAddress(b *resourcev1.Backend) string {
 	if b.GetSocket() != "" {
-		return socketScheme + b.GetSocket()
+		return SocketScheme + b.GetSocket()
 	}
 	return net.JoinHostPort(b.GetHost(), strconv.FormatUint(uint64(b.GetPort()), 10))
+}
+
+// ControlSecret returns the control-only file with this SHA-256, or nil.
+func (r *Resources) ControlSecret(sum []byte) []byte {
+	if len(sum) != sha256.Size {
+		return nil
+	}
+	return r.ControlSecrets[[sha256.Size]byte(sum)]
+}
+
+var ClientAuthModes = map[resourcev1.ClientAuthMode]string{
+	resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUEST: "request",
+	resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUIRE: "require",
+}
+
+// FilesOf returns the names of the resources of kind file that a route uses. Empty names are for files that it does not use.
+func FilesOf(route *resourcev1.Route) []string {
+	if route.GetAuth() == nil && route.GetIp() == nil {
+		return nil
+	}
+	auth, ip := route.GetAuth(), route.GetIp()
+	return []string{auth.GetBasic().GetUsersFile(), auth.GetJwt().GetJwksFile(), auth.GetApiKey().GetKeysFile(), ip.GetAllowFile(), ip.GetDenyFile()}
+}
+
+// SocketScheme precedes the path of a Unix socket where a host is written.
+const SocketScheme = "unix:"
+
+// MaxParts is the number of parts that a split may have.
+const MaxParts = 32
+
+// PoolsOf returns the pools of a route with their part numbers. A split route has parts from 1 on; any other route has
+// one pool with the number 0. A missing pool is nil.
+func (r *Resources) PoolsOf(route *resourcev1.Route) iter.Seq2[int, *resourcev1.Pool] {
+	return func(yield func(int, *resourcev1.Pool) bool) {
+		if len(route.GetSplit()) == 0 {
+			yield(0, r.Pools[route.GetPool()])
+			return
+		}
+		for i, p := range route.GetSplit() {
+			if !yield(i+1, r.Pools[p.GetPool()]) {
+				return
+			}
+		}
+	}
+}
+
+// BackendOf finds a backend of a route by its address. It returns the sum of its weights and the number of its part,
+// which is 0 if the route is not split.
+func (r *Resources) BackendOf(route *resourcev1.Route, address string) (weight, part uint32) {
+	for number, pool := range r.PoolsOf(route) {
+		for _, b := range pool.GetBackends() {
+			if BackendAddress(b) == address {
+				weight, part = weight+b.GetWeight(), uint32(number)
+			}
+		}
+	}
+	return weight, part
+}
+
+// AnyPool returns a pool of the route, with TLS if there is one, because all pools with TLS have the same settings.
+func (r *Resources) AnyPool(route *resourcev1.Route) (found *resourcev1.Pool) {
+	for _, pool := range r.PoolsOf(route) {
+		if found == nil || found.GetTls() == nil {
+			found = pool
+		}
+	}
+	return found
 }

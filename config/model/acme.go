@@ -1,4 +1,4 @@
-package config
+package model
 
 import (
 	"crypto/x509"
@@ -10,39 +10,51 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
+// LetsEncrypt is the default CA's directory URL.
+const LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
+
+const LetsEncryptStaging = "https://acme-staging-v02.api.letsencrypt.org/directory"
+
+// ACME challenge types.
+const (
+	ChallengeHTTP = "http-01"
+	ChallengeTLS  = "tls-alpn-01"
+	ChallengeDNS  = "dns-01"
+)
+
 // privateSuffixes are reserved or private-use suffixes, which no public CA can validate.
 var privateSuffixes = []string{
 	"localhost", "local", "internal", "home.arpa", "test", "example", "invalid", "onion", // RFC 6761, 6762, 7686, 8375, and ICANN for internal
 	"lan", "home", "corp", "mail", "intranet", "private", "localdomain",
 }
 
-// isPrivateName reports whether a host or wildcard is outside the public DNS.
-func isPrivateName(host string) bool {
+// IsPrivateName reports whether a host or wildcard is outside the public DNS.
+func IsPrivateName(host string) bool {
 	name := strings.TrimPrefix(host, "*.")
 	return !strings.Contains(name, ".") || slices.ContainsFunc(privateSuffixes, func(suffix string) bool {
 		return name == suffix || strings.HasSuffix(name, "."+suffix)
 	})
 }
 
-// mayBePrivateCA reports whether the primary CA may certify non-public names.
-func mayBePrivateCA(a *resourcev1.Acme) bool {
-	return a.GetDirectory() != LetsEncrypt && a.GetDirectory() != letsEncryptStaging
+// MayBePrivateCA reports whether the primary CA may certify non-public names.
+func MayBePrivateCA(a *resourcev1.Acme) bool {
+	return a.GetDirectory() != LetsEncrypt && a.GetDirectory() != LetsEncryptStaging
 }
 
 // ACMENames returns the sorted names that need an ACME certificate: the hosts of TLS routes and ssl.acme.hosts. It
 // omits IP addresses, names covered by a certificate file or a wildcard, names that the CA cannot certify, and wildcards
 // unless the challenge is dns-01.
 func (r *Resources) ACMENames() []string {
-	names, _ := r.acmeNames()
+	names, _ := r.ClassifyACMENames()
 	return names
 }
 
-// acmeNames returns ACMENames, and the wildcards omitted for lack of dns-01.
-func (r *Resources) acmeNames() (names, unchecked []string) {
+// ClassifyACMENames returns ACMENames, and the wildcards omitted for lack of dns-01.
+func (r *Resources) ClassifyACMENames() (names, unchecked []string) {
 	if r.ACME == nil {
 		return nil, nil
 	}
-	hosts := r.secureHosts(r.ACME.GetHosts()...)
+	hosts := r.SecureHosts(r.ACME.GetHosts()...)
 	inFiles, wildcards := make(map[string]bool), make(map[string]bool)
 	for _, c := range r.Certificates {
 		for _, name := range namesOf(c) {
@@ -69,10 +81,10 @@ func (r *Resources) acmeNames() (names, unchecked []string) {
 	return names, unchecked
 }
 
-// secureHosts returns the hosts of all TLS routes plus extra, sorted.
-func (r *Resources) secureHosts(extra ...string) []string {
+// SecureHosts returns the hosts of all TLS routes plus extra, sorted.
+func (r *Resources) SecureHosts(extra ...string) []string {
 	hosts, listeners := slices.Clone(extra), r.Listeners()
-	isSecure := func(name string) bool { return IsSecure(listeners[name]) }
+	isSecure := func(name string) bool { return HasTLS(listeners[name]) }
 	for _, route := range r.Routes {
 		if len(route.GetListeners()) == 0 || slices.ContainsFunc(route.GetListeners(), isSecure) {
 			hosts = append(hosts, route.GetHosts()...)
@@ -85,7 +97,7 @@ func (r *Resources) secureHosts(extra ...string) []string {
 // canHaveCertificate reports whether the CA may certify a host. Certificates cannot contain underscores.
 func (r *Resources) canHaveCertificate(host string) bool {
 	_, err := netip.ParseAddr(host)
-	return err != nil && !strings.Contains(host, "_") && (mayBePrivateCA(r.ACME) || !isPrivateName(host))
+	return err != nil && !strings.Contains(host, "_") && (MayBePrivateCA(r.ACME) || !IsPrivateName(host))
 }
 
 // namesOf returns the host names in a certificate file.

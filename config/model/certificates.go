@@ -1,6 +1,8 @@
-package config
+package model
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/x509"
 	"encoding/hex"
 	"strings"
@@ -10,6 +12,42 @@ import (
 
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
+
+// warnBeforeExpiry is how long before its end people are told to renew a certificate.
+const warnBeforeExpiry = 21 * 24 * time.Hour
+
+// ExpiresSoon reports whether a certificate that ends then should have been renewed.
+func ExpiresSoon(end, now time.Time) bool { return end.Sub(now) < warnBeforeExpiry }
+
+// CertificateNames returns the host names of a certificate in lower case. One without DNS names has its common name, which some clients
+// still accept.
+func CertificateNames(leaf *x509.Certificate) []string {
+	names := leaf.DNSNames
+	if len(names) == 0 && len(leaf.IPAddresses) == 0 && leaf.Subject.CommonName != "" {
+		names = []string{leaf.Subject.CommonName}
+	}
+	lower := make([]string, len(names))
+	for i, name := range names {
+		lower[i] = strings.ToLower(name)
+	}
+	return lower
+}
+
+// CompareCertificates orders certificates with the same name. Nodes send the first one that a client supports: ECDSA before RSA, which
+// takes ten times as much CPU time, then the one that expires last.
+func CompareCertificates(a, b *x509.Certificate) int {
+	return cmp.Or(cmp.Compare(KeyRank(a), KeyRank(b)), b.NotAfter.Compare(a.NotAfter), bytes.Compare(a.Raw, b.Raw))
+}
+
+func KeyRank(c *x509.Certificate) int {
+	switch c.PublicKeyAlgorithm {
+	case x509.ECDSA:
+		return 0
+	case x509.RSA:
+		return 2
+	}
+	return 1
+}
 
 // The sources of certificates, as users read them.
 const (

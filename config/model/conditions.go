@@ -1,4 +1,4 @@
-package config
+package model
 
 import (
 	"crypto/sha256"
@@ -40,9 +40,9 @@ func (c Conditions) Count() int {
 func (c Conditions) String() string { return strings.Join(c.texts(strconv.Quote), " ") }
 
 // Shown returns each condition with a short hash in place of its value, such as `x-version=#d4735e3a`.
-func (c Conditions) Shown() []string { return c.texts(shortHash) }
+func (c Conditions) Shown() []string { return c.texts(ShortHash) }
 
-func shortHash(value string) string {
+func ShortHash(value string) string {
 	sum := sha256.Sum256([]byte(value))
 	return "#" + hex.EncodeToString(sum[:4])
 }
@@ -87,6 +87,6 @@ func conditionText(name string, m *resourcev1.FieldMatch, value func(string) str
 
 // isPlainName reports whether the name of a parameter can be written without quotes.
 func isPlainName(name string) bool {
-	odd := func(c rune) bool { return c >= 0x80 || !isUnreserved(byte(c)) }
+	odd := func(c rune) bool { return c >= 0x80 || !IsUnreserved(byte(c)) }
 	return name != "" && !strings.ContainsFunc(name, odd)
 }

@@ -1,4 +1,4 @@
-package config
+package model
 
 import (
 	"cmp"
@@ -24,8 +24,8 @@ var version1 = map[protoreflect.Name]int32{
 	"PathMatch": 3, "RateKey": 3, "RateScope": 2, "BalancingPolicy": 6, "HashOn": 4, "HealthCheckType": 5,
 }
 
-// fieldKeys are the config keys of newer fields inside an option, where the name of the field is not its key.
-var fieldKeys = map[protoreflect.FullName]string{
+// FieldKeys are the config keys of newer fields inside an option, where the name of the field is not its key.
+var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.DnsUpdate.secret_sha256": "secret_file",
 	"pyserve.resource.v1.Listener.additional":     "listeners",
 	"pyserve.resource.v1.Listener.https_redirect": "http_port",
@@ -95,8 +95,8 @@ var known = sync.OnceValue(func() knownResources {
 	return knownResources{map[Kind]*knownMessage{
 		KindListener:    describe((*resourcev1.Listener)(nil), listenerKey),
 		KindCertificate: describe((*resourcev1.Certificate)(nil), keysBelow("ssl")),
-		KindRoute:       describe((*resourcev1.Route)(nil), optionKey(routeFields)),
-		KindPool:        describe((*resourcev1.Pool)(nil), optionKey(poolFields)),
+		KindRoute:       describe((*resourcev1.Route)(nil), optionKey(RouteOptions)),
+		KindPool:        describe((*resourcev1.Pool)(nil), optionKey(PoolOptions)),
 		KindDNS:         describe((*resourcev1.DnsRecords)(nil), keysBelow("server.dns")),
 		KindRollout:     describe((*resourcev1.Rollout)(nil), keysBelow("server.rollout")),
 		KindACME:        describe((*resourcev1.Acme)(nil), keysBelow("ssl.acme")),
@@ -129,7 +129,7 @@ func describeValues(enum protoreflect.EnumDescriptor, key string, found map[stri
 	for i := range enum.Values().Len() {
 		number, option := enum.Values().Get(i).Number(), ""
 		if int32(number) > version1[enum.Name()] {
-			option = key + ": " + enumText(enum, number)
+			option = key + ": " + FormatEnum(enum, number)
 			found[option] = true
 		}
 		values[int32(number)] = option
@@ -139,28 +139,28 @@ func describeValues(enum protoreflect.EnumDescriptor, key string, found map[stri
 
 // listenerKey returns the key of a listener's field, which is in the section server or ssl.
 func listenerKey(f protoreflect.FieldDescriptor) string {
-	if sslSection.knows(string(f.Name())) {
+	if slices.Contains([]protoreflect.Name{"min_version", "hsts", "client_auth", "acme"}, f.Name()) {
 		return keysBelow("ssl")(f)
 	}
 	return keysBelow("server")(f)
 }
 
 // optionKey returns the key of a field that stores one of the options, or the field's name.
-func optionKey(options []optionField) func(protoreflect.FieldDescriptor) string {
+func optionKey(options []Option) func(protoreflect.FieldDescriptor) string {
 	return func(f protoreflect.FieldDescriptor) string {
 		for _, o := range options {
-			if o.FullName() == f.FullName() {
-				return o.name
+			if o.Field.FullName() == f.FullName() {
+				return o.Name
 			}
 		}
-		return cmp.Or(fieldKeys[f.FullName()], string(f.Name()))
+		return cmp.Or(FieldKeys[f.FullName()], string(f.Name()))
 	}
 }
 
 // keysBelow returns the keys of the fields inside a section.
 func keysBelow(section string) func(protoreflect.FieldDescriptor) string {
 	return func(f protoreflect.FieldDescriptor) string {
-		switch key := fieldKeys[f.FullName()]; key {
+		switch key := FieldKeys[f.FullName()]; key {
 		case "":
 		case keyOfMessage:
 			return section

@@ -1,0 +1,147 @@
+// Package diff describes the changes between two sets of resources, without revealing secrets.
+package diff
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// maxDetails is the maximum number of details listed for one change. The rest is counted.
+const maxDetails = 20
+
+// Action is how an object changes.
+type Action string
+
+const (
+	Created Action = "created"
+	Changed Action = "changed"
+	Removed Action = "removed"
+)
+
+// Change is an object that differs between two sets of resources. Changes of a pool are part of its route.
+type Change struct {
+	Action Action
+	// Kind is KindListener, KindCertificate, KindACME, KindDNS, KindRollout or KindRoute.
+	Kind model.Kind
+	Name string
+	// Details describe the differences for users, such as "backends: + 10.0.0.3:8000". They contain neither private keys nor [Secrets].
+	// Removed objects have none.
+	Details []string
+}
+
+// Resources compares two sets of resources by their meaning. Another order or form with the same meaning is not a change.
+// Nil is an empty set. The changes are sorted by kind (listener, certificates, ACME, DNS records, rollout, routes) and then by name.
+func Resources(old, new *model.Resources) []Change {
+	if old == nil {
+		old = &model.Resources{}
+	}
+	if new == nil {
+		new = &model.Resources{}
+	}
+	changes := diffKind(model.KindListener, old.Listeners(), new.Listeners(), func(_ string, a, b *resourcev1.Listener) []string {
+		return listenerDetails(a, b)
+	})
+	changes = append(changes, diffKind(model.KindCertificate, old.Certificates, new.Certificates, func(_ string, a, b *resourcev1.Certificate) []string {
+		return certificateDetails(a, b)
+	})...)
+	changes = append(changes, diffKind(model.KindACME, one(model.ACMEName, old.ACME), one(model.ACMEName, new.ACME), func(_ string, a, b *resourcev1.Acme) []string {
+		return acmeDetails(a, b)
+	})...)
+	changes = append(changes, diffKind(model.KindDNS, one(model.DNSName, old.DNS), one(model.DNSName, new.DNS), func(_ string, a, b *resourcev1.DnsRecords) []string {
+		return dnsDetails(a, b)
+	})...)
+	changes = append(changes, diffKind(model.KindRollout, one(model.RolloutName, old.Rollout), one(model.RolloutName, new.Rollout), func(_ string, a, b *resourcev1.Rollout) []string {
+		return rolloutDetails(a, b)
+	})...)
+	return append(changes, diffRoutes(old, new)...)
+}
+
+// one returns a resource in a map by name, like the kinds of which a document may have several. Nil is no resource.
+func one[T any](name string, resource *T) map[string]*T {
+	if resource == nil {
+		return nil
+	}
+	return map[string]*T{name: resource}
+}
+
+// diffKind compares objects of one kind. details returns the differences between two objects with one name, or none if
+// they are equal. If the first object is nil, it describes the second.
+func diffKind[T any](kind model.Kind, old, new map[string]*T, details func(name string, a, b *T) []string) []Change {
+	var changes []Change
+	for name, a := range old {
+		b, ok := new[name]
+		if !ok {
+			changes = append(changes, Change{Action: Removed, Kind: kind, Name: name})
+		} else if d := details(name, a, b); len(d) > 0 {
+			changes = append(changes, Change{Changed, kind, name, shorten(d)})
+		}
+	}
+	for name, b := range new {
+		if _, ok := old[name]; !ok {
+			changes = append(changes, Change{Created, kind, name, shorten(details(name, nil, b))})
+		}
+	}
+	slices.SortFunc(changes, func(a, b Change) int { return strings.Compare(a.Name, b.Name) })
+	return changes
+}
+
+func shorten(details []string) []string {
+	if len(details) <= maxDetails {
+		return details
+	}
+	return append(details[:maxDetails:maxDetails], fmt.Sprintf("and %d more", len(details)-maxDetails))
+}
+
+// detail returns "name: a → b", or nothing if they are equal. For a new object, which first reports, it returns "name:
+// b".
+func detail[V comparable](first bool, name string, a, b V) []string {
+	switch {
+	case first:
+		return []string{fmt.Sprintf("%s: %v", name, b)}
+	case a != b:
+		return []string{fmt.Sprintf("%s: %v → %v", name, a, b)}
+	}
+	return nil
+}
+
+// detailUnless is detail, but omits the default of a new object.
+func detailUnless[V comparable](initial V, first bool, name string, a, b V) []string {
+	if first && b == initial {
+		return nil
+	}
+	return detail(first, name, a, b)
+}
+
+// setDetails returns what was added to a list and what was removed from it, "+" before "-".
+func setDetails(name string, a, b []string) []string {
+	var details []string
+	compare := func(sign string, these, others []string) {
+		known := make(map[string]bool, len(others))
+		for _, x := range others {
+			known[x] = true
+		}
+		for _, x := range these {
+			if !known[x] {
+				details = append(details, name+": "+sign+" "+x)
+			}
+		}
+	}
+	compare("+", b, a)
+	compare("-", a, b)
+	return details
+}
+
+// present describes how the contents of a file changed.
+func present(a, b []byte) string {
+	switch {
+	case len(a) == 0:
+		return "added"
+	case len(b) == 0:
+		return "removed"
+	}
+	return "changed"
+}

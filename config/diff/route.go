@@ -1,0 +1,205 @@
+package diff
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// respondDetails describes how the respond option differs between two routes; a is nil for a new route.
+func respondDetails(a, b *resourcev1.Route) []string {
+	details := policyDetails("respond", a.GetRespond(), b.GetRespond())
+	if len(details) == 0 && a.GetRespondVariables() != b.GetRespondVariables() {
+		return []string{fmt.Sprintf("respond: variables in the body %v → %v", a.GetRespondVariables(), b.GetRespondVariables())}
+	}
+	return details
+}
+
+// diffRoutes compares routes that match the same requests, whatever their names.
+func diffRoutes(old, new *model.Resources) []Change {
+	before, oldNames := model.IndexRoutes(old.Routes)
+	after, newNames := model.IndexRoutes(new.Routes)
+	moved := movedRegexes(before, after)
+	changes := diffKind(model.KindRoute, before, after, func(key string, a, b *resourcev1.Route) []string {
+		var details []string
+		if a != nil && oldNames[key] != newNames[key] {
+			details = append(details, "name: "+newNames[key]) // not the old one: released versions put values into names
+		}
+		hiddenA, hiddenB, changed := hideSecrets(a, b, old.Secrets, new.Secrets)
+		details = append(details, routeDetails(hiddenA, hiddenB)...)
+		details = append(details, changed...)
+		details = append(details, routePools(old, new, a, b)...)
+		if moved[key] {
+			details = append(details, "order: changed among the regular expressions")
+		}
+		return details
+	})
+	for i := range changes {
+		name, ok := newNames[changes[i].Name]
+		if !ok {
+			name = oldNames[changes[i].Name]
+		}
+		changes[i].Name = name
+	}
+	slices.SortFunc(changes, func(a, b Change) int { return strings.Compare(a.Name, b.Name) })
+	return changes
+}
+
+func routeDetails(a, b *resourcev1.Route) (details []string) {
+	for i := range model.RouteOptions {
+		o := &model.RouteOptions[i]
+		if compare := routeComparers[o.Name]; compare != nil {
+			details = append(details, compare(a, b)...)
+		} else {
+			details = append(details, optionDetails(o, a, b)...)
+		}
+	}
+	return details
+}
+
+// movedRegexes returns the regex routes of both sets whose relative order changed. Their order numbers are not
+// compared, because they shift when an earlier route is added or removed.
+func movedRegexes(old, new map[string]*resourcev1.Route) map[string]bool {
+	ranked := func(routes map[string]*resourcev1.Route) []string {
+		var names []string
+		for name, route := range routes {
+			if route.Order != 0 && old[name].GetOrder() != 0 && new[name].GetOrder() != 0 {
+				names = append(names, name)
+			}
+		}
+		slices.SortFunc(names, func(a, b string) int { return cmp.Compare(routes[a].Order, routes[b].Order) })
+		return names
+	}
+	moved := make(map[string]bool)
+	after := ranked(new)
+	for i, name := range ranked(old) {
+		if after[i] != name {
+			moved[name] = true
+		}
+	}
+	return moved
+}
+
+// policyDetails compares two messages of one type. Either may be a nil pointer.
+func policyDetails(name string, a, b proto.Message) []string {
+	from, to := a.ProtoReflect(), b.ProtoReflect()
+	switch {
+	case !from.IsValid() && !to.IsValid():
+		return nil
+	case !to.IsValid():
+		return []string{name + ": removed"}
+	case !from.IsValid():
+		return []string{name + ": " + model.FormatMessage(to)}
+	case proto.Equal(a, b):
+		return nil
+	}
+	if _, single := a.(*durationpb.Duration); single {
+		return []string{name + ": " + model.FormatMessage(from) + " → " + model.FormatMessage(to)}
+	}
+	var details []string
+	fields := from.Descriptor().Fields()
+	for i := range fields.Len() {
+		f := fields.Get(i)
+		if before, after := model.FormatField(from, f), model.FormatField(to, f); before != after {
+			details = append(details, fmt.Sprintf("%s: %s %s → %s", name, f.Name(), before, after))
+		}
+	}
+	return details
+}
+
+// routeComparers holds the options that need more than a field-by-field comparison. a is nil for a new route.
+var routeComparers = map[string]func(a, b *resourcev1.Route) []string{
+	"strip_path": func(a, b *resourcev1.Route) []string {
+		isRegex := b.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX
+		return slices.Concat(detailUnless(!isRegex, a == nil, "strip_path", a.GetStripPath(), b.GetStripPath()),
+			detailUnless("", a == nil, "removed prefix", a.GetStripPrefix(), b.GetStripPrefix()),
+			detailUnless("", a == nil, "forwarded path", a.GetForwardPath(), b.GetForwardPath()))
+	},
+	"timeouts": func(a, b *resourcev1.Route) []string {
+		return timeoutDetails(a == nil, model.TimeoutsOf(a), model.TimeoutsOf(b))
+	},
+	"rewrite_redirects": func(a, b *resourcev1.Route) []string {
+		return detailUnless(true, a == nil, "rewrite_redirects", !a.GetKeepBackendUrls(), !b.GetKeepBackendUrls())
+	},
+	"respond": respondDetails,
+	"error_pages": func(a, b *resourcev1.Route) []string {
+		return detailUnless("off", a == nil, "error_pages", model.FormatErrorPages(a.GetErrorPages()), model.FormatErrorPages(b.GetErrorPages()))
+	},
+}
+
+// optionDetails compares an option in two routes or pools. a is nil for a new route.
+func optionDetails(o *model.Option, a, b proto.Message) []string {
+	if !o.IsSet(a) && !o.IsSet(b) {
+		return nil
+	}
+	from, to := a.ProtoReflect(), b.ProtoReflect()
+	if o.Field.Message() != nil && !o.Field.IsList() {
+		return policyDetails(o.Name, from.Get(o.Field).Message().Interface(), to.Get(o.Field).Message().Interface())
+	}
+	return detail(!from.IsValid(), o.Name, model.FormatField(from, o.Field), model.FormatField(to, o.Field))
+}
+
+// timeoutDetails describes the changed timeouts, or the non-default timeouts of a new object.
+func timeoutDetails[T interface {
+	comparable
+	List() []model.Timeout
+}](first bool, a, b T) (details []string) {
+	if a == b {
+		return nil
+	}
+	after := b.List()
+	for i, from := range a.List() {
+		switch to := after[i]; {
+		case from == to:
+		case first:
+			details = append(details, "timeouts: "+to.Key+" "+to.Value)
+		default:
+			details = append(details, "timeouts: "+to.Key+" "+from.Value+" → "+to.Value)
+		}
+	}
+	return details
+}
+
+// hideSecrets returns two versions of a route without secrets, and a line for each secret that differs between them. A text is
+// also hidden if it was or becomes a secret, or is a credential: apply runs in CI, whose logs many can read. a may be nil.
+func hideSecrets(a, b *resourcev1.Route, ofA, ofB model.Secrets) (hiddenA, hiddenB *resourcev1.Route, changed []string) {
+	if len(model.SentTexts(a))+len(model.SentTexts(b)) == 0 {
+		return a, b, nil
+	}
+	before, after, secret := make(map[string][]string), make(map[string][]string), make(map[string]bool)
+	for _, side := range []struct {
+		route *resourcev1.Route
+		texts map[string][]string
+	}{{a, before}, {b, after}} {
+		for _, t := range model.SentTexts(side.route) {
+			side.texts[t.Key] = append(side.texts[t.Key], *t.Text)
+			secret[t.Key] = secret[t.Key] || ofA[*t.Text] || ofB[*t.Text] || model.IsCredential(t.Field, *t.Text)
+		}
+	}
+	hide := func(route *resourcev1.Route) *resourcev1.Route {
+		if route == nil {
+			return nil
+		}
+		route = proto.CloneOf(route)
+		for _, t := range model.SentTexts(route) {
+			if secret[t.Key] {
+				*t.Text = model.Redacted
+			}
+		}
+		return route
+	}
+	for _, key := range slices.Sorted(maps.Keys(secret)) {
+		if secret[key] && len(before[key]) == len(after[key]) && !slices.Equal(before[key], after[key]) {
+			changed = append(changed, key+": "+model.Redacted+" changed")
+		}
+	}
+	return hide(a), hide(b), changed
+}

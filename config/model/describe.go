@@ -1,0 +1,139 @@
+package model
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/visible"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// FormatErrorPages describes error pages on one line, with the hashes of their contents.
+func FormatErrorPages(p *resourcev1.ErrorPages) string {
+	var parts []string
+	for _, page := range p.GetPages() {
+		statuses := strconv.Itoa(int(page.GetFirst()))
+		if page.GetFirst() != page.GetLast() {
+			statuses = statuses[:1] + "xx"
+		}
+		parts = append(parts, fmt.Sprintf("%s %s #%.8s", statuses, page.GetType(), page.GetText()))
+	}
+	if p.GetBackend() {
+		parts = append(parts, "also for the backend's errors")
+	}
+	return cmp.Or(strings.Join(parts, ", "), "off")
+}
+
+// FormatMessage formats a message on one line, without unset fields.
+func FormatMessage(m protoreflect.Message) string {
+	if d, ok := m.Interface().(*durationpb.Duration); ok {
+		return visible.Duration(d.AsDuration())
+	}
+	var parts []string
+	fields := m.Descriptor().Fields()
+	for i := range fields.Len() {
+		if f := fields.Get(i); m.Has(f) {
+			parts = append(parts, string(f.Name())+" "+FormatField(m, f))
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+// unset has the defaults of fields whose unset value is not "none".
+var unset = map[protoreflect.FullName]string{
+	"pyserve.resource.v1.LoadBalancing.panic_percent": strconv.Itoa(DefaultPanicPercent),
+	"pyserve.resource.v1.Sticky.same_site":            "lax",
+	"pyserve.resource.v1.Pool.http2":                  "auto",
+}
+
+func FormatField(m protoreflect.Message, f protoreflect.FieldDescriptor) string {
+	if text := unset[f.FullName()]; !m.Has(f) && (text != "" || f.HasPresence()) {
+		return cmp.Or(text, "none")
+	}
+	if !f.IsList() {
+		return valueText(f, m.Get(f))
+	}
+	list := m.Get(f).List()
+	items := make([]string, list.Len())
+	for i := range items {
+		items[i] = valueText(f, list.Get(i))
+	}
+	return "[" + strings.Join(items, "; ") + "]"
+}
+
+func valueText(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
+	switch f.Kind() {
+	case protoreflect.MessageKind:
+		return FormatMessage(v.Message())
+	case protoreflect.StringKind:
+		if strings.HasSuffix(string(f.Name()), "_file") {
+			return "SHA-256 " + v.String()[:min(8, len(v.String()))] // enough to see a change
+		}
+		return strconv.Quote(v.String())
+	case protoreflect.EnumKind:
+		return FormatEnum(f.Enum(), v.Enum())
+	}
+	return v.String()
+}
+
+// FormatEnum returns "round_robin" for BALANCING_POLICY_ROUND_ROBIN of BalancingPolicy.
+func FormatEnum(e protoreflect.EnumDescriptor, n protoreflect.EnumNumber) string {
+	zero := string(e.Values().Get(0).Name())
+	value := e.Values().ByNumber(n)
+	if value == nil {
+		return strconv.Itoa(int(n))
+	}
+	return strings.ToLower(strings.TrimPrefix(string(value.Name()), strings.TrimSuffix(zero, "UNSPECIFIED")))
+}
+
+// PoliciesOf describes the options of a route and one of its pools for explain, one line each, as in
+// "retries: attempts 2, connect_failure true". Timeouts and retries are always included.
+func PoliciesOf(route *resourcev1.Route, pool *resourcev1.Pool) []string {
+	hasBackend := route.GetRedirect() == nil && route.GetRespond() == nil
+	var limits, others []string
+	for _, o := range RouteOptions {
+		if o.implicit || o.NeedsBackend && !hasBackend {
+			continue
+		}
+		lines := &others
+		if o.isLimit {
+			lines = &limits
+		}
+		if text, ok := routeOptionText(&o, route); ok {
+			*lines = append(*lines, o.Name+": "+text)
+		}
+	}
+	for _, o := range PoolOptions {
+		if !o.implicit && o.IsSet(pool) {
+			others = append(others, o.Name+": "+FormatField(pool.ProtoReflect(), o.Field))
+		}
+	}
+	return append(limits, others...)
+}
+
+func routeOptionText(o *Option, route *resourcev1.Route) (text string, ok bool) {
+	switch {
+	case o.Name == "timeouts":
+		var parts []string
+		for _, t := range TimeoutsOf(route).List() {
+			parts = append(parts, t.Key+" "+t.Value)
+		}
+		return strings.Join(parts, ", "), true
+	case o.Name == "retries" && route.GetRetries() == nil:
+		return "once, if no part of the response has arrived and the request may be repeated", true
+	case !o.IsSet(route):
+		return "", false
+	case o.Name == "retries" && route.GetRetries().GetAttempts() == 0:
+		return "never", true
+	case o.Name == "rewrite_redirects":
+		return "false", true
+	case o.Name == "error_pages":
+		return FormatErrorPages(route.GetErrorPages()), true
+	}
+	return FormatField(route.ProtoReflect(), o.Field), true
+}

@@ -1,0 +1,93 @@
+package model
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Option is a route option as stored in a Route or Pool.
+type Option struct {
+	// Name is the option's config key.
+	Name  string
+	Field protoreflect.FieldDescriptor
+	// NeedsBackend is set if explain omits the option for routes that redirect or respond.
+	NeedsBackend bool
+
+	fieldName protoreflect.Name // if it differs from Name
+	index     int               // of the field in the Go struct
+	isLimit   bool              // explain lists the option first
+	implicit  bool              // explain shows the option's effect instead of its value
+}
+
+// RouteOptions and PoolOptions list the options of Route and Pool in display order. Every field that is not in
+// matchFields is an option, so a new option needs no entry in this package.
+var (
+	RouteOptions = optionsOf((*resourcev1.Route)(nil))
+	PoolOptions  = optionsOf((*resourcev1.Pool)(nil))
+)
+
+// matchFields are the fields that select requests and backends, or that the parser derives from other options.
+var matchFields = []protoreflect.Name{
+	"path", "match", "hosts", "listeners", "methods", "headers", "query", "priority", "order",
+	"pool", "split", "backends", "forward_path", "strip_prefix", "respond_variables",
+}
+
+// listedOptions come first in diffs and explanations. Other options follow in field order.
+var listedOptions = []Option{
+	{Name: "strip_path", implicit: true},
+	{Name: "preserve_host", implicit: true},
+	{Name: "timeouts", NeedsBackend: true},
+	{Name: "ip", isLimit: true},
+	{Name: "rate_limit", isLimit: true},
+	{Name: "auth", isLimit: true},
+	{Name: "max_body_bytes", isLimit: true},
+	{Name: "rewrite_redirects", NeedsBackend: true, fieldName: "keep_backend_urls"},
+	{Name: "rewrite", NeedsBackend: true},
+	{Name: "request_headers", implicit: true},
+	{Name: "response_headers"},
+	{Name: "redirect", implicit: true},
+	{Name: "respond", implicit: true},
+	{Name: "retries", NeedsBackend: true},
+	{Name: "sticky", NeedsBackend: true},
+	{Name: "health_check", implicit: true},
+	{Name: "tls", implicit: true},
+	{Name: "grpc_web", NeedsBackend: true},
+	{Name: "buffering", NeedsBackend: true},
+	{Name: "mirror", NeedsBackend: true},
+	{Name: "cors"},
+	{Name: "compression", NeedsBackend: true},
+}
+
+func optionsOf(resource proto.Message) (options []Option) {
+	fields, goType := resource.ProtoReflect().Descriptor().Fields(), reflect.TypeOf(resource).Elem()
+	all := slices.Clone(listedOptions)
+	for i := range fields.Len() {
+		all = append(all, Option{Name: string(fields.Get(i).Name())})
+	}
+	seen := slices.Clone(matchFields)
+	for _, o := range all {
+		name := cmp.Or(o.fieldName, protoreflect.Name(o.Name))
+		if o.Field = fields.ByName(name); o.Field == nil || slices.Contains(seen, name) {
+			continue
+		}
+		goName := strings.ReplaceAll(string(name), "_", "")
+		goField, _ := goType.FieldByNameFunc(func(s string) bool { return strings.EqualFold(s, goName) })
+		o.index = goField.Index[0]
+		options, seen = append(options, o), append(seen, name)
+	}
+	return options
+}
+
+// IsSet reports whether a route or pool, which may be nil, sets the option. It avoids protoreflect's Has, which is
+// several times slower in diffs of 100,000 routes.
+func (o *Option) IsSet(resource proto.Message) bool {
+	v := reflect.ValueOf(resource)
+	return !v.IsNil() && !v.Elem().Field(o.index).IsZero()
+}

@@ -1,0 +1,197 @@
+package model
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// Variable is a part of the request that a template inserts.
+type Variable uint8
+
+const (
+	// NoVariable marks a literal part.
+	NoVariable Variable = iota
+	// VariablePath is the normalized, percent-encoded path, before any prefix is stripped.
+	VariablePath
+	// VariableHost is the host in the client's request, without the port.
+	VariableHost
+	// VariableQuery is the query without "?", byte for byte.
+	VariableQuery
+	// VariableClientIP is the client's address.
+	VariableClientIP
+	// VariableGroup is the text that a named group of the route's expression matched in the path.
+	VariableGroup
+	// VariableScheme is "http" or "https", as the client requested.
+	VariableScheme
+	// VariableMethod is the request's method.
+	VariableMethod
+	// VariableRequestID is the request's X-Request-ID.
+	VariableRequestID
+)
+
+var VariableNames = map[string]Variable{
+	"path": VariablePath, "host": VariableHost, "query": VariableQuery, "client_ip": VariableClientIP,
+	"scheme": VariableScheme, "method": VariableMethod, "request_id": VariableRequestID,
+}
+
+// IsReserved reports whether 0.1.0 has the variable. A group can have the name of any other one, and is then meant.
+func (v Variable) IsReserved() bool { return v < VariableGroup }
+
+// TemplatePart is either literal text or a variable.
+type TemplatePart struct {
+	// Literal is empty for a variable.
+	Literal  string
+	Variable Variable
+	// Group is the name of the group, for VariableGroup.
+	Group string
+}
+
+// Template is text with variables of the request. A template without parts is the empty text.
+type Template []TemplatePart
+
+// MaxVariables limits the length of the result: each variable may be as long as a request target.
+const MaxVariables = 16
+
+// ParseTemplate parses a template. "{name}" is a variable or one of groups, and "{{" is a literal brace. An unpaired
+// "}" is literal. Errors state what to write instead.
+func ParseTemplate(text string, groups []string) (Template, error) {
+	var parts Template
+	var literal strings.Builder
+	end := func() {
+		if literal.Len() > 0 {
+			parts = append(parts, TemplatePart{Literal: literal.String()})
+			literal.Reset()
+		}
+	}
+	variables := 0
+	for rest := text; rest != ""; {
+		before, after, found := strings.Cut(rest, "{")
+		literal.WriteString(before)
+		if rest = after; !found {
+			break
+		}
+		if after, doubled := strings.CutPrefix(rest, "{"); doubled {
+			literal.WriteByte('{')
+			rest = after
+			continue
+		}
+		name, after, closed := strings.Cut(rest, "}")
+		part, err := variablePart(name, groups)
+		switch {
+		case !closed:
+			return nil, errors.New(`a "{" has no "}" after it: write "{{" for a brace`)
+		case err != nil:
+			return nil, err
+		}
+		if variables++; variables > MaxVariables {
+			return nil, fmt.Errorf("the text has more than %d variables: write fewer", MaxVariables)
+		}
+		end()
+		parts, rest = append(parts, part), after
+	}
+	end()
+	return parts, nil
+}
+
+// otherNames maps Caddy's placeholders to ours.
+var otherNames = map[string]string{
+	"uri": "{path}?{query}", "http.request.uri": "{path}?{query}", "http.request.uri.path": "{path}", "http.request.uri.query": "{query}",
+	"remote_host": "{client_ip}", "http.request.remote.host": "{client_ip}", "remote": "{client_ip}", "remote_addr": "{client_ip}",
+	"http.request.host": "{host}", "hostport": "{host}", "http.request.hostport": "{host}", "request_uri": "{path}?{query}",
+	"http.request.scheme": "{scheme}", "http.request.method": "{method}", "http.request.uuid": "{request_id}",
+}
+
+func variablePart(name string, groups []string) (TemplatePart, error) {
+	variable, known := VariableNames[name]
+	switch group := slices.Contains(groups, name); {
+	case known && group && variable.IsReserved():
+		return TemplatePart{}, fmt.Errorf("{%s} is both a variable and a group of the expression: rename the group", name)
+	case group:
+		return TemplatePart{Variable: VariableGroup, Group: name}, nil
+	case known:
+		return TemplatePart{Variable: variable}, nil
+	}
+	if strings.Trim(name, "0123456789") == "" && name != "" {
+		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}", visible.ShortWord(name))
+	}
+	if same := otherNames[strings.ToLower(name)]; same != "" {
+		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: write %s", visible.ShortWord(name), same)
+	}
+	names := append([]string{"path", "host", "query", "client_ip"}, groups...)
+	if guess := visible.Nearest(name, names); guess != "" {
+		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? "{{" is a brace`, visible.ShortWord(name), guess)
+	}
+	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: write {%s}, or "{{" for a brace`, visible.ShortWord(name), strings.Join(names, "}, {"))
+}
+
+// BracedWord matches a word in braces, with all braces before it.
+var BracedWord = regexp.MustCompile(`\{+\w+\}`)
+
+// ParseBody parses the body of a response. Unlike in other templates, only a variable or one of groups in single braces is not literal: bodies are
+// often JSON, or pages with templates such as {{path}} for the browser. The result has one part if the body has no variables.
+func ParseBody(text string, groups []string) (Template, error) {
+	var parts Template
+	rest := 0
+	for _, m := range BracedWord.FindAllStringIndex(text, -1) {
+		name := text[m[0]+1 : m[1]-1]
+		part := TemplatePart{Variable: VariableNames[name]}
+		if slices.Contains(groups, name) {
+			part = TemplatePart{Variable: VariableGroup, Group: name}
+		}
+		if part.Variable == NoVariable {
+			continue
+		}
+		if m[0] > rest {
+			parts = append(parts, TemplatePart{Literal: text[rest:m[0]]})
+		}
+		// Texts between the variables are parts, too. Adjacent variables are counted by checkBody, because nodes must accept stored bodies.
+		if parts, rest = append(parts, part), m[1]; len(parts) > 2*MaxVariables {
+			return nil, fmt.Errorf("the body has more than %d variables: write fewer", MaxVariables)
+		}
+	}
+	if rest < len(text) {
+		parts = append(parts, TemplatePart{Literal: text[rest:]})
+	}
+	return parts, nil
+}
+
+func (t Template) CountVariables() (n int) {
+	for _, part := range t {
+		if part.Variable != NoVariable {
+			n++
+		}
+	}
+	return n
+}
+
+// GroupsOf returns the groups of an expression as the templates next to it name them: by number, and by name. names are those of
+// [regexp.Regexp.SubexpNames].
+func GroupsOf(names []string) []string {
+	groups := make([]string, 0, 2*len(names))
+	for i := range names {
+		groups = append(groups, strconv.Itoa(i))
+	}
+	for _, name := range names {
+		if name != "" {
+			groups = append(groups, name)
+		}
+	}
+	return groups
+}
+
+// GroupIndex returns the index of a group that [GroupsOf] has returned. A number that the expression does not have is a name, as in (?P<404>.*).
+func GroupIndex(e *regexp.Regexp, group string) int {
+	if i, err := strconv.Atoi(group); err == nil && i <= e.NumSubexp() && strconv.Itoa(i) == group {
+		return i
+	}
+	return e.SubexpIndex(group)
+}
+
+// EscapeTemplate returns a template without variables that yields the text.
+func EscapeTemplate(text string) string { return strings.ReplaceAll(text, "{", "{{") }

@@ -1,0 +1,117 @@
+package visible
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+)
+
+// Count returns "1 route" or "2 routes".
+func Count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+// short truncates a very long number.
+func ShortWord(text string) string {
+	if len(text) > 24 {
+		return text[:24] + "…"
+	}
+	return text
+}
+
+// Duration formats a duration without trailing zero units: "1h", not "1h0m0s".
+func Duration(d time.Duration) string {
+	s := d.String()
+	if strings.HasSuffix(s, "m0s") {
+		s = strings.TrimSuffix(s, "0s")
+	}
+	if strings.HasSuffix(s, "h0m") {
+		s = strings.TrimSuffix(s, "0m")
+	}
+	return s
+}
+
+// Nearest returns the candidate that is most similar to word, or "" if none is similar enough. At most a third of the
+// letters, and never more than three, may differ.
+func Nearest(word string, candidates []string) string {
+	const longest = 64 // no key is longer, and distance takes time in proportion to both lengths
+	if len(word) > longest {
+		return ""
+	}
+	word = Fold(word)
+	best, bestDistance := "", max(1, min(3, len(word)/3))+1
+	for _, candidate := range candidates {
+		if d := distance(word, Fold(candidate)); d < bestDistance {
+			best, bestDistance = candidate, d
+		}
+	}
+	return best
+}
+
+// Fold removes differences in case and in the characters that join words.
+func Fold(word string) string {
+	return strings.Map(func(c rune) rune {
+		if c == '-' || c == '_' || c == ' ' {
+			return -1
+		}
+		return c
+	}, strings.ToLower(word))
+}
+
+// distance returns the number of insertions, deletions, replacements and swaps of neighbours that turn a into b
+// (optimal string alignment).
+func distance(a, b string) int {
+	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
+	for j := range last {
+		last[j] = j
+	}
+	for i := 1; i <= len(a); i++ {
+		row[0] = i
+		for j := 1; j <= len(b); j++ {
+			substitution := last[j-1]
+			if a[i-1] != b[j-1] {
+				substitution++
+			}
+			row[j] = min(last[j]+1, row[j-1]+1, substitution)
+			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
+				row[j] = min(row[j], before[j-2]+1)
+			}
+		}
+		before, last, row = last, row, before
+	}
+	return last[len(b)]
+}
+
+// OneOf returns "prefix, exact or regex".
+func OneOf(words []string) string {
+	if len(words) < 2 {
+		return strings.Join(words, "")
+	}
+	return strings.Join(words[:len(words)-1], ", ") + " or " + words[len(words)-1]
+}
+
+// credentials matches the user name and password in a URL. Messages never show them.
+var credentials = regexp.MustCompile(`://[^/\s@]*:[^/\s]*@`)
+
+// Quote returns text in quotes for a message: control characters escaped, credentials in URLs removed, and at most 80 bytes
+// long.
+func Quote(text string) string {
+	const longest = 80
+	if strings.Contains(text, "@") {
+		text = credentials.ReplaceAllString(text, "://…@")
+	}
+	if len(text) <= longest {
+		return strconv.Quote(text)
+	}
+	cut := longest
+	for cut > 0 && !utf8.RuneStart(text[cut]) {
+		cut--
+	}
+	return strconv.Quote(text[:cut]) + "…"
+}
