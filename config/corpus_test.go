@@ -19,6 +19,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
@@ -157,10 +158,10 @@ func (c corpus) check(t *testing.T, one corpusCase, version, want string) {
 
 // asInFirstRelease undoes the changes of 0.2.0 that affect any config: the default of server.host, and hashes
 // instead of the values of conditions in route names.
-func asInFirstRelease(r *config.Resources) {
+func asInFirstRelease(r *model.Resources) {
 	r.Listener.Host = cmp.Or(r.Listener.Host, "0.0.0.0")
 	for name, route := range maps.Clone(r.Routes) {
-		if key := config.RouteKey(route); key != name {
+		if key := model.RouteKey(route); key != name {
 			r.Routes[key], r.Pools[key], route.Pool = route, r.Pools[name], key
 			delete(r.Routes, name)
 			delete(r.Pools, name)

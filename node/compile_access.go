@@ -6,8 +6,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/ipset"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter/auth"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -62,7 +62,7 @@ func (c *compiler) policy(settings *resourcev1.Auth) (*auth.Policy, error) {
 
 // file returns the content of a resource of kind file.
 func (c *compiler) file(name string) ([]byte, error) {
-	section := c.g.section(config.KindFile)
+	section := c.g.section(model.KindFile)
 	at, ok := section.Find(name)
 	if !ok {
 		return nil, fmt.Errorf("the bundle has no file %q", name)

@@ -4,15 +4,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/downstream/certificates"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // readCertificates parses the certificates that the live generation does not have.
 func (c *compiler) readCertificates() {
-	section, before := c.g.section(config.KindCertificate), c.previous.section(config.KindCertificate)
+	section, before := c.g.section(model.KindCertificate), c.previous.section(model.KindCertificate)
 	c.g.certificates = make([]*certificates.Certificate, section.Len())
 	changed := section.Len() != before.Len()
 	for i, old := range section.Unchanged(before) {
@@ -45,7 +45,7 @@ func (c *compiler) parseCertificate(resource bundle.Resource) *certificates.Cert
 	parsed, err := certificates.Parse(certificate.GetChainPem(), certificate.GetKeyPem())
 	switch {
 	case err == nil:
-	case resource.Name != config.CertificateName:
+	case resource.Name != model.CertificateName:
 		c.refusals.addf(fieldCertificates, "%s: %s", resource.Name, err)
 	case strings.Contains(err.Error(), "key"):
 		c.refusals.addf(fieldKey, "%s", err)
@@ -56,7 +56,7 @@ func (c *compiler) parseCertificate(resource bundle.Resource) *certificates.Cert
 }
 
 func (c *compiler) warnOfExpired() {
-	now, section := time.Now(), c.g.section(config.KindCertificate)
+	now, section := time.Now(), c.g.section(model.KindCertificate)
 	var expired []string
 	for i, certificate := range c.g.certificates {
 		if now.After(certificate.Leaf().NotAfter) {

@@ -3,7 +3,7 @@ package node
 import (
 	"errors"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
@@ -60,7 +60,7 @@ func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Tab
 // changeTable builds a table from the live one: it adds the rules of new and changed routes, and removes the rules of live routes that
 // are not in kept. It returns false if compileTable has to build it.
 func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route.Table[*proxy.Route], ok bool) {
-	live, old := c.previous.tables[of], c.previous.section(config.KindRoute)
+	live, old := c.previous.tables[of], c.previous.section(model.KindRoute)
 	changes := make([]change, 0, len(rules))
 	changeOf := make(map[int]int, len(rules)) // index of a live route → index of its change
 	for i := range rules {
@@ -109,7 +109,7 @@ func (c *compiler) compileTable(of routeSet, changed []rule) *route.Table[*proxy
 
 // rulesOf returns the rules of a table's routes, changed and unchanged ones.
 func (c *compiler) rulesOf(table routeSet, changed []rule) []rule {
-	section := c.g.section(config.KindRoute)
+	section := c.g.section(model.KindRoute)
 	rules := make([]rule, 0, section.Len())
 	for i, value := range c.g.routes {
 		c.pace.Step()

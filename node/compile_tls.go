@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/downstream/certificates"
 	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -25,7 +25,7 @@ func (c *compiler) secure(l *resourcev1.Listener, table *proxy.Table) *certifica
 	}
 	var fallback *certificates.Certificate
 	if name != "" {
-		at, ok := c.g.section(config.KindCertificate).Find(name)
+		at, ok := c.g.section(model.KindCertificate).Find(name)
 		if !ok {
 			c.refusals.addf(fieldCert, "the bundle has no certificate %q", name)
 			return nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -48,7 +49,7 @@ func TestErrorPagesComeFromTheBundle(t *testing.T) {
 				t.Errorf("%s: %s %q %v, want %d %s", path, res.Status, got, err, status, page)
 			}
 		}
-		without, err := bundle.New(slices.DeleteFunc(slices.Collect(made.All()), func(r bundle.Resource) bool { return r.Kind == config.KindText }))
+		without, err := bundle.New(slices.DeleteFunc(slices.Collect(made.All()), func(r bundle.Resource) bool { return r.Kind == model.KindText }))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -28,11 +28,11 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		s := live.serviceFor(q.GetPort(), q.GetTls())
 		if s.tls != nil && !q.GetTls() && s.hasPort(q.GetPort()) {
 			return &fleetv1.NodeResult{
-				Id: q.GetId(), Listener: config.ShownListener(s.name), Status: http.StatusBadRequest, Revision: n.Applied().GetRevision(),
+				Id: q.GetId(), Listener: model.ShownListener(s.name), Status: http.StatusBadRequest, Revision: n.Applied().GetRevision(),
 				Reason: "the proxy responds itself with 400: the listener on this port expects TLS, so the URL must begin with https://",
 			}
 		}
-		client, listener = s.port, config.ShownListener(s.name)
+		client, listener = s.port, model.ShownListener(s.name)
 	}
 	e := n.proxy.Explain(client, q.GetHead(), q.GetTls())
 	a := &fleetv1.NodeResult{
@@ -81,7 +81,7 @@ func (g *Generation) serviceFor(port uint32, secure bool) *service {
 			return s
 		}
 	}
-	if plain := g.service(config.PlainListenerName); plain != nil && !secure {
+	if plain := g.service(model.PlainListenerName); plain != nil && !secure {
 		return plain
 	}
 	return main
@@ -98,15 +98,15 @@ func (s *service) hasPort(port uint32) bool {
 func (n *Node) policiesOf(name string, part int) []string {
 	g := n.live.Load()
 	r, p := &resourcev1.Route{}, &resourcev1.Pool{}
-	if !g.decode(config.KindRoute, name, r) {
+	if !g.decode(model.KindRoute, name, r) {
 		return nil // an apply has removed it
 	}
 	pool := r.GetPool()
 	if parts := r.GetSplit(); len(parts) > 0 {
 		pool = parts[min(max(part-1, 0), len(parts)-1)].GetPool()
 	}
-	g.decode(config.KindPool, pool, p)
-	lines := config.PoliciesOf(r, p)
+	g.decode(model.KindPool, pool, p)
+	lines := model.PoliciesOf(r, p)
 	for i := range lines {
 		lines[i] = text(lines[i])
 	}

@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/downstream/certificates"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/route"
@@ -39,7 +39,7 @@ type Generation struct {
 	// certificates are in the order of the bundle, and byName is their index. Unchanged ones are shared with the previous generation.
 	certificates []*certificates.Certificate
 	byName       *certificates.Index
-	timeouts     config.ClientTimeouts
+	timeouts     model.ClientTimeouts
 	tracer       *tracer // nil: requests are not traced
 
 	// refs counts one pin of the node, held until the generation is replaced or discarded, and one for each request in progress.
@@ -52,9 +52,9 @@ type Generation struct {
 }
 
 // clientTimeouts returns the defaults for a nil generation.
-func (g *Generation) clientTimeouts() config.ClientTimeouts {
+func (g *Generation) clientTimeouts() model.ClientTimeouts {
 	if g == nil {
-		return config.ClientTimeoutsOf(nil)
+		return model.ClientTimeoutsOf(nil)
 	}
 	return g.timeouts
 }
@@ -155,7 +155,7 @@ func (g *Generation) releasePools() {
 }
 
 // section returns the resources of a kind. It is empty for a nil generation.
-func (g *Generation) section(kind config.Kind) bundle.Section {
+func (g *Generation) section(kind model.Kind) bundle.Section {
 	if g == nil {
 		return bundle.Section{}
 	}
@@ -163,7 +163,7 @@ func (g *Generation) section(kind config.Kind) bundle.Section {
 }
 
 // decode reads a resource. It returns false if there is no such resource or it is malformed.
-func (g *Generation) decode(kind config.Kind, name string, into proto.Message) bool {
+func (g *Generation) decode(kind model.Kind, name string, into proto.Message) bool {
 	section := g.section(kind)
 	at, ok := section.Find(name)
 	return ok && section.At(at).Decode(into) == nil
@@ -171,7 +171,7 @@ func (g *Generation) decode(kind config.Kind, name string, into proto.Message) b
 
 // route returns the route with a name, or nil.
 func (g *Generation) route(name string) *proxy.Route {
-	if at, ok := g.section(config.KindRoute).Find(name); ok {
+	if at, ok := g.section(model.KindRoute).Find(name); ok {
 		return g.routes[at]
 	}
 	return nil
@@ -179,7 +179,7 @@ func (g *Generation) route(name string) *proxy.Route {
 
 // pool returns the pool with a name, or nil.
 func (g *Generation) pool(name string) *pool {
-	if at, ok := g.section(config.KindPool).Find(name); ok {
+	if at, ok := g.section(model.KindPool).Find(name); ok {
 		return g.pools[at]
 	}
 	return nil
@@ -189,7 +189,7 @@ func (g *Generation) pool(name string) *pool {
 func (n *Node) forgetRoutes(g *Generation) {
 	n.mu.Lock() // an apply may be adding one of them again
 	defer n.mu.Unlock()
-	for name := range g.section(config.KindRoute).Without(n.live.Load().section(config.KindRoute)) {
+	for name := range g.section(model.KindRoute).Without(n.live.Load().section(model.KindRoute)) {
 		n.meter.Forget(name)
 	}
 }
@@ -197,7 +197,7 @@ func (n *Node) forgetRoutes(g *Generation) {
 // routeFor returns the route that matches the same requests at the same listener as the tunnel's route did, even if it has another name or
 // further listeners, or nil.
 func (g *Generation) routeFor(owner proxy.TunnelOwner) *proxy.Route {
-	client := g.service(cmp.Or(owner.Listener, config.ListenerName))
+	client := g.service(cmp.Or(owner.Listener, model.ListenerName))
 	if client == nil {
 		return nil
 	}

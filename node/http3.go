@@ -11,7 +11,7 @@ import (
 
 	"github.com/quic-go/quic-go"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	"github.com/pyserve/pyserve/node/downstream/http3conn"
 	"github.com/pyserve/pyserve/node/downstream/listener"
@@ -93,7 +93,7 @@ func (g *Generation) onPort(p *port) *service {
 }
 
 func http3Field(name string) string {
-	if name == config.ListenerName {
+	if name == model.ListenerName {
 		return fieldHTTP3
 	}
 	return fieldListeners
@@ -138,7 +138,7 @@ func (n *Node) startHTTP3(g *Generation) {
 			continue
 		}
 		n.http3 = append(n.http3, s.http3)
-		n.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", config.ShownListener(s.name), "quic_server_id", fmt.Sprintf("%x", n.serverID))
+		n.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", model.ShownListener(s.name), "quic_server_id", fmt.Sprintf("%x", n.serverID))
 	}
 	n.http3Failure.Store(failure)
 }

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -16,14 +16,14 @@ func TestPlainListenerRedirectsToHTTPS(t *testing.T) {
 	port := textBackend(t, "x")
 	b := nodetest.NewBuild().Serve(pair.ChainPEM, pair.KeyPEM).Route("/", port).Route("/named", port).Route("/wildcard", port).Route("/health", port)
 	b.Routes["/named"].Hosts, b.Routes["/wildcard"].Hosts = []string{"api.example.com"}, []string{"*.apps.example.com"}
-	b.Routes["/health"].Listeners = []string{config.ListenerName, config.PlainListenerName}
-	b.FurtherListeners = map[string]*resourcev1.Listener{config.PlainListenerName: {Host: "127.0.0.1", HttpsRedirect: true, HttpsPort: 443}}
+	b.Routes["/health"].Listeners = []string{model.ListenerName, model.PlainListenerName}
+	b.FurtherListeners = map[string]*resourcev1.Listener{model.PlainListenerName: {Host: "127.0.0.1", HttpsRedirect: true, HttpsPort: 443}}
 	b.Listener.TrustedProxies = []string{"127.0.0.1/32"}
 	n := newNode(t, Options{})
 	apply(t, n, 1, b)
 	check := func(request, want string) {
 		t.Helper()
-		response := nodetest.Exchange(t, addressOf(n, config.PlainListenerName), strings.ReplaceAll(request, "|", "\r\n")+"\r\nConnection: close\r\n\r\n")
+		response := nodetest.Exchange(t, addressOf(n, model.PlainListenerName), strings.ReplaceAll(request, "|", "\r\n")+"\r\nConnection: close\r\n\r\n")
 		status, _, _ := strings.Cut(strings.TrimPrefix(response, "HTTP/1.1 "), " ")
 		if _, location, ok := strings.Cut(response, "\r\nLocation: "); ok {
 			location, _, _ = strings.Cut(location, "\r\n")
@@ -64,7 +64,7 @@ func TestPlainListenerRedirectsToHTTPS(t *testing.T) {
 		}
 	}
 	// Only trusted proxies can claim that the client uses https. Without https_port, the port is that of the node.
-	b.Listener.TrustedProxies, b.FurtherListeners[config.PlainListenerName].HttpsPort = nil, 0
+	b.Listener.TrustedProxies, b.FurtherListeners[model.PlainListenerName].HttpsPort = nil, 0
 	apply(t, n, 2, b)
 	_, own, _ := strings.Cut(n.ListenAddress(), ":")
 	check("GET / HTTP/1.1|Host: shop.example.com|X-Forwarded-Proto: https", "308 https://shop.example.com:"+own+"/")

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -22,7 +22,7 @@ import (
 // addressOf returns the bound address of a listener, or "" if there is none.
 func addressOf(n *Node, listener string) string {
 	for _, l := range n.Listeners() {
-		if l.Name == config.ShownListener(listener) {
+		if l.Name == model.ShownListener(listener) {
 			return l.Listen
 		}
 	}
@@ -34,7 +34,7 @@ func TestRoutesOfEachListener(t *testing.T) {
 	b := nodetest.NewBuild().Listen("internal", false).Listen("second", true)
 	b.Route("/", textBackend(t, "all")).Route("/admin", textBackend(t, "admin")).Route("/both", textBackend(t, "both"))
 	b.Routes["/admin"].Listeners = []string{"internal"}
-	b.Routes["/both"].Listeners = []string{config.ListenerName, "internal"}
+	b.Routes["/both"].Listeners = []string{model.ListenerName, "internal"}
 	check := func(want map[string][3]string) {
 		t.Helper()
 		for listener, bodies := range want {
@@ -51,9 +51,9 @@ func TestRoutesOfEachListener(t *testing.T) {
 	}
 	apply(t, n, 1, b)
 	check(map[string][3]string{
-		config.ListenerName: {"all /x", "all /admin/x", "both /x"},
-		"internal":          {"404 Not Found", "admin /x", "both /x"},
-		"second":            {"all /x", "all /admin/x", "all /both/x"},
+		model.ListenerName: {"all /x", "all /admin/x", "both /x"},
+		"internal":         {"404 Not Found", "admin /x", "both /x"},
+		"second":           {"all /x", "all /admin/x", "all /both/x"},
 	})
 	// The next tables are made from the live ones.
 	for _, path := range []string{"/1", "/2", "/3", "/4", "/5", "/6", "/7", "/8"} {
@@ -63,16 +63,16 @@ func TestRoutesOfEachListener(t *testing.T) {
 	b.Routes["/admin"].Listeners = []string{"second"}
 	apply(t, n, 3, b)
 	check(map[string][3]string{
-		config.ListenerName: {"all /x", "all /admin/x", "both /x"},
-		"internal":          {"404 Not Found", "404 Not Found", "both /x"},
-		"second":            {"all /x", "admin /x", "all /both/x"},
+		model.ListenerName: {"all /x", "all /admin/x", "both /x"},
+		"internal":         {"404 Not Found", "404 Not Found", "both /x"},
+		"second":           {"all /x", "admin /x", "all /both/x"},
 	})
 	b.Routes["/admin"].Listeners, b.Routes["/both"].Listeners = nil, nil
 	apply(t, n, 4, b)
 	check(map[string][3]string{
-		config.ListenerName: {"all /x", "admin /x", "both /x"},
-		"internal":          {"404 Not Found", "404 Not Found", "404 Not Found"},
-		"second":            {"all /x", "admin /x", "both /x"},
+		model.ListenerName: {"all /x", "admin /x", "both /x"},
+		"internal":         {"404 Not Found", "404 Not Found", "404 Not Found"},
+		"second":           {"all /x", "admin /x", "both /x"},
 	})
 }
 
@@ -85,7 +85,7 @@ func TestListenersChangeUnderLoad(t *testing.T) {
 	var requests atomic.Int64
 	var clients sync.WaitGroup
 	done := make(chan struct{})
-	for _, listener := range []string{config.ListenerName, "stays"} {
+	for _, listener := range []string{model.ListenerName, "stays"} {
 		address := addressOf(n, listener)
 		clients.Go(func() {
 			c := nodetest.Dial(t, address)
@@ -144,11 +144,11 @@ func TestTunnelContinuesWhileItsListenerServesTheRoute(t *testing.T) {
 	b := nodetest.NewBuild().Listen("internal", false).Route("/ws", port)
 	apply(t, n, 1, b)
 	c := dialWebSocket(t, n, "/ws")
-	b.Routes["/ws"].Listeners = []string{config.ListenerName, "internal"}
+	b.Routes["/ws"].Listeners = []string{model.ListenerName, "internal"}
 	apply(t, n, 2, b)
 	wantEcho(t, c)
 	b.Routes["/renamed"], b.Routes["/ws"] = b.Routes["/ws"], &resourcev1.Route{Path: "/ws", Match: b.Routes["/ws"].Match, Pool: "/ws", Listeners: []string{"internal"}}
-	b.Routes["/renamed"].Listeners = []string{config.ListenerName}
+	b.Routes["/renamed"].Listeners = []string{model.ListenerName}
 	apply(t, n, 3, b)
 	wantEcho(t, c)
 	delete(b.Routes, "/renamed")

@@ -5,7 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
@@ -99,7 +99,7 @@ var metrics = []metric{
 		func(s *snapshot, add addSeries) {
 			if live := s.node.live.Load(); live != nil {
 				for _, l := range live.services {
-					add(float64(l.connections()), config.ShownListener(l.name))
+					add(float64(l.connections()), model.ShownListener(l.name))
 				}
 			}
 		}},

@@ -17,8 +17,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/certificates"
 	"github.com/pyserve/pyserve/node/downstream/challenge"
@@ -301,7 +301,7 @@ func (n *Node) serve(g *Generation) {
 		s.port.serving.Store(s)
 		if s.bound {
 			s.port.Start()
-			n.logger.Info("listening", "address", s.port.Address(), "listener", config.ShownListener(s.name))
+			n.logger.Info("listening", "address", s.port.Address(), "listener", model.ShownListener(s.name))
 		}
 	}
 	if old != nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
@@ -71,7 +72,7 @@ func TestExamplesOfTheReferenceAreServed(t *testing.T) {
 
 // toLoopback gives each backend its own loopback address without a server. Otherwise the node would look up the names of the examples
 // and probe other machines.
-func toLoopback(r *config.Resources) {
+func toLoopback(r *model.Resources) {
 	n := 0
 	for _, name := range slices.Sorted(maps.Keys(r.Pools)) {
 		for _, b := range r.Pools[name].GetBackends() {

@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/upstream"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -40,7 +40,7 @@ func (n *Node) Listeners() []*fleetv1.ListenerStatus {
 	}
 	all := make([]*fleetv1.ListenerStatus, 0, len(live.services))
 	for _, s := range live.services {
-		all = append(all, &fleetv1.ListenerStatus{Name: config.ShownListener(s.name), Listen: s.port.Address(), Tls: s.tls != nil})
+		all = append(all, &fleetv1.ListenerStatus{Name: model.ShownListener(s.name), Listen: s.port.Address(), Tls: s.tls != nil})
 	}
 	return all
 }

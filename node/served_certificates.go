@@ -8,21 +8,21 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
-// Certificates returns the certificates that the node serves, with [config.CertificateFromFile] or [config.CertificateFromACME].
+// Certificates returns the certificates that the node serves, with [model.CertificateFromFile] or [model.CertificateFromACME].
 func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 	return func(yield func(*x509.Certificate, string) bool) {
 		if live := n.live.Load(); live != nil {
 			for _, c := range live.certificates {
-				if !yield(c.Leaf(), config.CertificateFromFile) {
+				if !yield(c.Leaf(), model.CertificateFromFile) {
 					return
 				}
 			}
 		}
 		for _, c := range n.certificates.Issued() {
-			if !yield(c.Leaf(), config.CertificateFromACME) {
+			if !yield(c.Leaf(), model.CertificateFromACME) {
 				return
 			}
 		}
@@ -37,7 +37,7 @@ func certificateExpiries(s *snapshot, add addSeries) {
 	type series struct{ name, source string }
 	ends := make(map[series]int64)
 	for leaf, source := range s.node.Certificates() {
-		names := config.CertificateNames(leaf)
+		names := model.CertificateNames(leaf)
 		if len(names) == 0 && len(leaf.IPAddresses) > 0 {
 			names = []string{leaf.IPAddresses[0].String()}
 		}

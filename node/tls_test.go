@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -181,7 +181,7 @@ func TestCertificatesByName(t *testing.T) {
 	if r := refusals(t, err); r[0].Field != "ssl.certificates" || !strings.HasPrefix(r[0].Reason, "c.example: ") {
 		t.Errorf("%v", r)
 	}
-	if config.CertificateName != first.section(config.KindCertificate).At(1).Name {
+	if model.CertificateName != first.section(model.KindCertificate).At(1).Name {
 		t.Error("the order of certificates has changed")
 	}
 }

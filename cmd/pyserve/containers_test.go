@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"gopkg.in/yaml.v3"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
@@ -143,7 +143,7 @@ func checkPod(t *testing.T, m manifest) map[string]bool {
 	}
 	c := pod.Containers[0]
 	cmd := parseCommand(t, c.Args)
-	timeouts := config.ClientTimeoutsOf(nil)
+	timeouts := model.ClientTimeoutsOf(nil)
 	got, need := time.Duration(pod.GracePeriod)*time.Second, timeouts.ShutdownDelay+timeouts.Drain
 	if cmd.Name() == "node" && got <= need {
 		t.Errorf("%s: grace period = %v, want more than %v", m.Metadata.Name, got, need)

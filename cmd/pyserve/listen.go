@@ -5,7 +5,7 @@ import (
 	"net"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // parseListen parses --listen, a comma-separated list of HOST:PORT for the main listener and NAME=HOST:PORT
@@ -18,7 +18,7 @@ func parseListen(flag string) (main string, further map[string]string, err error
 	for item := range strings.SplitSeq(flag, ",") {
 		name, address, named := strings.Cut(strings.TrimSpace(item), "=")
 		if !named {
-			name, address = config.MainListener, name
+			name, address = model.MainListener, name
 		}
 		if _, _, err := net.SplitHostPort(address); err != nil || name == "" {
 			return "", nil,
@@ -30,7 +30,7 @@ func parseListen(flag string) (main string, further map[string]string, err error
 		}
 		further[name] = address
 	}
-	main = further[config.MainListener]
-	delete(further, config.MainListener)
+	main = further[model.MainListener]
+	delete(further, model.MainListener)
 	return main, further, nil
 }

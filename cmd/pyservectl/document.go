@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/docfile"
+	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -60,7 +61,7 @@ func (d *document) file(name string) ([]byte, error) {
 }
 
 // check parses the config offline and reads the files it references.
-func (d *document) check(tolerate ...config.Tolerance) (*config.Resources, []report.Problem) {
+func (d *document) check(tolerate ...config.Tolerance) (*model.Resources, []report.Problem) {
 	resources, found := config.Parse(d.data, d.file, tolerate...)
 	problems := make([]report.Problem, 0, len(found))
 	for _, p := range found {
@@ -145,7 +146,7 @@ func tolerance(allowEmpty bool) []config.Tolerance {
 	return nil
 }
 
-func summary(r *config.Resources) string {
+func summary(r *model.Resources) string {
 	backends := 0
 	for _, pool := range r.Pools {
 		backends += len(pool.GetBackends())

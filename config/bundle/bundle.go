@@ -24,7 +24,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -69,7 +69,7 @@ func ParseDigest(raw []byte) (Digest, error) {
 
 // Key identifies a resource in a bundle.
 type Key struct {
-	Kind config.Kind
+	Kind model.Kind
 	Name string
 }
 
@@ -187,53 +187,53 @@ func (b *Bundle) Len() int { return len(b.resources) }
 func (b *Bundle) All() iter.Seq[Resource] { return slices.Values(b.resources) }
 
 // Encode creates the bundle of typed resources.
-func Encode(r *config.Resources) (*Bundle, error) {
+func Encode(r *model.Resources) (*Bundle, error) {
 	out := make([]Resource, 0, 1+len(r.FurtherListeners)+len(r.Certificates)+len(r.Files)+len(r.Routes)+len(r.Pools))
 	var problems []error
 	options := make(map[string]bool)
-	add := func(kind config.Kind, name string, m proto.Message) {
+	add := func(kind model.Kind, name string, m proto.Message) {
 		body, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 		if err != nil {
 			problems = append(problems, fmt.Errorf("encode %s %q: %w", kind, name, err))
 			return
 		}
 		out = append(out, Resource{Key{kind, name}, body})
-		config.AddNewerOptions(options, kind, body)
+		model.AddNewerOptions(options, kind, body)
 	}
 	// In the order of the manifest: sorting only the names is faster than sorting the resources.
 	if r.ACME != nil {
-		add(config.KindACME, config.ACMEName, r.ACME)
+		add(model.KindACME, model.ACMEName, r.ACME)
 	}
 	for name, c := range byName(r.Certificates) {
-		add(config.KindCertificate, name, c)
+		add(model.KindCertificate, name, c)
 	}
 	if r.DNS != nil {
-		add(config.KindDNS, config.DNSName, r.DNS)
+		add(model.KindDNS, model.DNSName, r.DNS)
 	}
 	for name, text := range byName(r.Files) {
-		out = append(out, Resource{Key{config.KindFile, name}, text})
+		out = append(out, Resource{Key{model.KindFile, name}, text})
 	}
 	for name, l := range byName(r.Listeners()) {
-		add(config.KindListener, name, l)
+		add(model.KindListener, name, l)
 	}
 	beforePools := len(out)
 	for name, pool := range byName(r.Pools) {
-		add(config.KindPool, name, pool)
+		add(model.KindPool, name, pool)
 	}
 	if r.Rollout != nil {
-		add(config.KindRollout, config.RolloutName, r.Rollout)
+		add(model.KindRollout, model.RolloutName, r.Rollout)
 	}
 	for name, route := range byName(r.Routes) {
-		add(config.KindRoute, name, route)
+		add(model.KindRoute, name, route)
 	}
 	for name, text := range byName(r.Texts) {
-		add(config.KindText, name, text)
+		add(model.KindText, name, text)
 	}
 	if err := errors.Join(problems...); err != nil {
 		return nil, err
 	}
 	for _, option := range slices.Backward(slices.Sorted(maps.Keys(options))) {
-		out = slices.Insert(out, beforePools, Resource{Key: Key{config.KindOption, option}})
+		out = slices.Insert(out, beforePools, Resource{Key: Key{model.KindOption, option}})
 	}
 	return newSorted(out)
 }
@@ -250,11 +250,11 @@ func byName[V any](m map[string]V) iter.Seq2[string, V] {
 }
 
 // Decode returns the typed resources. It fails if [Bundle.CheckSupported] does, or if there is no main listener.
-func (b *Bundle) Decode() (*config.Resources, error) {
+func (b *Bundle) Decode() (*model.Resources, error) {
 	if err := b.CheckSupported(); err != nil {
 		return nil, err
 	}
-	r := &config.Resources{
+	r := &model.Resources{
 		Certificates: map[string]*resourcev1.Certificate{},
 		Routes:       map[string]*resourcev1.Route{},
 		Pools:        map[string]*resourcev1.Pool{},
@@ -263,36 +263,36 @@ func (b *Bundle) Decode() (*config.Resources, error) {
 	for _, stored := range b.resources {
 		var m proto.Message
 		switch stored.Kind {
-		case config.KindOption:
+		case model.KindOption:
 			continue // Encode derives them
-		case config.KindFile:
+		case model.KindFile:
 			if r.Files == nil {
 				r.Files = make(map[string][]byte)
 			}
 			r.Files[stored.Name] = stored.Body
 			continue
-		case config.KindACME:
+		case model.KindACME:
 			r.ACME = &resourcev1.Acme{}
 			m = r.ACME
-		case config.KindDNS:
+		case model.KindDNS:
 			r.DNS = &resourcev1.DnsRecords{}
 			m = r.DNS
-		case config.KindRollout:
+		case model.KindRollout:
 			r.Rollout = &resourcev1.Rollout{}
 			m = r.Rollout
-		case config.KindListener:
+		case model.KindListener:
 			l := &resourcev1.Listener{}
 			listeners[stored.Name], m = l, l
-		case config.KindCertificate:
+		case model.KindCertificate:
 			c := &resourcev1.Certificate{}
 			r.Certificates[stored.Name], m = c, c
-		case config.KindRoute:
+		case model.KindRoute:
 			route := &resourcev1.Route{}
 			r.Routes[stored.Name], m = route, route
-		case config.KindPool:
+		case model.KindPool:
 			pool := &resourcev1.Pool{}
 			r.Pools[stored.Name], m = pool, pool
-		case config.KindText:
+		case model.KindText:
 			text := &resourcev1.Text{}
 			if r.Texts == nil {
 				r.Texts = make(map[string]*resourcev1.Text)
@@ -303,20 +303,20 @@ func (b *Bundle) Decode() (*config.Resources, error) {
 			return nil, err
 		}
 	}
-	if r.Listener = listeners[config.ListenerName]; r.Listener == nil {
+	if r.Listener = listeners[model.ListenerName]; r.Listener == nil {
 		return nil, errors.New("the bundle holds no main listener")
 	}
-	if delete(listeners, config.ListenerName); len(listeners) > 0 {
+	if delete(listeners, model.ListenerName); len(listeners) > 0 {
 		r.FurtherListeners = listeners
 	}
 	return r, nil
 }
 
-// Decode decodes the resource into a message of its kind. It fails if [config.CheckKnown] does.
+// Decode decodes the resource into a message of its kind. It fails if [model.CheckKnown] does.
 func (r Resource) Decode(into proto.Message) error {
 	err := proto.Unmarshal(r.Body, into)
 	if err == nil {
-		err = config.CheckKnown(r.Kind, r.Body)
+		err = model.CheckKnown(r.Kind, r.Body)
 	}
 	if err != nil {
 		return fmt.Errorf("decode %s %q: %w", r.Kind, r.Name, err)

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -30,7 +30,7 @@ func save(d *Directory, release *fleetv1.Release, b *Bundle) error {
 
 func sample(t testing.TB, port uint32) *Bundle {
 	t.Helper()
-	b, err := Encode(&config.Resources{
+	b, err := Encode(&model.Resources{
 		Listener: &resourcev1.Listener{Host: "0.0.0.0", Port: port},
 		Routes: map[string]*resourcev1.Route{
 			"/api": {Path: "/api", Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, Pool: "/api"},
@@ -59,13 +59,13 @@ func TestDeltaAgainstAnotherBaseIsRefused(t *testing.T) {
 
 func TestDeltaHoldsOnlyWhatDiffers(t *testing.T) {
 	d := Between(sample(t, 1), sample(t, 2))
-	if len(d.Removed) != 0 || len(d.Upserted) != 1 || d.Upserted[0].Kind != config.KindListener {
+	if len(d.Removed) != 0 || len(d.Upserted) != 1 || d.Upserted[0].Kind != model.KindListener {
 		t.Fatalf("got %d removed and %v", len(d.Removed), d.Upserted)
 	}
 }
 
 func TestTwoResourcesWithOneKeyAreRefused(t *testing.T) {
-	_, err := New([]Resource{{Key{config.KindRoute, "/"}, []byte("a")}, {Key{config.KindRoute, "/"}, []byte("b")}})
+	_, err := New([]Resource{{Key{model.KindRoute, "/"}, []byte("a")}, {Key{model.KindRoute, "/"}, []byte("b")}})
 	if err == nil {
 		t.Fatal("want an error")
 	}
@@ -285,7 +285,7 @@ func FuzzFields(f *testing.F) {
 }
 
 func BenchmarkEncode100kRoutes(b *testing.B) {
-	r := &config.Resources{Listener: &resourcev1.Listener{}, Routes: map[string]*resourcev1.Route{}, Pools: map[string]*resourcev1.Pool{}}
+	r := &model.Resources{Listener: &resourcev1.Listener{}, Routes: map[string]*resourcev1.Route{}, Pools: map[string]*resourcev1.Pool{}}
 	for i := range 100_000 {
 		name := fmt.Sprintf("/route/%d", i)
 		r.Routes[name] = &resourcev1.Route{Path: name, Pool: name}

@@ -5,11 +5,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-func route(name, body string) Resource { return Resource{Key{config.KindRoute, name}, []byte(body)} }
+func route(name, body string) Resource { return Resource{Key{model.KindRoute, name}, []byte(body)} }
 
 // Apply must handle deltas that only a defect or an attacker would send.
 func TestInvalidDeltaIsRefused(t *testing.T) {
@@ -20,7 +20,7 @@ func TestInvalidDeltaIsRefused(t *testing.T) {
 	removed := func(names ...string) Delta {
 		d := Delta{Base: base.Digest()}
 		for _, name := range names {
-			d.Removed = append(d.Removed, Key{config.KindRoute, name})
+			d.Removed = append(d.Removed, Key{model.KindRoute, name})
 		}
 		return d
 	}
@@ -44,15 +44,15 @@ func TestInvalidDeltaIsRefused(t *testing.T) {
 // The limits apply to the resulting bundle, not only to the delta.
 func TestLimitsApplyToTheResultOfADelta(t *testing.T) {
 	const half = MaxBytes/2 + 1
-	base, err := New([]Resource{{Key{config.KindPool, "a"}, make([]byte, half)}})
+	base, err := New([]Resource{{Key{model.KindPool, "a"}, make([]byte, half)}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := Delta{Base: base.Digest(), Upserted: []Resource{{Key{config.KindPool, "b"}, make([]byte, half)}}}
+	d := Delta{Base: base.Digest(), Upserted: []Resource{{Key{model.KindPool, "b"}, make([]byte, half)}}}
 	if _, err := d.Apply(base); err == nil || !strings.Contains(err.Error(), "at most 256 MiB") {
 		t.Errorf("two halves that are too large together: %v", err)
 	}
-	d.Removed = []Key{{config.KindPool, "a"}}
+	d.Removed = []Key{{model.KindPool, "a"}}
 	if b, err := d.Apply(base); err != nil || b.Len() != 1 {
 		t.Errorf("one of them in the other's place: %v", err)
 	}
@@ -67,7 +67,7 @@ func large(b *testing.B, routes int, change string) *Bundle {
 		if i == routes/2 {
 			body += change
 		}
-		resources = append(resources, route(name, body), Resource{Key{config.KindPool, name}, []byte(body)})
+		resources = append(resources, route(name, body), Resource{Key{model.KindPool, name}, []byte(body)})
 	}
 	made, err := New(resources)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/datafile"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -121,7 +121,7 @@ func Unmarshal(data []byte) (*fleetv1.Release, *Bundle, error) {
 		if r.err != nil {
 			break
 		}
-		key := Key{config.Kind(r.bytes(64)), string(r.bytes(MaxNameBytes))}
+		key := Key{model.Kind(r.bytes(64)), string(r.bytes(MaxNameBytes))}
 		resources = append(resources, Resource{key, bytes.Clone(r.bytes(MaxBytes))})
 	}
 	if err := r.end(); err != nil {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func encoded(t *testing.T, document string) *Bundle {
@@ -63,8 +64,8 @@ func TestUnknownOptionsAndFieldsAreRefused(t *testing.T) {
 	b := encoded(t, "server: {reverse_proxy: [{path: /, host: b}]}")
 	unknown := protowire.AppendVarint(protowire.AppendTag(nil, 999, protowire.VarintType), 1)
 	for want, b := range map[string]*Bundle{
-		"`later`": with(t, b, Resource{Key{config.KindOption, "later"}, nil}),
-		`route "/new": the resource has field 999 of Route`: with(t, b, Resource{Key{config.KindRoute, "/new"}, unknown}),
+		"`later`": with(t, b, Resource{Key{model.KindOption, "later"}, nil}),
+		`route "/new": the resource has field 999 of Route`: with(t, b, Resource{Key{model.KindRoute, "/new"}, unknown}),
 	} {
 		if _, err := b.Decode(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)

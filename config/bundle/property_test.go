@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -20,7 +20,7 @@ import (
 func drawResources(t *rapid.T, label string) []Resource {
 	key := rapid.Custom(func(t *rapid.T) Key {
 		return Key{
-			rapid.SampledFrom([]config.Kind{config.KindRoute, config.KindPool, config.KindCertificate, "r", ""}).Draw(t, "kind"),
+			rapid.SampledFrom([]model.Kind{model.KindRoute, model.KindPool, model.KindCertificate, "r", ""}).Draw(t, "kind"),
 			rapid.StringMatching(`[a-cé]{0,2}`).Draw(t, "name"),
 		}
 	})
@@ -94,8 +94,8 @@ func TestApplyAllEqualsApplyingEachDelta(t *testing.T) {
 func TestFileSizeIsPredicted(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := made(t, []Resource{
-			{Key{config.KindPool, strings.Repeat("n", rapid.SampledFrom([]int{0, 127, 128, 16383, 16384}).Draw(t, "name"))}, nil},
-			{Key{config.KindRoute, ""}, make([]byte, rapid.SampledFrom([]int{0, 127, 128, 16383, 16384, 2097151, 2097152}).Draw(t, "body"))},
+			{Key{model.KindPool, strings.Repeat("n", rapid.SampledFrom([]int{0, 127, 128, 16383, 16384}).Draw(t, "name"))}, nil},
+			{Key{model.KindRoute, ""}, make([]byte, rapid.SampledFrom([]int{0, 127, 128, 16383, 16384, 2097151, 2097152}).Draw(t, "body"))},
 		})
 		data, err := Marshal(&fleetv1.Release{}, b)
 		if err != nil {
@@ -127,7 +127,7 @@ func TestShareBodiesKeepsTheContent(t *testing.T) {
 func TestSectionsContainTheResourcesOfAKind(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b, old := drawBundle(t, "bundle"), drawBundle(t, "old")
-		for _, kind := range []config.Kind{config.KindRoute, config.KindPool, config.KindCertificate, config.KindListener, "r", ""} {
+		for _, kind := range []model.Kind{model.KindRoute, model.KindPool, model.KindCertificate, model.KindListener, "r", ""} {
 			of := func(b *Bundle) []Resource {
 				return slices.DeleteFunc(slices.Clone(b.resources), func(r Resource) bool { return r.Kind != kind })
 			}
@@ -200,7 +200,7 @@ func TestBundlesWithTheSameDigestAreEqual(t *testing.T) {
 				continue
 			}
 			moved := slices.Clone(a.resources)
-			moved[i].Key = Key{kind + config.Kind(name[:1]), name[1:]}
+			moved[i].Key = Key{kind + model.Kind(name[:1]), name[1:]}
 			if other, err := New(moved); err == nil && other.Digest() == a.Digest() {
 				t.Fatalf("%q %q and %q %q have one digest", kind, name, moved[i].Kind, moved[i].Name)
 			}
@@ -236,7 +236,7 @@ func TestEveryFlippedBitIsRefused(t *testing.T) {
 		}
 		last := len(resources) - 1
 		with := func(r Resource) *Bundle { return made(t, append(slices.Clone(resources[:last]), r)) }
-		refused("kind", release, with(Resource{Key{config.Kind(flipped(t, "kind's bit", []byte("kind"))), "name"}, []byte("body")}))
+		refused("kind", release, with(Resource{Key{model.Kind(flipped(t, "kind's bit", []byte("kind"))), "name"}, []byte("body")}))
 		refused("name", release, with(Resource{Key{"kind", string(flipped(t, "name's bit", []byte("name")))}, []byte("body")}))
 		refused("body", release, with(Resource{Key{"kind", "name"}, flipped(t, "body's bit", []byte("body"))}))
 		refused("bundle, cut", release, made(t, resources[:last]))

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // Section contains the resources of one kind, ordered by name. The zero value is empty.
@@ -16,11 +16,11 @@ type Section struct {
 }
 
 // Section returns the resources of a kind.
-func (b *Bundle) Section(kind config.Kind) Section {
-	begin, _ := slices.BinarySearchFunc(b.resources, kind, func(r Resource, kind config.Kind) int {
+func (b *Bundle) Section(kind model.Kind) Section {
+	begin, _ := slices.BinarySearchFunc(b.resources, kind, func(r Resource, kind model.Kind) int {
 		return strings.Compare(string(r.Kind), string(kind))
 	})
-	length, _ := slices.BinarySearchFunc(b.resources[begin:], kind, func(r Resource, kind config.Kind) int {
+	length, _ := slices.BinarySearchFunc(b.resources[begin:], kind, func(r Resource, kind model.Kind) int {
 		if r.Kind == kind {
 			return -1
 		}
@@ -85,7 +85,7 @@ func (s Section) Without(other Section) iter.Seq[string] {
 // one are left out.
 func (b *Bundle) MissingOptions(known []string) []string {
 	var missing []string
-	needed := b.Section(config.KindOption)
+	needed := b.Section(model.KindOption)
 	for i := range needed.Len() {
 		option := needed.At(i).Name
 		inside := func(outer string) bool {
@@ -99,16 +99,16 @@ func (b *Bundle) MissingOptions(known []string) []string {
 }
 
 // CheckSupported fails if the bundle contains a resource that this version does not support, or with
-// [config.ErrNewerVersion] if it needs something that only a newer version has. A node must not serve only a part of a bundle.
+// [model.ErrNewerVersion] if it needs something that only a newer version has. A node must not serve only a part of a bundle.
 func (b *Bundle) CheckSupported() error {
-	if missing := b.MissingOptions(config.NewerOptions()); missing != nil {
-		return fmt.Errorf("the bundle needs `%s`, %w", strings.Join(missing, "`, `"), config.ErrNewerVersion)
+	if missing := b.MissingOptions(model.NewerOptions()); missing != nil {
+		return fmt.Errorf("the bundle needs `%s`, %w", strings.Join(missing, "`, `"), model.ErrNewerVersion)
 	}
 	for i := range b.resources {
 		switch r := &b.resources[i]; r.Kind {
-		case config.KindRoute, config.KindPool, config.KindCertificate, config.KindListener, config.KindDNS, config.KindRollout, config.KindACME, config.KindFile, config.KindText, config.KindOption:
+		case model.KindRoute, model.KindPool, model.KindCertificate, model.KindListener, model.KindDNS, model.KindRollout, model.KindACME, model.KindFile, model.KindText, model.KindOption:
 		default:
-			return fmt.Errorf("the bundle holds a resource of kind %.64q, %w", r.Kind, config.ErrNewerVersion)
+			return fmt.Errorf("the bundle holds a resource of kind %.64q, %w", r.Kind, model.ErrNewerVersion)
 		}
 	}
 	return nil

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access/keyring"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -71,7 +71,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 }
 
 // activated makes the nodes commit a revision that was stored.
-func (a *Activator) activated(ctx context.Context, target *fleet.Target, resources *config.Resources) {
+func (a *Activator) activated(ctx context.Context, target *fleet.Target, resources *model.Resources) {
 	a.fleet.SetTarget(target)
 	a.revisions.cacheActive(resources, target)
 	a.revisions.secrets.removeUnused(context.WithoutCancel(ctx))

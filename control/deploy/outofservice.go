@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -228,7 +228,7 @@ func hasRoute(revision *store.Snapshot, name string) bool {
 	if revision == nil {
 		return false
 	}
-	_, ok := revision.Bundle.Section(config.KindRoute).Find(name)
+	_, ok := revision.Bundle.Section(model.KindRoute).Find(name)
 	return ok
 }
 

@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
@@ -40,7 +42,7 @@ func (r *Revisions) Secret(sum []byte) []byte { return r.secrets.get(sum) }
 // decodedRevision is a revision with its decoded resources.
 type decodedRevision struct {
 	revision  *store.Snapshot
-	resources *config.Resources
+	resources *model.Resources
 }
 
 // List returns the revisions, newest first, at most limit; 0: all.
@@ -96,9 +98,9 @@ func (r *Revisions) activeNumber() uint64 {
 
 // Resources decodes a revision; nil has no resources. The active revision is decoded once: that takes most of a second
 // for 100,000 routes, and a dashboard needs it every two seconds.
-func (r *Revisions) Resources(revision *store.Snapshot) (*config.Resources, error) {
+func (r *Revisions) Resources(revision *store.Snapshot) (*model.Resources, error) {
 	if revision == nil {
-		return &config.Resources{}, nil
+		return &model.Resources{}, nil
 	}
 	if known := r.decoded.Load(); known != nil && known.revision == revision {
 		return known.resources, nil
@@ -140,7 +142,7 @@ func (r *Revisions) RestrictionNote() string {
 }
 
 // cacheActive keeps the resources from which the target was built, if it is still the active revision.
-func (r *Revisions) cacheActive(resources *config.Resources, t *fleet.Target) {
+func (r *Revisions) cacheActive(resources *model.Resources, t *fleet.Target) {
 	if active := r.store.Active(); active != nil && active.Number == t.Release.GetRevision() && active.Bundle.Digest() == t.Bundle.Digest() {
 		r.decoded.Store(&decodedRevision{active, resources})
 	}
@@ -200,10 +202,10 @@ func (r *Revisions) Compare(from, to uint64) ([]*operatorv1.Change, error) {
 	return r.changes(old, resources)
 }
 
-var changeActions = map[config.Action]operatorv1.ChangeAction{
-	config.Created: operatorv1.ChangeAction_CHANGE_ACTION_CREATED,
-	config.Changed: operatorv1.ChangeAction_CHANGE_ACTION_CHANGED,
-	config.Removed: operatorv1.ChangeAction_CHANGE_ACTION_REMOVED,
+var changeActions = map[diff.Action]operatorv1.ChangeAction{
+	diff.Created: operatorv1.ChangeAction_CHANGE_ACTION_CREATED,
+	diff.Changed: operatorv1.ChangeAction_CHANGE_ACTION_CHANGED,
+	diff.Removed: operatorv1.ChangeAction_CHANGE_ACTION_REMOVED,
 }
 
 // activeHasNewerOptions reports whether the active revision needs options that 0.1.0 does not have.
@@ -213,7 +215,7 @@ func (r *Revisions) activeHasNewerOptions() bool {
 }
 
 // addsSecrets reports whether next takes texts from files that the active document shows. Both have the same digest.
-func (r *Revisions) addsSecrets(next *config.Resources) bool {
+func (r *Revisions) addsSecrets(next *model.Resources) bool {
 	if len(next.Secrets) == 0 {
 		return false
 	}
@@ -243,7 +245,7 @@ func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	}
 }
 
-func (r *Revisions) secretsOf(number uint64) (config.Secrets, error) {
+func (r *Revisions) secretsOf(number uint64) (model.Secrets, error) {
 	revision := r.store.Active()
 	if number == 0 {
 		return nil, nil
@@ -262,13 +264,13 @@ func (r *Revisions) secretsOf(number uint64) (config.Secrets, error) {
 }
 
 // changes returns the differences between a revision and new resources.
-func (r *Revisions) changes(old *store.Snapshot, next *config.Resources) ([]*operatorv1.Change, error) {
+func (r *Revisions) changes(old *store.Snapshot, next *model.Resources) ([]*operatorv1.Change, error) {
 	current, err := r.Resources(old)
 	if err != nil {
 		return nil, err
 	}
 	var out []*operatorv1.Change
-	for _, change := range config.Diff(current, next) {
+	for _, change := range diff.Resources(current, next) {
 		out = append(out, &operatorv1.Change{
 			Action: changeActions[change.Action], Kind: string(change.Kind), Name: change.Name, Details: change.Details,
 		})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/deploy/rollout"
@@ -98,7 +99,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 // emitChanges emits an event for each difference to the active revision, and returns how many there are.
 func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) (count int, err error) {
 	changes, err := r.revisions.changes(r.store.Active(), next.resources)
-	if errors.Is(err, config.ErrNewerVersion) { // this control has been downgraded, and must be able to replace the revision
+	if errors.Is(err, model.ErrNewerVersion) { // this control has been downgraded, and must be able to replace the revision
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
 			Warning: true, Message: "the changes are not listed: " + err.Error(),
 		}}})
@@ -112,7 +113,7 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 }
 
 // endDryRun withdraws a target that was prepared for a dry run, after the replay of recent requests if that was asked for.
-func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *config.Resources, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *model.Resources, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	if o.GetReplay() {
 		result := r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))
 		if current, err := r.revisions.Resources(r.store.Active()); err == nil { // emitChanges has reported the error

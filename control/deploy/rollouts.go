@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -55,7 +56,7 @@ func (r *Rollouts) Progress() *operatorv1.ApplyProgress { return r.progress.get(
 
 // nextRevision is the content of the next revision.
 type nextRevision struct {
-	resources       *config.Resources
+	resources       *model.Resources
 	bundle          *bundle.Bundle
 	document        []byte
 	author, message string

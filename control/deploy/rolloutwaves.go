@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
@@ -28,20 +28,20 @@ func (r *Rollouts) wavesFor(ctx context.Context, next nextRevision, o *operatorv
 		return nil, nil
 	}
 	current, err := r.revisions.Resources(active)
-	if err != nil && !errors.Is(err, config.ErrNewerVersion) {
+	if err != nil && !errors.Is(err, model.ErrNewerVersion) {
 		return nil, err
 	}
-	settings := config.DefaultRollout()
+	settings := model.DefaultRollout()
 	known := []*resourcev1.Rollout{next.resources.Rollout}
 	if current != nil {
 		known = append(known, current.Rollout)
 	}
 	for _, found := range known {
-		if found != nil && (found.GetStrategy() == config.RolloutWaves || settings.GetStrategy() != config.RolloutWaves) {
+		if found != nil && (found.GetStrategy() == model.RolloutWaves || settings.GetStrategy() != model.RolloutWaves) {
 			settings = found
 		}
 	}
-	if settings.GetStrategy() != config.RolloutWaves && o.GetStrategy() != operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_WAVES {
+	if settings.GetStrategy() != model.RolloutWaves && o.GetStrategy() != operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_WAVES {
 		return nil, nil
 	}
 	if err := r.presence.AwaitNodes(ctx); err != nil {

@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -26,13 +26,13 @@ type closedRoute struct {
 	successors  []string
 }
 
-func (o *OutOfService) closedRoutes(next *config.Resources) ([]closedRoute, error) {
+func (o *OutOfService) closedRoutes(next *model.Resources) ([]closedRoute, error) {
 	closed := o.InMaintenance()
 	if len(closed) == 0 {
 		return nil, nil
 	}
 	current, err := o.revisions.Resources(o.store.Active())
-	if errors.Is(err, config.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
+	if errors.Is(err, model.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
 		return nil, nil
 	}
 	if err != nil {
@@ -48,7 +48,7 @@ func (o *OutOfService) closedRoutes(next *config.Resources) ([]closedRoute, erro
 	var all []closedRoute
 	for _, m := range closed {
 		route, c := current.Routes[m.GetRoute()], closedRoute{maintenance: m}
-		if name := after[config.RouteKey(route)]; name != "" {
+		if name := after[model.RouteKey(route)]; name != "" {
 			c.successors = append(c.successors, name)
 		}
 		if added[m.GetRoute()] != nil {
@@ -66,10 +66,10 @@ func (o *OutOfService) closedRoutes(next *config.Resources) ([]closedRoute, erro
 	return all, nil
 }
 
-func routeNamesByKey(r *config.Resources) map[string]string {
+func routeNamesByKey(r *model.Resources) map[string]string {
 	names := make(map[string]string, len(r.Routes))
 	for name, route := range r.Routes {
-		names[config.RouteKey(route)] = name
+		names[model.RouteKey(route)] = name
 	}
 	return names
 }
@@ -86,7 +86,7 @@ func overlaps(a, b *resourcev1.Route) bool {
 
 // closeSuccessors closes the routes of next that replace closed ones, and waits for the nodes. It returns the names to
 // pass to ReleaseNames once next is active.
-func (o *OutOfService) closeSuccessors(ctx context.Context, next *config.Resources) (obsolete []string, err error) {
+func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resources) (obsolete []string, err error) {
 	closed, err := o.closedRoutes(next)
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *config.Resourc
 }
 
 // checkWaves refuses to roll out next in waves if the name of a closed route would denote another route on some nodes.
-func (o *OutOfService) checkWaves(next *config.Resources) error {
+func (o *OutOfService) checkWaves(next *model.Resources) error {
 	closed, err := o.closedRoutes(next)
 	for _, c := range closed {
 		name := c.maintenance.GetRoute()
@@ -194,7 +194,7 @@ func (o *OutOfService) removeCopies(ctx context.Context, route string) error {
 }
 
 // warnOfRemovedRoutes emits a warning for each closed route that next removes.
-func (o *OutOfService) warnOfRemovedRoutes(next *config.Resources, emit func(*operatorv1.ApplyEvent)) error {
+func (o *OutOfService) warnOfRemovedRoutes(next *model.Resources, emit func(*operatorv1.ApplyEvent)) error {
 	closed, err := o.closedRoutes(next)
 	for _, c := range closed {
 		if len(c.successors) == 0 {

@@ -11,8 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/store"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -85,7 +85,7 @@ func (c *controlSecrets) all() map[[sha256.Size]byte]*storev1.Secret {
 func refersTo(b *bundle.Bundle, sum [sha256.Size]byte) bool {
 	for r := range b.All() {
 		switch r.Kind {
-		case config.KindRoute, config.KindPool, config.KindListener, config.KindCertificate, config.KindFile, config.KindText, config.KindOption:
+		case model.KindRoute, model.KindPool, model.KindListener, model.KindCertificate, model.KindFile, model.KindText, model.KindOption:
 		default:
 			if bytes.Contains(r.Body, sum[:]) {
 				return true

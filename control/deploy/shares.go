@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -19,10 +19,10 @@ const (
 
 // shareChanges returns the routes of both configs whose requests next divides differently among backends, largest change
 // first, and the number of further such routes. Shares follow from the weights alone; health and drains are ignored.
-func shareChanges(current, next *config.Resources) (changes []*operatorv1.ShareChange, unlisted uint32) {
+func shareChanges(current, next *model.Resources) (changes []*operatorv1.ShareChange, unlisted uint32) {
 	previousNames := routeNamesByKey(current)
 	for name, route := range next.Routes {
-		previous := current.Routes[cmp.Or(previousNames[config.RouteKey(route)], name)]
+		previous := current.Routes[cmp.Or(previousNames[model.RouteKey(route)], name)]
 		if previous == nil {
 			continue
 		}
@@ -39,7 +39,7 @@ func shareChanges(current, next *config.Resources) (changes []*operatorv1.ShareC
 }
 
 // backendShares returns each backend's share of a route's requests, by address. It is empty if the route has no backends.
-func backendShares(r *config.Resources, route *resourcev1.Route) map[string]float64 {
+func backendShares(r *model.Resources, route *resourcev1.Route) map[string]float64 {
 	shares, total := map[string]float64{}, 0.0
 	for part, pool := range r.PoolsOf(route) {
 		partWeight, poolWeight := 1.0, 0.0
@@ -53,7 +53,7 @@ func backendShares(r *config.Resources, route *resourcev1.Route) map[string]floa
 			total += partWeight
 		}
 		for _, b := range pool.GetBackends() {
-			shares[config.BackendAddress(b)] += partWeight * float64(b.GetWeight()) / max(poolWeight, 1)
+			shares[model.BackendAddress(b)] += partWeight * float64(b.GetWeight()) / max(poolWeight, 1)
 		}
 	}
 	for address := range shares {

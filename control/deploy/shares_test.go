@@ -6,10 +6,11 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func TestShareChanges(t *testing.T) {
-	parse := func(routes string) *config.Resources {
+	parse := func(routes string) *model.Resources {
 		r, problems := config.Parse([]byte("server: {reverse_proxy: ["+routes+"]}"), nil)
 		if r == nil {
 			t.Fatalf("%s: %v", routes, problems)

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
@@ -49,7 +49,7 @@ func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
 		for part, pool := range r.PoolsOf(r.Routes[name]) {
 			for _, b := range pool.GetBackends() {
 				row := &operatorv1.BackendSummary{
-					Route: name, Part: uint32(part), Address: config.BackendAddress(b), Weight: b.GetWeight(), State: "unknown",
+					Route: name, Part: uint32(part), Address: model.BackendAddress(b), Weight: b.GetWeight(), State: "unknown",
 				}
 				summarize(row, verdicts[fleet.BackendKey{Route: name, Address: row.Address}])
 				out = append(out, row)

@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -144,11 +144,11 @@ func addMainListener(row *operatorv1.NodeStatus, active *store.Snapshot) {
 		return
 	}
 	listener := &resourcev1.Listener{}
-	listeners := active.Bundle.Section(config.KindListener)
-	if at, ok := listeners.Find(config.ListenerName); !ok || listeners.At(at).Decode(listener) != nil {
+	listeners := active.Bundle.Section(model.KindListener)
+	if at, ok := listeners.Find(model.ListenerName); !ok || listeners.At(at).Decode(listener) != nil {
 		return
 	}
-	row.Listeners = []*fleetv1.ListenerStatus{{Name: config.MainListener, Listen: row.GetListen(), Tls: config.HasTLS(listener)}}
+	row.Listeners = []*fleetv1.ListenerStatus{{Name: model.MainListener, Listen: row.GetListen(), Tls: model.HasTLS(listener)}}
 }
 
 func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1.NodeStatus {

@@ -11,8 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -108,7 +108,7 @@ func (v *version) content() (packed []byte, back bundle.Delta, err error) {
 	}
 	back.Removed = keysFrom(m.GetRemoved())
 	for i, r := range m.GetUpserted() {
-		back.Upserted = append(back.Upserted, bundle.Resource{Key: bundle.Key{Kind: config.Kind(r.GetKind()), Name: r.GetName()}, Body: m.GetBodies()[i]})
+		back.Upserted = append(back.Upserted, bundle.Resource{Key: bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}, Body: m.GetBodies()[i]})
 	}
 	return m.GetDocument(), back, nil
 }

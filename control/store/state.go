@@ -8,8 +8,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/keyring"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -271,7 +271,7 @@ func resolve(references []*storev1.ResourceReference, lookup func(sum) ([]byte, 
 		if !ok {
 			return nil, fmt.Errorf("the body of %s %.200q is missing", r.GetKind(), r.GetName())
 		}
-		out = append(out, bundle.Resource{Key: bundle.Key{Kind: config.Kind(r.GetKind()), Name: r.GetName()}, Body: data})
+		out = append(out, bundle.Resource{Key: bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}, Body: data})
 	}
 	return out, nil
 }
@@ -279,7 +279,7 @@ func resolve(references []*storev1.ResourceReference, lookup func(sum) ([]byte, 
 func keysFrom(keys []*fleetv1.ResourceKey) []bundle.Key {
 	out := make([]bundle.Key, 0, len(keys))
 	for _, k := range keys {
-		out = append(out, bundle.Key{Kind: config.Kind(k.GetKind()), Name: k.GetName()})
+		out = append(out, bundle.Key{Kind: model.Kind(k.GetKind()), Name: k.GetName()})
 	}
 	return out
 }

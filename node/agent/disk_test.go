@@ -11,8 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -304,7 +304,7 @@ func TestDamagedBundleIsReportedUntilItIsReplaced(t *testing.T) {
 
 func TestBundleOfANewerVersionIsSkipped(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
-	newer, err := bundle.New(append(slices.Collect(bundleOf(t, "/2").All()), bundle.Resource{Key: bundle.Key{Kind: config.KindOption, Name: "from-the-future"}}))
+	newer, err := bundle.New(append(slices.Collect(bundleOf(t, "/2").All()), bundle.Resource{Key: bundle.Key{Kind: model.KindOption, Name: "from-the-future"}}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,8 +13,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -57,8 +57,8 @@ func secureBundle(t *testing.T, authority *certtest.Authority) *bundle.Bundle {
 	if err != nil {
 		t.Fatal(err)
 	}
-	resources.Certificates[config.CertificateName] = &resourcev1.Certificate{ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM}
-	resources.Listener.Certificate = config.CertificateName
+	resources.Certificates[model.CertificateName] = &resourcev1.Certificate{ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM}
+	resources.Listener.Certificate = model.CertificateName
 	b, err := bundle.Encode(resources)
 	if err != nil {
 		t.Fatal(err)

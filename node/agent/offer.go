@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"syscall"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -22,11 +22,11 @@ type offer struct {
 func (o *offer) delta() bundle.Delta {
 	d := bundle.Delta{Removed: make([]bundle.Key, 0, o.removed), Upserted: make([]bundle.Resource, 0, o.changed)}
 	var pace bundle.Pace
-	var kind config.Kind
+	var kind model.Kind
 	keyOf := func(k, name string) bundle.Key {
 		pace.Step()
 		if k != string(kind) {
-			kind = config.Kind(k)
+			kind = model.Kind(k)
 		}
 		return bundle.Key{Kind: kind, Name: name} // resources of one kind share the string
 	}

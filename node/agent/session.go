@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -169,7 +169,7 @@ func (s *session) hello() error {
 	return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{
 		Name: s.agent.identity.Load().Name, BootId: s.agent.bootID, Version: s.agent.options.Version,
 		Applied: s.agent.applied(), Stored: stored,
-		Options:   config.NewerOptions(),
+		Options:   model.NewerOptions(),
 		Ephemeral: s.agent.options.Ephemeral, ReleaseKeys: s.agent.identity.Load().releaseKeysDigest(),
 		Copied: s.agent.copied,
 		Issued: s.agent.issued.version,

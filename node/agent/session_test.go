@@ -12,8 +12,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -360,7 +360,7 @@ func TestUnknownMessagesAreIgnored(t *testing.T) {
 func FuzzOffer(f *testing.F) {
 	f.Add([]byte{}, []byte{})
 	if head, err := proto.Marshal(&fleetv1.Offer{Nonce: 1, Release: &fleetv1.Release{Digest: make([]byte, 32)}, BaseDigest: make([]byte, 32)}); err == nil {
-		part, _ := proto.Marshal(&fleetv1.OfferPart{Nonce: 1, Last: true, Upserted: []*fleetv1.Resource{{Kind: string(config.KindRoute), Name: "/", Body: []byte{1}}}})
+		part, _ := proto.Marshal(&fleetv1.OfferPart{Nonce: 1, Last: true, Upserted: []*fleetv1.Resource{{Kind: string(model.KindRoute), Name: "/", Body: []byte{1}}}})
 		f.Add(head, part)
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public().(ed25519.PublicKey)

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/grpcweb"
@@ -64,7 +64,7 @@ func (x *Exchange) grpcTimeout() time.Duration {
 	return max(d, 1)
 }
 
-var defaultResponseHeader = config.TimeoutsOf(nil).ResponseHeader
+var defaultResponseHeader = model.TimeoutsOf(nil).ResponseHeader
 
 // responseHeaderTimeout returns the timeout for the response header; 0 means no limit. gRPC servers send their header with
 // the first message, so for a call the default gives way to the client's deadline or to a longer idle timeout.
@@ -181,7 +181,7 @@ func (x *Exchange) grpcStatus() int {
 		return -1
 	}
 	status, err := strconv.Atoi(string(fields.Value(i)))
-	if err != nil || status < 0 || status >= len(config.GRPCStatuses) {
+	if err != nil || status < 0 || status >= len(model.GRPCStatuses) {
 		return 2 // UNKNOWN, as for clients
 	}
 	return status

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
@@ -31,10 +31,10 @@ func (x *Exchange) logAccess(took time.Duration, grpcStatus int) {
 		x.result.entry.Backend = x.attempt.backend.Address()
 	}
 	if grpcStatus >= 0 {
-		x.result.entry.GRPCStatus = config.GRPCStatuses[grpcStatus]
+		x.result.entry.GRPCStatus = model.GRPCStatuses[grpcStatus]
 	}
 	if x.table != nil {
-		x.result.entry.Listener = config.ShownListener(x.table.Listener)
+		x.result.entry.Listener = model.ShownListener(x.table.Listener)
 	}
 	if x.trace != nil {
 		x.result.entry.TraceID = x.trace.TraceID()

@@ -3,7 +3,7 @@ package proxy
 import (
 	"cmp"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -57,7 +57,7 @@ func (x *Exchange) endTrace(f *Failure, grpcStatus int) {
 	r := &x.Request
 	s := tracing.RequestSpan{
 		Method: r.MethodName(), Scheme: x.client.Scheme, Host: http1.WithoutPort(x.client.Host), Path: x.target.path, UserAgent: r.Get(http1.UserAgent),
-		RequestID: x.client.RequestID, Version: x.downstream.Version(), Client: x.client.RealIP.String(), Listener: config.ShownListener(x.table.Listener),
+		RequestID: x.client.RequestID, Version: x.downstream.Version(), Client: x.client.RealIP.String(), Listener: model.ShownListener(x.table.Listener),
 		Status: x.result.status,
 	}
 	if s.Path == nil {
@@ -67,7 +67,7 @@ func (x *Exchange) endTrace(f *Failure, grpcStatus int) {
 		s.Rule, s.Route = x.route.path, x.route.name
 	}
 	if grpcStatus >= 0 {
-		s.GRPCStatus = config.GRPCStatuses[grpcStatus]
+		s.GRPCStatus = model.GRPCStatuses[grpcStatus]
 	}
 	if trace.InAttempt() {
 		x.endAttemptSpan(x.attempt.backend, f, s.GRPCStatus)

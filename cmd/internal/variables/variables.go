@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 // Prefix is the prefix of all PyServe environment variables.
@@ -27,7 +27,7 @@ func FindMisspelled(environment, settings []string) (found []Misspelled) {
 		if strings.HasPrefix(name, Prefix) && slices.Contains(settings, word) {
 			continue
 		}
-		if similar := config.Nearest(word, settings); similar != "" {
+		if similar := visible.Nearest(word, settings); similar != "" {
 			found = append(found, Misspelled{name, Prefix + similar})
 		}
 	}

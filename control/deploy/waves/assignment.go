@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -40,9 +40,9 @@ func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollo
 
 // policyOf converts the settings, which were checked with the document.
 func policyOf(m *resourcev1.Rollout) Policy {
-	w := Policy{MaxWait: m.GetMaxWait().AsDuration(), StopOnLowTraffic: m.GetOnLittleTraffic() == config.OnLittleTrafficStop}
+	w := Policy{MaxWait: m.GetMaxWait().AsDuration(), StopOnLowTraffic: m.GetOnLittleTraffic() == model.OnLittleTrafficStop}
 	for _, text := range m.GetWaves() {
-		if number, percent, ok := config.ParseWave(text); ok {
+		if number, percent, ok := model.ParseWave(text); ok {
 			w.Sizes = append(w.Sizes, Size{Number: number, Percent: percent})
 		}
 	}

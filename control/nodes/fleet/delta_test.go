@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy/rollout"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -89,8 +89,8 @@ func BenchmarkOneRouteOf10kTo1000Nodes(b *testing.B) {
 			if i == routes/2 {
 				body = fmt.Append(body, revision)
 			}
-			bodies = append(bodies, bundle.Resource{Key: bundle.Key{Kind: config.KindPool, Name: name}, Body: body},
-				bundle.Resource{Key: bundle.Key{Kind: config.KindRoute, Name: name}, Body: body})
+			bodies = append(bodies, bundle.Resource{Key: bundle.Key{Kind: model.KindPool, Name: name}, Body: body},
+				bundle.Resource{Key: bundle.Key{Kind: model.KindRoute, Name: name}, Body: body})
 		}
 		made, err := bundle.New(bodies)
 		if err != nil {

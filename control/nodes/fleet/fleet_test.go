@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy/rollout"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -91,7 +91,7 @@ func TestRefusedProposalIsNotOfferedAgain(t *testing.T) {
 // withOption adds a needed option to the resources of a target.
 func withOption(t *testing.T, target *Target, option string) *Target {
 	t.Helper()
-	resources := append(slices.Collect(target.Bundle.All()), bundle.Resource{Key: bundle.Key{Kind: config.KindOption, Name: option}})
+	resources := append(slices.Collect(target.Bundle.All()), bundle.Resource{Key: bundle.Key{Kind: model.KindOption, Name: option}})
 	b, err := bundle.New(resources)
 	if err != nil {
 		t.Fatal(err)

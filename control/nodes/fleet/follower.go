@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy/rollout"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
@@ -208,11 +208,11 @@ func (c *leaderClient) addPart(m *fleetv1.OfferPart) error {
 		return nil // part of a proposal that was replaced
 	}
 	for _, r := range m.GetRemoved() {
-		in.delta.Removed = append(in.delta.Removed, bundle.Key{Kind: config.Kind(r.GetKind()), Name: r.GetName()})
+		in.delta.Removed = append(in.delta.Removed, bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()})
 		in.size += len(r.GetName())
 	}
 	for _, r := range m.GetUpserted() {
-		key := bundle.Key{Kind: config.Kind(r.GetKind()), Name: r.GetName()}
+		key := bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}
 		in.delta.Upserted = append(in.delta.Upserted, bundle.Resource{Key: key, Body: r.GetBody()})
 		in.size += len(r.GetName()) + len(r.GetBody())
 	}

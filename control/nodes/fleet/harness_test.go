@@ -11,8 +11,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy/rollout"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/e2e/testenv"
@@ -28,7 +28,7 @@ func newTarget(t testing.TB, revision uint64, bodies map[string]string) *Target 
 	t.Helper()
 	var resources []bundle.Resource
 	for _, name := range slices.Sorted(maps.Keys(bodies)) {
-		resources = append(resources, bundle.Resource{Key: bundle.Key{Kind: config.KindRoute, Name: name}, Body: []byte(bodies[name])})
+		resources = append(resources, bundle.Resource{Key: bundle.Key{Kind: model.KindRoute, Name: name}, Body: []byte(bodies[name])})
 	}
 	b, err := bundle.New(resources)
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -19,7 +19,7 @@ func drawBundle(t *rapid.T, label string) *bundle.Bundle {
 	var resources []bundle.Resource
 	for _, name := range names {
 		body := make([]byte, sizes.Draw(t, "size"))
-		resources = append(resources, bundle.Resource{Key: bundle.Key{Kind: config.KindRoute, Name: name}, Body: body})
+		resources = append(resources, bundle.Resource{Key: bundle.Key{Kind: model.KindRoute, Name: name}, Body: body})
 	}
 	b, err := bundle.New(resources)
 	if err != nil {

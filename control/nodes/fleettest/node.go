@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -309,10 +309,10 @@ func (n *Node) commit(in *incoming) {
 // AppendPart adds the content of a part to a delta.
 func AppendPart(delta *bundle.Delta, m *fleetv1.OfferPart) {
 	for _, r := range m.GetRemoved() {
-		delta.Removed = append(delta.Removed, bundle.Key{Kind: config.Kind(r.GetKind()), Name: r.GetName()})
+		delta.Removed = append(delta.Removed, bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()})
 	}
 	for _, r := range m.GetUpserted() {
-		key := bundle.Key{Kind: config.Kind(r.GetKind()), Name: r.GetName()}
+		key := bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}
 		delta.Upserted = append(delta.Upserted, bundle.Resource{Key: key, Body: r.GetBody()})
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -15,14 +15,14 @@ var signing = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 // received returns what a node receives for a bundle that contains one route with this body.
 func received(t *testing.T, body string) (bundleKey, bundle.Delta, *fleetv1.Release) {
 	t.Helper()
-	delta := bundle.Delta{Upserted: []bundle.Resource{{Key: bundle.Key{Kind: config.KindRoute, Name: "/"}, Body: []byte(body)}}}
+	delta := bundle.Delta{Upserted: []bundle.Resource{{Key: bundle.Key{Kind: model.KindRoute, Name: "/"}, Body: []byte(body)}}}
 	b, err := delta.Apply(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	release := bundle.Sign(signing, 1, 1, b.Digest())
 	parts := newDigester()
-	parts.add(&fleetv1.OfferPart{Upserted: []*fleetv1.Resource{{Kind: string(config.KindRoute), Name: "/", Body: []byte(body)}}})
+	parts.add(&fleetv1.OfferPart{Upserted: []*fleetv1.Resource{{Kind: string(model.KindRoute), Name: "/", Body: []byte(body)}}})
 	return bundleKey{parts: parts.sum(), head: sumOf(release)}, delta, release
 }
 

@@ -20,8 +20,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -186,10 +186,10 @@ func (s *Service) ListRoutes(_ *operatorv1.ListRoutesRequest,
 }
 
 // resources returns the active resources, which may be empty.
-func (s *Service) resources() (*config.Resources, error) {
+func (s *Service) resources() (*model.Resources, error) {
 	_, b := s.options.Serving()
 	if b == nil {
-		return &config.Resources{}, nil
+		return &model.Resources{}, nil
 	}
 	r, err := b.Decode()
 	if err != nil {
@@ -229,7 +229,7 @@ func (s *Service) ListCertificates(_ *operatorv1.ListCertificatesRequest,
 	stream grpc.ServerStreamingServer[operatorv1.ListCertificatesResponse]) error {
 	var rows []*operatorv1.CertificateSummary
 	for leaf, source := range s.options.Node.Certificates() {
-		row := config.SummarizeCertificate(leaf, source, time.Now())
+		row := model.SummarizeCertificate(leaf, source, time.Now())
 		row.Nodes = []string{s.options.Name}
 		rows = append(rows, row)
 	}

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
@@ -253,7 +253,7 @@ func (f *fetch) readManifest(ctx context.Context, s *source) (*bundle.Manifest, 
 			if size += len(e.GetName()) + len(e.GetKind()) + len(sum); size > maxManifestBytes || len(entries) >= bundle.MaxResources {
 				return nil, errors.New("the manifest is too large")
 			}
-			entries = append(entries, bundle.Entry{Key: bundle.Key{Kind: config.Kind(e.GetKind()), Name: e.GetName()}, Sum: bundle.Sum(sum)})
+			entries = append(entries, bundle.Entry{Key: bundle.Key{Kind: model.Kind(e.GetKind()), Name: e.GetName()}, Sum: bundle.Sum(sum)})
 		}
 	}
 }

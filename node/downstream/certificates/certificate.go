@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // Certificate is a parsed certificate with its private key. It is safe for concurrent use, and generations share it.
@@ -28,7 +28,7 @@ func Parse(chain, key []byte) (*Certificate, error) {
 	if err != nil {
 		return nil, errors.New(strings.TrimPrefix(err.Error(), "tls: "))
 	}
-	c := &Certificate{pair: pair, names: config.CertificateNames(pair.Leaf)}
+	c := &Certificate{pair: pair, names: model.CertificateNames(pair.Leaf)}
 	hash := sha256.New()
 	for _, der := range pair.Certificate {
 		hash.Write(der) // DER contains its length

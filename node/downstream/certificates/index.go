@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // Index finds certificates by host name, in constant time. It is immutable. A nil Index is empty.
@@ -36,7 +36,7 @@ func NewIndex(certificates []*Certificate) *Index {
 }
 
 // compare puts the certificate that clients should get first. Every node has the same order.
-func compare(a, b *Certificate) int { return config.CompareCertificates(a.pair.Leaf, b.pair.Leaf) }
+func compare(a, b *Certificate) int { return model.CompareCertificates(a.pair.Leaf, b.pair.Leaf) }
 
 // find yields the certificates for a host name in lower case, best first: those with the name itself, then those with a wildcard.
 // A wildcard stands for one label (RFC 9525 section 6.3).

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -93,7 +93,7 @@ func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 		out = append(append(out, f.name...), ": "...)
 		at := len(out)
 		out = f.value.Append(out, v)
-		if last := len(f.value) - 1; last > 0 && f.value[last].variable == config.VariableQuery {
+		if last := len(f.value) - 1; last > 0 && f.value[last].variable == model.VariableQuery {
 			if _, present := v.Request.Query(); !present {
 				out = out[:at+len(bytes.TrimSuffix(out[at:], questionMark))]
 			}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -52,7 +52,7 @@ func newTarget(m *resourcev1.Rewrite, c *compiler) (*Target, error) {
 		}
 		p := parameter{name: f.GetName(), value: value}
 		for i := range value {
-			value[i].literal = config.EncodeParameter(value[i].literal)
+			value[i].literal = model.EncodeParameter(value[i].literal)
 			p.needsMatch = p.needsMatch || value[i].adjacent
 		}
 		t.set = append(t.set, p)
@@ -118,7 +118,7 @@ func (t *Target) AppendQuery(out, query []byte, v *Variables) []byte {
 			continue
 		}
 		separate()
-		out = append(append(out, config.EncodeParameter(p.name)...), '=')
+		out = append(append(out, model.EncodeParameter(p.name)...), '=')
 		out = p.value.appendParameter(out, v)
 	}
 	return out
@@ -144,14 +144,14 @@ func (t *Target) drops(name []byte, v *Variables) bool {
 func (t Template) appendParameter(out []byte, v *Variables) []byte {
 	for i := range t {
 		start := len(out)
-		if out = t[i:i+1].Append(out, v); t[i].variable == config.NoVariable {
+		if out = t[i:i+1].Append(out, v); t[i].variable == model.NoVariable {
 			continue
 		}
 		text := string(out[start:])
-		if t[i].variable == config.VariablePath || t[i].variable == config.VariableGroup {
-			out = append(out[:start], config.EncodeSeparators(text)...)
+		if t[i].variable == model.VariablePath || t[i].variable == model.VariableGroup {
+			out = append(out[:start], model.EncodeSeparators(text)...)
 		} else {
-			out = append(out[:start], config.EncodeParameter(text)...)
+			out = append(out[:start], model.EncodeParameter(text)...)
 		}
 	}
 	return out

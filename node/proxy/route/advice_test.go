@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // document returns a document with each route on a line of its own, the first on line 3.
@@ -19,10 +20,10 @@ func document(routes []string) []byte {
 }
 
 // tableOf returns a table that maps requests to the names of a document's routes.
-func tableOf(t interface{ Fatal(...any) }, resources *config.Resources) *Table[string] {
+func tableOf(t interface{ Fatal(...any) }, resources *model.Resources) *Table[string] {
 	var rules []Rule[string]
 	for name, r := range resources.Routes {
-		rules = append(rules, Rule[string]{Path: r.Path, Match: r.Match, Hosts: r.Hosts, Order: r.Order, Conditions: config.ConditionsOf(r), Value: name})
+		rules = append(rules, Rule[string]{Path: r.Path, Match: r.Match, Hosts: r.Hosts, Order: r.Order, Conditions: model.ConditionsOf(r), Value: name})
 	}
 	table, err := Compile(rules, nil)
 	if err != nil {

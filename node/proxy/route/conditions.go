@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -38,7 +38,7 @@ type condition struct {
 }
 
 // conditions compiles the conditions of a rule. It returns nil if there are none.
-func (c *expressions) conditions(from config.Conditions) (*conditions, *RuleError) {
+func (c *expressions) conditions(from model.Conditions) (*conditions, *RuleError) {
 	count := from.Count()
 	if count == 0 {
 		return nil, nil

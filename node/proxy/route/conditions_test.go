@@ -10,7 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -37,7 +37,7 @@ func (a fakeRequest) Lookup(name string, i int) int {
 var percentEncoded = regexp.MustCompile("%[0-9A-Fa-f]{2}")
 
 // matches is the reference implementation of conditions.
-func (a fakeRequest) matches(c config.Conditions) bool {
+func (a fakeRequest) matches(c model.Conditions) bool {
 	if len(c.Methods) > 0 && !slices.Contains(c.Methods, a.method) {
 		return false
 	}
@@ -104,17 +104,17 @@ func present(name string, is bool) *resourcev1.FieldMatch {
 }
 
 // with returns a rule with conditions.
-func with(r Rule[string], c config.Conditions) Rule[string] {
+func with(r Rule[string], c model.Conditions) Rule[string] {
 	r.Conditions = c
 	r.Value += " [" + c.String() + "]"
 	return r
 }
 
-func methods(names ...string) config.Conditions { return config.Conditions{Methods: names} }
+func methods(names ...string) model.Conditions { return model.Conditions{Methods: names} }
 
-func headers(all ...*resourcev1.FieldMatch) config.Conditions { return config.Conditions{Headers: all} }
+func headers(all ...*resourcev1.FieldMatch) model.Conditions { return model.Conditions{Headers: all} }
 
-func query(all ...*resourcev1.FieldMatch) config.Conditions { return config.Conditions{Query: all} }
+func query(all ...*resourcev1.FieldMatch) model.Conditions { return model.Conditions{Query: all} }
 
 func someMatch(values ...string) *rapid.Generator[*resourcev1.FieldMatch] {
 	return rapid.Custom(func(t *rapid.T) *resourcev1.FieldMatch {
@@ -129,7 +129,7 @@ func someMatch(values ...string) *rapid.Generator[*resourcev1.FieldMatch] {
 }
 
 // someConditions are none as often as not, and of few names and values, so that requests fit.
-var someConditions = rapid.Custom(func(t *rapid.T) (c config.Conditions) {
+var someConditions = rapid.Custom(func(t *rapid.T) (c model.Conditions) {
 	if rapid.Bool().Draw(t, "none") {
 		return c
 	}
@@ -167,7 +167,7 @@ func TestConditions(t *testing.T) {
 	root := rule(prefix, "/")
 	cookies := fakeRequest{fields: [][2]string{{"Cookie", "a=1"}, {"cookie", "b=2"}}}
 	for name, c := range map[string]struct {
-		match config.Conditions
+		match model.Conditions
 		of    fakeRequest
 		want  bool
 	}{
@@ -221,7 +221,7 @@ func TestConditionsSelectAmongRulesOfOnePath(t *testing.T) {
 	rules := []Rule[string]{
 		rule(prefix, "/"), with(rule(prefix, "/"), methods("POST")),
 		with(rule(prefix, "/a"), methods("GET", "POST")), with(rule(prefix, "/a"), methods("GET")),
-		with(rule(prefix, "/a"), config.Conditions{Methods: []string{"GET"}, Headers: []*resourcev1.FieldMatch{exactly("x-a", "1")}}),
+		with(rule(prefix, "/a"), model.Conditions{Methods: []string{"GET"}, Headers: []*resourcev1.FieldMatch{exactly("x-a", "1")}}),
 		with(rule(prefix, "/a/b"), methods("PUT")), with(rule(exact, "/a/b"), methods("DELETE")),
 		with(rule(prefix, "/a"), headers(exactly("x-a", "2"))), with(rule(prefix, "/a"), query(exactly("q", "1"))),
 		with(rule(prefix, "/a", "h"), methods("TRACE")),
@@ -263,7 +263,7 @@ func TestConditionsSelectAmongRulesOfOnePath(t *testing.T) {
 }
 
 func TestInvalidConditionsAreRejected(t *testing.T) {
-	for field, wrong := range map[string]config.Conditions{
+	for field, wrong := range map[string]model.Conditions{
 		"headers": headers(matching("x-a", "(")),
 		"query":   query(&resourcev1.FieldMatch{Name: "q"}),
 		"path":    methods("GET"), // twice
@@ -293,7 +293,7 @@ func TestTraceReportsFailedConditions(t *testing.T) {
 }
 
 func TestConditionsAllocateNothing(t *testing.T) {
-	c := config.Conditions{
+	c := model.Conditions{
 		Methods: []string{"GET"}, Headers: []*resourcev1.FieldMatch{exactly("x-a", "1"), matching("x-b", "^2")}, Query: []*resourcev1.FieldMatch{exactly("a b", "c d")},
 	}
 	table := compile(t, with(rule(prefix, "/a"), c), with(rule(prefix, "/a"), methods("PUT")), rule(prefix, "/"))
@@ -338,14 +338,14 @@ func (s *parsedRequest) Value(i int) []byte {
 func withConditions(n int) []Rule[string] {
 	rules := manyRules(n / 2)
 	for _, r := range rules[: n/2 : n/2] {
-		rules = append(rules, with(r, config.Conditions{Methods: []string{"GET", "HEAD"}, Headers: []*resourcev1.FieldMatch{exactly("x-version", "2")}}))
+		rules = append(rules, with(r, model.Conditions{Methods: []string{"GET", "HEAD"}, Headers: []*resourcev1.FieldMatch{exactly("x-version", "2")}}))
 	}
 	return rules
 }
 
 // browserRequest returns a request with a browser's headers. It either matches the conditions of withConditions or does not. There are
 // only these two, so that a benchmark measures the table and not the memory of many requests.
-func browserRequest(c config.Conditions) Request {
+func browserRequest(c model.Conditions) Request {
 	if c.Count() > 0 {
 		return fitting
 	}

@@ -6,13 +6,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // costlyRules returns a table with a thousand rules for one path whose conditions do not match, and one rule without conditions.
-func costlyRules(t testing.TB, of func(i int) config.Conditions) *Table[string] {
+func costlyRules(t testing.TB, of func(i int) model.Conditions) *Table[string] {
 	rules := []Rule[string]{rule(prefix, "/")}
 	for i := range 1000 {
 		rules = append(rules, with(rule(prefix, "/"), of(i)))
@@ -20,7 +20,7 @@ func costlyRules(t testing.TB, of func(i int) config.Conditions) *Table[string] 
 	return compile(t, rules...)
 }
 
-func bySession(i int) config.Conditions {
+func bySession(i int) model.Conditions {
 	return headers(matching("cookie", fmt.Sprintf("session=%d;", i)))
 }
 
@@ -34,7 +34,7 @@ func cookies(lines ...string) *parsedRequest {
 
 func TestLookupTimeIsBounded(t *testing.T) {
 	byCookie, whole := costlyRules(t, bySession), strings.Repeat("a", 8<<10)
-	byQuery := costlyRules(t, func(i int) config.Conditions { return query(present(fmt.Sprint("q", i), true)) })
+	byQuery := costlyRules(t, func(i int) model.Conditions { return query(present(fmt.Sprint("q", i), true)) })
 	expressions := make([]Rule[string], 1000)
 	for i := range expressions {
 		expressions[i] = rule(expr, fmt.Sprintf("/x%d$", i))
@@ -77,11 +77,11 @@ func TestHeaderLinesAreJoinedOnce(t *testing.T) {
 	testenv.SkipIfRace(t, "it allocates by itself")
 	request := cookies("a=1", "b=2", "c=3")
 	for name, c := range map[string]struct {
-		of   func(i int) config.Conditions
+		of   func(i int) model.Conditions
 		most float64
 	}{
 		"expressions":  {bySession, 4},
-		"exact values": {func(i int) config.Conditions { return headers(exactly("cookie", fmt.Sprintf("a=1; b=2; c=3%d", i))) }, 0},
+		"exact values": {func(i int) model.Conditions { return headers(exactly("cookie", fmt.Sprintf("a=1; b=2; c=3%d", i))) }, 0},
 	} {
 		table := costlyRules(t, c.of)
 		if n := testing.AllocsPerRun(10, func() { table.Lookup(nil, rootPath, request) }); n > c.most {
@@ -98,7 +98,7 @@ func TestExactValueOfSeveralHeaderLines(t *testing.T) {
 	} {
 		r := fakeRequest{fields: [][2]string{{"x-a", "a"}, {"x-a", "b"}, {"x-a", "c"}}}
 		_, ok, _ := compile(t, with(rule(prefix, "/"), headers(exactly("x-a", value)))).Lookup(nil, rootPath, r)
-		if ok != want || ok != r.matches(config.Conditions{Headers: []*resourcev1.FieldMatch{exactly("x-a", value)}}) {
+		if ok != want || ok != r.matches(model.Conditions{Headers: []*resourcev1.FieldMatch{exactly("x-a", value)}}) {
 			t.Errorf("%q: %t, want %t", value, ok, want)
 		}
 	}

@@ -7,9 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/config"
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"pgregory.net/rapid"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // referenceLookup applies the rules of precedence literally: it selects all matching rules and returns the one of the highest rank.
@@ -138,9 +139,9 @@ func FuzzLookup(f *testing.F) {
 	}
 	for _, base := range slices.Clone(rules) {
 		rules = append(rules,
-			with(base, config.Conditions{Methods: []string{"POST"}}),
-			with(base, config.Conditions{Headers: []*resourcev1.FieldMatch{exactly("x-a", "1"), matching("x-b", "^a|b$")}}),
-			with(base, config.Conditions{Query: []*resourcev1.FieldMatch{exactly("q", "a b"), present("r", true)}}))
+			with(base, model.Conditions{Methods: []string{"POST"}}),
+			with(base, model.Conditions{Headers: []*resourcev1.FieldMatch{exactly("x-a", "1"), matching("x-b", "^a|b$")}}),
+			with(base, model.Conditions{Query: []*resourcev1.FieldMatch{exactly("q", "a b"), present("r", true)}}))
 	}
 	table := compile(f, rules...)
 	f.Add("h", "/a/b/c", "GET", "1", "", "")

@@ -6,7 +6,7 @@ import (
 	"math"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -23,7 +23,7 @@ type Rule[T any] struct {
 	// on other rules.
 	Order uint32
 	// Conditions on the rest of the request, and the priority.
-	Conditions config.Conditions
+	Conditions model.Conditions
 	Value      T
 }
 

@@ -5,7 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 var (
@@ -105,7 +105,7 @@ func (s *Set) collectRoute(out chan<- prometheus.Metric, route string, t *totals
 	}
 	for status, n := range t.grpc {
 		if n > 0 {
-			out <- counter(grpcDesc, n, route, config.GRPCStatuses[status])
+			out <- counter(grpcDesc, n, route, model.GRPCStatuses[status])
 		}
 	}
 	for i, class := range s.classes {
@@ -124,7 +124,7 @@ type totals struct {
 	retries                   uint64
 	failures                  [maxClasses + 1]uint64
 	retriesDenied             uint64
-	grpc                      [len(config.GRPCStatuses)]uint64
+	grpc                      [len(model.GRPCStatuses)]uint64
 	exemplars                 *exemplars // nil: there are none
 }
 

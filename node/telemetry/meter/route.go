@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // codeClasses are the values of the label code_class. "none" stands for requests that were aborted without a response, and for a
@@ -43,8 +43,8 @@ type counters struct {
 
 // grpcCounters are the gRPC calls of a route by their status.
 type grpcCounters [maxShards]struct {
-	calls [len(config.GRPCStatuses)]atomic.Uint64
-	_     [192 - 8*len(config.GRPCStatuses)]byte
+	calls [len(model.GRPCStatuses)]atomic.Uint64
+	_     [192 - 8*len(model.GRPCStatuses)]byte
 }
 
 // shardCounters are the counters of a route on one shard. The size is a multiple of a cache line and a size class of the Go

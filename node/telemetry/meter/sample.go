@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // Counts are the counters of one route, or of all routes together. They never decrease.
@@ -16,7 +16,7 @@ type Counts struct {
 	NoResponse uint64
 	// Failures are the failed requests by class, see Options.Classes. GRPC are the gRPC calls by status.
 	Failures [maxClasses + 1]uint64
-	GRPC     [len(config.GRPCStatuses)]uint64
+	GRPC     [len(model.GRPCStatuses)]uint64
 	// Received and Sent are body bytes from and to clients.
 	Received, Sent uint64
 	// Buckets are the numbers of requests by duration, see Bounds. The last one holds longer requests.

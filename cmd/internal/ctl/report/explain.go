@@ -9,7 +9,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -86,7 +86,7 @@ func printExplain(f output.Format, out io.Writer, e explainOutput) error {
 		return nil
 	}
 	line := output.FieldPrinter(out)
-	if e.Listener != config.MainListener {
+	if e.Listener != model.MainListener {
 		line("listener", e.Listener)
 	}
 	line("route", e.Route)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/agent/handover"
@@ -258,7 +258,7 @@ func (p *Predecessor) ClientSockets() (inherited []node.ListenSocket, err error)
 			return nil, err
 		}
 		inherited = append(inherited, node.ListenSocket{
-			Socket: l, Listener: cmp.Or(s.Listener, config.ListenerName), Address: s.Address, Hold: p.serving,
+			Socket: l, Listener: cmp.Or(s.Listener, model.ListenerName), Address: s.Address, Hold: p.serving,
 		})
 	}
 	return inherited, nil
