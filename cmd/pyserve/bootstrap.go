@@ -45,9 +45,13 @@ func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.Join
 		if err != nil {
 			return nil, err
 		}
-		others := slices.DeleteFunc(o.joinAddresses(), func(address string) bool { return address == own || isOwnAddress(ctx, address, own) })
+		others := slices.DeleteFunc(o.joinAddresses(), func(address string) bool {
+			return address == own || isOwnAddress(ctx, address, own)
+		})
 		if len(others) == 0 {
-			return nil, errors.New("--join lists only this control node. To start all control nodes with the same command, list them all, set --bootstrap-expect to their number, and pass a pre-shared token (openssl rand -hex 32) in --control-token-file")
+			return nil, errors.New("--join lists only this control node. To start all control nodes with the same " +
+				"command, list them all, set --bootstrap-expect to their number, and pass a pre-shared token " +
+				"(openssl rand -hex 32) in --control-token-file")
 		}
 		var problems []error
 		for _, address := range others {
@@ -94,7 +98,8 @@ func (o controlOptions) joinToken() (string, error) {
 	case o.controlTokenFile != "":
 		return readSecret("control-token-file", o.controlTokenFile)
 	}
-	return "", errors.New("--join requires --token-file FILE with the control token; see the file control-token in any control node's --data-dir")
+	return "", errors.New("--join requires --token-file FILE with the control token; see the file control-token in " +
+		"any control node's --data-dir")
 }
 
 // presharedToken returns the pre-shared token of the given kind, or nil if there is none.
@@ -106,7 +111,8 @@ func (o controlOptions) presharedToken(kind identity.TokenKind) (*preshared.Toke
 	nodes, errNodes := readPreshared("join-token-file", o.joinTokenFile, preshared.Join)
 	controls, errControls := readPreshared(flag, file, preshared.Control)
 	if nodes != nil && controls != nil && nodes.SameSource(*controls) {
-		return nil, fmt.Errorf("--join-token-file and --%s contain the same token, so any node could become a control node and read all secrets; use two different tokens", flag)
+		return nil, fmt.Errorf("--join-token-file and --%s contain the same token, so any node could become a "+
+			"control node and read all secrets; use two different tokens", flag)
 	}
 	if kind == identity.TokenJoin {
 		return nodes, errNodes
@@ -150,7 +156,8 @@ func newDiscovery(o controlOptions, grpcListener, adminListener net.Listener, lo
 		return nil, err
 	}
 	if token == nil {
-		return nil, errors.New("--bootstrap-expect requires --control-token-file with a pre-shared token, the same on every control node; generate it with: openssl rand -hex 32")
+		return nil, errors.New("--bootstrap-expect requires --control-token-file with a pre-shared token, the same " +
+			"on every control node; generate it with: openssl rand -hex 32")
 	}
 	s := &discovery{addresses: o.joinAddresses(), token: *token}
 	instance := rand.Text()
@@ -165,7 +172,8 @@ func newDiscovery(o controlOptions, grpcListener, adminListener net.Listener, lo
 	s.serve(server, grpcListener, logger)
 	lent := lend(adminListener)
 	starting := func() (bool, string) { return false, strings.TrimSuffix("starting: "+s.find.Waiting(), ": ") }
-	health := admin.Start(lent, admin.Pages{Metrics: admin.MetricsHandler(admin.NewRegistry(), nil), Ready: starting, Pprof: o.pprof}, logger)
+	health := admin.Start(lent, admin.Pages{Metrics: admin.MetricsHandler(admin.NewRegistry(), nil),
+		Ready: starting, Pprof: o.pprof}, logger)
 	s.servers.Add(func(ctx context.Context) error { return errors.Join(health.Stop(ctx), lent.reclaim()) })
 	return s, nil
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/pyserve/pyserve/control"
 )
 
-// controlOptions are the flags of pyserve control.
 type controlOptions struct {
 	dataDir, name, listen, admin, gossip, raft, advertise, join, tokenFile string
 	joinTokenFile, controlTokenFile                                        string
@@ -177,7 +176,6 @@ type missingError struct{}
 func (missingError) Error() string        { return "does not exist" }
 func (missingError) Is(target error) bool { return target == fs.ErrNotExist }
 
-// readSecret reads a token file.
 func readSecret(flag, path string) (string, error) {
 	data, err := os.ReadFile(path)
 	switch {

@@ -28,15 +28,15 @@ func TestLoggerFlags(t *testing.T) {
 		logging.Options
 		want, problem string
 	}{
-		{logging.Options{"text", "info"}, "level=INFO msg=i", ""},
-		{logging.Options{"text", "WARN"}, "level=WARN msg=w", ""},
-		{logging.Options{"json", "debug"}, `"level":"DEBUG","msg":"d"`, ""},
-		{logging.Options{"JSON", "error"}, "", ""},
-		{logging.Options{"json", "warn"}, `"backend":"a\u009b\u202e"`, ""},
-		{logging.Options{"text", "warn"}, `backend="a\u009b\u202e"`, ""},
-		{logging.Options{"xml", "info"}, "", `--log-format must be text or json, not "xml"`},
-		{logging.Options{"text", "loud"}, "", `--log-level must be debug, info, warn or error, not "loud"`},
-		{logging.Options{"text", "info+1"}, "", "--log-level"},
+		{logging.Options{Format: "text", Level: "info"}, "level=INFO msg=i", ""},
+		{logging.Options{Format: "text", Level: "WARN"}, "level=WARN msg=w", ""},
+		{logging.Options{Format: "json", Level: "debug"}, `"level":"DEBUG","msg":"d"`, ""},
+		{logging.Options{Format: "JSON", Level: "error"}, "", ""},
+		{logging.Options{Format: "json", Level: "warn"}, `"backend":"a\u009b\u202e"`, ""},
+		{logging.Options{Format: "text", Level: "warn"}, `backend="a\u009b\u202e"`, ""},
+		{logging.Options{Format: "xml", Level: "info"}, "", `--log-format must be text or json, not "xml"`},
+		{logging.Options{Format: "text", Level: "loud"}, "", `--log-level must be debug, info, warn or error, not "loud"`},
+		{logging.Options{Format: "text", Level: "info+1"}, "", "--log-level"},
 	} {
 		var out bytes.Buffer
 		logger, err := tt.Logger(&out)

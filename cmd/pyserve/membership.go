@@ -209,7 +209,7 @@ func (m *membership) controls() (addresses []string) {
 	return addresses
 }
 
-// members returns all members, for operators who query this node.
+// members returns all members, for operator queries to this node.
 func (m *membership) members() []inspect.Member {
 	var out []inspect.Member
 	for _, member := range m.all() {

@@ -22,7 +22,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon/upgrade"
 )
 
-// nodeOptions are the flags of pyserve node.
 type nodeOptions struct {
 	controls                                                []string
 	tokenFile, name, dataDir, listen, admin, gossip, config string

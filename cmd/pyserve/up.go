@@ -27,7 +27,6 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// upOptions are the flags of pyserve up.
 type upOptions struct {
 	nodes, port     int
 	dataDir, config string

@@ -43,7 +43,8 @@ without it. After "pyservectl seal rotate", make a new copy and keep the old cop
 				if s.output.Structured() {
 					return s.output.Print(cmd.OutOrStdout(), map[string]any{"file": args[0], "bytes": size})
 				}
-				_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s, %d bytes; restoring it requires a control node's identity/seal.key\n", args[0], size)
+				_, err = fmt.Fprintf(cmd.OutOrStdout(),
+					"wrote %s, %d bytes; restoring it requires a control node's identity/seal.key\n", args[0], size)
 				return err
 			})
 		},
@@ -182,7 +183,6 @@ func (w *pausableTimer) stop() { w.timer.Stop() }
 // restart resets the timer to the full timeout.
 func (w *pausableTimer) restart() { w.timer.Reset(w.limit) }
 
-// restoreCall is one run of the restore command.
 type restoreCall struct {
 	*settings
 	timer *pausableTimer
@@ -211,7 +211,9 @@ func (r *restoreCall) restore(ctx context.Context, c operatorv1.AccessClient, pa
 	if sure, err := r.waitForConfirmation(); err != nil || !sure {
 		return errors.Join(err, stream.CloseSend(), errNotConfirmed)
 	}
-	confirmation := &operatorv1.RestoreRequest{Message: &operatorv1.RestoreRequest_Confirmation{Confirmation: &operatorv1.RestoreConfirmation{}}}
+	confirmation := &operatorv1.RestoreRequest{
+		Message: &operatorv1.RestoreRequest_Confirmation{Confirmation: &operatorv1.RestoreConfirmation{}},
+	}
 	if err := stream.Send(confirmation); err != nil && !errors.Is(err, io.EOF) {
 		return callError(ctx, err)
 	}
@@ -240,7 +242,9 @@ func (r *restoreCall) printResult(m *operatorv1.RestoreResult, warnings []string
 			"revision": m.GetRevision(), "digest": m.GetDigest(), "epoch": m.GetEpoch(), "warnings": warnings,
 		})
 	}
-	_, err := fmt.Fprintf(r.messages, "restored: revision %d (%s) is active, epoch %d; nodes are updating: see pyservectl status -w\n", m.GetRevision(), output.ShortDigest(m.GetDigest()), m.GetEpoch())
+	_, err := fmt.Fprintf(r.messages,
+		"restored: revision %d (%s) is active, epoch %d; nodes are updating: see pyservectl status -w\n",
+		m.GetRevision(), output.ShortDigest(m.GetDigest()), m.GetEpoch())
 	return err
 }
 
@@ -284,7 +288,8 @@ func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []b
 }
 
 func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
-	fmt.Fprintf(to, "the backup from %s contains %s\n", p.GetCreated().AsTime().Format(time.RFC3339), revisionText(p.GetRevision(), p.GetDigest()))
+	fmt.Fprintf(to, "the backup from %s contains %s\n", p.GetCreated().AsTime().Format(time.RFC3339),
+		revisionText(p.GetRevision(), p.GetDigest()))
 	fmt.Fprintf(to, "it replaces %s\n", revisionText(p.GetActiveRevision(), p.GetActiveDigest()))
 	if n := int(p.GetReturningCount()); n > 0 {
 		names := strings.Join(p.GetReturning(), ", ")
@@ -312,7 +317,10 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 // restoreWarnings never returns nil, which would be null in JSON.
 func restoreWarnings(p *operatorv1.RestorePlan) []string {
 	if p.GetMerge() == nil {
-		return []string{"the control node is older than 0.3.0: it registers revoked nodes again, and ignores the backup's contexts, revocations, tokens and audit log. Upgrade it before you restore"}
+		return []string{
+			"the control node is older than 0.3.0: it registers revoked nodes again, and ignores the backup's " +
+				"contexts, revocations, tokens and audit log. Upgrade it before you restore",
+		}
 	}
 	return append([]string{}, p.GetWarnings()...)
 }

@@ -22,15 +22,15 @@ func newConvertCommand(s *settings) *cobra.Command {
 	from := ""
 	cmd := &cobra.Command{
 		Use:   "convert FILE",
-		Short: "Write a configuration from one of nginx, Traefik, Caddy or HAProxy",
-		Long: `Write a configuration for the reverse-proxy part of an nginx configuration, a dynamic file of Traefik, a Compose file with
-Traefik's labels, a Caddyfile or an HAProxy configuration. It goes to standard output. Standard error lists each line that
-has no counterpart or a slightly different meaning. Comments in the configuration repeat these lines at the routes that they
-are about.
+		Short: "Convert an nginx, Traefik, Caddy or HAProxy config",
+		Long: `Convert the reverse proxy settings of an nginx config, a Traefik dynamic config, a Compose file with
+Traefik labels, a Caddyfile or an HAProxy config, and print the result to standard output.
 
-A route refuses all requests if its access rules cannot be converted.
+Lines that are unsupported or converted only approximately are listed on standard error, and as
+comments on the affected routes. A route whose access rules cannot be converted rejects all requests.
 
-Exit code 0 means that everything was converted, 1 that lines are listed, 2 that the file cannot be read.`,
+Exit code 0 means that everything was converted, 1 that some lines were listed, and 2 that the file
+could not be read.`,
 		Example: `  pyservectl convert /etc/nginx/nginx.conf > config.yaml
   docker compose config | pyservectl convert - > config.yaml
   pyservectl convert --from caddy sites.txt > config.yaml`,
@@ -45,7 +45,7 @@ Exit code 0 means that everything was converted, 1 that lines are listed, 2 that
 				fmt.Fprintln(errs, output.Printable(f.String()))
 			}
 			problems := checkConverted(result.Document)
-			report.PrintProblems(errs, "written configuration", problems)
+			report.PrintProblems(errs, "generated config", problems)
 			fmt.Fprintf(errs, "%s: %d of %s converted, %s\n", output.Printable(args[0]), result.Settings-result.Listed,
 				output.Count(result.Settings, "setting"), output.Count(result.Routes, "route"))
 			if s.output.Structured() {
@@ -60,11 +60,11 @@ Exit code 0 means that everything was converted, 1 that lines are listed, 2 that
 		},
 	}
 	cmd.Flags().StringVar(&from, "from", "",
-		"the `FORMAT` of the file: nginx, traefik, caddy or haproxy (default: recognized by the content)")
+		"input `FORMAT`: nginx, traefik, caddy or haproxy (default: detected from the content)")
 	return cmd
 }
 
-// convertFile converts a file, "-" from standard input.
+// convertFile converts a file, or standard input if name is "-".
 func convertFile(name, from string, stdin io.Reader) (*convert.Result, error) {
 	text, err := readForeign(name, stdin)
 	if err != nil {
@@ -82,10 +82,10 @@ func convertFile(name, from string, stdin io.Reader) (*convert.Result, error) {
 	if name == "-" {
 		name = "standard input"
 	}
-	return convert.Convert(format, convert.File{Name: name, Text: text}, includedBeside(folder))
+	return convert.Convert(format, convert.File{Name: name, Text: text}, includeResolver(folder))
 }
 
-// readForeign reads a file of another proxy, which may have been saved on Windows or an old Mac.
+// readForeign reads another proxy's config, normalizing its encoding and line endings.
 func readForeign(name string, stdin io.Reader) (string, error) {
 	data, _, err := docfile.Read(name, stdin)
 	if err != nil {
@@ -94,9 +94,9 @@ func readForeign(name string, stdin io.Reader) (string, error) {
 	return strings.TrimPrefix(string(yamltext.UnixLines(config.Text(data))), "\uFEFF"), nil
 }
 
-// includedBeside returns a function that reads the files of include directives. Absolute names below
-// /etc/nginx are also looked for next to the converted file, which may be a copy from another machine.
-func includedBeside(folder string) convert.Included {
+// includeResolver returns a resolver for include directives. Absolute paths under /etc/nginx are
+// also tried next to the converted file, which may be a copy from another machine.
+func includeResolver(folder string) convert.Included {
 	return func(pattern string) ([]convert.File, error) {
 		patterns := []string{pattern}
 		if !filepath.IsAbs(pattern) {
@@ -128,7 +128,7 @@ func includedBeside(folder string) convert.Included {
 	}
 }
 
-// checkConverted returns the errors of a written configuration. The files that it names are not read: they
+// checkConverted returns the errors in a generated config. Referenced files are not read, since they
 // may be on another machine.
 func checkConverted(document []byte) []report.Problem {
 	_, found := config.Parse(document, func(string) ([]byte, error) { return nil, config.ErrStored })

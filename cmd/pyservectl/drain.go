@@ -19,7 +19,6 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// drainOutput is the JSON output of drain.
 type drainOutput struct {
 	Node     string `json:"node"`
 	Requests uint64 `json:"requests"`

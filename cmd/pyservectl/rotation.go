@@ -19,7 +19,7 @@ type rotation[S any] struct {
 	// end finishes or cancels the rotation without waiting. It runs when endFlag is set.
 	end               func(context.Context, operatorv1.AccessClient) (S, error)
 	endFlag, endUsage string
-	// settled reports whether there is nothing left to wait for.
+	// settled reports whether the rotation is complete.
 	settled func(S) bool
 	print   func(io.Writer, S) error
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Access is what a command does with a path.
+// Access describes how a command uses a path.
 type Access int
 
 const (

@@ -87,7 +87,6 @@ func (p page) request(format string, values ...any) { fmt.Fprintf(p, format+"\n"
 // escapes protects characters that troff would otherwise replace, such as hyphens in flags.
 var escapes = strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, "^", `\(ha`, "~", `\(ti`)
 
-// text writes one line of text.
 func (p page) text(line string) {
 	line = escapes.Replace(line)
 	if strings.HasPrefix(line, ".") { // would be parsed as a request

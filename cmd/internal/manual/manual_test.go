@@ -9,11 +9,14 @@ import (
 )
 
 func TestPages(t *testing.T) {
-	root := &cobra.Command{Use: "tool", Short: "Run it", Version: "1.2.0", CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true}}
+	root := &cobra.Command{
+		Use: "tool", Short: "Run it", Version: "1.2.0", CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
+	}
 	root.PersistentFlags().String("level", "info", "what to log")
 	child := &cobra.Command{
 		Use: "start FILE", Short: "Start it", Run: func(*cobra.Command, []string) {},
-		Long: "It isn't slow.\n.env is read.\n\nFiles:\n  a-b   the first\n  c     the second\nThat is all.", Example: "  tool start \\\n    x",
+		Long:    "It isn't slow.\n.env is read.\n\nFiles:\n  a-b   the first\n  c     the second\nThat is all.",
+		Example: "  tool start \\\n    x",
 	}
 	child.Flags().StringP("name", "n", hostName(t), "name of the `HOST`")
 	child.Flags().Bool("secret", false, "")

@@ -80,7 +80,8 @@ func addressHint(err error, readOnly bool) string {
 	case readOnly:
 		return "this command also works with a node: pass the node's gossip address with --control, port 7946 by default"
 	}
-	return "if the control nodes have moved, pass any node's gossip address with --control, port 7946 by default, to discover them"
+	return "if the control nodes have moved, pass any node's gossip address with --control, port 7946 by default, " +
+		"to discover them"
 }
 
 // perControlTimeout bounds the wait for one control node when there are others to try.
@@ -105,7 +106,9 @@ func (s *search) openFirst(ctx context.Context) *dialer.Connection {
 }
 
 // probe makes a cheap first call, which checks that the server responds and discovers the other control nodes.
-func (s *search) probe(ctx context.Context, open *dialer.Connection, timeout time.Duration) (*Conn, []*operatorv1.ControlSummary, error) {
+func (s *search) probe(
+	ctx context.Context, open *dialer.Connection, timeout time.Duration,
+) (*Conn, []*operatorv1.ControlSummary, error) {
 	c, err := s.newClient(open, controlKeepalive)
 	if err != nil {
 		return nil, nil, err
@@ -135,8 +138,10 @@ var controlKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeou
 const maxResponseSize = 256 << 20
 
 func (s *search) newClient(to *dialer.Connection, alive keepalive.ClientParameters) (*Conn, error) {
-	conn, err := grpc.NewClient("passthrough:///"+to.Address, grpc.WithTransportCredentials(credentials.NewTLS(s.tls)), grpc.WithContextDialer(to.Dial),
-		grpc.WithKeepaliveParams(alive), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseSize)), grpc.WithNoProxy())
+	conn, err := grpc.NewClient("passthrough:///"+to.Address, grpc.WithTransportCredentials(credentials.NewTLS(s.tls)),
+		grpc.WithContextDialer(to.Dial),
+		grpc.WithKeepaliveParams(alive), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseSize)),
+		grpc.WithNoProxy())
 	if err != nil {
 		return nil, fmt.Errorf("invalid control node address %q: %w", to.Address, err)
 	}

@@ -48,7 +48,6 @@ func copyHash(to *[32]byte, raw []byte) error {
 	return nil
 }
 
-// auditOutput is the JSON output of audit.
 type auditOutput struct {
 	Verified bool               `json:"verified"`
 	BrokenAt uint64             `json:"broken_at,omitempty"`

@@ -13,7 +13,6 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// explainOutput is the JSON output of explain.
 type explainOutput struct {
 	Route string `json:"route"`
 	// Forward is null if the request would not be forwarded.
@@ -23,10 +22,9 @@ type explainOutput struct {
 	Status   uint32         `json:"status"`
 	Node     string         `json:"node"`
 	Revision uint64         `json:"revision"`
-	// Policies describes the route's policies in text form.
-	Policies []string `json:"policies"`
-	Part     uint32   `json:"part"` // position in the route's split, or 0 without a split
-	Listener string   `json:"listener"`
+	Policies []string       `json:"policies"`
+	Part     uint32         `json:"part"` // position in the route's split, or 0 without a split
+	Listener string         `json:"listener"`
 
 	states []string
 }

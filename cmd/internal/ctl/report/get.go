@@ -75,7 +75,7 @@ type routeOutput struct {
 	Backends     []string `json:"backends"`
 	// Response describes the proxy's response. It is empty if the route has backends.
 	Response string `json:"answer"`
-	// Conditions are what the route matches besides host and path.
+	// Conditions are the route's match conditions other than host and path.
 	Conditions []string `json:"conditions"`
 }
 

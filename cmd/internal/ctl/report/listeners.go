@@ -10,7 +10,6 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// listenerOutput is the JSON form of a listener.
 type listenerOutput struct {
 	Name  string         `json:"name"`
 	TLS   bool           `json:"tls"`

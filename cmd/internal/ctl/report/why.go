@@ -18,7 +18,6 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// whyOutput is the JSON output of why.
 type whyOutput struct {
 	Node     string       `json:"node"`
 	Revision uint64       `json:"revision"`
