@@ -58,7 +58,7 @@ func TestFactsReachOtherMembers(t *testing.T) {
 		}
 		want := Facts{Epoch: 1, Revision: 42, DigestPrefix: [8]byte{1, 2, 3}, Draining: true}
 		b.Update(want)
-		await(t, 3*time.Second, "the facts", func() bool {
+		testenv.Within(t, 3*time.Second, "the facts", func() bool {
 			<-a.Changed()
 			return a.Members()[1].Facts == want
 		})
@@ -200,7 +200,7 @@ func TestMemberReturnsAfterLeaving(t *testing.T) {
 		stop(t, b)
 		awaitView(t, time.Second, a, "n1 alive, n2 left")
 		again := w.start(2, seeds(1))
-		await(t, 5*time.Second, "n2 alive and not leaving", func() bool {
+		testenv.Within(t, 5*time.Second, "n2 alive and not leaving", func() bool {
 			m := a.Members()[1]
 			return m.State == state.Alive && !m.Facts.Leaving
 		})
@@ -217,7 +217,7 @@ func TestMemberReturnsAtAnotherAddress(t *testing.T) {
 				awaitView(t, 2*time.Second, a, "n1 alive, n2 alive")
 				end(t, b)
 				w.start(3, named("n2"), seeds(1))
-				await(t, time.Minute, "n2 at its new address", func() bool {
+				testenv.Within(t, time.Minute, "n2 at its new address", func() bool {
 					m := a.Members()[1]
 					return m.Address == address(3) && m.State == state.Alive
 				})
@@ -355,7 +355,7 @@ func TestMembersConvergeDespiteLoss(t *testing.T) {
 		for i := 1; i <= n; i++ {
 			all = append(all, w.start(i, seeds(1, 2, 3)))
 		}
-		await(t, time.Minute, "all see all", func() bool {
+		testenv.Within(t, time.Minute, "all see all", func() bool {
 			for _, c := range all {
 				if strings.Count(view(c), "alive") != n {
 					return false

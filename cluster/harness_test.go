@@ -19,6 +19,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/gossiptest"
 	"github.com/pyserve/pyserve/cluster/state"
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 var key = bytes.Repeat([]byte{1}, 32)
@@ -171,31 +172,14 @@ func view(c *Cluster) string {
 	return strings.Join(parts, ", ")
 }
 
-// await waits until a condition holds, in fake time unless the members use sockets.
-func await(t *testing.T, within time.Duration, what string, holds func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(within)
-	defer deadline.Stop()
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
-	for !holds() {
-		select {
-		case <-ticker.C:
-		case <-deadline.C:
-			t.Fatalf("not within %s: %s", within, what)
-		}
-	}
-}
-
 func awaitView(t *testing.T, within time.Duration, c *Cluster, want string) {
 	t.Helper()
-	deadline := time.Now().Add(within)
-	for view(c) != want {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s sees after %s: %s\nwant: %s", c.options.Name, within, view(c), want)
+	testenv.Poll(t, within, 10*time.Millisecond, c.options.Name+" sees "+want, func() string {
+		if got := view(c); got != want {
+			return "it sees " + got
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
+		return ""
+	})
 }
 
 // socketOptions returns options for real sockets, with short intervals.

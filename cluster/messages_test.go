@@ -11,6 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/gossiptest"
 	"github.com/pyserve/pyserve/cluster/state"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // receiver records the messages that a member receives.
@@ -117,13 +118,13 @@ func TestLaterMemberGetsMessagesByExchange(t *testing.T) {
 		b := w.start(2, seeds(1))
 		awaitView(t, 5*time.Second, a, "n1 alive, n2 alive")
 		signed := publish(t, b, "update")
-		await(t, 5*time.Second, "the message", func() bool { return passing.count("node n2 1 update") == 1 })
+		testenv.Within(t, 5*time.Second, "the message", func() bool { return passing.count("node n2 1 update") == 1 })
 		time.Sleep(20 * time.Second) // until gossip no longer sends it
 		passing.mu.Lock()
 		passing.messages[0].Age = 20 * time.Second
 		passing.mu.Unlock()
 		w.start(3, seeds(1), box.configure)
-		await(t, 30*time.Second, "the message at n3", func() bool { return box.count("node n2 1 update") == 1 })
+		testenv.Within(t, 30*time.Second, "the message at n3", func() bool { return box.count("node n2 1 update") == 1 })
 		time.Sleep(time.Minute)
 		box.mu.Lock()
 		defer box.mu.Unlock()
@@ -142,12 +143,12 @@ func TestMemberGetsItsOwnMessagesAfterRestart(t *testing.T) {
 		awaitView(t, 5*time.Second, a, "n1 alive, n2 alive")
 		first.messages.raiseSequence(uint64(time.Now().Add(time.Hour).UnixMicro()))
 		publish(t, first, "before")
-		await(t, 5*time.Second, "the message", func() bool { return passing.count("node n2 1 before") == 1 })
+		testenv.Within(t, 5*time.Second, "the message", func() bool { return passing.count("node n2 1 before") == 1 })
 		stop(t, first)
 		again := w.start(2, seeds(1), box.configure, func(o *Options) { o.Key, o.Voucher = first.options.Key, first.options.Voucher })
-		await(t, time.Minute, "its own message", func() bool { return box.count("node n2 1 before") == 1 })
+		testenv.Within(t, time.Minute, "its own message", func() bool { return box.count("node n2 1 before") == 1 })
 		publish(t, again, "after")
-		await(t, 5*time.Second, "the new message", func() bool { return passing.count("node n2 1 after") == 1 })
+		testenv.Within(t, 5*time.Second, "the new message", func() bool { return passing.count("node n2 1 after") == 1 })
 		passing.mu.Lock()
 		defer passing.mu.Unlock()
 		if age := passing.messages[len(passing.messages)-1].Age; age != 0 {

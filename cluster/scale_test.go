@@ -147,7 +147,7 @@ func (w *testNetwork) measureChanges(all []*Cluster, n int, rest float64) {
 			slowest = max(slowest, time.Since(begun))
 		}
 		for _, c := range late {
-			await(w.t, time.Minute, "the change at "+c.options.Name, func() bool { return findMember(c, member.options.Name).Facts == want })
+			testenv.Within(w.t, time.Minute, "the change at "+c.options.Name, func() bool { return findMember(c, member.options.Name).Facts == want })
 		}
 		time.Sleep(time.Until(begun.Add(over)))
 		bytes += float64(w.network.Traffic().Since(before).Bytes()) - rest*float64(len(all))*time.Since(begun).Seconds()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/gossip"
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
@@ -29,7 +30,7 @@ func TestMembersJoinOverSockets(t *testing.T) {
 	options.Bind, options.Advertise, options.Seeds = "localhost:0", "127.0.0.1", []string{"localhost:" + port}
 	b := startWithSockets(t, options)
 	for _, c := range []*Cluster{a, b} {
-		await(t, 10*time.Second, "a and b alive", func() bool { return view(c) == "a alive, b alive" })
+		testenv.Within(t, 10*time.Second, "a and b alive", func() bool { return view(c) == "a alive, b alive" })
 	}
 	stop(t, b)
 	awaitView(t, 10*time.Second, a, "a alive, b left")
@@ -55,7 +56,7 @@ func TestMemberWhoseNameIsPublishedLate(t *testing.T) {
 		t.Errorf("Publish: %v", err)
 	}
 	published.Store(true)
-	await(t, 10*time.Second, "a and b alive", func() bool { return view(a) == "a alive, b alive" })
+	testenv.Within(t, 10*time.Second, "a and b alive", func() bool { return view(a) == "a alive, b alive" })
 	if got := b.Address(); got != "127.0.0.1:"+port {
 		t.Errorf("afterwards, its address is %q", got)
 	}
@@ -184,14 +185,14 @@ func TestOthersDoNotNoticeAReplacement(t *testing.T) {
 	options := socketOptions(t, "b")
 	options.Seeds = []string{a.Address()}
 	b := startWithSockets(t, options)
-	await(t, 10*time.Second, "b alive", func() bool { return view(a) == "a alive, b alive" })
+	testenv.Within(t, 10*time.Second, "b alive", func() bool { return view(a) == "a alive, b alive" })
 	if err := b.Abandon(); err != nil {
 		t.Fatal(err)
 	}
 	options.Bind = b.Address()
 	b = startWithSockets(t, options)
 	b.Update(Facts{Revision: 7})
-	await(t, 10*time.Second, "the facts of the new process", func() bool {
+	testenv.Within(t, 10*time.Second, "the facts of the new process", func() bool {
 		if view(a) != "a alive, b alive" {
 			t.Fatalf("a has noticed: %s", view(a))
 		}

@@ -265,7 +265,7 @@ func TestForgedMessagesAreCounted(t *testing.T) {
 			t.Errorf("n1 got %v", box.received)
 		}
 		publish(t, b, "truth")
-		await(t, 5*time.Second, "the message of n2", func() bool { return box.count("node n2 1 truth") == 1 })
+		testenv.Within(t, 5*time.Second, "the message of n2", func() bool { return box.count("node n2 1 truth") == 1 })
 	})
 }
 
@@ -278,7 +278,7 @@ func TestReplayedMessageIsIgnoredAndKeepsItsAge(t *testing.T) {
 		withheld := signedMessage(t, nodeOrigin("n2"), b.messages.nextSequence(time.Now()), b)
 		time.Sleep(time.Minute)
 		truth := publish(t, b, "truth")
-		await(t, 5*time.Second, "the message", func() bool { return box.count("node n2 1 truth") == 1 })
+		testenv.Within(t, 5*time.Second, "the message", func() bool { return box.count("node n2 1 truth") == 1 })
 		for _, m := range [][]byte{[]byte(truth), withheld} {
 			a.merge(state.AppendExchange(nil, state.AgedMessage{Message: m}))
 			a.receive(m)
@@ -330,7 +330,7 @@ func TestExchangeWithoutNewMessagesIsNotVerified(t *testing.T) {
 		a, b := w.start(1, box.configure), w.start(2, seeds(1))
 		awaitView(t, 5*time.Second, a, "n1 alive, n2 alive")
 		exchange := state.AppendExchange(nil, state.AgedMessage{Message: []byte(publish(t, b, "update"))})
-		await(t, 5*time.Second, "the message", func() bool { return box.count("node n2 1 update") == 1 })
+		testenv.Within(t, 5*time.Second, "the message", func() bool { return box.count("node n2 1 update") == 1 })
 		a.verifier.forget(nodeOrigin("n2")) // a verification would fail
 		a.merge(exchange)
 		if n := a.Dropped()[unvouched]; n != 0 || box.count("node n2 1 update") != 1 {
@@ -385,11 +385,11 @@ func TestFactsAreAcceptedAfterTheClockWasSetBack(t *testing.T) {
 				b.sequence += uint64(time.Hour.Milliseconds())
 				b.mu.Unlock()
 				b.Update(Facts{Revision: 7})
-				await(t, 5*time.Second, "revision 7", func() bool { return revision() == 7 })
+				testenv.Within(t, 5*time.Second, "revision 7", func() bool { return revision() == 7 })
 				end(t, b)
 				again := w.start(2, seeds(1), func(o *Options) { o.Key, o.Voucher = b.options.Key, b.options.Voucher })
 				again.Update(Facts{Revision: 8})
-				await(t, refuteAndTidy, "revision 8", func() bool { return revision() == 8 })
+				testenv.Within(t, refuteAndTidy, "revision 8", func() bool { return revision() == 8 })
 			})
 		})
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -33,7 +34,7 @@ func TestNodeThatIsGoneForLongNoLongerCounts(t *testing.T) {
 	join(t, c, &fleettest.Node{Name: "n1"})
 	mustApply(t, c, document(1))
 	gone.Close()
-	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("gone") })
+	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("gone") })
 	if shown, _ := listed(c); shown != "gone n1" || c.Status.Nodes().GetConverged() {
 		t.Errorf("at first status shows %s, converged %t", shown, c.Status.Nodes().GetConverged())
 	}
@@ -64,7 +65,7 @@ func TestAbsenceIsStored(t *testing.T) {
 		t.Fatal(err)
 	}
 	clock.advance(40 * time.Minute)
-	fleettest.Eventually(t, "the absence is stored", func() bool {
+	testenv.Eventually(t, "the absence is stored", func() bool {
 		node, _ := c.store.Node("n1")
 		return !node.DisconnectedSince.IsZero()
 	})
@@ -97,23 +98,23 @@ func TestEphemeralNodeIsForgottenWhenItIsGone(t *testing.T) {
 	left, killed, lasting := &fleettest.Node{Name: "left", Ephemeral: true}, &fleettest.Node{Name: "killed", Ephemeral: true}, &fleettest.Node{Name: "lasting"}
 	join(t, c, left, killed, lasting)
 	for _, name := range []string{"left", "killed"} {
-		fleettest.Eventually(t, name+" is known to be ephemeral", func() bool { node, _ := c.store.Node(name); return node.Ephemeral })
+		testenv.Eventually(t, name+" is known to be ephemeral", func() bool { node, _ := c.store.Node(name); return node.Ephemeral })
 	}
 	if err := left.Leave(); err != nil {
 		t.Fatal(err)
 	}
-	fleettest.Eventually(t, "the node that left is forgotten", func() bool { return !registered("left") })
+	testenv.Eventually(t, "the node that left is forgotten", func() bool { return !registered("left") })
 
 	killed.Close()
 	lasting.Close()
-	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("killed") && !c.fleet.Connected("lasting") })
+	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("killed") && !c.fleet.Connected("lasting") })
 	clock.advance(time.Minute)
 	c.Nodes.RecordAbsences(t.Context())
 	if !registered("killed") {
 		t.Fatal("a node that gossip reaches was forgotten")
 	}
 	dead.Store(true)
-	fleettest.Eventually(t, "the killed node is forgotten", func() bool { return !registered("killed") })
+	testenv.Eventually(t, "the killed node is forgotten", func() bool { return !registered("killed") })
 	if !registered("lasting") {
 		t.Error("a node that is not ephemeral was forgotten")
 	}
@@ -128,8 +129,8 @@ func TestNameOfAnEphemeralNodeIsFreeWhenItIsGone(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1", Ephemeral: true}
 	join(t, c, n)
-	fleettest.Eventually(t, "it is known to be ephemeral", func() bool { node, _ := c.store.Node("n1"); return node.Ephemeral })
+	testenv.Eventually(t, "it is known to be ephemeral", func() bool { node, _ := c.store.Node("n1"); return node.Ephemeral })
 	n.Close()
-	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
+	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
 	join(t, c, &fleettest.Node{Name: "n1", Ephemeral: true})
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/audit"
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // trail returns the audit entries of an actor's calls.
@@ -80,7 +80,7 @@ func TestAuditTrailLimitsRefusedCallsOfOneCaller(t *testing.T) {
 	}
 	// The rest has one entry, once the caller may have another.
 	clock.advance(refusalInterval)
-	fleettest.Eventually(t, "the summary", func() bool { return len(trail(t, c, "eve")) == refusalBurst+1 })
+	testenv.Eventually(t, "the summary", func() bool { return len(trail(t, c, "eve")) == refusalBurst+1 })
 	if all := trail(t, c, "eve"); !strings.Contains(all[refusalBurst], "90 refused calls, the last one: no") {
 		t.Errorf("the last entry is %q", all[refusalBurst])
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -36,9 +37,9 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
 	enrol(t, c, "n2")
-	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
+	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 	reportAuthority(n, old[:])
-	fleettest.Eventually(t, "the certificate's authority is reported", func() bool { return len(c.CARotation.Status().Pending) == 0 })
+	testenv.Eventually(t, "the certificate's authority is reported", func() bool { return len(c.CARotation.Status().Pending) == 0 })
 	_, err := c.CARotation.Finish(t.Context(), me())
 	errorIs(t, err, access.ErrRotation)
 
@@ -69,7 +70,7 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 		t.Errorf("the error names no node: %v", err)
 	}
 	reportAuthority(n, hash[:])
-	fleettest.Eventually(t, "renewed", func() bool { return len(c.CARotation.Status().Pending) == 0 })
+	testenv.Eventually(t, "renewed", func() bool { return len(c.CARotation.Status().Pending) == 0 })
 	_, err = c.CARotation.Finish(t.Context(), identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: old})
 	errorIs(t, err, access.ErrRotation)
 	if !strings.Contains(err.Error(), AdminFile) {
@@ -161,7 +162,7 @@ func TestRotationByAnotherControlIsApplied(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := identity.CertificateHash(next.Certificate)
-	fleettest.Eventually(t, "followed", func() bool { return c.ca.Hash() == want })
+	testenv.Eventually(t, "followed", func() bool { return c.ca.Hash() == want })
 }
 
 func TestNodesReceiveTheIssuingAuthority(t *testing.T) {

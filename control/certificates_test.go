@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -61,13 +62,13 @@ func TestEndingCertificatesAreReported(t *testing.T) {
 		}
 		return n
 	}
-	fleettest.Eventually(t, "an event about the certificate", func() bool { return reports() == 1 })
+	testenv.Eventually(t, "an event about the certificate", func() bool { return reports() == 1 })
 	if notes := strings.Join(c.Status.Nodes().GetNotes(), "; "); !strings.HasPrefix(notes, "a.example: the certificate expires on ") {
 		t.Errorf("the notes are %q", notes)
 	}
 	later.Store(int64(48 * time.Hour))
 	putEntry(t, c, "other", "x") // wakes the check
-	fleettest.Eventually(t, "an event about the expired certificate", func() bool { return reports() == 2 })
+	testenv.Eventually(t, "an event about the expired certificate", func() bool { return reports() == 2 })
 	if got := certificateLines(c); got != "a.example,b.example file expired n1" {
 		t.Error(got)
 	}
@@ -81,5 +82,5 @@ func TestIssuedCertificatesAreListed(t *testing.T) {
 		t.Fatal(err)
 	}
 	putEntry(t, c, "certificate/a.example", string(value))
-	fleettest.Eventually(t, "n1 serves it", func() bool { return certificateLines(c) == "a.example acme valid n1" })
+	testenv.Eventually(t, "n1 serves it", func() bool { return certificateLines(c) == "a.example acme valid n1" })
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -201,7 +202,7 @@ func TestRestartKeepsState(t *testing.T) {
 	n := &fleettest.Node{Name: "n1"}
 	peer := enrol(t, c, "n1")
 	n.Connect(serving(c, peer))
-	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
+	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 	mustApply(t, c, document(1))
 	was := mustApply(t, c, document(1, 2))
 	if err := c.Stop(); err != nil {
@@ -222,7 +223,7 @@ func TestRestartKeepsState(t *testing.T) {
 	}
 	before := len(n.Log())
 	connect(t, c, peer, n) // it serves the active revision, so there is nothing to offer
-	fleettest.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
 	if log := n.Log(); len(log) != before {
 		t.Errorf("control sent %v to a node that serves the active revision", log[before:])
 	}

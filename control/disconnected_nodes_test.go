@@ -11,6 +11,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -70,7 +71,7 @@ func TestApplyNamesDisconnectedNodesAndDoesNotWaitForThem(t *testing.T) {
 	join(t, c, here)
 	join(t, c, gone)
 	gone.Close()
-	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("gone") })
+	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("gone") })
 	later.Store(true)
 	for _, outcome := range []operatorv1.ApplyOutcome{operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED} {
 		phases := map[string]operatorv1.NodePhase{}
@@ -94,7 +95,7 @@ func TestApplyAfterAStartWaitsForNodesToReconnect(t *testing.T) {
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
 	n.Close()
-	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
+	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
 	ended := make(chan *operatorv1.ApplyResult, 1)
 	go func() {
 		result, _ := c.Rollouts.Apply(t.Context(), "admin", document(1), nil, func(*operatorv1.ApplyEvent) {})
@@ -119,9 +120,9 @@ func TestApplyWaitsForItsOnlyNodeToReconnect(t *testing.T) {
 		result, _ := c.Rollouts.Apply(t.Context(), "admin", document(1), nil, func(*operatorv1.ApplyEvent) {})
 		ended <- result
 	}()
-	fleettest.Eventually(t, "the node is asked to commit", func() bool { return contains(n.Log(), "commit") })
+	testenv.Eventually(t, "the node is asked to commit", func() bool { return contains(n.Log(), "commit") })
 	n.Close()
-	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
+	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
 	back := &fleettest.Node{Name: "n1"}
 	join(t, c, back)
 	checkOutcome(t, <-ended, appliedOutcome, 1, "")
@@ -152,9 +153,9 @@ func TestApplyIsPreparedAgainByANodeThatChangedTheControl(t *testing.T) {
 				result, _ := c.Rollouts.Apply(t.Context(), "admin", document(1), nil, func(*operatorv1.ApplyEvent) {})
 				ended <- result
 			}()
-			fleettest.Eventually(t, "the node receives the offer", func() bool { return contains(n.Log(), "whole") })
+			testenv.Eventually(t, "the node receives the offer", func() bool { return contains(n.Log(), "whole") })
 			n.Close()
-			fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
+			testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
 			join(t, c, &fleettest.Node{Name: "n1", BootID: test.bootID})
 			result := <-ended
 			if result.GetOutcome() != test.outcome || !strings.HasPrefix(result.GetReason(), test.reason) {

@@ -16,6 +16,7 @@ import (
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -101,7 +102,7 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 		m.Applied = n.Applied()
 		sent := proto.CloneOf(m) // the fleet takes m over
 		n.Send(fleettest.Status(m))
-		fleettest.Eventually(t, "the report of "+n.Name, func() bool {
+		testenv.Eventually(t, "the report of "+n.Name, func() bool {
 			node, _ := c.fleet.Node(n.Name)
 			return node.Status.GetDraining() == sent.GetDraining() && slices.Equal(node.Status.GetPublicAddresses(), sent.GetPublicAddresses())
 		})

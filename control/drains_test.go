@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -125,7 +126,7 @@ func TestDrainAfterAStartWaitsForTheReportsOfAllNodes(t *testing.T) {
 	others := []*drainableNode{drainable["n2"], drainable["n3"]}
 	for _, n := range others {
 		n.Close()
-		fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected(n.Name) })
+		testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected(n.Name) })
 	}
 	ended := make(chan error, 1)
 	go func() {
@@ -240,7 +241,7 @@ func TestDrainOfANodeThatDisconnectsReportsItsLastLoad(t *testing.T) {
 	drainable["n1"].tunnels = 5
 	err := c.Drains.Start(t.Context(), &operatorv1.DrainRequest{Node: "n1", Deadline: durationpb.New(time.Hour)}, func(*operatorv1.DrainEvent) error {
 		drainable["n1"].Close()
-		fleettest.Eventually(t, "n1 is disconnected", func() bool { return !c.fleet.Connected("n1") })
+		testenv.Eventually(t, "n1 is disconnected", func() bool { return !c.fleet.Connected("n1") })
 		return nil
 	})
 	errorIs(t, err, fleet.ErrNotConnected)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -74,7 +75,7 @@ func restoreFrom(t *testing.T, c *Control, backup []byte) {
 
 func awaitConverged(t *testing.T, c *Control) {
 	t.Helper()
-	fleettest.Eventually(t, "every node serves the active revision", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Eventually(t, "every node serves the active revision", func() bool { return c.Status.Nodes().GetConverged() })
 }
 
 func TestNodesFollowEachRestoreOfABackup(t *testing.T) {
@@ -95,7 +96,7 @@ func TestNodesFollowEachRestoreOfABackup(t *testing.T) {
 			c, n := at(0), &fleettest.Node{Name: "n1"}
 			peer := enrol(t, c, "n1")
 			n.Connect(serving(c, peer))
-			fleettest.Eventually(t, "n1 is connected", func() bool { return c.fleet.Connected("n1") })
+			testenv.Eventually(t, "n1 is connected", func() bool { return c.fleet.Connected("n1") })
 			mustApply(t, c, document(1))
 			backup := backupOf(t, c)
 			for life := 1; life < len(clocks); life++ {
@@ -125,7 +126,7 @@ func TestForceSingleAndLostDiskBeginDifferentEpochs(t *testing.T) {
 	single.Replication.ForceSingle = true
 	c = run(t, single)
 	n.Connect(serving(c, peer))
-	fleettest.Eventually(t, "n1 is connected", func() bool { return c.fleet.Connected("n1") })
+	testenv.Eventually(t, "n1 is connected", func() bool { return c.fleet.Connected("n1") })
 	mustApply(t, c, document(2))
 	stopAll(t, c, n)
 	loseDisk(t, o.DataDir)
@@ -167,7 +168,7 @@ func TestApplyReplacesRevisionsThatControlLost(t *testing.T) {
 			}
 			c = run(t, o)
 			n.Connect(serving(c, peer))
-			fleettest.Eventually(t, "n1 is connected", func() bool { return c.fleet.Connected("n1") })
+			testenv.Eventually(t, "n1 is connected", func() bool { return c.fleet.Connected("n1") })
 			mustApply(t, c, document(3))
 			lost := mustApply(t, c, document(4))
 			stopAll(t, c, n)
@@ -175,7 +176,7 @@ func TestApplyReplacesRevisionsThatControlLost(t *testing.T) {
 			o.DataDir = old
 			c = run(t, o)
 			n.Connect(serving(c, peer))
-			fleettest.Eventually(t, "status names what is lost", func() bool {
+			testenv.Eventually(t, "status names what is lost", func() bool {
 				rows := c.Status.Nodes().GetNodes()
 				return len(rows) == 1 && strings.Contains(rows[0].GetNote(), "control has lost the revisions after 2")
 			})

@@ -19,6 +19,7 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // keyNode is a node that applies gossip keys while willing returns true.
@@ -131,12 +132,12 @@ func TestGossipKeyRotatesInSteps(t *testing.T) {
 	n1, n2 := newKeyNode("n1"), newKeyNode("n2")
 	n2.unwilling.Store(true)
 	join(t, c, n1.Node, n2.Node)
-	fleettest.Eventually(t, "n1 follows", func() bool { return slices.Equal(c.GossipKeys.Status().PendingNodes, []string{"n2"}) })
+	testenv.Eventually(t, "n1 follows", func() bool { return slices.Equal(c.GossipKeys.Status().PendingNodes, []string{"n2"}) })
 	status := rotateKey(t, c)
 	if status.Stage != keyring.Install || status.New == "" || status.Key != before.Key {
 		t.Errorf("begun: %+v", status)
 	}
-	fleettest.Eventually(t, "n2 alone is waited for", func() bool { return slices.Equal(c.GossipKeys.Status().PendingNodes, []string{"n2"}) })
+	testenv.Eventually(t, "n2 alone is waited for", func() bool { return slices.Equal(c.GossipKeys.Status().PendingNodes, []string{"n2"}) })
 	checkStageStays(t, c, keyring.Install)
 	again, running, err := c.GossipKeys.Rotate(t.Context())
 	if err != nil || !running || again.New != status.New {
@@ -145,7 +146,7 @@ func TestGossipKeyRotatesInSteps(t *testing.T) {
 	n2.unwilling.Store(false)
 	n2.Close()
 	n2.Connect(serving(c, registeredPeer(t, c, "n2")))
-	fleettest.Eventually(t, "the new key is alone", settled(c))
+	testenv.Eventually(t, "the new key is alone", settled(c))
 	after := c.GossipKeys.Status()
 	if after.Key != status.New || after.Old+after.New != "" || after.Since.IsZero() {
 		t.Errorf("after: %+v", after)
@@ -170,20 +171,20 @@ func TestGossipKeyRotationWaitsForADisconnectedNodeForALimitedTime(t *testing.T)
 		t.Fatal(err)
 	}
 	n2.Close()
-	fleettest.Eventually(t, "n2 is disconnected", func() bool { return !c.fleet.Connected("n2") })
+	testenv.Eventually(t, "n2 is disconnected", func() bool { return !c.fleet.Connected("n2") })
 	rotateKey(t, c)
-	fleettest.Eventually(t, "n2 is waited for", func() bool {
+	testenv.Eventually(t, "n2 is waited for", func() bool {
 		s := c.GossipKeys.Status()
 		return slices.Equal(s.PendingNodes, []string{"n2"}) && slices.Equal(s.DisconnectedNodes, []string{"n3"})
 	})
 	checkStageStays(t, c, keyring.Install)
 	now.advance(reconnectGrace)
-	fleettest.Eventually(t, "the rotation no longer waits for n2", settled(c))
+	testenv.Eventually(t, "the rotation no longer waits for n2", settled(c))
 	if away := c.GossipKeys.Status().DisconnectedNodes; !slices.Equal(away, []string{"n2", "n3"}) {
 		t.Errorf("the disconnected nodes are %q", away)
 	}
 	n2.Connect(serving(c, registeredPeer(t, c, "n2")))
-	fleettest.Eventually(t, "n2 has the new key", func() bool { return slices.Equal(n2.story(), []string{"a", "b"}) })
+	testenv.Eventually(t, "n2 has the new key", func() bool { return slices.Equal(n2.story(), []string{"a", "b"}) })
 }
 
 func TestGossipKeyRotationContinuesAfterARestart(t *testing.T) {
@@ -198,10 +199,10 @@ func TestGossipKeyRotationContinuesAfterARestart(t *testing.T) {
 	n1 := newKeyNode("n1")
 	peer := enrol(t, c, "n1")
 	n1.Connect(serving(c, peer))
-	fleettest.Eventually(t, "n1 follows", settled(c))
+	testenv.Eventually(t, "n1 follows", settled(c))
 	n1.unwilling.Store(true)
 	begun := rotateKey(t, c)
-	fleettest.Eventually(t, "n1 received the keys", func() bool { return slices.Equal(n1.story(), []string{"a", "ab"}) })
+	testenv.Eventually(t, "n1 received the keys", func() bool { return slices.Equal(n1.story(), []string{"a", "ab"}) })
 	n1.Close()
 	if err := c.Stop(); err != nil {
 		t.Fatal(err)
@@ -217,7 +218,7 @@ func TestGossipKeyRotationContinuesAfterARestart(t *testing.T) {
 	}
 	n1.unwilling.Store(false)
 	connect(t, c, peer, n1.Node)
-	fleettest.Eventually(t, "the change has ended", settled(c))
+	testenv.Eventually(t, "the change has ended", settled(c))
 	n1.is(t, "a", "ab", "ab", "ba", "b")
 	data, err := os.ReadFile(file)
 	if err != nil || strings.TrimSpace(string(data)) != base64.StdEncoding.EncodeToString(c.ca.GossipKeys()[0]) {
@@ -240,7 +241,7 @@ func TestGossipKeysThatControlCannotApplyAreNotSentToNodes(t *testing.T) {
 	c := start(t, o)
 	n1 := newKeyNode("n1")
 	join(t, c, n1.Node)
-	fleettest.Eventually(t, "n1 follows", settled(c))
+	testenv.Eventually(t, "n1 follows", settled(c))
 	refuse.Store(true)
 	if _, _, err := c.GossipKeys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "has begun and waits for this control, which tries again") || !strings.Contains(err.Error(), "not now") {
 		t.Errorf("got %v", err)
@@ -251,7 +252,7 @@ func TestGossipKeysThatControlCannotApplyAreNotSentToNodes(t *testing.T) {
 		t.Errorf("waiting: %+v", s)
 	}
 	refuse.Store(false)
-	fleettest.Eventually(t, "it is tried again", settled(c))
+	testenv.Eventually(t, "it is tried again", settled(c))
 	n1.is(t, "a", "ab", "ba", "b")
 }
 
@@ -262,7 +263,7 @@ func TestAuditTrailHasGossipKeyRotationWithoutTheKey(t *testing.T) {
 	if _, _, err := c.GossipKeys.Rotate(ctx); err != nil {
 		t.Fatal(err)
 	}
-	fleettest.Eventually(t, "it has ended", settled(c))
+	testenv.Eventually(t, "it has ended", settled(c))
 	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"RotateGossipKey new key " + keyring.KeyID(c.ca.GossipKeys()[0]) + " is distributed: done"}) {
 		t.Errorf("alice's are %q", got)
 	}
@@ -291,30 +292,30 @@ func TestPendingGossipKeyRotationCanBeCancelled(t *testing.T) {
 	n1, n2 := newKeyNode("n1"), newKeyNode("n2")
 	n2.unwilling.Store(true)
 	join(t, c, n1.Node, n2.Node)
-	fleettest.Eventually(t, "n1 follows", func() bool { return slices.Equal(c.GossipKeys.Status().PendingNodes, []string{"n2"}) })
+	testenv.Eventually(t, "n1 follows", func() bool { return slices.Equal(c.GossipKeys.Status().PendingNodes, []string{"n2"}) })
 	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) {
 		t.Errorf("without a change: %v", err)
 	}
 	before := c.GossipKeys.Status()
 	begun := rotateKey(t, c)
-	fleettest.Eventually(t, "n1 received the keys", func() bool { return slices.Equal(n1.story(), []string{"a", "ab"}) })
+	testenv.Eventually(t, "n1 received the keys", func() bool { return slices.Equal(n1.story(), []string{"a", "ab"}) })
 	ctx, _ := audit.Begin(context.WithoutCancel(t.Context()), "alice", "admin", "", "CancelGossipKey")
 	back, err := c.GossipKeys.Cancel(ctx)
 	if err != nil || back.Stage != keyring.Settled || back.Key != before.Key || back.New+back.Old != "" {
 		t.Errorf("%+v, %v", back, err)
 	}
-	fleettest.Eventually(t, "n1 has dropped it", func() bool { return slices.Equal(n1.story(), []string{"a", "ab", "a"}) })
+	testenv.Eventually(t, "n1 has dropped it", func() bool { return slices.Equal(n1.story(), []string{"a", "ab", "a"}) })
 	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"CancelGossipKey new key " + begun.New + " is withdrawn: done"}) {
 		t.Errorf("the audit trail has %q", got)
 	}
 	n2.unwilling.Store(false)
 	n2.Close()
 	n2.Connect(serving(c, registeredPeer(t, c, "n2")))
-	fleettest.Eventually(t, "all have the old key", settled(c))
+	testenv.Eventually(t, "all have the old key", settled(c))
 	if again := rotateKey(t, c); again.New == begun.New {
 		t.Error("a withdrawn key is distributed again")
 	}
-	fleettest.Eventually(t, "the next change ends", settled(c))
+	testenv.Eventually(t, "the next change ends", settled(c))
 	n1.is(t, "a", "ab", "a", "ac", "ca", "c")
 }
 
@@ -328,9 +329,9 @@ func TestGossipKeyInUseCannotBeCancelled(t *testing.T) {
 		return len(n1.received) < 3 // it applies the new key, but does not encrypt with it
 	}
 	join(t, c, n1.Node)
-	fleettest.Eventually(t, "n1 follows", settled(c))
+	testenv.Eventually(t, "n1 follows", settled(c))
 	rotateKey(t, c)
-	fleettest.Eventually(t, "it is used", func() bool { return c.GossipKeys.Status().Stage == keyring.Use })
+	testenv.Eventually(t, "it is used", func() bool { return c.GossipKeys.Status().Stage == keyring.Use })
 	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) || !strings.Contains(err.Error(), "not used yet") {
 		t.Errorf("got %v", err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -131,7 +132,7 @@ func connect(t *testing.T, c *Control, peer identity.Peer, n *fleettest.Node) {
 	t.Helper()
 	n.Connect(serving(c, peer))
 	t.Cleanup(func() { n.Close() })
-	fleettest.Eventually(t, n.Name+" is connected", func() bool { return c.fleet.Connected(n.Name) })
+	testenv.Eventually(t, n.Name+" is connected", func() bool { return c.fleet.Connected(n.Name) })
 }
 
 // document returns a document with one route for each backend port.
@@ -236,7 +237,7 @@ func contains(log []string, word string) bool { return slices.Contains(log, word
 func awaitNothingPrepared(t *testing.T, nodes ...*fleettest.Node) {
 	t.Helper()
 	for _, n := range nodes {
-		fleettest.Eventually(t, n.Name+" holds no prepared revision", func() bool {
+		testenv.Eventually(t, n.Name+" holds no prepared revision", func() bool {
 			log := n.Log()
 			return len(log) == 0 || log[len(log)-1] == "abort" || log[len(log)-1] == "commit"
 		})

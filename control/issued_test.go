@@ -10,6 +10,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
@@ -28,17 +29,17 @@ func TestNodesReceiveCertificatesAndChallengesOnly(t *testing.T) {
 	for _, key := range []string{"certificate/a", "challenge/a", "acme/account/a", "secret/a", "dns/a"} {
 		putEntry(t, c, key, "of "+key)
 	}
-	fleettest.Eventually(t, "n1 uses the challenge", func() bool { return c.Issued.Progress("challenge/a").Using == 1 })
+	testenv.Eventually(t, "n1 uses the challenge", func() bool { return c.Issued.Progress("challenge/a").Using == 1 })
 	n2 := &fleettest.Node{Name: "n2"}
 	join(t, c, n2)
-	fleettest.Eventually(t, "n2 uses the challenge", func() bool { return c.Issued.Progress("challenge/a").Using == 2 })
+	testenv.Eventually(t, "n2 uses the challenge", func() bool { return c.Issued.Progress("challenge/a").Using == 2 })
 	for _, n := range []*fleettest.Node{n1, n2} {
 		if got := n.Issued(); len(got) != 2 || got["certificate/a"] != "of certificate/a" || got["challenge/a"] != "of challenge/a" {
 			t.Errorf("%s has %v", n.Name, got)
 		}
 	}
 	putEntry(t, c, "challenge/a", "")
-	fleettest.Eventually(t, "the challenge is removed", func() bool { return len(n1.Issued()) == 1 && len(n2.Issued()) == 1 })
+	testenv.Eventually(t, "the challenge is removed", func() bool { return len(n1.Issued()) == 1 && len(n2.Issued()) == 1 })
 	if p := c.Issued.Progress("challenge/a"); p.Using != 0 || len(p.Waiting) != 0 {
 		t.Errorf("for a removed challenge, the progress is %+v", p)
 	}
@@ -53,7 +54,7 @@ func TestNodesThatMayReconnectAreWaitedFor(t *testing.T) {
 	old := &fleettest.Node{Name: "old", WithoutIssued: true}
 	join(t, c, n, old)
 	putEntry(t, c, "challenge/a", "a")
-	fleettest.Eventually(t, "n1 uses the challenge", func() bool { return c.Issued.Progress("challenge/a").Using == 1 })
+	testenv.Eventually(t, "n1 uses the challenge", func() bool { return c.Issued.Progress("challenge/a").Using == 1 })
 	if p := c.Issued.Progress("challenge/a"); len(p.Waiting) > 0 || !slices.Equal(p.Unsupported, []string{"old"}) {
 		t.Errorf("the progress is %+v", p)
 	}
@@ -83,7 +84,7 @@ func TestNodesOfAFollowerAreKnownWhenItHasReportedAll(t *testing.T) {
 		t.Errorf("before the follower has reported all nodes, the progress is %+v", p)
 	}
 	say(&replicav1.FromFollower{Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{ServerId: "c2/1", Complete: true}}})
-	fleettest.Eventually(t, "c2 and its node are known", func() bool {
+	testenv.Eventually(t, "c2 and its node are known", func() bool {
 		p := c.Issued.Progress("challenge/a")
 		return len(p.Waiting) == 0 && slices.Equal(p.Unsupported, []string{"n2"})
 	})
@@ -109,9 +110,9 @@ func TestNodesConfirmEntriesAfterARestore(t *testing.T) {
 	if _, err := c.Backups.Restore(t.Context(), restoration); err != nil {
 		t.Fatal(err)
 	}
-	fleettest.Eventually(t, "n1 confirms the challenge again", func() bool { return c.Issued.Progress("challenge/a").Using == 1 })
+	testenv.Eventually(t, "n1 confirms the challenge again", func() bool { return c.Issued.Progress("challenge/a").Using == 1 })
 	putEntry(t, c, "certificate/b", "new")
-	fleettest.Eventually(t, "n1 confirms a new certificate", func() bool { return c.Issued.Progress("certificate/b").Using == 1 })
+	testenv.Eventually(t, "n1 confirms a new certificate", func() bool { return c.Issued.Progress("certificate/b").Using == 1 })
 	if got := n.Issued(); got["certificate/a"] != "renewed" || got["challenge/a"] != "open" || len(got) != 3 {
 		t.Errorf("n1 has %v", got)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestEnrolWithAnInvalidToken(t *testing.T) {
@@ -165,7 +166,7 @@ func TestNameBelongsToItsFirstKeyUnlessTheTokenReplacesIt(t *testing.T) {
 	away := &fleettest.Node{Name: "n1"}
 	connect(t, c, old, away)
 	away.Close()
-	fleettest.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
+	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("n1") })
 	err = enrolWith(t, c, joinToken(t, c), "n1")
 	errorIs(t, err, nodes.ErrNameReserved)
 	if err == nil || !strings.Contains(err.Error(), "pyservectl node revoke n1") {
@@ -218,7 +219,7 @@ func TestReplacementOfAVanishedNode(t *testing.T) {
 	defer vanished.Wait()
 	defer vanished.Break()
 	vanished.Send(fleettest.Hello("n1", nil))
-	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
+	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 
 	token, _ := createToken(t, c, access.TokenRequest{Replace: true})
 	errorIs(t, enrolWith(t, c, joinToken(t, c), "n1"), nodes.ErrNameTaken)
@@ -292,7 +293,7 @@ func TestLeftNodeStaysLeftAfterARestart(t *testing.T) {
 	peer := enrol(t, c, "n1")
 	n := &fleettest.Node{Name: "n1"}
 	n.Connect(serving(c, peer))
-	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
+	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 	if err := n.Leave(); err != nil {
 		t.Errorf("the stream of a node that leaves ends with %v", err)
 	}
@@ -319,12 +320,12 @@ func TestDepartureDoesNotRestoreAReplacedKey(t *testing.T) {
 		peer := enrol(t, c, "n1")
 		n := &fleettest.Node{Name: "n1"}
 		n.Connect(serving(c, peer))
-		fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
+		testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 		var leaving sync.WaitGroup
 		leaving.Go(func() { n.Leave() })
 		var replaced identity.Peer
 		request := requestFor(t, newKey(t))
-		fleettest.Eventually(t, "enrolled", func() bool {
+		testenv.Eventually(t, "enrolled", func() bool {
 			issued, err := c.Nodes.Enroll(t.Context(), token, "n1", request)
 			if err == nil {
 				replaced = peerOf(t, "n1", issued.GetCertificate())

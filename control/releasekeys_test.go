@@ -18,6 +18,7 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -118,7 +119,7 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 	n1, n2 := newTrustingNode("n1"), newTrustingNode("n2")
 	join(t, c, n1.Node, n2.Node)
 	mustApply(t, c, document(1))
-	fleettest.Eventually(t, "both trust the first key", releaseSettled(c))
+	testenv.Eventually(t, "both trust the first key", releaseSettled(c))
 	if err := n2.Leave(); err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +129,7 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 	if err != nil || running || begun.New == "" || begun.Key != keyring.KeyID(old[0]) {
 		t.Fatalf("%+v, %v, %v", begun, running, err)
 	}
-	fleettest.Eventually(t, "the new key is alone", releaseSettled(c))
+	testenv.Eventually(t, "the new key is alone", releaseSettled(c))
 	after, keys := c.ReleaseKeys.Status(), c.ca.PublicReleaseKeys()
 	if after.Key != begun.New || len(keys) != 1 || keyring.KeyID(keys[0]) != after.Key || !slices.Equal(after.DisconnectedNodes, []string{"n2"}) {
 		t.Errorf("%+v after %+v, with %d keys", after, begun, len(keys))
@@ -143,11 +144,11 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 		t.Errorf("control's gossip verifies vouchers with %v", got)
 	}
 	// A restart of n1 would find the new signature on its disk.
-	fleettest.Eventually(t, "n1 has the new signature", func() bool { _, err := bundle.VerifyRelease(keys, n1.Applied()); return err == nil })
+	testenv.Eventually(t, "n1 has the new signature", func() bool { _, err := bundle.VerifyRelease(keys, n1.Applied()); return err == nil })
 	checkRevision(t, c, 1, n1.Node)
 	n2.Connect(serving(c, registeredPeer(t, c, "n2")))
-	fleettest.Eventually(t, "n2 has the new signature", func() bool { _, err := bundle.VerifyRelease(keys, n2.Applied()); return err == nil })
-	fleettest.Eventually(t, "n2 trusts the new key", releaseSettled(c))
+	testenv.Eventually(t, "n2 has the new signature", func() bool { _, err := bundle.VerifyRelease(keys, n2.Applied()); return err == nil })
+	testenv.Eventually(t, "n2 trusts the new key", releaseSettled(c))
 	mustApply(t, c, document(2))
 	checkRevision(t, c, 2, n1.Node, n2.Node)
 	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"RotateReleaseKey new key " + begun.New + " is distributed: done"}) {
@@ -176,7 +177,7 @@ func TestReleaseKeyWaitsForOlderNodes(t *testing.T) {
 	step := stepByStep(t, c)
 	before := rotateReleaseKey(t, c)
 	step()
-	fleettest.Eventually(t, "only the old node is waited for", func() bool { return slices.Equal(c.ReleaseKeys.Status().PendingNodes, []string{"old"}) })
+	testenv.Eventually(t, "only the old node is waited for", func() bool { return slices.Equal(c.ReleaseKeys.Status().PendingNodes, []string{"old"}) })
 	step()
 	if _, running, err := c.ReleaseKeys.Rotate(t.Context()); err != nil || !running {
 		t.Errorf("a second rotation: %v, %v", running, err)
@@ -186,7 +187,7 @@ func TestReleaseKeyWaitsForOlderNodes(t *testing.T) {
 		t.Errorf("%+v, %v", back, err)
 	}
 	step()
-	fleettest.Eventually(t, "n1 has dropped the new key", func() bool { return slices.Equal(n1.story(), []string{"k", "kk", "k"}) })
+	testenv.Eventually(t, "n1 has dropped the new key", func() bool { return slices.Equal(n1.story(), []string{"k", "kk", "k"}) })
 }
 
 // Whatever a crash leaves in release.key while the log says something else, the next start completes the step.
@@ -225,7 +226,7 @@ func TestReleaseKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 			}
 			c = start(t, o)
 			connect(t, c, peer, n1.Node)
-			fleettest.Eventually(t, "one key is left", releaseSettled(c))
+			testenv.Eventually(t, "one key is left", releaseSettled(c))
 			if got := c.ca.ReleaseSeeds(); len(got) != 1 || !bytes.Equal(got[0], test.want) {
 				t.Errorf("%d keys are in use, or the wrong one", len(got))
 			}

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
@@ -48,7 +48,7 @@ func connectFollower(t *testing.T, c *Control) func(*replicav1.FromFollower) {
 		}
 	}
 	send(&replicav1.FromFollower{Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{ServerId: "c2/1", Complete: true}}})
-	fleettest.Eventually(t, "c2 is connected", func() bool { return len(c.fleet.Followers()) > 0 })
+	testenv.Eventually(t, "c2 is connected", func() bool { return len(c.fleet.Followers()) > 0 })
 	return send
 }
 
@@ -82,7 +82,7 @@ func TestLeaderStoresDeparturesOfOtherControlsNodes(t *testing.T) {
 	enrol(t, c, "n2")
 	send := connectFollower(t, c)
 	send(leftAt("n1"))
-	fleettest.Eventually(t, "n1 is stored as left", func() bool { n, _ := c.store.Node("n1"); return n.Left })
+	testenv.Eventually(t, "n1 is stored as left", func() bool { n, _ := c.store.Node("n1"); return n.Left })
 	if n, _ := c.store.Node("n2"); n.Left {
 		t.Error("so is n2")
 	}
@@ -94,7 +94,7 @@ func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
 	o.Logger = slog.New(slog.NewTextHandler(log, nil))
 	c := start(t, o)
 	enrol(t, c, "n1")
-	fleettest.Eventually(t, "the control leads", func() bool { return log.has("this control leads") })
+	testenv.Eventually(t, "the control leads", func() bool { return log.has("this control leads") })
 	defer c.Nodes.Freeze()()
 	send := connectFollower(t, c)
 	send(leftAt("n1"))
@@ -103,5 +103,5 @@ func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
 		t.Fatal(err)
 	}
 	send(leftAt("n1")) // a closed store signals no change
-	fleettest.Eventually(t, "the loss of leadership is noticed", func() bool { return log.has("this control is no longer the leader") })
+	testenv.Eventually(t, "the loss of leadership is noticed", func() bool { return log.has("this control is no longer the leader") })
 }

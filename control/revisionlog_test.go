@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -99,7 +100,7 @@ func TestJournalContinuesAfterARestore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fleettest.Eventually(t, "the restore is in the journal", func() bool { return len(journalOf(c, "revision")) == 4 })
+	testenv.Eventually(t, "the restore is in the journal", func() bool { return len(journalOf(c, "revision")) == 4 })
 	mustApply(t, c, document(4))
 	want := []string{
 		fmt.Sprintf("revision-restored revision 1 it begins epoch %d: a backup was restored, one control was made the only one, or nodes served revisions that control had lost", result.GetEpoch()),

@@ -8,6 +8,7 @@ import (
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -102,7 +103,7 @@ func TestRollbackIsRefused(t *testing.T) {
 	refused(1, &operatorv1.ApplyOptions{ExpectRevision: 1}, 2, "revision 2 is active, not 1 as expected")
 	n1 := &fleettest.Node{Name: "n1"}
 	join(t, c, n1)
-	fleettest.Eventually(t, "n1 serves revision 2", func() bool { return n1.Applied().GetRevision() == 2 })
+	testenv.Eventually(t, "n1 serves revision 2", func() bool { return n1.Applied().GetRevision() == 2 })
 	n1.SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal {
 		return []*fleetv1.Refusal{fleettest.Refusal("server.port", "in use")}
 	})

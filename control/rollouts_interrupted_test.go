@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -78,7 +79,7 @@ func TestClientDisconnectDuringCommitReportsTheStoredRevision(t *testing.T) {
 		_, err := c.Rollouts.Apply(ctx, "admin", document(1), nil, func(*operatorv1.ApplyEvent) {})
 		ended <- err
 	}()
-	fleettest.Eventually(t, "commit", func() bool { return contains(n.Log(), "commit") })
+	testenv.Eventually(t, "commit", func() bool { return contains(n.Log(), "commit") })
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "revision 1 is stored") {
 		t.Errorf("the error is %v", err)
@@ -95,7 +96,7 @@ func TestClientDisconnectWhileWaitingForAnotherApply(t *testing.T) {
 	join(t, c, slow)
 	var running sync.WaitGroup
 	running.Go(func() { c.Rollouts.Apply(t.Context(), "admin", document(1), nil, func(*operatorv1.ApplyEvent) {}) })
-	fleettest.Eventually(t, "offered", func() bool { return len(slow.Log()) > 0 })
+	testenv.Eventually(t, "offered", func() bool { return len(slow.Log()) > 0 })
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	_, err := c.Rollouts.Apply(ctx, "admin", document(2), nil, func(*operatorv1.ApplyEvent) {})

@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -117,7 +118,7 @@ func TestApplyOfTheActiveDocumentReportsNodesThatDoNotServeIt(t *testing.T) {
 	mustApply(t, c, document(1))
 	n := &fleettest.Node{Name: "n1", Refuse: refusing("in use")}
 	join(t, c, n)
-	fleettest.Eventually(t, "refused", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "rejected" })
+	testenv.Eventually(t, "refused", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "rejected" })
 	result, _ := apply(t, c, document(1), nil)
 	checkOutcome(t, result, incomplete, 1, "node n1 refuses it: server.port: in use")
 }
@@ -157,7 +158,7 @@ func TestDryRunPreparesEverywhereAndChangesNothing(t *testing.T) {
 	checkRevision(t, c, 1, good)
 	awaitNothingPrepared(t, good)
 	join(t, c, bad)
-	fleettest.Eventually(t, "serving", func() bool { return bad.Applied() != nil })
+	testenv.Eventually(t, "serving", func() bool { return bad.Applied() != nil })
 	bad.SetRefuse(refusing("in use"))
 	result, _ = apply(t, c, document(2), &operatorv1.ApplyOptions{DryRun: true})
 	checkOutcome(t, result, refused, 1, "node bad refuses it: server.port: in use")
@@ -208,7 +209,7 @@ func TestApplyWithoutANode(t *testing.T) {
 	checkOutcome(t, result, appliedOutcome, 1, "")
 	n := &fleettest.Node{Name: "late"}
 	join(t, c, n)
-	fleettest.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
 }
 
 func TestDiffComparesByMeaningAndChangesNothing(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/access/keyring"
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func sealSettled(c *Control) func() bool {
@@ -40,14 +40,14 @@ func TestSealKeyRotationLeavesOneNewKey(t *testing.T) {
 	t.Parallel()
 	o := optionsFor(t.TempDir())
 	c := start(t, o)
-	fleettest.Eventually(t, "the first key is in use", sealSettled(c))
+	testenv.Eventually(t, "the first key is in use", sealSettled(c))
 	before, old := c.SealKeys.Status(), storedSealKeys(t, o.DataDir)
 	ctx, _ := audit.Begin(t.Context(), "alice", "admin", "", "RotateSealKey")
 	begun, running, err := c.SealKeys.Rotate(ctx)
 	if err != nil || running || begun.Key != before.Key || begun.New == "" {
 		t.Fatalf("%+v, %v, %v", begun, running, err)
 	}
-	fleettest.Eventually(t, "the new key is alone", sealSettled(c))
+	testenv.Eventually(t, "the new key is alone", sealSettled(c))
 	after, fresh := c.SealKeys.Status(), storedSealKeys(t, o.DataDir)
 	if after.Key != begun.New || len(fresh) != 1 || bytes.Equal(fresh[0], old[0]) || keyring.KeyID(fresh[0]) != after.Key {
 		t.Errorf("%+v after %+v, with %d keys on disk", after, begun, len(fresh))
@@ -107,7 +107,7 @@ func TestSealKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 				t.Fatal(err)
 			}
 			c = start(t, o)
-			fleettest.Eventually(t, "one key is left", sealSettled(c))
+			testenv.Eventually(t, "one key is left", sealSettled(c))
 			want := next
 			if strings.HasPrefix(test.name, "withdrawn") {
 				want = first

@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -42,8 +43,8 @@ func TestStatusConvergesWhenEveryNodeServesTheActiveRevision(t *testing.T) {
 	mustApply(t, c, document(1))
 	check(true, "n1 ready 1 alive")
 	join(t, c, n2)
-	fleettest.Eventually(t, "n2 serves", func() bool { return n2.Applied() != nil })
-	fleettest.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Eventually(t, "n2 serves", func() bool { return n2.Applied() != nil })
+	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
 	check(true, "n1 ready 1 alive", "n2 ready 1 suspect")
 	if digest := c.Status.Nodes().GetNodes()[0].GetDigest(); digest != c.Status.Nodes().GetDigest() || len(digest) != 64 {
 		t.Errorf("n1's digest is %q", digest)
@@ -117,7 +118,7 @@ server:
 		{Route: routes[1].GetName(), Address: "[::1]:2", State: fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, Reason: "refused", Since: since},
 		{Route: "/gone", Address: "127.0.0.1:9"},
 	}}))
-	fleettest.Eventually(t, "the reports have arrived", func() bool { return len(c.fleet.Verdicts()) == 2 })
+	testenv.Eventually(t, "the reports have arrived", func() bool { return len(c.fleet.Verdicts()) == 2 })
 	backends, err := c.Backends.List()
 	if err != nil || len(backends) != 3 {
 		t.Fatalf("got %v, %v", backends, err)

@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // testClock is a clock that the test moves forward.
@@ -248,7 +249,7 @@ func TestRevokedNodeIsDisconnectedAndNotListed(t *testing.T) {
 	n, other := &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "n2"}
 	n.Connect(serving(c, peer))
 	join(t, c, other)
-	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") && c.fleet.Connected("n2") })
+	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") && c.fleet.Connected("n2") })
 	mustApply(t, c, document(1))
 	connected, err := c.Nodes.Revoke(t.Context(), "n1")
 	if err != nil || !connected {
@@ -276,7 +277,7 @@ func TestRevokingADisconnectedNodeLetsStatusConverge(t *testing.T) {
 	join(t, c, n)
 	peer := enrol(t, c, "n2")
 	killed.Connect(serving(c, peer))
-	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n2") })
+	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n2") })
 	mustApply(t, c, document(1))
 	killed.Close()
 	if c.Status.Nodes().GetConverged() {
@@ -295,7 +296,7 @@ func TestNodeRevokedByAnotherControlIsDisconnected(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}
 	n.Connect(serving(c, enrol(t, c, "n1")))
-	fleettest.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
+	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })
 	if err := c.store.RemoveNode(t.Context(), "n1"); err != nil {
 		t.Fatal(err)
 	}

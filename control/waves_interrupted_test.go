@@ -11,6 +11,7 @@ import (
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -18,7 +19,7 @@ import (
 // checkAborted waits until all nodes have left the rollout of revision 2 because a later epoch has begun, and applies another revision.
 func checkAborted(t *testing.T, c *Control, nodes []*fleettest.Node) {
 	t.Helper()
-	fleettest.Eventually(t, "the rollout is aborted", func() bool { return c.Waves.Status().GetState() == "aborted" })
+	testenv.Eventually(t, "the rollout is aborted", func() bool { return c.Waves.Status().GetState() == "aborted" })
 	awaitReturn(t, c, nodes...)
 	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "another epoch has begun") {
 		t.Errorf("the reason is %q", reason)
@@ -55,7 +56,7 @@ func TestRestoreAfterARolledBackRolloutIsInTheJournal(t *testing.T) {
 		t.Errorf("the return of the nodes looks like a restore: %q", restored)
 	}
 	restoreFrom(t, c, backup)
-	fleettest.Eventually(t, "the restore is in the journal", func() bool { return len(eventsOf(c, journal.RevisionRestored)) == 1 })
+	testenv.Eventually(t, "the restore is in the journal", func() bool { return len(eventsOf(c, journal.RevisionRestored)) == 1 })
 }
 
 func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
@@ -83,7 +84,7 @@ func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 		t.Error("the connection did not break")
 	}
 	late.Store(true)
-	fleettest.Eventually(t, "the rollout ends", func() bool { return c.Waves.Status().GetState() == "rolled_back" })
+	testenv.Eventually(t, "the rollout ends", func() bool { return c.Waves.Status().GetState() == "rolled_back" })
 	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "node "+first.Name+" disconnected from control") || !strings.Contains(reason, "may be cut") {
 		t.Errorf("the reason is %q", reason)
 	}
@@ -104,7 +105,7 @@ func startInterrupted(t *testing.T) *interrupted {
 	for _, n := range i.nodes {
 		n.Connect(serving(i.Control, enrol(t, i.Control, n.Name)))
 	}
-	fleettest.Eventually(t, "all are connected", func() bool { return len(i.presence.DisconnectedNodes()) == 0 })
+	testenv.Eventually(t, "all are connected", func() bool { return len(i.presence.DisconnectedNodes()) == 0 })
 	mustApply(t, i.Control, document(1))
 	return i
 }
@@ -169,7 +170,7 @@ func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
 			i.stopSteps()
 			test.crash(t, i.Control, i.Waves.Latest())
 			i.restart(t, i.options, test.verdict)
-			fleettest.Eventually(t, "the rollout is "+test.state, func() bool { return i.Waves.Status().GetState() == test.state })
+			testenv.Eventually(t, "the rollout is "+test.state, func() bool { return i.Waves.Status().GetState() == test.state })
 			awaitConverged(t, i.Control)
 			checkRevision(t, i.Control, test.number, i.nodes...)
 			mustApply(t, i.Control, document(3))

@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -39,7 +40,7 @@ func newWaveOnDisk(t *testing.T) *waveOnDisk {
 	join(t, w.Control, w.nodes...)
 	mustApply(t, w.Control, document(1))
 	first, _ := begin(t, w.Control, w.nodes)
-	fleettest.Eventually(t, "the control node knows that "+first.Name+" serves revision 2", func() bool {
+	testenv.Eventually(t, "the control node knows that "+first.Name+" serves revision 2", func() bool {
 		n, _ := w.fleet.Node(first.Name)
 		return n.Serves(w.Waves.Latest().GetRevision().GetRelease())
 	})
@@ -73,7 +74,7 @@ func (w *waveOnDisk) fillAndFail(t *testing.T) {
 	if err := w.store.AppendAudit(t.Context(), audit.Entry{}); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("write: got %v, want ENOSPC", err)
 	}
-	fleettest.Eventually(t, "the leadership ends", func() bool { return !w.store.IsLeader() })
+	testenv.Eventually(t, "the leadership ends", func() bool { return !w.store.IsLeader() })
 }
 
 func (w *waveOnDisk) breakWave() {
@@ -83,7 +84,7 @@ func (w *waveOnDisk) breakWave() {
 // checkRecorded waits until the store has the end of the rollout, and checks that the next apply works.
 func (w *waveOnDisk) checkRecorded(t *testing.T, state, reason string) {
 	t.Helper()
-	fleettest.Eventually(t, "the end is recorded", func() bool { return w.Waves.BusyReason() == "" })
+	testenv.Eventually(t, "the end is recorded", func() bool { return w.Waves.BusyReason() == "" })
 	stored, err := w.store.Rollout()
 	if err != nil {
 		t.Fatal(err)
@@ -168,11 +169,11 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 	with, others := withNew(w.nodes, 2)
 	with[0].Close() // the node of the wave misses the rollback
 	w.breakWave()
-	fleettest.Eventually(t, "the other nodes follow", func() bool {
+	testenv.Eventually(t, "the other nodes follow", func() bool {
 		return w.Waves.HasUnrecordedEnd() && others[0].Applied().GetEpoch() == w.Waves.Active().Release.GetEpoch()
 	})
 	want := "node " + with[0].Name + " is disconnected and may still serve it"
-	fleettest.Eventually(t, "the reason has: "+want, func() bool { return strings.Contains(w.Waves.Status().GetReason(), want) })
+	testenv.Eventually(t, "the reason has: "+want, func() bool { return strings.Contains(w.Waves.Status().GetReason(), want) })
 	if err := w.Stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -199,7 +200,7 @@ func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 	with[0].SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal { return []*fleetv1.Refusal{{Reason: "no space"}} })
 	w.breakWave()
 	want := "route /p2 fails; node " + with[0].Name + " refuses the rollback and still serves it: no space"
-	fleettest.Eventually(t, "the reason is: "+want, func() bool { return w.Waves.Status().GetReason() == want })
+	testenv.Eventually(t, "the reason is: "+want, func() bool { return w.Waves.Status().GetReason() == want })
 }
 
 // pyservectl repeats a rollback if the leader changes during the call, as it does when the leader's disk fills up.

@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -88,7 +89,7 @@ func begin(t *testing.T, c *Control, nodes []*fleettest.Node) (first *fleettest.
 	result, _ := apply(t, c, document(1, 2), o)
 	checkOutcome(t, result, detached, 1, "")
 	var with []*fleettest.Node
-	fleettest.Eventually(t, "one node serves revision 2", func() bool { with, others = withNew(nodes, 2); return len(with) == 1 })
+	testenv.Eventually(t, "one node serves revision 2", func() bool { with, others = withNew(nodes, 2); return len(with) == 1 })
 	return with[0], others
 }
 
@@ -97,7 +98,7 @@ func awaitReturn(t *testing.T, c *Control, nodes ...*fleettest.Node) {
 	t.Helper()
 	epoch := c.Waves.Latest().GetRevision().GetRelease().GetEpoch()
 	for _, n := range nodes {
-		fleettest.Eventually(t, n.Name+" returns", func() bool { return n.Applied().GetRevision() == 1 && n.Applied().GetEpoch() > epoch })
+		testenv.Eventually(t, n.Name+" returns", func() bool { return n.Applied().GetRevision() == 1 && n.Applied().GetEpoch() > epoch })
 	}
 	awaitConverged(t, c)
 	if active := c.store.Active().Number; active != 1 {
@@ -243,7 +244,7 @@ func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 	for _, n := range nodes {
 		n.Connect(serving(c, enrol(t, c, n.Name)))
 	}
-	fleettest.Eventually(t, "all are connected", func() bool { return len(c.presence.DisconnectedNodes()) == 0 })
+	testenv.Eventually(t, "all are connected", func() bool { return len(c.presence.DisconnectedNodes()) == 0 })
 	mustApply(t, c, document(1))
 	first, others := begin(t, c, nodes)
 	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE); err != nil || status.GetState() != "paused" {
@@ -264,14 +265,14 @@ func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 	}
 	late := &fleettest.Node{Name: "late"}
 	join(t, c, late)
-	fleettest.Eventually(t, "a new node gets the revision of most", func() bool { return late.Applied().GetRevision() == 1 })
+	testenv.Eventually(t, "a new node gets the revision of most", func() bool { return late.Applied().GetRevision() == 1 })
 	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE); err != nil || status.GetReason() != "a user has promoted it" {
 		t.Fatalf("%v, %v", status, err)
 	}
 	for _, n := range append(others, first, late) {
-		fleettest.Eventually(t, n.Name+" has revision 2", func() bool { return n.Applied().GetRevision() == 2 })
+		testenv.Eventually(t, n.Name+" has revision 2", func() bool { return n.Applied().GetRevision() == 2 })
 	}
-	fleettest.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
 }
 
 func TestServerRolloutOfTheActiveOrTheNextConfiguration(t *testing.T) {
@@ -316,7 +317,7 @@ func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 	join(t, c, nodes...)
 	mustApply(t, c, document(1))
 	begin(t, c, nodes)
-	fleettest.Eventually(t, "the status has a reason", func() bool { return c.Waves.Status().GetReason() != "" })
+	testenv.Eventually(t, "the status has a reason", func() bool { return c.Waves.Status().GetReason() != "" })
 	block.Store(true)
 	<-blocked
 	defer close(resume)

@@ -41,7 +41,7 @@ func startBrowser(t *testing.T) *browser {
 	p := launch(t, command{name: "chromium", program: program, args: append(args, "about:blank"), dir: dir})
 	var pages []struct{ Type, WebSocketDebuggerURL string }
 	// The first start after an installation reads hundreds of megabytes from the disk.
-	within(t, 4*patience, "chromium opens a page", func() string {
+	testenv.Poll(t, 4*patience, maxPoll, "chromium opens a page", func() string {
 		if p.hasEnded() {
 			t.Fatalf("chromium has ended: %s", p.stderr.String())
 		}

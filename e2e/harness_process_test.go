@@ -28,25 +28,7 @@ const (
 // eventually polls until check returns no problem. It fails the test after patience. what describes the expected event.
 func eventually(t testing.TB, what string, check func() (problem string)) {
 	t.Helper()
-	within(t, patience, what, check)
-}
-
-// within is eventually with another limit.
-func within(t testing.TB, limit time.Duration, what string, check func() (problem string)) {
-	t.Helper()
-	deadline := time.NewTimer(limit)
-	defer deadline.Stop()
-	for pause := pollEvery; ; pause = min(pause*3/2, maxPoll) {
-		problem := check()
-		if problem == "" {
-			return
-		}
-		select {
-		case <-deadline.C:
-			t.Fatalf("%s: not within %s: %s", what, limit, problem)
-		case <-time.After(pause):
-		}
-	}
+	testenv.Poll(t, patience, maxPoll, what, check)
 }
 
 // registry holds the running processes, so that none outlives the tests.

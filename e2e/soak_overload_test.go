@@ -198,7 +198,7 @@ func (n *overloadedNode) withstand(t *testing.T, baseline int, crowds ...crowd) 
 	cancel()
 	running.Wait()
 	n.backend.disconnect()
-	within(t, 3*patience, "memory returns to its baseline", func() string {
+	testenv.Poll(t, 3*patience, maxPoll, "memory returns to its baseline", func() string {
 		if sum, used := n.budget(t, "pyserve_memory_used_bytes"); sum > 0 {
 			return "still claimed:" + used
 		}

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
@@ -176,7 +177,7 @@ func (s *soak) run() {
 	running.Go(func() { s.killAndRestart(ctx) })
 	memorySamples := s.sampleMemory(ctx, &running)
 	applies := s.applyEverySecond(ctx)
-	within(s.t, 4*patience, "everything has occurred", func() string { return s.missing(ctx) })
+	testenv.Poll(s.t, 4*patience, maxPoll, "everything has occurred", func() string { return s.missing(ctx) })
 	stop()
 	s.wait(&running)
 	for _, m := range s.mixed {

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	"github.com/pyserve/pyserve/node/proxy"
@@ -53,7 +54,7 @@ func TestPoolIsReleasedWithItsLastGeneration(t *testing.T) {
 	a, b := first.pools[0], first.pools[1]
 	uses := func(what string, ofA, ofB int32) {
 		t.Helper()
-		nodetest.Eventually(t, what, func() bool { return a.uses.Load() == ofA && b.uses.Load() == ofB })
+		testenv.Eventually(t, what, func() bool { return a.uses.Load() == ofA && b.uses.Load() == ofB })
 	}
 	prepared, err := n.Prepare(release(2), both.Bundle(t))
 	if err != nil {

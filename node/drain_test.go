@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -94,7 +95,7 @@ func TestUndrainKeepsTheRemainingTunnels(t *testing.T) {
 	if err := n.Drain(time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "the first tunnel is closed", func() bool { return n.Load().GetTunnels() == 2 })
+	testenv.Eventually(t, "the first tunnel is closed", func() bool { return n.Load().GetTunnels() == 2 })
 	if err := n.Undrain(); err != nil {
 		t.Fatal(err)
 	}
@@ -124,7 +125,7 @@ func TestDrainWaitsForTheCapacityOfOtherNodes(t *testing.T) {
 	for range 2 {
 		wantEcho(t, dialWebSocket(t, n, "/ws"))
 	}
-	nodetest.Eventually(t, "capacity for two tunnels less", func() bool { return n.Capacity() <= empty-2 })
+	testenv.Eventually(t, "capacity for two tunnels less", func() bool { return n.Capacity() <= empty-2 })
 	if n.Load().GetNoRoom() {
 		t.Error("tunnels wait for capacity without a drain")
 	}
@@ -138,7 +139,7 @@ func TestDrainWaitsForTheCapacityOfOtherNodes(t *testing.T) {
 	if err := n.Drain(0); err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "the tunnels are closed at the end of the drain", func() bool { return n.Load().GetTunnels() == 0 })
+	testenv.Eventually(t, "the tunnels are closed at the end of the drain", func() bool { return n.Load().GetTunnels() == 0 })
 }
 
 func TestApplyEndsTunnelsOfRemovedRoutesDuringADrain(t *testing.T) {
@@ -182,7 +183,7 @@ func TestDrainMovesHTTP2ClientsUntilUndrain(t *testing.T) {
 		if err := n.Drain(0); err != nil {
 			t.Fatal(err)
 		}
-		nodetest.Eventually(t, "the client opens another connection", func() bool {
+		testenv.Eventually(t, "the client opens another connection", func() bool {
 			before := len(dialled)
 			get()
 			return len(dialled) > before
@@ -190,7 +191,7 @@ func TestDrainMovesHTTP2ClientsUntilUndrain(t *testing.T) {
 		if err := n.Undrain(); err != nil {
 			t.Fatal(err)
 		}
-		nodetest.Eventually(t, "the client keeps its connection again", func() bool {
+		testenv.Eventually(t, "the client keeps its connection again", func() bool {
 			before := len(dialled)
 			get()
 			get()
@@ -220,7 +221,7 @@ func stopServesNewConnections(t *testing.T, n *Node, beforeStop func(*Node)) {
 	ctx, cancel := context.WithCancel(t.Context())
 	stopped := make(chan error, 1)
 	go func() { stopped <- n.Stop(ctx) }()
-	nodetest.Eventually(t, "the node is stopping", n.stopping.Load)
+	testenv.Eventually(t, "the node is stopping", n.stopping.Load)
 	for range 3 {
 		if !dialKeepAlive(t, n).get(t) {
 			t.Error("a new connection is kept during the drain")
@@ -249,7 +250,7 @@ func TestShutdownDelayHoldsLongAfterTheLastClient(t *testing.T) {
 	c := dialKeepAlive(t, n)
 	c.get(t)
 	c.Close()
-	nodetest.Eventually(t, "the client is gone", func() bool { return !n.hasClients(n.live.Load()) })
+	testenv.Eventually(t, "the client is gone", func() bool { return !n.hasClients(n.live.Load()) })
 	if !soon() {
 		t.Error("no client is expected an hour after the last one")
 	}
@@ -318,7 +319,7 @@ func TestDrainCommands(t *testing.T) {
 	apply(t, n, 1, nodetest.NewBuild().Route("/ws", port))
 	socket := dialWebSocket(t, n, "/ws")
 	wantEcho(t, socket)
-	nodetest.Eventually(t, "the upgrade is counted", func() bool { return n.Sample(0).GetAll().GetRequests() == 1 })
+	testenv.Eventually(t, "the upgrade is counted", func() bool { return n.Sample(0).GetAll().GetRequests() == 1 })
 	execute := func(what fleetv1.Drain_What) *fleetv1.Load {
 		t.Helper()
 		result := n.Execute(&fleetv1.NodeCommand{Id: 1, Drain: &fleetv1.Drain{What: what, Over: durationpb.New(0)}})
@@ -336,7 +337,7 @@ func TestDrainCommands(t *testing.T) {
 	}
 	execute(fleetv1.Drain_WHAT_BEGIN)
 	wantGoingAway(t, socket)
-	nodetest.Eventually(t, "no tunnel is left", func() bool { return execute(fleetv1.Drain_WHAT_ASK).GetTunnels() == 0 })
+	testenv.Eventually(t, "no tunnel is left", func() bool { return execute(fleetv1.Drain_WHAT_ASK).GetTunnels() == 0 })
 	execute(fleetv1.Drain_WHAT_END)
 	if !n.Ready() {
 		t.Error("the node is still draining")

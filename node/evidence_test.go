@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/health"
@@ -30,7 +31,7 @@ func TestEvidenceHasAnEntryForEachHealthCheckOfAnAddress(t *testing.T) {
 		HealthyThreshold: 2, UnhealthyThreshold: 3,
 	}
 	apply(t, n, 1, b)
-	nodetest.Eventually(t, "the backend with a health check is probed", func() bool {
+	testenv.Eventually(t, "the backend with a health check is probed", func() bool {
 		e := n.Evidence("127.0.0.1:3001").GetEvidence()
 		return len(e) == 2 && e[1].GetRole() == "probes for itself"
 	})
@@ -72,7 +73,7 @@ func TestEvidenceHasTheVotesOfOtherNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	nodetest.Eventually(t, "the verdict of the majority", func() bool {
+	testenv.Eventually(t, "the verdict of the majority", func() bool {
 		e := n.Evidence("127.0.0.1:3001").GetEvidence()
 		return len(e) == 1 && e[0].GetDecidedBy() == "majority" && len(e[0].GetVotes()) >= 3 && e[0].GetVotes()[0].GetCounted() &&
 			e[0].GetVotes()[0].GetReason() == "gone fishing" && e[0].GetStatus().GetState() == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY &&
@@ -102,7 +103,7 @@ func TestBackendIsAvoidedAfterAFailedConnect(t *testing.T) {
 		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP, Interval: durationpb.New(time.Hour), UnhealthyThreshold: 3,
 	}
 	apply(t, n, 1, b)
-	nodetest.Eventually(t, "both are healthy", func() bool {
+	testenv.Eventually(t, "both are healthy", func() bool {
 		for _, s := range n.Backends() {
 			if s.GetState() != fleetv1.BackendState_BACKEND_STATE_HEALTHY {
 				return false
@@ -113,7 +114,7 @@ func TestBackendIsAvoidedAfterAFailedConnect(t *testing.T) {
 	dying.Close()
 	c, url := client(t, nil), "http://"+n.ListenAddress()+"/x"
 	evidence := func() *fleetv1.Evidence { return n.Evidence(address).GetEvidence()[0] }
-	nodetest.Eventually(t, "a request was refused by the backend", func() bool {
+	testenv.Eventually(t, "a request was refused by the backend", func() bool {
 		if _, err := fetch(c, url); err != nil {
 			t.Fatal(err) // a retry must reach the other backend
 		}

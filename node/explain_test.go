@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -106,7 +107,7 @@ func TestExplainDescribesTheProxysOwnResponse(t *testing.T) {
 	}
 	b.Pools["/"].LoadBalancing = &resourcev1.LoadBalancing{PanicPercent: new(uint32(0))}
 	apply(t, n, 1, b)
-	nodetest.Eventually(t, "the pool has no healthy backend", func() bool { return explain(n, "x", "/y").GetStatus() == 503 })
+	testenv.Eventually(t, "the pool has no healthy backend", func() bool { return explain(n, "x", "/y").GetStatus() == 503 })
 	a := explain(n, "x", "/y")
 	if a.GetStatus() != 503 || a.GetForward().GetPath() != "/y" || !strings.HasSuffix(a.GetReason(), "; the proxy responds itself with 503: No backend is healthy for this request") {
 		t.Errorf("got %v", a)

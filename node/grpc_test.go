@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
@@ -204,7 +205,7 @@ func TestGRPCBackendRestarts(t *testing.T) {
 	}
 	stop := stopFirst
 	for i := range int64(5) {
-		nodetest.Eventually(t, "more calls", func() bool { return made.Load() > 200*(i+1) })
+		testenv.Eventually(t, "more calls", func() bool { return made.Load() > 200*(i+1) })
 		stop()
 		_, stop = grpcBackend(t, &c, port)
 	}

@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
@@ -200,7 +200,7 @@ func TestHTTP3ListenerMoves(t *testing.T) {
 	<-begun
 	delete(b.FurtherListeners, "x")
 	apply(t, n, 2, b)
-	nodetest.Eventually(t, "the TCP port is closed", func() bool {
+	testenv.Eventually(t, "the TCP port is closed", func() bool {
 		c, err := net.Dial("tcp", address)
 		if err == nil {
 			c.Close()
@@ -215,7 +215,7 @@ func TestHTTP3ListenerMoves(t *testing.T) {
 	if body := <-slow; body != "served" {
 		t.Errorf("the request that began at the first address: %q", body)
 	}
-	nodetest.Eventually(t, "the new address gets the packets", func() bool {
+	testenv.Eventually(t, "the new address gets the packets", func() bool {
 		body, _ := fetch(clientOfHTTP3(t, config), "https://"+address)
 		return body == "served"
 	})
@@ -248,7 +248,7 @@ func TestHTTP3Certificates(t *testing.T) {
 	if _, err := fetch(open, url); err != nil {
 		t.Errorf("the next response of an open connection: %v", err)
 	}
-	nodetest.Eventually(t, "the open connection ends", func() bool {
+	testenv.Eventually(t, "the open connection ends", func() bool {
 		_, err := fetch(open, url)
 		return err != nil
 	})

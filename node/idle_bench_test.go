@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -119,7 +120,7 @@ func BenchmarkIdleWebSocket(b *testing.B) {
 		ends := inUse() - empty
 		goroutines := runtime.NumGoroutine()
 		proxied := open(b, node.ListenAddress(), n)
-		nodetest.Eventually(b, "all connections are tunnels", func() bool { return node.tunnels.Len() == n })
+		testenv.Eventually(b, "all connections are tunnels", func() bool { return node.tunnels.Len() == n })
 		total := inUse() - empty - ends
 		b.ReportMetric((total-ends)/n/1024, "KB/websocket")
 		b.ReportMetric(float64(runtime.NumGoroutine()-goroutines)/n, "goroutines/websocket")
@@ -127,7 +128,7 @@ func BenchmarkIdleWebSocket(b *testing.B) {
 			c.Close()
 		}
 		k.closeAll()
-		nodetest.Eventually(b, "all tunnels have ended", func() bool { return node.tunnels.Len() == 0 })
+		testenv.Eventually(b, "all tunnels have ended", func() bool { return node.tunnels.Len() == 0 })
 	}
 }
 

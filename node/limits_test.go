@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -101,7 +102,7 @@ func TestApplyWithAHigherLimitAdmitsWaitingRequests(t *testing.T) {
 	send()
 	<-received
 	send()
-	nodetest.Eventually(t, "one request waits", func() bool {
+	testenv.Eventually(t, "one request waits", func() bool {
 		pending := 0
 		for _, p := range n.live.Load().withBreaker[0].EachPool {
 			pending += p.Occupancy().Pending

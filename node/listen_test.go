@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
@@ -43,7 +44,7 @@ func TestRequestsOnTheOldPortFinishAfterAChangeOfPort(t *testing.T) {
 		t.Errorf("listens on %s, want %s", n.ListenAddress(), want)
 	}
 	wantBody(t, "http://"+n.ListenAddress()+"/", "done")
-	nodetest.Eventually(t, "the old port is closed", func() bool {
+	testenv.Eventually(t, "the old port is closed", func() bool {
 		c, err := net.Dial("tcp", old)
 		if err == nil {
 			c.Close()

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -130,7 +131,7 @@ func TestListenersChangeUnderLoad(t *testing.T) {
 			}
 		}
 	}
-	nodetest.Eventually(t, "the clients have sent requests", func() bool { return requests.Load() > 100 })
+	testenv.Eventually(t, "the clients have sent requests", func() bool { return requests.Load() > 100 })
 	close(done)
 	clients.Wait()
 	if after := n.Listeners(); !slices.EqualFunc(after, before, func(a, b *fleetv1.ListenerStatus) bool { return proto.Equal(a, b) }) {
@@ -161,7 +162,7 @@ func TestConnectionsAreCountedForEachListener(t *testing.T) {
 	n := newNode(t, Options{Registerer: registry})
 	apply(t, n, 1, nodetest.NewBuild().Listen("internal", true).Route("/", textBackend(t, "x")))
 	nodetest.Dial(t, addressOf(n, "internal"))
-	nodetest.Eventually(t, "the connection is counted", func() bool {
+	testenv.Eventually(t, "the connection is counted", func() bool {
 		families, err := registry.Gather()
 		if err != nil {
 			t.Fatal(err)

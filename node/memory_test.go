@@ -6,8 +6,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/budget"
-	"github.com/pyserve/pyserve/node/nodetest"
 )
 
 func TestMirrorIsSkippedWithoutMemory(t *testing.T) {
@@ -24,10 +24,10 @@ func TestMirrorIsSkippedWithoutMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 		response.Body.Close()
-		nodetest.Eventually(t, "a copy is "+result, func() bool { return mirrorCounts(t, registry)[result] == 1 })
+		testenv.Eventually(t, "a copy is "+result, func() bool { return mirrorCounts(t, registry)[result] == 1 })
 		occupied.Release()
 	}
-	nodetest.Eventually(t, "the memory is released", func() bool {
+	testenv.Eventually(t, "the memory is released", func() bool {
 		used, _ := memory.Usage()
 		return used.Total() == 0
 	})

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -43,7 +44,7 @@ func valuesOf(t *testing.T, registry *prometheus.Registry, name string) map[stri
 // eventuallyReports waits until a metric has exactly these values.
 func eventuallyReports(t *testing.T, registry *prometheus.Registry, name string, want map[string]float64) {
 	t.Helper()
-	nodetest.Eventually(t, fmt.Sprint(name, " is ", want), func() bool { return maps.Equal(valuesOf(t, registry, name), want) })
+	testenv.Eventually(t, fmt.Sprint(name, " is ", want), func() bool { return maps.Equal(valuesOf(t, registry, name), want) })
 }
 
 func TestValuesOfCircuitBreakerMetrics(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -91,14 +92,14 @@ func TestAMirrorGetsCopies(t *testing.T) {
 			}
 		}
 	}
-	nodetest.Eventually(t, "six copies are counted", func() bool { return mirrorCounts(t, registry)["sent"] == 6 })
+	testenv.Eventually(t, "six copies are counted", func() bool { return mirrorCounts(t, registry)["sent"] == 6 })
 
 	response, err := c.Post("http://"+n.ListenAddress()+"/a", "text/plain", strings.NewReader(strings.Repeat("x", 70_000)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	response.Body.Close()
-	nodetest.Eventually(t, "the copy of a long body is dropped", func() bool { return mirrorCounts(t, registry)["dropped"] == 1 })
+	testenv.Eventually(t, "the copy of a long body is dropped", func() bool { return mirrorCounts(t, registry)["dropped"] == 1 })
 	if len(copies) > 0 {
 		t.Errorf("the mirror got %.99v", <-copies)
 	}
@@ -123,7 +124,7 @@ func TestAMirrorThatHangs(t *testing.T) {
 		response.Body.Close()
 		<-originals
 	}
-	nodetest.Eventually(t, "the copies above the limit are dropped", func() bool { return mirrorCounts(t, registry)["dropped"] == 36 })
+	testenv.Eventually(t, "the copies above the limit are dropped", func() bool { return mirrorCounts(t, registry)["dropped"] == 36 })
 	apply(t, n, 2, nodetest.NewBuild().Route("/a", port)) // an apply does not wait for copies
 	if counts := mirrorCounts(t, registry); len(counts) != 0 {
 		t.Errorf("after the mirror was removed: %v", counts)
@@ -141,5 +142,5 @@ func TestAMirrorThatIsDown(t *testing.T) {
 		t.Fatalf("%v %v", response, err)
 	}
 	response.Body.Close()
-	nodetest.Eventually(t, "the copy counts as failed", func() bool { return mirrorCounts(t, registry)["failed"] == 1 })
+	testenv.Eventually(t, "the copy counts as failed", func() bool { return mirrorCounts(t, registry)["failed"] == 1 })
 }

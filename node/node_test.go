@@ -21,6 +21,7 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -150,7 +151,7 @@ func TestRequestFinishesOnItsGeneration(t *testing.T) {
 	if got := <-result; got != "old<nil>" {
 		t.Errorf("the old request got %s", got)
 	}
-	nodetest.Eventually(t, "the old generation is released", func() bool { return old.refs.Load() == 0 })
+	testenv.Eventually(t, "the old generation is released", func() bool { return old.refs.Load() == 0 })
 }
 
 func TestApplyUnderLoadLosesNoRequest(t *testing.T) {
@@ -180,7 +181,7 @@ func TestApplyUnderLoadLosesNoRequest(t *testing.T) {
 		}
 		apply(t, n, revision+2, b)
 		before := requests.Load()
-		nodetest.Eventually(t, "requests continue", func() bool { return requests.Load() > before+8 || t.Failed() })
+		testenv.Eventually(t, "requests continue", func() bool { return requests.Load() > before+8 || t.Failed() })
 	}
 	done.Store(true)
 	load.Wait()
@@ -207,7 +208,7 @@ func TestApplyKeepsVerdicts(t *testing.T) {
 		}
 		return false
 	}
-	nodetest.Eventually(t, "the dead backend is unhealthy", unhealthy)
+	testenv.Eventually(t, "the dead backend is unhealthy", unhealthy)
 	apply(t, n, 2, probed().Route("/other", other))
 	if !unhealthy() {
 		t.Errorf("the verdict is lost: %v", n.Backends())

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -83,9 +84,9 @@ func TestFailingBackendIsEjectedAndReturns(t *testing.T) {
 	if r := ejected(n); len(r) != 1 || r[0] != "3 failures in a row" || bad.requests.Load() != 3 {
 		t.Fatalf("%q after %d requests", r, bad.requests.Load())
 	}
-	nodetest.Eventually(t, "the backend is no longer ejected", func() bool { return len(ejected(n)) == 0 })
+	testenv.Eventually(t, "the backend is no longer ejected", func() bool { return len(ejected(n)) == 0 })
 	bad.status.Store(http.StatusOK)
-	nodetest.Eventually(t, "the backend gets requests again", func() bool { get(t, n); return bad.requests.Load() > 3 })
+	testenv.Eventually(t, "the backend gets requests again", func() bool { get(t, n); return bad.requests.Load() > 3 })
 }
 
 func TestEjectedBackendGetsNoRequests(t *testing.T) {
@@ -111,7 +112,7 @@ func TestEjectedBackendGetsNoRequests(t *testing.T) {
 		t.Errorf("after an apply: %q, %d more requests", ejected(n), bad.requests.Load()-before)
 	}
 	apply(t, n, 3, nodetest.NewBuild().Route("/", bad.port, good.port, third.port))
-	nodetest.Eventually(t, "the backend gets requests without outlier detection", func() bool { get(t, n); return bad.requests.Load() > before })
+	testenv.Eventually(t, "the backend gets requests without outlier detection", func() bool { get(t, n); return bad.requests.Load() > before })
 }
 
 func TestBackendWithTruncatedResponsesIsEjected(t *testing.T) {
@@ -129,7 +130,7 @@ func TestBackendWithTruncatedResponsesIsEjected(t *testing.T) {
 			res.Body.Close()
 		}
 	}
-	nodetest.Eventually(t, "the backend is ejected", func() bool {
+	testenv.Eventually(t, "the backend is ejected", func() bool {
 		r := ejected(n)
 		return len(r) == 1 && r[0] == "3 failures in a row"
 	})
@@ -160,7 +161,7 @@ func TestEjectionByOlderRequestsReachesTheLivePool(t *testing.T) {
 	apply(t, n, 2, outlierBuild(time.Hour, slowBackend, good, other))
 	close(release)
 	requests.Wait()
-	nodetest.Eventually(t, "the live pool sends the slow backend no requests", func() bool {
+	testenv.Eventually(t, "the live pool sends the slow backend no requests", func() bool {
 		before := received.Load()
 		for range 6 {
 			get(t, n)
@@ -252,7 +253,7 @@ func TestNodesShareEjections(t *testing.T) {
 			return ejectedBy == 1
 		}
 	}
-	nodetest.Eventually(t, "b has received the ejection", received(nodes[1]))
+	testenv.Eventually(t, "b has received the ejection", received(nodes[1]))
 	before := bad.requests.Load()
 	for len(ejected(nodes[1])) == 0 {
 		get(t, nodes[1])
@@ -261,7 +262,7 @@ func TestNodesShareEjections(t *testing.T) {
 		t.Errorf("b sent the bad backend %d requests, want 1", got)
 	}
 	before = bad.requests.Load()
-	nodetest.Eventually(t, "c applies the ejections of a and b", func() bool { return len(ejected(nodes[2])) == 1 })
+	testenv.Eventually(t, "c applies the ejections of a and b", func() bool { return len(ejected(nodes[2])) == 1 })
 	for range 10 {
 		get(t, nodes[2])
 	}

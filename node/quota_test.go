@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/nodetest"
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
@@ -73,7 +74,7 @@ func TestRequestsDoNotWaitForAnOwner(t *testing.T) {
 	if passed < 29 || passed > 60 {
 		t.Errorf("%d of 60 allowed, want a node's share at least", passed)
 	}
-	nodetest.Eventually(t, "the owner counts as unreachable", func() bool { return calls.Load() > 0 && n.quotas.owners.Unreachable() == 1 })
+	testenv.Eventually(t, "the owner counts as unreachable", func() bool { return calls.Load() > 0 && n.quotas.owners.Unreachable() == 1 })
 }
 
 func TestInvalidResponsesOfAnOwnerAreIgnored(t *testing.T) {
@@ -176,7 +177,7 @@ func TestApplyKeepsUsageOfUnchangedLimits(t *testing.T) {
 	if got := counted(t, metrics, "pyserve_rate_limit_shared_requests_total"); got != 3 {
 		t.Errorf("%v requests counted as allowed", got)
 	}
-	nodetest.Eventually(t, "the node has reported its usage to the owner, which is itself", func() bool {
+	testenv.Eventually(t, "the node has reported its usage to the owner, which is itself", func() bool {
 		return counted(t, metrics, "pyserve_rate_limit_lent_requests_total") == 3
 	})
 	if got := gaugeValue(t, metrics, "pyserve_rate_limit_owners_away"); got != 0 {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/net/http2"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -39,7 +40,7 @@ func TestRetireKeepsAnHTTP2TunnelAndCutsRequests(t *testing.T) {
 	c := proxytest.NewFramed(t, conn)
 	c.Open(1, false, proxytest.WebSocketConnect("/ws")...)
 	c.Next(http2.FrameHeaders, 1)
-	nodetest.Eventually(t, "the tunnel starts", func() bool { return n.tunnels.Len() == 1 })
+	testenv.Eventually(t, "the tunnel starts", func() bool { return n.tunnels.Len() == 1 })
 	c.Open(3, true, proxytest.Ordinary("GET", "/hung")...)
 	<-arrived
 

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/interop/grpc_testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -45,7 +46,7 @@ func TestSampleCountsFailures(t *testing.T) {
 	if _, err := callService(t, n.ListenAddress()).UnaryCall(t.Context(), &grpc_testing.SimpleRequest{}); err == nil {
 		t.Fatal("the call has succeeded")
 	}
-	nodetest.Eventually(t, "all attempts are counted", func() bool { // after the requests of the routes
+	testenv.Eventually(t, "all attempts are counted", func() bool { // after the requests of the routes
 		var attempts uint64
 		for _, b := range n.Sample(10).GetBackends() {
 			attempts += b.GetCounts().GetRequests()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -47,7 +48,7 @@ func TestRequestsAreCountedByPart(t *testing.T) {
 		t.Errorf("%d and %d requests, want 60 and 20", old, canary)
 	}
 	// A request is counted after its response has been sent.
-	nodetest.Eventually(t, "all requests are counted by part", func() bool {
+	testenv.Eventually(t, "all requests are counted by part", func() bool {
 		got := valuesOf(t, registry, "pyserve_part_requests_total")
 		return got["2xx 1 /"] == 60 && got["4xx 2 /"] == 20 && got["2xx 2 /"] == 0
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -104,7 +105,7 @@ func TestTunnelsContinueAfterAppliesAndEndWithStop(t *testing.T) {
 		{"pyserve_tunnel_bytes_total", "to_backend", 22}, {"pyserve_tunnel_bytes_total", "to_client", 14},
 		{"pyserve_websocket_messages_total", "to_backend", 2}, {"pyserve_websocket_messages_total", "to_client", 2},
 	} {
-		nodetest.Eventually(t, want.name+" "+want.direction, func() bool {
+		testenv.Eventually(t, want.name+" "+want.direction, func() bool {
 			return counterValue(t, registry, want.name, want.direction) == want.value
 		})
 	}
@@ -142,7 +143,7 @@ func TestApplyClosesTunnelsWhoseRouteOrBackendIsRemoved(t *testing.T) {
 	apply(t, n, 3, nodetest.NewBuild().Route("/ws", kept).Route("/other", kept))
 	wantGoingAway(t, second)
 	wantEcho(t, third)
-	nodetest.Eventually(t, "one tunnel is left", func() bool { return n.tunnels.Len() == 1 })
+	testenv.Eventually(t, "one tunnel is left", func() bool { return n.tunnels.Len() == 1 })
 }
 
 func TestTunnelContinuesWhenItsRouteIsRenamed(t *testing.T) {
@@ -187,7 +188,7 @@ func TestTunnelContinuesAfterUnrelatedChanges(t *testing.T) {
 	if n.tunnels.Len() != 1 {
 		t.Error("the tunnel is not counted")
 	}
-	nodetest.Eventually(t, "the generation is released while the tunnel is open", func() bool { return first.refs.Load() == 0 })
+	testenv.Eventually(t, "the generation is released while the tunnel is open", func() bool { return first.refs.Load() == 0 })
 }
 
 // Clients send messages as fast as the backend returns them. Each must get its data in order, and then a Close 1001. At most four messages
@@ -237,8 +238,8 @@ func TestClosingABusyTunnelDoesNotCorruptItsData(t *testing.T) {
 			}
 		})
 	}
-	nodetest.Eventually(t, "messages are exchanged", func() bool { return messages.Load() > 200 })
+	testenv.Eventually(t, "messages are exchanged", func() bool { return messages.Load() > 200 })
 	apply(t, n, 2, nodetest.NewBuild().Route("/x", port))
 	clients.Wait()
-	nodetest.Eventually(t, "all tunnels have ended", func() bool { return n.tunnels.Len() == 0 })
+	testenv.Eventually(t, "all tunnels have ended", func() bool { return n.tunnels.Len() == 0 })
 }

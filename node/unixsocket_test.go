@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -60,9 +61,9 @@ func TestBackendOnAUnixSocket(t *testing.T) {
 			return false
 		}
 	}
-	nodetest.Eventually(t, "the missing socket is reported", reported(fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, "the socket does not exist on this node"))
+	testenv.Eventually(t, "the missing socket is reported", reported(fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, "the socket does not exist on this node"))
 	first := serveSocket(t, path)
-	nodetest.Eventually(t, "the backend is healthy", reported(fleetv1.BackendState_BACKEND_STATE_HEALTHY, ""))
+	testenv.Eventually(t, "the backend is healthy", reported(fleetv1.BackendState_BACKEND_STATE_HEALTHY, ""))
 	c := client(t, nil)
 	get := func() {
 		t.Helper()

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -48,7 +49,7 @@ func TestHangingBackendIsEjectedByDefault(t *testing.T) {
 		io.WriteString(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 		waiting = append(waiting, c)
 	}
-	nodetest.Eventually(t, "the hanging backend is ejected", func() bool { return len(ejected(n)) == 1 })
+	testenv.Eventually(t, "the hanging backend is ejected", func() bool { return len(ejected(n)) == 1 })
 	for range 5 {
 		if status := get(t, n); status != http.StatusOK {
 			t.Errorf("status %d", status)
@@ -74,7 +75,7 @@ func TestUnhealthyBackendIsUsedIfNoHealthyOneCanBeReached(t *testing.T) {
 		ExpectedStatuses: []*resourcev1.StatusRange{{First: 200, Last: 299}},
 	}
 	apply(t, n, 1, b)
-	nodetest.Eventually(t, "both are probed", func() bool {
+	testenv.Eventually(t, "both are probed", func() bool {
 		states := make(map[fleetv1.BackendState]bool)
 		for s := range n.EachBackend() {
 			states[s.State] = true

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/interop/grpc_testing"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -101,7 +102,7 @@ func TestCallsOfBrowsers(t *testing.T) {
 	if _, got := webCall(t, n, "POST", "FullDuplexCall", "application/connect+proto", bytes.NewReader(append(item, item...))); got != output+output+"\x02\x00\x00\x00\x02{}" {
 		t.Errorf("a stream: %q", got)
 	}
-	nodetest.Eventually(t, "the calls are counted by their gRPC status", func() bool {
+	testenv.Eventually(t, "the calls are counted by their gRPC status", func() bool {
 		families, err := registry.Gather()
 		if err != nil {
 			t.Fatal(err)

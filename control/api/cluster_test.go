@@ -21,8 +21,8 @@ import (
 
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -53,7 +53,7 @@ func TestFollowerForwardsCallsToTheLeader(t *testing.T) {
 	if n := c1.control.Status.Nodes().GetRevision(); n != 1 {
 		t.Errorf("the leader is at revision %d", n)
 	}
-	fleettest.Eventually(t, "c2 has it", func() bool { return c2.control.Status.Nodes().GetRevision() == 1 })
+	testenv.Eventually(t, "c2 has it", func() bool { return c2.control.Status.Nodes().GetRevision() == 1 })
 	status, err := c2.operators(t).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
 	if err != nil || status.GetRevision() != 1 {
 		t.Errorf("got %v, %v", status, err)
@@ -104,7 +104,7 @@ func TestWatcherIsEndedWhenAnotherControlLeads(t *testing.T) {
 		_, err := gather(t, stream, nil)
 		checkCode(t, err, codes.Unavailable, "not the leader")
 	}
-	fleettest.Eventually(t, "another control can write", func() bool {
+	testenv.Eventually(t, "another control can write", func() bool {
 		return c2.control.Leadership.IsLeader() || c3.control.Leadership.IsLeader()
 	})
 }
@@ -128,7 +128,7 @@ func TestNodeEnrolsThroughAFollower(t *testing.T) {
 
 func TestControlsAreListedWithTheirRoles(t *testing.T) {
 	c1, c2, c3 := newCluster(t)
-	fleettest.Eventually(t, "all are there", func() bool {
+	testenv.Eventually(t, "all are there", func() bool {
 		m, err := c3.operators(t).ListControls(deadline(t), &operatorv1.ListControlsRequest{})
 		if err != nil {
 			t.Fatal(err)
@@ -153,7 +153,7 @@ func TestWithoutALeaderReadsWorkAndWritesFail(t *testing.T) {
 	if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
 		t.Fatal(err)
 	}
-	fleettest.Eventually(t, "c3 has it", func() bool { return c3.control.Status.Nodes().GetRevision() == 1 })
+	testenv.Eventually(t, "c3 has it", func() bool { return c3.control.Status.Nodes().GetRevision() == 1 })
 	c1.stop()
 	c2.stop()
 	status, err := c3.operators(t).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
@@ -209,7 +209,7 @@ func TestSingleRemainingControlServesItsNodes(t *testing.T) {
 	if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
 		t.Fatal(err)
 	}
-	fleettest.Eventually(t, "c3 has it", func() bool { return c3.control.Status.Nodes().GetRevision() == 1 })
+	testenv.Eventually(t, "c3 has it", func() bool { return c3.control.Status.Nodes().GetRevision() == 1 })
 	for _, m := range []*member{c3, c1, c2} {
 		m.stop()
 	}
@@ -262,7 +262,7 @@ func TestControlsThatHaveAllMovedFindEachOther(t *testing.T) {
 	if t.Failed() {
 		return
 	}
-	fleettest.Eventually(t, "all are connected at their new addresses", func() bool {
+	testenv.Eventually(t, "all are connected at their new addresses", func() bool {
 		list, err := moved[0].operators(t).ListControls(deadline(t), &operatorv1.ListControlsRequest{})
 		return err == nil && !slices.ContainsFunc(list.GetControls(), func(c *operatorv1.ControlSummary) bool {
 			return !slices.ContainsFunc(moved[:], func(m *member) bool { return m.address == c.GetAddress() }) || !c.GetReachable()
@@ -305,18 +305,18 @@ func TestWithoutALeaderAnUnknownNodeIsNotRefusedAsRevoked(t *testing.T) {
 	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	conn, _, request := c3.enrolled(t, "n1")
-	fleettest.Eventually(t, "c3 lists n1", func() bool { return len(c3.control.Status.Nodes().GetNodes()) == 1 })
+	testenv.Eventually(t, "c3 lists n1", func() bool { return len(c3.control.Status.Nodes().GetNodes()) == 1 })
 	if _, err := operatorv1.NewAccessClient(c1.operator(t)).RevokeNode(deadline(t), &operatorv1.RevokeNodeRequest{Name: "n1"}); err != nil {
 		t.Fatal(err)
 	}
 	_, err := fleetv1.NewFleetClient(conn).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
 	checkCode(t, err, codes.PermissionDenied, "was revoked")
 	// The leader has responded; a follower applies the write a moment later.
-	fleettest.Eventually(t, "c3 no longer lists n1", func() bool { return len(c3.control.Status.Nodes().GetNodes()) == 0 })
+	testenv.Eventually(t, "c3 no longer lists n1", func() bool { return len(c3.control.Status.Nodes().GetNodes()) == 0 })
 	c1.stop()
 	c2.stop()
 	// It may lead for a moment, until it notices that the others are gone.
-	fleettest.Eventually(t, "c3 has no leader", func() bool {
+	testenv.Eventually(t, "c3 has no leader", func() bool {
 		_, err = fleetv1.NewFleetClient(conn).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
 		return status.Code(err) != codes.PermissionDenied
 	})
@@ -338,7 +338,7 @@ func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
 		t.Fatal(err)
 	}
 	var leader *member
-	fleettest.Eventually(t, "another leads", func() bool {
+	testenv.Eventually(t, "another leads", func() bool {
 		for _, m := range []*member{c2, c3} {
 			if log.Has(`"this control leads" control=` + m.name) {
 				leader = m

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -83,7 +83,7 @@ func TestRevokedContextIsRefusedByEveryControlAndItsStreamsEnd(t *testing.T) {
 	}
 	for _, m := range members {
 		conn := alice(m.site)
-		fleettest.Eventually(t, m.name+" refuses the context", func() bool { return status.Code(listControls(t, conn)) == codes.Unauthenticated })
+		testenv.Eventually(t, m.name+" refuses the context", func() bool { return status.Code(listControls(t, conn)) == codes.Unauthenticated })
 		if err := listControls(t, bob(m.site)); err != nil {
 			t.Errorf("bob at %s: %v", m.name, err)
 		}
@@ -108,7 +108,7 @@ func TestListContextsAndRevokeAnUnknownOne(t *testing.T) {
 		}
 		return m.GetContexts()
 	}
-	fleettest.Eventually(t, "control's own context is listed", func() bool { return len(list()) == 3 })
+	testenv.Eventually(t, "control's own context is listed", func() bool { return len(list()) == 3 })
 	if got := list(); got[0].GetName() != "admin" || got[0].GetAuthor() != "control c1" || got[0].GetRole() != "admin" ||
 		got[1].GetName() != "alice" || got[1].GetAuthor() != "admin" || got[2].GetName() != "alice" || got[1].GetRole() == got[2].GetRole() {
 		t.Errorf("listed are %v", got)
@@ -139,7 +139,7 @@ func TestControlReplacesItsRevokedAdminContext(t *testing.T) {
 	s := newSite(t)
 	before := dial(t, s.address, credentials.NewTLS(s.admin(t)))
 	access := operatorv1.NewAccessClient(before)
-	fleettest.Eventually(t, "it is listed", func() bool {
+	testenv.Eventually(t, "it is listed", func() bool {
 		m, err := access.ListContexts(deadline(t), &operatorv1.ListContextsRequest{})
 		return err == nil && len(m.GetContexts()) == 1
 	})
@@ -149,7 +149,7 @@ func TestControlReplacesItsRevokedAdminContext(t *testing.T) {
 	}
 	revoke(t, s, "admin")
 	checkCode(t, listControls(t, before), codes.Unauthenticated, "the context was revoked")
-	fleettest.Eventually(t, "the context is replaced", func() bool {
+	testenv.Eventually(t, "the context is replaced", func() bool {
 		made, err := identity.LoadContext(filepath.Join(s.dir, control.AdminFile))
 		return err == nil && made.Certificate != old.Certificate
 	})

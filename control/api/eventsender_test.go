@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -121,7 +120,7 @@ func TestApplyWhoseCallerReadsNothingDoesNotBlockAnother(t *testing.T) {
 	if err := slow.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
-	fleettest.Eventually(t, "the apply without a reader is stored", func() bool { return s.control.Status.Nodes().GetRevision() == 1 })
+	testenv.Eventually(t, "the apply without a reader is stored", func() bool { return s.control.Status.Nodes().GetRevision() == 1 })
 	events, err := apply(t, operatorv1.NewOperatorClient(s.operator(t)), document(part("", sample))...)
 	if err != nil || events[len(events)-1].GetResult().GetRevision() != 2 {
 		t.Fatalf("another one: %v", err)

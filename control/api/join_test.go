@@ -12,8 +12,8 @@ import (
 
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
@@ -66,7 +66,7 @@ func TestStoppedControlIsRemoved(t *testing.T) {
 	_, err := c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
 	checkCode(t, err, codes.AlreadyExists, "stop it first")
 	c3.stop()
-	fleettest.Eventually(t, "c3 is removed", func() bool {
+	testenv.Eventually(t, "c3 is removed", func() bool {
 		_, err := c2.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
 		return err == nil
 	})
@@ -76,7 +76,7 @@ func TestStoppedControlIsRemoved(t *testing.T) {
 	if err := c1.control.Membership.Check(removed); !errors.Is(err, replication.ErrRemoved) {
 		t.Errorf("the leader returns %v", err)
 	}
-	fleettest.Eventually(t, "the follower refuses it, and leaves the reason to the leader", func() bool {
+	testenv.Eventually(t, "the follower refuses it, and leaves the reason to the leader", func() bool {
 		return errors.Is(c2.control.Membership.Check(removed), replication.ErrNotLeader)
 	})
 	if n := len(c1.control.Status.Controls()); n != 2 {
@@ -88,11 +88,11 @@ func TestRemovedControlFailsToStart(t *testing.T) {
 	t.Parallel()
 	c1, _, c3 := newCluster(t)
 	c3.stop()
-	fleettest.Eventually(t, "c3 is removed", func() bool {
+	testenv.Eventually(t, "c3 is removed", func() bool {
 		_, err := c1.control.Membership.Remove(deadline(t), "c3")
 		return err == nil
 	})
-	fleettest.Eventually(t, "its start ends with that", func() bool {
+	testenv.Eventually(t, "its start ends with that", func() bool {
 		again, err := startMemberIn(t, c3.dir, "c3", nil, "")
 		if err == nil { // it did not reach the other controls in time
 			again.stop()
@@ -144,7 +144,7 @@ func TestCertificateOfARemovedControlIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	c3.stop()
-	fleettest.Eventually(t, "c3 is removed", func() bool {
+	testenv.Eventually(t, "c3 is removed", func() bool {
 		m, err := operatorv1.NewOperatorClient(copied).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
 		return err == nil && slices.Contains(m.GetTokens(), identity.TokenID(token))
 	})

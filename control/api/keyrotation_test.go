@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/pyserve/pyserve/control/access/identity"
-	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -74,15 +74,15 @@ func TestFollowersForwardCallsAfterTheOldAuthorityIsRemoved(t *testing.T) {
 			return err == nil
 		}
 	}
-	fleettest.Eventually(t, "c2 trusts the new authority", forwards(c2))
-	fleettest.Eventually(t, "c3 trusts the new authority", forwards(c3))
+	testenv.Eventually(t, "c2 trusts the new authority", forwards(c2))
+	testenv.Eventually(t, "c3 trusts the new authority", forwards(c3))
 	// The response comes over a connection with the old certificate.
 	finished, err := operatorv1.NewAccessClient(through[c2]).FinishRotation(deadline(t), &operatorv1.FinishRotationRequest{})
 	if err != nil || finished.GetAuthority().GetOldSha256() != "" {
 		t.Fatalf("%v, %v", finished, err)
 	}
-	fleettest.Eventually(t, "c2 forwards calls", forwards(c2))
-	fleettest.Eventually(t, "c3 forwards calls", forwards(c3))
+	testenv.Eventually(t, "c2 forwards calls", forwards(c2))
+	testenv.Eventually(t, "c3 forwards calls", forwards(c3))
 }
 
 func TestConnectionWithTheCertificateOfARemovedAuthorityIsClosed(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -50,7 +51,7 @@ func archived(s *Store) (numbers []uint64) {
 
 func checkArchived(t *testing.T, s *Store, want ...uint64) {
 	t.Helper()
-	eventually(t, fmt.Sprint("revisions ", want, " are archived"), func() bool { return fmt.Sprint(archived(s)) == fmt.Sprint(want) })
+	testenv.Eventually(t, fmt.Sprint("revisions ", want, " are archived"), func() bool { return fmt.Sprint(archived(s)) == fmt.Sprint(want) })
 }
 
 func TestOldRevisionsAreArchived(t *testing.T) {

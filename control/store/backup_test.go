@@ -71,7 +71,7 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 		}
 		for _, name := range []string{"c1", "c2", "c3"} {
 			s := c.get(name)
-			eventually(t, name+" follows", func() bool { return s.Active().Release.GetEpoch() > 1 })
+			testenv.Eventually(t, name+" follows", func() bool { return s.Active().Release.GetEpoch() > 1 })
 			n1, ok1 := s.Node("n1")
 			n2, ok2 := s.Node("n2")
 			_, token := s.Token("t1")
@@ -96,7 +96,7 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 		for range 3 {
 			<-opened
 		}
-		eventually(t, "revision 2 is active again", func() bool { return c.leader().Active().Number == 2 })
+		testenv.Eventually(t, "revision 2 is active again", func() bool { return c.leader().Active().Number == 2 })
 	})
 }
 

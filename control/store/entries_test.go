@@ -183,7 +183,7 @@ func TestFollowerStoresEntriesThroughTheLeader(t *testing.T) {
 			t.Errorf("while the others have not reported their version: %v", err)
 		}
 		c.reportVersions("c1", "c2", "c3")
-		eventually(t, "the follower knows the cluster version", func() bool { return follower.Replica.ClusterVersion() == CommandVersion })
+		testenv.Eventually(t, "the follower knows the cluster version", func() bool { return follower.Replica.ClusterVersion() == CommandVersion })
 		if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
 			t.Fatal(err)
 		}
@@ -191,7 +191,7 @@ func TestFollowerStoresEntriesThroughTheLeader(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		for _, name := range []string{"c1", "c2", "c3"} {
-			eventually(t, name+" has the entry", func() bool { return bytes.Equal(c.get(name).Entry("a"), []byte("one")) })
+			testenv.Eventually(t, name+" has the entry", func() bool { return bytes.Equal(c.get(name).Entry("a"), []byte("one")) })
 		}
 	})
 }

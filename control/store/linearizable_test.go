@@ -17,6 +17,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // register is the model that the history is checked against: the number and document of the active revision.
@@ -261,7 +262,7 @@ func (c *clients) hasProgress(leader *Store) bool {
 
 func (c *clients) checkAllStored(t *testing.T) {
 	var s *Store
-	eventually(t, "a leader has all revisions", func() bool { // one that was cut off may not know yet that it leads no more
+	testenv.Eventually(t, "a leader has all revisions", func() bool { // one that was cut off may not know yet that it leads no more
 		s = c.trio.leader()
 		return s.Replica.Sync(t.Context()) == nil
 	})

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // fabric connects the stores of a test without sockets. It can isolate each of them.
@@ -246,14 +248,14 @@ func (c *trio) join(name string) *Store {
 
 func (c *trio) promote(id string) {
 	c.t.Helper()
-	eventually(c.t, id+" has its vote", func() bool { return c.leader().Membership.Promote(c.t.Context(), id) == nil })
+	testenv.Eventually(c.t, id+" has its vote", func() bool { return c.leader().Membership.Promote(c.t.Context(), id) == nil })
 }
 
 // leader waits until one of the stores is the leader.
 func (c *trio) leader() *Store {
 	c.t.Helper()
 	var found *Store
-	eventually(c.t, "one leads", func() bool {
+	testenv.Eventually(c.t, "one leads", func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		for _, s := range c.stores {
@@ -271,7 +273,7 @@ func (c *trio) commit(bodies map[string]string, document string) (r Revision) {
 	c.t.Helper()
 	request := NewRequestID()
 	var err error
-	eventually(c.t, document+" is committed", func() bool {
+	testenv.Eventually(c.t, document+" is committed", func() bool {
 		leader := c.leader()
 		p := proposal(leader, routes(c.t, bodies), document)
 		p.Request = request
@@ -310,16 +312,4 @@ func (c *trio) nameOf(s *Store) string {
 		}
 	}
 	return ""
-}
-
-// eventually polls until a condition holds that other goroutines bring about.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	ticker := time.NewTicker(time.Millisecond)
-	defer ticker.Stop()
-	for deadline := time.Now().Add(time.Minute); !ok(); <-ticker.C {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not in time", what)
-		}
-	}
 }

@@ -64,13 +64,13 @@ func TestJoinAndReturnBySnapshot(t *testing.T) {
 			t.Errorf("the joiner is at %+v with %v", fresh.Active(), fresh.Replica.Servers())
 		}
 		back := c.open("c3", "")
-		eventually(t, "c3 has caught up", func() bool { return back.Active() != nil && back.Active().Number == last })
+		testenv.Eventually(t, "c3 has caught up", func() bool { return back.Active() != nil && back.Active().Number == last })
 		// State from a snapshot survives a restart.
 		c.stop("c4")
 		again := c.open("c4", "")
-		eventually(t, "c4 is as it was", func() bool { return again.Active() != nil && again.Active().Number == last })
+		testenv.Eventually(t, "c4 is as it was", func() bool { return again.Active() != nil && again.Active().Number == last })
 		c.commit(map[string]string{"a": "more"}, "more")
-		eventually(t, "c4 follows", func() bool { return again.Active().Number == last+1 })
+		testenv.Eventually(t, "c4 follows", func() bool { return again.Active().Number == last+1 })
 	})
 }
 
@@ -98,7 +98,7 @@ func TestNewLeaderIsElectedWhenTheLeaderStops(t *testing.T) {
 		}
 		c.commit(map[string]string{"a": "two"}, "two")
 		back := c.open("c1", "")
-		eventually(t, "c1 caught up", func() bool { return back.Active() != nil && back.Active().Number == 2 })
+		testenv.Eventually(t, "c1 caught up", func() bool { return back.Active() != nil && back.Active().Number == 2 })
 		if back.IsLeader() {
 			t.Error("who came back leads")
 		}
@@ -146,11 +146,11 @@ func TestWithoutAMajorityReadsWorkAndWritesFail(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
 		c.commit(map[string]string{"a": "one"}, "one")
-		eventually(t, "c2 has it", func() bool { return c.get("c2").Active() != nil })
+		testenv.Eventually(t, "c2 has it", func() bool { return c.get("c2").Active() != nil })
 		c.stop("c1")
 		c.stop("c3")
 		left := c.get("c2")
-		eventually(t, "c2 sees no leader", func() bool { _, ok := left.Replica.Leader(); return !ok })
+		testenv.Eventually(t, "c2 sees no leader", func() bool { _, ok := left.Replica.Leader(); return !ok })
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond+time.Microsecond) // between two attempts
 		defer cancel()
 		err := left.PutNode(ctx, Node{Name: "n1", Enrolled: someTime})
@@ -189,7 +189,7 @@ func TestRemovedServerHasNoVote(t *testing.T) {
 		c.stop("c2")
 		c.stop("c3")
 		c.open("c2", "")
-		eventually(t, "c3 is removed", func() bool { return c.leader().Membership.Remove(t.Context(), "c3") == nil })
+		testenv.Eventually(t, "c3 is removed", func() bool { return c.leader().Membership.Remove(t.Context(), "c3") == nil })
 		if err := c.leader().Membership.Remove(t.Context(), "c3"); !errors.Is(err, ErrServerNotFound) {
 			t.Errorf("a second time: %v", err)
 		}
@@ -313,7 +313,7 @@ func TestForceSingleRecoversFromALostMajority(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
 		c.commit(map[string]string{"a": "one"}, "one")
-		eventually(t, "c2 has it", func() bool { return c.get("c2").Active() != nil })
+		testenv.Eventually(t, "c2 has it", func() bool { return c.get("c2").Active() != nil })
 		for _, name := range []string{"c1", "c2", "c3"} {
 			c.stop(name)
 		}
@@ -423,7 +423,7 @@ func TestStartWithoutALeaderRestoresCommittedEntries(t *testing.T) {
 		if err := c.leader().PutNode(t.Context(), Node{Name: "n1", Enrolled: someTime}); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "c3 has it", func() bool { _, ok := c.get("c3").Node("n1"); return ok })
+		testenv.Eventually(t, "c3 has it", func() bool { _, ok := c.get("c3").Node("n1"); return ok })
 		for _, name := range []string{"c1", "c2", "c3"} {
 			c.stop(name)
 		}

@@ -27,7 +27,7 @@ func reseal(t *testing.T, s *Store, next, old []byte) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "everything is encrypted with the new key", func() bool {
+	testenv.Eventually(t, "everything is encrypted with the new key", func() bool {
 		done, err := s.Replica.Reseal(t.Context())
 		if err != nil {
 			t.Log(err)

@@ -244,7 +244,7 @@ func TestControlJoinsDuringAnUpload(t *testing.T) {
 		if _, err := leader.Commit(t.Context(), p); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the new control has the revision", func() bool { return fresh.Active() != nil })
+		testenv.Eventually(t, "the new control has the revision", func() bool { return fresh.Active() != nil })
 	})
 }
 
@@ -269,7 +269,7 @@ func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 		}
 		for _, name := range []string{"c1", "c2", "c3"} {
 			s := c.get(name)
-			eventually(t, name+" has the revision", func() bool { return s.Active().Number == 2 })
+			testenv.Eventually(t, name+" has the revision", func() bool { return s.Active().Number == 2 })
 			if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
 				t.Fatal(err)
 			}
@@ -380,7 +380,7 @@ func TestOtherWritesPassALargeRevision(t *testing.T) {
 			_, err := leader.Commit(t.Context(), large)
 			done <- err
 		}()
-		eventually(t, "the upload has begun", func() bool { return leader.uploadedBytes() > 0 })
+		testenv.Eventually(t, "the upload has begun", func() bool { return leader.uploadedBytes() > 0 })
 		var waits []time.Duration
 		for len(done) == 0 {
 			began := time.Now()

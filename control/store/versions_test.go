@@ -76,7 +76,7 @@ func TestNewCommandsWaitForTheLastUpgrade(t *testing.T) {
 		if err := leader.Membership.CheckJoin("c4", 0); err != nil {
 			t.Errorf("before a new command, an old control that joins gets %v", err)
 		}
-		eventually(t, "a new command is written", func() bool { return leader.PutToken(t.Context(), token) == nil })
+		testenv.Eventually(t, "a new command is written", func() bool { return leader.PutToken(t.Context(), token) == nil })
 		if err := leader.Membership.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) {
 			t.Errorf("after a new command, an old control that joins gets %v", err)
 		}
@@ -131,7 +131,7 @@ func TestOldControlReturnsAfterANewCommand(t *testing.T) {
 		}
 		c.versions = nextVersions()
 		back := c.open("c3", "")
-		eventually(t, "the upgraded control has both tokens", func() bool { return len(back.Tokens()) == 2 })
+		testenv.Eventually(t, "the upgraded control has both tokens", func() bool { return len(back.Tokens()) == 2 })
 	})
 }
 

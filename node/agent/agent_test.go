@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -74,7 +74,7 @@ func TestNodeServesFromItsDiskWithoutControl(t *testing.T) {
 		t.Errorf("status %d", response.StatusCode)
 	}
 	r.run()
-	nodetest.Eventually(t, "the missing control is logged", func() bool { return r.log.Has("no connection to control") })
+	testenv.Eventually(t, "the missing control is logged", func() bool { return r.log.Has("no connection to control") })
 	if r.revision() != 2 {
 		t.Errorf("serves revision %d without control", r.revision())
 	}
@@ -132,7 +132,7 @@ func TestFailedBootIsRetried(t *testing.T) {
 	}
 	r.run()
 	taken.Close()
-	nodetest.Eventually(t, "the port is free and served", r.node.Ready)
+	testenv.Eventually(t, "the port is free and served", r.node.Ready)
 }
 
 func TestBootFailureIsReportedToControl(t *testing.T) {
@@ -164,7 +164,7 @@ func TestNodeTriesAllItsControls(t *testing.T) {
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{controls: []string{nowhere(t), nowhere(t), s.address}}).run()
 	s.welcome(t)
-	nodetest.Eventually(t, "connected", func() bool { return r.log.Has("connected to control") })
+	testenv.Eventually(t, "connected", func() bool { return r.log.Has("connected to control") })
 }
 
 func TestNodeFindsAMovedControlByGossip(t *testing.T) {
@@ -173,7 +173,7 @@ func TestNodeFindsAMovedControlByGossip(t *testing.T) {
 	r.options.GossipControls = func() []string { return []string{"nonsense", s.address} }
 	r.run()
 	s.welcome(t)
-	nodetest.Eventually(t, "connected", func() bool { return r.Control() == s.address })
+	testenv.Eventually(t, "connected", func() bool { return r.Control() == s.address })
 }
 
 func TestSilentControlsAreTriedLast(t *testing.T) {
@@ -198,12 +198,12 @@ func TestNodeRemembersControlsFromControl(t *testing.T) {
 	r := newTestAgent(t, s, testOptions{dir: dir}).run()
 	w, _ := s.accept(t)
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: &fleetv1.Welcome{Controls: []string{dead, s.address}}}})
-	nodetest.Eventually(t, "Welcome is kept", func() bool {
+	testenv.Eventually(t, "Welcome is kept", func() bool {
 		id, err := LoadIdentity(dir)
 		return err == nil && slices.Equal(id.Controls, []string{dead, s.address})
 	})
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Controls{Controls: &fleetv1.Controls{Endpoints: []string{s.address, "nonsense", "10.0.0.1:7400"}}}})
-	nodetest.Eventually(t, "what came since is kept", func() bool {
+	testenv.Eventually(t, "what came since is kept", func() bool {
 		id, err := LoadIdentity(dir)
 		return err == nil && slices.Equal(id.Controls, []string{s.address, "10.0.0.1:7400"})
 	})
@@ -252,7 +252,7 @@ func TestNodeReconnectsAfterABrokenStream(t *testing.T) {
 	// A new stream starts with a full report.
 	again.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: &fleetv1.Welcome{}}})
 	again.status(t, "all backends", func(m *fleetv1.Status) bool { return m.GetBackendsFull() && len(m.GetBackends()) == 1 })
-	nodetest.Eventually(t, "the reason is logged", func() bool { return r.log.Has("control is stopping") })
+	testenv.Eventually(t, "the reason is logged", func() bool { return r.log.Has("control is stopping") })
 }
 
 func TestConnectionErrorIsLoggedOnce(t *testing.T) {
@@ -303,7 +303,7 @@ func TestCertificateIsRenewedWithinAStreamAfterHalfOfItsLife(t *testing.T) {
 	}
 	s.failRenews.Store(true)
 	s.clock.advance(15 * time.Hour)
-	nodetest.Eventually(t, "a renewal was tried", func() bool {
+	testenv.Eventually(t, "a renewal was tried", func() bool {
 		w.next(t)
 		return r.log.Has("cannot renew the node's certificate")
 	})
@@ -316,7 +316,7 @@ func TestCertificateIsRenewedWithinAStreamAfterHalfOfItsLife(t *testing.T) {
 	}
 	s.failRenews.Store(false)
 	s.clock.advance(renewalPause)
-	nodetest.Eventually(t, "renewed", func() bool {
+	testenv.Eventually(t, "renewed", func() bool {
 		w.next(t)
 		return r.identity.Load() != before
 	})
@@ -372,7 +372,7 @@ func TestNodeStopsThoughControlDoesNotRead(t *testing.T) {
 func TestNodeStopsWhileControlIsUnreachable(t *testing.T) {
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{controls: []string{nowhere(t)}}).run()
-	nodetest.Eventually(t, "tried", func() bool { return r.log.Has("no connection to control") })
+	testenv.Eventually(t, "tried", func() bool { return r.log.Has("no connection to control") })
 	r.stop()
 }
 

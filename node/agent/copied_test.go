@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // refuseCopy refuses the node's next stream as control does while another process uses the identity. It returns what the node's Hello says.
@@ -36,5 +36,5 @@ func TestOnlyALateRefusalProvesACopy(t *testing.T) {
 		t.Errorf("the log has no reason:\n%s", a.log)
 	}
 	s.welcome(t)
-	nodetest.Eventually(t, "the node is no copy once control has accepted it", func() bool { return !copied.Load() })
+	testenv.Eventually(t, "the node is no copy once control has accepted it", func() bool { return !copied.Load() })
 }

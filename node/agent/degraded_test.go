@@ -52,7 +52,7 @@ func TestNodeWithADamagedIdentityServesItsBundle(t *testing.T) {
 		defer close(done)
 		r.RunDegraded(ctx, why)
 	}()
-	nodetest.Eventually(t, "the log says why", func() bool {
+	testenv.Eventually(t, "the log says why", func() bool {
 		return r.log.Has("cannot connect to control") && r.log.Has("remove the file and start the node with a join token")
 	})
 	cancel()

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -38,7 +38,7 @@ func (r *testAgent) onTrial() bool {
 func (r *testAgent) passTrial(t *testing.T, s *fakeControl) {
 	t.Helper()
 	s.clock.advance(trialTime)
-	nodetest.Eventually(t, "the trial ends", func() bool { return !r.onTrial() })
+	testenv.Eventually(t, "the trial ends", func() bool { return !r.onTrial() })
 }
 
 // onTrial returns a node whose revision 1 has passed its trial and whose revision 2 is on trial.
@@ -350,7 +350,7 @@ func TestUnsavedBundleIsReportedAndSavedLater(t *testing.T) {
 		t.Errorf("got %v", m)
 	}
 	s.clock.advance(savePause)
-	nodetest.Eventually(t, "it was tried again", func() bool {
+	testenv.Eventually(t, "it was tried again", func() bool {
 		w.next(t)
 		return strings.Count(r.log.String(), "cannot save the served revision") > 1
 	})
@@ -385,7 +385,7 @@ func TestNodeWithAnExpiredCertificateBootsAndServes(t *testing.T) {
 	if r.revision() != 1 || !r.node.Ready() {
 		t.Fatalf("the node serves revision %d", r.revision())
 	}
-	nodetest.Eventually(t, "the end of the certificate is logged", func() bool { return r.log.Has("the node's certificate expired on") })
+	testenv.Eventually(t, "the end of the certificate is logged", func() bool { return r.log.Has("the node's certificate expired on") })
 	response, err := http.Get("http://" + r.node.ListenAddress() + "/elsewhere")
 	if err != nil {
 		t.Fatal(err)

@@ -18,6 +18,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/api"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -123,7 +124,7 @@ func TestRejectedEnrolmentIsNotRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	newTestAgent(t, s, testOptions{identity: id, controls: []string{c.address}}).run()
-	nodetest.Eventually(t, "connected", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "joining" })
+	testenv.Eventually(t, "connected", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "joining" })
 	for name, tt := range map[string]struct{ token, node, want string }{
 		"no token":             {"", "n1", "this is not a join token"},
 		"a control token":      {c.token(t, control.ControlTokenFile), "n1", "this is a control token"},
@@ -173,7 +174,7 @@ func TestEnrolmentWaitsForControl(t *testing.T) {
 		id, err := Enroll(t.Context(), o)
 		enrolled <- result{id, err}
 	}()
-	nodetest.Eventually(t, "tried", func() bool { return log.Has("cannot enrol yet") })
+	testenv.Eventually(t, "tried", func() bool { return log.Has("cannot enrol yet") })
 	c = newRealControl(t, dir, address)
 	defer c.close(t)
 	select {
@@ -198,7 +199,7 @@ func TestEnrolmentEndsWithItsContext(t *testing.T) {
 		_, err := Enroll(ctx, o)
 		ended <- err
 	}()
-	nodetest.Eventually(t, "tried", func() bool { return log.Has("cannot enrol yet") })
+	testenv.Eventually(t, "tried", func() bool { return log.Has("cannot enrol yet") })
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Errorf("the error is %v", err)
@@ -236,7 +237,7 @@ func TestFailedSaveOfTheIdentityIsRetried(t *testing.T) {
 		_, err := Enroll(t.Context(), o)
 		enrolled <- err
 	}()
-	nodetest.Eventually(t, "tried", func() bool { return log.Has("write the node's identity") })
+	testenv.Eventually(t, "tried", func() bool { return log.Has("write the node's identity") })
 	if err := os.Mkdir(o.DataDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -259,7 +260,7 @@ func TestNodeAndControlTogether(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := newTestAgent(t, newFakeControl(t), testOptions{dir: o.DataDir, identity: id, controls: o.Controls}).run()
-	nodetest.Eventually(t, "connected", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "joining" })
+	testenv.Eventually(t, "connected", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "joining" })
 	if result := c.apply(t, routeTo("/a")); result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED || r.revision() != 1 {
 		t.Fatalf("got %v, and the node serves %d", result, r.revision())
 	}
@@ -269,12 +270,12 @@ func TestNodeAndControlTogether(t *testing.T) {
 	}
 	c = newRealControl(t, dir, c.address)
 	defer func() { c.close(t) }()
-	nodetest.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
 	if result := c.apply(t, routeTo("/b")); result.GetRevision() != 2 || r.revision() != 2 {
 		t.Fatalf("got %v, and the node serves %d", result, r.revision())
 	}
 	r.stop()
-	nodetest.Eventually(t, "left", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "left" })
+	testenv.Eventually(t, "left", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "left" })
 	if id, err = LoadIdentity(o.DataDir); err != nil {
 		t.Fatal(err)
 	}
@@ -283,7 +284,7 @@ func TestNodeAndControlTogether(t *testing.T) {
 		t.Errorf("after its restart the node serves %d", again.revision())
 	}
 	again.run()
-	nodetest.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
 }
 
 func TestNodeWithATakenNameIsRejected(t *testing.T) {
@@ -301,5 +302,5 @@ func TestNodeWithATakenNameIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := newTestAgent(t, newFakeControl(t), testOptions{identity: old, controls: []string{c.address}}).run()
-	nodetest.Eventually(t, "logged", func() bool { return r.log.Has("the node's name now belongs to another key") })
+	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's name now belongs to another key") })
 }

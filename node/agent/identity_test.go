@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/control/access/identity"
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestIdentityFileIsPrivate(t *testing.T) {
@@ -330,7 +330,7 @@ func TestRenewedIdentityKeepsKeysOfALaterVersion(t *testing.T) {
 	r.identity.Store(id)
 	clock.advance(2 * 24 * time.Hour)
 	r.run()
-	nodetest.Eventually(t, "renewed", func() bool {
+	testenv.Eventually(t, "renewed", func() bool {
 		saved, err := LoadIdentity(r.dir)
 		return err == nil && saved.CertificatePEM != id.CertificatePEM && string(saved.unknown["later"]) == `"x"`
 	})

@@ -15,7 +15,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -243,7 +243,7 @@ func TestManyIssuedCertificatesAreSavedAtIntervals(t *testing.T) {
 		t.Errorf("change %d was saved at once", got)
 	}
 	s.clock.advance(issuedSaveInterval)
-	nodetest.Eventually(t, "the next change is saved", func() bool { return onDisk() == 2 })
+	testenv.Eventually(t, "the next change is saved", func() bool { return onDisk() == 2 })
 	w.issue(t, 3, &fleetv1.Issued{Removed: []string{"challenge/one"}})
 	r.stop()
 	if got := onDisk(); got != 3 {

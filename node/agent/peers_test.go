@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/agent/peer"
-	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -108,8 +108,8 @@ func TestNodeWithoutABundleFetchesItFromAPeer(t *testing.T) {
 	b := bundleOf(t, "/1")
 	n2 := s.newPeer(t, "n2", s.sign(3, 7, b), b)
 	r := newDisconnectedAgent(t, s, "", peersOf(n2)).run()
-	nodetest.Eventually(t, "revision 7 from a peer", func() bool { s.clock.advance(100 * time.Millisecond); return r.revision() == 7 })
-	nodetest.Eventually(t, "it is counted", func() bool { return r.PeerFetches()["served"] == 1 })
+	testenv.Eventually(t, "revision 7 from a peer", func() bool { s.clock.advance(100 * time.Millisecond); return r.revision() == 7 })
+	testenv.Eventually(t, "it is counted", func() bool { return r.PeerFetches()["served"] == 1 })
 	if release, held := r.BundleForPeers(); release.GetEpoch() != 3 || held.Digest() != b.Digest() {
 		t.Errorf("it holds %v", release)
 	}
@@ -128,12 +128,12 @@ func TestNewerRevisionIsFetchedFromAPeerWhileControlIsAway(t *testing.T) {
 		t.Fatalf("it begins with revision %d", r.revision())
 	}
 	s.clock.advance(awayTime - time.Second)
-	nodetest.Eventually(t, "control is tried", func() bool { return r.log.Has("no connection to control") })
+	testenv.Eventually(t, "control is tried", func() bool { return r.log.Has("no connection to control") })
 	if n2.requests.Load() > 0 {
 		t.Error("the peer gets a request too soon")
 	}
 	s.clock.advance(time.Second)
-	nodetest.Eventually(t, "revision 2", func() bool { return r.revision() == 2 })
+	testenv.Eventually(t, "revision 2", func() bool { return r.revision() == 2 })
 	if !r.onTrial() {
 		t.Error("it is not on trial")
 	}
@@ -166,12 +166,12 @@ func TestConnectedNodeOffersNothingToPeers(t *testing.T) {
 	}
 	r.run()
 	w := s.welcome(t)
-	nodetest.Eventually(t, "nothing is given", func() bool {
+	testenv.Eventually(t, "nothing is given", func() bool {
 		release, _ := r.BundleForPeers()
 		return release == nil
 	})
 	w.end <- nil
-	nodetest.Eventually(t, "it is given again", func() bool {
+	testenv.Eventually(t, "it is given again", func() bool {
 		release, _ := r.BundleForPeers()
 		return release.GetRevision() == 1
 	})
@@ -188,8 +188,8 @@ func TestStatusNotesARevisionFromAPeer(t *testing.T) {
 	}
 	r.mu.Unlock()
 	r.run()
-	nodetest.Eventually(t, "revision 7", func() bool { s.clock.advance(100 * time.Millisecond); return r.revision() == 7 })
-	nodetest.Eventually(t, "a note", func() bool {
+	testenv.Eventually(t, "revision 7", func() bool { s.clock.advance(100 * time.Millisecond); return r.revision() == 7 })
+	testenv.Eventually(t, "a note", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		notes := r.notes()
@@ -218,7 +218,7 @@ func TestInvalidReleasesOfPeersAreRejectedAndCounted(t *testing.T) {
 			}
 			r := newDisconnectedAgent(t, s, dataDirWith(t, s.sign(1, 5, a), a), peersOf(n)).run()
 			s.clock.advance(awayTime)
-			nodetest.Eventually(t, "it is counted", func() bool { s.clock.advance(100 * time.Millisecond); return r.PeerFetches()[result] > 0 })
+			testenv.Eventually(t, "it is counted", func() bool { s.clock.advance(100 * time.Millisecond); return r.PeerFetches()[result] > 0 })
 			if r.revision() != 5 || r.PeerFetches()["served"] > 0 {
 				t.Errorf("the node serves revision %d", r.revision())
 			}
@@ -259,7 +259,7 @@ func TestPeerWithAnotherEpochOrAnOlderRevisionIsNotContacted(t *testing.T) {
 	old, epoch, newer := s.newPeer(t, "n2", s.sign(1, 4, b), b), s.newPeer(t, "n3", s.sign(2, 9, b), b), s.newPeer(t, "n4", s.sign(1, 6, b), b)
 	r := newDisconnectedAgent(t, s, dataDirWith(t, s.sign(1, 5, a), a), peersOf(old, epoch, newer)).run()
 	s.clock.advance(awayTime)
-	nodetest.Eventually(t, "revision 6", func() bool { return r.revision() == 6 })
+	testenv.Eventually(t, "revision 6", func() bool { return r.revision() == 6 })
 	if old.requests.Load() > 0 || epoch.requests.Load() > 0 {
 		t.Errorf("requests: %d to the older peer, %d to the one of another epoch", old.requests.Load(), epoch.requests.Load())
 	}
@@ -275,13 +275,13 @@ func TestUnservableReleaseIsNotFetchedAgainForAWhile(t *testing.T) {
 	n2 := s.newPeer(t, "n2", s.sign(1, 7, bad), bad)
 	r := newDisconnectedAgent(t, s, "", peersOf(n2)).run()
 	s.clock.advance(emptyAwayTime)
-	nodetest.Eventually(t, "a refusal", func() bool { return r.PeerFetches()["refused"] == 1 })
+	testenv.Eventually(t, "a refusal", func() bool { return r.PeerFetches()["refused"] == 1 })
 	before := n2.requests.Load()
-	nodetest.Eventually(t, "it gets another request", func() bool { s.clock.advance(10 * time.Millisecond); return n2.requests.Load() > before })
+	testenv.Eventually(t, "it gets another request", func() bool { s.clock.advance(10 * time.Millisecond); return n2.requests.Load() > before })
 	if n := r.PeerFetches()["refused"]; n != 1 {
 		t.Errorf("it was fetched %d times", n)
 	}
-	nodetest.Eventually(t, "it is tried again", func() bool { s.clock.advance(time.Second); return r.PeerFetches()["refused"] == 2 })
+	testenv.Eventually(t, "it is tried again", func() bool { s.clock.advance(time.Second); return r.PeerFetches()["refused"] == 2 })
 }
 
 func TestManyPeersWithOneReleaseCostOneFetch(t *testing.T) {
@@ -293,8 +293,8 @@ func TestManyPeersWithOneReleaseCostOneFetch(t *testing.T) {
 		all = append(all, s.newPeer(t, name, release, b))
 	}
 	r := newDisconnectedAgent(t, s, "", peersOf(all...)).run()
-	nodetest.Eventually(t, "revision 7", func() bool { s.clock.advance(100 * time.Millisecond); return r.revision() == 7 })
-	nodetest.Eventually(t, "it is counted", func() bool { return r.PeerFetches()["served"] == 1 })
+	testenv.Eventually(t, "revision 7", func() bool { s.clock.advance(100 * time.Millisecond); return r.revision() == 7 })
+	testenv.Eventually(t, "it is counted", func() bool { return r.PeerFetches()["served"] == 1 })
 	var requests int32
 	for _, n := range all {
 		requests += n.requests.Load()
@@ -318,7 +318,7 @@ func TestCrashingReleaseIsNotFetchedFromAPeer(t *testing.T) {
 	}
 	r := newDisconnectedAgent(t, s, dir, peersOf(s.newPeer(t, "n2", bad, b))).run()
 	s.clock.advance(awayTime)
-	nodetest.Eventually(t, "a refusal", func() bool { return r.PeerFetches()["refused"] == 1 })
+	testenv.Eventually(t, "a refusal", func() bool { return r.PeerFetches()["refused"] == 1 })
 	if r.revision() != 1 {
 		t.Errorf("the node serves revision %d", r.revision())
 	}

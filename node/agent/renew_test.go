@@ -11,7 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -43,7 +43,7 @@ func TestNodeReconnectsAfterAWeekendOffline(t *testing.T) {
 	_, until := r.identity.Load().Lifetime()
 	clock.advance(3 * 24 * time.Hour)
 	r.run()
-	nodetest.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
+	testenv.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
 	saved, err := LoadIdentity(r.dir)
 	if err != nil {
 		t.Fatal(err)
@@ -59,14 +59,14 @@ func TestCertificateThatControlFindsExpiredIsRenewed(t *testing.T) {
 	clock.advance(24*time.Hour + 2*time.Minute)
 	r.options.Now = func() time.Time { return clock.now().Add(-4 * time.Minute) }
 	r.run()
-	nodetest.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
+	testenv.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
 }
 
 func TestErrorForALongExpiredCertificateHasTheRemedy(t *testing.T) {
 	_, clock, r := enrolledAt(t)
 	clock.advance(32 * 24 * time.Hour)
 	r.run()
-	nodetest.Eventually(t, "logged", func() bool {
+	testenv.Eventually(t, "logged", func() bool {
 		return r.log.Has("too long ago to be renewed; to enrol the node anew, run pyservectl node revoke n1, remove identity.json")
 	})
 }
@@ -78,7 +78,7 @@ func TestRevokedNodeCannotRenewAnExpiredCertificate(t *testing.T) {
 	}
 	clock.advance(3 * 24 * time.Hour)
 	r.run()
-	nodetest.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
+	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
 }
 
 func TestRenewalIsSpreadOverATenthOfTheLife(t *testing.T) {
@@ -133,11 +133,11 @@ func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
 		}
 	}()
 	r.run()
-	nodetest.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
+	testenv.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
 	if _, err := c.CARotation.Rotate(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "renewed", func() bool { return len(c.CARotation.Status().Pending) == 0 })
+	testenv.Eventually(t, "renewed", func() bool { return len(c.CARotation.Status().Pending) == 0 })
 	if n := strings.Count(r.identity.Load().CAPEM, "BEGIN"); n != 2 {
 		t.Errorf("the node believes %d authorities", n)
 	}
@@ -159,7 +159,7 @@ func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
 	// The stream was opened with a certificate that is no longer trusted. Renewals still work.
 	first := r.identity.Load()
 	clock.advance(15 * time.Hour)
-	nodetest.Eventually(t, "renewed", func() bool { return r.identity.Load().CertificatePEM != first.CertificatePEM })
+	testenv.Eventually(t, "renewed", func() bool { return r.identity.Load().CertificatePEM != first.CertificatePEM })
 	if n := strings.Count(r.identity.Load().CAPEM, "BEGIN"); n != 1 {
 		t.Errorf("the node still believes %d authorities", n)
 	}
@@ -184,7 +184,7 @@ func TestClockAheadCausesOneRenewal(t *testing.T) {
 		t.Error("the log does not have the cause")
 	}
 	s.clock.advance(renewalInterval)
-	nodetest.Eventually(t, "another renewal", func() bool {
+	testenv.Eventually(t, "another renewal", func() bool {
 		w.next(t)
 		return s.renewals.Load() == 2
 	})
@@ -195,7 +195,7 @@ func TestNodeConnectsAfterTheClockWasSetBack(t *testing.T) {
 	c, clock, r := enrolledAt(t)
 	clock.advance(-time.Hour)
 	r.run()
-	nodetest.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
+	testenv.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
 }
 
 // Control ends the registration of an ephemeral node soon after its machine is switched off.
@@ -209,7 +209,7 @@ func TestEphemeralNodeReturnsWithAnExpiredCertificate(t *testing.T) {
 			r.options.Ephemeral, r.options.Token = true, c.token(t, control.JoinTokenFile)
 			clock.advance(off)
 			r.run()
-			nodetest.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
+			testenv.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
 		})
 	}
 }
@@ -222,7 +222,7 @@ func TestRegistrationOfAnEphemeralNodeEndsWhileItReturns(t *testing.T) {
 	connections := func(n int) func() bool {
 		return func() bool { return strings.Count(r.log.String(), "connected to control") == n }
 	}
-	nodetest.Eventually(t, "connected", connections(1))
+	testenv.Eventually(t, "connected", connections(1))
 	revoke := func() {
 		t.Helper()
 		if _, err := c.Nodes.Revoke(t.Context(), "n1"); err != nil {
@@ -230,11 +230,11 @@ func TestRegistrationOfAnEphemeralNodeEndsWhileItReturns(t *testing.T) {
 		}
 	}
 	revoke()
-	nodetest.Eventually(t, "connected again", connections(2))
+	testenv.Eventually(t, "connected again", connections(2))
 
 	clock.advance(time.Minute) // now it can only be an operator
 	revoke()
-	nodetest.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
+	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
 	time.Sleep(100 * time.Millisecond)
 	if c.Nodes.Registered("n1") {
 		t.Error("a revoked node enrolled again")

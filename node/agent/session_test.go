@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -259,7 +260,7 @@ func TestNodeServesThoughTheDiskFailsAtCommit(t *testing.T) {
 	if m := w.nextResponse(t); m.GetCommitted().GetApplied().GetRevision() != 1 {
 		t.Errorf("the response is %v", m)
 	}
-	nodetest.Eventually(t, "the log", func() bool { return r.log.Has("cannot save the served revision") })
+	testenv.Eventually(t, "the log", func() bool { return r.log.Has("cannot save the served revision") })
 }
 
 func TestDrainingNodeReportsWhatItServes(t *testing.T) {

@@ -172,22 +172,6 @@ func Dial(t testing.TB, address string) net.Conn {
 	return c
 }
 
-// Eventually polls condition until it is true. Use it for events in the kernel and in other processes. Prefer a channel where possible.
-func Eventually(t testing.TB, what string, condition func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(patience)
-	defer deadline.Stop()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for !condition() {
-		select {
-		case <-deadline.C:
-			t.Fatalf("never came true: %s", what)
-		case <-tick.C:
-		}
-	}
-}
-
 // Build creates resources without a document.
 type Build struct{ config.Resources }
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -233,7 +233,7 @@ func TestAccessLogHasTheNameAndNotTheKey(t *testing.T) {
 	if o := c.Await(1); o.Status != "400" {
 		t.Errorf("an invalid request: %s", o)
 	}
-	nodetest.Eventually(t, "the requests are logged", func() bool { return log.Written() == 4 })
+	testenv.Eventually(t, "the requests are logged", func() bool { return log.Written() == 4 })
 	if err := log.Close(context.Background()); err != nil {
 		t.Fatal(err)
 	}

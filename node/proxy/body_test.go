@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 )
 
@@ -257,7 +257,7 @@ func TestSlowClientReceivesTheWholeResponse(t *testing.T) {
 	w := Connect(t, p)
 	w.Say(Ask("/"))
 	last, still := int64(-1), 0
-	nodetest.Eventually(t, "the backend cannot send more", func() bool {
+	testenv.Eventually(t, "the backend cannot send more", func() bool {
 		now := sent.Load()
 		if now > 0 && now == last {
 			still++

@@ -11,8 +11,7 @@ import (
 	"github.com/gorilla/websocket"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -69,7 +68,7 @@ func begin(t testing.TB, ctx context.Context, c *http.Client, url string) <-chan
 
 func waitForOccupancy(t testing.TB, p *Proxy, want upstream.Occupancy) {
 	t.Helper()
-	nodetest.Eventually(t, "the pool has the expected occupancy", func() bool { return p.Occupancy() == want })
+	testenv.Eventually(t, "the pool has the expected occupancy", func() bool { return p.Occupancy() == want })
 }
 
 func TestRequestOverTheLimitGets503AtOnce(t *testing.T) {
@@ -150,7 +149,7 @@ func TestRequestTimeoutIncludesPendingTime(t *testing.T) {
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
 	second := begin(t, t.Context(), client(t, nil), p.URL("/2"))
-	nodetest.Eventually(t, "the second request is pending", func() bool { return p.Occupancy().Pending == 1 })
+	testenv.Eventually(t, "the second request is pending", func() bool { return p.Occupancy().Pending == 1 })
 	p.Advance(Timeout)
 	if got := <-second; got != http.StatusGatewayTimeout {
 		t.Errorf("after the request timeout: status %d, want 504", got)

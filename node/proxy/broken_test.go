@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
@@ -328,7 +328,7 @@ func TestRetriedUploadIsSentWhole(t *testing.T) {
 	})}, Whole(b.Port()))
 	w := Connect(t, p)
 	w.Say("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
-	nodetest.Eventually(t, "the second attempt begins", func() bool { return p.Backends[0].Counters().Opened == 2 })
+	testenv.Eventually(t, "the second attempt begins", func() bool { return p.Backends[0].Counters().Opened == 2 })
 	w.Say("def")
 	w.Want("PUT", 200, "PUT / abcdef")
 }

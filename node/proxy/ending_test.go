@@ -13,9 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -63,7 +62,7 @@ func TestResponseIsForwardedAfterAFailedWrite(t *testing.T) {
 	if res, body := send(t, p, "POST", "body"); res.StatusCode != http.StatusRequestEntityTooLarge || body != "big" {
 		t.Errorf("%s with the body %q, want the backend's 413", res.Status, body)
 	}
-	nodetest.Eventually(t, "the backend connection is closed", func() bool { return p.Backends[0].Counters().Open == 0 })
+	testenv.Eventually(t, "the backend connection is closed", func() bool { return p.Backends[0].Counters().Open == 0 })
 }
 
 func TestFailedWriteWithoutAResponseIsABackendFailure(t *testing.T) {
@@ -103,7 +102,7 @@ func TestResponseHeaderTimeoutAppliesAfterAFailedWrite(t *testing.T) {
 	w := Connect(t, p)
 	w.Say(Ask("/unlimited"))
 	w.Want("GET", 200, "good")
-	nodetest.Eventually(t, "the backend connection is idle", func() bool { return p.Backends[0].Counters().Idle == 1 })
+	testenv.Eventually(t, "the backend connection is idle", func() bool { return p.Backends[0].Counters().Idle == 1 })
 	c := p.Backends[0].Take(0)
 	c.CloseWrite()
 	c.Keep(0)

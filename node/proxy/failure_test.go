@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -205,7 +205,7 @@ func TestInvalidRequestBodyIsAClientFailure(t *testing.T) {
 	if head, err := nodetest.ReadHead(bufio.NewReader(c)); err != nil || !strings.HasPrefix(head, "HTTP/1.1 400 ") {
 		t.Errorf("response %q, want 400; error %v", head, err)
 	}
-	nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
+	testenv.Eventually(t, "the failure is counted as the client's", func() bool {
 		return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 	})
 }
@@ -263,7 +263,7 @@ func TestPanicFailsOnlyItsRequest(t *testing.T) {
 	if res.StatusCode != http.StatusInternalServerError {
 		t.Errorf("%s, want 500", res.Status)
 	}
-	nodetest.Eventually(t, "the request is no longer in flight", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
+	testenv.Eventually(t, "the request is no longer in flight", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
 }
 
 // trapped is a connection that panics from the second Read on.
@@ -340,7 +340,7 @@ func TestFailuresAreCountedAgainstABackend(t *testing.T) {
 				p.Expire(t, deadline.PhaseResponse)
 			}
 			w.Head("HTTP/1.1 " + c.status)
-			nodetest.Eventually(t, "the request has ended", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
+			testenv.Eventually(t, "the request has ended", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
 			if n := p.Backends[0].Counters(); n.Failures != c.failures || n.ConnectFailures != 0 {
 				t.Errorf("%d failures and %d connect failures, want %d and 0", n.Failures, n.ConnectFailures, c.failures)
 			}
@@ -428,7 +428,7 @@ func TestRequestsAreCounted(t *testing.T) {
 	Get(t, client(t, nil), p.URL("/tea"))
 	Get(t, client(t, nil), p.URL("/none"))
 	// Requests are counted after the last byte of the response.
-	nodetest.Eventually(t, "both requests are counted", func() bool {
+	testenv.Eventually(t, "both requests are counted", func() bool {
 		return Metric(t, p, "pyserve_requests_total", "route", "/tea", "code_class", "4xx") == 1 &&
 			Metric(t, p, "pyserve_requests_total", "route", proxy.NoRoute, "code_class", "4xx") == 1 &&
 			Metric(t, p, "pyserve_request_seconds", "route", "/tea") == 1 && Metric(t, p, "pyserve_requests_in_flight") == 0

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -141,7 +141,7 @@ func TestReceivedBytesExcludeTheProxyChunks(t *testing.T) {
 	}
 	Do(t, c, request)
 	received := func() float64 { return Metric(t, p, "pyserve_request_bytes_total", "direction", "received") }
-	nodetest.Eventually(t, "the request is counted", func() bool { return received() > 0 })
+	testenv.Eventually(t, "the request is counted", func() bool { return received() > 0 })
 	if got := received(); got != 5 {
 		t.Errorf("received = %v bytes, want 5", got)
 	}

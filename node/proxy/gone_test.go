@@ -5,8 +5,8 @@ import (
 	"net"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 )
@@ -55,13 +55,13 @@ func TestClientDisconnectClosesTheBackendConnection(t *testing.T) {
 			Wait(t, "the backend receives the request", arrived)
 			w.Close()
 			Wait(t, "the backend's connection ends", ended)
-			nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
+			testenv.Eventually(t, "the failure is counted as the client's", func() bool {
 				return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 			})
 			if n := p.Backends[0].Counters().Failures; n != 0 {
 				t.Errorf("counted %d failures of the backend, want 0", n)
 			}
-			nodetest.Eventually(t, "the attempt is counted", p.Backends[0].Attempts.Used)
+			testenv.Eventually(t, "the attempt is counted", p.Backends[0].Attempts.Used)
 			var attempts meter.Counts
 			if p.Backends[0].Attempts.AddTo(&attempts); attempts.Errors != 0 {
 				t.Errorf("%d attempts count as errors of the backend, want 0", attempts.Errors)
@@ -101,7 +101,7 @@ func TestLongPollIsNotTakenForADisconnect(t *testing.T) {
 	w := Connect(t, p)
 	w.Say(Ask("/"))
 	begun := p.Server.Now()
-	nodetest.Eventually(t, "the connection has been checked many times", func() bool {
+	testenv.Eventually(t, "the connection has been checked many times", func() bool {
 		return p.Server.Now()-begun > int64(30*deadline.Interval)
 	})
 	close(release)

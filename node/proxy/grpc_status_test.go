@@ -9,8 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -75,7 +74,7 @@ func TestGRPCStatusIsCounted(t *testing.T) {
 		}
 	}
 	for status, want := range map[string]float64{"OK": 1, "UNAVAILABLE": 2, "UNKNOWN": 1} {
-		nodetest.Eventually(t, "the calls are counted", func() bool {
+		testenv.Eventually(t, "the calls are counted", func() bool {
 			return Metric(t, p, "pyserve_grpc_calls_total", "grpc_status", status) == want
 		})
 	}

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
 // onceThenSilent responds to one request, and closes the connection at the next. For the proxy, the idle connection was stale.
@@ -193,7 +193,7 @@ func TestResponseQueuePoisoning(t *testing.T) {
 				}
 				if late {
 					// The extra data must arrive after the proxy has finished reading the response.
-					nodetest.Eventually(t, "the connection is idle or closed", func() bool {
+					testenv.Eventually(t, "the connection is idle or closed", func() bool {
 						n := p.Backends[0].Counters()
 						return n.Open == n.Idle
 					})

@@ -13,9 +13,9 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -90,7 +90,7 @@ func TestLoginBelongsToOneClient(t *testing.T) {
 				}
 				alice.CloseIdleConnections()
 				bob.CloseIdleConnections()
-				nodetest.Eventually(t, "the backend connections are closed after their clients'", func() bool { return open.Load() == 0 })
+				testenv.Eventually(t, "the backend connections are closed after their clients'", func() bool { return open.Load() == 0 })
 			})
 		}
 	}
@@ -164,7 +164,7 @@ func TestHTTP2LoginContinuesBeforeItsChallengeHasEnded(t *testing.T) {
 		_, body := Get(t, c, url, "Authorization", "NTLM alice")
 		done <- body
 	}()
-	nodetest.Eventually(t, "the next step arrives", func() bool {
+	testenv.Eventually(t, "the next step arrives", func() bool {
 		return len(done) > 0 || Metric(t, p, "pyserve_requests_in_flight") == 2
 	})
 	close(release)
@@ -298,7 +298,7 @@ func TestLoginStaysWithBackendAfterRetry(t *testing.T) {
 	w.Say(Ask("/x"))
 	w.Want("GET", 200, "a")
 	w.Close()
-	nodetest.Eventually(t, "the backend connections are closed after the client's", func() bool {
+	testenv.Eventually(t, "the backend connections are closed after the client's", func() bool {
 		return p.Backends[0].Counters().Open-p.Backends[0].Counters().Idle+p.Backends[1].Counters().Open-p.Backends[1].Counters().Idle == 0
 	})
 }

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -30,7 +30,7 @@ func occupy(t *testing.T, p *Proxy, route string, percent int) (release func()) 
 
 func awaitClaim(t *testing.T, p *Proxy, use budget.Use, least int64) {
 	t.Helper()
-	nodetest.Eventually(t, fmt.Sprintf("%d bytes are claimed for %v", least, use), func() bool {
+	testenv.Eventually(t, fmt.Sprintf("%d bytes are claimed for %v", least, use), func() bool {
 		used, _ := p.Proxy.Memory().Usage()
 		return used[use] >= least
 	})
@@ -38,7 +38,7 @@ func awaitClaim(t *testing.T, p *Proxy, use budget.Use, least int64) {
 
 func awaitDenials(t *testing.T, p *Proxy, use budget.Use, want uint64) {
 	t.Helper()
-	nodetest.Eventually(t, fmt.Sprintf("%d claims for %v are denied", want, use), func() bool {
+	testenv.Eventually(t, fmt.Sprintf("%d claims for %v are denied", want, use), func() bool {
 		_, denied := p.Proxy.Memory().Usage()
 		return denied[use] == want
 	})

@@ -12,8 +12,7 @@ import (
 	"github.com/gorilla/websocket"
 	"golang.org/x/net/http2"
 
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/proxy/retry"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/selection"
@@ -70,7 +69,7 @@ func TestRetryWithoutPermitIsCountedForTheFirstPart(t *testing.T) {
 		t.Fatal("no such part")
 		return 0
 	}
-	nodetest.Eventually(t, "the request is counted", func() bool { return ended(0, 5)+ended(1, 5) > 0 })
+	testenv.Eventually(t, "the request is counted", func() bool { return ended(0, 5)+ended(1, 5) > 0 })
 	if ended(1, 5) > 0 {
 		t.Error("the request was counted for the full part")
 	}

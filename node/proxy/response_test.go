@@ -19,7 +19,6 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
 func TestResponseIsForwardedUnchanged(t *testing.T) {
@@ -368,7 +367,7 @@ func TestClientDisconnectCancelsRequest(t *testing.T) {
 	cancel()
 	<-cancelled
 	ended.Wait()
-	nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
+	testenv.Eventually(t, "the failure is counted as the client's", func() bool {
 		return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1 &&
 			Metric(t, p, "pyserve_requests_total", "route", "/", "code_class", "none") == 1
 	})

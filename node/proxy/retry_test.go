@@ -15,7 +15,6 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
@@ -66,7 +65,7 @@ func TestEachAttemptIsCountedForItsBackend(t *testing.T) {
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 200 {
 		t.Fatal(res.Status)
 	}
-	nodetest.Eventually(t, "the last attempt is counted", p.Backends[2].Attempts.Used)
+	testenv.Eventually(t, "the last attempt is counted", p.Backends[2].Attempts.Used)
 	for i, errors := range []uint64{1, 1, 0} {
 		var c meter.Counts
 		if p.Backends[i].Attempts.AddTo(&c); c.Requests != 1 || c.Errors != errors {
@@ -153,7 +152,7 @@ func TestDiscardedResponseKeepsBackendConnection(t *testing.T) {
 			t.Fatalf("%s %q", res.Status, body)
 		}
 		// The client can receive the response before the connection returns to the pool.
-		nodetest.Eventually(t, "an idle connection", func() bool { return p.Backends[0].Counters().Idle == 1 })
+		testenv.Eventually(t, "an idle connection", func() bool { return p.Backends[0].Counters().Idle == 1 })
 	}
 	if c := p.Backends[0].Counters(); c.Opened != 1 {
 		t.Errorf("%d connections were opened, want 1", c.Opened)
@@ -233,7 +232,7 @@ func TestZeroAttemptsDoesNotReplaceClosedIdleConnection(t *testing.T) {
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 200 {
 		t.Fatal(res.Status)
 	}
-	nodetest.Eventually(t, "an idle connection", func() bool { return p.Backends[0].Counters().Idle == 1 })
+	testenv.Eventually(t, "an idle connection", func() bool { return p.Backends[0].Counters().Idle == 1 })
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusBadGateway || n.Load() != 1 {
 		t.Errorf("%s, %d connections", res.Status, n.Load())
 	}
@@ -398,7 +397,7 @@ func TestIncompleteBodyIsNotReplayed(t *testing.T) {
 	w.Say("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbo")
 	<-answered
 	w.Conn.Close()
-	nodetest.Eventually(t, "the end of the request", func() bool {
+	testenv.Eventually(t, "the end of the request", func() bool {
 		return Metric(t, p, "pyserve_requests_in_flight") == 0 && p.Backends[0].Counters().Open == 0
 	})
 	if asked.Load() != 0 {

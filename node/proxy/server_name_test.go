@@ -8,9 +8,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -77,7 +76,7 @@ func TestServerNameFollowsHost(t *testing.T) {
 			if res, body := Do(t, client(t, nil), req); res.StatusCode != http.StatusOK {
 				t.Errorf("%s: %s: %d %s", name, host, res.StatusCode, body)
 			}
-			nodetest.Eventually(t, "the connection is idle again", func() bool { c := p.Backends[0].Counters(); return c.Idle == c.Open })
+			testenv.Eventually(t, "the connection is idle again", func() bool { c := p.Backends[0].Counters(); return c.Idle == c.Open })
 		}
 		for i := range c.want {
 			if c.want[i] == "localhost HOST" {

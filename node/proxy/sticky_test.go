@@ -14,8 +14,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/upstream"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -307,7 +305,7 @@ func TestSlowUploadDoesNotCountAsBackendLatency(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "the upload has ended", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
+	testenv.Eventually(t, "the upload has ended", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
 	if _, body := Get(t, http.DefaultClient, p.URL("/")); body != uploadedTo {
 		t.Errorf("the next request went to %s, the upload to %s", body, uploadedTo)
 	}

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -37,7 +37,7 @@ func TestResponseTimeoutStartsAfterUpload(t *testing.T) {
 	p := Start(t, answersWithin(Timeout, Whole(b.Port())))
 	w := Connect(t, p)
 	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n")
-	nodetest.Eventually(t, "the backend has a connection", func() bool { return p.Backends[0].Counters().Open == 1 })
+	testenv.Eventually(t, "the backend has a connection", func() bool { return p.Backends[0].Counters().Open == 1 })
 	p.Advance(2 * Timeout)
 	p.Advance(0) // the sweep that saw the new time is over
 	if n := p.Backends[0].Counters().Open; n != 1 {
@@ -148,7 +148,7 @@ func TestStalledResponseIsAborted(t *testing.T) {
 				t.Errorf("the truncated response looks complete: %q", body)
 			}
 			Wait(t, "the backend's connection ends", ended)
-			nodetest.Eventually(t, "the backend's failure is counted", func() bool {
+			testenv.Eventually(t, "the backend's failure is counted", func() bool {
 				return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "upstream_after_bytes") == 1
 			})
 		})
@@ -169,7 +169,7 @@ func TestClientThatDoesNotReadIsDisconnected(t *testing.T) {
 	w.Head("HTTP/1.1 200 ")
 	p.Expire(t, deadline.PhaseBody)
 	Wait(t, "the backend's connection ends", ended)
-	nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
+	testenv.Eventually(t, "the failure is counted as the client's", func() bool {
 		return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 	})
 }
@@ -347,7 +347,7 @@ func TestLongIdleConnectionStaysUsable(t *testing.T) {
 		w.Want("GET", 200, "GET /")
 		if i == 0 {
 			begun := p.Server.Now()
-			nodetest.Eventually(t, "four deadline intervals have passed", func() bool { return p.Server.Now()-begun > int64(4*deadline.Interval) })
+			testenv.Eventually(t, "four deadline intervals have passed", func() bool { return p.Server.Now()-begun > int64(4*deadline.Interval) })
 		}
 	}
 }

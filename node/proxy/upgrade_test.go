@@ -17,9 +17,9 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -39,7 +39,7 @@ func TestWebSocket(t *testing.T) {
 	}
 	Talk(t, c)
 	c.Close()
-	nodetest.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
+	testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
 	if n := Metric(t, p, "pyserve_requests_total", "route", "/ws", "code_class", "1xx"); n != 1 {
 		t.Errorf("%v upgrades counted, want 1", n)
 	}

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -68,7 +68,7 @@ func TestUploadContinuesAfterEarlyResponse(t *testing.T) {
 			w := Connect(t, p)
 			before := p.Backends[0].Counters().Requests
 			w.Say(head + "Content-Length: 6\r\n\r\n")
-			nodetest.Eventually(t, "the backend has responded", func() bool { return p.Backends[0].Counters().Requests > before })
+			testenv.Eventually(t, "the backend has responded", func() bool { return p.Backends[0].Counters().Requests > before })
 			io.WriteString(w, "abc") // fails if the proxy has already closed the connection
 			if res := w.Want("POST", 200, "early"); res.Close {
 				<-got
@@ -223,7 +223,7 @@ func TestStalledUploadAfterEarlyResponseIsAborted(t *testing.T) {
 	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
 	w.Want("POST", 200, "early")
 	p.Expire(t, deadline.PhaseUpload)
-	nodetest.Eventually(t, "both connections are closed", func() bool {
+	testenv.Eventually(t, "both connections are closed", func() bool {
 		return Metric(t, p, "pyserve_client_connections") == 0 && p.Backends[0].Counters().Open == 0
 	})
 }

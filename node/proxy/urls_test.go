@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -270,5 +270,5 @@ func TestWebSocketClosedForForeignHostIsExplained(t *testing.T) {
 			t.Errorf("%s: setting %q, want %q", c.origin, failed[0].Setting, c.setting)
 		}
 	}
-	nodetest.Eventually(t, "one warning", func() bool { return len(log.Lines("write preserve_host: true")) == 1 })
+	testenv.Eventually(t, "one warning", func() bool { return len(log.Lines("write preserve_host: true")) == 1 })
 }

@@ -8,8 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -39,7 +38,7 @@ func TestFailedRequestsAreExplained(t *testing.T) {
 		response, _ := Get(t, http.DefaultClient, p.URL(c.path))
 		id := response.Header.Get("X-Request-ID")
 		var f *failurelog.Request
-		nodetest.Eventually(t, c.path+" is known", func() bool { // the response of a backend is recorded after its end
+		testenv.Eventually(t, c.path+" is known", func() bool { // the response of a backend is recorded after its end
 			f = p.Proxy.Failed(id)
 			return f != nil
 		})

@@ -16,7 +16,7 @@ import (
 
 	library "golang.org/x/net/http2"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
@@ -84,7 +84,7 @@ func TestStreamsShareConnections(t *testing.T) {
 		c.Close()
 		c.Close()
 	}
-	nodetest.Eventually(t, "all connections are closed", func() bool { return b.Counters().Open == 0 && b.registry.open.Load() == 0 })
+	testenv.Eventually(t, "all connections are closed", func() bool { return b.Counters().Open == 0 && b.registry.open.Load() == 0 })
 	if n := b.InFlight(); n != 0 {
 		t.Errorf("%d requests are counted, and none runs", n)
 	}
@@ -150,7 +150,7 @@ func TestConnectionsWithoutStreams(t *testing.T) {
 			if _, err := b.OpenStream(ctx, Identity{}); !errors.Is(err, test.want) {
 				t.Errorf("got %v, want %v", err, test.want)
 			}
-			nodetest.Eventually(t, "the connection is closed", func() bool { return b.Counters().Open == 0 })
+			testenv.Eventually(t, "the connection is closed", func() bool { return b.Counters().Open == 0 })
 			if n := b.InFlight(); n != 0 {
 				t.Errorf("%d requests are counted", n)
 			}

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // respond builds a response. header holds names and values in turn.
@@ -66,7 +68,7 @@ func TestMalformedResponses(t *testing.T) {
 		f := offline(t, func(r *http.Request) (*http.Response, error) { return c.response(r), nil }, "shop.example.com")
 		f.settings.CAs[0].Directory += fmt.Sprint(i)
 		_, stop := f.run()
-		f.await(c.want, func() bool { return f.order("shop.example.com").GetReason() != "" })
+		testenv.Eventually(f.t, c.want, func() bool { return f.order("shop.example.com").GetReason() != "" })
 		stop()
 		if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, c.want) {
 			t.Errorf("got %s, want %s", reason, c.want)

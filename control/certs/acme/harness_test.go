@@ -150,24 +150,6 @@ func (f *fixture) run() (e *Engine, stop func()) {
 	return e, stop
 }
 
-// await waits until check is true.
-func (f *fixture) await(what string, check func() bool) {
-	f.t.Helper()
-	timeout, tick := time.NewTimer(time.Minute), time.NewTicker(10*time.Millisecond)
-	defer timeout.Stop()
-	defer tick.Stop()
-	for {
-		if check() {
-			return
-		}
-		select {
-		case <-tick.C:
-		case <-timeout.C:
-			f.t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 func (f *fixture) issued(name string) func() bool {
 	return func() bool { return f.store.Get(CertificatePrefix+name) != nil && f.store.Get(orderPrefix+name) == nil }
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/e2e/pebble"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -49,12 +50,12 @@ func TestNewLeaderContinuesTheOrder(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "a.example.com", "b.example.com", "c.example.com")
 	for _, name := range []string{"a.example.com", "b.example.com", "c.example.com"} {
 		_, stop := f.run()
-		f.await("an order of "+name, func() bool { return f.order(name).GetUrl() != "" || f.issued(name)() })
+		testenv.Eventually(f.t, "an order of "+name, func() bool { return f.order(name).GetUrl() != "" || f.issued(name)() })
 		stop()
 	}
 	f.run()
 	for _, name := range f.settings.Names {
-		f.await(name, f.issued(name))
+		testenv.Eventually(f.t, name, f.issued(name))
 	}
 	if orders, accounts := f.pebble.Orders(), strings.Count(f.pebble.Log(), "There are now 1 accounts"); orders != 3 || accounts != 1 || strings.Contains(f.pebble.Log(), "There are now 2 accounts") {
 		t.Errorf("%d orders and %d accounts, want 3 and 1", orders, accounts)
@@ -64,7 +65,7 @@ func TestNewLeaderContinuesTheOrder(t *testing.T) {
 func TestRenewalFollowsARI(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "shop.example.com")
 	_, stop := f.run()
-	f.await("the first certificate", f.issued("shop.example.com"))
+	testenv.Eventually(f.t, "the first certificate", f.issued("shop.example.com"))
 	stop()
 	first := f.chain("shop.example.com")
 	now := time.Now()
@@ -77,7 +78,7 @@ func TestRenewalFollowsARI(t *testing.T) {
 	e.mu.Lock()
 	e.ariSpread = 0
 	e.mu.Unlock()
-	f.await("the second certificate", func() bool { return string(f.chain("shop.example.com")) != string(first) })
+	testenv.Eventually(f.t, "the second certificate", func() bool { return string(f.chain("shop.example.com")) != string(first) })
 	if !strings.Contains(f.pebble.Log(), "is a replacement of") {
 		t.Error("the order lacks \"replaces\" and counts toward rate limits")
 	}
@@ -102,8 +103,8 @@ func TestOneBadNameDoesNotBlockOthers(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "good.example.com", "elsewhere.example.com")
 	f.pebble.SetAddress("elsewhere.example.com", "127.0.0.9")
 	e, _ := f.run()
-	f.await("the good name", f.issued("good.example.com"))
-	f.await("the failure", func() bool { return f.order("elsewhere.example.com").GetReason() != "" })
+	testenv.Eventually(f.t, "the good name", f.issued("good.example.com"))
+	testenv.Eventually(f.t, "the failure", func() bool { return f.order("elsewhere.example.com").GetReason() != "" })
 	m := f.order("elsewhere.example.com")
 	if !strings.Contains(m.GetReason(), "no response from 127.0.0.9") || m.GetUrl() != "" || m.GetFailures() != 1 {
 		t.Errorf("stored: %v", m)
@@ -129,7 +130,7 @@ func TestFallbackWhilePrimaryIsUnreachable(t *testing.T) {
 	for range fallbackAfter {
 		before := f.order("shop.example.com").GetAuthorityFailures()
 		_, stop := f.run()
-		f.await("a failure", func() bool { return f.order("shop.example.com").GetAuthorityFailures() > before })
+		testenv.Eventually(f.t, "a failure", func() bool { return f.order("shop.example.com").GetAuthorityFailures() > before })
 		stop()
 		offset.Add(int64(time.Hour))
 	}
@@ -137,7 +138,7 @@ func TestFallbackWhilePrimaryIsUnreachable(t *testing.T) {
 		t.Errorf("reason: %s", reason)
 	}
 	f.run()
-	f.await("the certificate", f.issued("shop.example.com"))
+	testenv.Eventually(f.t, "the certificate", f.issued("shop.example.com"))
 }
 
 func TestFullDiskIsNoticedBeforeTheOrder(t *testing.T) {
@@ -149,7 +150,7 @@ func TestFullDiskIsNoticedBeforeTheOrder(t *testing.T) {
 		return nil
 	}
 	e, stop := f.run()
-	f.await("the reason", func() bool { return strings.Contains(e.States()[0].Reason, "no space left") })
+	testenv.Eventually(f.t, "the reason", func() bool { return strings.Contains(e.States()[0].Reason, "no space left") })
 	stop()
 	if orders := f.pebble.Orders(); orders != 0 {
 		t.Errorf("%d orders whose key could not be stored", orders)
@@ -158,13 +159,13 @@ func TestFullDiskIsNoticedBeforeTheOrder(t *testing.T) {
 	f.store.refuse = nil
 	f.store.mu.Unlock()
 	f.run()
-	f.await("the certificate", f.issued("shop.example.com"))
+	testenv.Eventually(f.t, "the certificate", f.issued("shop.example.com"))
 }
 
 func TestDeactivatedAccountIsReplaced(t *testing.T) {
 	f := newFixture(t, pebble.Options{}, "a.example.com")
 	e, stop := f.run()
-	f.await("a certificate", f.issued("a.example.com"))
+	testenv.Eventually(f.t, "a certificate", f.issued("a.example.com"))
 	a := e.newClient(f.settings.CAs[0])
 	account, err := e.account(t.Context(), a, f.settings.Email)
 	if err != nil {
@@ -180,7 +181,7 @@ func TestDeactivatedAccountIsReplaced(t *testing.T) {
 
 	f.change(func(s *Settings) { s.Names = []string{"b.example.com"} })
 	_, stop = f.run()
-	f.await("a refusal", func() bool { return f.order("b.example.com").GetReason() != "" })
+	testenv.Eventually(f.t, "a refusal", func() bool { return f.order("b.example.com").GetReason() != "" })
 	stop()
 	if reason := f.order("b.example.com").GetReason(); !strings.Contains(reason, "less than a day after its creation: contact the CA") {
 		t.Errorf("reason: %s", reason)
@@ -196,14 +197,14 @@ func TestDeactivatedAccountIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.run()
-	f.await("a certificate of the new account", f.issued("b.example.com"))
+	testenv.Eventually(f.t, "a certificate of the new account", f.issued("b.example.com"))
 }
 
 func TestExternalAccountAndProfile(t *testing.T) {
 	const mac = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 	f := newFixture(t, pebble.Options{ExternalKeys: map[string]string{"kid-1": mac}}, "shop.example.com")
 	_, stop := f.run()
-	f.await("a refusal", func() bool { return f.order("shop.example.com").GetReason() != "" })
+	testenv.Eventually(f.t, "a refusal", func() bool { return f.order("shop.example.com").GetReason() != "" })
 	stop()
 	if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, "ssl.acme.eab") {
 		t.Errorf("reason: %s", reason)
@@ -216,7 +217,7 @@ func TestExternalAccountAndProfile(t *testing.T) {
 			s.CAs[0].KeyID, s.CAs[0].MACKey, s.CAs[0].Profile = "kid-1", mac, c.profile
 		})
 		_, stop = f.run()
-		f.await(c.profile, func() bool { return f.issued("shop.example.com")() || f.order("shop.example.com").GetReason() != "" })
+		testenv.Eventually(f.t, c.profile, func() bool { return f.issued("shop.example.com")() || f.order("shop.example.com").GetReason() != "" })
 		stop()
 		if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, c.want) || c.want == "" && reason != "" {
 			t.Errorf("%s: %s", c.profile, reason)
@@ -233,12 +234,12 @@ func TestUnneededCertificates(t *testing.T) {
 	var offset atomic.Int64
 	f.options.Now = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
 	_, stop := f.run()
-	f.await("the certificate", f.issued("shop.example.com"))
+	testenv.Eventually(f.t, "the certificate", f.issued("shop.example.com"))
 	stop()
 
 	f.change(func(s *Settings) { s.Names = nil })
 	e, stop := f.run()
-	f.await("the mark", func() bool { return f.order("shop.example.com").GetUnneededSince() != nil })
+	testenv.Eventually(f.t, "the mark", func() bool { return f.order("shop.example.com").GetUnneededSince() != nil })
 	stop()
 	if s := e.States(); len(s) != 1 || !strings.Contains(s[0].Reason, "no route needs it; it will be removed on ") {
 		t.Errorf("states: %+v", s)
@@ -246,7 +247,7 @@ func TestUnneededCertificates(t *testing.T) {
 
 	f.change(func(s *Settings) { s.Names = []string{"shop.example.com"} })
 	_, stop = f.run()
-	f.await("the mark is gone", f.issued("shop.example.com"))
+	testenv.Eventually(f.t, "the mark is gone", f.issued("shop.example.com"))
 	stop()
 	if orders := f.pebble.Orders(); orders != 1 {
 		t.Errorf("%d orders for a name that was needed again", orders)
@@ -254,11 +255,11 @@ func TestUnneededCertificates(t *testing.T) {
 
 	f.change(func(s *Settings) { s.Names = nil })
 	_, stop = f.run()
-	f.await("the second mark", func() bool { return f.order("shop.example.com").GetUnneededSince() != nil })
+	testenv.Eventually(f.t, "the second mark", func() bool { return f.order("shop.example.com").GetUnneededSince() != nil })
 	stop()
 	offset.Store(int64(keepUnneeded + time.Minute))
 	f.run()
-	f.await("the removal", func() bool {
+	testenv.Eventually(f.t, "the removal", func() bool {
 		return len(f.store.Get(CertificatePrefix+"shop.example.com")) == 0 && f.store.Get(orderPrefix+"shop.example.com") == nil
 	})
 }
@@ -274,7 +275,7 @@ func TestOrderWaitsForAddressRecords(t *testing.T) {
 		return asked.Add(1) > 3
 	}
 	f.run()
-	f.await("a.example.org", f.issued("a.example.org"))
+	testenv.Eventually(f.t, "a.example.org", f.issued("a.example.org"))
 	if asked.Load() <= 3 {
 		t.Error("the order did not wait for the record")
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/e2e/pebble"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -22,7 +23,7 @@ func TestCertificatesByEachChallenge(t *testing.T) {
 		f.settings.Names, f.settings.Challenge, f.settings.DNS.Provider = []string{c.name}, c.challenge, records{Authority: f.pebble}
 		f.mu.Unlock()
 		_, stop := f.run()
-		f.await(c.name+" has a certificate", f.issued(c.name))
+		testenv.Eventually(f.t, c.name+" has a certificate", f.issued(c.name))
 		stop()
 		stored := &fleetv1.IssuedCertificate{}
 		if err := proto.Unmarshal(f.store.Get(CertificatePrefix+c.name), stored); err != nil {

@@ -1,5 +1,5 @@
 // Package fleettest provides the node's side of a fleet stream for tests: an in-memory connection and a simple node. Both work
-// with testing/synctest, because they use no clock. Eventually is for tests with a real one.
+// with testing/synctest, because they use no clock.
 package fleettest
 
 import (

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/nodetest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -131,7 +132,7 @@ func TestNodesShareQuotaOverTheNetwork(t *testing.T) {
 	lent := func(asked ...*member) (passed int) {
 		t.Helper()
 		round, enough := 0, min(burst, share*len(asked)+1)
-		nodetest.Eventually(t, "all or more than their shares pass", func() bool {
+		testenv.Eventually(t, "all or more than their shares pass", func() bool {
 			round, passed = round+1, 0
 			for i := range keys {
 				key, of := fmt.Sprint(asked[0].Name, len(asked), " ", round, " ", i), 0

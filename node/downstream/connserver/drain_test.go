@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
@@ -105,7 +105,7 @@ func TestDrainServesLastRequestsOnIdleConnections(t *testing.T) {
 		idle = append(idle, w)
 	}
 	end := drained(p, time.Minute)
-	nodetest.Eventually(t, "the drain begins", p.Server.IsLeaving)
+	testenv.Eventually(t, "the drain begins", p.Server.IsLeaving)
 	idle[0].Say(Ask("/again"))
 	if res := idle[0].Want("GET", 200, "GET /again"); !res.Close {
 		t.Error("the response has no Connection: close")
@@ -139,7 +139,7 @@ func TestDrainWaitsForRequests(t *testing.T) {
 	<-arrived
 	end := drained(p, time.Minute)
 	begun := time.Now()
-	nodetest.Eventually(t, "the time for last requests is over", func() bool { return time.Since(begun) > connserver.LastRequests+2*deadline.Interval })
+	testenv.Eventually(t, "the time for last requests is over", func() bool { return time.Since(begun) > connserver.LastRequests+2*deadline.Interval })
 	sending.Say("bc")
 	<-arrived
 	select {
@@ -207,7 +207,7 @@ func TestDrainClosesAllConnectionsAtItsDeadline(t *testing.T) {
 				} else if c.sent == Ask("/") || c.sent == upload {
 					Wait(t, "the backend receives the request", arrived)
 				}
-				nodetest.Eventually(t, "the connection is counted", func() bool { return p.Server.OpenConnections() == 1 })
+				testenv.Eventually(t, "the connection is counted", func() bool { return p.Server.OpenConnections() == 1 })
 				got := <-drained(p, 20*time.Millisecond)
 				if !errors.Is(got.err, context.DeadlineExceeded) || got.took > 10*time.Second {
 					t.Errorf("Drain returned %v after %v, want a timeout", got.err, got.took)
@@ -253,7 +253,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 		})
 	}
 	open.Wait()
-	nodetest.Eventually(t, "all connections have ended", func() bool { return p.Server.OpenConnections() == 0 && Metric(t, p, "pyserve_client_connections") == 0 })
+	testenv.Eventually(t, "all connections have ended", func() bool { return p.Server.OpenConnections() == 0 && Metric(t, p, "pyserve_client_connections") == 0 })
 	if n := p.Server.WatchedConnections(); n != 0 {
 		t.Errorf("the sweeper still checks %d connections", n)
 	}

@@ -6,16 +6,15 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
 
 // closeOldest waits until CloseIdle closes a connection, and checks that minIdle has passed by then.
 func closeOldest(t *testing.T, p *Proxy) {
 	t.Helper()
-	nodetest.Eventually(t, "the oldest idle connection is closed", func() bool { return p.Server.CloseIdle(1) == 1 })
+	testenv.Eventually(t, "the oldest idle connection is closed", func() bool { return p.Server.CloseIdle(1) == 1 })
 	if now := time.Duration(p.Server.Now()); now < connserver.MinIdle {
 		t.Errorf("a connection was closed after %v, before it was idle for long enough", now)
 	}
@@ -40,16 +39,16 @@ func TestCloseIdleClosesOldestFirst(t *testing.T) {
 		w.Want("GET", 200, "GET /")
 		idle = append(idle, w)
 		before := p.Server.Now()
-		nodetest.Eventually(t, "the server's clock advances", func() bool { return p.Server.Now() > before })
-		nodetest.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == len(idle) })
+		testenv.Eventually(t, "the server's clock advances", func() bool { return p.Server.Now() > before })
+		testenv.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == len(idle) })
 	}
 	closeOldest(t, p)
 	idle[0].Ended()
 	idle[1].Say(Ask("/"))
 	idle[1].Want("GET", 200, "GET /")
-	nodetest.Eventually(t, "both connections are idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 2 })
+	testenv.Eventually(t, "both connections are idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 2 })
 	closed := 0
-	nodetest.Eventually(t, "the other two connections are closed", func() bool {
+	testenv.Eventually(t, "the other two connections are closed", func() bool {
 		closed += p.Server.CloseIdle(10)
 		return closed == 2
 	})
@@ -69,9 +68,9 @@ func TestCloseIdleClosesOldestHTTP2Connection(t *testing.T) {
 			t.Fatal(o)
 		}
 		all = append(all, c)
-		nodetest.Eventually(t, "the connection is idle", func() bool { return p.Server.IdleHTTP2Connections() == i+1 })
+		testenv.Eventually(t, "the connection is idle", func() bool { return p.Server.IdleHTTP2Connections() == i+1 })
 		before := p.Server.Now()
-		nodetest.Eventually(t, "the server's clock advances", func() bool { return p.Server.Now() > before })
+		testenv.Eventually(t, "the server's clock advances", func() bool { return p.Server.Now() > before })
 	}
 	closeOldest(t, p)
 	if f := all[0].Next(http2.FrameGoAway, 0).(*http2.GoAwayFrame); f.ErrCode != http2.ErrCodeNo {
@@ -88,7 +87,7 @@ func TestCloseIdleAfterTimeoutsAreShortened(t *testing.T) {
 	w := Connect(t, p)
 	w.Say(Ask("/"))
 	w.Want("GET", 200, "GET /")
-	nodetest.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 1 })
+	testenv.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 1 })
 	p.Proxy.SetClientTimeouts(time.Second, 2*time.Second)
 	closeOldest(t, p)
 	w.Ended()

@@ -10,9 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
@@ -53,7 +52,7 @@ func used(t *testing.T, p *Proxy) *Wire {
 // lulled puts idle connections to sleep until n connections are asleep.
 func lulled(t *testing.T, p *Proxy, n int) {
 	t.Helper()
-	nodetest.Eventually(t, "the connections are asleep", func() bool {
+	testenv.Eventually(t, "the connections are asleep", func() bool {
 		p.Server.LullAll()
 		return inPhase(p, deadline.PhaseAsleep) == n
 	})
@@ -64,7 +63,7 @@ func TestSleepingConnectionIsServedAgain(t *testing.T) {
 	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
 	w := used(t, p)
 	for range 2 {
-		nodetest.Eventually(t, "the connection is asleep", func() bool { return inPhase(p, deadline.PhaseAsleep) == 1 })
+		testenv.Eventually(t, "the connection is asleep", func() bool { return inPhase(p, deadline.PhaseAsleep) == 1 })
 		w.Say(Ask("/"))
 		w.Want("GET", 200, "GET /")
 	}
@@ -80,7 +79,7 @@ func TestSleepDoesNotExtendIdleTimeout(t *testing.T) {
 	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
 	used(t, p)
 	var before, after int64
-	nodetest.Eventually(t, "the connection is idle", func() bool {
+	testenv.Eventually(t, "the connection is idle", func() bool {
 		phase := deadline.PhaseNone
 		p.Server.Each(func(w *deadline.Watch) { phase, before = w.Timer.State() })
 		return phase == deadline.PhaseIdle
@@ -99,7 +98,7 @@ func TestSleepingConnectionIsClosedAfterIdleTimeout(t *testing.T) {
 	lulled(t, p, 1)
 	p.Server.Each(func(w *deadline.Watch) { w.Timer.Set(deadline.PhaseAsleep, 1) }) // a deadline in the past
 	w.Ended()
-	nodetest.Eventually(t, "the connection is no longer counted", func() bool { return Metric(t, p, "pyserve_client_connections") == 0 })
+	testenv.Eventually(t, "the connection is no longer counted", func() bool { return Metric(t, p, "pyserve_client_connections") == 0 })
 }
 
 func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
@@ -112,7 +111,7 @@ func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
 			w := used(t, p)
 			lulled(t, p, 1)
 			end(w.Conn.(*net.TCPConn))
-			nodetest.Eventually(t, "the connection is no longer counted", func() bool { return p.Server.OpenConnections() == 0 })
+			testenv.Eventually(t, "the connection is no longer counted", func() bool { return p.Server.OpenConnections() == 0 })
 		})
 	}
 }
@@ -123,7 +122,7 @@ func TestDrainServesLastRequestOfSleepingConnection(t *testing.T) {
 	comes, sleeps := used(t, p), used(t, p)
 	lulled(t, p, 2)
 	end := drained(p, time.Minute)
-	nodetest.Eventually(t, "the drain begins", p.Server.IsLeaving)
+	testenv.Eventually(t, "the drain begins", p.Server.IsLeaving)
 	comes.Say(Ask("/"))
 	if res := comes.Want("GET", 200, "GET /"); !res.Close {
 		t.Error("the response does not contain Connection: close")
@@ -155,7 +154,7 @@ func TestTLSConnectionsDoNotSleep(t *testing.T) {
 	w := ConnectTLS(t, p, client)
 	w.Say(Ask("/"))
 	w.Want("GET", 200, "GET /")
-	nodetest.Eventually(t, "the connection is idle", func() bool {
+	testenv.Eventually(t, "the connection is idle", func() bool {
 		p.Server.LullAll()
 		return inPhase(p, deadline.PhaseIdle) == 1
 	})

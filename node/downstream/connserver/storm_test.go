@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/wire/splice"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -272,7 +272,7 @@ func TestRandomFailuresLeakNoResources(t *testing.T) {
 			before := held(t)
 			t.Run("storm", func(t *testing.T) { rageOnce(t, over, config) })
 			now := held(t)
-			nodetest.Eventually(t, "goroutines and descriptors are released", func() bool {
+			testenv.Eventually(t, "goroutines and descriptors are released", func() bool {
 				now = held(t)
 				return now.goroutines <= before.goroutines && now.descriptors <= before.descriptors
 			})
@@ -299,12 +299,12 @@ func rageOnce(t *testing.T, front, client *tls.Config) {
 	if s.complete.Load() < stormClients*stormRounds/10 || s.served.Load() < stormClients*stormRounds/10 {
 		t.Errorf("only %d complete responses and %d requests served", s.complete.Load(), s.served.Load())
 	}
-	nodetest.Eventually(t, "the clients' connections have ended", func() bool { return s.proxy.Server.OpenConnections() == 0 })
+	testenv.Eventually(t, "the clients' connections have ended", func() bool { return s.proxy.Server.OpenConnections() == 0 })
 	if n := Metric(t, s.proxy, "pyserve_requests_in_flight"); n != 0 {
 		t.Errorf("%v requests in flight", n)
 	}
 	for _, b := range s.proxy.Backends {
-		nodetest.Eventually(t, "the backends' connections are idle or closed", func() bool {
+		testenv.Eventually(t, "the backends' connections are idle or closed", func() bool {
 			n := b.Counters()
 			return n.Open == n.Idle
 		})

@@ -18,7 +18,6 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/wire/splice"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -30,7 +29,7 @@ func kept(t testing.TB) (pipes func() int) {
 	if runtime.GOOS != "linux" {
 		testenv.Unavailable(t, "splice(2) requires Linux")
 	}
-	nodetest.Eventually(t, "the pipes of earlier tests are closed", func() bool {
+	testenv.Eventually(t, "the pipes of earlier tests are closed", func() bool {
 		splice.CloseIdle()
 		return splice.OpenPipes() == 0
 	})
@@ -98,11 +97,11 @@ func TestLargeResponsesAreSpliced(t *testing.T) {
 					w = Connect(t, p)
 				}
 			}
-			nodetest.Eventually(t, "all body bytes are counted", func() bool {
+			testenv.Eventually(t, "all body bytes are counted", func() bool {
 				return Metric(t, p, "pyserve_request_bytes_total", "route", "/", "direction", "sent") >= float64(2*len(want))
 			})
 			if c.spliced {
-				nodetest.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
+				testenv.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
 			} else if n := pipes(); n != 0 {
 				t.Errorf("%d pipes are open, want none", n)
 			}
@@ -150,7 +149,7 @@ func TestLargeUploadsAreSpliced(t *testing.T) {
 			if used := pipes() > 0; used != c.spliced {
 				t.Errorf("a pipe was used: %t, want %t", used, c.spliced)
 			}
-			nodetest.Eventually(t, "all body bytes are counted", func() bool {
+			testenv.Eventually(t, "all body bytes are counted", func() bool {
 				return Metric(t, p, "pyserve_request_bytes_total", "route", "/", "direction", "received") >= float64(3*len(c.body))
 			})
 		})
@@ -223,10 +222,10 @@ func TestTruncatedSplicedResponseDoesNotLookComplete(t *testing.T) {
 			if rest, err := io.ReadAll(w.In); !strings.Contains(got+string(rest), large[:1000]) || strings.Contains(c.request, "1.0") && err == nil {
 				t.Errorf("the truncated response looks complete, or its data is missing: %v", err)
 			}
-			nodetest.Eventually(t, "the failure is counted as the backend's", func() bool {
+			testenv.Eventually(t, "the failure is counted as the backend's", func() bool {
 				return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "upstream_after_bytes") == 1
 			})
-			nodetest.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
+			testenv.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
 		})
 	}
 }
@@ -249,7 +248,7 @@ func TestClientResetDuringSplicedResponse(t *testing.T) {
 	}
 	w.Reset()
 	Wait(t, "the backend's connection ends", ended)
-	nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
+	testenv.Eventually(t, "the failure is counted as the client's", func() bool {
 		return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 	})
 }
@@ -271,8 +270,8 @@ func TestInterruptedPipeWithDataIsClosed(t *testing.T) {
 	}
 	p.Expire(t, deadline.PhaseBody)
 	Wait(t, "the backend's connection ends", ended) // the client has stopped reading
-	nodetest.Eventually(t, "the pipe is closed", func() bool { return pipes() == 0 })
-	nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
+	testenv.Eventually(t, "the pipe is closed", func() bool { return pipes() == 0 })
+	testenv.Eventually(t, "the failure is counted as the client's", func() bool {
 		return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 	})
 }
@@ -307,10 +306,10 @@ func TestIncompleteSplicedUpload(t *testing.T) {
 				}
 			}
 			Wait(t, "the backend's connection ends", ended)
-			nodetest.Eventually(t, "the failure is counted as the client's", func() bool {
+			testenv.Eventually(t, "the failure is counted as the client's", func() bool {
 				return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 			})
-			nodetest.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
+			testenv.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
 		})
 	}
 }
@@ -379,7 +378,7 @@ func TestSlowSplicedTransferDoesNotTimeOut(t *testing.T) {
 				w.Say(large)
 			}
 			w.Want("POST", 200, large)
-			nodetest.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
+			testenv.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
 		})
 	}
 }
@@ -408,7 +407,7 @@ func TestSlowClientReceivesWholeSplicedResponse(t *testing.T) {
 	if want := sha256.Sum256([]byte(body)); !bytes.Equal(sum.Sum(nil), want[:]) {
 		t.Error("the client received different bytes")
 	}
-	nodetest.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
+	testenv.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
 }
 
 // echoing responds to each request with the request's body.
@@ -444,12 +443,12 @@ func TestConcurrentSplicesDoNotMix(t *testing.T) {
 	if clients.Wait(); pipes() == 0 {
 		t.Error("no pipe is open")
 	}
-	nodetest.Eventually(t, "the pipes are closed", func() bool {
+	testenv.Eventually(t, "the pipes are closed", func() bool {
 		splice.CloseIdle() // the last pipe may return after its client has the response
 		return pipes() == 0
 	})
 	// Idle backend connections remain. Both of their ends are in this process.
-	nodetest.Eventually(t, "the descriptors are closed", func() bool { return descriptors(t) <= before+2*12 })
+	testenv.Eventually(t, "the descriptors are closed", func() bool { return descriptors(t) <= before+2*12 })
 }
 
 // descriptors returns the number of open file descriptors of the process.

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/wire/socket"
@@ -162,7 +162,7 @@ func TestInterruptedRequestAfterTheFirst(t *testing.T) {
 			Wait(t, "the backend receives the request", arrived)
 			interrupt(p, w)
 			Wait(t, "the backend's connection ends", ended)
-			nodetest.Eventually(t, "the client's connection has ended", func() bool { return Metric(t, p, "pyserve_client_connections") == 0 })
+			testenv.Eventually(t, "the client's connection has ended", func() bool { return Metric(t, p, "pyserve_client_connections") == 0 })
 		})
 	}
 }

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
 func TestHTTP2TrailersBothWays(t *testing.T) {
@@ -275,7 +275,7 @@ func TestHTTP2ShortBodyGetsContentLength(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			// The request is sent in one write. On a busy machine, the proxy may still receive the body too late, so the test repeats it.
-			nodetest.Eventually(t, "the body is sent with the expected framing", func() bool {
+			testenv.Eventually(t, "the body is sent with the expected framing", func() bool {
 				c, w := c, ConnectFrames(t, p)
 				request := frames(func(f *http2.Framer) {
 					f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: w.Fields(Ordinary("POST", "/")...), EndHeaders: true})

@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
@@ -44,7 +44,7 @@ func TestHTTP2HeadTooLong(t *testing.T) {
 			if body.Status != 431 || !strings.Contains(body.Error, c.reason.String()) || body.RequestID != o.Header["x-request-id"][0] {
 				t.Errorf("%+v", body)
 			}
-			nodetest.Eventually(t, "the request is counted", func() bool { // the client may get the response earlier
+			testenv.Eventually(t, "the request is counted", func() bool { // the client may get the response earlier
 				return rejected(t, p, c.reason) == 1 && Metric(t, p, "pyserve_requests_total", "route", "none", "code_class", "4xx") == 1
 			})
 			conn.Open(3, true, Ordinary("GET", "/next")...)

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -121,7 +121,7 @@ func floodWithResets(t *testing.T, reset func(f *http2.Framer, stream uint32)) {
 		t.Errorf("%d concurrent requests at the backend", most.Load())
 	}
 	c.Conn.Close()
-	nodetest.Eventually(t, "all requests have ended", func() bool { return inside.Load() == 0 && Metric(t, p, "pyserve_requests_in_flight") == 0 })
+	testenv.Eventually(t, "all requests have ended", func() bool { return inside.Load() == 0 && Metric(t, p, "pyserve_requests_in_flight") == 0 })
 }
 
 // CVE-2024-27316: a request head that never ends.

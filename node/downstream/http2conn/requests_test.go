@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
@@ -101,7 +101,7 @@ func TestHTTP2ErrorResponsesOfTheProxy(t *testing.T) {
 			t.Errorf("%s: %v %q", path, res, body)
 		}
 	}
-	nodetest.Eventually(t, "all requests are counted", func() bool {
+	testenv.Eventually(t, "all requests are counted", func() bool {
 		return Metric(t, p, "pyserve_requests_total", "route", "none", "code_class", "4xx") == 2 && Metric(t, p, "pyserve_requests_in_flight") == 0
 	})
 }

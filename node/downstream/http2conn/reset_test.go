@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -40,7 +40,7 @@ func TestHTTP2ResetClosesBackendConnection(t *testing.T) {
 			if conns() != 2 {
 				t.Errorf("%d connections, want 2", conns())
 			}
-			nodetest.Eventually(t, "the request is counted as a client failure", func() bool { // this happens after the backend's connection is closed
+			testenv.Eventually(t, "the request is counted as a client failure", func() bool { // this happens after the backend's connection is closed
 				return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 			})
 		})

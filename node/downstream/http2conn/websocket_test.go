@@ -19,8 +19,8 @@ import (
 	"github.com/gorilla/websocket"
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -84,7 +84,7 @@ func TestHTTP2WebSocket(t *testing.T) {
 	}
 	Talk(t, c)
 	c.Close()
-	nodetest.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
+	testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
 	if n := Metric(t, p, "pyserve_requests_total", "route", "/ws", "code_class", "2xx"); n != 1 {
 		t.Errorf("%v upgrades counted", n)
 	}
@@ -128,7 +128,7 @@ func TestHTTP2WebSocketBackendHandshake(t *testing.T) {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
 	}
-	nodetest.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
+	testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
 }
 
 func TestHTTP2WebSocketRejectedByBackend(t *testing.T) {
@@ -223,7 +223,7 @@ func TestHTTP2WebSocketEnds(t *testing.T) {
 					t.Errorf("%v, ended %v, %q", o, o.Ended, o.Body)
 				}
 			}
-			nodetest.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
+			testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
 			Wait(t, "the backend's connection ends", ended)
 		})
 	}
@@ -247,7 +247,7 @@ func TestHTTP2WebSocketCloseHandshake(t *testing.T) {
 	c := ConnectFrames(t, p)
 	c.Open(1, false, WebSocketConnect("/")...)
 	c.Next(http2.FrameHeaders, 1)
-	nodetest.Eventually(t, "the tunnel has started", func() bool { return p.Tunnels.Len() == 1 }) // this happens after the response
+	testenv.Eventually(t, "the tunnel has started", func() bool { return p.Tunnels.Len() == 1 }) // this happens after the response
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	count := make(chan int, 1)
@@ -296,7 +296,7 @@ func TestHTTP2WebSocketsAndRequestsOnOneConnection(t *testing.T) {
 			t.Errorf("%d: %v %q", i, o, o.Body)
 		}
 	}
-	nodetest.Eventually(t, "the tunnels end", func() bool { return p.Tunnels.Len() == 0 })
+	testenv.Eventually(t, "the tunnels end", func() bool { return p.Tunnels.Len() == 0 })
 }
 
 // Drain waits for the WebSockets of a connection before it closes the connection.

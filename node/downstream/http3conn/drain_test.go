@@ -9,8 +9,7 @@ import (
 
 	"github.com/quic-go/quic-go/quicvarint"
 
-	"github.com/pyserve/pyserve/node/nodetest"
-	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // A drain asks clients to leave, and serves requests that have begun. A request that comes too late can be repeated elsewhere.
@@ -79,7 +78,7 @@ func TestHTTP3ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
 		t.Fatal(o)
 	}
 	// A connection that was asked to end is not idle.
-	nodetest.Eventually(t, "the connection waits for requests", func() bool { return f.Server.CloseIdle(1) == 1 })
+	testenv.Eventually(t, "the connection waits for requests", func() bool { return f.Server.CloseIdle(1) == 1 })
 }
 
 // The client's end is noticed while the backend is silent.

@@ -96,10 +96,10 @@ func TestConnectionsWaitAtLimit(t *testing.T) {
 	server := &testServer{}
 	l := startTestListener(t, Options{ConnServer: server, Logger: log.logger(), Limit: NewLimit(2, nil)})
 	first, second := nodetest.Dial(t, l.Address()), nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "both are served", func() bool { return server.connCount() == 2 })
+	testenv.Eventually(t, "both are served", func() bool { return server.connCount() == 2 })
 	third := nodetest.Dial(t, l.Address())
 	io.WriteString(third, request)
-	nodetest.Eventually(t, "the limit is logged", func() bool { return len(log.lines("limit=2")) == 1 })
+	testenv.Eventually(t, "the limit is logged", func() bool { return len(log.lines("limit=2")) == 1 })
 	if n := server.connCount(); n != 2 {
 		t.Errorf("%d connections are served", n)
 	}
@@ -119,7 +119,7 @@ func TestDrainServesWaitingConnection(t *testing.T) {
 	l.Start()
 	c := nodetest.Dial(t, l.Address())
 	waiting := nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "the limit is reached", func() bool { return len(log.lines("client connection limit")) == 1 })
+	testenv.Eventually(t, "the limit is reached", func() bool { return len(log.lines("client connection limit")) == 1 })
 	ended := drainInBackground(t, l, t.Context())
 	io.WriteString(c, request)
 	io.WriteString(waiting, request)

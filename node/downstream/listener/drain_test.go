@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	"github.com/pyserve/pyserve/node/wire/socket"
@@ -79,9 +80,9 @@ func TestDrainServesConnectionInHandshake(t *testing.T) {
 	l := newTestListener(t, Options{ConnServer: server, TLS: staticTLS(serverConfig(t, authority))})
 	l.Start()
 	raw := nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "the handshake has begun", func() bool { return handshakeCount(l) == 1 })
+	testenv.Eventually(t, "the handshake has begun", func() bool { return handshakeCount(l) == 1 })
 	ended := drainInBackground(t, l, t.Context())
-	nodetest.Eventually(t, "the server has returned from Drain", func() bool { return server.drainCount() > 0 && server.connCount() == 0 })
+	testenv.Eventually(t, "the server has returned from Drain", func() bool { return server.drainCount() > 0 && server.connCount() == 0 })
 	c := tls.Client(raw, &tls.Config{RootCAs: authority.Pool(), ServerName: "127.0.0.1"})
 	if head := newRequester(t, c)(); !strings.Contains(head, "Connection: close") {
 		t.Errorf("%q", head)
@@ -98,17 +99,17 @@ func TestDrainIncludesLateConnections(t *testing.T) {
 	l := newTestListener(t, Options{ConnServer: server, TLS: staticTLS(serverConfig(t, authority))})
 	l.Start()
 	raw := nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "the handshake has begun", func() bool { return handshakeCount(l) == 1 })
+	testenv.Eventually(t, "the handshake has begun", func() bool { return handshakeCount(l) == 1 })
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	ended := drainInBackground(t, l, ctx)
-	nodetest.Eventually(t, "the server was drained", func() bool { return server.drainCount() > 0 })
+	testenv.Eventually(t, "the server was drained", func() bool { return server.drainCount() > 0 })
 	before := server.drainCount()
 	c := tls.Client(raw, &tls.Config{RootCAs: authority.Pool(), ServerName: "127.0.0.1"})
 	if err := c.Handshake(); err != nil {
 		t.Fatal(err)
 	}
-	nodetest.Eventually(t, "the server is drained again", func() bool { return server.drainCount() > before && server.connCount() == 1 })
+	testenv.Eventually(t, "the server is drained again", func() bool { return server.drainCount() > before && server.connCount() == 1 })
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Error(err)
@@ -122,7 +123,7 @@ func TestDrainDeadlineInterruptsHandshake(t *testing.T) {
 	l := newTestListener(t, Options{TLS: staticTLS(serverConfig(t, certtest.New(t)))})
 	l.Start()
 	c := nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "the handshake has begun", func() bool { return handshakeCount(l) == 1 })
+	testenv.Eventually(t, "the handshake has begun", func() bool { return handshakeCount(l) == 1 })
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := drainInBackground(t, l, ctx)
 	cancel()

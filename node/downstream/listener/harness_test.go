@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
@@ -216,7 +217,7 @@ func drainInBackground(t testing.TB, l *Listener, ctx context.Context) <-chan er
 	t.Helper()
 	ended := make(chan error, 1)
 	go func() { ended <- l.Drain(ctx) }()
-	nodetest.Eventually(t, "no more connections are accepted", func() bool {
+	testenv.Eventually(t, "no more connections are accepted", func() bool {
 		c, err := net.Dial("tcp", l.Address())
 		if err == nil {
 			c.Close()

@@ -12,9 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quic-go/quic-go"
-
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
@@ -240,7 +238,7 @@ func TestHTTP3ClosesWhileAClientConnects(t *testing.T) {
 	<-connecting
 	drained := make(chan error, 1)
 	go func() { drained <- h.Drain(context.Background()) }()
-	nodetest.Eventually(t, "the socket closes", func() bool {
+	testenv.Eventually(t, "the socket closes", func() bool {
 		open := h.socket.life.TryLock()
 		if open {
 			h.socket.life.Unlock()

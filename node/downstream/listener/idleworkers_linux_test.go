@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	"github.com/pyserve/pyserve/node/wire/socket"
@@ -32,7 +33,7 @@ func TestWorkerIsReused(t *testing.T) {
 			t.Errorf("round %d: %d idle workers while one connection is served", round, n)
 		}
 		end <- struct{}{}
-		nodetest.Eventually(t, "the worker is idle", func() bool { return countIdle(l) == 1 })
+		testenv.Eventually(t, "the worker is idle", func() bool { return countIdle(l) == 1 })
 	}
 }
 
@@ -51,7 +52,7 @@ func TestHTTP2LeavesTheWorker(t *testing.T) {
 	}
 	defer conn.Close()
 	<-began
-	nodetest.Eventually(t, "the worker is idle", func() bool { return countIdle(l) == 1 })
+	testenv.Eventually(t, "the worker is idle", func() bool { return countIdle(l) == 1 })
 }
 
 func TestIdleWorkerEnds(t *testing.T) {
@@ -87,7 +88,7 @@ func TestIdleWorkerLimit(t *testing.T) {
 		<-began
 	}
 	close(end)
-	nodetest.Eventually(t, "the limit of idle workers is reached", func() bool { return countIdle(l) == maxIdleWorkers })
+	testenv.Eventually(t, "the limit of idle workers is reached", func() bool { return countIdle(l) == maxIdleWorkers })
 	if err := l.Drain(context.Background()); err != nil { // goleak finds remaining goroutines
 		t.Error(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -119,10 +120,10 @@ func TestLastClientIncludesTheEndOfAConnection(t *testing.T) {
 		t.Error("there was a client before the first connection")
 	}
 	c := nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "the connection is open", func() bool { return l.Connections() == 1 })
+	testenv.Eventually(t, "the connection is open", func() bool { return l.Connections() == 1 })
 	opened := l.LastClient()
 	c.Close()
-	nodetest.Eventually(t, "the connection has ended", func() bool { return l.Connections() == 0 })
+	testenv.Eventually(t, "the connection has ended", func() bool { return l.Connections() == 0 })
 	if !l.LastClient().After(opened) {
 		t.Error("the end of the connection does not count")
 	}

@@ -25,7 +25,7 @@ func TestIdleConnectionsAreClosedAtLimit(t *testing.T) {
 	for range 2 {
 		nodetest.Dial(t, l.Address())
 	}
-	nodetest.Eventually(t, "both are served", func() bool { return server.connCount() == 2 })
+	testenv.Eventually(t, "both are served", func() bool { return server.connCount() == 2 })
 	if l.limit.Reached() || l.limit.Free() != 0 || l.Connections() != 2 {
 		t.Errorf("at the limit: %t, %d free, %d open, want no connection to have waited", l.limit.Reached(), l.limit.Free(), l.Connections())
 	}
@@ -45,7 +45,7 @@ func TestClientsTakeTurnsAtLimit(t *testing.T) {
 	}
 	waiting := nodetest.Dial(t, l.Address())
 	io.WriteString(waiting, request)
-	nodetest.Eventually(t, "a connection waits", l.limit.isWaiting)
+	testenv.Eventually(t, "a connection waits", l.limit.isWaiting)
 	if !strings.Contains(send(), "Connection: close") {
 		t.Error("a connection was kept although another waits")
 	}
@@ -60,7 +60,7 @@ func TestUpgradedConnectionsCount(t *testing.T) {
 	l := startTestListener(t, Options{Limit: NewLimit(3, func() int { return int(tunnels.Load()) })})
 	c := nodetest.Dial(t, l.Address())
 	io.WriteString(c, request)
-	nodetest.Eventually(t, "the client waits", l.limit.isWaiting)
+	testenv.Eventually(t, "the client waits", l.limit.isWaiting)
 	tunnels.Store(2)
 	if response, err := io.ReadAll(c); err != nil || !strings.Contains(string(response), " 200 OK") {
 		t.Errorf("%q %v", response, err)
@@ -112,7 +112,7 @@ func TestListenersShareALimit(t *testing.T) {
 	for range 2 {
 		nodetest.Dial(t, busy.Address())
 	}
-	nodetest.Eventually(t, "both are served", func() bool { return server.connCount() == 2 })
+	testenv.Eventually(t, "both are served", func() bool { return server.connCount() == 2 })
 	if limit.Free() != 0 || other.Connections() != 0 {
 		t.Errorf("%d free, %d connections at the other listener", limit.Free(), other.Connections())
 	}

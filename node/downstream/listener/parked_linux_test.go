@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
@@ -43,7 +44,7 @@ func (d *parkingServer) Serve(conn net.Conn, _ *socket.Conn, _ netip.Addr, _ fun
 
 func waitForParked(t *testing.T, l *Listener, n int) {
 	t.Helper()
-	nodetest.Eventually(t, "the connections are parked", func() bool { return parkedCount(l) == n })
+	testenv.Eventually(t, "the connections are parked", func() bool { return parkedCount(l) == n })
 }
 
 func parkedCount(l *Listener) (n int) {
@@ -63,7 +64,7 @@ func TestParkedConnectionHasNoGoroutine(t *testing.T) {
 	c := nodetest.Dial(t, l.Address())
 	for _, b := range []byte("abc") {
 		waitForParked(t, l, 1)
-		nodetest.Eventually(t, "the worker is idle", func() bool { return countIdle(l) == 1 })
+		testenv.Eventually(t, "the worker is idle", func() bool { return countIdle(l) == 1 })
 		c.Write([]byte{b})
 		if got := <-server.received; got != b {
 			t.Errorf("%q, want %q", got, b)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	"github.com/pyserve/pyserve/node/wire/socket"
@@ -31,7 +32,7 @@ func trustProxies(networks ...string) *TrustedProxies {
 
 func wantCounts(t *testing.T, p *TrustedProxies, read, refused uint64) {
 	t.Helper()
-	nodetest.Eventually(t, "the headers are counted", func() bool {
+	testenv.Eventually(t, "the headers are counted", func() bool {
 		r, server := p.Headers.Counts()
 		return r == read && server == refused
 	})
@@ -169,7 +170,7 @@ func TestDrainDeadlineInterruptsProxyHeader(t *testing.T) {
 	l := newTestListener(t, Options{TrustedProxies: p, HandshakeTimeout: time.Hour, Logger: log.logger()})
 	l.Start()
 	nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "the listener waits for the header", func() bool { return handshakeCount(l) == 1 })
+	testenv.Eventually(t, "the listener waits for the header", func() bool { return handshakeCount(l) == 1 })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	l.Drain(ctx) // must return
@@ -183,7 +184,7 @@ func TestResetByHealthCheckIsNotCounted(t *testing.T) {
 	l := newTestListener(t, Options{TrustedProxies: p, Logger: log.logger()})
 	l.Start()
 	c := nodetest.Dial(t, l.Address())
-	nodetest.Eventually(t, "the listener waits for the header", func() bool { return handshakeCount(l) == 1 })
+	testenv.Eventually(t, "the listener waits for the header", func() bool { return handshakeCount(l) == 1 })
 	c.(*net.TCPConn).SetLinger(0)
 	c.Close()
 	if err := l.Drain(t.Context()); err != nil { // waits for the connection

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
@@ -18,7 +19,7 @@ func TestSilentClientsDoNotWaitForCapacity(t *testing.T) {
 	if _, err := silent.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("the silent client gets %v, want the end of its connection", err)
 	}
-	nodetest.Eventually(t, "the next client waits", func() bool { return l.limit.isWaiting() })
+	testenv.Eventually(t, "the next client waits", func() bool { return l.limit.isWaiting() })
 	if !strings.Contains(busy(), "Connection: close") {
 		t.Error("the connection was kept although a client with a request waits")
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
 
@@ -30,7 +30,7 @@ func (p *Proxy) Advance(d time.Duration) {
 // AwaitPhase waits until a connection or stream is in the given phase.
 func (p *Proxy) AwaitPhase(t testing.TB, phase deadline.Phase) {
 	t.Helper()
-	nodetest.Eventually(t, fmt.Sprint("a connection is in phase ", phase), func() (found bool) {
+	testenv.Eventually(t, fmt.Sprint("a connection is in phase ", phase), func() (found bool) {
 		p.Server.Each(func(w *deadline.Watch) {
 			current, _ := w.Timer.State()
 			found = found || current == phase && !w.Timer.Expired()

@@ -21,6 +21,7 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/ipset"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	"github.com/pyserve/pyserve/node/filter/auth"
@@ -160,7 +161,7 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 		l.Close()
 		p.Server.Drain(ctx)
 		serving.Wait()
-		nodetest.Eventually(t, "all claimed memory is released", func() bool { // tunnels release theirs after Close
+		testenv.Eventually(t, "all claimed memory is released", func() bool { // tunnels release theirs after Close
 			used, _ := o.Memory.Usage()
 			return used.Total() == 0
 		})
@@ -342,7 +343,7 @@ func Itoa(port uint32) string { return strconv.Itoa(int(port)) }
 // AwaitReleased waits until no memory is claimed from the proxy's budget.
 func AwaitReleased(t testing.TB, p *Proxy) {
 	t.Helper()
-	nodetest.Eventually(t, "the memory is released", func() bool {
+	testenv.Eventually(t, "the memory is released", func() bool {
 		used, _ := p.Proxy.Memory().Usage()
 		return used.Total() == 0
 	})

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // behavior is how a peer reacts to a Close frame, and what it does after its last frame.
@@ -204,7 +206,7 @@ func TestCloseStorm(t *testing.T) {
 			}
 		}
 		all.Wait()
-		waitFor(t, func() bool { return s.Len() == 0 })
+		testenv.Eventually(t, "the tunnel reaches the state", func() bool { return s.Len() == 0 })
 		close(stop)
 		watching.Wait()
 	})

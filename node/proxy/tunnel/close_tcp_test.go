@@ -7,6 +7,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // The exact times at which a Set ends its tunnels are tested with pipes and fake time. The tests in this file use TCP and both
@@ -102,7 +104,7 @@ func TestRetainOverTCP(t *testing.T) {
 		for _, j := range removed {
 			expectEndedByProxy(t, j)
 		}
-		waitFor(t, func() bool { return s.Len() == 4 })
+		testenv.Eventually(t, "the tunnel reaches the state", func() bool { return s.Len() == 4 })
 		if count := closeNow(s); count != 4 {
 			t.Errorf("%d ended, want 4", count)
 		}

@@ -12,6 +12,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestBackendSlotIsReleasedAtEnd(t *testing.T) {
@@ -73,7 +75,7 @@ func TestBackpressure(t *testing.T) {
 			}()
 			p := onlyTunnel(t, s)
 			held := func() bool { return withLock(p, func() bool { return p.halves[d].pending != nil }) }
-			waitFor(t, held)
+			testenv.Eventually(t, "the tunnel reaches the state", held)
 			// The other direction still works.
 			dst.Write([]byte("still here"))
 			expect(t, src, "source", []byte("still here"))
@@ -109,10 +111,10 @@ func TestCloseWithSlowPeer(t *testing.T) {
 		sent <- err
 	}()
 	p := onlyTunnel(t, s)
-	waitFor(t, func() bool { return withLock(p, func() bool { return p.halves[toBackend].pending != nil }) })
+	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.halves[toBackend].pending != nil }) })
 	s.Retain(keepNone)
 	// A busy machine needs longer than frameTimeout for the message, so the close is dated into the future.
-	waitFor(t, func() bool { return withLock(p, func() bool { return p.closing }) })
+	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.closing }) })
 	withLock(p, func() bool { p.closeStartedAt += time.Hour; return true })
 	expect(t, j.client, "client", serverClose)
 	expect(t, j.backend, "backend", message)
@@ -141,7 +143,7 @@ func TestBlockedCallbackDelaysOnlyClose(t *testing.T) {
 	once()
 	closed := make(chan int)
 	go func() { closed <- closeNow(s) }()
-	waitFor(t, func() bool { return s.Len() == 1 })
+	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return s.Len() == 1 })
 	select {
 	case <-closed:
 		t.Error("Close did not wait for the callback")
@@ -235,9 +237,9 @@ func TestEpollCloseTimeouts(t *testing.T) {
 		p := onlyTunnel(t, s)
 		j.client.Write(frame(0x88, true, 2))
 		expect(t, j.backend, "backend", frame(0x88, true, 2))
-		waitFor(t, func() bool { return clientCloseForwarded(p) })
+		testenv.Eventually(t, "the tunnel reaches the state", func() bool { return clientCloseForwarded(p) })
 		s.Retain(keepNone)
-		waitFor(t, func() bool { return isClosing(p) })
+		testenv.Eventually(t, "the tunnel reaches the state", func() bool { return isClosing(p) })
 		p.checkTimeoutsAfter(frameTimeout + closeTimeout - 1)
 		if withLock(p, func() bool { return p.ended }) {
 			t.Error("ended early")
@@ -315,11 +317,11 @@ func TestResetDuringBackpressure(t *testing.T) {
 			}
 			var sending sync.WaitGroup
 			sending.Go(func() { src.Write(make([]byte, 64<<20)) })
-			waitFor(t, func() bool { return withLock(p, func() bool { return p.halves[d].pending != nil }) })
+			testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.halves[d].pending != nil }) })
 			src.(*net.TCPConn).SetLinger(0)
 			src.Close()
 			sending.Wait()
-			waitFor(t, func() bool {
+			testenv.Eventually(t, "the tunnel reaches the state", func() bool {
 				p.reactor.checkTimeouts(time.Since(p.reactor.began)) // repeated until it has an effect
 				return withLock(p, func() bool { return p.ended })
 			})

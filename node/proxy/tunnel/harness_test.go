@@ -100,16 +100,6 @@ func anyTunnel(s *Set, is func(liveTunnel) bool) bool {
 	return slices.ContainsFunc(all, is)
 }
 
-func waitFor(t *testing.T, condition func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for !condition() {
-		if time.Now().After(deadline) {
-			t.Fatal("the condition was not met in time")
-		}
-	}
-}
-
 // startPiped starts a WebSocket for tests with fake time. Its peers read until the end, and respond to Close frames if responds
 // is set. at is called when the client receives its Close frame.
 func startPiped(t *testing.T, s *Set, owner any, responds bool, at func(time.Duration)) *testTunnel {

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
@@ -156,7 +157,7 @@ func TestStaleEventIsIgnored(t *testing.T) {
 	first.client.Close()
 	first.backend.Close()
 	<-first.done
-	waitFor(t, func() bool { return s.Len() == 0 })
+	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return s.Len() == 0 })
 
 	second := startWebSocket(t, s)
 	p := onlyTunnel(t, s)
@@ -207,7 +208,7 @@ func newManualReactor(t *testing.T) (*Set, *reactor) {
 // waitForData waits until fd has n bytes to read.
 func waitForData(t *testing.T, fd int32, n int) {
 	t.Helper()
-	waitFor(t, func() bool {
+	testenv.Eventually(t, "the tunnel reaches the state", func() bool {
 		have, err := unix.IoctlGetInt(int(fd), unix.SIOCINQ)
 		return err == nil && have >= n
 	})
@@ -260,7 +261,7 @@ func TestRoundIsBounded(t *testing.T) {
 		sum := s.Totals()
 		return (sum.ToBackend.Bytes + sum.ToClient.Bytes) / uint64(len(r.buffer))
 	}
-	waitFor(t, func() bool {
+	testenv.Eventually(t, "the tunnel reaches the state", func() bool {
 		r.round()
 		r.mu.Lock()
 		defer r.mu.Unlock()

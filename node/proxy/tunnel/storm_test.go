@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // endKind is how an endpoint stops sending.
@@ -161,6 +163,6 @@ func TestForwardStorm(t *testing.T) {
 			})
 		}
 		all.Wait()
-		waitFor(t, func() bool { return s.Len() == 0 })
+		testenv.Eventually(t, "the tunnel reaches the state", func() bool { return s.Len() == 0 })
 	})
 }

@@ -17,7 +17,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -52,7 +52,7 @@ func dial(t testing.TB, handle http.HandlerFunc, change func(*http.Server)) *Cli
 func open(t testing.TB, c *Client) *Conn {
 	t.Helper()
 	conn, err := NewConn(), error(nil)
-	nodetest.Eventually(t, "a slow server accepts data", func() bool { err = c.Open(conn); return err != ErrFull })
+	testenv.Eventually(t, "a slow server accepts data", func() bool { err = c.Open(conn); return err != ErrFull })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -255,7 +255,7 @@ func TestStreamLimit(t *testing.T) {
 		held = append(held, conn)
 	}
 	hold()
-	nodetest.Eventually(t, "the server's settings", func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.maxStreams == 3 })
+	testenv.Eventually(t, "the server's settings", func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.maxStreams == 3 })
 	hold()
 	hold()
 	if err := c.Open(NewConn()); err != ErrFull {
@@ -275,7 +275,7 @@ func TestInterruptedStreams(t *testing.T) {
 	release := make(chan struct{})
 	defer close(release)
 	c := dial(t, func(w http.ResponseWriter, r *http.Request) { <-release }, nil)
-	nodetest.Eventually(t, "the server is silent", func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.roundTrip > 0 })
+	testenv.Eventually(t, "the server is silent", func() bool { c.mu.Lock(); defer c.mu.Unlock(); return c.roundTrip > 0 })
 	conn := open(t, c)
 	io.WriteString(conn, "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
 	var waiting sync.WaitGroup
@@ -295,7 +295,7 @@ func TestInterruptedStreams(t *testing.T) {
 			}
 		}
 	})
-	nodetest.Eventually(t, "the server's window is used up", func() bool { c.mu.Lock(); defer c.mu.Unlock(); return conn.stream.sendWindow == 0 || c.sendWindow == 0 })
+	testenv.Eventually(t, "the server's window is used up", func() bool { c.mu.Lock(); defer c.mu.Unlock(); return conn.stream.sendWindow == 0 || c.sendWindow == 0 })
 	conn.SetDeadline(time.Unix(1, 0))
 	waiting.Wait()
 	c.mu.Lock()
@@ -323,7 +323,7 @@ func TestServerThatStops(t *testing.T) {
 	<-started
 	var stopping sync.WaitGroup
 	stopping.Go(func() { server.Shutdown(t.Context()) })
-	nodetest.Eventually(t, "GOAWAY", c.Retired)
+	testenv.Eventually(t, "GOAWAY", c.Retired)
 	if err := c.Open(NewConn()); !errors.Is(err, ErrRetired) || !errors.Is(err, ErrDeclined) {
 		t.Errorf("a new stream: got %v, want ErrRetired and ErrDeclined", err)
 	}

@@ -230,7 +230,7 @@ func TestClientThatIgnoresGoAway(t *testing.T) {
 	s, conn := serve(t, echo)
 	p := newPeer(t, conn)
 	p.request(1, false)
-	nodetest.Eventually(t, "the server has accepted the request", func() bool {
+	testenv.Eventually(t, "the server has accepted the request", func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return s.last == 1
@@ -311,7 +311,7 @@ func TestWaitingRequests(t *testing.T) {
 	}
 	const last = 2*MaxStreams + 1
 	p.request(last, true)
-	nodetest.Eventually(t, "all requests are handled", func() bool { return now.Load() == MaxStreams })
+	testenv.Eventually(t, "all requests are handled", func() bool { return now.Load() == MaxStreams })
 	close(release)
 	if !p.awaitEnd(last) {
 		t.Error("the last request got no response")

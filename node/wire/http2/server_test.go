@@ -17,7 +17,7 @@ import (
 	library "golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
@@ -260,7 +260,7 @@ func TestReaderBehindServer(t *testing.T) {
 	s.sent(s.WriteData(1, false, frame))
 	for range 100 {
 		s.sent(s.WriteData(1, false, frame))
-		nodetest.Eventually(t, "the next frame", func() bool { return waiting() == 2*maxFrameSize })
+		testenv.Eventually(t, "the next frame", func() bool { return waiting() == 2*maxFrameSize })
 		if _, err := io.ReadFull(conn, make([]byte, maxFrameSize)); err != nil {
 			t.Fatal(err)
 		}
@@ -475,7 +475,7 @@ func TestStalledUpload(t *testing.T) {
 	for n := 0; n < defaultWindow; {
 		n += len(s.next(library.FrameData).(*library.DataFrame).Data())
 	}
-	nodetest.Eventually(t, "the connection is full", func() bool {
+	testenv.Eventually(t, "the connection is full", func() bool {
 		other := NewConn()
 		err := c.Open(other)
 		if err == nil {

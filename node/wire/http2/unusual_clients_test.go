@@ -11,7 +11,7 @@ import (
 
 	library "golang.org/x/net/http2"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // TestUnreadResponses has a client that reads no response for a while. Flow control does not limit responses without a body.
@@ -37,7 +37,7 @@ func TestUnreadResponses(t *testing.T) {
 	for i := range uint32(requests) {
 		p.request(2*i+1, true)
 		if i%(MaxStreams/2) == 0 || i == requests-1 {
-			nodetest.Eventually(t, "no request is being handled", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.active == 0 })
+			testenv.Eventually(t, "no request is being handled", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.active == 0 })
 		}
 	}
 	if n := handled.Load(); n == requests {
@@ -114,7 +114,7 @@ func TestGoAwayAfterTheClient(t *testing.T) {
 	p := newPeer(t, conn)
 	p.request(1, true)
 	conn.(*net.TCPConn).CloseWrite()
-	nodetest.Eventually(t, "the server has read everything", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.readerEnded })
+	testenv.Eventually(t, "the server has read everything", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.readerEnded })
 	s.GoAway()
 	close(release)
 	if f := p.await(isGoAway); f != nil {

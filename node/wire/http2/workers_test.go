@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 func (w *Workers) idleCount() int {
@@ -31,7 +31,7 @@ func TestWorkersAreUsedAgain(t *testing.T) {
 	var w Workers
 	w.Keep(true)
 	first := w.goroutine()
-	nodetest.Eventually(t, "the goroutine is idle", func() bool { return w.idleCount() == 1 })
+	testenv.Eventually(t, "the goroutine is idle", func() bool { return w.idleCount() == 1 })
 	if second := w.goroutine(); second != first {
 		t.Errorf("%s, then %s", first, second)
 	}

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // lowWater returns how many bytes make the socket readable.
@@ -31,7 +31,7 @@ func TestReadAtLeastWaitsForAll(t *testing.T) {
 		}
 		read <- string(buf[:n])
 	}()
-	nodetest.Eventually(t, "the goroutine waits for the rest", func() bool { return lowWater(t, c) == 4 })
+	testenv.Eventually(t, "the goroutine waits for the rest", func() bool { return lowWater(t, c) == 4 })
 	send(t, peer, "cd")
 	send(t, peer, "efg")
 	if got := <-read; got != "abcdefg" {
