@@ -58,3 +58,25 @@ func TestNewerOptionsWaitForTheUpgradeOfAllControls(t *testing.T) {
 	connectReleasedControl(t, c)
 	mustApply(t, c, withOption("2"))
 }
+
+func TestACMEFallbackSettingsWaitForAllControlNodes(t *testing.T) {
+	d := deploy.Document{
+		Data: []byte("server: {reverse_proxy: [{path: /, hosts: [a.example.com]}]}\nssl:\n  enabled: true\n  acme:\n" +
+			"    directory: 'http://127.0.0.1:1/a'\n    fallback: {directory: 'http://127.0.0.1:1/b', eab: {key_id: k, hmac_file: key}}\n"),
+		Files: map[string][]byte{"key": []byte(strings.Repeat("A", 32))},
+	}
+	for version, wantRefused := range map[uint32]bool{8: true, 9: false} {
+		c := start(t, optionsFor(t.TempDir()))
+		join(t, c, &fleettest.Node{Name: "n1"})
+		err := c.store.Membership.PutServer(t.Context(), store.Server{
+			ID: "c2/1", Name: "c2", RaftAddress: "127.0.0.1:1", Endpoint: "127.0.0.1:2", Joined: time.Now(), CommandVersion: version,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		result, _ := apply(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
+		if got := strings.Contains(result.GetReason(), "require version 0.3.0"); got != wantRefused {
+			t.Errorf("with a control node of cluster version %d: got %v, want refused: %v", version, result, wantRefused)
+		}
+	}
+}

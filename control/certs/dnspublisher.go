@@ -121,9 +121,10 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 		p.setProblem(err.Error())
 		return
 	}
-	addresses, complete := servingAddresses(p.o.Presence.Nodes(), replication.GossipStates(p.o.Members), p.o.Fleet.Silent, p.o.Now())
+	gossip := replication.GossipStates(p.o.Members)
+	addresses, complete := servingAddresses(p.o.Presence.Nodes(), gossip, p.o.Fleet.Silent, p.o.Now())
 	if len(addresses) == 0 {
-		p.setProblem("no node serves at a publishable address, so the DNS records are unchanged: see pyserve node --public-address")
+		p.setProblem("no node serves at a publishable address; the records are unchanged: see pyserve node --public-address")
 		return
 	}
 	next := map[dnsrecords.Family][]netip.Addr{}
@@ -165,7 +166,9 @@ func (p *DNSPublisher) settings() *resourcev1.DnsRecords {
 }
 
 // sync updates one RRset if needed. If complete is false, no address is removed.
-func (p *DNSPublisher) sync(ctx context.Context, provider dnsrecords.Provider, key recordKey, next dnsrecords.Set, complete bool) error {
+func (p *DNSPublisher) sync(
+	ctx context.Context, provider dnsrecords.Provider, key recordKey, next dnsrecords.Set, complete bool,
+) error {
 	stored := p.o.Store.Entry(key.entry())
 	published, err := publishedAddresses(stored)
 	if err != nil {
@@ -205,7 +208,8 @@ func (p *DNSPublisher) sync(ctx context.Context, provider dnsrecords.Provider, k
 // publish adds next to the stored sets, updates the records, and then stores only next. It reports whether the
 // addresses changed.
 func (p *DNSPublisher) publish(
-	ctx context.Context, provider dnsrecords.Provider, key recordKey, stored []byte, published [][]netip.Addr, next dnsrecords.Set,
+	ctx context.Context, provider dnsrecords.Provider, key recordKey,
+	stored []byte, published [][]netip.Addr, next dnsrecords.Set,
 ) (changed bool, err error) {
 	if len(published) == 1 && slices.Equal(published[0], next.Addresses) {
 		return false, provider.Replace(ctx, key.name, key.family, next, published...)

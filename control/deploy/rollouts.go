@@ -114,6 +114,9 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 		}
 		encoded = encoded.ShareBodies(active.Bundle) // saves memory: the fleet keeps recent bundles to compute deltas
 	}
+	if reason := r.acmeFallbackRefusal(encoded); reason != "" {
+		return r.refused(reason), nil
+	}
 	if old := strings.Join(r.releasedControls(), ", "); old != "" {
 		if options := encoded.MissingOptions(nil); options != nil && !r.revisions.activeHasNewerOptions() {
 			return r.refused(fmt.Sprintf("control %s has an older version. As the leader, it could not replace a revision with `%s`: upgrade it, or apply without that",

@@ -102,7 +102,8 @@ func (j *job) checkAccount(ctx context.Context, account rfc8555.Account, cause e
 	case j.clock.now().Sub(m.GetCreated().AsTime()) < minAccountAge:
 		err = nameErrorf("the CA deactivated the account %s less than a day after its creation: contact the CA", account.Location)
 	default:
-		j.options.Logger.Warn("the CA deactivated the ACME account; creating a new one", "ca", j.ca.Directory, "account", account.Location)
+		j.options.Logger.Warn("the CA deactivated the ACME account; creating a new one",
+			"ca", j.ca.Directory, "account", account.Location)
 		err = stored.write(ctx, nil)
 	}
 	if err != nil {

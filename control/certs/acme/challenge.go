@@ -49,7 +49,8 @@ func (j *job) solve(ctx context.Context, account rfc8555.Account, authz rfc8555.
 		for _, c := range authz.Challenges {
 			offered = append(offered, c.Type)
 		}
-		return nameErrorf("the CA does not offer %s for this name: set ssl.acme.challenge to %s", kind, strings.Join(offered, " or "))
+		return nameErrorf("the CA does not offer %s for this name: set ssl.acme.challenge to %s",
+			kind, strings.Join(offered, " or "))
 	}
 	challenge := authz.Challenges[i]
 	late, err := j.presentChallenge(ctx, challenge)
@@ -78,7 +79,9 @@ func (j *job) solve(ctx context.Context, account rfc8555.Account, authz rfc8555.
 
 // awaitValidation polls an authorization until it is no longer pending. A failed poll says nothing about the challenge,
 // so it is retried: Let's Encrypt responds to any request with 503 under load.
-func (j *job) awaitValidation(ctx context.Context, account rfc8555.Account, authz rfc8555.Authorization) (rfc8555.Authorization, error) {
+func (j *job) awaitValidation(
+	ctx context.Context, account rfc8555.Account, authz rfc8555.Authorization,
+) (rfc8555.Authorization, error) {
 	ctx, cancel := context.WithTimeout(ctx, validationTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
@@ -154,7 +157,8 @@ func (j *job) withdrawChallenge(ctx context.Context) error {
 	}
 	if provider := j.settings.DNS.Provider; provider != nil {
 		if err := provider.Cleanup(ctx, m.GetRecordName(), m.GetRecordValue()); err != nil {
-			j.options.Logger.Warn("cannot remove a challenge's TXT record; it is harmless", "record", m.GetRecordName(), "error", err)
+			j.options.Logger.Warn("cannot remove a challenge's TXT record; it is harmless",
+				"record", m.GetRecordName(), "error", err)
 		}
 	}
 	m.RecordName, m.RecordValue = "", ""

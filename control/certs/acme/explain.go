@@ -26,7 +26,8 @@ const (
 
 // detailOf returns the CA's own description of a problem.
 func detailOf(p rfc8555.Problem) string {
-	text := cmp.Or(p.Detail, p.Title, strings.TrimPrefix(p.Type, rfc8555.ProblemTypeNamespace), fmt.Sprintf("status %d", p.Status))
+	kind := strings.TrimPrefix(p.Type, rfc8555.ProblemTypeNamespace)
+	text := cmp.Or(p.Detail, p.Title, kind, fmt.Sprintf("status %d", p.Status))
 	for _, sub := range p.Subproblems {
 		text = joinClauses(text, sub.Detail)
 	}
@@ -110,7 +111,8 @@ func (e *challengeError) explain(key string, nodes []netip.Addr) string {
 	case e.problem.Type == rfc8555.ProblemTypeDNS:
 		return "the CA cannot resolve the name: create a DNS record that points to the nodes (" + detail + ")"
 	case len(e.late) > 0:
-		return fmt.Sprintf("validation failed, and these nodes had not received the challenge: %s (%s)", strings.Join(e.late, ", "), detail)
+		return fmt.Sprintf("validation failed, and these nodes had not received the challenge: %s (%s)",
+			strings.Join(e.late, ", "), detail)
 	}
 	port, got := "80", "the CA got the wrong response"
 	if e.kind == TLSALPN01 {
@@ -127,7 +129,8 @@ func (e *challengeError) explain(key string, nodes []netip.Addr) string {
 	}
 	switch {
 	case !address.IsValid() || len(nodes) == 0:
-		return fmt.Sprintf("%s; check that the name's DNS record points to the nodes and that port %s reaches them (%s)", got, port, detail)
+		return fmt.Sprintf("%s; check that the name's DNS record points to the nodes and that port %s reaches them (%s)",
+			got, port, detail)
 	case !slices.Contains(nodes, address):
 		return got + ", which is not a node of this cluster; point the name's DNS record to the nodes"
 	}

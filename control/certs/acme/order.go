@@ -148,7 +148,9 @@ func (j *job) checkProfile(ctx context.Context) error {
 }
 
 // complete drives an order from any status to valid.
-func (j *job) complete(ctx context.Context, account rfc8555.Account, order rfc8555.Order, key crypto.Signer) (rfc8555.Order, error) {
+func (j *job) complete(
+	ctx context.Context, account rfc8555.Account, order rfc8555.Order, key crypto.Signer,
+) (rfc8555.Order, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout-time.Minute)
 	defer cancel()
 	authorized, wait := false, time.Duration(0)
@@ -188,7 +190,9 @@ func (j *job) complete(ctx context.Context, account rfc8555.Account, order rfc85
 }
 
 // finalize submits the CSR and waits for the certificate.
-func (j *job) finalize(ctx context.Context, account rfc8555.Account, order rfc8555.Order, key crypto.Signer) (rfc8555.Order, error) {
+func (j *job) finalize(
+	ctx context.Context, account rfc8555.Account, order rfc8555.Order, key crypto.Signer,
+) (rfc8555.Order, error) {
 	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{j.name}}, key)
 	if err != nil {
 		return order, err
@@ -216,7 +220,8 @@ func (j *job) storeCertificate(ctx context.Context, issued rfc8555.Certificate, 
 	}
 	primary := j.settings.CAs[0]
 	err = j.certEntry.write(ctx, &fleetv1.IssuedCertificate{
-		Names: leaf.DNSNames, ChainPem: chain, KeyPem: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: j.progress.GetKey()}),
+		Names: leaf.DNSNames, ChainPem: chain,
+		KeyPem:    pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: j.progress.GetKey()}),
 		Directory: j.ca.Directory, ConfiguredDirectory: primary.Directory, ConfiguredProfile: primary.Profile,
 	})
 	if err != nil {

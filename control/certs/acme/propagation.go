@@ -30,7 +30,8 @@ func (j *job) awaitPropagation(ctx context.Context, r resolver, name, value stri
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil && waited >= uncheckedDelay:
-			j.options.Logger.Warn("cannot check a challenge's TXT record; requesting validation anyway", "record", name, "error", err)
+			j.options.Logger.Warn("cannot check a challenge's TXT record; requesting validation anyway",
+				"record", name, "error", err)
 			return nil
 		case err != nil:
 		case missing == nil && unchecked == nil:

@@ -224,7 +224,10 @@ func records(name string, addresses []netip.Addr, ttl time.Duration) (out []dns.
 
 // sameAddresses compares two lists, ignoring order.
 func sameAddresses(a, b []netip.Addr) bool {
-	return slices.Equal(slices.SortedFunc(slices.Values(a), netip.Addr.Compare), slices.SortedFunc(slices.Values(b), netip.Addr.Compare))
+	sorted := func(list []netip.Addr) []netip.Addr {
+		return slices.SortedFunc(slices.Values(list), netip.Addr.Compare)
+	}
+	return slices.Equal(sorted(a), sorted(b))
 }
 
 func texts(family Family, addresses []netip.Addr) (out []string) {

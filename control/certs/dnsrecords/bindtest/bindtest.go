@@ -15,11 +15,11 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// Secret is that of the keys "edge", which may change the zone, and "guest", which may not.
+// Secret is the secret of the keys "edge", which may change the zone, and "guest", which may not.
 const Secret = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LTEyMzQ="
 
-// Start serves the zone example.org with these records on a port from porttest.Free until the end of the test, and returns the server's address. Without BIND, it skips the
-// test.
+// Start serves the zone example.org with these records until the test ends, and returns the server's address. The port
+// comes from porttest.Free. Without BIND, the test is skipped.
 func Start(t testing.TB, port int, records string) (server string) {
 	t.Helper()
 	program := testenv.Tool(t, "named")
@@ -34,7 +34,8 @@ func Start(t testing.TB, port int, records string) (server string) {
 	write("named.conf", fmt.Sprintf(`
 key edge { algorithm hmac-sha256; secret "%s"; };
 key guest { algorithm hmac-sha256; secret "%s"; };
-options { directory "%s"; listen-on port %d { 127.0.0.1; }; listen-on-v6 { none; }; recursion no; pid-file none; session-keyfile none; notify no; dnssec-validation no; };
+options { directory "%s"; listen-on port %d { 127.0.0.1; }; listen-on-v6 { none; }; recursion no;
+	pid-file none; session-keyfile none; notify no; dnssec-validation no; };
 controls { };
 zone "." { type primary; file "root"; }; // so that BIND does not look for the real one
 zone "example.org" { type primary; file "zone"; update-policy { grant edge zonesub ANY; }; };
