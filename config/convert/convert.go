@@ -6,7 +6,9 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/convert/caddy"
 	"github.com/pyserve/pyserve/config/convert/model"
+	"github.com/pyserve/pyserve/config/convert/traefik"
 )
 
 // Format is the syntax of a configuration.
@@ -32,7 +34,10 @@ type (
 )
 
 // dialects translate a config into the shared model.
-var dialects = map[Format]func(File, Included) (*model.Config, error){}
+var dialects = map[Format]func(File, Included) (*model.Config, error){
+	Caddy:   caddy.Read,
+	Traefik: traefik.Read,
+}
 
 // Convert converts a config. It fails if the syntax is invalid or the file has no reverse proxy.
 func Convert(format Format, file File, included Included) (*Result, error) {
@@ -45,7 +50,7 @@ func Convert(format Format, file File, included Included) (*Result, error) {
 		return c.Emit(file.Name, string(format))
 	}
 	readers := map[Format]func(*writer, File, Included) error{
-		Nginx: readNginx, Traefik: readTraefik, Caddy: readCaddy, HAProxy: readHAProxy,
+		Nginx: readNginx, HAProxy: readHAProxy,
 	}
 	read, ok := readers[format]
 	if !ok {

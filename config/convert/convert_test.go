@@ -78,11 +78,6 @@ func TestAccessRulesAreNeverLost(t *testing.T) {
 	nginx := func(server, location string) string {
 		return "server {\n listen 80 default_server;\n" + server + "\n location / {\n" + location + "\n proxy_pass http://10.0.0.1;\n }\n}\n"
 	}
-	caddy := func(site string) string { return "http://example.com {\n" + site + "\nreverse_proxy 10.0.0.1:80\n}\n" }
-	traefik := func(middleware string) string {
-		return "http:\n  routers:\n    a: {rule: 'Host(`a.example.com`)', service: s, middlewares: [m]}\n  middlewares:\n    m: " + middleware +
-			"\n  services:\n    s: {loadBalancer: {servers: [{url: 'http://10.0.0.1'}]}}\n"
-	}
 	haproxy := func(frontend, backend string) string {
 		return "frontend web\n mode http\n bind :80\n" + frontend + "\n default_backend b\nbackend b\n" + backend + "\n server a 10.0.0.1:80\n"
 	}
@@ -106,23 +101,6 @@ func TestAccessRulesAreNeverLost(t *testing.T) {
 		"methods":              nginx("", "limit_except GET { deny all; }"),
 		"list of addresses":    "geo $blocked { 192.0.2.0/24 1; }\n" + nginx("if ($blocked) { return 403; }", ""),
 		"expression":           "server { listen 80 default_server; location ~ ^/(?!open) { auth_basic x; auth_basic_user_file u; proxy_pass http://10.0.0.1; } }",
-		"Caddy expression":     caddy("@out expression `{http.request.header.X-Key} != 'a'`\nrespond @out 403"),
-		"Caddy header":         caddy("@out header !X-Key\nrespond @out 403"),
-		"Caddy password":       caddy("basic_auth {\n ann x\n}"),
-		"Caddy part":           caddy("basicauth /admin/* {\n ann x\n}"),
-		"Caddy forward":        caddy("forward_auth auth:80 {\n uri /check\n}"),
-		"Caddy forward, more":  caddy("forward_auth auth:80 {\n uri /check\n header_up X y\n}"),
-		"Caddy addresses":      caddy("@out not remote_ip 10.0.0.0/8\nrespond @out 403"),
-		"Caddy more":           caddy("@out {\n not remote_ip 10.0.0.0/8\n path /a\n}\nabort @out"),
-		"Caddy certificates":   caddy("tls a b {\n client_auth {\n mode require\n }\n}"),
-		"Traefik users":        traefik("{basicAuth: {users: [a]}}"),
-		"Traefik file":         traefik("{basicAuth: {usersFile: users}}"),
-		"Traefik digest":       traefik("{digestAuth: {users: [a]}}"),
-		"Traefik forward":      traefik("{forwardAuth: {address: 'http://auth/check'}}"),
-		"Traefik addresses":    traefik("{ipAllowList: {sourceRange: [10.0.0.0/8]}}"),
-		"Traefik bad address":  traefik("{ipWhiteList: {sourceRange: [office]}}"),
-		"Traefik plugin":       traefik("{plugin: {x: {}}}"),
-		"Traefik elsewhere":    traefik("{chain: {middlewares: [sso@docker]}}"),
 		"HAProxy addresses":    haproxy("acl office src 10.0.0.0/8\nhttp-request deny unless office", ""),
 		"HAProxy blocked":      haproxy("http-request deny if { src 192.0.2.1 }", ""),
 		"HAProxy unknown":      haproxy("http-request deny if { sc_http_req_rate(0) gt 10 }", ""),
@@ -155,16 +133,10 @@ func TestOrder(t *testing.T) {
 			"{path: /api, methods: [POST], respond: {status: 403}}"},
 		"HAProxy ending": {"frontend a\nbind :80\nhttp-request deny if { path_end .php }\nuse_backend b if { path_beg /api }\nbackend b" + server,
 			"{path: \\.php$, match: regex, respond: {status: 403}}\n    - {path: ^/api, match: regex, host: 10.0.0.1, port: 80, preserve_host: true}"},
-		"Caddy ending": {"http://a.example.com {\n@env path *.env\nrespond @env 403\nreverse_proxy 10.0.0.1:80\n}",
-			"{path: ^.*\\.env$, match: regex, hosts: [a.example.com], respond: {status: 403}}\n    - {path: '(?i)^/', match: regex, hosts: [a.example.com], host: 10.0.0.1, port: 80, preserve_host: true}"},
 		"HAProxy backend": {"frontend a\nbind :80\nuse_backend b if { path_beg /admin }\nuse_backend c if { hdr(host) a.example.com }\nbackend b" + server + "\nbackend c\nserver s 10.0.0.2:80",
 			"{path: /admin, hosts: [a.example.com], host: 10.0.0.1, port: 80, strip_path: false}"},
-		"Caddy refusal": {"http://a.example.com {\nreverse_proxy /admin/api/* 10.0.0.1:80\nrespond /admin/* 403\n}",
-			"{path: '(?i)^/admin(/|$)', match: regex, hosts: [a.example.com], respond: {status: 403}}"},
 		"nginx prefix": {"server { listen 80 default_server; location /admin { deny all; } location / { proxy_pass http://10.0.0.1; } }",
 			"{path: ^/admin, match: regex, respond: {status: 403}}"},
-		"Traefik prefix": {"http:\n  routers:\n    a: {rule: 'PathPrefix(`/`)', service: s}\n    b: {rule: 'PathPrefix(`/admin`)', service: s, middlewares: [gone]}\n" +
-			"  services:\n    s: {loadBalancer: {servers: [{url: 'http://10.0.0.1'}]}}\n", "{path: ^/admin, match: regex, respond: {status: 403}}"},
 	} {
 		if result, _ := mustConvert(t, "a", c.text, noFiles); !strings.Contains(string(result.Document), "- "+c.want+"\n") {
 			t.Errorf("%s: no route %s in\n%s", name, c.want, result.Document)
@@ -249,19 +221,18 @@ func TestLabelsOfSeveralContainers(t *testing.T) {
   hidden:
     labels: ["traefik.http.routers.hidden.rule=Host(` + "`hidden.example.com`" + `)"]
 `
-		want = `
-    - path: /
-      hosts: [s3.example.com]
-      backends:
-        - {host: minio, port: 9000}
-        - {host: second, port: 9002}
-    - {path: /, hosts: [console.example.com], host: minio, port: 9001}
-ssl:
-`
 	)
 	result, _ := mustConvert(t, "a", text, noFiles)
-	if !strings.Contains(string(result.Document), want) || !strings.Contains(string(result.Document), "http_port: 80") {
-		t.Errorf("got\n%s\nwant\n%s", result.Document, want)
+	for _, want := range []string{
+		"hosts: [s3.example.com]\n      listeners: [main]\n      backends:\n        - {host: minio, port: 9000}\n        - {host: second, port: 9002}\n",
+		"hosts: [console.example.com], listeners: [main], host: minio, port: 9001}", "http_port: 80", "https://{host}{path}",
+	} {
+		if !strings.Contains(string(result.Document), want) {
+			t.Errorf("got\n%s\nwant\n%s", result.Document, want)
+		}
+	}
+	if strings.Contains(string(result.Document), "hidden") {
+		t.Errorf("got\n%s\nwant no route for the disabled container", result.Document)
 	}
 }
 
@@ -299,7 +270,7 @@ func TestUnreadable(t *testing.T) {
 		"YAML":                {Traefik, "a: [", "a: yaml: "},
 		"TOML":                {Traefik, "[http.routers.a]\nrule = 'x'", "a is TOML"},
 		"variable in a label": {Traefik, "services:\n  shop:\n    labels: ['traefik.http.routers.a.rule=Host(`$$a.${DOMAIN}`)']", "a:3: the label has a variable"},
-		"inherited labels":    {Traefik, "x-a: &a {labels: [traefik.enable=true]}\nservices:\n  shop:\n    <<: *a", "a:3: the service shop inherits labels"},
+		"inherited labels":    {Traefik, "services:\n  shop:\n    extends: {service: a}", "a:2: the service shop inherits labels"},
 		"no label":            {Traefik, "services:\n  shop: {labels: [a=b]}", "a has no routers"},
 		"no router":           {Traefik, "http: {}", "a has no routers"},
 		"no frontend":         {HAProxy, "backend a\n", "a has no frontend"},

@@ -32,14 +32,14 @@ func TestEncodedPaths(t *testing.T) {
 		{nginx(`~ "^/my files/\d+$"`), "my%20files/"},
 		{nginx(`~ "^/my[ _]files/"`), "%20"},
 		{nginx(`~* \.(jpg|größe)$`), "gr%C3%B6%C3%9Fe"},
-		{traefik("PathPrefix(`/my files`)"), "/my%20files,"},
-		{traefik("Path(`/a%2fb%41`)"), "/a%2FbA,"},
+		{traefik("PathPrefix(`/my files`)"), "^/my%20files\n"},
+		{traefik("Path(`/a%2fb`)"), "/a%2Fb\n"},
 		{traefik("PathRegexp(`^/größe/`)"), "gr%C3%B6%C3%9Fe/"},
 		{haproxy(`path_beg /my\ files/`), "/my%20files,"},
 		{haproxy(`path "/a|b"`), "/a%7Cb,"},
 		{haproxy(`path_end größe`), "gr%C3%B6%C3%9Fe"},
-		{caddy(`"/my files/*"`), "/my%20files\n"},
-		{caddy(`/größe`), "/gr%C3%B6%C3%9Fe\n"},
+		{caddy(`"/my files/*"`), "(?i)^/my%20files/\n"},
+		{caddy(`/größe`), "(?i)^/gr(?:%C3%B6|%C3%96)(?:%C3%9F|%E1%BA%9E)e$\n"},
 	} {
 		result, _ := mustConvert(t, "a", c.text, noFiles)
 		if document := strings.NewReplacer("'", "", `"`, "").Replace(string(result.Document)); !strings.Contains(document, c.want) {

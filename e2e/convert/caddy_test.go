@@ -10,6 +10,8 @@ import (
 var caddy = dialect{
 	format:   convert.Caddy,
 	optional: true,
+	decodes:  true,
+	preamble: "{\n  auto_https off\n}\n",
 	generate: func(g *generator) { caddyGenerator{g}.config() },
 	command: func(t *testing.T, dir string, batch []*sample) []string {
 		const global = `{
@@ -39,7 +41,7 @@ func (g caddyGenerator) config() {
 	}
 	// Sites with TLS have an explicit redirect, because the original runs without automatic redirects.
 	secure := g.chance(20)
-	g.http, g.https = true, secure
+	g.http, g.https, g.repeats = true, secure, true
 	for i, host := range g.distinctHosts() {
 		if host == "x.sub.example.com" {
 			host = g.pick(host, "*.example.com", "*.sub.example.com")

@@ -36,6 +36,10 @@ const (
 type dialect struct {
 	format   convert.Format
 	optional bool // Debian does not package the program, or only an old version
+	// decodes is set if the original merges slashes or decodes %2F, which nodes cannot do.
+	decodes bool
+	// preamble starts each config for the converter. It stands for the global options that command writes.
+	preamble string
 	generate func(*generator)
 	// command writes a batch of configs to dir and returns the arguments that serve them.
 	command func(t *testing.T, dir string, batch []*sample) []string
@@ -106,7 +110,7 @@ func (r *run) batch(t *testing.T, firstSeed, count int) {
 		r.generate(g)
 		batch[i] = &sample{
 			seed: firstSeed + i, ports: r.ports[i], requests: g.requests(requestsPerConfig),
-			source:   r.lab.render(g.text.String(), ports{80, 443}, ""),
+			source:   r.preamble + r.lab.render(g.text.String(), ports{80, 443}, ""),
 			original: r.lab.render(g.text.String(), r.ports[i], fmt.Sprint("_", firstSeed+i)),
 		}
 	}
@@ -162,7 +166,7 @@ func (r *run) check(t *testing.T, s *sample) {
 		} else if want.refused() {
 			r.refused++
 		}
-		v := judge(q, got, want, exact, ask)
+		v := r.judge(q, got, want, exact, ask)
 		r.verdicts[v]++
 		if v == opened || v == different {
 			differences = append(differences, fmt.Sprintf("%s: %s\n\tgot  %s\n\twant %s", verdictNames[v], q, got, want))

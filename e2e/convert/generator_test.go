@@ -23,6 +23,7 @@ type generator struct {
 	depth       int
 	names       int
 	http, https bool     // the config listens with this scheme
+	repeats     bool     // requests may repeat a header or query parameter
 	used        []string // paths and hosts that the config names
 	usedHosts   []string
 }
@@ -137,6 +138,10 @@ func (g *generator) requests(count int) []request {
 		}
 		if g.chance(10) {
 			q.headers = append(q.headers, "X-Tag: client")
+		}
+		if q.repeats = g.repeats && g.chance(5); q.repeats {
+			path, _, _ := strings.Cut(q.target, "?")
+			q.target, q.headers = path+"?debug=x&debug=1", append(q.headers, "X-Env: other", "X-Env: beta")
 		}
 		all[i] = q
 	}

@@ -101,6 +101,7 @@ type request struct {
 	tls                          bool
 	client, method, host, target string
 	headers                      []string
+	repeats                      bool // a header or query parameter occurs twice
 }
 
 func (q request) origin() string {
@@ -114,10 +115,12 @@ func (q request) String() string {
 	return fmt.Sprintf("%s %s%s from %s %q", q.method, q.origin(), q.target, q.client, q.headers)
 }
 
-// Statuses of requests without a response.
+// Outcomes without a status of their own.
 const (
 	closed     = -1
 	noListener = -2
+	// rejectedByBackend is the backend's 400. Caddy forwards /apix as "x" after it has stripped /api.
+	rejectedByBackend = -3
 )
 
 // outcome is what is compared between the original and the node.
@@ -238,6 +241,9 @@ func (c *client) outcome(q request, response *http.Response, body []byte) outcom
 	h := response.Header
 	o := outcome{status: response.StatusCode, backend: h.Get("Seen-Backend"), url: h.Get("Seen-Url"), tag: h.Get("Seen-Tag")}
 	o.url = strings.TrimSuffix(o.url, "?")
+	if o.status == http.StatusBadRequest && strings.HasSuffix(h.Get("Via"), "Caddy") {
+		o.status = rejectedByBackend
+	}
 	if o.status < 300 && o.backend == "" {
 		o.body = string(body)
 	}
@@ -248,6 +254,7 @@ func (c *client) outcome(q request, response *http.Response, body []byte) outcom
 		if strings.HasPrefix(location, "/") {
 			location = q.origin() + location
 		}
+		location = strings.ReplaceAll(location, " ", "%20")
 		// Equivalent URLs compare equal: the listeners stand for the default ports, and hosts are case-insensitive.
 		scheme, rest, _ := strings.Cut(location, "://")
 		end := strings.IndexAny(rest+"/", "/?")

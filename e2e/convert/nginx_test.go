@@ -10,6 +10,7 @@ import (
 
 var nginx = dialect{
 	format:   convert.Nginx,
+	decodes:  true,
 	generate: func(g *generator) { nginxGenerator{g}.config() },
 	command: func(t *testing.T, dir string, batch []*sample) []string {
 		text := "daemon off; master_process off; pid pid; error_log stderr crit; events {}\nhttp {\naccess_log off;\n"

@@ -12,6 +12,7 @@ import (
 var traefik = dialect{
 	format:   convert.Traefik,
 	optional: true,
+	decodes:  true,
 	generate: func(g *generator) { traefikGenerator{g}.config() },
 	command: func(t *testing.T, dir string, batch []*sample) []string {
 		dynamic := t.TempDir()
@@ -48,7 +49,7 @@ var traefik = dialect{
 type traefikGenerator struct{ *generator }
 
 func (g traefikGenerator) config() {
-	g.http = true
+	g.http, g.repeats = true, true
 	secure := g.chance(30)
 	var middlewares []string
 	g.line("http:")

@@ -14,7 +14,8 @@ type verdict int
 const (
 	equal      verdict = iota
 	normalized         // equal to the original's outcome for the normalized path
-	ambiguous          // the node refuses a path that backends read in different ways
+	ambiguous          // different for a request that servers read in different ways, and not opened
+	malformed          // the original forwards an invalid request target
 	listed             // different, but the conversion has findings and no refused request is forwarded
 	different
 	opened
@@ -22,30 +23,30 @@ const (
 )
 
 var verdictNames = [verdictCount]string{
-	"equal", "equal after normalization", "ambiguous and refused", "different and listed", "silently different", "opened",
+	"equal", "equal after normalization", "ambiguous", "malformed by the original", "different and listed", "silently different", "opened",
 }
 
 // judge compares two outcomes. It allows only the differences that docs/convert.md describes for all conversions. ask sends a
 // request to the original.
-func judge(q request, got, want outcome, exact bool, ask func(request) outcome) verdict {
+func (d dialect) judge(q request, got, want outcome, exact bool, ask func(request) outcome) verdict {
 	if got.equals(want) {
 		return equal
 	}
 	// A node matches and forwards the normalized path, so the backend gets a request that the client could have sent anyway.
-	if normal := normalize(q.target); normal != q.target {
-		q.target = normal
-		if got.equals(ask(q)) {
+	if target, host := normalize(q.target), strings.ToLower(q.host); target != q.target || host != q.host {
+		q.target, q.host = target, host
+		if want = ask(q); got.equals(want) {
 			return normalized
-		}
-		if !exact && !ask(q).refused() {
-			return listed
 		}
 	}
 	path, _, _ := strings.Cut(q.target, "?")
+	oddSlash := strings.Contains(path, "//") || strings.Contains(path, "%2F")
 	switch {
+	case want.status == rejectedByBackend:
+		return malformed
 	case want.refused() && got.backend != "":
 		return opened
-	case got.refused() && (strings.Contains(path, "//") || strings.Contains(path, "%2F") || strings.Contains(path, ";")):
+	case q.repeats || oddSlash && d.decodes || got.refused() && (oddSlash || strings.Contains(path, ";")):
 		return ambiguous
 	case exact:
 		return different
@@ -105,8 +106,13 @@ func TestJudge(t *testing.T) {
 		{"//x", to("/x"), true, different},
 	} {
 		q := request{target: c.target}
-		if got := judge(q, c.got, original(q), c.exact, original); got != c.want {
+		if got := (dialect{}).judge(q, c.got, original(q), c.exact, original); got != c.want {
 			t.Errorf("%s with %s, exact %t: got %q, want %q", c.target, c.got, c.exact, verdictNames[got], verdictNames[c.want])
+		}
+	}
+	for _, q := range []request{{target: "//admin"}, {target: "/admin", repeats: true}} {
+		if got := (dialect{decodes: true}).judge(q, to(q.target), forbidden, true, original); got != opened {
+			t.Errorf("%s: got %q, want opened", q, verdictNames[got])
 		}
 	}
 }

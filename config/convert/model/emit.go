@@ -6,6 +6,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/pyserve/pyserve/config"
 )
 
 // Result is a converted config.
@@ -66,6 +68,16 @@ func (c *Config) Emit(file, format string) (*Result, error) {
 	text, err := doc.encode(append([]string{title}, head...), comments)
 	if err != nil {
 		return nil, fmt.Errorf("encode the config: %w", err)
+	}
+	if c.SSL.ACME != nil {
+		_, problems := config.Parse(text, func(string) ([]byte, error) { return nil, config.ErrStored })
+		for _, p := range problems {
+			if !p.Warning && strings.HasPrefix(p.Path, "ssl.acme") {
+				c.SSL.ACME = nil
+				c.Listf(Source{File: file, Line: 1}, "ACME is left out: %s", p.Message)
+				return c.Emit(file, format)
+			}
+		}
 	}
 	lines := slices.CompactFunc(slices.Clone(c.findings), func(a, b Finding) bool { return a.File == b.File && a.Line == b.Line })
 	return &Result{text, c.findings, len(routes), c.Settings, min(len(lines), c.Settings)}, nil

@@ -145,10 +145,17 @@ func (p *regexEncoder) encode(e *syntax.Regexp, repeated bool) string {
 
 func (p *regexEncoder) literal(e *syntax.Regexp) string {
 	text, fold := string(e.Rune), e.Flags&syntax.FoldCase != 0
-	if (fold || p.fold) && strings.ContainsFunc(text, func(c rune) bool { return c >= utf8.RuneSelf && unicode.IsLetter(c) }) {
-		p.err = errors.New("non-ASCII letters cannot be matched case-insensitively")
-	}
 	quoted := p.quote(text)
+	// The cases of a non-ASCII letter have unrelated encodings.
+	for _, c := range sortedSet([]rune(text)) {
+		if (fold || p.fold) && c >= utf8.RuneSelf && unicode.SimpleFold(c) != c {
+			cases := []string{p.quote(string(c))}
+			for other := unicode.SimpleFold(c); other != c; other = unicode.SimpleFold(other) {
+				cases = append(cases, p.quote(string(other)))
+			}
+			quoted = strings.ReplaceAll(quoted, cases[0], "(?:"+strings.Join(cases, "|")+")")
+		}
+	}
 	p.changed = p.changed || quoted != regexp.QuoteMeta(text)
 	if fold {
 		return "(?i:" + quoted + ")"

@@ -1,0 +1,179 @@
+package caddy
+
+import (
+	"net/http"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
+)
+
+// match returns the condition of a matcher's lines. Lines that test the same thing are alternatives; all others must hold.
+func (r *reader) match(lines []*directive, req request) *model.Cond {
+	var keys []string
+	alternatives := map[string][]*model.Cond{}
+	add := func(key string, c *model.Cond) {
+		if alternatives[key] == nil {
+			keys = append(keys, key)
+		}
+		alternatives[key] = append(alternatives[key], c)
+	}
+	var all []*model.Cond
+	for _, d := range lines {
+		if slices.ContainsFunc(d.args, placeholder.MatchString) && d.name != "not" {
+			add(d.name, r.Unknown(d.at, "the matcher %s has a placeholder", d.name))
+			continue
+		}
+		switch d.name {
+		case "not":
+			all = append(all, model.Not(r.match(d.inline(), req)))
+		case "path":
+			for _, glob := range d.args {
+				add(d.name, r.matchGlob(d, glob, req))
+			}
+		case "path_regexp":
+			add(d.name, r.matchPath(d, d.arg(max(len(d.args)-1, 0)), req))
+		case "host":
+			for _, host := range d.args {
+				add(d.name, r.matchHost(d, strings.ToLower(host), req))
+			}
+		case "method":
+			add(d.name, model.Methods(d.args...))
+		case "remote_ip", "client_ip":
+			add(d.name, r.matchAddress(d))
+		case "header":
+			name, absent := strings.CutPrefix(d.arg(0), "!")
+			c := r.matchHeader(d, name, headerPattern(d.arg(1)), req)
+			if absent {
+				c = model.Not(c)
+			}
+			add("header "+strings.ToLower(name), c)
+		case "header_regexp":
+			if value, err := model.Regex(d.arg(max(len(d.args)-1, 0))); err == nil && len(d.args) >= 2 {
+				all = append(all, r.matchHeader(d, d.args[len(d.args)-2], value, req))
+			} else {
+				all = append(all, r.Unknown(d.at, "header_regexp: invalid regex"))
+			}
+		case "query":
+			for _, pair := range d.args {
+				switch name, value, _ := strings.Cut(pair, "="); {
+				case name == "" || req.lost != nil:
+					add("query "+name, r.Unknown(d.at, "this query matcher is not converted"))
+				case value == "*":
+					add("query "+name, model.Query(name, nil))
+				default:
+					add("query "+name, r.AnyQuery(d.at, name, model.Exact(value), r.guards))
+				}
+			}
+		default:
+			if d.name == "protocol" && isOneOf(d.arg(0), "http https") {
+				alternatives[d.name] = nil // the last line counts
+				add(d.name, map[string]*model.Cond{"https": req.tls, "http": model.Not(req.tls)}[d.arg(0)])
+			} else {
+				all = append(all, r.Unknown(d.at, "the matcher %s is not converted", strings.Fields(d.name + " ?")[0]))
+			}
+		}
+	}
+	for _, key := range keys {
+		all = append(all, model.Or(alternatives[key]...))
+	}
+	return model.And(all...)
+}
+
+// matchGlob converts a path pattern, which ignores case. A * at one end or both matches any text, and elsewhere part of a segment.
+func (r *reader) matchGlob(d *directive, glob string, req request) *model.Cond {
+	stars, inner := strings.Count(glob, "*"), regexp.QuoteMeta(strings.Trim(glob, "*"))
+	leading, trailing := strings.HasPrefix(glob, "*"), strings.HasSuffix(glob, "*")
+	var regex string
+	switch {
+	case glob == "*":
+		return nil
+	case strings.ContainsAny(glob, `%[\`) || strings.Contains(glob, "//"):
+		return r.UnknownURL(d.at, "path %s: escapes, character classes and double slashes are not converted", glob)
+	case stars == 2 && leading && trailing:
+		regex = inner
+	case stars == 1 && leading:
+		regex = inner + "$"
+	case stars == 1 && trailing:
+		regex = "^" + inner
+	default:
+		regex = "^" + strings.NewReplacer(`\*`, "[^/]*", `\?`, "[^/]").Replace(regexp.QuoteMeta(glob)) + "$"
+	}
+	return r.matchPath(d, "(?i)"+regex, req)
+}
+
+func (r *reader) matchPath(d *directive, regex string, req request) *model.Cond {
+	if req.lost != nil {
+		return req.lost.When
+	}
+	c, ok := req.path.Match(regex)
+	switch {
+	case ok:
+		return c
+	case req.path.Unchanged():
+		return r.UnknownURL(d.at, "%s: the pattern is not converted", d.name)
+	}
+	return r.UnknownURL(d.at, "%s: this pattern cannot be matched after a rewrite", d.name)
+}
+
+func (r *reader) matchHost(d *directive, host string, req request) *model.Cond {
+	switch {
+	case !isHost(host) || slices.Contains(req.edited, "Host"):
+		return r.UnknownURL(d.at, "host %s is not converted", host)
+	case strings.HasPrefix(host, "*"):
+		return model.And(model.Hosts(host), r.UnknownURL(d.at, "host %s: nodes cannot match exactly one label", host))
+	}
+	return model.Hosts(host)
+}
+
+func (r *reader) matchAddress(d *directive) *model.Cond {
+	networks, ok := parseNetworks(d.args)
+	switch {
+	case !ok:
+		return r.Unknown(d.at, "%s: invalid network", d.name)
+	case d.name == "remote_ip" && r.hiddenPeer || d.name == "client_ip" && r.hiddenClient:
+		return r.Unknown(d.at, "%s: behind trusted proxies, nodes compare a different address", d.name)
+	}
+	return model.Clients(networks...)
+}
+
+func parseNetworks(words []string) (all []netip.Prefix, ok bool) {
+	const privateRanges = "192.168.0.0/16 172.16.0.0/12 10.0.0.0/8 127.0.0.0/8 fd00::/8 ::1"
+	for word := range strings.FieldsSeq(strings.ReplaceAll(strings.Join(words, " "), "private_ranges", privateRanges)) {
+		network, err := model.ParseNetwork(word)
+		if err != nil {
+			return nil, false
+		}
+		all = append(all, network)
+	}
+	return all, all != nil
+}
+
+func (r *reader) matchHeader(d *directive, name string, value *model.Pattern, req request) *model.Cond {
+	if name = http.CanonicalHeaderKey(name); name == "Host" || slices.Contains(req.edited, name) {
+		return r.Unknown(d.at, "%s %s: routes cannot match Host or an edited header", d.name, name)
+	}
+	return r.AnyHeader(d.at, name, value, r.guards)
+}
+
+// headerPattern converts a value with an optional * at either end. It returns nil for any value.
+func headerPattern(value string) *model.Pattern {
+	text, leading := strings.CutPrefix(value, "*")
+	text, trailing := strings.CutSuffix(text, "*")
+	switch {
+	case text == "":
+		return nil
+	case !leading && trailing:
+		return model.Prefix(text)
+	case !leading:
+		return model.Exact(text)
+	}
+	regex := regexp.QuoteMeta(strings.ToValidUTF8(text, "\uFFFD"))
+	if !trailing {
+		regex += "$"
+	}
+	pattern, _ := model.Regex(regex) // a quoted text is valid
+	return pattern
+}

@@ -1,0 +1,202 @@
+package caddy
+
+import (
+	"cmp"
+	"math"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
+)
+
+// middleware returns the rules of a step that passes the request on. Unknown directives may be access plugins.
+func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rule {
+	closed := func(format string, args ...any) []model.Rule {
+		return []model.Rule{{At: s.at, When: when, Block: []model.Rule{r.Close(s.at, format, args...)}}}
+	}
+	rule := model.Rule{At: s.at, When: when, With: &model.Options{}}
+	switch s.name {
+	case "tracing", "map", "vars", "fs", "root", "log_append", "skip_log", "log_skip", "log_name", "push":
+		return nil
+	case "templates", "intercept":
+		r.Listf(s.at, "%s is not converted", s.name)
+		return nil
+	case "header":
+		r.header(s, rule, req)
+		return nil
+	case "encode":
+		rule.With.Set("compression", true)
+	case "request_body":
+		for _, d := range s.block {
+			if size, ok := parseSize(d.arg(0)); ok && d.name == "max_size" {
+				rule.With.Set("max_body_bytes", size)
+			} else {
+				r.Listf(d.at, "request_body %s is not converted", d.name)
+			}
+		}
+	case "request_header":
+		edit, ok := r.requestEdit(&s.directive, *req)
+		if !ok {
+			return closed("request_header: wildcards are not converted")
+		}
+		rule.With.Request, req.edited = []model.HeaderEdit{edit}, append(slices.Clone(req.edited), http.CanonicalHeaderKey(edit.Name))
+	case "forward_auth":
+		auth, ok := forwardAuth(s)
+		if !ok || !req.keepsPath() || slices.Contains(req.edited, "Authorization") || slices.Contains(req.edited, "Cookie") {
+			return closed("forward_auth is converted only with uri and copy_headers, and before rewrites: set auth.forward")
+		}
+		if req.edited != nil {
+			r.Listf(s.at, "forward_auth: the service gets the client's headers without earlier edits")
+		}
+		rule.With.Auth = model.Map{"forward": auth}
+		copied, _ := auth["response_headers"].([]string)
+		req.edited = slices.Concat(req.edited, copied)
+	case "basic_auth", "basicauth":
+		return closed("%s: write the users to a file as NAME:HASH lines, and set auth.basic.users_file", s.name)
+	case "import":
+		return closed("import %s: no such snippet or file", s.arg(0))
+	default:
+		return closed("%s is not converted, and may affect access", s.name)
+	}
+	return []model.Rule{rule}
+}
+
+func forwardAuth(s *step) (_ model.Map, ok bool) {
+	auth := model.Map{}
+	var copied []string
+	for _, d := range s.block {
+		switch d.name {
+		case "uri":
+			auth["url"] = strings.TrimSuffix(s.arg(0), "/") + d.arg(0)
+			ok = strings.HasPrefix(d.arg(0), "/")
+		case "copy_headers":
+			copied = append(copied, d.args...)
+			for _, inner := range d.block {
+				copied = append(append(copied, inner.name), inner.args...)
+			}
+		case "trusted_proxies":
+		default:
+			return nil, false
+		}
+	}
+	url, _ := auth["url"].(string)
+	if !strings.Contains(s.arg(0), "://") {
+		auth["url"] = "http://" + url
+	}
+	for i, name := range copied {
+		copied[i] = http.CanonicalHeaderKey(name)
+		auth["response_headers"] = copied
+	}
+	return auth, ok && len(s.args) == 1 && !strings.ContainsAny(url+strings.Join(copied, ""), "{>")
+}
+
+var sizeSyntax = regexp.MustCompile(`^([0-9.]+) ?([kmgt]?)(i?)b?$`)
+
+// parseSize parses a number of bytes, in which 1MB is 1000² and 1MiB is 1024².
+func parseSize(text string) (int64, bool) {
+	m := sizeSyntax.FindStringSubmatch(strings.ToLower(text))
+	if m == nil {
+		return 0, false
+	}
+	n, err := strconv.ParseFloat(m[1], 64)
+	base := map[string]float64{"": 1000, "i": 1024}[m[3]]
+	n *= math.Pow(base, float64(strings.Index(" kmgt", cmp.Or(m[2], " "))))
+	return int64(n), err == nil && n <= 1<<40
+}
+
+// header records the edits of a header directive. Deleting a header defers the whole directive.
+func (r *reader) header(s *step, rule model.Rule, req *request) {
+	lines, deferred := s.inline(), false
+	for _, d := range lines {
+		deferred = deferred || d.name == "defer" || strings.HasPrefix(d.name, "-") || strings.HasPrefix(d.name, ">")
+		if d.name == "match" {
+			r.Listf(d.at, "header: response matchers are not converted")
+			return
+		}
+	}
+	for _, d := range lines {
+		if d.name != "defer" {
+			name := strings.TrimSuffix(strings.TrimPrefix(d.name, ">"), ":")
+			rule.With.Response = append(rule.With.Response, r.responseEdit(d.at, append([]string{name}, d.args...), *req)...)
+		}
+	}
+	if deferred {
+		req.deferred = append(slices.Clone(req.deferred), rule)
+	} else {
+		req.immediate = append([]model.Rule{rule}, req.immediate...)
+	}
+}
+
+// parseEdit parses "NAME VALUE", "+NAME VALUE" or "-NAME".
+func parseEdit(args []string, req request) (e model.HeaderEdit, ok bool) {
+	args = append(slices.Clone(args), "", "")
+	e = model.HeaderEdit{Op: model.Set, Name: strings.TrimLeft(args[0], "+-")}
+	if strings.HasPrefix(args[0], "-") {
+		e.Op = model.Remove
+	} else if strings.HasPrefix(args[0], "+") {
+		e.Op = model.Add
+	}
+	e.Value, ok = template(args[1], req.keepsPath())
+	return e, ok && len(args) <= 4 && !strings.ContainsAny(e.Name, "*?{")
+}
+
+func (r *reader) responseEdit(at model.Source, args []string, req request) []model.HeaderEdit {
+	e, ok := parseEdit(args, req)
+	switch {
+	case !ok:
+		r.Listf(at, "the edit of %s is not converted: set response_headers", e.Name)
+	case e.Op != model.Remove || !strings.EqualFold(e.Name, "Via"): // nodes add no Via to responses
+		return []model.HeaderEdit{e}
+	}
+	return nil
+}
+
+// requestEdit removes a header whose value cannot be converted, so that clients cannot set it. It fails for a wildcard.
+func (r *reader) requestEdit(d *directive, req request) (model.HeaderEdit, bool) {
+	e, ok := parseEdit(d.args, req)
+	if strings.ContainsAny(e.Name, "*{") {
+		return e, false
+	}
+	if !ok {
+		r.Listf(d.at, "the value of %s is not converted, so the header is removed: set request_headers", e.Name)
+		e = model.HeaderEdit{Op: model.Remove, Name: e.Name}
+	}
+	return e, true
+}
+
+// shorthands replaces placeholders with their short forms.
+var shorthands = strings.NewReplacer(
+	"{http.request.uri}", "{uri}", "{http.request.uri.path}", "{path}", "{http.request.uri.query}", "{query}",
+	"{http.request.host}", "{host}", "{http.request.hostport}", "{hostport}", "{http.request.scheme}", "{scheme}",
+	"{http.request.remote.host}", "{remote_host}", "{http.request.remote}", "{remote}", "{http.vars.client_ip}", "{client_ip}",
+	"{http.request.method}", "{method}", "{http.request.uuid}", "{uuid}",
+	"{http.reverse_proxy.upstream.hostport}", "{upstream_hostport}",
+)
+
+// variables are the placeholders that nodes have.
+var variables = map[string]model.Template{
+	"{uri}": "{path}?{query}", "{path}": "{path}", "{query}": "{query}", "{?query}": "?{query}", "{host}": "{host}",
+	"{scheme}": "{scheme}", "{method}": "{method}", "{remote_host}": "{client_ip}", "{client_ip}": "{client_ip}",
+	"{uuid}": "{request_id}",
+}
+
+// placeholder matches placeholders and environment variables, but not JSON or the repetitions of a regex.
+var placeholder = regexp.MustCompile(`\{[a-zA-Z$?%][\w.?%\[\]:-]*\}`)
+
+// template converts the placeholders in a text. hasPath is set if {path} is available.
+func template(text string, hasPath bool) (model.Template, bool) {
+	text = shorthands.Replace(text)
+	literals := placeholder.Split(text, -1)
+	out := model.Literal(literals[0])
+	for i, name := range placeholder.FindAllString(text, -1) {
+		variable, ok := variables[name]
+		if !ok || !hasPath && strings.Contains(string(variable), "{path}") {
+			return "", false
+		}
+		out += variable + model.Literal(literals[i+1])
+	}
+	return out, true
+}

@@ -1,0 +1,160 @@
+package caddy
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sort"
+	"strings"
+)
+
+// defaultOrder is the order in which Caddy runs directives (https://caddyserver.com/docs/caddyfile/directives#directive-order).
+var defaultOrder = strings.Fields(`tracing map vars fs root log_append skip_log log_skip log_name header request_body redir method
+	rewrite uri try_files basicauth basic_auth forward_auth request_header encode push intercept templates invoke handle route
+	abort error respond metrics reverse_proxy php_fastcgi file_server acme_server`)
+
+// step is a directive whose matcher is split from its arguments. Every kind of block is a step named "route".
+type step struct {
+	directive
+	matcher []*directive // nil: all requests
+	// group is "handle" or "rewrite". Within a block, only the first matching step of a group runs.
+	group string
+	steps []*step
+	// implied is set if the enclosing matcher guarantees that the prefix of "uri strip_prefix" is present.
+	implied bool
+}
+
+// steps returns the steps of a block in the order in which they run. matchers are the named matchers in scope.
+func (r *reader) steps(block []*directive, matchers map[string]*directive, sorted bool, depth int) []*step {
+	matchers = maps.Clone(matchers)
+	for _, d := range block {
+		if strings.HasPrefix(d.name, "@") {
+			matchers[d.name] = d
+		}
+	}
+	var steps []*step
+	for _, d := range block {
+		if !strings.HasPrefix(d.name, "@") && !isOneOf(d.name, "tls bind log handle_errors") {
+			steps = append(steps, r.step(d, matchers, depth))
+		}
+	}
+	if sorted {
+		// precedes is not a strict weak order, so the result depends on using the same algorithm as Caddy.
+		sort.SliceStable(steps, func(i, j int) bool { return r.precedes(steps[i], steps[j]) })
+	}
+	var merged []*step
+	for _, s := range steps {
+		if s.steps != nil {
+			s.name = "route"
+		}
+		if last := len(merged) - 1; last >= 0 && sharesMatch(merged[last], s) {
+			merged[last] = merge(merged[last], s)
+		} else {
+			merged = append(merged, s)
+		}
+	}
+	return merged
+}
+
+func (r *reader) step(d *directive, matchers map[string]*directive, depth int) *step {
+	s := &step{directive: *d}
+	switch first := d.arg(0); {
+	case len(d.args) == 1 && isOneOf(d.name, "rewrite root") || isOneOf(d.name, "try_files import"):
+	case first == "*":
+		s.args = d.args[1:]
+	case strings.HasPrefix(first, "/"):
+		s.matcher, s.args = []*directive{{at: d.at, name: "path", args: d.args[:1]}}, d.args[1:]
+	case strings.HasPrefix(first, "@"):
+		s.matcher, s.args = []*directive{{at: d.at, name: first}}, d.args[1:]
+		if named := matchers[first]; named != nil {
+			s.matcher = named.inline()
+		}
+	case strings.HasPrefix(first, "{$") && isOneOf(d.name, "handle handle_path route"):
+		s.matcher = []*directive{{at: d.at, name: first}}
+	}
+	if r.budget--; r.budget < 0 || depth > maxDepth {
+		return s
+	}
+	switch named := r.namedRoutes[s.arg(0)]; {
+	case d.name == "rewrite":
+		s.group = "rewrite"
+	case d.name == "invoke" && named != nil:
+		s.steps = append([]*step{}, r.steps(named.block, map[string]*directive{}, true, depth+1)...)
+	case isOneOf(d.name, "handle handle_path route"):
+		s.steps = []*step{}
+		if d.name == "handle_path" {
+			prefix := strings.TrimSuffix(d.arg(0), "/*")
+			if prefix == d.arg(0) {
+				prefix = strings.TrimSuffix(prefix, "*")
+			}
+			strip := directive{at: d.at, name: "uri", args: []string{"strip_prefix", prefix}}
+			s.steps = []*step{{directive: strip, implied: !strings.ContainsAny(prefix, "*?")}}
+		}
+		if d.name != "route" {
+			s.name, s.group = "handle", "handle"
+		}
+		s.steps = append(s.steps, r.steps(d.block, matchers, d.name != "route", depth+1)...)
+	}
+	return s
+}
+
+// precedes orders steps by directive, then by the length of their only path, then those with a matcher first.
+func (r *reader) precedes(a, b *step) bool {
+	if a.name != b.name {
+		return slices.Index(r.order, a.name) < slices.Index(r.order, b.name)
+	}
+	pathA, pathB := a.onlyPath(), b.onlyPath()
+	if pathA == "" || pathB == "" {
+		return a.matcher != nil && b.matcher == nil
+	}
+	stemA, stemB := strings.TrimSuffix(pathA, "*"), strings.TrimSuffix(pathB, "*")
+	switch {
+	case stemA == stemB:
+		return len(pathA) < len(pathB)
+	case len(stemA) == len(stemB):
+		return stemA < stemB
+	}
+	return len(stemA) > len(stemB)
+}
+
+func (s *step) onlyPath() string {
+	var paths []string
+	for _, d := range s.matcher {
+		if d.name == "path" {
+			paths = append(paths, d.args...)
+		}
+	}
+	if len(paths) != 1 {
+		return ""
+	}
+	return paths[0]
+}
+
+// sharesMatch reports whether b runs whenever the preceding a has matched. Caddy merges neighbors with equal matchers and groups,
+// which is visible only within a group or after a step that changes the request.
+func sharesMatch(a, b *step) bool {
+	changes := a.group != "" || a.matcher != nil && isOneOf(a.name, "uri route request_header")
+	return changes && a.group == b.group && matcherKey(a.matcher) == matcherKey(b.matcher)
+}
+
+func matcherKey(lines []*directive) string {
+	var keys []string
+	for _, d := range lines {
+		key := fmt.Sprintf("%s %q {%s}", d.name, d.args, matcherKey(d.block))
+		if strings.HasSuffix(d.name, "_regexp") { // Caddy names a regex after its matcher
+			key += fmt.Sprint(d.at)
+		}
+		keys = append(keys, key)
+	}
+	slices.Sort(keys)
+	return strings.Join(keys, "\n")
+}
+
+func merge(a, b *step) *step {
+	both := &step{directive: directive{at: a.at, name: "route"}, matcher: a.matcher, group: a.group}
+	for _, s := range []step{*a, *b} {
+		s.matcher, s.group = nil, ""
+		both.steps = append(both.steps, &s)
+	}
+	return both
+}

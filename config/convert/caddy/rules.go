@@ -1,0 +1,241 @@
+package caddy
+
+import (
+	"encoding/json"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
+	"github.com/pyserve/pyserve/config/convert/pathedit"
+)
+
+// request is the effect of the steps so far. Forks copy it, so its slices are never appended to in place.
+type request struct {
+	tls  *model.Cond // the request arrived over TLS
+	path pathedit.Path
+	// lost closes the route after a rewrite that was not converted.
+	lost   *model.Rule
+	edited []string // request headers
+	// immediate and deferred edit the response. The rule that takes effect last comes first.
+	immediate, deferred []model.Rule
+}
+
+// cursor is a position in nested blocks.
+type cursor struct {
+	rest   []*step
+	done   []string // the block's groups in which a step has run
+	parent *cursor
+}
+
+func (r *reader) siteRules(b *binding) (rules []model.Rule) {
+	for _, d := range b.site.block {
+		if d.name == "handle_errors" {
+			r.Listf(d.at, "handle_errors is not converted: set error_pages")
+		}
+		for _, option := range d.block {
+			switch {
+			case d.name != "tls" || isOneOf(option.name, "ciphers curves alpn key_type"):
+			case option.name == "client_auth":
+				rules = append(rules, r.Close(option.at, "client_auth is not converted: set ssl.client_auth"))
+			default:
+				r.Listf(option.at, "the TLS option %s is not converted: see docs/tls.md", option.name)
+			}
+		}
+	}
+	secure := slices.DeleteFunc(slices.Clone(b.sockets), func(s model.Socket) bool { return !r.IsTLS(s) })
+	req := request{path: pathedit.Path{Spelling: model.Decoded, Fold: true}}
+	if len(secure) < len(b.sockets) {
+		req.tls = r.On(b.site.at, secure...)
+	}
+	return append(rules, r.rules(cursor{rest: r.steps(b.site.block, map[string]*directive{}, true, 0)}, req)...)
+}
+
+// rules translates all steps from the cursor to the end of the site. Every request gets an outcome.
+func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
+	for {
+		if len(at.rest) == 0 && at.parent == nil {
+			return append(rules, req.finish(model.Rule{Do: model.Status(http.StatusOK)})...)
+		}
+		if len(at.rest) == 0 {
+			at = *at.parent
+			continue
+		}
+		s := at.rest[0]
+		if at.rest = at.rest[1:]; slices.Contains(at.done, s.group) {
+			continue
+		}
+		if r.budget--; r.budget < 0 {
+			return append(rules, r.Close(s.at, "the site has too many combinations of blocks and rewrites"))
+		}
+		when, next, changed := r.match(s.matcher, req), at, req
+		if isNever(when) {
+			continue
+		}
+		if empty := req.path.Empty(); !isNever(empty) && strings.Contains(shorthands.Replace(s.arg(0)), "{uri}") {
+			// The {uri} of an empty path is a slash.
+			same, rooted := *s, req
+			same.matcher, rooted.path = nil, req.path.Set("/")
+			next.rest = append([]*step{&same}, at.rest...)
+			rules = append(rules, model.Rule{At: s.at, When: model.And(when, empty), Block: r.rules(next, rooted)})
+			next = at
+		}
+		if s.group != "" {
+			next.done = append(slices.Clone(at.done), s.group)
+		}
+		switch s.name {
+		case "route":
+			parent := next
+			next = cursor{rest: s.steps, parent: &parent}
+		case "rewrite", "uri", "try_files":
+			var applies *model.Cond
+			if applies, changed = r.rewrite(s, req); !s.implied {
+				when = model.And(when, applies)
+			}
+		case "reverse_proxy", "redir", "respond", "error", "abort", "file_server", "php_fastcgi", "metrics", "acme_server":
+			outcome := req.finish(r.respond(s, req)...)
+			if when == nil {
+				return append(rules, outcome...)
+			}
+			rules = append(rules, model.Rule{At: s.at, When: when, Block: outcome})
+			continue
+		default:
+			rules = append(rules, r.middleware(s, when, &req)...)
+			continue
+		}
+		if when == nil {
+			at, req = next, changed
+		} else if !isNever(when) {
+			rules = append(rules, model.Rule{At: s.at, When: when, Block: r.rules(next, changed)})
+		}
+	}
+}
+
+func isNever(c *model.Cond) bool { return c != nil && model.Not(c) == nil }
+
+// finish puts the response edits before the rules of an outcome. Caddy applies deferred edits last, from the inside out.
+func (req request) finish(outcome ...model.Rule) []model.Rule {
+	return slices.Concat(req.deferred, req.immediate, outcome)
+}
+
+var rewriteTarget = regexp.MustCompile(`^(/[^{}?#%]*)?(\{uri\}|\{path\}(?:\?\{query\}|\{\?query\})?)?$`)
+
+// rewrite returns the condition under which a step changes the path, and the changed request.
+func (r *reader) rewrite(s *step, req request) (applies *model.Cond, _ request) {
+	if req.lost != nil {
+		return nil, req
+	}
+	path, ok := req.path, false
+	target := rewriteTarget.FindStringSubmatch(shorthands.Replace(s.arg(0)))
+	switch plain := !strings.ContainsAny(s.arg(1), "{%") && !strings.Contains(s.arg(1), "//"); {
+	case s.name == "rewrite" && target != nil && target[2] != "":
+		path, ok = path.AddPrefix(target[1]), true
+	case s.name == "rewrite" && target != nil && target[1] != "":
+		path, ok = path.Set(target[1]), true
+	case s.name == "uri" && s.arg(0) == "strip_prefix" && s.arg(1) == "":
+		ok = true
+	case s.name == "uri" && s.arg(0) == "strip_prefix" && plain:
+		applies, path, ok = path.StripPrefix("/" + strings.TrimPrefix(s.arg(1), "/"))
+	case s.name == "uri" && s.arg(0) == "path_regexp" && plain && !strings.Contains(strings.ReplaceAll(s.arg(2), "${", ""), "{"):
+		applies, path, ok = path.Replace(s.arg(1), s.arg(2))
+	}
+	if !ok {
+		lost := r.Close(s.at, "%s is not converted in this form: set the route's rewrite", s.name)
+		req.lost = &lost
+		return nil, req
+	}
+	req.path = path
+	return applies, req
+}
+
+// respond returns the rules of a step that ends the request.
+func (r *reader) respond(s *step, req request) []model.Rule {
+	action := model.Status(http.StatusNotImplemented)
+	switch s.name {
+	case "reverse_proxy":
+		if action = r.proxy(s, req); req.lost != nil {
+			return []model.Rule{*req.lost, {At: s.at, Do: action}}
+		}
+		action.Rewrite = req.path.Rewrite()
+	case "redir":
+		if rules, ok := r.redirect(s, req); ok {
+			return rules
+		}
+		r.Listf(s.at, "redir: the target or status is not converted")
+	case "abort":
+		action = model.Status(http.StatusForbidden)
+	case "respond", "error":
+		action = r.fixedResponse(s, req)
+	default:
+		r.Listf(s.at, "%s is not converted: forward these requests to a web server", s.name)
+	}
+	return []model.Rule{{At: s.at, Do: action}}
+}
+
+func (r *reader) redirect(s *step, req request) (rules []model.Rule, ok bool) {
+	status, ok := map[string]int{
+		"": 302, "temporary": 302, "permanent": 301, "301": 301, "302": 302, "303": 303, "307": 307, "308": 308,
+	}[s.arg(1)]
+	for _, scheme := range []string{"https", "http"} {
+		text, hasScheme := strings.CutPrefix(shorthands.Replace(s.arg(0)), "{scheme}")
+		if hasScheme {
+			text = scheme + text
+		}
+		to, known := template(text, true)
+		if !ok || !known || req.lost != nil && strings.Contains(string(to), "{path}") || !redirectTarget.MatchString(string(to)) {
+			return nil, false
+		}
+		if bare, hasQuery := strings.CutSuffix(string(to), "?{query}"); hasQuery && !strings.ContainsAny(bare, "?#") {
+			to = model.Template(bare)
+		} else if !strings.ContainsAny(string(to), "?#") {
+			to += "?" // nodes would append the query
+		}
+		some, known := req.path.Redirect(s.at, to, status)
+		if !known || !hasScheme || scheme == "http" {
+			return append(rules, some...), known
+		}
+		rules = []model.Rule{{At: s.at, When: req.tls, Block: some}}
+	}
+	return rules, true
+}
+
+var (
+	redirectTarget = regexp.MustCompile(`^(/[^/]|/$|https?://|\{path\})`)
+	statusCode     = regexp.MustCompile(`^[2-5]\d\d$`)
+)
+
+// fixedResponse converts "respond [BODY] [STATUS]" and "error [MESSAGE] [STATUS]". Caddy does not send the message.
+func (r *reader) fixedResponse(s *step, req request) *model.Action {
+	body, status := s.arg(0), s.arg(1)
+	if len(s.args) == 1 && statusCode.MatchString(body) {
+		body, status = "", body
+	}
+	for _, d := range s.block {
+		if d.name == "body" {
+			body = d.arg(0)
+		}
+	}
+	action := model.Status(http.StatusOK)
+	if s.name == "error" {
+		action, body = model.Status(http.StatusInternalServerError), ""
+	}
+	if statusCode.MatchString(status) {
+		action.Respond.Status, _ = strconv.Atoi(status)
+	} else if status != "" {
+		r.Listf(s.at, "%s: the status is not converted", s.name)
+		return model.Status(http.StatusForbidden)
+	}
+	text, ok := template(body, req.keepsPath())
+	if !ok {
+		r.Listf(s.at, "respond: the body has a placeholder that is not converted")
+		text = model.Literal(body)
+	}
+	if action.Respond.Body = text; json.Valid([]byte(body)) && strings.ContainsAny(body[:1], "{[") {
+		action.Respond.ContentType = "application/json"
+	}
+	return action
+}
+
+func (req request) keepsPath() bool { return req.lost == nil && req.path.Unchanged() }

@@ -1,0 +1,36 @@
+package model
+
+import (
+	"regexp"
+	"strings"
+)
+
+var innerAnchor = regexp.MustCompile(`[^\[\\]\^|[^\\]\$.`)
+
+// AnyHeader is like [Header] for a proxy that compares each line of a repeated header. If guards is set, the condition can
+// affect access, and repeating the header must not evade it.
+func (c *Config) AnyHeader(at Source, name string, value *Pattern, guards bool) *Cond {
+	if !guards || value == nil {
+		return Header(name, value)
+	}
+	text, atStart := strings.CutPrefix(value.regex, "^")
+	if strings.HasSuffix(text, "$") && !strings.HasSuffix(text, `\$`) {
+		text = text[:len(text)-1] + "(?:,|$)"
+	}
+	if atStart {
+		text = "(?:^|, )" + text
+	}
+	if line, err := Regex(text); err == nil && !innerAnchor.MatchString(value.regex) {
+		return Header(name, line)
+	}
+	return Or(Header(name, value), And(Header(name, nil), c.Unknown(at, "nodes join the lines of a repeated %s header", name)))
+}
+
+// AnyQuery is like [Query] for a proxy that compares each value of a repeated parameter. guards is as in [Config.AnyHeader].
+func (c *Config) AnyQuery(at Source, name string, value *Pattern, guards bool) *Cond {
+	if !guards || value == nil {
+		return Query(name, value)
+	}
+	repeated := c.Unknown(at, "query parameter %s: nodes compare only the first value if it is repeated", name)
+	return Or(Query(name, value), And(Query(name, nil), repeated))
+}

@@ -1,0 +1,144 @@
+package traefik
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// composeVariable matches a variable that Compose fills in. "$$" is a literal dollar sign.
+var composeVariable = regexp.MustCompile(`(^|[^$])(\$\$)*\$[{A-Za-z_]`)
+
+// compose returns the static and dynamic configuration that the flags and labels of a Compose file describe.
+func (r *reader) compose(services *node) (*node, error) {
+	root := &node{}
+	for _, service := range services.all() {
+		readStatic(root, service)
+	}
+	for _, service := range services.all() {
+		if service.get("extends") != nil {
+			return nil, fmt.Errorf("%s:%d: the service %s inherits labels: convert the output of \"docker compose config\"",
+				r.file, service.line, service.name)
+		}
+		labels := &node{}
+		for _, label := range slices.Concat(pairs(service.get("labels")), pairs(service.get("deploy", "labels"))) {
+			path := strings.Split(label.name, ".")
+			if !strings.EqualFold(path[0], "traefik") || len(path) > maxDepth {
+				continue
+			}
+			if composeVariable.MatchString(label.name + "=" + label.text) {
+				return nil, fmt.Errorf("%s:%d: the label has a variable: convert the output of \"docker compose config\"", r.file, label.line)
+			}
+			labels.ensure(label.line, path[1:]...).text = strings.ReplaceAll(label.text, "$$", "$")
+		}
+		isFalse := func(provider string) bool { return root.value("providers", provider, "exposedByDefault") == "false" }
+		if labels.isTrue("enable") || labels.get("enable") == nil && !isFalse("docker") && !isFalse("swarm") {
+			r.container(root, service, labels)
+		}
+	}
+	return root, nil
+}
+
+// pairs returns the entries of a mapping, or of a list of NAME=VALUE.
+func pairs(n *node) (all []*node) {
+	for _, child := range n.all() {
+		if child.name == "" {
+			name, text, _ := strings.Cut(child.text, "=")
+			child = &node{name: name, text: text, line: child.line}
+		}
+		all = append(all, child)
+	}
+	return all
+}
+
+// readStatic adds the options of Traefik's command line and environment that affect routing.
+func readStatic(root, service *node) {
+	set := func(path []string, text string, line int) {
+		if isOneOf(strings.ToLower(path[0]), "entrypoints providers certificatesresolvers") && len(path) < maxDepth {
+			root.ensure(line, path...).text = cmp.Or(strings.Trim(text, `"'`), "true")
+		}
+	}
+	if command := service.get("command"); command != nil {
+		for _, item := range append([]*node{command}, command.children...) {
+			for flag := range strings.FieldsSeq(item.text) {
+				if name, text, _ := strings.Cut(flag, "="); strings.HasPrefix(name, "--") {
+					set(strings.Split(name[2:], "."), text, item.line)
+				}
+			}
+		}
+	}
+	for _, variable := range pairs(service.get("environment")) {
+		if name, ok := strings.CutPrefix(variable.name, "TRAEFIK_"); ok {
+			set(strings.Split(strings.ToLower(name), "_"), variable.text, variable.line)
+		}
+	}
+}
+
+// container adds the labels of one service to root.
+func (r *reader) container(root, service, labels *node) {
+	for _, protocol := range []string{"tcp", "udp"} {
+		if n := labels.get(protocol); n != nil {
+			root.children = append(root.children, n)
+		}
+	}
+	implicit := slices.DeleteFunc(slices.Clone(labels.get("http", "routers").all()), func(n *node) bool { return n.get("service") != nil })
+	if labels.get("http", "services") == nil && len(implicit) > 0 {
+		labels.ensure(service.line, "http", "services", service.name)
+	}
+	balancers := labels.get("http", "services").all()
+	for _, router := range implicit {
+		if len(balancers) == 1 {
+			router.ensure(router.line, "service").text = balancers[0].name
+		}
+	}
+	for _, b := range balancers {
+		server := b.ensure(service.line, "loadBalancer", "server")
+		port := cmp.Or(server.value("port"), exposedPort(service))
+		if port == "" && server.get("url") == nil {
+			port = "80"
+			r.listf(service, "the port of %s is not in this file; 80 is assumed", service.name)
+		}
+		url := cmp.Or(server.value("url"), fmt.Sprintf("%s://%s:%s", cmp.Or(server.value("scheme"), "http"), service.name, port))
+		servers := root.ensure(service.line, "http", "services", b.name, "loadBalancer", "servers")
+		item := &node{line: service.line, children: slices.DeleteFunc(server.children, func(n *node) bool { return n.key() == "url" })}
+		item.ensure(service.line, "url").text = url
+		servers.children = append(servers.children, item)
+		if !r.usesContainerNames {
+			r.usesContainerNames = true
+			r.listf(service, "container names such as %s resolve only on their Docker network: run the node there, "+
+				"or use published ports", service.name)
+		}
+	}
+	if http := labels.get("http"); http != nil {
+		mergeInto(root, http)
+	}
+}
+
+func mergeInto(parent, n *node) {
+	own := parent.ensure(n.line, n.name)
+	own.text = cmp.Or(own.text, n.text)
+	for _, child := range n.children {
+		if n.key() != "loadbalancer" || child.key() != "server" {
+			mergeInto(own, child)
+		}
+	}
+}
+
+// exposedPort returns the lowest container port that a service names, which Traefik uses by default, or "".
+func exposedPort(service *node) string {
+	var ports []int
+	for _, item := range slices.Concat(service.get("expose").all(), service.get("ports").all()) {
+		text := cmp.Or(item.value("target"), item.text) // such as 8000, 9000-9009 or 127.0.0.1:80:8000/tcp
+		text = text[strings.LastIndexByte(text, ':')+1:]
+		if port, err := strconv.Atoi(text[:strings.IndexAny(text+"/", "/-")]); err == nil {
+			ports = append(ports, port)
+		}
+	}
+	if ports == nil {
+		return ""
+	}
+	return strconv.Itoa(slices.Min(ports))
+}

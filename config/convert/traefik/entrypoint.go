@@ -1,0 +1,115 @@
+package traefik
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
+)
+
+// entryPoint is a listener. Traefik serves HTTP and HTTPS on each, but a node serves only the one that the routers use.
+type entryPoint struct {
+	name    string
+	socket  model.Socket
+	tls     bool
+	options *node // nil if the static configuration is not in the file
+}
+
+// conventionalPorts are the entry points of Traefik's documentation.
+var conventionalPorts = map[string]int{"web": 80, "http": 80, "websecure": 443, "web-secure": 443, "https": 443}
+
+func (r *reader) entryPoint(name string) *entryPoint {
+	if i := slices.IndexFunc(r.entryPoints, func(e *entryPoint) bool { return strings.EqualFold(e.name, name) }); i >= 0 {
+		return r.entryPoints[i]
+	}
+	return nil
+}
+
+func parseAddress(text string) (model.Socket, bool) {
+	host, digits, _ := net.SplitHostPort(strings.TrimSuffix(text, "/tcp"))
+	port, err := strconv.ParseUint(digits, 10, 16)
+	ip, ipErr := netip.ParseAddr(host)
+	socket := model.Socket{Host: host, Port: int(port)}
+	if ip.IsUnspecified() {
+		socket.Host = ""
+	}
+	return socket, err == nil && port > 0 && (host == "" || ipErr == nil)
+}
+
+// addEntryPoints declares the entry points that serve a router or a redirection.
+func (r *reader) addEntryPoints(routers []*node) {
+	static := r.root.get("entryPoints")
+	add := func(name string, at *node) {
+		if r.entryPoint(name) != nil {
+			return
+		}
+		e := &entryPoint{name: name, options: static.get(name)}
+		var ok bool
+		if e.socket, ok = parseAddress(e.options.value("address")); !ok {
+			e.socket = model.Socket{Port: conventionalPorts[strings.ToLower(name)]}
+		}
+		// An entry point may be private, so an unknown one must not share a public port.
+		if e.socket.Port == 0 || slices.ContainsFunc(r.entryPoints, func(o *entryPoint) bool { return o.socket == e.socket }) {
+			e.socket = model.Socket{Host: "127.0.0.1", Port: 18000 + len(r.entryPoints)}
+			r.listf(at, "the address of the entry point %s is unknown; 127.0.0.1:%d is assumed", name, e.socket.Port)
+		}
+		r.entryPoints = append(r.entryPoints, e)
+	}
+	for _, e := range static.all() {
+		if e.key() != "traefik" && !strings.HasSuffix(e.value("address"), "/udp") {
+			add(e.name, e)
+		}
+	}
+	for _, router := range routers {
+		for _, name := range router.list("entryPoints") {
+			add(name, router.get("entryPoints"))
+		}
+	}
+	complete := static.find(func(e *node) bool { return e.get("address") != nil }) != nil
+	for _, router := range routers {
+		name := map[bool]string{false: "web", true: "websecure"}[router.enabled("tls")]
+		taken := slices.ContainsFunc(r.entryPoints, func(e *entryPoint) bool { return e.socket.Port == conventionalPorts[name] })
+		if router.list("entryPoints") == nil && !complete && !taken {
+			add(name, router)
+		}
+	}
+	for _, e := range r.entryPoints {
+		users := slices.DeleteFunc(slices.Clone(routers), func(router *node) bool { return !e.isNamedBy(router) })
+		onlyTLS := len(users) > 0 && !slices.ContainsFunc(users, func(router *node) bool { return !router.enabled("tls") })
+		e.tls = e.options.enabled("http", "tls") || e.socket.Port == 443 || onlyTLS && e.socket.Port != 80
+		r.Listen(e.socket, model.SocketOptions{TLS: e.tls, HTTP3: e.options.enabled("http3")})
+		for _, name := range []string{"forwardedHeaders", "proxyProtocol"} {
+			if option := e.options.get(name); option != nil {
+				r.listf(option, "%s is not converted: set server.trusted_proxies and server.proxy_protocol", name)
+			}
+		}
+	}
+}
+
+func (e *entryPoint) isNamedBy(router *node) bool {
+	return slices.ContainsFunc(router.list("entryPoints"), func(name string) bool { return strings.EqualFold(name, e.name) })
+}
+
+// serves returns the condition that a request arrives at a router through e. ok is false if none does.
+func (r *reader) serves(e *entryPoint, router *node) (_ *model.Cond, ok bool) {
+	hasDefaults := slices.ContainsFunc(r.entryPoints, func(o *entryPoint) bool { return o.options.isTrue("asDefault") })
+	isDefault := router.list("entryPoints") == nil && (!hasDefaults || e.options.isTrue("asDefault"))
+	on := r.On(r.at(router), e.socket)
+	switch {
+	case !isDefault && !e.isNamedBy(router):
+		return nil, false
+	case e.tls == router.enabled("tls") || e.options.enabled("http", "tls"):
+		return on, true
+	case !e.tls || e.options != nil:
+		return nil, false
+	}
+	const format = "the router %s has no tls, so it serves HTTPS only if the static configuration enables TLS on %s"
+	if isDefault {
+		return model.And(on, r.UnknownURL(r.at(router), format, router.name, e.name)), true
+	}
+	r.listf(router, format, router.name, e.name)
+	return on, true
+}

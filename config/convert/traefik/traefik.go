@@ -1,0 +1,209 @@
+// Package traefik translates a Traefik configuration into the rules of package model, with the semantics of Traefik 3. It reads
+// the dynamic configuration in YAML or as the labels of a Compose file, and the entry points if the same file has them.
+//
+// Traefik tries the routers of an entry point by priority, which defaults to the length of the rule. It then runs the router's
+// middlewares in turn, each on the result of the previous one.
+package traefik
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/convert/model"
+)
+
+const maxDepth = 50
+
+type reader struct {
+	*model.Config
+	file        string
+	root        *node
+	entryPoints []*entryPoint
+	// guards is set if any router can refuse a request.
+	guards             bool
+	usesContainerNames bool
+	// budget is the number of middlewares that may still be translated. Chains and stripPrefix multiply them.
+	budget int
+}
+
+var tomlTable = regexp.MustCompile(`(?m)^\s*\[http[.\]]`)
+
+// Read translates a YAML file.
+func Read(file model.File, _ model.Included) (*model.Config, error) {
+	if tomlTable.MatchString(file.Text) {
+		return nil, fmt.Errorf("%s is TOML: convert it to YAML first", file.Name)
+	}
+	var document yaml.Node
+	if err := yaml.Unmarshal([]byte(file.Text), &document); err != nil {
+		return nil, fmt.Errorf("%s: %w", file.Name, err)
+	}
+	r := &reader{Config: &model.Config{Decodes: true}, file: file.Name, budget: 10_000 + len(file.Text)}
+	var err error
+	if nodes := r.budget; len(document.Content) > 0 {
+		if r.root, err = decode(document.Content[0], "", 1, &nodes, 0); err != nil {
+			return nil, fmt.Errorf("%s: %w", file.Name, err)
+		}
+	}
+	if services := r.root.get("services"); services != nil && r.root.get("http") == nil {
+		if r.root, err = r.compose(services); err != nil {
+			return nil, err
+		}
+	}
+	routers := r.root.get("http", "routers").all()
+	if len(routers) == 0 {
+		return nil, errors.New(file.Name + " has no routers: convert the dynamic configuration, or the Compose file with the labels")
+	}
+	r.Settings = r.root.leaves()
+	for _, section := range r.root.all() {
+		if isOneOf(section.key(), "tcp udp") {
+			r.listf(section, "%s is not converted: nodes proxy HTTP only", section.name)
+		}
+	}
+	r.addCertificates()
+	r.addEntryPoints(routers)
+	r.addRouters(routers)
+	return r.Config, nil
+}
+
+func (r *reader) at(n *node) model.Source { return model.Source{File: r.file, Line: n.line} }
+
+func (r *reader) listf(n *node, format string, args ...any) { r.Listf(r.at(n), format, args...) }
+
+func (r *reader) closef(n *node, format string, args ...any) model.Rule {
+	return r.Close(r.at(n), format, args...)
+}
+
+func (r *reader) addCertificates() {
+	files := r.root.get("tls", "certificates").all()
+	if fallback := r.root.get("tls", "stores", "default", "defaultCertificate"); fallback != nil {
+		files = append([]*node{fallback}, files...)
+	}
+	for _, c := range files {
+		r.SSL.AddCertificate(c.value("certFile"), c.value("keyFile"))
+	}
+}
+
+func (r *reader) addRouters(routers []*node) {
+	type ranked struct {
+		model.Rule
+		priority int
+		guards   bool
+	}
+	var all []ranked
+	for _, e := range r.entryPoints {
+		r.guards = r.guards || r.mayRefuse(r.middlewares(e.options.get("http", "middlewares"), 0))
+		if rule, priority, ok := r.entryRedirect(e); ok {
+			all = append(all, ranked{Rule: rule, priority: priority})
+		}
+	}
+	r.guards = r.guards || slices.ContainsFunc(routers, r.routerGuards)
+	for _, router := range routers {
+		rule := router.get("rule")
+		if rule == nil {
+			rule = &node{line: router.line}
+		}
+		priority, _ := strconv.Atoi(router.value("priority"))
+		all = append(all, ranked{
+			model.Rule{At: r.at(router), When: r.routerCondition(router, rule), Block: r.routerRules(router)},
+			cmp.Or(priority, len(rule.text)), r.routerGuards(router),
+		})
+	}
+	// Traefik leaves the order of equal priorities undefined. Access rules go first.
+	rank := func(a ranked) []int { return []int{a.priority, map[bool]int{true: 1}[a.guards]} }
+	slices.SortStableFunc(all, func(a, b ranked) int { return slices.Compare(rank(b), rank(a)) })
+	for _, one := range all {
+		r.Rules = append(r.Rules, one.Rule)
+	}
+}
+
+func (r *reader) routerGuards(router *node) bool {
+	return router.get("tls", "options") != nil || r.mayRefuse(r.middlewares(router.get("middlewares"), 0))
+}
+
+func (r *reader) routerCondition(router, rule *node) *model.Cond {
+	when := r.parseRule(rule)
+	if other := router.otherThan("rule rulesyntax service middlewares entrypoints tls priority observability"); other != nil {
+		return model.And(when, r.Unknown(r.at(other), "the router option %s is not converted", other.name))
+	}
+	if text := router.value("priority"); text != "" {
+		if _, err := strconv.Atoi(text); err != nil {
+			r.listf(router.get("priority"), "invalid priority")
+		}
+	}
+	return when
+}
+
+// routerRules returns what a router does on each of its entry points.
+func (r *reader) routerRules(router *node) (rules []model.Rule) {
+	for _, e := range r.entryPoints {
+		served, ok := r.serves(e, router)
+		if !ok {
+			continue
+		}
+		chain := slices.Concat(r.middlewares(e.options.get("http", "middlewares"), 0), r.middlewares(router.get("middlewares"), 0))
+		block := r.rules(chain, request{router: router, entryPoint: e, path: clientPath})
+		if e.tls {
+			block = append(r.routerTLS(router, e), block...)
+		}
+		rules = append(rules, model.Rule{At: r.at(router), When: served, Block: block})
+	}
+	if rules == nil {
+		r.listf(router, "the router %s is left out: its tls setting fits none of its entry points", router.name)
+	}
+	return rules
+}
+
+// routerTLS enables ACME for a certificate resolver, and closes the router if its TLS options may ask for client certificates.
+func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
+	tls := router.get("tls")
+	if tls == nil {
+		tls = e.options.get("http", "tls")
+	}
+	if resolver := tls.value("certResolver"); resolver != "" {
+		if r.SSL.ACME == nil {
+			r.SSL.ACME = model.Map{}
+		}
+		if email := r.root.value("certificatesResolvers", resolver, "acme", "email"); email != "" && !composeVariable.MatchString(email) {
+			r.SSL.ACME["email"] = email
+		}
+	}
+	name := cmp.Or(withoutProvider(tls.value("options")), "default")
+	options := r.root.get("tls", "options").named(name)
+	switch {
+	case options.get("clientAuth") != nil:
+		return []model.Rule{r.closef(options.get("clientAuth"), "clientAuth is not converted: set ssl.client_auth")}
+	case options == nil && name != "default":
+		return []model.Rule{r.closef(tls.get("options"), "the TLS options %s are not in this file, and may require client certificates", name)}
+	case options.value("minVersion") == "VersionTLS13":
+		r.listf(options.get("minVersion"), "minVersion is not converted: set ssl.min_version")
+	}
+	return nil
+}
+
+// entryRedirect converts the redirection of an entry point, which is a router with nearly the highest priority.
+func (r *reader) entryRedirect(e *entryPoint) (_ model.Rule, priority int, ok bool) {
+	options := e.options.get("http", "redirections", "entryPoint")
+	if options == nil {
+		return model.Rule{}, 0, false
+	}
+	port := 443
+	if target := r.entryPoint(options.value("to")); target != nil {
+		port = target.socket.Port
+	} else if socket, ok := parseAddress(options.value("to")); ok {
+		port = socket.Port
+	} else {
+		r.listf(options, "the entry point %s is not in this file; port 443 is assumed", options.value("to"))
+	}
+	permanent := options.get("permanent") == nil || options.isTrue("permanent")
+	to := schemeTarget(cmp.Or(options.value("scheme"), "https"), strconv.Itoa(port))
+	rules, _ := r.redirect(options, clientPath, to, permanent) // the client's path is always known
+	priority, _ = strconv.Atoi(options.value("priority"))
+	return model.Rule{At: r.at(options), When: r.On(r.at(options), e.socket), Block: rules}, cmp.Or(priority, math.MaxInt-1), true
+}
