@@ -38,6 +38,9 @@ type Context struct {
 type Engine interface {
 	// Owner returns the account to which the request's memory is charged.
 	Owner() budget.Owner
+	// Sleep pauses a request filter. It returns early if the request cannot continue, for example because the client has
+	// disconnected; the engine then ends the request, whatever the filter returns.
+	Sleep(time.Duration)
 }
 
 // Target is the request target, as routed and as forwarded.

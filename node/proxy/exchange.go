@@ -86,7 +86,8 @@ type Exchange struct {
 	accept      string // the Accept of a head that could not be parsed; otherwise empty
 
 	ctx         filter.Context
-	errorHeader []byte // extra lines for the error response
+	errorHeader []byte   // extra lines for the error response
+	aborted     *Failure // set by Sleep
 	forwarded   filter.Header
 	streamed    Response
 	table       *Table
@@ -175,7 +176,7 @@ func (x *Exchange) reset() {
 	a.conn, a.web, a.number, a.interims, a.backend, a.succeeding, a.needsHTTP1 = nil, nil, 0, 0, nil, nil, false
 	a.declines, a.aborted = declines{}, nil
 	r.status, r.headSent, r.sent, r.upstreamTook, r.class, r.attempts, r.grpcStatus = 0, false, 0, 0, "", nil, 0
-	x.errorHeader = nil
+	x.errorHeader, x.aborted = nil, nil
 }
 
 // Reject responds to a request that is not served, because it is invalid or did not come in time. head is what was read of it, if it could not
@@ -255,8 +256,8 @@ func (x *Exchange) serve() *Failure {
 	if f := x.checkMaintenance(); f != nil {
 		return f
 	}
-	if r := x.filterRequest(); r != nil {
-		return x.respond(r)
+	if f, ended := x.filterRequest(); ended {
+		return f
 	}
 	for _, s := range x.route.filters.sources {
 		if r := x.fromSource(s); r != nil {

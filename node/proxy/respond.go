@@ -3,24 +3,49 @@ package proxy
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"log/slog"
 	"net/http"
+	"time"
 
 	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/source"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// filterRequest runs the route's request filters. It returns the response of the filter that ends the request, or nil.
-func (x *Exchange) filterRequest() *filter.Response {
+// filterRequest runs the route's request filters, and reports whether one of them ended the request.
+func (x *Exchange) filterRequest() (_ *Failure, ended bool) {
 	for _, f := range x.route.filters.request {
-		if r := f.filter.FilterRequest(&x.ctx); r != nil {
+		r := f.filter.FilterRequest(&x.ctx)
+		if x.aborted != nil {
+			return x.aborted, true
+		}
+		if r != nil {
 			r.Setting = cmp.Or(r.Setting, f.key)
-			return r
+			return x.respond(r), true
 		}
 	}
-	return nil
+	return nil, false
+}
+
+// Sleep implements [filter.Engine].
+func (x *Exchange) Sleep(d time.Duration) {
+	if x.Watch == nil { // the request is only explained
+		return
+	}
+	if x.aborted = x.claimRequest(false); x.aborted != nil { // paused requests pile up
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	defer cancel()
+	x.Dialing.Store(&cancel)
+	defer x.Dialing.Store(nil)
+	if x.Arm(&x.Timer, deadline.PhaseResponse, deadline.Never) {
+		<-ctx.Done()
+	}
+	x.aborted = x.interruption(context.Canceled)
 }
 
 // fromSource returns a source's response, or nil if the source falls through.
