@@ -52,7 +52,7 @@ func (s *Status) Watch() (changed <-chan struct{}, stop func()) { return s.optio
 
 // Nodes returns the active revision and the state of each node. The cluster has converged when there is an active
 // revision, at least one node has not left, and every such node is connected and serves the revision; a draining node
-// does. A node that is stopping counts only while it serves the revision. Nodes that have been gone for longer than Options.ForgetAfter are missing, and do not count.
+// does. A node that is stopping counts only while it serves the revision. Nodes that have been gone for longer than [nodes.Options.ForgetAfter] are missing, and do not count.
 func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	m := &operatorv1.GetStatusResponse{}
 	if err := s.options.Leadership.DiskError(); err != nil {
@@ -106,7 +106,7 @@ func expected(r *storev1.Rollout, node string, active *store.Snapshot) *store.Sn
 	return &store.Snapshot{Revision: store.Revision{Number: release.GetRevision(), Release: release}, Bundle: active.Bundle}
 }
 
-// AllNodes is Nodes with the registered nodes that have been gone for longer than Options.ForgetAfter. They do not
+// AllNodes is Nodes with the registered nodes that have been gone for longer than [nodes.Options.ForgetAfter]. They do not
 // count for Converged.
 func (s *Status) AllNodes() *operatorv1.GetStatusResponse {
 	m, active, gossip := s.Nodes(), s.options.Store.Active(), replication.GossipStates(s.options.Members)

@@ -2,7 +2,7 @@
 //
 // Each node has one session with one sender goroutine and at most one outstanding offer. There is no queue: a node that
 // is slow or was away is offered only the newest bundle. The package does not decide what the nodes should serve
-// (package control does, through [Fleet.Propose] and [Fleet.SetTarget]) and stores nothing on disk.
+// (control/deploy does, through [Fleet.Propose] and [Fleet.SetTarget]) and stores nothing on disk.
 //
 // Order of calls: [New] → [Fleet.SetTarget] with the active revision → [Fleet.Serve] for every stream. For a new
 // bundle: Propose, watch the progress, then SetTarget or [Fleet.Withdraw]. [Fleet.Close] at the end.
