@@ -16,6 +16,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
 // onceThenSilent responds to one request, and closes the connection at the next. For the proxy, the idle connection was stale.

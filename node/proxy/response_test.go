@@ -19,6 +19,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
 func TestResponseIsForwardedUnchanged(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
 func TestHTTP2TrailersBothWays(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"github.com/quic-go/quic-go/quicvarint"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
+	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
 // A drain asks clients to leave, and serves requests that have begun. A request that comes too late can be repeated elsewhere.
