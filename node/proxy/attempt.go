@@ -277,7 +277,7 @@ func (x *Exchange) endBackend(fine bool) {
 
 // sendRequest writes the request and reads the head of the final response.
 func (x *Exchange) sendRequest() *Failure {
-	x.FromBackend.reset()
+	x.FromBackend.Reset()
 	if err := x.appendRequestHead(x.attempt.conn.Backend()); err != nil {
 		return HeadFailure(err)
 	}
@@ -300,8 +300,8 @@ func (x *Exchange) sendAtOnce() *Failure {
 		return x.AttemptFailure(context.Canceled, false)
 	}
 	x.upload.outcome = uploadOutcome{complete: true}
-	quiet, wrote, n, err := x.attempt.conn.RoundTrip(x.out, x.FromBackend.buf[x.FromBackend.end:])
-	x.FromBackend.end += n
+	quiet, wrote, n, err := x.attempt.conn.RoundTrip(x.out, x.FromBackend.Free())
+	x.FromBackend.Commit(n)
 	switch {
 	case !quiet:
 		return errStaleConn
@@ -385,14 +385,10 @@ func (x *Exchange) appendBufferedBody() (complete bool, f *Failure) {
 
 // readResponse reads the head of the final response, and forwards the 1xx responses before it.
 func (x *Exchange) readResponse() *Failure {
-	began := x.FromBackend.end != x.FromBackend.start
 	for {
-		x.Response.Reset()
-		n, f := x.readResponseHead(&began)
-		if f != nil {
-			return f
+		if err := x.FromBackend.ReadHead(x.attempt.conn, &x.Response, x.Request.Method); err != nil {
+			return x.readFailed(err, x.FromBackend.Received())
 		}
-		x.FromBackend.start += n
 		if !x.Response.Interim() {
 			break
 		}
@@ -409,7 +405,6 @@ func (x *Exchange) readResponse() *Failure {
 	if x.accessLog != nil {
 		x.result.upstreamTook = time.Since(x.result.begun)
 	}
-	x.FromBackend.Body.Reset(&x.Response.Head)
 	x.decideReuse()
 	return nil
 }
@@ -431,28 +426,6 @@ func (x *Exchange) decideReuse() {
 }
 
 var errUnexpectedSwitch = fmt.Errorf("status 101 unasked: %w", http1.BadStatus)
-
-// readResponseHead reads one head. began is set once the backend has sent anything.
-func (x *Exchange) readResponseHead(began *bool) (int, *Failure) {
-	for {
-		n, err := x.Response.Parse(x.FromBackend.unread(), x.Request.Method)
-		if err != nil {
-			return 0, x.AttemptFailure(fmt.Errorf("read the response: %w", err), true)
-		}
-		if n > 0 {
-			return n, nil
-		}
-		if x.FromBackend.end == len(x.FromBackend.buf) {
-			x.FromBackend.grow()
-		}
-		m, err := x.attempt.conn.Read(x.FromBackend.buf[x.FromBackend.end:])
-		x.FromBackend.end += m
-		*began = *began || m > 0
-		if m == 0 {
-			return 0, x.readFailed(err, *began)
-		}
-	}
-}
 
 // readFailed returns the failure of a response whose head could not be read.
 func (x *Exchange) readFailed(err error, began bool) *Failure {

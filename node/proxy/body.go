@@ -13,7 +13,7 @@ import (
 
 // Body is a streamed response body. A front end takes bytes from the buffer and calls Fill when it needs more.
 type Body interface {
-	Buffer() *BackendInput
+	Buffer() *http1.ResponseBuffer
 	// Fill blocks until the buffer has more bytes or the body has ended.
 	Fill() *Failure
 	// Trailer returns the trailers, once the body has ended.
@@ -27,15 +27,15 @@ type Body interface {
 // readerBody is the body of a source's streamed response.
 type readerBody struct {
 	reader io.Reader
-	in     *BackendInput
+	in     *http1.ResponseBuffer
 }
 
-func (b *readerBody) Buffer() *BackendInput  { return b.in }
-func (b *readerBody) Trailer() *http1.Fields { return b.in.Body.Trailer() }
-func (b *readerBody) Socket() *socket.Conn   { return nil }
+func (b *readerBody) Buffer() *http1.ResponseBuffer { return b.in }
+func (b *readerBody) Trailer() *http1.Fields        { return b.in.Body.Trailer() }
+func (b *readerBody) Socket() *socket.Conn          { return nil }
 
 func (b *readerBody) Fill() *Failure {
-	if err := b.in.fill(b.reader); err != nil {
+	if err := b.in.Fill(b.reader); err != nil {
 		return b.Failure(err)
 	}
 	return nil
@@ -49,7 +49,7 @@ func (b *readerBody) Failure(err error) *Failure {
 // has taken the previous output, so a slow client holds no more than two buffers.
 type filteredBody struct {
 	Body    // the source
-	out     BackendInput
+	out     http1.ResponseBuffer
 	writers []filter.BodyWriter // the last one receives the source's data
 	flushes bool                // a body of unknown length may be a stream, so each read is passed on at once
 }
@@ -58,11 +58,11 @@ type filteredBody struct {
 func (x *Exchange) filterBody(source Body, length int64) *filteredBody {
 	b, ok := x.filteredBodies.Get().(*filteredBody)
 	if !ok {
-		b = &filteredBody{out: BackendInput{buf: make([]byte, headroom, backendBufferSize)}}
+		b = &filteredBody{out: http1.NewResponseBuffer(backendBufferSize)}
 	}
 	b.Body, b.flushes = source, length < 0
-	b.out.buf = b.out.buf[:headroom]
-	var dst io.Writer = b
+	b.out.Reset()
+	var dst io.Writer = &b.out
 	for _, f := range slices.Backward(x.route.filters.body) {
 		if w := f.FilterBody(&x.ctx, dst); w != nil {
 			b.writers, dst = append(b.writers, w), w
@@ -77,18 +77,12 @@ func (x *Exchange) filterBody(source Body, length int64) *filteredBody {
 
 func (b *filteredBody) release(pool *sync.Pool) {
 	clear(b.writers)
-	if b.Body, b.writers = nil, b.writers[:0]; cap(b.out.buf) <= MaxPooledSize {
+	if b.Body, b.writers = nil, b.writers[:0]; b.out.Size() <= MaxPooledSize {
 		pool.Put(b)
 	}
 }
 
-// Write collects the output of the filters.
-func (b *filteredBody) Write(p []byte) (int, error) {
-	b.out.buf = append(b.out.buf, p...)
-	return len(p), nil
-}
-
-func (b *filteredBody) Buffer() *BackendInput { return &b.out }
+func (b *filteredBody) Buffer() *http1.ResponseBuffer { return &b.out }
 
 func (b *filteredBody) Socket() *socket.Conn { return nil }
 
@@ -96,7 +90,7 @@ func (b *filteredBody) Fill() *Failure {
 	if f := b.Body.Fill(); f != nil {
 		return f
 	}
-	b.out.buf = b.out.buf[:headroom]
+	b.out.Reset()
 	return b.transform()
 }
 
@@ -129,37 +123,12 @@ func (b *filteredBody) transform() *Failure {
 			return internalError(err)
 		}
 	}
-	b.out.start, b.out.end = headroom, len(b.out.buf)
-	b.out.buf = append(b.out.buf, make([]byte, chunkRoom)...)
 	length := int64(-1)
 	if in.Body.Done() {
-		length = int64(b.out.end - b.out.start)
+		length = int64(len(b.out.Unread()))
 	}
-	b.out.expect(length)
+	b.out.Expect(length)
 	return nil
-}
-
-// expect starts a body without chunk framing. length is -1 if it is unknown.
-func (in *BackendInput) expect(length int64) http1.Framing {
-	head := http1.Head{Framing: http1.Length, ContentLength: length}
-	if length < 0 {
-		head.Framing = http1.UntilClose
-	}
-	in.Body.Reset(&head)
-	return head.Framing
-}
-
-// bodySize returns the size of a body that is completely buffered, or -1. It consumes nothing.
-func (in *BackendInput) bodySize() (size int64) {
-	body, rest := in.Body, in.unread()
-	for !body.Done() {
-		data, n, err := body.Next(rest)
-		if n == 0 || err != nil {
-			return -1
-		}
-		size, rest = size+int64(len(data)), rest[n:]
-	}
-	return size
 }
 
 // stream sends a streamed response through the route's body filters.

@@ -102,7 +102,7 @@ type Exchange struct {
 	claims      claims
 	trace       *tracing.Request // nil: requests are not traced
 
-	FromBackend BackendInput
+	FromBackend http1.ResponseBuffer
 	Response    http1.Response
 	out         []byte // the head for the backend, or the fields of the proxy's own response
 	result      result
@@ -140,7 +140,7 @@ type result struct {
 func (p *Proxy) NewExchange() *Exchange {
 	x := &Exchange{
 		Proxy:       p,
-		FromBackend: BackendInput{buf: make([]byte, backendBufferSize)}, out: make([]byte, 0, HeadBufferSize),
+		FromBackend: http1.NewResponseBuffer(backendBufferSize), out: make([]byte, 0, HeadBufferSize),
 		target: target{pathBuffer: make([]byte, 0, pathBufferSize), hostBuffer: make([]byte, 0, hostBufferSize)},
 	}
 	x.ctx = filter.NewContext(x, &x.Request, &x.client, &p.shared)
@@ -157,7 +157,7 @@ func (x *Exchange) Attach(c *Connection, w *deadline.Watch, by Downstream, shard
 // Detach forgets the last request and its client. It reports false if the exchange must not be used again, since its buffers have grown
 // too large.
 func (x *Exchange) Detach() bool {
-	if max(cap(x.FromBackend.buf), cap(x.out), cap(x.subjectHead)) > MaxPooledSize {
+	if max(x.FromBackend.Size(), cap(x.out), cap(x.subjectHead)) > MaxPooledSize {
 		return false
 	}
 	x.Watch, x.clock, x.source, x.downstream, x.table, x.route = nil, nil, nil, nil, nil, nil

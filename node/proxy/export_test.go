@@ -4,13 +4,14 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/retry"
 	"github.com/pyserve/pyserve/node/source"
 	"github.com/pyserve/pyserve/node/upstream/selection"
+	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
 // What the tests in package forward_test need.
 const (
 	BackendBufferSize = backendBufferSize
 	FreeStreams       = freeStreams
-	Headroom          = headroom
+	Headroom          = http1.Headroom
 	MaxInterims       = maxInterims
 	MaxKept           = maxKept
 	MaxLaps           = maxLaps

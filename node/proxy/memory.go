@@ -77,7 +77,7 @@ func (x *Exchange) isLongResponse() bool {
 		return x.Response.ContentLength > backendBufferSize
 	}
 	// The body of a short gRPC response often arrives just after its head. freeStreams bounds what is missed.
-	return !x.attempt.conn.IsStream() && !bytes.HasSuffix(x.FromBackend.unread(), []byte("0\r\n\r\n"))
+	return !x.attempt.conn.IsStream() && !bytes.HasSuffix(x.FromBackend.Unread(), []byte("0\r\n\r\n"))
 }
 
 // GrowWindow claims a flow control window of size bytes for the request's body, and reports whether it was granted.

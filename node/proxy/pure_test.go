@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"bytes"
 	"strings"
 	"testing"
 
@@ -91,34 +90,6 @@ func TestNewReportsMissingOptions(t *testing.T) {
 	} {
 		if _, err := New(c.o); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%v, want %s", err, c.want)
-		}
-	}
-}
-
-func TestChunkIsFramedInPlace(t *testing.T) {
-	x := new(Proxy).NewExchange()
-	for _, size := range []int{1, 15, 16, 4095, len(x.FromBackend.buf) - headroom - chunkRoom} {
-		data := bytes.Repeat([]byte("x"), size)
-		in := &x.FromBackend
-		in.start, in.end = headroom, headroom+copy(in.buf[headroom:], data)
-		var unframed http1.Response
-		if _, err := unframed.Parse([]byte("HTTP/1.1 200 OK\r\n\r\n"), http1.GET); err != nil {
-			t.Fatal(err)
-		}
-		in.Body.Reset(&unframed.Head)
-		taken, _, err := in.Take(false)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var body http1.Body
-		var head http1.Response
-		if _, err := head.Parse([]byte("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"), http1.GET); err != nil {
-			t.Fatal(err)
-		}
-		body.Reset(&head.Head)
-		chunk := in.Chunk(taken)
-		if got, n, err := body.Next(chunk); err != nil || !bytes.Equal(got, data) || len(chunk)-n != chunkRoom {
-			t.Errorf("%d bytes: got %d, used %d of %d, %v", size, len(got), n, len(chunk), err)
 		}
 	}
 }

@@ -123,12 +123,12 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 	}
 	if r.Streamed {
 		body := &readerBody{reader: r.Reader, in: &x.FromBackend}
-		body.in.reset()
+		body.in.Reset()
 		x.streamed = Response{Reason: []byte(http.StatusText(r.Status)), Dated: r.Header.Has("date"), Body: body}
 		if x.Request.Method == http1.HEAD {
-			body.in.expect(0)
+			body.in.Expect(0)
 		} else {
-			x.streamed.Framing = body.in.expect(r.Length)
+			x.streamed.Framing = body.in.Expect(r.Length)
 		}
 		return x.stream(r, &x.streamed)
 	}
@@ -160,9 +160,9 @@ type Response struct {
 // backendBody is the body of the backend's response.
 type backendBody struct{ x *Exchange }
 
-func (b backendBody) Buffer() *BackendInput { return &b.x.FromBackend }
+func (b backendBody) Buffer() *http1.ResponseBuffer { return &b.x.FromBackend }
 func (b backendBody) Fill() *Failure {
-	if err := b.x.FromBackend.fill(b.x.attempt.conn); err != nil {
+	if err := b.x.FromBackend.Fill(b.x.attempt.conn); err != nil {
 		return b.x.ResponseFailure(err)
 	}
 	return nil
@@ -184,7 +184,7 @@ func (x *Exchange) relay() *Failure {
 	r.Kind = filter.Proxied
 	r.Header.Buf = x.appendResponseHeader(r.Header.Buf)
 	if len(x.route.filters.body) > 0 && a.Framing == http1.Chunked {
-		r.Length = x.FromBackend.bodySize()
+		r.Length = x.FromBackend.BodySize()
 	}
 	if f := x.filterResponse(r); f != nil {
 		return f
@@ -195,7 +195,7 @@ func (x *Exchange) relay() *Failure {
 	// The sticky cookie comes last, so that response_headers cannot edit it.
 	r.Header.Buf = x.selection.AppendCookie(r.Header.Buf, r.Header.Buf, x.attempt.backend, x.client.HTTPS(), x.cookies)
 	if !r.Streamed { // a filter has replaced the body
-		x.FromBackend.discard()
+		x.FromBackend.Discard()
 		if err := x.downstream.SendOwn(r.Status, r.Header.Buf, r.Body); err != nil {
 			return x.WriteFailure(err)
 		}

@@ -71,7 +71,7 @@ func (x *Exchange) attemptResult(f *Failure) retry.Result {
 
 // endWithoutMessage reads the trailers of a gRPC response without a message if they have come with its header, as some servers send them.
 func (x *Exchange) endWithoutMessage() {
-	if x.route.retries != nil && isGRPC(&x.Request) && x.downstream.Version() >= "2" && bytes.HasPrefix(x.FromBackend.unread(), []byte("0\r\n")) {
+	if x.route.retries != nil && isGRPC(&x.Request) && x.downstream.Version() >= "2" && bytes.HasPrefix(x.FromBackend.Unread(), []byte("0\r\n")) {
 		x.FromBackend.Take(false) // an error comes again with the next call
 	}
 }
@@ -194,7 +194,7 @@ func (x *Exchange) changeToHTTP1(f *Failure) bool {
 
 // discardResponse drops the response of an attempt. The connection is reused if the whole response was read.
 func (x *Exchange) discardResponse() {
-	x.FromBackend.discard()
+	x.FromBackend.Discard()
 	x.endBackend(true)
 }
 

@@ -38,7 +38,7 @@ func (x *Exchange) HandOver(client net.Conn, read []byte, ended func(error)) *Fa
 	origin := x.tunnelOrigin()
 	log := tunnelLog(x.Logger, x.route.name, origin)
 	t := tunnel.Tunnel{
-		Client: client, Backend: backend, FromClient: bytes.Clone(read), FromBackend: bytes.Clone(x.FromBackend.unread()),
+		Client: client, Backend: backend, FromClient: bytes.Clone(read), FromBackend: bytes.Clone(x.FromBackend.Unread()),
 		WebSocket: x.Response.WebSocket, Idle: tunnelIdle(x.route.timeouts.WebSocketIdle),
 		Owner: TunnelOwner{Route: x.route.name, Key: x.route.key, Listener: x.table.Listener, Backend: backend.Backend(), Origin: origin},
 		Ended: releasing(x.selection.Permit(), reporting(log, ended)),

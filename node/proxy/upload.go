@@ -186,7 +186,7 @@ func (x *Exchange) deliverRest() {
 		x.UploadTimer.Change(deadline.PhaseUpload, deadline.PhaseUpload, x.clock.After(timeout))
 		for len(x.upload.done) == 0 && x.Interrupted() == deadline.CauseNone {
 			x.attempt.conn.SetReadDeadline(time.Now().Add(RestInterval)) // the error is that of a closed connection
-			if _, err := x.attempt.conn.Read(x.FromBackend.buf[:1]); !isTimeout(err) {
+			if _, err := x.attempt.conn.Read(x.out[:1]); !isTimeout(err) {
 				x.downstream.FlushHeld(true)
 				return // the backend has closed the connection, or sent more than its response
 			}

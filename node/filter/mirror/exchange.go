@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -27,7 +26,7 @@ type Copy struct {
 
 const (
 	// responseBuffer is for reading responses, in bytes. It grows for a long head.
-	responseBuffer = 4 << 10
+	responseBuffer = http1.Headroom + 4<<10
 	// maxDropped is how much of a response's body is read so that the connection can be reused.
 	maxDropped = 1 << 20
 )
@@ -79,53 +78,17 @@ func drop(conn io.ReadWriter, c Copy) (reusable bool, err error) {
 		return false, fmt.Errorf("send the copy: %w", err)
 	}
 	var response http1.Response
-	var body http1.Body
-	buf, filled := make([]byte, responseBuffer), 0
-	for {
-		n, err := response.Parse(buf[:filled], c.Method)
-		if err != nil {
+	in := http1.NewResponseBuffer(responseBuffer)
+	for final := false; !final; final = !response.Interim() {
+		if err := in.ReadHead(conn, &response, c.Method); err != nil {
 			return false, fmt.Errorf("read the response to the copy: %w", err)
 		}
-		if n > 0 {
-			final := !response.Interim()
-			if final {
-				body.Reset(&response.Head)
-			}
-			filled = copy(buf, buf[n:filled])
-			if final {
-				break
-			}
-			response.Reset()
-			continue
-		}
-		if filled == len(buf) {
-			buf = append(buf, make([]byte, len(buf))...)
-		}
-		n, err = conn.Read(buf[filled:])
-		if filled += n; n == 0 {
-			return false, fmt.Errorf("read the response to the copy: %w", errors.Join(err, io.ErrUnexpectedEOF))
+	}
+	for total := 0; response.KeepAlive && total < maxDropped; {
+		n, err := in.Discard()
+		if total += n; err != nil || in.Body.Done() || in.Fill(conn) != nil {
+			return in.Body.Done() && in.Empty(), nil
 		}
 	}
-	return response.KeepAlive && dropBody(conn, &body, buf, filled), nil
-}
-
-// dropBody reads the body, whose first bytes are in buf. It reports whether the connection can be reused.
-func dropBody(conn io.Reader, body *http1.Body, buf []byte, filled int) bool {
-	for total := 0; !body.Done() && total < maxDropped; {
-		_, n, err := body.Next(buf[:filled])
-		if err != nil {
-			return false
-		}
-		if filled = copy(buf, buf[n:filled]); n > 0 {
-			continue
-		}
-		if filled == len(buf) {
-			buf = append(buf, make([]byte, len(buf))...)
-		}
-		n, err = conn.Read(buf[filled:])
-		if filled, total = filled+n, total+n; n == 0 || err != nil {
-			return false
-		}
-	}
-	return body.Done() && filled == 0
+	return false, nil
 }
