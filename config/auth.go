@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/config/credentials"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -17,43 +18,45 @@ type authSettings struct {
 	apiKey  option[*resourcev1.ApiKeyAuth]
 }
 
-var authSection = section[authSettings]{
-	form: "a mapping such as {basic: {users_file: htpasswd}}",
-	keys: []key[authSettings]{
-		{name: "basic", form: "section", about: "HTTP basic authentication",
-			read: func(r *reader, v value, s *authSettings) { take(&s.basic, v, r.basicAuth) }},
-		{name: "forward", form: "section",
-			about: "an external service authenticates each request, such as oauth2-proxy, Authelia or Authentik",
-			read:  func(r *reader, v value, s *authSettings) { take(&s.forward, v, r.forwardAuth) }},
-		{name: "jwt", form: "section", about: "clients send a JWT in `Authorization: Bearer`",
-			read: func(r *reader, v value, s *authSettings) { take(&s.jwt, v, r.jwtAuth) }},
-		{name: "api_key", form: "section", about: "clients send an API key",
-			read: func(r *reader, v value, s *authSettings) { take(&s.apiKey, v, r.apiKeyAuth) }},
+type authDecoder struct{ *reader }
+
+var authSection = section[authDecoder, authSettings]{
+	Form: "a mapping such as {basic: {users_file: htpasswd}}",
+	Keys: []key[authDecoder, authSettings]{
+		{Name: "basic", Form: "section", Doc: "HTTP basic authentication",
+			Read: func(r authDecoder, v value, s *authSettings) { s.basic.Take(v, r.basicAuth) }},
+		{Name: "forward", Form: "section",
+			Doc:  "an external service authenticates each request, such as oauth2-proxy, Authelia or Authentik",
+			Read: func(r authDecoder, v value, s *authSettings) { s.forward.Take(v, r.forwardAuth) }},
+		{Name: "jwt", Form: "section", Doc: "clients send a JWT in `Authorization: Bearer`",
+			Read: func(r authDecoder, v value, s *authSettings) { s.jwt.Take(v, r.jwtAuth) }},
+		{Name: "api_key", Form: "section", Doc: "clients send an API key",
+			Read: func(r authDecoder, v value, s *authSettings) { s.apiKey.Take(v, r.apiKeyAuth) }},
 	},
 }
 
-// auth reads a route's authentication method.
-func (r *reader) auth(v value) (*resourcev1.Auth, bool) {
-	before := r.errorCount()
+// decode reads a route's authentication method.
+func (r authDecoder) decode(v value) (*resourcev1.Auth, bool) {
+	before := r.ErrorCount()
 	var s authSettings
-	if !authSection.read(r, v, &s) || r.errorCount() > before {
+	if !authSection.Read(r, v, &s) || r.ErrorCount() > before {
 		return nil, false
 	}
 	var methods []*resourcev1.Auth
-	if s.basic.isSet() {
-		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_Basic{Basic: s.basic.value}})
+	if s.basic.IsSet() {
+		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_Basic{Basic: s.basic.Value}})
 	}
-	if s.forward.isSet() {
-		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: s.forward.value}})
+	if s.forward.IsSet() {
+		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: s.forward.Value}})
 	}
-	if s.jwt.isSet() {
-		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_Jwt{Jwt: s.jwt.value}})
+	if s.jwt.IsSet() {
+		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_Jwt{Jwt: s.jwt.Value}})
 	}
-	if s.apiKey.isSet() {
-		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_ApiKey{ApiKey: s.apiKey.value}})
+	if s.apiKey.IsSet() {
+		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_ApiKey{ApiKey: s.apiKey.Value}})
 	}
 	if len(methods) != 1 {
-		r.errorf(v, "has %d methods: write one of basic, forward, jwt and api_key, or auth: off", len(methods))
+		r.Errorf(v, "has %d methods: write one of basic, forward, jwt and api_key, or auth: off", len(methods))
 		return nil, false
 	}
 	return methods[0], true
@@ -62,50 +65,50 @@ func (r *reader) auth(v value) (*resourcev1.Auth, bool) {
 // basicSettings is the basic section as written.
 type basicSettings struct{ usersFile, realm option[string] }
 
-var basicAuthSection = section[basicSettings]{
-	form: "a mapping such as {users_file: htpasswd}",
-	keys: []key[basicSettings]{
-		{name: "users_file", form: "file name", about: "an htpasswd file, as created by `htpasswd -B`; required",
-			read: func(r *reader, v value, s *basicSettings) { take(&s.usersFile, v, r.listFileName) }},
-		{name: "realm", form: "text", about: "the realm that browsers may show in the login prompt",
-			read: func(r *reader, v value, s *basicSettings) { take(&s.realm, v, r.realm) }},
+var basicAuthSection = section[authDecoder, basicSettings]{
+	Form: "a mapping such as {users_file: htpasswd}",
+	Keys: []key[authDecoder, basicSettings]{
+		{Name: "users_file", Form: "file name", Doc: "an htpasswd file, as created by `htpasswd -B`; required",
+			Read: func(r authDecoder, v value, s *basicSettings) { s.usersFile.Take(v, r.ListFileName) }},
+		{Name: "realm", Form: "text", Doc: "the realm that browsers may show in the login prompt",
+			Read: func(r authDecoder, v value, s *basicSettings) { s.realm.Take(v, r.realm) }},
 	},
 }
 
-func (r *reader) basicAuth(v value) (*resourcev1.BasicAuth, bool) {
-	before := r.errorCount()
+func (r authDecoder) basicAuth(v value) (*resourcev1.BasicAuth, bool) {
+	before := r.ErrorCount()
 	var s basicSettings
-	if !basicAuthSection.read(r, v, &s) {
+	if !basicAuthSection.Read(r, v, &s) {
 		return nil, false
 	}
-	if !s.usersFile.isSet() && r.errorCount() == before {
-		r.errorf(v, "users_file is missing: write the name of an htpasswd file")
+	if !s.usersFile.IsSet() && r.ErrorCount() == before {
+		r.Errorf(v, "users_file is missing: write the name of an htpasswd file")
 	}
-	out := &resourcev1.BasicAuth{UsersFile: r.nodeFile(s.usersFile, "users", r.users), Realm: s.realm.value}
-	return out, r.errorCount() == before
+	out := &resourcev1.BasicAuth{UsersFile: r.nodeFile(s.usersFile, "users", r.users), Realm: s.realm.Value}
+	return out, r.ErrorCount() == before
 }
 
 // users checks an htpasswd file.
-func (r *reader) users(file option[string], data []byte) []byte {
+func (r authDecoder) users(file option[string], data []byte) []byte {
 	users, weak, wrong := credentials.ParseUsers(data)
 	r.refuseLines(file, wrong)
 	for _, warning := range weak {
-		r.warnf(file.at, "%s, %s", quote(file.value), warning)
+		r.Warnf(file.At, "%s, %s", quote(file.Value), warning)
 	}
 	if wrong != nil {
 		return nil
 	}
 	if users.Len() == 0 {
-		r.errorf(file.at, "%s has no user: add one with htpasswd -B", quote(file.value))
+		r.Errorf(file.At, "%s has no user: add one with htpasswd -B", quote(file.Value))
 	}
 	return users.Text()
 }
 
-func (r *reader) realm(v value) (string, bool) {
-	text, ok := r.text(v, "a text such as Staff")
+func (r authDecoder) realm(v value) (string, bool) {
+	text, ok := r.Text(v, "a text such as Staff")
 	invalid := func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }
 	if ok && (len(text) > 128 || strings.ContainsFunc(text, invalid)) {
-		r.errorf(v, "%s is not a valid realm: write at most 128 letters, digits and spaces", quote(text))
+		r.Errorf(v, "%s is not a valid realm: write at most 128 letters, digits and spaces", quote(text))
 		return "", false
 	}
 	return text, ok
@@ -116,83 +119,83 @@ type apiKeySettings struct{ header, query, keysFile option[string] }
 
 const defaultKeyHeader = "X-API-Key"
 
-var apiKeySection = section[apiKeySettings]{
-	form: "a mapping such as {header: X-API-Key, keys_file: keys}",
-	keys: []key[apiKeySettings]{
-		{name: "header", form: "header name, or empty", initial: defaultKeyHeader, about: "the header that carries the key",
-			read: func(r *reader, v value, s *apiKeySettings) {
-				take(&s.header, v, func(v value) (string, bool) { return r.nameOrNone(v, defaultKeyHeader) })
+var apiKeySection = section[authDecoder, apiKeySettings]{
+	Form: "a mapping such as {header: X-API-Key, keys_file: keys}",
+	Keys: []key[authDecoder, apiKeySettings]{
+		{Name: "header", Form: "header name, or empty", Default: defaultKeyHeader, Doc: "the header that carries the key",
+			Read: func(r authDecoder, v value, s *apiKeySettings) {
+				s.header.Take(v, func(v value) (string, bool) { return r.nameOrNone(v, defaultKeyHeader) })
 			}},
-		{name: "query", form: "parameter name",
-			about: "a query parameter that can carry the key instead; it is redacted in the access log, " +
+		{Name: "query", Form: "parameter name",
+			Doc: "a query parameter that can carry the key instead; it is redacted in the access log, " +
 				"but browsers and other servers may record URLs",
-			read: func(r *reader, v value, s *apiKeySettings) {
-				take(&s.query, v, func(v value) (string, bool) { return r.nameOrNone(v, "api_key") })
+			Read: func(r authDecoder, v value, s *apiKeySettings) {
+				s.query.Take(v, func(v value) (string, bool) { return r.nameOrNone(v, "api_key") })
 			}},
-		{name: "keys_file", form: "file name", about: "one `NAME:KEY` line per key; nodes receive only key hashes; required",
-			read: func(r *reader, v value, s *apiKeySettings) { take(&s.keysFile, v, r.listFileName) }},
+		{Name: "keys_file", Form: "file name", Doc: "one `NAME:KEY` line per key; nodes receive only key hashes; required",
+			Read: func(r authDecoder, v value, s *apiKeySettings) { s.keysFile.Take(v, r.ListFileName) }},
 	},
 }
 
 // nameOrNone reads a name that can be empty.
-func (r *reader) nameOrNone(v value, example string) (string, bool) {
-	if v.node.Value == "" && v.node.Tag == stringTag {
+func (r authDecoder) nameOrNone(v value, example string) (string, bool) {
+	if v.Node.Value == "" && v.Node.Tag == syntax.StringTag {
 		return "", true
 	}
-	return r.token(v, "a name such as "+example)
+	return r.Token(v, "a name such as "+example)
 }
 
-func (r *reader) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
-	before := r.errorCount()
+func (r authDecoder) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
+	before := r.ErrorCount()
 	var s apiKeySettings
-	if !apiKeySection.read(r, v, &s) {
+	if !apiKeySection.Read(r, v, &s) {
 		return nil, false
 	}
 	out := &resourcev1.ApiKeyAuth{
-		Header: s.header.or(defaultKeyHeader), Query: s.query.value, KeysFile: r.nodeFile(s.keysFile, "API keys", r.apiKeys),
+		Header: s.header.Or(defaultKeyHeader), Query: s.query.Value, KeysFile: r.nodeFile(s.keysFile, "API keys", r.apiKeys),
 	}
 	switch {
-	case r.errorCount() > before:
-	case !s.keysFile.isSet():
-		r.errorf(v, "keys_file is missing: write the name of a file with a line NAME:KEY for each key")
+	case r.ErrorCount() > before:
+	case !s.keysFile.IsSet():
+		r.Errorf(v, "keys_file is missing: write the name of a file with a line NAME:KEY for each key")
 	case out.Header == "" && out.Query == "":
-		r.errorf(v, "header and query are both empty: set at least one")
+		r.Errorf(v, "header and query are both empty: set at least one")
 	}
-	return out, r.errorCount() == before
+	return out, r.ErrorCount() == before
 }
 
 // apiKeys validates an API key file and replaces the keys with their hashes.
-func (r *reader) apiKeys(file option[string], data []byte) []byte {
+func (r authDecoder) apiKeys(file option[string], data []byte) []byte {
 	keys, warnings, wrong := credentials.ParseAPIKeys(data)
 	r.refuseLines(file, wrong)
 	for _, warning := range warnings {
-		r.warnf(file.at, "%s, %s", quote(file.value), warning)
+		r.Warnf(file.At, "%s, %s", quote(file.Value), warning)
 	}
 	if wrong != nil {
 		return nil
 	}
 	if keys.Len() == 0 {
-		r.errorf(file.at, "%s has no key: write a line NAME:KEY for each one", quote(file.value))
+		r.Errorf(file.At, "%s has no key: write a line NAME:KEY for each one", quote(file.Value))
 	}
 	return keys.Text()
 }
 
-var forwardAuthSection = section[resourcev1.ForwardAuth]{
-	form: `a mapping such as {url: "http://127.0.0.1:4180/"}`,
-	keys: []key[resourcev1.ForwardAuth]{
-		{name: "url", form: "URL",
-			about: "the service's verification URL; a non-2xx response is relayed to the client " +
+var forwardAuthSection = section[authDecoder, resourcev1.ForwardAuth]{
+	Form: `a mapping such as {url: "http://127.0.0.1:4180/"}`,
+	Keys: []key[authDecoder, resourcev1.ForwardAuth]{
+		{Name: "url", Form: "URL",
+			Doc: "the service's verification URL; a non-2xx response is relayed to the client " +
 				"with its headers and body; required",
-			read: func(r *reader, v value, s *resourcev1.ForwardAuth) { s.Url, _ = r.webURL(v) }},
-		{name: "response_headers", form: "list of headers", initial: "[]",
-			about: "headers to copy from the service's response to the backend request, such as the user name; " +
+			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) { s.Url, _ = r.webURL(v) }},
+		{Name: "response_headers", Form: "list of headers", Default: "[]",
+			Doc: "headers to copy from the service's response to the backend request, such as the user name; " +
 				"client headers with these names are removed",
-			read: func(r *reader, v value, s *resourcev1.ForwardAuth) { s.ResponseHeaders = r.identityFields(v) }},
-		{name: "request_headers", form: "list of headers", initial: "[]",
-			about: "the only client headers to send to the service; if empty, most headers are sent",
-			read: func(r *reader, v value, s *resourcev1.ForwardAuth) {
-				r.list(r.words(v), "a list such as [Cookie, Authorization]", func(item value) {
-					if name, ok := r.token(item, "a name such as Cookie"); ok {
+			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) { s.ResponseHeaders = r.identityFields(v) }},
+		{Name: "request_headers", Form: "list of headers", Default: "[]",
+			Doc: "the only client headers to send to the service; if empty, most headers are sent",
+			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) {
+				r.List(r.Words(v), "a list such as [Cookie, Authorization]", func(item value) {
+					if name, ok := r.Token(item, "a name such as Cookie"); ok {
 						r.checkServiceHeader(item, name)
 						s.RequestHeaders = append(s.RequestHeaders, name)
 					}
@@ -212,19 +215,19 @@ var (
 )
 
 // checkServiceHeader warns about a name in forward.request_headers that nodes do not send.
-func (r *reader) checkServiceHeader(v value, name string) {
+func (r authDecoder) checkServiceHeader(v value, name string) {
 	folded := foldHeaderName(name)
 	switch {
 	case folded == "host":
-		r.warnf(v, "%s is never sent to the service, which receives X-Forwarded-Host instead: delete it", name)
+		r.Warnf(v, "%s is never sent to the service, which receives X-Forwarded-Host instead: delete it", name)
 	case slices.Contains(unsentServiceHeaders, folded):
-		r.warnf(v, "%s describes the client's connection or body and is never sent to the service: delete it", name)
+		r.Warnf(v, "%s describes the client's connection or body and is never sent to the service: delete it", name)
 	case slices.Contains(proxyServiceHeaders, folded), folded == "proxy-authorization":
 		if strings.Contains(name, "_") {
-			r.warnf(v, "%s is never sent to the service: write it with hyphens", name)
+			r.Warnf(v, "%s is never sent to the service: write it with hyphens", name)
 		}
 	case folded == "forwarded", strings.HasPrefix(folded, "x-forwarded-"):
-		r.trustedHeaders = append(r.trustedHeaders, v.where())
+		r.trustedHeaders = append(r.trustedHeaders, v.Where())
 	}
 }
 
@@ -234,42 +237,42 @@ func (r *reader) warnUntrustedHeaders(trustedProxies int) {
 		return
 	}
 	for _, at := range r.trustedHeaders {
-		r.warnf(at, "this header is sent to the service only if it comes from a trusted proxy: write server.trusted_proxies")
+		r.Warnf(at, "this header is sent to the service only if it comes from a trusted proxy: write server.trusted_proxies")
 	}
 }
 
 // foldHeaderName maps header names that CGI and WSGI applications cannot distinguish to the same string.
 func foldHeaderName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "-") }
 
-func (r *reader) forwardAuth(v value) (*resourcev1.ForwardAuth, bool) {
-	before := r.errorCount()
+func (r authDecoder) forwardAuth(v value) (*resourcev1.ForwardAuth, bool) {
+	before := r.ErrorCount()
 	out := &resourcev1.ForwardAuth{}
-	if !forwardAuthSection.read(r, v, out) {
+	if !forwardAuthSection.Read(r, v, out) {
 		return nil, false
 	}
-	if out.Url == "" && r.errorCount() == before {
-		r.errorf(v, "url is missing: write the service's verification URL, such as http://127.0.0.1:4180/")
+	if out.Url == "" && r.ErrorCount() == before {
+		r.Errorf(v, "url is missing: write the service's verification URL, such as http://127.0.0.1:4180/")
 	}
-	return out, r.errorCount() == before
+	return out, r.ErrorCount() == before
 }
 
 // webURL reads the URL of a server that nodes send requests to.
-func (r *reader) webURL(v value) (string, bool) {
-	text, ok := r.text(v, "a URL such as http://127.0.0.1:4180/")
+func (r authDecoder) webURL(v value) (string, bool) {
+	text, ok := r.Text(v, "a URL such as http://127.0.0.1:4180/")
 	if !ok {
 		return "", false
 	}
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Scheme != "https" && u.Scheme != "http" || u.Fragment != "" || u.User != nil {
-		r.errorf(v, "%s is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/", quote(text))
+		r.Errorf(v, "%s is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/", quote(text))
 		return "", false
 	}
 	return text, true
 }
 
 // identityFields reads the names of identity headers for the backend, and sorts them because order is irrelevant.
-func (r *reader) identityFields(v value) (names []string) {
-	r.list(r.words(v), "a list such as [X-User]", func(item value) {
+func (r authDecoder) identityFields(v value) (names []string) {
+	r.List(r.Words(v), "a list such as [X-User]", func(item value) {
 		if name, ok := r.identityField(item); ok && !slices.Contains(names, name) {
 			r.refuseSameField(item, name, names)
 			names = append(names, name)
@@ -280,15 +283,15 @@ func (r *reader) identityFields(v value) (names []string) {
 }
 
 // refuseSameField rejects a name that collides with another name in CGI and WSGI. Nodes would send only one of the two.
-func (r *reader) refuseSameField(v value, name string, others []string) {
+func (r authDecoder) refuseSameField(v value, name string, others []string) {
 	i := slices.IndexFunc(others, func(other string) bool { return foldHeaderName(other) == foldHeaderName(name) })
 	if i >= 0 {
-		r.refusef(v, "%s and %s are the same header for CGI and WSGI applications: write one of them", others[i], name)
+		r.Refusef(v, "%s and %s are the same header for CGI and WSGI applications: write one of them", others[i], name)
 	}
 }
 
-func (r *reader) identityField(v value) (string, bool) {
-	name, ok := r.token(v, "a name such as X-User")
+func (r authDecoder) identityField(v value) (string, bool) {
+	name, ok := r.Token(v, "a name such as X-User")
 	if !ok {
 		return "", false
 	}
@@ -301,7 +304,7 @@ func (r *reader) identityField(v value) (string, bool) {
 		why = "is set by the proxy"
 	}
 	if why != "" {
-		r.errorf(v, "%s %s: write another name", name, why)
+		r.Errorf(v, "%s %s: write another name", name, why)
 		return "", false
 	}
 	return name, true

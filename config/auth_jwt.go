@@ -8,6 +8,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/credentials"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -22,68 +23,68 @@ type jwtSettings struct {
 
 const discoveryPath = "/.well-known/openid-configuration"
 
-var jwtSection = section[jwtSettings]{
-	form: "a mapping such as {issuer: https://id.example.com/, audience: shop, jwks_url: https://id.example.com/keys}",
-	keys: []key[jwtSettings]{
-		{name: "issuer", form: "text or list of texts",
-			about: "the accepted `iss` values; with `discovery_url`, the default is the discovered issuer",
-			read:  func(r *reader, v value, s *jwtSettings) { s.issuers = r.issuers(v) }},
-		{name: "audience", form: "text",
-			about: "the required `aud`; if unset, tokens for the issuer's other applications are accepted too",
-			read:  func(r *reader, v value, s *jwtSettings) { take(&s.audience, v, r.claimText) }},
-		{name: "discovery_url", form: "URL",
-			about: "the provider's `" + discoveryPath + "` URL, which supplies the key set URL and the issuer",
-			read:  func(r *reader, v value, s *jwtSettings) { take(&s.discoveryURL, v, r.webURL) }},
-		{name: "jwks_url", form: "URL", about: "instead of `discovery_url`: the URL of the key set",
-			read: func(r *reader, v value, s *jwtSettings) { take(&s.jwksURL, v, r.webURL) }},
-		{name: "jwks_file", form: "file name", about: "instead of a URL: a JSON file with the key set",
-			read: func(r *reader, v value, s *jwtSettings) { take(&s.jwksFile, v, r.listFileName) }},
-		{name: "claims", form: "mapping of claims to a value or a list of values", initial: "{}",
-			about: "required claims: each must equal or contain one of the values; " +
+var jwtSection = section[authDecoder, jwtSettings]{
+	Form: "a mapping such as {issuer: https://id.example.com/, audience: shop, jwks_url: https://id.example.com/keys}",
+	Keys: []key[authDecoder, jwtSettings]{
+		{Name: "issuer", Form: "text or list of texts",
+			Doc:  "the accepted `iss` values; with `discovery_url`, the default is the discovered issuer",
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.issuers = r.issuers(v) }},
+		{Name: "audience", Form: "text",
+			Doc:  "the required `aud`; if unset, tokens for the issuer's other applications are accepted too",
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.audience.Take(v, r.claimText) }},
+		{Name: "discovery_url", Form: "URL",
+			Doc:  "the provider's `" + discoveryPath + "` URL, which supplies the key set URL and the issuer",
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.discoveryURL.Take(v, r.webURL) }},
+		{Name: "jwks_url", Form: "URL", Doc: "instead of `discovery_url`: the URL of the key set",
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.jwksURL.Take(v, r.webURL) }},
+		{Name: "jwks_file", Form: "file name", Doc: "instead of a URL: a JSON file with the key set",
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.jwksFile.Take(v, r.ListFileName) }},
+		{Name: "claims", Form: "mapping of claims to a value or a list of values", Default: "{}",
+			Doc: "required claims: each must equal or contain one of the values; " +
 				"dots select nested claims, as in `realm_access.roles`",
-			read: func(r *reader, v value, s *jwtSettings) { s.claims = r.claims(v) }},
-		{name: "claim_headers", form: "mapping of headers to claims", initial: "{}",
-			about: "claims to send to the backend as headers; client headers with these names are removed",
-			read:  func(r *reader, v value, s *jwtSettings) { s.headers = r.claimHeaders(v) }},
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.claims = r.claims(v) }},
+		{Name: "claim_headers", Form: "mapping of headers to claims", Default: "{}",
+			Doc:  "claims to send to the backend as headers; client headers with these names are removed",
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.headers = r.claimHeaders(v) }},
 	},
 }
 
-func (r *reader) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
-	before := r.errorCount()
+func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
+	before := r.ErrorCount()
 	var s jwtSettings
-	if !jwtSection.read(r, v, &s) {
+	if !jwtSection.Read(r, v, &s) {
 		return nil, false
 	}
 	out := &resourcev1.JwtAuth{
-		Audience: s.audience.value, Claims: s.claims, ClaimHeaders: s.headers, DiscoveryUrl: s.discoveryURL.value,
-		JwksUrl: s.jwksURL.value, JwksFile: r.nodeFile(s.jwksFile, "token keys", r.tokenKeys),
+		Audience: s.audience.Value, Claims: s.claims, ClaimHeaders: s.headers, DiscoveryUrl: s.discoveryURL.Value,
+		JwksUrl: s.jwksURL.Value, JwksFile: r.nodeFile(s.jwksFile, "token keys", r.tokenKeys),
 	}
 	if len(s.issuers) == 1 {
 		out.Issuer = s.issuers[0] // older nodes know only this field
 	} else {
 		out.Issuers = s.issuers
 	}
-	if r.errorCount() > before {
+	if r.ErrorCount() > before {
 		return out, false
 	}
 	sources := 0
 	for _, source := range []option[string]{s.discoveryURL, s.jwksURL, s.jwksFile} {
-		if source.isSet() {
+		if source.IsSet() {
 			sources++
 		}
 	}
 	if sources != 1 {
-		r.errorf(v, "needs exactly one key source: write discovery_url, jwks_url or jwks_file")
+		r.Errorf(v, "needs exactly one key source: write discovery_url, jwks_url or jwks_file")
 		return out, false
 	}
 	if strings.HasSuffix(out.JwksUrl, discoveryPath) {
-		r.warnf(s.jwksURL.at, "is a discovery URL, not a key set: write discovery_url instead of jwks_url")
+		r.Warnf(s.jwksURL.At, "is a discovery URL, not a key set: write discovery_url instead of jwks_url")
 	}
-	if s.discoveryURL.isSet() && !strings.Contains(out.DiscoveryUrl, "/.well-known/") {
-		r.warnf(s.discoveryURL.at, "does not look like a discovery URL: write the issuer's URL followed by %s", discoveryPath)
+	if s.discoveryURL.IsSet() && !strings.Contains(out.DiscoveryUrl, "/.well-known/") {
+		r.Warnf(s.discoveryURL.At, "does not look like a discovery URL: write the issuer's URL followed by %s", discoveryPath)
 	}
 	if out.Audience == "" && !slices.ContainsFunc(s.claims, identifiesClient) {
-		r.warnf(v, "accepts tokens for every application of the issuer: write audience, or require client_id in claims")
+		r.Warnf(v, "accepts tokens for every application of the issuer: write audience, or require client_id in claims")
 	}
 	return out, true
 }
@@ -95,53 +96,53 @@ func identifiesClient(c *resourcev1.ClaimMatch) bool {
 }
 
 // issuers reads an issuer or a list of issuers, and returns them sorted and deduplicated.
-func (r *reader) issuers(v value) []string {
+func (r authDecoder) issuers(v value) []string {
 	issuers := r.claimValues(v)
-	if v.node.Kind == yaml.SequenceNode && slices.Contains(issuers, "") {
-		r.errorf(v, "the list contains an empty issuer: delete it")
+	if v.Node.Kind == yaml.SequenceNode && slices.Contains(issuers, "") {
+		r.Errorf(v, "the list contains an empty issuer: delete it")
 	}
 	return slices.Compact(issuers)
 }
 
 // tokenKeys validates and normalizes a JSON Web Key Set.
-func (r *reader) tokenKeys(file option[string], data []byte) []byte {
+func (r authDecoder) tokenKeys(file option[string], data []byte) []byte {
 	_, text, err := credentials.ParseTokenKeys(data, false)
 	if err != nil {
-		r.errorf(file.at, "%s %s", quote(file.value), err)
+		r.Errorf(file.At, "%s %s", quote(file.Value), err)
 	}
 	return text
 }
 
 // claimText reads the value of a claim.
-func (r *reader) claimText(v value) (string, bool) {
-	if r.recordsShape(v, func() shape { return shape{"type": []string{"string", "number", "boolean"}} }) {
+func (r authDecoder) claimText(v value) (string, bool) {
+	if r.RecordsShape(v, func() shape { return shape{"type": []string{"string", "number", "boolean"}} }) {
 		return "", false
 	}
-	if v.node.Kind == yaml.ScalarNode && v.node.Tag == boolTag {
-		return strings.ToLower(v.node.Value), true
+	if v.Node.Kind == yaml.ScalarNode && v.Node.Tag == syntax.BoolTag {
+		return strings.ToLower(v.Node.Value), true
 	}
-	return r.text(v, "the value that the token must have")
+	return r.Text(v, "the value that the token must have")
 }
 
 // claimValues reads a value or a non-empty list of values, and returns them sorted.
-func (r *reader) claimValues(v value) (values []string) {
+func (r authDecoder) claimValues(v value) (values []string) {
 	add := func(item value) {
 		if text, ok := r.claimText(item); ok {
 			values = append(values, text)
 		}
 	}
-	if v.node.Kind != yaml.SequenceNode {
+	if v.Node.Kind != yaml.SequenceNode {
 		add(v)
-	} else if r.list(v, "", add); len(v.node.Content) == 0 {
-		r.errorf(v, "the list is empty, so no token would be valid: add a value, or delete the key")
+	} else if r.List(v, "", add); len(v.Node.Content) == 0 {
+		r.Errorf(v, "the list is empty, so no token would be valid: add a value, or delete the key")
 	}
 	slices.Sort(values)
 	return values
 }
 
 // claims reads the required claims, and sorts them because order is irrelevant.
-func (r *reader) claims(v value) (out []*resourcev1.ClaimMatch) {
-	r.eachPair(v, "a mapping such as {role: admin}", func(name string, child value) {
+func (r authDecoder) claims(v value) (out []*resourcev1.ClaimMatch) {
+	r.EachPair(v, "a mapping such as {role: admin}", func(name string, child value) {
 		out = append(out, &resourcev1.ClaimMatch{Name: name, Values: r.claimValues(child)})
 	})
 	slices.SortFunc(out, func(a, b *resourcev1.ClaimMatch) int { return cmp.Compare(a.Name, b.Name) })
@@ -149,15 +150,15 @@ func (r *reader) claims(v value) (out []*resourcev1.ClaimMatch) {
 }
 
 // claimHeaders reads the mapping of headers to claims.
-func (r *reader) claimHeaders(v value) (out []*resourcev1.ClaimHeader) {
+func (r authDecoder) claimHeaders(v value) (out []*resourcev1.ClaimHeader) {
 	var headers []string
-	r.eachPair(v, "a mapping such as {X-User: sub}", func(name string, child value) {
-		claim, ok := r.text(child, "the name of a claim, such as sub")
+	r.EachPair(v, "a mapping such as {X-User: sub}", func(name string, child value) {
+		claim, ok := r.Text(child, "the name of a claim, such as sub")
 		if !ok {
 			return
 		}
 		at := child
-		at.node = &yaml.Node{Kind: yaml.ScalarNode, Tag: stringTag, Value: name, Line: child.node.Line, Column: child.node.Column}
+		at.Node = &yaml.Node{Kind: yaml.ScalarNode, Tag: syntax.StringTag, Value: name, Line: child.Node.Line, Column: child.Node.Column}
 		if header, ok := r.identityField(at); ok {
 			r.refuseSameField(at, header, headers)
 			headers = append(headers, header)
@@ -166,20 +167,4 @@ func (r *reader) claimHeaders(v value) (out []*resourcev1.ClaimHeader) {
 	})
 	slices.SortFunc(out, func(a, b *resourcev1.ClaimHeader) int { return cmp.Compare(a.Header, b.Header) })
 	return out
-}
-
-// eachPair calls read for each key of a mapping with user-defined keys.
-func (r *reader) eachPair(v value, form string, read func(name string, child value)) {
-	if isNull(v.node) {
-		return
-	}
-	if v.node.Kind != yaml.MappingNode {
-		if r.schema == nil {
-			r.wrongValue(v, "write "+form)
-		}
-		return
-	}
-	for name, node := range pairs(v.node) {
-		read(name.Value, v.at(name.Value, node))
-	}
 }

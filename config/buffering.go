@@ -1,29 +1,32 @@
 package config
 
 import (
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // maxBuffering is the greatest max_bytes of buffering. A node buffers four such bodies at a time.
 const maxBuffering = 64 << 20
 
-var bufferingSection = section[resourcev1.Buffering]{
-	form: "a mapping such as {max_bytes: 1MiB}",
-	keys: []key[resourcev1.Buffering]{
-		{name: "max_bytes", form: "number of bytes, 0 to 67108864", initial: "0", about: "the longest body that is buffered; longer requests get 413. 0: no buffering",
-			read: func(r *reader, v value, b *resourcev1.Buffering) {
-				if n, ok := r.bytes(v, 0, maxBuffering); ok {
+type bufferingDecoder struct{ *syntax.Reader }
+
+var bufferingSection = section[bufferingDecoder, resourcev1.Buffering]{
+	Form: "a mapping such as {max_bytes: 1MiB}",
+	Keys: []key[bufferingDecoder, resourcev1.Buffering]{
+		{Name: "max_bytes", Form: "number of bytes, 0 to 67108864", Default: "0", Doc: "the longest body that is buffered; longer requests get 413. 0: no buffering",
+			Read: func(r bufferingDecoder, v value, b *resourcev1.Buffering) {
+				if n, ok := r.Bytes(v, 0, maxBuffering); ok {
 					b.MaxBytes = n
 				}
 			}},
 	},
 }
 
-// buffering reads a buffering section. It returns nil if the section switches it off.
-func (r *reader) buffering(v value) (*resourcev1.Buffering, bool) {
-	before := r.errorCount()
+// decode reads a buffering section. It returns nil if the section switches it off.
+func (r bufferingDecoder) decode(v value) (*resourcev1.Buffering, bool) {
+	before := r.ErrorCount()
 	b := &resourcev1.Buffering{}
-	if !bufferingSection.read(r, v, b) || r.errorCount() != before {
+	if !bufferingSection.Read(r, v, b) || r.ErrorCount() != before {
 		return nil, false
 	}
 	if b.MaxBytes == 0 {

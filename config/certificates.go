@@ -7,37 +7,38 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // certificateFiles are an item of ssl.certificates as written.
 type certificateFiles struct{ certFile, keyFile option[string] }
 
-var certificateSection = section[certificateFiles]{
-	form: "a mapping such as {cert_file: shop.pem, key_file: shop.key}",
-	keys: []key[certificateFiles]{
-		{name: "cert_file", form: "file name", about: "PEM: the certificate, then its intermediates",
-			read: func(r *reader, v value, c *certificateFiles) { take(&c.certFile, v, r.fileName) }},
-		{name: "key_file", form: "file name", about: "PEM: the certificate's private key, without a passphrase",
-			read: func(r *reader, v value, c *certificateFiles) { take(&c.keyFile, v, r.fileName) }},
+var certificateSection = section[sslDecoder, certificateFiles]{
+	Form: "a mapping such as {cert_file: shop.pem, key_file: shop.key}",
+	Keys: []key[sslDecoder, certificateFiles]{
+		{Name: "cert_file", Form: "file name", Doc: "PEM: the certificate, then its intermediates",
+			Read: func(r sslDecoder, v value, c *certificateFiles) { c.certFile.Take(v, r.FileName) }},
+		{Name: "key_file", Form: "file name", Doc: "PEM: the certificate's private key, without a passphrase",
+			Read: func(r sslDecoder, v value, c *certificateFiles) { c.keyFile.Take(v, r.FileName) }},
 	},
 }
 
 // maxCertificates limits ssl.certificates: nodes keep all of them in memory.
 const maxCertificates = 10_000
 
-func (r *reader) certificateList(v value) (all []certificateFiles) {
-	r.list(v, "a list such as [{cert_file: shop.pem, key_file: shop.key}]", func(item value) {
+func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
+	r.List(v, "a list such as [{cert_file: shop.pem, key_file: shop.key}]", func(item value) {
 		var c certificateFiles
-		before := r.errorCount()
+		before := r.ErrorCount()
 		switch {
-		case !certificateSection.read(r, item, &c) || r.errorCount() > before:
-		case !c.certFile.isSet():
-			r.errorf(item, "the certificate is missing: write cert_file, the path of a PEM file")
-		case !c.keyFile.isSet():
-			r.errorf(item, "the certificate needs its key: write key_file, the path of a PEM file")
+		case !certificateSection.Read(r, item, &c) || r.ErrorCount() > before:
+		case !c.certFile.IsSet():
+			r.Errorf(item, "the certificate is missing: write cert_file, the path of a PEM file")
+		case !c.keyFile.IsSet():
+			r.Errorf(item, "the certificate needs its key: write key_file, the path of a PEM file")
 		case len(all) == maxCertificates:
-			r.errorf(item, "the list has more than %d certificates", maxCertificates)
+			r.Errorf(item, "the list has more than %d certificates", maxCertificates)
 		default:
 			all = append(all, c)
 		}
@@ -48,24 +49,24 @@ func (r *reader) certificateList(v value) (all []certificateFiles) {
 // addCertificates reads the files of all certificates if a listener uses them; otherwise they may not exist. usedByOther is whether a listener
 // other than the main one does. The default certificate is always called [CertificateName], and the others like their file, so that control
 // finds its stored copy by the name in the document. It returns the certificates whose content is known.
-func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out *model.Resources) []filePair {
+func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, out *model.Resources) []filePair {
 	all := s.certificates
-	hasAny := s.certFile.isSet() || len(all) > 0 || s.hasACME
-	if !s.enabled.isSet() && hasAny && !usedByOther {
-		r.warnf(at, "TLS is off: write enabled: true to switch it on")
+	hasAny := s.certFile.IsSet() || len(all) > 0 || s.hasACME
+	if !s.enabled.IsSet() && hasAny && !usedByOther {
+		r.Warnf(at, "TLS is off: write enabled: true to switch it on")
 	}
-	if !s.enabled.value && !(usedByOther && hasAny) {
+	if !s.enabled.Value && !(usedByOther && hasAny) {
 		return nil
 	}
-	if s.enabled.value {
-		at, out.Listener.Certificate = s.enabled.at, model.CertificateName
+	if s.enabled.Value {
+		at, out.Listener.Certificate = s.enabled.At, model.CertificateName
 	}
-	if s.certFile.isSet() || s.keyFile.isSet() || len(all) == 0 && !s.hasInvalidList && !s.hasACME {
-		if !s.certFile.isSet() {
-			r.errorf(at, "TLS needs a certificate: write cert_file, the path of a PEM file, or acme for one that control gets")
+	if s.certFile.IsSet() || s.keyFile.IsSet() || len(all) == 0 && !s.hasInvalidList && !s.hasACME {
+		if !s.certFile.IsSet() {
+			r.Errorf(at, "TLS needs a certificate: write cert_file, the path of a PEM file, or acme for one that control gets")
 		}
-		if !s.keyFile.isSet() {
-			r.errorf(at, "TLS needs the certificate's key: write key_file, the path of a PEM file")
+		if !s.keyFile.IsSet() {
+			r.Errorf(at, "TLS needs the certificate's key: write key_file, the path of a PEM file")
 		}
 		all = append([]certificateFiles{{s.certFile, s.keyFile}}, all...)
 	}
@@ -73,21 +74,21 @@ func (r *reader) addCertificates(at place, s *sslSettings, usedByOther bool, out
 	var pairs []filePair
 	for i, files := range all {
 		file := files.certFile
-		if used[file.value] {
-			r.warnf(file.at, "%s is listed twice: delete one of the entries", quoteFile(file.value))
+		if used[file.Value] {
+			r.Warnf(file.At, "%s is listed twice: delete one of the entries", syntax.QuoteFile(file.Value))
 			continue
 		}
-		used[file.value] = true
+		used[file.Value] = true
 		pair := r.keyPair(files.certFile, files.keyFile)
 		name := model.CertificateName
 		if i > 0 {
-			name = fileResource(file.value)
+			name = fileResource(file.Value)
 		}
 		out.Certificates[name] = &resourcev1.Certificate{ChainPem: pair.chain, KeyPem: pair.key, Additional: i > 0}
 		if pair.leaf != nil {
 			pairs = append(pairs, filePair{file, pair.leaf})
 			if i > 0 && len(model.CertificateNames(pair.leaf)) == 0 {
-				r.warnf(file.at, "the certificate in %s has no host name, so no client gets it: write it as ssl.cert_file, the default", quote(file.value))
+				r.Warnf(file.At, "the certificate in %s has no host name, so no client gets it: write it as ssl.cert_file, the default", quote(file.Value))
 			}
 		}
 	}
@@ -110,7 +111,7 @@ type filePair struct {
 
 // warnOfSharedNames reports certificates that clients do not get for one of their names, because another one has it, too. Certificates with
 // different kinds of keys complement each other.
-func (r *reader) warnOfSharedNames(pairs []filePair) {
+func (r sslDecoder) warnOfSharedNames(pairs []filePair) {
 	type claim struct {
 		name string
 		rank int
@@ -135,7 +136,7 @@ func (r *reader) warnOfSharedNames(pairs []filePair) {
 			also = fmt.Sprintf(" and %d more names", len(lost)-1)
 		}
 		winner := best[claim{lost[0], model.KeyRank(p.leaf)}]
-		r.warnf(p.file.at, "two certificates are for %s%s: clients get the one in %s, which expires on %s, and not the one in %s", lost[0], also,
-			quote(winner.file.value), winner.leaf.NotAfter.UTC().Format(time.DateOnly), quote(p.file.value))
+		r.Warnf(p.file.At, "two certificates are for %s%s: clients get the one in %s, which expires on %s, and not the one in %s", lost[0], also,
+			quote(winner.file.Value), winner.leaf.NotAfter.UTC().Format(time.DateOnly), quote(p.file.Value))
 	}
 }

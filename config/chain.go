@@ -68,24 +68,24 @@ var (
 )
 
 // warnOfChain reports what makes clients reject a certificate although its dates are valid. chain has the certificate first.
-func (r *reader) warnOfChain(file option[string], chain []*x509.Certificate) {
+func (r *fileReader) warnOfChain(file option[string], chain []*x509.Certificate) {
 	leaf := chain[0]
 	has := func(id asn1.ObjectIdentifier) bool {
 		return slices.ContainsFunc(leaf.Extensions, func(e pkix.Extension) bool { return e.Id.Equal(id) })
 	}
 	if len(leaf.DNSNames)+len(leaf.IPAddresses) == 0 {
-		r.warnf(file.at, "the certificate in %s has only a common name: most clients will reject it; request one with the host as subject alternative name", quote(file.value))
+		r.Warnf(file.At, "the certificate in %s has only a common name: most clients will reject it; request one with the host as subject alternative name", quote(file.Value))
 	}
 	// Public authorities never sign a server's certificate with a root that clients know. Private ones may.
 	isPublic := len(leaf.IssuingCertificateURL) > 0 || has(signedTimestamps)
 	switch isSelfSigned := isIssuer(leaf, leaf); {
 	case isSelfSigned:
 	case len(chain) > 1 && !isIssuer(chain[1], leaf):
-		r.warnf(file.at, "%s has no certificate of the authority that signed its first one: many clients will reject it; use the chain that the authority sent with it", quote(file.value))
+		r.Warnf(file.At, "%s has no certificate of the authority that signed its first one: many clients will reject it; use the chain that the authority sent with it", quote(file.Value))
 	case len(chain) == 1 && isPublic:
-		r.warnf(file.at, "%s has no intermediate certificate: many clients will reject it; use the file with the full chain, often called fullchain.pem", quote(file.value))
+		r.Warnf(file.At, "%s has no intermediate certificate: many clients will reject it; use the file with the full chain, often called fullchain.pem", quote(file.Value))
 	}
 	if has(tlsFeature) {
-		r.warnf(file.at, "the certificate in %s demands a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that", quote(file.value))
+		r.Warnf(file.At, "the certificate in %s demands a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that", quote(file.Value))
 	}
 }

@@ -14,36 +14,36 @@ const (
 	mostShutdownDelay = time.Hour
 )
 
-var clientTimeoutsSection = section[model.ClientTimeouts]{
-	form: "a mapping such as {keep_alive: 90s, drain: 20s}",
-	keys: []key[model.ClientTimeouts]{
-		{name: "request_header", form: "time, 1ms to 10m", initial: "30s", about: "from a request's first byte to the end of its header fields",
-			read: func(r *reader, v value, t *model.ClientTimeouts) {
-				r.clientTimeout(v, leastLimit, mostRequestHeader, &t.RequestHeader)
+var clientTimeoutsSection = section[timeoutsDecoder, model.ClientTimeouts]{
+	Form: "a mapping such as {keep_alive: 90s, drain: 20s}",
+	Keys: []key[timeoutsDecoder, model.ClientTimeouts]{
+		{Name: "request_header", Form: "time, 1ms to 10m", Default: "30s", Doc: "from a request's first byte to the end of its header fields",
+			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
+				r.clientTimeout(v, model.MinTimeout, mostRequestHeader, &t.RequestHeader)
 			}},
-		{name: "keep_alive", form: "time, 1ms to 1h", initial: "90s", about: "how long a client connection is kept without a request",
-			read: func(r *reader, v value, t *model.ClientTimeouts) {
-				r.clientTimeout(v, leastLimit, mostKeepAlive, &t.KeepAlive)
+		{Name: "keep_alive", Form: "time, 1ms to 1h", Default: "90s", Doc: "how long a client connection is kept without a request",
+			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
+				r.clientTimeout(v, model.MinTimeout, mostKeepAlive, &t.KeepAlive)
 			}},
-		{name: "drain", form: "time, 0s to 24h", initial: "20s", about: "how long requests and upgraded connections may take to finish when a node stops, after `shutdown_delay`",
-			read: func(r *reader, v value, t *model.ClientTimeouts) { r.clientTimeout(v, 0, mostDrain, &t.Drain) }},
-		{name: "shutdown_delay", form: "time, 0s to 1h", initial: "5s", about: "how long a stopping node still accepts new clients while `/readyz` returns 503, so that load balancers remove it first",
-			read: func(r *reader, v value, t *model.ClientTimeouts) {
+		{Name: "drain", Form: "time, 0s to 24h", Default: "20s", Doc: "how long requests and upgraded connections may take to finish when a node stops, after `shutdown_delay`",
+			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) { r.clientTimeout(v, 0, mostDrain, &t.Drain) }},
+		{Name: "shutdown_delay", Form: "time, 0s to 1h", Default: "5s", Doc: "how long a stopping node still accepts new clients while `/readyz` returns 503, so that load balancers remove it first",
+			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, 0, mostShutdownDelay, &t.ShutdownDelay)
 			}},
 	},
 }
 
-// clientTimeouts reads server.timeouts.
-func (r *reader) clientTimeouts(v value) (model.ClientTimeouts, bool) {
-	before := r.errorCount()
+// decodeClient reads server.timeouts.
+func (r timeoutsDecoder) decodeClient(v value) (model.ClientTimeouts, bool) {
+	before := r.ErrorCount()
 	t := model.DefaultClientTimeouts
-	clientTimeoutsSection.read(r, v, &t)
-	return t, r.errorCount() == before
+	clientTimeoutsSection.Read(r, v, &t)
+	return t, r.ErrorCount() == before
 }
 
-func (r *reader) clientTimeout(v value, least, most time.Duration, into *time.Duration) {
-	if d, ok := r.duration(v, least, most); ok {
+func (r timeoutsDecoder) clientTimeout(v value, least, most time.Duration, into *time.Duration) {
+	if d, ok := r.Duration(v, least, most); ok {
 		*into = d
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -24,48 +25,50 @@ type compressionSettings struct {
 	minBytes   option[uint64]
 }
 
-var compressionSection = section[compressionSettings]{
-	form: "true, or a mapping such as {algorithms: [gzip]}",
-	keys: []key[compressionSettings]{
-		{name: "algorithms", form: "list of zstd, br and gzip", initial: "[zstd, br, gzip]", about: "the algorithms, in the order of preference; the client's preference counts first",
-			read: func(r *reader, v value, s *compressionSettings) { take(&s.algorithms, v, r.codings) }},
-		{name: "types", form: "list of media types", initial: "[]", about: "the types of bodies that are compressed, such as `text/*`; without it, text, JSON, XML and the like, but no event streams",
-			read: func(r *reader, v value, s *compressionSettings) {
-				take(&s.types, v, func(v value) ([]string, bool) {
-					return r.set(v, "a list such as [text/html, application/json]", maxTypes, r.compressedType)
+type compressionDecoder struct{ *syntax.Reader }
+
+var compressionSection = section[compressionDecoder, compressionSettings]{
+	Form: "true, or a mapping such as {algorithms: [gzip]}",
+	Keys: []key[compressionDecoder, compressionSettings]{
+		{Name: "algorithms", Form: "list of zstd, br and gzip", Default: "[zstd, br, gzip]", Doc: "the algorithms, in the order of preference; the client's preference counts first",
+			Read: func(r compressionDecoder, v value, s *compressionSettings) { s.algorithms.Take(v, r.codings) }},
+		{Name: "types", Form: "list of media types", Default: "[]", Doc: "the types of bodies that are compressed, such as `text/*`; without it, text, JSON, XML and the like, but no event streams",
+			Read: func(r compressionDecoder, v value, s *compressionSettings) {
+				s.types.Take(v, func(v value) ([]string, bool) {
+					return r.Set(v, "a list such as [text/html, application/json]", maxTypes, r.compressedType)
 				})
 			}},
-		{name: "min_bytes", form: "number of bytes, 0 to 1073741824", initial: "1024", about: "shorter bodies are not compressed",
-			read: func(r *reader, v value, s *compressionSettings) {
-				take(&s.minBytes, v, func(v value) (uint64, bool) { return r.bytes(v, 0, 1<<30) })
+		{Name: "min_bytes", Form: "number of bytes, 0 to 1073741824", Default: "1024", Doc: "shorter bodies are not compressed",
+			Read: func(r compressionDecoder, v value, s *compressionSettings) {
+				s.minBytes.Take(v, func(v value) (uint64, bool) { return r.Bytes(v, 0, 1<<30) })
 			}},
 	},
 }
 
-func (r *reader) compression(v value) (*resourcev1.Compression, bool) {
-	before := r.errorCount()
+func (r compressionDecoder) decode(v value) (*resourcev1.Compression, bool) {
+	before := r.ErrorCount()
 	var s compressionSettings
-	if isScalar := v.node.Kind == yaml.ScalarNode && !isNull(v.node); isScalar || r.schema != nil {
-		if _, ok := r.boolean(v); !ok && isScalar && r.schema == nil { // false was read before
+	if isScalar := v.Node.Kind == yaml.ScalarNode && !syntax.IsNull(v.Node); isScalar || r.Recording() {
+		if _, ok := r.Bool(v); !ok && isScalar && !r.Recording() { // false was read before
 			return nil, false
 		}
 	}
-	if v.node.Kind != yaml.ScalarNode || r.schema != nil {
-		compressionSection.read(r, v, &s)
+	if v.Node.Kind != yaml.ScalarNode || r.Recording() {
+		compressionSection.Read(r, v, &s)
 	}
-	return &resourcev1.Compression{Algorithms: s.algorithms.or(defaultCodings()), Types: s.types.value, MinBytes: s.minBytes.or(defaultMinBytes)},
-		r.errorCount() == before
+	return &resourcev1.Compression{Algorithms: s.algorithms.Or(defaultCodings()), Types: s.types.Value, MinBytes: s.minBytes.Or(defaultMinBytes)},
+		r.ErrorCount() == before
 }
 
 // checkCoding rejects a change of Content-Encoding in a route with compression: the field would not say how the body is encoded.
 func (g *routeGroup) checkCoding(r *reader) {
-	edits, names := g.responseHeaders.value, []string(nil)
+	edits, names := g.responseHeaders.Value, []string(nil)
 	for _, f := range slices.Concat(edits.GetSet(), edits.GetAdd()) {
 		names = append(names, f.GetName())
 	}
 	isCoding := func(name string) bool { return strings.EqualFold(name, "content-encoding") }
-	if g.policies.compression.value != nil && slices.ContainsFunc(append(names, edits.GetRemove()...), isCoding) {
-		r.errorf(g.responseHeaders.at, "Content-Encoding cannot be changed in a route with compression: write compression: false in this route")
+	if g.policies.compression.Value != nil && slices.ContainsFunc(append(names, edits.GetRemove()...), isCoding) {
+		r.Errorf(g.responseHeaders.At, "Content-Encoding cannot be changed in a route with compression: write compression: false in this route")
 	}
 }
 
@@ -81,35 +84,35 @@ func codingOf(word string) resourcev1.Coding {
 }
 
 // codings reads a list of algorithms. Its order is the order of preference.
-func (r *reader) codings(v value) ([]resourcev1.Coding, bool) {
-	before := r.errorCount()
+func (r compressionDecoder) codings(v value) ([]resourcev1.Coding, bool) {
+	before := r.ErrorCount()
 	var out []resourcev1.Coding
-	r.list(r.words(v), "a list such as [br, gzip]", func(item value) {
-		word, ok := r.choice(item, codings)
+	r.List(r.Words(v), "a list such as [br, gzip]", func(item value) {
+		word, ok := r.Choice(item, codings)
 		switch coding := codingOf(word); {
 		case !ok:
 		case slices.Contains(out, coding):
-			r.errorf(item, "%s is listed twice: delete one of them", word)
+			r.Errorf(item, "%s is listed twice: delete one of them", word)
 		default:
 			out = append(out, coding)
 		}
 	})
-	if len(out) == 0 && r.errorCount() == before && r.schema == nil {
-		r.errorf(v, "the list has no algorithm: write zstd, br or gzip, or compression: false")
+	if len(out) == 0 && r.ErrorCount() == before && !r.Recording() {
+		r.Errorf(v, "the list has no algorithm: write zstd, br or gzip, or compression: false")
 	}
-	return out, r.errorCount() == before
+	return out, r.ErrorCount() == before
 }
 
 // compressedType reads a media type without parameters, or all types such as text/*.
-func (r *reader) compressedType(v value) (string, bool) {
-	text, ok := r.mediaType(v)
+func (r compressionDecoder) compressedType(v value) (string, bool) {
+	text, ok := r.MediaType(v)
 	if !ok {
 		return "", false
 	}
 	text = strings.ToLower(text)
 	major, minor, _ := strings.Cut(text, "/")
 	if strings.ContainsAny(text, "; ") || strings.Contains(major, "*") || strings.Contains(minor, "*") && minor != "*" {
-		r.errorf(v, "%s is not a media type: write one such as application/json, without parameters, or text/* for all types of text", quote(text))
+		r.Errorf(v, "%s is not a media type: write one such as application/json, without parameters, or text/* for all types of text", quote(text))
 		return "", false
 	}
 	return text, true

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -16,8 +17,6 @@ const (
 	maxOrigins = 256
 	// defaultPreflightAge is how long browsers may keep the response to a preflight.
 	defaultPreflightAge = 10 * time.Minute
-	// everything is the item of a list that stands for all others.
-	everything = "*"
 )
 
 // corsSettings are the cors section as written.
@@ -27,154 +26,138 @@ type corsSettings struct {
 	maxAge                            option[time.Duration]
 }
 
-var corsSection = section[corsSettings]{
-	form: "a mapping such as {origins: [https://app.example.com]}",
-	keys: []key[corsSettings]{
-		{name: "origins", form: "list of origins", about: "the sites whose pages may use the route: `https://app.example.com`, `https://*.example.com` for every name below example.com, or `\"*\"` for every site; required, and `[]` is like `off`",
-			read: func(r *reader, v value, s *corsSettings) {
-				take(&s.origins, v, func(v value) ([]string, bool) {
-					return r.set(v, "a list such as [https://app.example.com]", maxOrigins, r.origin)
+type corsDecoder struct{ *syntax.Reader }
+
+var corsSection = section[corsDecoder, corsSettings]{
+	Form: "a mapping such as {origins: [https://app.example.com]}",
+	Keys: []key[corsDecoder, corsSettings]{
+		{Name: "origins", Form: "list of origins", Doc: "the sites whose pages may use the route: `https://app.example.com`, `https://*.example.com` for every name below example.com, or `\"*\"` for every site; required, and `[]` is like `off`",
+			Read: func(r corsDecoder, v value, s *corsSettings) {
+				s.origins.Take(v, func(v value) ([]string, bool) {
+					return r.Set(v, "a list such as [https://app.example.com]", maxOrigins, r.origin)
 				})
 			}},
-		{name: "methods", form: "list of methods", initial: `["*"]`, about: "the methods that pages may use; `\"*\"` is every method",
-			read: func(r *reader, v value, s *corsSettings) {
-				take(&s.methods, v, func(v value) ([]string, bool) {
-					return r.set(v, "a list such as [GET, POST]", maxMethods, r.orEverything(r.method))
+		{Name: "methods", Form: "list of methods", Default: `["*"]`, Doc: "the methods that pages may use; `\"*\"` is every method",
+			Read: func(r corsDecoder, v value, s *corsSettings) {
+				s.methods.Take(v, func(v value) ([]string, bool) {
+					return r.Set(v, "a list such as [GET, POST]", maxMethods, r.orEverything(r.Method))
 				})
 			}},
-		{name: "headers", form: "list of header names", initial: `["*"]`, about: "the request headers that pages may set; `\"*\"` is every header",
-			read: func(r *reader, v value, s *corsSettings) {
-				take(&s.headers, v, func(v value) ([]string, bool) {
-					return r.set(v, "a list such as [Authorization, Content-Type]", maxEdits, r.orEverything(r.headerName))
+		{Name: "headers", Form: "list of header names", Default: `["*"]`, Doc: "the request headers that pages may set; `\"*\"` is every header",
+			Read: func(r corsDecoder, v value, s *corsSettings) {
+				s.headers.Take(v, func(v value) ([]string, bool) {
+					return r.Set(v, "a list such as [Authorization, Content-Type]", maxEdits, r.orEverything(r.headerName))
 				})
 			}},
-		{name: "expose", form: "list of header names", initial: "[]", about: "the response headers that pages may read, beside the common ones",
-			read: func(r *reader, v value, s *corsSettings) {
-				take(&s.expose, v, func(v value) ([]string, bool) {
-					return r.set(v, "a list such as [X-Request-ID]", maxEdits, r.orEverything(r.headerName))
+		{Name: "expose", Form: "list of header names", Default: "[]", Doc: "the response headers that pages may read, beside the common ones",
+			Read: func(r corsDecoder, v value, s *corsSettings) {
+				s.expose.Take(v, func(v value) ([]string, bool) {
+					return r.Set(v, "a list such as [X-Request-ID]", maxEdits, r.orEverything(r.headerName))
 				})
 			}},
-		{name: "credentials", form: "true or false", initial: "false", about: "pages may send cookies and client certificates; not with the origin `\"*\"`",
-			read: func(r *reader, v value, s *corsSettings) { take(&s.credentials, v, r.boolean) }},
-		{name: "max_age", form: "time, 0s to 24h", initial: "10m", about: "how long browsers may reuse the response to a preflight",
-			read: func(r *reader, v value, s *corsSettings) {
-				take(&s.maxAge, v, func(v value) (time.Duration, bool) { return r.duration(v, 0, 24*time.Hour) })
+		{Name: "credentials", Form: "true or false", Default: "false", Doc: "pages may send cookies and client certificates; not with the origin `\"*\"`",
+			Read: func(r corsDecoder, v value, s *corsSettings) { s.credentials.Take(v, r.Bool) }},
+		{Name: "max_age", Form: "time, 0s to 24h", Default: "10m", Doc: "how long browsers may reuse the response to a preflight",
+			Read: func(r corsDecoder, v value, s *corsSettings) {
+				s.maxAge.Take(v, func(v value) (time.Duration, bool) { return r.Duration(v, 0, 24*time.Hour) })
 			}},
 	},
 }
 
-func (r *reader) cors(v value) (*resourcev1.Cors, bool) {
-	before := r.errorCount()
+func (r corsDecoder) decode(v value) (*resourcev1.Cors, bool) {
+	before := r.ErrorCount()
 	var s corsSettings
-	if !corsSection.read(r, v, &s) || r.errorCount() > before {
+	if !corsSection.Read(r, v, &s) || r.ErrorCount() > before {
 		return nil, false
 	}
-	if s.origins.isSet() && len(s.origins.value) == 0 {
+	if s.origins.IsSet() && len(s.origins.Value) == 0 {
 		return nil, true // as without the option
 	}
-	if !s.origins.isSet() {
-		r.errorf(v, `origins is missing: write the sites whose pages may use the route, such as [https://app.example.com], or ["*"] for every site`)
+	if !s.origins.IsSet() {
+		r.Errorf(v, `origins is missing: write the sites whose pages may use the route, such as [https://app.example.com], or ["*"] for every site`)
 		return nil, false
 	}
 	out := &resourcev1.Cors{
-		Origins: s.origins.value, Methods: orAll(s.methods.value), Headers: orAll(s.headers.value), Expose: s.expose.value,
-		Credentials: s.credentials.value, MaxAge: durationpb.New(s.maxAge.or(defaultPreflightAge)),
+		Origins: s.origins.Value, Methods: orAll(s.methods.Value), Headers: orAll(s.headers.Value), Expose: s.expose.Value,
+		Credentials: s.credentials.Value, MaxAge: durationpb.New(s.maxAge.Or(defaultPreflightAge)),
 	}
 	if out.Credentials {
 		r.checkCredentials(&s)
 	}
-	return out, r.errorCount() == before
+	return out, r.ErrorCount() == before
 }
 
 func orAll(list []string) []string {
 	if len(list) == 0 {
-		return []string{everything}
+		return []string{syntax.Wildcard}
 	}
 	return list
 }
 
 // checkCredentials rejects what browsers refuse or misread if pages may send credentials.
-func (r *reader) checkCredentials(s *corsSettings) {
+func (r corsDecoder) checkCredentials(s *corsSettings) {
 	switch {
-	case slices.Contains(s.origins.value, everything):
-		r.errorf(s.credentials.at, `cannot be combined with the origin "*": every site could act for the users who are logged in; write the origins that may`)
-	case slices.Contains(s.origins.value, "null"):
-		r.errorf(s.credentials.at, `cannot be combined with the origin "null", which every site can have in a frame: write the origins that may`)
-	case slices.Contains(s.expose.value, everything):
-		r.errorf(s.expose.at, `browsers take "*" for the name of a header if credentials is true: write the names`)
+	case slices.Contains(s.origins.Value, syntax.Wildcard):
+		r.Errorf(s.credentials.At, `cannot be combined with the origin "*": every site could act for the users who are logged in; write the origins that may`)
+	case slices.Contains(s.origins.Value, "null"):
+		r.Errorf(s.credentials.At, `cannot be combined with the origin "null", which every site can have in a frame: write the origins that may`)
+	case slices.Contains(s.expose.Value, syntax.Wildcard):
+		r.Errorf(s.expose.At, `browsers take "*" for the name of a header if credentials is true: write the names`)
 	}
-}
-
-// set reads a list without an order: it sorts the items and removes duplicates. An item that stands for everything replaces the others.
-func (r *reader) set(v value, form string, most int, one func(value) (string, bool)) ([]string, bool) {
-	before := r.errorCount()
-	var out []string
-	r.list(r.words(v), form, func(item value) {
-		if text, ok := one(item); ok {
-			if out = append(out, text); len(out) == most+1 {
-				r.errorf(item, "the list has more than %d items: write fewer", most)
-			}
-		}
-	})
-	if slices.Contains(out, everything) {
-		out = []string{everything}
-	}
-	slices.Sort(out)
-	return slices.Compact(out), r.errorCount() == before
 }
 
 // orEverything accepts "*" beside what one reads.
-func (r *reader) orEverything(one func(value) (string, bool)) func(value) (string, bool) {
+func (r corsDecoder) orEverything(one func(value) (string, bool)) func(value) (string, bool) {
 	return func(v value) (string, bool) {
-		if isEvery(v, everything) {
-			return everything, true
+		if syntax.IsEvery(v, syntax.Wildcard) {
+			return syntax.Wildcard, true
 		}
 		return one(v)
 	}
 }
 
-func (r *reader) headerName(v value) (string, bool) {
-	name, ok := r.text(v, "a header name such as X-Request-ID")
-	if ok && (!isFieldName(name) || len(name) > longestFieldName) {
-		r.errorf(v, "%s is not a header name: write one such as X-Request-ID", quote(name))
+func (r corsDecoder) headerName(v value) (string, bool) {
+	name, ok := r.Text(v, "a header name such as X-Request-ID")
+	if ok && (!syntax.IsToken(name) || len(name) > longestFieldName) {
+		r.Errorf(v, "%s is not a header name: write one such as X-Request-ID", quote(name))
 		return "", false
 	}
 	return strings.ToLower(name), ok
 }
 
 // origin reads the origin of a page in the form in which browsers send it: in lower case, without a default port.
-func (r *reader) origin(v value) (string, bool) {
-	written, ok := r.text(v, "an origin such as https://app.example.com")
+func (r corsDecoder) origin(v value) (string, bool) {
+	written, ok := r.Text(v, "an origin such as https://app.example.com")
 	if !ok {
 		return "", false
 	}
 	text := strings.ToLower(written)
-	if text == everything || text == "null" {
+	if text == syntax.Wildcard || text == "null" {
 		return text, true
 	}
 	scheme, rest, hasScheme := strings.Cut(text, "://")
 	domain, isSite := strings.CutPrefix(rest, "*.")
-	address, ok := splitAddress(scheme + "://" + domain)
+	address, ok := syntax.SplitAddress(scheme + "://" + domain)
 	switch {
 	case !hasScheme:
-		r.errorf(v, "%s has no scheme: write https://%s, or http:// if the page is not encrypted", quote(written), text)
+		r.Errorf(v, "%s has no scheme: write https://%s, or http:// if the page is not encrypted", quote(written), text)
 	case strings.Contains(domain, "*"):
-		r.errorf(v, "%s has a * in the middle: write one such as https://*.example.com, for every name below example.com", quote(written))
+		r.Errorf(v, "%s has a * in the middle: write one such as https://*.example.com, for every name below example.com", quote(written))
 	case !ok || !isScheme(scheme):
-		r.errorf(v, "%s is not an origin: write a scheme, a host and, if it is not the default, a port, such as https://app.example.com", quote(written))
+		r.Errorf(v, "%s is not an origin: write a scheme, a host and, if it is not the default, a port, such as https://app.example.com", quote(written))
 	default:
-		name := address.host
+		name := address.Host
 		if strings.Contains(name, ":") {
 			name = "[" + name + "]"
 		}
-		if port := address.port; port != "" && scheme+port != "https443" && scheme+port != "http80" {
-			name = net.JoinHostPort(address.host, port)
+		if port := address.Port; port != "" && scheme+port != "https443" && scheme+port != "http80" {
+			name = net.JoinHostPort(address.Host, port)
 		}
 		if isSite {
 			name = "*." + name
 		}
-		if made := scheme + "://" + name; address.path != "" || strings.HasSuffix(text, "/") || strings.ContainsAny(text, "?#@") {
-			r.errorf(v, "%s is more than an origin: write %s", quote(written), made)
+		if made := scheme + "://" + name; address.Path != "" || strings.HasSuffix(text, "/") || strings.ContainsAny(text, "?#@") {
+			r.Errorf(v, "%s is more than an origin: write %s", quote(written), made)
 		} else {
 			return made, true
 		}

@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"net"
 	"net/netip"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -35,69 +35,71 @@ type dnsProviderSettings struct {
 	rfc2136 option[*resourcev1.DnsUpdate]
 }
 
-var dnsSection = section[dnsSettings]{
-	form: "a mapping with names and rfc2136, or with names and hook: true",
-	keys: append([]key[dnsSettings]{
-		{name: "names", form: "list of host names",
-			about: "names whose A and AAAA records the leader sets to the serving nodes' public addresses",
-			read:  func(r *reader, v value, s *dnsSettings) { take(&s.names, v, r.dnsNames) }},
-		{name: "ttl", form: "time, 1s to 24h", initial: "30s", about: "the records' TTL",
-			read: func(r *reader, v value, s *dnsSettings) { take(&s.ttl, v, r.dnsTTL) }},
+type dnsDecoder struct{ *fileReader }
+
+var dnsSection = section[dnsDecoder, dnsSettings]{
+	Form: "a mapping with names and rfc2136, or with names and hook: true",
+	Keys: append([]key[dnsDecoder, dnsSettings]{
+		{Name: "names", Form: "list of host names",
+			Doc:  "names whose A and AAAA records the leader sets to the serving nodes' public addresses",
+			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.names.Take(v, r.dnsNames) }},
+		{Name: "ttl", Form: "time, 1s to 24h", Default: "30s", Doc: "the records' TTL",
+			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.ttl.Take(v, r.dnsTTL) }},
 	}, dnsProviderKeys(func(s *dnsSettings) *dnsProviderSettings { return &s.provider })...),
 }
 
 // dnsProviderKeys returns the keys of dnsProviderSettings for a section that contains them.
-func dnsProviderKeys[T any](in func(*T) *dnsProviderSettings) []key[T] {
-	return []key[T]{
-		{name: "rfc2136", form: "section", about: "send dynamic updates to the zone's primary server",
-			read: func(r *reader, v value, s *T) { take(&in(s).rfc2136, v, r.dnsUpdate) }},
-		{name: "hook", form: "true or false", initial: "false", about: "run the control node's `--dns-hook` program",
-			read: func(r *reader, v value, s *T) { take(&in(s).hook, v, r.boolean) }},
+func dnsProviderKeys[T any](in func(*T) *dnsProviderSettings) []key[dnsDecoder, T] {
+	return []key[dnsDecoder, T]{
+		{Name: "rfc2136", Form: "section", Doc: "send dynamic updates to the zone's primary server",
+			Read: func(r dnsDecoder, v value, s *T) { in(s).rfc2136.Take(v, r.dnsUpdate) }},
+		{Name: "hook", Form: "true or false", Default: "false", Doc: "run the control node's `--dns-hook` program",
+			Read: func(r dnsDecoder, v value, s *T) { in(s).hook.Take(v, r.Bool) }},
 	}
 }
 
 // dnsProvider returns the selected provider. It reports an error and returns nil unless there is exactly one.
-func (r *reader) dnsProvider(at located, s dnsProviderSettings) *resourcev1.DnsProvider {
+func (r dnsDecoder) dnsProvider(at located, s dnsProviderSettings) *resourcev1.DnsProvider {
 	switch {
-	case s.hook.value && s.rfc2136.isSet():
-		r.errorf(s.hook.at, "cannot be used with rfc2136: delete one of them")
-	case !s.hook.value && !s.rfc2136.isSet():
-		r.errorf(at, "has no DNS provider: set rfc2136 or hook: true")
+	case s.hook.Value && s.rfc2136.IsSet():
+		r.Errorf(s.hook.At, "cannot be used with rfc2136: delete one of them")
+	case !s.hook.Value && !s.rfc2136.IsSet():
+		r.Errorf(at, "has no DNS provider: set rfc2136 or hook: true")
 	default:
-		return &resourcev1.DnsProvider{Hook: s.hook.value, Rfc2136: s.rfc2136.value}
+		return &resourcev1.DnsProvider{Hook: s.hook.Value, Rfc2136: s.rfc2136.Value}
 	}
 	return nil
 }
 
-// dnsRecords reads server.dns.
-func (r *reader) dnsRecords(v value) (*resourcev1.DnsRecords, bool) {
-	before := r.errorCount()
+// decode reads server.dns.
+func (r dnsDecoder) decode(v value) (*resourcev1.DnsRecords, bool) {
+	before := r.ErrorCount()
 	var s dnsSettings
-	if !dnsSection.read(r, v, &s) || r.errorCount() != before {
+	if !dnsSection.Read(r, v, &s) || r.ErrorCount() != before {
 		return nil, false
 	}
-	if len(s.names.value) == 0 {
-		r.errorf(v, "names is missing: write the names that clients use, such as [www.example.com]")
+	if len(s.names.Value) == 0 {
+		r.Errorf(v, "names is missing: write the names that clients use, such as [www.example.com]")
 	}
 	provider := r.dnsProvider(v, s.provider)
 	if zone := provider.GetRfc2136().GetZone(); zone != "" {
-		for _, name := range s.names.value {
+		for _, name := range s.names.Value {
 			if name != zone && !strings.HasSuffix(name, "."+zone) {
-				r.errorf(s.names.at, "%s is not in zone %s: remove the name, or correct the zone", quote(name), quote(zone))
+				r.Errorf(s.names.At, "%s is not in zone %s: remove the name, or correct the zone", quote(name), quote(zone))
 			}
 		}
 	}
 	return &resourcev1.DnsRecords{
-		Names: s.names.value, Ttl: durationpb.New(s.ttl.or(model.DefaultDNSTTL)), Hook: provider.GetHook(), Rfc2136: provider.GetRfc2136(),
-	}, r.errorCount() == before
+		Names: s.names.Value, Ttl: durationpb.New(s.ttl.Or(model.DefaultDNSTTL)), Hook: provider.GetHook(), Rfc2136: provider.GetRfc2136(),
+	}, r.ErrorCount() == before
 }
 
-func (r *reader) dnsNames(v value) ([]string, bool) {
+func (r dnsDecoder) dnsNames(v value) ([]string, bool) {
 	var names []string
-	ok := r.list(v, "a list such as [www.example.com]", func(item value) {
-		name, ok := r.hostPattern(item)
+	ok := r.List(v, "a list such as [www.example.com]", func(item value) {
+		name, ok := r.HostPattern(item)
 		if _, err := netip.ParseAddr(name); ok && err == nil {
-			r.errorf(item, "%s is an IP address: write the name that clients use", quote(name))
+			r.Errorf(item, "%s is an IP address: write the name that clients use", quote(name))
 			return
 		}
 		if ok {
@@ -107,14 +109,14 @@ func (r *reader) dnsNames(v value) ([]string, bool) {
 	slices.Sort(names)
 	names = slices.Compact(names)
 	if len(names) > maxDNSNames {
-		r.errorf(v, "the list has more than %d names: write one name, and CNAME records for the others", maxDNSNames)
+		r.Errorf(v, "the list has more than %d names: write one name, and CNAME records for the others", maxDNSNames)
 		return nil, false
 	}
 	return names, ok
 }
 
-func (r *reader) dnsTTL(v value) (time.Duration, bool) {
-	d, ok := r.duration(v, minDNSTTL, maxDNSTTL)
+func (r dnsDecoder) dnsTTL(v value) (time.Duration, bool) {
+	d, ok := r.Duration(v, minDNSTTL, maxDNSTTL)
 	return d.Truncate(time.Second), ok
 }
 
@@ -123,33 +125,33 @@ type updateSettings struct {
 	server, zone, key, secretFile, algorithm option[string]
 }
 
-var dnsUpdateSection = section[updateSettings]{
-	form: "a mapping with server, zone and secret_file",
-	keys: []key[updateSettings]{
-		{name: "server", form: "host or host:port", about: "the zone's primary server; the default port is 53",
-			read: func(r *reader, v value, s *updateSettings) { take(&s.server, v, r.dnsServer) }},
-		{name: "zone", form: "domain name", about: "the zone to update",
-			read: func(r *reader, v value, s *updateSettings) { take(&s.zone, v, r.dnsName) }},
-		{name: "key", form: "name", about: "the name of the TSIG key; not needed if `secret_file` has it",
-			read: func(r *reader, v value, s *updateSettings) { take(&s.key, v, r.dnsName) }},
-		{name: "secret_file", form: "file name",
-			about: "the output of `tsig-keygen`, or only the base64 secret; relative to the config file, never sent to nodes",
-			read: func(r *reader, v value, s *updateSettings) {
-				take(&s.secretFile, v, func(v value) (string, bool) { return r.pathOf(v, "a TSIG key") })
+var dnsUpdateSection = section[dnsDecoder, updateSettings]{
+	Form: "a mapping with server, zone and secret_file",
+	Keys: []key[dnsDecoder, updateSettings]{
+		{Name: "server", Form: "host or host:port", Doc: "the zone's primary server; the default port is 53",
+			Read: func(r dnsDecoder, v value, s *updateSettings) { s.server.Take(v, r.dnsServer) }},
+		{Name: "zone", Form: "domain name", Doc: "the zone to update",
+			Read: func(r dnsDecoder, v value, s *updateSettings) { s.zone.Take(v, r.dnsName) }},
+		{Name: "key", Form: "name", Doc: "the name of the TSIG key; not needed if `secret_file` has it",
+			Read: func(r dnsDecoder, v value, s *updateSettings) { s.key.Take(v, r.dnsName) }},
+		{Name: "secret_file", Form: "file name",
+			Doc: "the output of `tsig-keygen`, or only the base64 secret; relative to the config file, never sent to nodes",
+			Read: func(r dnsDecoder, v value, s *updateSettings) {
+				s.secretFile.Take(v, func(v value) (string, bool) { return r.FilePath(v, "a TSIG key") })
 			}},
-		{name: "algorithm", form: strings.Join(tsigAlgorithms, ", "), initial: defaultTSIGAlgorithm,
-			about: "the key's algorithm; not needed if `secret_file` has it",
-			read: func(r *reader, v value, s *updateSettings) {
-				take(&s.algorithm, v, func(v value) (string, bool) { return r.choice(v, tsigAlgorithms) })
+		{Name: "algorithm", Form: strings.Join(tsigAlgorithms, ", "), Default: defaultTSIGAlgorithm,
+			Doc: "the key's algorithm; not needed if `secret_file` has it",
+			Read: func(r dnsDecoder, v value, s *updateSettings) {
+				s.algorithm.Take(v, func(v value) (string, bool) { return r.Choice(v, tsigAlgorithms) })
 			}},
 	},
 }
 
 // dnsUpdate reads an rfc2136 section.
-func (r *reader) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
-	before := r.errorCount()
+func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
+	before := r.ErrorCount()
 	var s updateSettings
-	if !dnsUpdateSection.read(r, v, &s) || r.errorCount() != before {
+	if !dnsUpdateSection.Read(r, v, &s) || r.ErrorCount() != before {
 		return nil, false
 	}
 	for _, needed := range []struct {
@@ -160,16 +162,16 @@ func (r *reader) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 		{&s.zone, "zone is missing: write the zone to update, such as example.com"},
 		{&s.secretFile, "secret_file is missing: write the name of the file with the TSIG key"},
 	} {
-		if !needed.option.isSet() {
-			r.errorf(v, "%s", needed.advice)
+		if !needed.option.IsSet() {
+			r.Errorf(v, "%s", needed.advice)
 		}
 	}
-	if r.errorCount() != before {
+	if r.ErrorCount() != before {
 		return nil, false
 	}
-	out := &resourcev1.DnsUpdate{Server: s.server.value, Zone: s.zone.value, Key: s.key.value, Algorithm: s.algorithm.or(defaultTSIGAlgorithm)}
+	out := &resourcev1.DnsUpdate{Server: s.server.Value, Zone: s.zone.Value, Key: s.key.Value, Algorithm: s.algorithm.Or(defaultTSIGAlgorithm)}
 	if r.isNameOnly(s.secretFile) {
-		out.SecretSha256 = []byte(s.secretFile.value)
+		out.SecretSha256 = []byte(s.secretFile.Value)
 		return out, true
 	}
 	data, ok := r.content(s.secretFile)
@@ -178,53 +180,43 @@ func (r *reader) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	}
 	key, err := ParseTSIGKey(data)
 	if err != nil {
-		r.errorf(s.secretFile.at, "%s %s", quote(s.secretFile.value), err)
+		r.Errorf(s.secretFile.At, "%s %s", quote(s.secretFile.Value), err)
 		return nil, false
 	}
-	r.compareWithKey(&s.key, key.Name, s.secretFile.value)
-	r.compareWithKey(&s.algorithm, key.Algorithm, s.secretFile.value)
+	r.compareWithKey(&s.key, key.Name, s.secretFile.Value)
+	r.compareWithKey(&s.algorithm, key.Algorithm, s.secretFile.Value)
 	if out.Key = cmp.Or(out.Key, key.Name); out.Key == "" {
-		r.errorf(v, "key is missing: write the key's name as configured on the server")
+		r.Errorf(v, "key is missing: write the key's name as configured on the server")
 	}
 	out.Algorithm = cmp.Or(key.Algorithm, out.Algorithm)
 	out.SecretSha256 = r.keepControlSecret(data)
-	return out, r.errorCount() == before
+	return out, r.ErrorCount() == before
 }
 
 // compareWithKey reports a value that differs between the config and the key file.
-func (r *reader) compareWithKey(written *option[string], inFile, file string) {
-	if written.isSet() && inFile != "" && written.value != inFile {
-		r.errorf(written.at, "%s has %s: write the same here, or delete the line", quote(file), quote(inFile))
+func (r dnsDecoder) compareWithKey(written *option[string], inFile, file string) {
+	if written.IsSet() && inFile != "" && written.Value != inFile {
+		r.Errorf(written.At, "%s has %s: write the same here, or delete the line", quote(file), quote(inFile))
 	}
-}
-
-// keepControlSecret adds a file to [Resources.ControlSecrets] and returns its SHA-256.
-func (r *reader) keepControlSecret(data []byte) []byte {
-	if r.controlSecrets == nil {
-		r.controlSecrets = make(map[[sha256.Size]byte][]byte)
-	}
-	sum := sha256.Sum256(data)
-	r.controlSecrets[sum] = data
-	return sum[:]
 }
 
 // dnsName reads a domain name, with or without a trailing dot.
-func (r *reader) dnsName(v value) (string, bool) {
-	text, ok := r.text(v, "a domain name")
+func (r dnsDecoder) dnsName(v value) (string, bool) {
+	text, ok := r.Text(v, "a domain name")
 	if !ok {
 		return "", false
 	}
 	name := strings.ToLower(strings.TrimSuffix(text, "."))
-	if err := checkName(name); err != nil {
-		r.errorf(v, "%s is not a domain name: %s", quote(text), err)
+	if err := syntax.CheckHostName(name); err != nil {
+		r.Errorf(v, "%s is not a domain name: %s", quote(text), err)
 		return "", false
 	}
 	return name, true
 }
 
 // dnsServer reads a host with an optional port, and returns host:port.
-func (r *reader) dnsServer(v value) (string, bool) {
-	text, ok := r.text(v, "a host name or an address, such as ns1.example.com or 10.0.0.53:53")
+func (r dnsDecoder) dnsServer(v value) (string, bool) {
+	text, ok := r.Text(v, "a host name or an address, such as ns1.example.com or 10.0.0.53:53")
 	if !ok {
 		return "", false
 	}
@@ -232,12 +224,12 @@ func (r *reader) dnsServer(v value) (string, bool) {
 	if err != nil {
 		host, port = text, "53"
 	}
-	host, err = parseHost(host, address.hostOnly)
+	host, err = syntax.ParseHost(host, syntax.Address.HostOnly)
 	if err == nil {
 		_, err = net.LookupPort("tcp", port)
 	}
 	if err != nil || strings.Trim(port, "0123456789") != "" || port == "0" {
-		r.errorf(v, "%s is not a valid server address: write HOST or HOST:PORT", quote(text))
+		r.Errorf(v, "%s is not a valid server address: write HOST or HOST:PORT", quote(text))
 		return "", false
 	}
 	return net.JoinHostPort(host, port), true

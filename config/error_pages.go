@@ -14,6 +14,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -25,62 +26,64 @@ const pagesForm = "write a mapping such as {404: not-found.html, 5xx: error.html
 // statusKey matches a status of an error, or all that begin with the same digit.
 var statusKey = regexp.MustCompile(`^[45]([0-9][0-9]|[xX][xX])$`)
 
-// errorPages reads a mapping of statuses to files. Its key backend is an option.
-func (r *reader) errorPages(v value) (*resourcev1.ErrorPages, bool) {
-	if r.recordsShape(v, func() shape {
-		return shape{"type": []string{"object", "null"}, "additionalProperties": false, "properties": map[string]shape{"backend": booleanShape},
-			"patternProperties": map[string]shape{statusKey.String(): textShape}}
+type errorPagesDecoder struct{ *fileReader }
+
+// decode reads a mapping of statuses to files. Its key backend is an option.
+func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
+	if r.RecordsShape(v, func() shape {
+		return shape{"type": []string{"object", "null"}, "additionalProperties": false, "properties": map[string]shape{"backend": syntax.BooleanShape},
+			"patternProperties": map[string]shape{statusKey.String(): syntax.TextShape}}
 	}) {
 		return nil, false
 	}
-	if v.node.Kind != yaml.MappingNode {
-		r.wrongValue(v, pagesForm)
+	if v.Node.Kind != yaml.MappingNode {
+		r.WrongValue(v, pagesForm)
 		return nil, false
 	}
-	before := r.errorCount()
+	before := r.ErrorCount()
 	out := &resourcev1.ErrorPages{}
-	for name, node := range pairs(v.node) {
-		child := v.at(name.Value, node)
+	for name, node := range syntax.Pairs(v.Node) {
+		child := v.Child(name.Value, node)
 		if name.Value == "backend" {
-			out.Backend, _ = r.boolean(child)
+			out.Backend, _ = r.Bool(child)
 			continue
 		}
 		if !statusKey.MatchString(name.Value) {
-			r.errorf(placeOf(name, child.step), "%s is not the status of an error: write one from 400 to 599, 4xx or 5xx", quote(name.Value))
+			r.Errorf(syntax.PlaceOf(name, child.Step), "%s is not the status of an error: write one from 400 to 599, 4xx or 5xx", quote(name.Value))
 			continue
 		}
 		page, ok := r.errorPage(child, strings.ToLower(name.Value))
 		if ok && slices.ContainsFunc(out.Pages, func(p *resourcev1.ErrorPage) bool { return p.First == page.First && p.Last == page.Last }) {
-			r.errorf(placeOf(name, child.step), "is listed twice, in two spellings: keep one of them")
+			r.Errorf(syntax.PlaceOf(name, child.Step), "is listed twice, in two spellings: keep one of them")
 		} else if ok {
 			out.Pages = append(out.Pages, page)
 		}
 	}
-	if len(out.Pages) == 0 && r.errorCount() == before {
-		r.errorf(v, "there is no page: %s", pagesForm)
+	if len(out.Pages) == 0 && r.ErrorCount() == before {
+		r.Errorf(v, "there is no page: %s", pagesForm)
 	}
 	slices.SortFunc(out.Pages, func(a, b *resourcev1.ErrorPage) int {
 		return cmp.Or(cmp.Compare(a.First, b.First), cmp.Compare(a.Last, b.Last))
 	})
-	return out, r.errorCount() == before
+	return out, r.ErrorCount() == before
 }
 
-func (r *reader) errorPage(v value, statuses string) (*resourcev1.ErrorPage, bool) {
+func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.ErrorPage, bool) {
 	first, _ := strconv.ParseUint(strings.ReplaceAll(statuses, "x", "0"), 10, 32) // statusKey has only digits beside x
 	page := &resourcev1.ErrorPage{First: uint32(first), Last: uint32(first)}
 	if strings.HasSuffix(statuses, "x") {
 		page.Last += 99
 	}
 	var file option[string]
-	take(&file, v, func(v value) (string, bool) { return r.pathOf(v, "a page such as error.html") })
-	if !file.isSet() {
+	file.Take(v, func(v value) (string, bool) { return r.FilePath(v, "a page such as error.html") })
+	if !file.IsSet() {
 		return nil, false
 	}
-	if page.Type = pageTypes[strings.ToLower(filepath.Ext(file.value))]; page.Type == "" {
-		r.errorf(v, "%s has an unknown type: write the name of a file that ends in .html, .txt or .json", quoteFile(file.value))
+	if page.Type = pageTypes[strings.ToLower(filepath.Ext(file.Value))]; page.Type == "" {
+		r.Errorf(v, "%s has an unknown type: write the name of a file that ends in .html, .txt or .json", syntax.QuoteFile(file.Value))
 		return nil, false
 	}
-	as := list{file.value, "an error page"}
+	as := list{file.Value, "an error page"}
 	if page.Text = r.files.normalized[as]; page.Text != "" { // 100,000 routes can have the same page
 		return page, true
 	}
@@ -90,13 +93,13 @@ func (r *reader) errorPage(v value, statuses string) (*resourcev1.ErrorPage, boo
 	case !ok:
 		return nil, false
 	case r.isNameOnly(file):
-		page.Text = fileMarker + file.value
+		page.Text = fileMarker + file.Value
 	case !utf8.ValidString(text):
-		r.errorf(v, "%s is not UTF-8: save it as UTF-8", quote(file.value))
+		r.Errorf(v, "%s is not UTF-8: save it as UTF-8", quote(file.Value))
 	case strings.TrimSpace(text) == "":
-		r.errorf(v, "%s is empty: write the page into it", quote(file.value))
+		r.Errorf(v, "%s is empty: write the page into it", quote(file.Value))
 	case len(text) > longestBody:
-		r.errorf(v, "%s has %d bytes, and a page at most %d: leave images and fonts on a server", quote(file.value), len(text), longestBody)
+		r.Errorf(v, "%s has %d bytes, and a page at most %d: leave images and fonts on a server", quote(file.Value), len(text), longestBody)
 	default:
 		page.Text = r.shareText(text)
 		r.files.normalized[as] = page.Text
@@ -105,7 +108,7 @@ func (r *reader) errorPage(v value, statuses string) (*resourcev1.ErrorPage, boo
 }
 
 // shareText stores a text that several routes can have, and returns its name.
-func (r *reader) shareText(text string) string {
+func (r *fileReader) shareText(text string) string {
 	sum := sha256.Sum256([]byte(text))
 	name := hex.EncodeToString(sum[:])
 	if r.texts == nil {
@@ -120,11 +123,11 @@ func (e *entry) pagesWithoutRoute() []*resourcev1.ErrorPage {
 	if e == nil {
 		return nil
 	}
-	return e.errorPages.value.GetPages()
+	return e.errorPages.Value.GetPages()
 }
 
 // addTexts adds the texts of error pages, and returns the size of those that out did not have.
-func (r *reader) addTexts(pages []*resourcev1.ErrorPage, out *model.Resources) (size int) {
+func (r *fileReader) addTexts(pages []*resourcev1.ErrorPage, out *model.Resources) (size int) {
 	for _, page := range pages {
 		text := r.texts[page.GetText()]
 		if text == nil || out.Texts[page.GetText()] != nil {

@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
-	"regexp/syntax"
+	resyntax "regexp/syntax"
 	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 )
 
 // beginning is what all paths that an expression matches have in common.
@@ -25,17 +26,17 @@ type beginning struct {
 }
 
 func beginningOf(expression string) beginning {
-	parsed, err := syntax.Parse(expression, syntax.Perl)
+	parsed, err := resyntax.Parse(expression, resyntax.Perl)
 	if err != nil {
 		return beginning{literal: "/"}
 	}
 	parts := sequence(parsed, nil)
-	anchored := len(parts) > 0 && parts[0].Op == syntax.OpBeginText
+	anchored := len(parts) > 0 && parts[0].Op == resyntax.OpBeginText
 	if anchored {
 		parts = parts[1:]
 	}
 	var literal strings.Builder
-	for len(parts) > 0 && parts[0].Op == syntax.OpLiteral && parts[0].Flags&syntax.FoldCase == 0 {
+	for len(parts) > 0 && parts[0].Op == resyntax.OpLiteral && parts[0].Flags&resyntax.FoldCase == 0 {
 		literal.WriteString(string(parts[0].Rune))
 		parts = parts[1:]
 	}
@@ -47,18 +48,18 @@ func beginningOf(expression string) beginning {
 		b.literal = "/"
 		return b
 	}
-	b.only = len(parts) == 1 && parts[0].Op == syntax.OpEndText
+	b.only = len(parts) == 1 && parts[0].Op == resyntax.OpEndText
 	steps := 100
 	b.segment = strings.HasSuffix(b.literal, "/") || endsSegment(parts, &steps)
 	return b
 }
 
 // sequence returns the consecutive parts of an expression, without the groups around them.
-func sequence(e *syntax.Regexp, into []*syntax.Regexp) []*syntax.Regexp {
+func sequence(e *resyntax.Regexp, into []*resyntax.Regexp) []*resyntax.Regexp {
 	switch e.Op {
-	case syntax.OpEmptyMatch:
+	case resyntax.OpEmptyMatch:
 		return into
-	case syntax.OpConcat, syntax.OpCapture:
+	case resyntax.OpConcat, resyntax.OpCapture:
 		for _, sub := range e.Sub {
 			into = sequence(sub, into)
 		}
@@ -68,35 +69,35 @@ func sequence(e *syntax.Regexp, into []*syntax.Regexp) []*syntax.Regexp {
 }
 
 // matchesAnything reports whether the rest of an expression matches every text.
-func matchesAnything(parts []*syntax.Regexp) bool {
-	if len(parts) > 0 && parts[0].Op == syntax.OpStar && isAnyCharacter(parts[0].Sub[0]) {
-		return len(parts) == 1 || len(parts) == 2 && parts[1].Op == syntax.OpEndText
+func matchesAnything(parts []*resyntax.Regexp) bool {
+	if len(parts) > 0 && parts[0].Op == resyntax.OpStar && isAnyCharacter(parts[0].Sub[0]) {
+		return len(parts) == 1 || len(parts) == 2 && parts[1].Op == resyntax.OpEndText
 	}
 	return len(parts) == 0
 }
 
-func isAnyCharacter(e *syntax.Regexp) bool {
-	for e.Op == syntax.OpCapture {
+func isAnyCharacter(e *resyntax.Regexp) bool {
+	for e.Op == resyntax.OpCapture {
 		e = e.Sub[0]
 	}
-	return e.Op == syntax.OpAnyChar || e.Op == syntax.OpAnyCharNotNL
+	return e.Op == resyntax.OpAnyChar || e.Op == resyntax.OpAnyCharNotNL
 }
 
 // endsSegment reports whether only a slash or the end of the path can follow. It returns false after too many steps.
-func endsSegment(parts []*syntax.Regexp, steps *int) bool {
+func endsSegment(parts []*resyntax.Regexp, steps *int) bool {
 	if *steps--; *steps < 0 || len(parts) == 0 {
 		return false
 	}
 	first, rest := parts[0], parts[1:]
-	with := func(sub *syntax.Regexp) bool { return endsSegment(append(sequence(sub, nil), rest...), steps) }
+	with := func(sub *resyntax.Regexp) bool { return endsSegment(append(sequence(sub, nil), rest...), steps) }
 	switch first.Op {
-	case syntax.OpEndText:
+	case resyntax.OpEndText:
 		return true
-	case syntax.OpLiteral:
+	case resyntax.OpLiteral:
 		return first.Rune[0] == '/'
-	case syntax.OpAlternate:
-		return !slices.ContainsFunc(first.Sub, func(sub *syntax.Regexp) bool { return !with(sub) })
-	case syntax.OpQuest:
+	case resyntax.OpAlternate:
+		return !slices.ContainsFunc(first.Sub, func(sub *resyntax.Regexp) bool { return !with(sub) })
+	case resyntax.OpQuest:
 		return with(first.Sub[0]) && endsSegment(rest, steps)
 	}
 	return false
@@ -108,20 +109,20 @@ var placeInBraces = regexp.MustCompile(`\\?\{([A-Za-z_]\w*)\\?\}`)
 // unmatchable explains why an expression cannot match any path, and what to write. It returns "" if it can, or if that
 // is not known.
 func unmatchable(expression string) string {
-	parsed, err := syntax.Parse(expression, syntax.Perl)
+	parsed, err := resyntax.Parse(expression, resyntax.Perl)
 	if err != nil {
 		return ""
 	}
 	parts := sequence(parsed, nil)
 	for i, part := range parts {
 		switch {
-		case part.Op == syntax.OpEndText && slices.ContainsFunc(parts[i+1:], needsText):
+		case part.Op == resyntax.OpEndText && slices.ContainsFunc(parts[i+1:], needsText):
 			return `"$" matches only the end of the path: write \$ for a dollar sign`
-		case part.Op == syntax.OpBeginText && slices.ContainsFunc(parts[:i], needsText):
+		case part.Op == resyntax.OpBeginText && slices.ContainsFunc(parts[:i], needsText):
 			return `"^" matches only the beginning of the path: write it first, or write one expression for each`
 		}
 	}
-	if len(parts) > 1 && parts[0].Op == syntax.OpBeginText && parts[1].Op == syntax.OpLiteral && parts[1].Rune[0] != '/' {
+	if len(parts) > 1 && parts[0].Op == resyntax.OpBeginText && parts[1].Op == resyntax.OpLiteral && parts[1].Rune[0] != '/' {
 		if _, rest, ok := strings.Cut(expression, "://"); ok {
 			return fmt.Sprintf("a path has no scheme or host: write hosts, and an expression that begins with ^/, not with %s", quote(expression[:len(expression)-len(rest)]))
 		}
@@ -141,23 +142,23 @@ func unmatchable(expression string) string {
 	case missing[0] == '%':
 		return fmt.Sprintf("percent-encodings are in upper case: write %s for %s", strings.ToUpper(missing), missing)
 	}
-	encoded, _ := normalEncoding(missing)
+	encoded, _ := syntax.NormalizeEncoding(missing)
 	return fmt.Sprintf("%s is percent-encoded in a path: write %s", quote(missing), encoded)
 }
 
 // needsText reports whether a part cannot match empty text. It may return false for some parts that cannot.
-func needsText(e *syntax.Regexp) bool {
+func needsText(e *resyntax.Regexp) bool {
 	switch e.Op {
-	case syntax.OpLiteral, syntax.OpCharClass, syntax.OpAnyChar, syntax.OpAnyCharNotNL:
+	case resyntax.OpLiteral, resyntax.OpCharClass, resyntax.OpAnyChar, resyntax.OpAnyCharNotNL:
 		return true
-	case syntax.OpPlus:
+	case resyntax.OpPlus:
 		return needsText(e.Sub[0])
-	case syntax.OpRepeat:
+	case resyntax.OpRepeat:
 		return e.Min > 0 && needsText(e.Sub[0])
-	case syntax.OpConcat, syntax.OpCapture:
+	case resyntax.OpConcat, resyntax.OpCapture:
 		return slices.ContainsFunc(e.Sub, needsText)
-	case syntax.OpAlternate:
-		return !slices.ContainsFunc(e.Sub, func(sub *syntax.Regexp) bool { return !needsText(sub) })
+	case resyntax.OpAlternate:
+		return !slices.ContainsFunc(e.Sub, func(sub *resyntax.Regexp) bool { return !needsText(sub) })
 	}
 	return false
 }
@@ -167,18 +168,18 @@ var lowerEncoding = regexp.MustCompile(`%(?:[a-f][0-9A-Fa-f]|[0-9A-F][a-f])`)
 
 // foreignCharacter returns a character or percent-encoding that an expression requires and that normalized paths do not
 // have. It returns "" if there is none.
-func foreignCharacter(e *syntax.Regexp) string {
+func foreignCharacter(e *resyntax.Regexp) string {
 	switch e.Op {
-	case syntax.OpLiteral:
+	case resyntax.OpLiteral:
 		text := string(e.Rune)
 		if i := strings.IndexFunc(text, notInPath); i >= 0 {
 			_, size := utf8.DecodeRuneInString(text[i:])
 			return text[i : i+size]
 		}
-		if e.Flags&syntax.FoldCase == 0 {
+		if e.Flags&resyntax.FoldCase == 0 {
 			return lowerEncoding.FindString(text)
 		}
-	case syntax.OpCharClass:
+	case resyntax.OpCharClass:
 		for c := rune('!'); c <= '~'; c++ {
 			if !notInPath(c) && inClass(e.Rune, c) {
 				return ""
@@ -187,8 +188,8 @@ func foreignCharacter(e *syntax.Regexp) string {
 		if len(e.Rune) > 0 {
 			return string(e.Rune[0])
 		}
-	case syntax.OpPlus, syntax.OpConcat, syntax.OpCapture, syntax.OpRepeat:
-		if e.Op == syntax.OpRepeat && e.Min == 0 {
+	case resyntax.OpPlus, resyntax.OpConcat, resyntax.OpCapture, resyntax.OpRepeat:
+		if e.Op == resyntax.OpRepeat && e.Min == 0 {
 			return ""
 		}
 		for _, sub := range e.Sub {
@@ -196,7 +197,7 @@ func foreignCharacter(e *syntax.Regexp) string {
 				return missing
 			}
 		}
-	case syntax.OpAlternate:
+	case resyntax.OpAlternate:
 		missing := ""
 		for _, sub := range e.Sub {
 			if missing = foreignCharacter(sub); missing == "" {

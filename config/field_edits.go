@@ -10,7 +10,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -61,33 +61,35 @@ type fieldEdits struct {
 	resourcev1.FieldEdits
 }
 
-var fieldEditsSection = section[fieldEdits]{
-	form: "a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
-	keys: []key[fieldEdits]{
-		{name: "set", form: "mapping of names to values or `{file: NAME}`", about: "replaces all fields with that name",
-			read: func(r *reader, v value, e *fieldEdits) { e.Set = r.fields(v, e, false) }},
-		{name: "add", form: "mapping of names to values or `{file: NAME}`, or to lists of them", about: "adds a field and keeps others with that name",
-			read: func(r *reader, v value, e *fieldEdits) { e.Add = r.fields(v, e, true) }},
-		{name: "remove", form: "list of names", about: "deletes the fields with these names",
-			read: func(r *reader, v value, e *fieldEdits) { e.Remove = r.removed(v, e) }},
-		{name: "replace", form: "mapping of names to `{regex: …, to: …}`", about: "replaces the first match of an RE2 expression in each field with that name, before the other changes; `to` is a template that can have groups by number or name",
-			read: func(r *reader, v value, e *fieldEdits) { e.Replace = r.replacements(v, e) }},
+type headerDecoder struct{ *fileReader }
+
+var fieldEditsSection = section[headerDecoder, fieldEdits]{
+	Form: "a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
+	Keys: []key[headerDecoder, fieldEdits]{
+		{Name: "set", Form: "mapping of names to values or `{file: NAME}`", Doc: "replaces all fields with that name",
+			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Set = r.fields(v, e, false) }},
+		{Name: "add", Form: "mapping of names to values or `{file: NAME}`, or to lists of them", Doc: "adds a field and keeps others with that name",
+			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Add = r.fields(v, e, true) }},
+		{Name: "remove", Form: "list of names", Doc: "deletes the fields with these names",
+			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Remove = r.removed(v, e) }},
+		{Name: "replace", Form: "mapping of names to `{regex: …, to: …}`", Doc: "replaces the first match of an RE2 expression in each field with that name, before the other changes; `to` is a template that can have groups by number or name",
+			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Replace = r.replacements(v, e) }},
 	},
 }
 
-// fieldEdits reads a request_headers or response_headers section. It returns nil if there are no edits.
-func (r *reader) fieldEdits(v value, e *entry, request bool) (*resourcev1.FieldEdits, bool) {
-	before := r.errorCount()
+// decode reads a request_headers or response_headers section. It returns nil if there are no edits.
+func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.FieldEdits, bool) {
+	before := r.ErrorCount()
 	edits := &fieldEdits{entry: e, rules: responseFields, request: request}
 	if request {
 		edits.rules = requestFields
 	}
-	if !fieldEditsSection.read(r, v, edits) || r.errorCount() > before {
+	if !fieldEditsSection.Read(r, v, edits) || r.ErrorCount() > before {
 		return nil, false
 	}
 	for _, f := range edits.Set {
 		if slices.Contains(edits.Remove, strings.ToLower(f.Name)) {
-			r.warnf(v, "%s is listed below set and below remove: delete one of them", f.Name)
+			r.Warnf(v, "%s is listed below set and below remove: delete one of them", f.Name)
 		}
 	}
 	if len(edits.Set)+len(edits.Add)+len(edits.Remove)+len(edits.Replace) == 0 {
@@ -97,33 +99,33 @@ func (r *reader) fieldEdits(v value, e *entry, request bool) (*resourcev1.FieldE
 }
 
 // fields reads names and values. They are sorted, because the order of different fields has no meaning.
-func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
-	if isNull(v.node) {
+func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
+	if syntax.IsNull(v.Node) {
 		return nil
 	}
-	if v.node.Kind != yaml.MappingNode {
-		r.wrongValue(v, "write a mapping such as {X-Frame-Options: DENY}")
+	if v.Node.Kind != yaml.MappingNode {
+		r.WrongValue(v, "write a mapping such as {X-Frame-Options: DENY}")
 		return nil
 	}
 	var out []*resourcev1.Field
-	for name, node := range pairs(v.node) {
-		child := v.at(name.Value, node)
-		at := placeOf(name, child.step)
+	for name, node := range syntax.Pairs(v.Node) {
+		child := v.Child(name.Value, node)
+		at := syntax.PlaceOf(name, child.Step)
 		if !r.fieldName(at, name.Value, e, add) {
 			continue
 		}
 		same := func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name.Value) }
 		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // more are refused anyway
-			r.errorf(at, "is listed twice, in two spellings: keep one of them")
+			r.Errorf(at, "is listed twice, in two spellings: keep one of them")
 			continue
 		}
 		r.checkSide(at, name.Value, e.request)
 		take := func(item value) {
-			if e.request && isSetByDefault(name.Value, item.node.Value) {
+			if e.request && isSetByDefault(name.Value, item.Node.Value) {
 				return
 			}
-			if text := item.node.Value; placeholder.MatchString(text) && !otherVariables.MatchString(text) {
-				r.checkForeign(item, true)
+			if text := item.Node.Value; syntax.Placeholder.MatchString(text) && !otherVariables.MatchString(text) {
+				r.CheckForeign(item, true)
 			}
 			if isSecret(item) {
 				if text, ok := r.secretField(item, name.Value); ok {
@@ -133,7 +135,7 @@ func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 			}
 			if text, ok := r.fieldValue(item, name.Value, e); ok {
 				if e.request && model.IsCredential(name.Value, text) {
-					r.warnf(item, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
+					r.Warnf(item, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
 				}
 				field := &resourcev1.Field{Name: name.Value, Value: text}
 				use := &e.entry.templates[len(e.entry.templates)-1]
@@ -141,14 +143,14 @@ func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 				out = append(out, field)
 			}
 		}
-		if add && child.node.Kind == yaml.SequenceNode {
-			r.list(child, "", take)
+		if add && child.Node.Kind == yaml.SequenceNode {
+			r.List(child, "", take)
 		} else {
 			take(child)
 		}
 	}
 	if len(out) > maxEdits {
-		r.errorf(v, "the list has %d fields: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d fields: write at most %d", len(out), maxEdits)
 	}
 	slices.SortStableFunc(out, func(a, b *resourcev1.Field) int {
 		return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name))
@@ -160,37 +162,37 @@ func (r *reader) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 var requestOnly = []string{"authorization", "cookie", "user-agent", "referer", "if-none-match", "if-modified-since", "if-match", "if-unmodified-since", "range"}
 
 // checkSide reports a field of responses that is set in requests, and a field of requests that is set in responses.
-func (r *reader) checkSide(at place, name string, request bool) {
+func (r headerDecoder) checkSide(at place, name string, request bool) {
 	folded := strings.ToLower(name)
 	switch {
 	case request && folded == "content-disposition":
-	case request && (&headerLine{name: name}).isOfResponses():
-		r.warnf(at, "%s is a header of responses: write it below response_headers", name)
+	case request && syntax.IsResponseHeader(name):
+		r.Warnf(at, "%s is a header of responses: write it below response_headers", name)
 	case !request && slices.Contains(requestOnly, folded):
-		r.warnf(at, "%s is a header of requests: write it below request_headers", name)
+		r.Warnf(at, "%s is a header of requests: write it below request_headers", name)
 	}
 }
 
 // removed reads a list of names. They are sorted and in lower case.
-func (r *reader) removed(v value, e *fieldEdits) []string {
+func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 	var out []string
-	r.list(v, "a list of names such as [Server]", func(item value) {
-		name, ok := r.text(item, "a header's name such as Server")
+	r.List(v, "a list of names such as [Server]", func(item value) {
+		name, ok := r.Text(item, "a header's name such as Server")
 		via := e.request && strings.EqualFold(name, "via") // some servers do not compress for requests with it
 		if !ok || !via && !r.fieldName(item, name, e, false) {
 			return
 		}
 		switch name = strings.ToLower(name); {
 		case e.request && name == "host":
-			r.errorf(item, "Host is required in every request: delete it here")
+			r.Errorf(item, "Host is required in every request: delete it here")
 		case len(out) <= maxEdits && slices.Contains(out, name):
-			r.warnf(item, "%s is listed twice", quote(name))
+			r.Warnf(item, "%s is listed twice", quote(name))
 		default:
 			out = append(out, name)
 		}
 	})
 	if len(out) > maxEdits {
-		r.errorf(v, "the list has %d fields: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d fields: write at most %d", len(out), maxEdits)
 	}
 	slices.Sort(out)
 	return out
@@ -198,21 +200,21 @@ func (r *reader) removed(v value, e *fieldEdits) []string {
 
 // fieldName checks a name, and whether the field may be changed. An underscore is equal to a hyphen, because many
 // servers do not distinguish them.
-func (r *reader) fieldName(at located, name string, e *fieldEdits, add bool) bool {
+func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add bool) bool {
 	folded := strings.ReplaceAll(strings.ToLower(name), "_", "-")
 	reason, fixed := fixedFields[folded]
 	if !fixed {
 		reason, fixed = e.rules[folded]
 	}
 	switch {
-	case !isFieldName(name):
-		r.errorf(at, "%s is not the name of a header field: write letters, digits and hyphens", quote(name))
+	case !syntax.IsToken(name):
+		r.Errorf(at, "%s is not the name of a header field: write letters, digits and hyphens", quote(name))
 	case len(name) > longestFieldName:
-		r.errorf(at, "the name has %d bytes: write at most %d", len(name), longestFieldName)
+		r.Errorf(at, "the name has %d bytes: write at most %d", len(name), longestFieldName)
 	case fixed:
-		r.errorf(at, "%s %s: delete it", name, reason)
+		r.Errorf(at, "%s %s: delete it", name, reason)
 	case add && e.request && slices.Contains(replacedFields, folded):
-		r.errorf(at, "%s is set by the proxy and cannot occur twice: write it below set", name)
+		r.Errorf(at, "%s is set by the proxy and cannot occur twice: write it below set", name)
 	default:
 		return true
 	}
@@ -230,35 +232,28 @@ func isSetByDefault(name, value string) bool {
 }
 
 // fieldValue reads a value. Its template is checked later, when the groups of the path are known.
-func (r *reader) fieldValue(v value, name string, e *fieldEdits) (string, bool) {
-	text, ok := r.template(v, `a value such as "nosniff"`)
+func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, bool) {
+	text, ok := r.Template(v, `a value such as "nosniff"`)
 	switch {
 	case !ok:
 		return "", false
 	case len(text) > longestFieldValue:
-		r.errorf(v, "the value has %d bytes: write at most %d", len(text), longestFieldValue)
+		r.Errorf(v, "the value has %d bytes: write at most %d", len(text), longestFieldValue)
 		return "", false
-	case strings.ContainsFunc(text, isControl):
-		r.errorf(v, "%s has a control character, such as a line break: delete it", quoteUnlessSecret(v, text))
+	case strings.ContainsFunc(text, syntax.IsControl):
+		r.Errorf(v, "%s has a control character, such as a line break: delete it", syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	case strings.Trim(text, " \t") != text:
-		r.errorf(v, "%s begins or ends with a space, which headers ignore: delete it", quoteUnlessSecret(v, text))
+		r.Errorf(v, "%s begins or ends with a space, which headers ignore: delete it", syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	}
-	r.warnOfInvisible(v, text)
+	r.WarnOfInvisible(v, text)
 	var check func(model.Template) error
 	if e.request && strings.EqualFold(name, "Host") {
 		check = checkHostTemplate
 	}
-	e.entry.useTemplate(v.where(), text, check)
+	e.entry.useTemplate(v.Where(), text, check)
 	return text, true
-}
-
-// warnOfInvisible reports characters in a header's value that are invisible or control a terminal.
-func (r *reader) warnOfInvisible(v value, text string) {
-	if !visible.Is(text) {
-		r.warnf(v, "%s has an invisible character, or one that controls how text is shown: delete it", quoteUnlessSecret(v, text))
-	}
 }
 
 // checkHostTemplate rejects variables other than {host}, so that clients cannot choose the Host by their path or query.
@@ -269,7 +264,7 @@ func checkHostTemplate(t model.Template) error {
 	for _, part := range t {
 		switch part.Variable {
 		case model.NoVariable:
-			if c := strings.IndexFunc(part.Literal, notInHost); c >= 0 {
+			if c := strings.IndexFunc(part.Literal, syntax.NotInHost); c >= 0 {
 				return fmt.Errorf("%s is not valid in a host: write a host, optionally with a port", quote(part.Literal[c:c+1]))
 			}
 		case model.VariableHost:
@@ -280,27 +275,10 @@ func checkHostTemplate(t model.Template) error {
 	return nil
 }
 
-// notInHost reports whether a character is invalid in a host with a port. IPv6 addresses are in brackets.
-func notInHost(c rune) bool {
-	return c > 0x7F || !model.IsUnreserved(byte(c)) && !strings.ContainsRune(":[]", c)
-}
-
-func isControl(c rune) bool { return c < ' ' && c != '\t' || c == 0x7F }
-
-// isFieldName reports whether name is a valid field name (RFC 9110 section 5.1).
-func isFieldName(name string) bool {
-	for _, c := range []byte(name) {
-		if (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') && strings.IndexByte("!#$%&'*+-.^_`|~", c) < 0 {
-			return false
-		}
-	}
-	return name != ""
-}
-
 // checkHostEdit rejects an entry with preserve_host that also sets Host.
 func (r *reader) checkHostEdit(e *entry) {
-	if e.preserveHost.value && setsHost(e.requestHeaders.value) {
-		r.errorf(e.preserveHost.at, "cannot be combined with Host in request_headers: delete one of them")
+	if e.preserveHost.Value && setsHost(e.requestHeaders.Value) {
+		r.Errorf(e.preserveHost.At, "cannot be combined with Host in request_headers: delete one of them")
 	}
 }
 

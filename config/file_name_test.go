@@ -5,6 +5,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/syntax"
 )
 
 // fileKeys returns the paths of all keys in the schema that take the name of a file.
@@ -14,7 +18,7 @@ func fileKeys(t *testing.T) (paths []string) {
 		t.Fatal(err)
 	}
 	properties(schema, "", func(path string) {
-		if isFileKey(place{step: &step{key: path[strings.LastIndexByte(path, '.')+1:]}}) {
+		if syntax.IsFileKey(value{}.Child(path[strings.LastIndexByte(path, '.')+1:], new(yaml.Node))) {
 			paths = append(paths, path)
 		}
 	})

@@ -2,12 +2,11 @@ package config
 
 import (
 	"regexp"
-	"slices"
-	"strings"
+	"time"
 
 	"gopkg.in/yaml.v3"
 
-	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/yamltext"
 )
 
@@ -46,20 +45,20 @@ var otherKeys = []struct {
 
 // otherProgram names the kind of file that a mapping comes from, or returns "" if nothing indicates another program.
 func otherProgram(top value) string {
-	if top.has("server") || top.has("extensions") {
+	if top.Has("server") || top.Has("extensions") {
 		return ""
 	}
 	for _, other := range otherKeys {
-		for name, node := range pairs(top.node) {
-			child := top.at(name.Value, node)
-			if name.Value != other.key || other.below != nil && child.node.Kind != yaml.MappingNode {
+		for name, node := range syntax.Pairs(top.Node) {
+			child := top.Child(name.Value, node)
+			if name.Value != other.key || other.below != nil && child.Node.Kind != yaml.MappingNode {
 				continue
 			}
 			if other.below == nil {
 				return other.is
 			}
 			for _, key := range other.below {
-				if child.has(key) {
+				if child.Has(key) {
 					return other.is
 				}
 			}
@@ -89,63 +88,19 @@ func otherText(document []byte) Problems {
 
 // refuseOther reports a document that belongs to another program. Its keys need no problems of their own.
 func (r *reader) refuseOther(top value) bool {
-	for name := range pairs(top.node) {
-		if documentSection.knows(name.Value) {
+	for name := range syntax.Pairs(top.Node) {
+		if documentSection.Knows(name.Value) {
 			continue
 		}
 		if is := otherProgram(top); is != "" {
-			r.errorf(top, "%s: %s", foreignFile(is), writeRoutes)
+			r.Errorf(top, "%s: %s", foreignFile(is), writeRoutes)
 			return true
 		}
-		if top.has("type") && top.has("config") && !top.has("server") {
-			r.errorf(top, "this is the file of an extension, not a document: name it in a document, such as extensions: [{type: routing, source: ./routing.yaml}]")
+		if top.Has("type") && top.Has("config") && !top.Has("server") {
+			r.Errorf(top, "this is the file of an extension, not a document: name it in a document, such as extensions: [{type: routing, source: ./routing.yaml}]")
 			return true
 		}
 		return false
-	}
-	return false
-}
-
-func (s *section[T]) knows(name string) bool {
-	for i := range s.keys {
-		if s.keys[i].name == name {
-			return true
-		}
-	}
-	return false
-}
-
-// ownWord matches a line that begins a section of a document or of a source file, perhaps without its colon. Other files have
-// such words within a section, or before "=".
-var ownWord = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extensions)["']?\s*(?::|$)|^[\s\-{"']*(?:reverse_proxy|regex_locations)\b`)
-
-// notOurs is the problem of a file that has nothing of a document. It does not quote the file, which may contain secrets.
-var notOurs = Problem{Line: 1, Message: "this is not a PyServe configuration: write a server section"}
-
-// withoutContent returns the problems of a text that is not valid YAML. Those that may quote it are replaced if the text
-// could be a file with secrets, named by mistake.
-func withoutContent(text []byte, problems Problems) Problems {
-	quotes := func(p Problem) bool { return strings.Contains(p.Message, `"`) }
-	if readable, _ := yamltext.DecodeUTF16(text); !slices.ContainsFunc(problems, quotes) || ownWord.Match(readable) {
-		return problems
-	}
-	return Problems{notOurs}
-}
-
-// hasKeyOf reports whether a mapping is empty or has a key of the section, or one that resembles it. It follows no
-// aliases, because the tree is not checked yet.
-func hasKeyOf[T any](s *section[T], top *yaml.Node) bool {
-	if top.Kind != yaml.MappingNode || len(top.Content) == 0 {
-		return top.Kind == yaml.MappingNode
-	}
-	var known []string
-	for _, k := range s.keys {
-		known = append(known, k.name)
-	}
-	for i := 0; i < len(top.Content); i += 2 {
-		if name := top.Content[i].Value; slices.Contains(known, name) || top.Content[i].Tag == mergeTag || visible.Nearest(name, known) != "" {
-			return true
-		}
 	}
 	return false
 }
@@ -155,12 +110,12 @@ func foreignTree(document []byte, root *yaml.Node) Problems {
 	if other := otherText(document); other != nil {
 		return other
 	}
-	r := &reader{}
-	top := value{node: target(root)}
-	if top.node.Kind == yaml.MappingNode && checkTree(r, root) {
-		if r = (&reader{}); r.refuseOther(top) {
-			return r.problems()
+	r := newReader(nil, time.Time{})
+	top := value{Node: syntax.Resolve(root)}
+	if top.Node.Kind == yaml.MappingNode && syntax.CheckTree(r.Reader, root) {
+		if r = newReader(nil, time.Time{}); r.refuseOther(top) {
+			return r.Problems()
 		}
 	}
-	return Problems{notOurs}
+	return Problems{syntax.NotAConfig}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 )
 
 // FuzzParse checks that Parse terminates, returns either resources or an error, and is deterministic.
@@ -71,7 +72,7 @@ func FuzzParse(f *testing.F) {
 		if (resources == nil) != problems.HasErrors() {
 			t.Fatalf("resources are nil: %v, problems:\n%s", resources == nil, joined(problems))
 		}
-		if len(problems) > MaxProblems+1 {
+		if len(problems) > syntax.MaxProblems+1 {
 			t.Fatalf("%d problems", len(problems))
 		}
 		for _, p := range problems {
@@ -96,10 +97,10 @@ func checkTimeouts(t *testing.T, r *model.Resources) {
 	if r == nil {
 		return
 	}
-	limited := func(d time.Duration) bool { return d == 0 || d >= leastLimit && d <= mostLimit }
+	limited := func(d time.Duration) bool { return d == 0 || d >= model.MinTimeout && d <= model.MaxTimeout }
 	for name, route := range r.Routes {
 		got := model.TimeoutsOf(route)
-		if got.Connect < leastLimit || got.Connect > mostConnect || !limited(got.ResponseHeader) || !limited(got.Idle) ||
+		if got.Connect < model.MinTimeout || got.Connect > mostConnect || !limited(got.ResponseHeader) || !limited(got.Idle) ||
 			!limited(got.Request) || !limited(got.WebSocketIdle) || got.KeepAlive < 0 || got.KeepAlive > mostKeepAlive {
 			t.Fatalf("%s has timeouts out of their bounds: %+v", name, got)
 		}
@@ -119,11 +120,11 @@ func FuzzPath(f *testing.F) {
 		if path == "" || path[0] != '/' {
 			return
 		}
-		normal, err := normalPath(path)
+		normal, err := syntax.NormalizePath(path)
 		if err != nil {
 			return
 		}
-		if again, err := normalPath(normal); err != nil || again != normal {
+		if again, err := syntax.NormalizePath(normal); err != nil || again != normal {
 			t.Fatalf("%q became %q and then %q (%v)", path, normal, again, err)
 		}
 	})

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 )
 
 // today is the current time in all tests.
@@ -62,10 +63,10 @@ func joined(problems Problems) string {
 }
 
 // keysOf returns the supported keys of a section.
-func keysOf[T any](s *section[T]) (names []string) {
-	for _, k := range s.keys {
-		if k.use == supported {
-			names = append(names, k.name)
+func keysOf[D syntax.Decoder, T any](s *section[D, T]) (names []string) {
+	for _, k := range s.Keys {
+		if k.Use == syntax.Supported {
+			names = append(names, k.Name)
 		}
 	}
 	return names

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -36,140 +37,142 @@ type checkSettings struct {
 	body               option[string]
 }
 
-var healthCheckSection = section[checkSettings]{
-	form: "a mapping such as {type: http, path: /healthz}",
-	keys: []key[checkSettings]{
-		{name: "type", form: "tcp, http, grpc, websocket or none", initial: "tcp", about: "tcp: a connection opens (with `ssl`, the handshake succeeds); http: GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
-			read: func(r *reader, v value, s *checkSettings) {
-				take(&s.kind, v, func(v value) (string, bool) {
-					return r.choice(v, []string{"tcp", "http", "grpc", "websocket", "none"})
+type healthCheckDecoder struct{ *syntax.Reader }
+
+var healthCheckSection = section[healthCheckDecoder, checkSettings]{
+	Form: "a mapping such as {type: http, path: /healthz}",
+	Keys: []key[healthCheckDecoder, checkSettings]{
+		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp", Doc: "tcp: a connection opens (with `ssl`, the handshake succeeds); http: GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
+				s.kind.Take(v, func(v value) (string, bool) {
+					return r.Choice(v, []string{"tcp", "http", "grpc", "websocket", "none"})
 				})
 			}},
-		{name: "path", form: "path, with a query if need be", initial: "/", about: "the path of the request, with type http and websocket; with type grpc, `/` and the name of a service, such as `/shop.Cart`, or `/` for the whole server",
-			read: func(r *reader, v value, s *checkSettings) { take(&s.path, v, r.probePath) }},
-		{name: "interval", form: "time, 100ms to 1h", initial: "5s", about: "the time between two probes of a backend",
-			read: func(r *reader, v value, s *checkSettings) { take(&s.interval, v, r.interval) }},
-		{name: "timeout", form: "time, 10ms to `interval`", initial: "2s", about: "how long a probe may take; if `interval` is shorter than 2s, it is the default",
-			read: func(r *reader, v value, s *checkSettings) { take(&s.timeout, v, r.probeTimeout) }},
-		{name: "healthy_threshold", form: "number, 1 to 100", initial: "2", about: "successes in a row that make an unhealthy backend healthy",
-			read: func(r *reader, v value, s *checkSettings) { take(&s.healthy, v, r.threshold) }},
-		{name: "unhealthy_threshold", form: "number, 1 to 100", initial: "3", about: "failures in a row that make a healthy backend unhealthy",
-			read: func(r *reader, v value, s *checkSettings) { take(&s.unhealthy, v, r.threshold) }},
-		{name: "expected_status", form: "statuses and ranges", initial: `"200-399"`, about: "such as 200, 2xx, \"200,204\" or \"200-299,404\"; only with type http",
-			read: func(r *reader, v value, s *checkSettings) { take(&s.statuses, v, r.statuses) }},
-		{name: "expected_body", form: "text, at most 1 KiB", about: "text that the first 64 KiB of the response body must contain, case-sensitive; only with type http",
-			read: func(r *reader, v value, s *checkSettings) { take(&s.body, v, r.expectedBody) }},
+		{Name: "path", Form: "path, with a query if need be", Default: "/", Doc: "the path of the request, with type http and websocket; with type grpc, `/` and the name of a service, such as `/shop.Cart`, or `/` for the whole server",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.path.Take(v, r.probePath) }},
+		{Name: "interval", Form: "time, 100ms to 1h", Default: "5s", Doc: "the time between two probes of a backend",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.interval.Take(v, r.interval) }},
+		{Name: "timeout", Form: "time, 10ms to `interval`", Default: "2s", Doc: "how long a probe may take; if `interval` is shorter than 2s, it is the default",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.timeout.Take(v, r.probeTimeout) }},
+		{Name: "healthy_threshold", Form: "number, 1 to 100", Default: "2", Doc: "successes in a row that make an unhealthy backend healthy",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.healthy.Take(v, r.threshold) }},
+		{Name: "unhealthy_threshold", Form: "number, 1 to 100", Default: "3", Doc: "failures in a row that make a healthy backend unhealthy",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.unhealthy.Take(v, r.threshold) }},
+		{Name: "expected_status", Form: "statuses and ranges", Default: `"200-399"`, Doc: "such as 200, 2xx, \"200,204\" or \"200-299,404\"; only with type http",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.statuses.Take(v, r.statuses) }},
+		{Name: "expected_body", Form: "text, at most 1 KiB", Doc: "text that the first 64 KiB of the response body must contain, case-sensitive; only with type http",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.body.Take(v, r.expectedBody) }},
 	},
 }
 
-func (r *reader) interval(v value) (time.Duration, bool) {
-	return r.duration(v, leastInterval, mostInterval)
+func (r healthCheckDecoder) interval(v value) (time.Duration, bool) {
+	return r.Duration(v, leastInterval, mostInterval)
 }
 
-func (r *reader) probeTimeout(v value) (time.Duration, bool) {
-	return r.duration(v, leastTimeout, mostInterval)
+func (r healthCheckDecoder) probeTimeout(v value) (time.Duration, bool) {
+	return r.Duration(v, leastTimeout, mostInterval)
 }
 
-func (r *reader) threshold(v value) (uint32, bool) { return r.integer(v, 1, mostThreshold) }
+func (r healthCheckDecoder) threshold(v value) (uint32, bool) { return r.Uint32(v, 1, mostThreshold) }
 
-// healthCheck reads a health_check section.
-func (r *reader) healthCheck(v value) (*resourcev1.HealthCheck, bool) {
-	before := r.errorCount()
+// decode reads a health_check section.
+func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
+	before := r.ErrorCount()
 	var s checkSettings
-	if !healthCheckSection.read(r, v, &s) {
+	if !healthCheckSection.Read(r, v, &s) {
 		return nil, false
 	}
-	kind := s.kind.or("tcp")
+	kind := s.kind.Or("tcp")
 	s.refuseKeys(r, kind)
 	if kind == "none" {
 		s.warnOfUnused(r)
-		return &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, r.errorCount() == before
+		return &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, r.ErrorCount() == before
 	}
-	interval := s.interval.or(model.DefaultProbeInterval)
-	timeout := s.timeout.or(min(model.DefaultProbeTimeout, interval))
+	interval := s.interval.Or(model.DefaultProbeInterval)
+	timeout := s.timeout.Or(min(model.DefaultProbeTimeout, interval))
 	if timeout > interval {
-		r.errorf(s.timeout.at, "%s is longer than the interval: write at most %s", visible.Duration(timeout), visible.Duration(interval))
+		r.Errorf(s.timeout.At, "%s is longer than the interval: write at most %s", visible.Duration(timeout), visible.Duration(interval))
 	}
 	check := &resourcev1.HealthCheck{
 		Type:               resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
 		Interval:           durationpb.New(interval),
 		Timeout:            durationpb.New(timeout),
-		HealthyThreshold:   s.healthy.or(model.DefaultHealthyThreshold),
-		UnhealthyThreshold: s.unhealthy.or(model.DefaultUnhealthyThreshold),
+		HealthyThreshold:   s.healthy.Or(model.DefaultHealthyThreshold),
+		UnhealthyThreshold: s.unhealthy.Or(model.DefaultUnhealthyThreshold),
 	}
 	switch kind {
 	case "http":
 		check.Type = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP
-		check.Path = s.path.or("/")
-		check.ExpectedStatuses = s.statuses.or([]*resourcev1.StatusRange{{First: 200, Last: 399}})
-		check.ExpectedBody = s.body.value
+		check.Path = s.path.Or("/")
+		check.ExpectedStatuses = s.statuses.Or([]*resourcev1.StatusRange{{First: 200, Last: 399}})
+		check.ExpectedBody = s.body.Value
 	case "grpc":
 		check.Type = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_GRPC
-		if path := s.path.or("/"); path != "/" {
+		if path := s.path.Or("/"); path != "/" {
 			check.Path = path
-			r.grpcService(s.path.at, path)
+			r.grpcService(s.path.At, path)
 		}
 	case "websocket":
 		check.Type = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_WEBSOCKET
-		check.Path = s.path.or("/")
-		r.escapes(s.path.at, check.Path)
+		check.Path = s.path.Or("/")
+		r.escapes(s.path.At, check.Path)
 	}
-	return check, r.errorCount() == before
+	return check, r.ErrorCount() == before
 }
 
 // refuseKeys rejects keys that belong to other types of health checks.
-func (s *checkSettings) refuseKeys(r *reader, kind string) {
-	if s.path.isSet() && (kind == "tcp" || kind == "none") {
-		r.errorf(s.path.at, "is for type: http, grpc and websocket, and the type is %s: write one of them, or delete this key", kind)
+func (s *checkSettings) refuseKeys(r healthCheckDecoder, kind string) {
+	if s.path.IsSet() && (kind == "tcp" || kind == "none") {
+		r.Errorf(s.path.At, "is for type: http, grpc and websocket, and the type is %s: write one of them, or delete this key", kind)
 	}
-	for _, at := range []place{s.statuses.at, s.body.at} {
-		if at.isSet() && kind != "http" {
-			r.errorf(at, "is for type: http, and the type is %s: write type: http, or delete this key", kind)
+	for _, at := range []place{s.statuses.At, s.body.At} {
+		if at.IsSet() && kind != "http" {
+			r.Errorf(at, "is for type: http, and the type is %s: write type: http, or delete this key", kind)
 		}
 	}
 }
 
 // grpcService checks a path with the name of a gRPC service. Servers can register any name, so it only rejects names
 // with a method, a query or a percent-encoding, which is not decoded.
-func (r *reader) grpcService(at place, path string) {
+func (r healthCheckDecoder) grpcService(at place, path string) {
 	name := path[1:]
 	if service, _, method := strings.Cut(name, "/"); method && service != "" {
-		r.errorf(at, `%s has more than the name of a service: write "/%s"`, quote(path), service)
+		r.Errorf(at, `%s has more than the name of a service: write "/%s"`, quote(path), service)
 	} else if strings.ContainsAny(name, "/?%") {
-		r.errorf(at, `%s is not the name of a gRPC service: write "/" and the name, such as "/shop.Cart"`, quote(path))
+		r.Errorf(at, `%s is not the name of a gRPC service: write "/" and the name, such as "/shop.Cart"`, quote(path))
 	}
 }
 
 // escapes checks the percent-encoding of a path. Only the WebSocket client needs it to be valid; type http sends the
 // path unchanged.
-func (r *reader) escapes(at place, path string) {
+func (r healthCheckDecoder) escapes(at place, path string) {
 	if _, err := url.ParseRequestURI(path); err != nil {
-		r.errorf(at, "%s has a %% without two hexadecimal digits after it: write %%25", quote(path))
+		r.Errorf(at, "%s has a %% without two hexadecimal digits after it: write %%25", quote(path))
 	}
 }
 
-func (s *checkSettings) warnOfUnused(r *reader) {
-	for _, at := range []place{s.interval.at, s.timeout.at, s.healthy.at, s.unhealthy.at} {
-		if at.isSet() {
-			r.warnf(at, "is not used: type none sends no probes")
+func (s *checkSettings) warnOfUnused(r healthCheckDecoder) {
+	for _, at := range []place{s.interval.At, s.timeout.At, s.healthy.At, s.unhealthy.At} {
+		if at.IsSet() {
+			r.Warnf(at, "is not used: type none sends no probes")
 		}
 	}
 }
 
 // probePath reads the path and query of a probe.
-func (r *reader) probePath(v value) (string, bool) {
-	path, ok := r.text(v, `a path such as "/healthz"`)
+func (r healthCheckDecoder) probePath(v value) (string, bool) {
+	path, ok := r.Text(v, `a path such as "/healthz"`)
 	if !ok {
 		return "", false
 	}
 	notTarget := func(c rune) bool { return c <= ' ' || c >= 0x7F || c == '#' }
 	switch {
 	case !strings.HasPrefix(path, "/"):
-		r.errorf(v, `%s does not begin with "/": write a path such as "/healthz"`, quote(path))
+		r.Errorf(v, `%s does not begin with "/": write a path such as "/healthz"`, quote(path))
 	case strings.ContainsFunc(path, notTarget):
-		r.errorf(v, "%s has characters that are not valid in a request: write them percent-encoded", quote(path))
-	case len(path) > longestPath:
-		r.errorf(v, "the path has %d bytes: write at most %d", len(path), longestPath)
+		r.Errorf(v, "%s has characters that are not valid in a request: write them percent-encoded", quote(path))
+	case len(path) > syntax.MaxPathBytes:
+		r.Errorf(v, "the path has %d bytes: write at most %d", len(path), syntax.MaxPathBytes)
 	default:
 		return path, true
 	}
@@ -177,14 +180,14 @@ func (r *reader) probePath(v value) (string, bool) {
 }
 
 // expectedBody reads the text that a response body must contain.
-func (r *reader) expectedBody(v value) (string, bool) {
-	text, ok := r.text(v, `a text such as "ready"`)
+func (r healthCheckDecoder) expectedBody(v value) (string, bool) {
+	text, ok := r.Text(v, `a text such as "ready"`)
 	switch {
 	case !ok:
 	case text == "":
-		r.errorf(v, `the text is empty, and every body contains it: write a text such as "ready", or delete the key`)
+		r.Errorf(v, `the text is empty, and every body contains it: write a text such as "ready", or delete the key`)
 	case len(text) > longestExpectedBody:
-		r.errorf(v, "the text has %d bytes: write at most %d", len(text), longestExpectedBody)
+		r.Errorf(v, "the text has %d bytes: write at most %d", len(text), longestExpectedBody)
 	default:
 		return text, true
 	}
@@ -192,9 +195,9 @@ func (r *reader) expectedBody(v value) (string, bool) {
 }
 
 // statuses reads "200-299,404". The ranges are sorted and merged, so that equal sets have equal resources.
-func (r *reader) statuses(v value) ([]*resourcev1.StatusRange, bool) {
+func (r healthCheckDecoder) statuses(v value) ([]*resourcev1.StatusRange, bool) {
 	const form = `statuses such as 200, "200,204" or "200-399"`
-	text, ok := r.text(v, form)
+	text, ok := r.Text(v, form)
 	if !ok {
 		return nil, false
 	}
@@ -202,7 +205,7 @@ func (r *reader) statuses(v value) ([]*resourcev1.StatusRange, bool) {
 	for part := range strings.SplitSeq(text, ",") {
 		one, err := parseStatusRange(strings.TrimSpace(part))
 		if err != nil {
-			r.errorf(v, "%s: write %s", err, form)
+			r.Errorf(v, "%s: write %s", err, form)
 			return nil, false
 		}
 		ranges = append(ranges, one)

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -26,67 +27,72 @@ type sslSettings struct {
 // mostHSTS is twice what browsers require for their preload lists.
 const mostHSTS = 2 * 365 * 24 * time.Hour
 
-var sslSection = section[sslSettings]{
-	form: "a mapping with enabled, cert_file and key_file",
-	keys: []key[sslSettings]{
-		{name: "enabled", form: "true or false", initial: "false", about: "`server.port` speaks TLS (1.2 and up; HTTP/1.1 and HTTP/2), and only TLS",
-			read: func(r *reader, v value, s *sslSettings) { take(&s.enabled, v, r.boolean) }},
-		{name: "cert_file", form: "file name", about: "PEM: the certificate, then its intermediates; read next to the document and sent along with it. Clients that send no name, or an unknown one, get this certificate",
-			read: func(r *reader, v value, s *sslSettings) { take(&s.certFile, v, r.fileName) }},
-		{name: "key_file", form: "file name", about: "PEM: the certificate's private key, without a passphrase",
-			read: func(r *reader, v value, s *sslSettings) { take(&s.keyFile, v, r.fileName) }},
-		{name: "certificates", form: "list of cert_file and key_file", initial: "[]", about: "further certificates, for clients that send one of their names; without `cert_file`, the first is the default",
-			read: func(r *reader, v value, s *sslSettings) {
-				before := r.errorCount()
+type sslDecoder struct{ *fileReader }
+
+var sslSection = section[sslDecoder, sslSettings]{
+	Form: "a mapping with enabled, cert_file and key_file",
+	Keys: []key[sslDecoder, sslSettings]{
+		{Name: "enabled", Form: "true or false", Default: "false", Doc: "`server.port` speaks TLS (1.2 and up; HTTP/1.1 and HTTP/2), and only TLS",
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.enabled.Take(v, r.Bool) }},
+		{Name: "cert_file", Form: "file name", Doc: "PEM: the certificate, then its intermediates; read next to the document and sent along with it. Clients that send no name, or an unknown one, get this certificate",
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.certFile.Take(v, r.FileName) }},
+		{Name: "key_file", Form: "file name", Doc: "PEM: the certificate's private key, without a passphrase",
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.keyFile.Take(v, r.FileName) }},
+		{Name: "certificates", Form: "list of cert_file and key_file", Default: "[]", Doc: "further certificates, for clients that send one of their names; without `cert_file`, the first is the default",
+			Read: func(r sslDecoder, v value, s *sslSettings) {
+				before := r.ErrorCount()
 				s.certificates = r.certificateList(v)
-				s.hasInvalidList = r.errorCount() > before
+				s.hasInvalidList = r.ErrorCount() > before
 			}},
-		{name: "min_version", form: "1.2 or 1.3", initial: `"1.2"`, about: "the lowest version of TLS",
-			read: func(r *reader, v value, s *sslSettings) { take(&s.minVersion, v, r.tlsVersion) }},
-		{name: "hsts", form: "time, 0s to 17520h", initial: "0s", about: "browsers use only HTTPS for this time after a response over TLS (`Strict-Transport-Security`); a backend's own header stays. 0s: no header",
-			read: func(r *reader, v value, s *sslSettings) {
-				take(&s.hsts, v, func(v value) (time.Duration, bool) { return r.duration(v, 0, mostHSTS) })
+		{Name: "min_version", Form: "1.2 or 1.3", Default: `"1.2"`, Doc: "the lowest version of TLS",
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.minVersion.Take(v, r.tlsVersion) }},
+		{Name: "hsts", Form: "time, 0s to 17520h", Default: "0s", Doc: "browsers use only HTTPS for this time after a response over TLS (`Strict-Transport-Security`); a backend's own header stays. 0s: no header",
+			Read: func(r sslDecoder, v value, s *sslSettings) {
+				s.hsts.Take(v, func(v value) (time.Duration, bool) { return r.Duration(v, 0, mostHSTS) })
 			}},
-		{name: "client_auth", form: "section", about: "certificates of clients",
-			read: func(r *reader, v value, s *sslSettings) { take(&s.clientAuth, v, r.clientAuth) }},
-		{name: "acme", form: "section", about: "certificates that control gets and renews; see [TLS and certificates](tls.md)",
-			read: func(r *reader, v value, s *sslSettings) { s.hasACME = true; take(&s.acme, v, r.acme) }},
+		{Name: "client_auth", Form: "section", Doc: "certificates of clients",
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.clientAuth.Take(v, r.clientAuth) }},
+		{Name: "acme", Form: "section", Doc: "certificates that control gets and renews; see [TLS and certificates](tls.md)",
+			Read: func(r sslDecoder, v value, s *sslSettings) {
+				s.hasACME = true
+				s.acme.Take(v, acmeDecoder{r.fileReader}.decode)
+			}},
 	},
 }
 
 // tlsVersion reads 1.2 or 1.3, with or without quotes.
-func (r *reader) tlsVersion(v value) (string, bool) {
-	if r.recordsShape(v, func() shape { return shape{"enum": []any{"1.2", "1.3", 1.2, 1.3}} }) {
+func (r sslDecoder) tlsVersion(v value) (string, bool) {
+	if r.RecordsShape(v, func() shape { return shape{"enum": []any{"1.2", "1.3", 1.2, 1.3}} }) {
 		return "", false
 	}
-	return r.choice(v, []string{"1.2", "1.3"})
+	return r.Choice(v, []string{"1.2", "1.3"})
 }
 
 // hasOnlyACME reports whether there are no certificates from files.
 func (s *sslSettings) hasOnlyACME() bool {
-	return s.hasACME && !s.certFile.isSet() && !s.keyFile.isSet() && len(s.certificates) == 0
+	return s.hasACME && !s.certFile.IsSet() && !s.keyFile.IsSet() && len(s.certificates) == 0
 }
 
 // secure adds the TLS settings to the listeners that have a certificate. The main listener always has the name of the subject header, which
 // no listener lets clients send.
 func (s *sslSettings) secure(out *model.Resources) {
-	if s.clientAuth.isSet() {
-		out.Listener.ClientAuth = s.clientAuth.value.resource(false)
+	if s.clientAuth.IsSet() {
+		out.Listener.ClientAuth = s.clientAuth.Value.resource(false)
 	}
 	for _, l := range out.Listeners() {
 		if l.Certificate == "" {
 			continue
 		}
-		if s.clientAuth.isSet() {
-			l.ClientAuth = s.clientAuth.value.resource(true)
+		if s.clientAuth.IsSet() {
+			l.ClientAuth = s.clientAuth.Value.resource(true)
 		}
-		if s.minVersion.value != "1.2" {
-			l.MinVersion = s.minVersion.value
+		if s.minVersion.Value != "1.2" {
+			l.MinVersion = s.minVersion.Value
 		}
-		if s.hsts.value > 0 {
-			l.Hsts = durationpb.New(s.hsts.value)
+		if s.hsts.Value > 0 {
+			l.Hsts = durationpb.New(s.hsts.Value)
 		}
-		out.ACME = s.acme.value
+		out.ACME = s.acme.Value
 		if l.Acme = s.hasACME; s.hasOnlyACME() {
 			l.Certificate = ""
 		}
@@ -103,38 +109,38 @@ type clientAuth struct {
 
 const defaultSubjectHeader = "X-Client-Subject"
 
-var clientAuthSection = section[clientAuth]{
-	form: "a mapping such as {mode: require, ca_file: clients.pem}",
-	keys: []key[clientAuth]{
-		{name: "mode", form: "off, request or require", initial: "off", about: "request: clients can show a certificate; require: connections without one are refused. An invalid certificate is refused with both",
-			read: func(r *reader, v value, c *clientAuth) {
-				takeUnlessOff(r, &c.mode, v, "off", func(v value) (string, bool) { return r.choice(v, []string{"off", "request", "require"}) })
+var clientAuthSection = section[sslDecoder, clientAuth]{
+	Form: "a mapping such as {mode: require, ca_file: clients.pem}",
+	Keys: []key[sslDecoder, clientAuth]{
+		{Name: "mode", Form: "off, request or require", Default: "off", Doc: "request: clients can show a certificate; require: connections without one are refused. An invalid certificate is refused with both",
+			Read: func(r sslDecoder, v value, c *clientAuth) {
+				c.mode.TakeUnlessOff(r, v, "off", func(v value) (string, bool) { return r.Choice(v, []string{"off", "request", "require"}) })
 			}},
-		{name: "ca_file", form: "file name", about: "PEM: the authorities that may have signed the clients' certificates",
-			read: func(r *reader, v value, c *clientAuth) { take(&c.caFile, v, r.fileName) }},
-		{name: "subject_header", form: "header name", initial: defaultSubjectHeader, about: "has the subject of the client's certificate, such as `CN=alice,O=Example`. Backends get it, and routes can require it with `headers`. From all other requests it is removed, also if `mode` is off",
-			read: func(r *reader, v value, c *clientAuth) { take(&c.subjectHeader, v, r.subjectHeader) }},
+		{Name: "ca_file", Form: "file name", Doc: "PEM: the authorities that may have signed the clients' certificates",
+			Read: func(r sslDecoder, v value, c *clientAuth) { c.caFile.Take(v, r.FileName) }},
+		{Name: "subject_header", Form: "header name", Default: defaultSubjectHeader, Doc: "has the subject of the client's certificate, such as `CN=alice,O=Example`. Backends get it, and routes can require it with `headers`. From all other requests it is removed, also if `mode` is off",
+			Read: func(r sslDecoder, v value, c *clientAuth) { c.subjectHeader.Take(v, r.subjectHeader) }},
 	},
 }
 
-func (r *reader) clientAuth(v value) (clientAuth, bool) {
-	before := r.errorCount()
+func (r sslDecoder) clientAuth(v value) (clientAuth, bool) {
+	before := r.ErrorCount()
 	var c clientAuth
-	clientAuthSection.read(r, v, &c)
-	switch isOn := c.mode.isSet() && c.mode.value != "off"; {
-	case isOn && !c.caFile.isSet():
-		r.errorf(c.mode.at, "needs the authorities of the clients' certificates: write ca_file")
+	clientAuthSection.Read(r, v, &c)
+	switch isOn := c.mode.IsSet() && c.mode.Value != "off"; {
+	case isOn && !c.caFile.IsSet():
+		r.Errorf(c.mode.At, "needs the authorities of the clients' certificates: write ca_file")
 	case isOn:
 		c.ca = r.authorities(c.caFile)
-	case c.caFile.isSet() && !c.mode.isSet():
-		r.warnf(c.caFile.at, "is not used: write mode: request or require")
+	case c.caFile.IsSet() && !c.mode.IsSet():
+		r.Warnf(c.caFile.At, "is not used: write mode: request or require")
 	}
-	return c, r.errorCount() == before
+	return c, r.ErrorCount() == before
 }
 
 // subjectHeader reads the name of a header field that requests have only from the proxy.
-func (r *reader) subjectHeader(v value) (string, bool) {
-	name, ok := r.text(v, "the name of a header field, such as "+defaultSubjectHeader)
+func (r sslDecoder) subjectHeader(v value) (string, bool) {
+	name, ok := r.Text(v, "the name of a header field, such as "+defaultSubjectHeader)
 	if !ok {
 		return "", false
 	}
@@ -145,10 +151,10 @@ func (r *reader) subjectHeader(v value) (string, bool) {
 		reserved = reserved || folded == field
 	}
 	switch {
-	case !isFieldName(name) || len(name) > longestFieldName:
-		r.errorf(v, "%s is not the name of a header field: write letters, digits and hyphens", quote(name))
+	case !syntax.IsToken(name) || len(name) > longestFieldName:
+		r.Errorf(v, "%s is not the name of a header field: write letters, digits and hyphens", quote(name))
 	case reserved:
-		r.errorf(v, "%s has another meaning: write a name such as %s", quote(name), defaultSubjectHeader)
+		r.Errorf(v, "%s has another meaning: write a name such as %s", quote(name), defaultSubjectHeader)
 	default:
 		return name, true
 	}
@@ -157,12 +163,12 @@ func (r *reader) subjectHeader(v value) (string, bool) {
 
 // resource returns the section for a listener. Without TLS, only the header matters: it is removed from all requests.
 func (c *clientAuth) resource(secure bool) *resourcev1.ClientAuth {
-	out := &resourcev1.ClientAuth{SubjectHeader: c.subjectHeader.or(defaultSubjectHeader)}
+	out := &resourcev1.ClientAuth{SubjectHeader: c.subjectHeader.Or(defaultSubjectHeader)}
 	if !secure {
 		return out
 	}
 	for mode, word := range model.ClientAuthModes {
-		if word == c.mode.value {
+		if word == c.mode.Value {
 			out.Mode, out.CaPem = mode, c.ca
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -31,68 +32,70 @@ type listenerSettings struct {
 	http3         option[bool]
 }
 
-var listenersSection = section[listenerSettings]{
-	form:   "a mapping such as {name: internal, port: 8081}",
-	advise: addressAdvice,
-	keys: []key[listenerSettings]{
-		{name: "name", form: "text", about: "for `listeners` of a route, and for commands and logs",
-			read: func(r *reader, v value, l *listenerSettings) { take(&l.name, v, r.newListenerName) }},
-		{name: "host", form: "host name or IP address", about: "the address that every node listens on, unless its `--listen` differs; without it every address",
-			read: func(r *reader, v value, l *listenerSettings) { take(&l.host, v, r.listenHost) }},
-		{name: "port", form: "number, 1 to 65535", about: "",
-			read: func(r *reader, v value, l *listenerSettings) { take(&l.port, v, r.port) }},
-		{name: "ssl", form: "true or false", initial: "false", about: "TLS, with the certificates of the section `ssl`, also if `ssl.enabled` is false",
-			read: func(r *reader, v value, l *listenerSettings) { take(&l.ssl, v, r.boolean) }},
-		{name: "proxy_protocol", form: "true or false", initial: "false", about: "as `server.proxy_protocol`",
-			read: func(r *reader, v value, l *listenerSettings) { take(&l.proxyProtocol, v, r.boolean) }},
-		{name: "default", form: "true or false", initial: "false", about: "the listener also serves the routes without `listeners`",
-			read: func(r *reader, v value, l *listenerSettings) { take(&l.isDefault, v, r.boolean) }},
-		{name: "http3", form: "true or false", initial: "false", about: "as `server.http3`",
-			read: func(r *reader, v value, l *listenerSettings) { take(&l.http3, v, r.boolean) }},
+type listenerDecoder struct{ *syntax.Reader }
+
+var listenersSection = section[listenerDecoder, listenerSettings]{
+	Form:   "a mapping such as {name: internal, port: 8081}",
+	Advise: syntax.AddressAdvice,
+	Keys: []key[listenerDecoder, listenerSettings]{
+		{Name: "name", Form: "text", Doc: "for `listeners` of a route, and for commands and logs",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.name.Take(v, r.newListenerName) }},
+		{Name: "host", Form: "host name or IP address", Doc: "the address that every node listens on, unless its `--listen` differs; without it every address",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.host.Take(v, r.listenHost) }},
+		{Name: "port", Form: "number, 1 to 65535", Doc: "",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.port.Take(v, r.Port) }},
+		{Name: "ssl", Form: "true or false", Default: "false", Doc: "TLS, with the certificates of the section `ssl`, also if `ssl.enabled` is false",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.ssl.Take(v, r.Bool) }},
+		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "as `server.proxy_protocol`",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.proxyProtocol.Take(v, r.Bool) }},
+		{Name: "default", Form: "true or false", Default: "false", Doc: "the listener also serves the routes without `listeners`",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.isDefault.Take(v, r.Bool) }},
+		{Name: "http3", Form: "true or false", Default: "false", Doc: "as `server.http3`",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.http3.Take(v, r.Bool) }},
 	},
 }
 
 // checkHTTP3 reports why a listener cannot have HTTP/3.
-func (r *reader) checkHTTP3(on, proxyProtocol option[bool], tls bool, enable string) {
+func (r listenerDecoder) checkHTTP3(on, proxyProtocol option[bool], tls bool, enable string) {
 	switch {
-	case !on.value:
+	case !on.Value:
 	case !tls:
-		r.errorf(on.at, "HTTP/3 is always encrypted, and this listener has no TLS: %s, or delete http3", enable)
-	case proxyProtocol.value:
-		r.errorf(on.at, "HTTP/3 has no PROXY protocol, so nodes would take the proxy for the client: delete http3 or proxy_protocol")
+		r.Errorf(on.At, "HTTP/3 is always encrypted, and this listener has no TLS: %s, or delete http3", enable)
+	case proxyProtocol.Value:
+		r.Errorf(on.At, "HTTP/3 has no PROXY protocol, so nodes would take the proxy for the client: delete http3 or proxy_protocol")
 	}
 }
 
-// listeners reads server.listeners.
-func (r *reader) listeners(v value) ([]listenerSettings, bool) {
+// decode reads server.listeners.
+func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 	var all []listenerSettings
-	ok := r.list(v, "a list such as [{name: internal, port: 8081}]", func(item value) {
-		l := listenerSettings{at: item.where()}
-		if isNull(item.node) {
-			r.wrongValue(item, "write "+listenersSection.form)
+	ok := r.List(v, "a list such as [{name: internal, port: 8081}]", func(item value) {
+		l := listenerSettings{at: item.Where()}
+		if syntax.IsNull(item.Node) {
+			r.WrongValue(item, "write "+listenersSection.Form)
 			return
 		}
-		if !listenersSection.read(r, item, &l) {
+		if !listenersSection.Read(r, item, &l) {
 			return
 		}
-		if !item.has("name") {
-			r.errorf(item, "the listener has no name: write one, such as name: internal")
+		if !item.Has("name") {
+			r.Errorf(item, "the listener has no name: write one, such as name: internal")
 		}
-		if !item.has("port") {
-			r.errorf(item, "the listener has no port: write one, such as port: 8081")
+		if !item.Has("port") {
+			r.Errorf(item, "the listener has no port: write one, such as port: 8081")
 		}
 		if all = append(all, l); len(all) == maxListeners+1 {
-			r.errorf(item, "there are more than %d listeners: write fewer", maxListeners)
+			r.Errorf(item, "there are more than %d listeners: write fewer", maxListeners)
 		}
 	})
 	return all, ok
 }
 
 // newListenerName reads the name of a further listener.
-func (r *reader) newListenerName(v value) (string, bool) {
+func (r listenerDecoder) newListenerName(v value) (string, bool) {
 	name, ok := r.listenerName(v)
 	if ok && (name == model.ListenerName || name == model.PlainListenerName) {
-		r.errorf(v, "%s is the name of the listener of %s: write another name", quote(v.node.Value),
+		r.Errorf(v, "%s is the name of the listener of %s: write another name", quote(v.Node.Value),
 			map[string]string{model.ListenerName: "server.port", model.PlainListenerName: "server.http_port"}[name])
 		return "", false
 	}
@@ -100,14 +103,14 @@ func (r *reader) newListenerName(v value) (string, bool) {
 }
 
 // listenerName reads the name of a listener, and returns that of its resource.
-func (r *reader) listenerName(v value) (string, bool) {
-	name, ok := r.text(v, "a name such as internal")
+func (r listenerDecoder) listenerName(v value) (string, bool) {
+	name, ok := r.Text(v, "a name such as internal")
 	if !ok {
 		return "", false
 	}
 	odd := func(c rune) bool { return !model.IsUnreserved(byte(c)) || c >= 0x80 || c == '~' }
 	if name == "" || len(name) > longestListenerName || strings.ContainsFunc(name, odd) {
-		r.errorf(v, "%s is not a name: write up to %d letters, digits, dots, underscores and hyphens", quote(name), longestListenerName)
+		r.Errorf(v, "%s is not a name: write up to %d letters, digits, dots, underscores and hyphens", quote(name), longestListenerName)
 		return "", false
 	}
 	if name == model.MainListener {
@@ -117,62 +120,62 @@ func (r *reader) listenerName(v value) (string, bool) {
 }
 
 // listenersOfRoute reads the key listeners of a route. The names are sorted, because their order has no meaning.
-func (r *reader) listenersOfRoute(v value) ([]string, bool) {
-	before := r.errorCount()
+func (r matchDecoder) listenersOfRoute(v value) ([]string, bool) {
+	before := r.ErrorCount()
 	var names []string
-	r.list(r.words(v), "a list such as [internal]", func(item value) {
-		name, ok := r.listenerName(item)
+	r.List(r.Words(v), "a list such as [internal]", func(item value) {
+		name, ok := listenerDecoder{r.Reader}.listenerName(item)
 		switch {
 		case !ok:
 		case slices.Contains(names, name):
-			r.warnf(item, "%s is listed twice", quote(item.node.Value))
+			r.Warnf(item, "%s is listed twice", quote(item.Node.Value))
 		default:
 			names = append(names, name)
 		}
 	})
-	if len(names) == 0 && r.errorCount() == before {
-		r.errorf(v, "the list has no listener: write one, or delete listeners")
+	if len(names) == 0 && r.ErrorCount() == before {
+		r.Errorf(v, "the list has no listener: write one, or delete listeners")
 	}
 	slices.Sort(names)
-	return names, r.errorCount() == before
+	return names, r.ErrorCount() == before
 }
 
 // addListeners adds the further listeners to out, which has the main one. certificate is whether the document has a certificate.
-func (r *reader) addListeners(s *serverSettings, out *model.Resources, certificate bool) {
-	ports := listenerPorts{r: r}
+func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, certificate bool) {
+	ports := listenerPorts{r: r.Reader}
 	ports.add(model.MainListener, s.port, out.Listener)
 	further := make(map[string]*resourcev1.Listener)
-	if s.httpPort.isSet() {
+	if s.httpPort.IsSet() {
 		plain := &resourcev1.Listener{
-			Host: out.Listener.Host, Port: s.httpPort.value, ProxyProtocol: out.Listener.ProxyProtocol, HttpsRedirect: true, HttpsPort: s.httpsPort.value,
+			Host: out.Listener.Host, Port: s.httpPort.Value, ProxyProtocol: out.Listener.ProxyProtocol, HttpsRedirect: true, HttpsPort: s.httpsPort.Value,
 		}
 		if out.Listener.Certificate == "" {
-			r.errorf(s.httpPort.at, "redirects to https, but ssl is off: switch it on with ssl: {enabled: true}, or write server.port for plain HTTP")
+			r.Errorf(s.httpPort.At, "redirects to https, but ssl is off: switch it on with ssl: {enabled: true}, or write server.port for plain HTTP")
 		}
 		ports.add(model.PlainListenerName, s.httpPort, plain)
 		further[model.PlainListenerName] = plain
-	} else if s.httpsPort.isSet() && !s.http3.value {
-		r.warnf(s.httpsPort.at, "is not used: it is the port in the redirects of http_port, and for HTTP/3")
+	} else if s.httpsPort.IsSet() && !s.http3.Value {
+		r.Warnf(s.httpsPort.At, "is not used: it is the port in the redirects of http_port, and for HTTP/3")
 	}
-	for _, l := range s.listeners.value {
+	for _, l := range s.listeners.Value {
 		resource := &resourcev1.Listener{
-			Host: l.host.value, Port: l.port.value, ProxyProtocol: l.proxyProtocol.value, Http3: l.http3.value,
-			Additional: &resourcev1.AdditionalListener{Default: l.isDefault.value},
+			Host: l.host.Value, Port: l.port.Value, ProxyProtocol: l.proxyProtocol.Value, Http3: l.http3.Value,
+			Additional: &resourcev1.AdditionalListener{Default: l.isDefault.Value},
 		}
-		if l.ssl.value {
+		if l.ssl.Value {
 			if resource.Certificate = model.CertificateName; !certificate {
-				r.errorf(l.ssl.at, "TLS needs a certificate: write cert_file and key_file in the section ssl")
+				r.Errorf(l.ssl.At, "TLS needs a certificate: write cert_file and key_file in the section ssl")
 			}
 		}
-		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.value, "write ssl: true")
-		if l.proxyProtocol.value && len(s.trustedProxies.value) == 0 {
-			r.errorf(l.proxyProtocol.at, "needs trusted_proxies: write the addresses of the proxies that send the header")
+		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.Value, "write ssl: true")
+		if l.proxyProtocol.Value && len(s.trustedProxies.Value) == 0 {
+			r.Errorf(l.proxyProtocol.At, "needs trusted_proxies: write the addresses of the proxies that send the header")
 		}
-		ports.add(l.name.value, l.port, resource)
-		if further[l.name.value] != nil && l.name.isSet() {
-			r.errorf(l.name.at, "another listener has the name %s: write another name", quote(l.name.value))
+		ports.add(l.name.Value, l.port, resource)
+		if further[l.name.Value] != nil && l.name.IsSet() {
+			r.Errorf(l.name.At, "another listener has the name %s: write another name", quote(l.name.Value))
 		}
-		further[l.name.value] = resource
+		further[l.name.Value] = resource
 	}
 	if len(further) > 0 {
 		out.FurtherListeners = further
@@ -181,7 +184,7 @@ func (r *reader) addListeners(s *serverSettings, out *model.Resources, certifica
 
 // listenerPorts finds listeners that cannot listen at the same time.
 type listenerPorts struct {
-	r    *reader
+	r    *syntax.Reader
 	used []usedPort
 }
 
@@ -195,14 +198,14 @@ func (p *listenerPorts) add(name string, port option[uint32], l *resourcev1.List
 	for _, other := range p.used {
 		if l.Port > 0 && other.resource.Port == l.Port && overlap(other.resource.Host, l.Host) {
 			where := ", the default of server.port"
-			if other.at.isSet() {
-				where = " on " + p.r.lineOf(other.at)
+			if other.at.IsSet() {
+				where = " on " + p.r.LineOf(other.at)
 			}
-			p.r.errorf(port.at, "the listener %s has port %d too%s: write another port", other.name, l.Port, where)
+			p.r.Errorf(port.At, "the listener %s has port %d too%s: write another port", other.name, l.Port, where)
 			return
 		}
 	}
-	p.used = append(p.used, usedPort{name, port.at, l})
+	p.used = append(p.used, usedPort{name, port.At, l})
 }
 
 // overlap reports whether two hosts to listen on certainly have an address in common. Empty is every address.
@@ -225,10 +228,10 @@ func overlap(a, b string) bool {
 // checkListeners reports routes for listeners that do not exist, and those that a listener would serve twice.
 func (s *routeSet) checkListeners(all map[string]*resourcev1.Listener) {
 	for _, g := range s.groups {
-		for _, name := range g.first.listeners.value {
+		for _, name := range g.first.listeners.Value {
 			l := all[name]
 			if l == nil {
-				s.r.errorf(g.first.listeners.at, "there is no listener %s%s", quote(name), listenerAdvice(name, all))
+				s.r.Errorf(g.first.listeners.At, "there is no listener %s%s", quote(name), listenerAdvice(name, all))
 				continue
 			}
 			if name == model.ListenerName || l.GetHttpsRedirect() || l.GetAdditional().GetDefault() {
@@ -243,8 +246,8 @@ func (s *routeSet) refuseTwice(g *routeGroup, listener string) {
 	rule := g.first.rule()
 	for _, host := range g.first.claimedHosts() {
 		if other := s.claimant(claim{rule, site{host: host}}); other != nil {
-			s.r.errorf(g.first.listeners.at, "the listener %s already serves the route on %s, which matches the same requests and names no listener: write listeners there too",
-				model.ShownListener(listener), s.r.lineOf(other.first.at))
+			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s, which matches the same requests and names no listener: write listeners there too",
+				model.ShownListener(listener), s.r.LineOf(other.first.at))
 			return
 		}
 	}

@@ -5,48 +5,11 @@ import (
 	"slices"
 	"strings"
 
-	"gopkg.in/yaml.v3"
-
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
-
-var literalSection = section[option[string]]{
-	form: "a text, or {literal: TEXT}",
-	keys: []key[option[string]]{
-		{name: "literal", form: "text", about: "sent exactly as written, without variables",
-			read: func(r *reader, v value, text *option[string]) {
-				take(text, v, func(v value) (string, bool) { return r.text(v, "a text in quotes") })
-			}},
-	},
-}
-
-// literal reads {literal: TEXT}.
-func (r *reader) literal(v value) (string, bool) {
-	var text option[string]
-	literalSection.read(r, v, &text)
-	r.markLiteral(v)
-	return text.value, text.isSet()
-}
-
-// template reads a template, or {literal: TEXT} as a template without variables. form is what to write instead.
-func (r *reader) template(v value, form string) (string, bool) {
-	if v.node.Kind != yaml.MappingNode || r.schema == nil && !v.has("literal") {
-		return r.text(v, form)
-	}
-	text, ok := r.literal(v)
-	return model.EscapeTemplate(text), ok
-}
-
-func (r *reader) markLiteral(l located) {
-	if r.literals == nil {
-		r.literals = make(map[spot]bool)
-	}
-	r.literals[spotOf(l)] = true
-}
-
-func (r *reader) isLiteral(l located) bool { return r.literals[spotOf(l)] }
 
 var (
 	// codeBefore and codeAfter match the text around braces that belong to a script or a URL template:
@@ -69,12 +32,12 @@ func (r *reader) warnOfBodyVariables(at place, respond *resourcev1.Respond, grou
 		case name[0] == '{':
 		case model.VariableNames[name] == model.NoVariable && !slices.Contains(groups, name):
 			if guess := visible.Nearest(name, groups); guess != "" {
-				r.warnf(at, "{%s} is not a group of the path, so it is literal text: did you mean {%s}?", name, guess)
+				r.Warnf(at, "{%s} is not a group of the path, so it is literal text: did you mean {%s}?", name, guess)
 				return
 			}
 		case codeBefore.MatchString(before), codeAfter.MatchString(after), isScript && operandBefore.MatchString(before),
 			name == "path" && strings.HasSuffix(before, "/"):
-			r.warnf(at, "{%s} in the body is a variable and is replaced: write body: {literal: TEXT} to send the text as written", name)
+			r.Warnf(at, "{%s} in the body is a variable and is replaced: write body: {literal: TEXT} to send the text as written", name)
 			return
 		}
 	}
@@ -83,22 +46,22 @@ func (r *reader) warnOfBodyVariables(at place, respond *resourcev1.Respond, grou
 // warnOfHeaderVariables warns about the first nginx variable of a header value that looks accidental: one in a
 // credential, in prose or in a word, or after what other programs use to escape it.
 func (r *reader) warnOfHeaderVariables(at place, text string, e *entry) {
-	if isOfCredential(at) && nginxVariable.FindString(text) != text {
-		r.warnf(at, "a $ in the value begins a variable, which is replaced: write {literal: TEXT} or {file: NAME} to send the text as written")
+	if syntax.InCredential(at) && syntax.NginxVariable.FindString(text) != text {
+		r.Warnf(at, "a $ in the value begins a variable, which is replaced: write {literal: TEXT} or {file: NAME} to send the text as written")
 		return
 	}
 	end := 0
-	for _, m := range nginxVariable.FindAllStringIndex(text, -1) {
+	for _, m := range syntax.NginxVariable.FindAllStringIndex(text, -1) {
 		found, before, after := text[m[0]:m[1]], text[end:m[0]], text[m[1]:]
 		end = m[1]
-		template, ok := nginxTemplates[strings.Trim(found, "${}")]
+		template, ok := syntax.NginxTemplates[strings.Trim(found, "${}")]
 		if !ok {
 			if template, ok = "{"+found[1:]+"}", slices.Contains(e.groups(), found[1:]); !ok {
 				continue
 			}
 		}
 		if accidentalBefore.MatchString(before) && !strings.Contains(text, "://") || strings.HasPrefix(after, " ") {
-			r.warnf(at, "%s is a variable and is replaced: write %s if that is intended, or {literal: TEXT} to send the text as written", found, template)
+			r.Warnf(at, "%s is a variable and is replaced: write %s if that is intended, or {literal: TEXT} to send the text as written", found, template)
 			return
 		}
 	}

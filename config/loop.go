@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"net/url"
 	"regexp"
-	"regexp/syntax"
+	resyntax "regexp/syntax"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -17,7 +18,7 @@ import (
 func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
 	steps := maxReachSteps
 	for _, g := range s.groups {
-		to := g.redirect.value
+		to := g.redirect.Value
 		if to == nil || !repeats(g) {
 			continue
 		}
@@ -26,10 +27,10 @@ func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
 				continue
 			}
 			advice := "redirects to this route again: write another path or host, or delete the route"
-			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.or("prefix") == "prefix" && strings.Trim(to.To, "/") != strings.Trim(g.first.path.or("/"), "/") || to.To == g.first.path.value+"/" {
+			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.Or("prefix") == "prefix" && strings.Trim(to.To, "/") != strings.Trim(g.first.path.Or("/"), "/") || to.To == g.first.path.Value+"/" {
 				advice = "is a path of this route too, so it redirects again: write match: exact"
 			}
-			s.r.warnf(g.redirect.at, "%s %s", quote(to.To), advice)
+			s.r.Warnf(g.redirect.At, "%s %s", quote(to.To), advice)
 			break
 		}
 	}
@@ -37,23 +38,23 @@ func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
 
 // repeats reports whether a redirected request can meet the route's conditions again.
 func repeats(g *routeGroup) bool {
-	to, c := g.redirect.value, g.first.conditions()
+	to, c := g.redirect.Value, g.first.conditions()
 	sameMethod := to.Status >= 307 || len(c.Methods) == 0 || slices.Contains(c.Methods, "GET")
 	return sameMethod && len(c.Headers) == 0 && (len(c.Query) == 0 || !strings.ContainsAny(to.To, "?#"))
 }
 
 // loops follows a redirect a few times, at one of the route's listeners and hosts.
 func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev1.Listener, steps *int) bool {
-	path, expression := g.first.path.or("/"), (*regexp.Regexp)(nil)
-	if g.first.match.value == "regex" {
-		parsed, err := syntax.Parse(path, syntax.Perl)
+	path, expression := g.first.path.Or("/"), (*regexp.Regexp)(nil)
+	if g.first.match.Value == "regex" {
+		parsed, err := resyntax.Parse(path, resyntax.Perl)
 		if err != nil {
 			return false
 		}
 		expression = regexp.MustCompile(path)
 		path = "/" + strings.TrimPrefix(shortest(parsed), "/")
 	}
-	template, err := model.ParseTemplate(g.redirect.value.To, g.first.groups())
+	template, err := model.ParseTemplate(g.redirect.Value.To, g.first.groups())
 	if err != nil {
 		return false
 	}
@@ -89,7 +90,7 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 		}
 		if u.Host != "" {
 			listener := listenerOf(u, listeners)
-			if listeners[listener].GetHttpsRedirect() && !slices.Contains(g.first.listeners.value, listener) {
+			if listeners[listener].GetHttpsRedirect() && !slices.Contains(g.first.listeners.Value, listener) {
 				listener = model.ListenerName // it redirects there
 			}
 			if listener == "" || !strings.EqualFold(u.Hostname(), name) {
@@ -97,7 +98,7 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 			}
 			at.listener = listener
 		}
-		path, err = normalPath("/" + strings.TrimLeft(u.EscapedPath(), "/"))
+		path, err = syntax.NormalizePath("/" + strings.TrimLeft(u.EscapedPath(), "/"))
 		if err != nil || !s.serves(g, at, listeners[cmp.Or(at.listener, model.ListenerName)], path, steps) {
 			return false
 		}
@@ -131,7 +132,7 @@ func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) string {
 // serves reports whether this route, and no other, matches a path at a listener.
 func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path string, steps *int) bool {
 	own := site{host: at.host}
-	if g.first.listeners.isSet() {
+	if g.first.listeners.IsSet() {
 		own.listener = cmp.Or(at.listener, model.ListenerName)
 	}
 	if !slices.Contains(g.first.sites(), own) || own.listener == "" && l.GetAdditional() != nil && !l.GetAdditional().GetDefault() {
@@ -162,7 +163,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 			return s.alike[claim{rule, own}] == 1
 		}
 	}
-	if g.first.match.value != "regex" {
+	if g.first.match.Value != "regex" {
 		return false
 	}
 	for _, other := range s.groups {
@@ -173,7 +174,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 			continue
 		}
 		*steps -= 1000 // compiling is much slower than comparing
-		if matched, err := regexp.MatchString(other.first.path.value, path); matched || err != nil {
+		if matched, err := regexp.MatchString(other.first.path.Value, path); matched || err != nil {
 			return other == g
 		}
 	}
@@ -192,23 +193,23 @@ func placesOf(path string) []string {
 }
 
 // shortest returns a short text that an expression matches.
-func shortest(e *syntax.Regexp) string {
+func shortest(e *resyntax.Regexp) string {
 	switch e.Op {
-	case syntax.OpLiteral:
+	case resyntax.OpLiteral:
 		return string(e.Rune)
-	case syntax.OpAnyChar, syntax.OpAnyCharNotNL:
+	case resyntax.OpAnyChar, resyntax.OpAnyCharNotNL:
 		return "a"
-	case syntax.OpCharClass:
+	case resyntax.OpCharClass:
 		for _, c := range "a1A-_.~/" {
 			if inClass(e.Rune, c) {
 				return string(c)
 			}
 		}
-	case syntax.OpRepeat:
+	case resyntax.OpRepeat:
 		return strings.Repeat(shortest(e.Sub[0]), e.Min)
-	case syntax.OpAlternate, syntax.OpPlus:
+	case resyntax.OpAlternate, resyntax.OpPlus:
 		return shortest(e.Sub[0])
-	case syntax.OpConcat, syntax.OpCapture:
+	case resyntax.OpConcat, resyntax.OpCapture:
 		var out strings.Builder
 		for _, sub := range e.Sub {
 			out.WriteString(shortest(sub))

@@ -20,30 +20,25 @@ type list struct {
 	as   listKind
 }
 
-// listFileName reads the name of a file that becomes a resource of kind file.
-func (r *reader) listFileName(v value) (string, bool) { return r.pathOf(v, "the file") }
-
 // nodeFile returns the name of the resource with the normalized content of a file: its SHA-256, so that routes with the same file share it, and a
 // new content is a new resource. normalize reports what is wrong with a file. It is called once for each file and content. If only the file's name is known, that
 // is returned; see [ErrStored].
-func (r *reader) nodeFile(file option[string], content listKind, normalize func(option[string], []byte) []byte) string {
-	if !file.isSet() {
+func (r *fileReader) nodeFile(file option[string], content listKind, normalize func(option[string], []byte) []byte) string {
+	if !file.IsSet() {
 		return ""
 	}
 	if r.isNameOnly(file) {
-		return file.value
+		return file.Value
 	}
-	as := list{file.value, content}
+	as := list{file.Value, content}
 	if name, known := r.files.normalized[as]; known {
 		return name
 	}
 	name := ""
-	before := r.errorCount()
+	before := r.ErrorCount()
 	if data, ok := r.contentUpTo(file, maxListBytes); ok {
-		if text := normalize(file, yamltext.UnixLines(data)); r.errorCount() == before {
-			sum := sha256.Sum256(text)
-			name = hex.EncodeToString(sum[:])
-			r.files.forNodes[name] = text
+		if text := normalize(file, yamltext.UnixLines(data)); r.ErrorCount() == before {
+			name = r.addFile(text)
 		}
 	}
 	r.files.normalized[as] = name
@@ -51,14 +46,14 @@ func (r *reader) nodeFile(file option[string], content listKind, normalize func(
 }
 
 // refuseLines reports what is wrong with the lines of a file.
-func (r *reader) refuseLines(file option[string], problems []error) {
+func (r *fileReader) refuseLines(file option[string], problems []error) {
 	for _, problem := range problems {
-		r.errorf(file.at, "%s, %s", quote(file.value), problem)
+		r.Errorf(file.At, "%s, %s", quote(file.Value), problem)
 	}
 }
 
 // addFiles adds the files that the routes use.
-func (r *reader) addFiles(out *model.Resources) {
+func (r *fileReader) addFiles(out *model.Resources) {
 	for _, route := range out.Routes {
 		for _, name := range model.FilesOf(route) {
 			if text, ok := r.files.forNodes[name]; ok {
@@ -69,4 +64,12 @@ func (r *reader) addFiles(out *model.Resources) {
 			}
 		}
 	}
+}
+
+// addFile stores the content of a file resource and returns its name.
+func (r *fileReader) addFile(content []byte) string {
+	sum := sha256.Sum256(content)
+	name := hex.EncodeToString(sum[:])
+	r.files.forNodes[name] = content
+	return name
 }

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
@@ -9,21 +8,29 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/legacy"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Tolerance makes [Parse] accept documents that it would otherwise reject. It reports warnings instead of errors.
-type Tolerance uint8
-
-const (
-	// AllowEmpty accepts a document without routes.
-	AllowEmpty Tolerance = 1 + iota
-	// AcceptedBefore is the fallback for a config that may be in use and is refused without it. It accepts a config without
-	// routes or with an unusable source file, and reads wildcards in paths, methods and hosts literally, as 0.1.0 did.
-	// That changes the meaning of valid configs, so try without it first.
-	AcceptedBefore
+// Problem is an error or a warning in a config, and Problems is a list of them sorted by line.
+type (
+	Problem  = syntax.Problem
+	Problems = syntax.Problems
 )
+
+// Tolerance makes [Parse] report certain errors as warnings.
+type Tolerance = syntax.Tolerance
+
+// The tolerances that callers of [Parse] may pass.
+const (
+	AllowEmpty     = syntax.AllowEmpty
+	AcceptedBefore = syntax.AcceptedBefore
+)
+
+// Text returns a config in UTF-8, as [Parse] reads it. A config with an invalid encoding is returned unchanged.
+func Text(document []byte) []byte { return syntax.ToUTF8(document) }
 
 // Parse returns the resources of a document and of the files that it names. It returns all problems at once: up to
 // [MaxProblems], and a count of the others. The resources are nil if any problem is an error.
@@ -47,7 +54,7 @@ func NamedFiles(document []byte) []string {
 }
 
 func parse(document []byte, files Files, now time.Time, tolerate ...Tolerance) (*model.Resources, Problems) {
-	return parseInPieces(pieceBytes, document, files, now, tolerate...)
+	return parseInPieces(syntax.PieceBytes, document, files, now, tolerate...)
 }
 
 // parseInPieces is parse with another limit for the length of a piece. 0: the document is parsed as a whole.
@@ -55,63 +62,63 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	if files == nil {
 		files = func(string) ([]byte, error) { return nil, errors.New("files are not available") }
 	}
-	r := &reader{files: newFileCache(files), now: now, tolerate: tolerate}
-	separators := separatorProblems(document)
+	r := newReader(files, now, tolerate...)
+	separators := syntax.SeparatorProblems(document)
 	for _, p := range separators {
-		r.warnf(place{line: int32(p.Line), column: int32(p.Column)}, "%s", p.Message)
+		r.Warnf(place{Line: int32(p.Line), Column: int32(p.Column)}, "%s", p.Message)
 	}
-	root := r.parseRoutesApart(document, size)
+	root := r.ParseWithoutRoutes(document, size)
 	if root == nil {
 		var problems Problems
-		if root, problems = parseText(document); problems != nil {
+		if root, problems = syntax.ParseText(document); problems != nil {
 			if separators != nil { // the likely cause
 				return nil, separators
 			}
 			if other := otherText(document); other != nil {
 				return nil, other
 			}
-			return nil, withoutContent(document, problems)
+			return nil, syntax.WithoutContent(document, problems)
 		}
 	}
-	top := value{node: target(root)}
-	if isNull(top.node) {
-		r.errorf(top, "the document is empty: write a server section")
-		return nil, r.problems()
+	top := value{Node: syntax.Resolve(root)}
+	if syntax.IsNull(top.Node) {
+		r.Errorf(top, "the document is empty: write a server section")
+		return nil, r.Problems()
 	}
-	if !hasKeyOf(&documentSection, top.node) {
+	if !documentSection.Resembles(top.Node) {
 		return nil, foreignTree(document, root)
 	}
-	if !checkTree(r, root) {
-		if r.pieces != nil { // an error in the other routes may come first
+	if !syntax.CheckTree(r.Reader, root) {
+		if r.InPieces() { // an error in the other routes may come first
 			return parseInPieces(0, document, r.files.get, now, tolerate...)
 		}
-		return nil, r.problems()
+		return nil, r.Problems()
 	}
 	if r.refuseOther(top) {
-		return nil, r.problems()
+		return nil, r.Problems()
 	}
 	r.scheme = schemeOf(top)
 	resources := r.document(top)
-	if r.needsWhole {
+	if r.NeedsWhole() {
 		return parseInPieces(0, document, r.files.get, now, tolerate...)
 	}
-	if r.errorCount() > 0 && len(r.sources) > 0 && r.tolerates(AcceptedBefore) && !r.tolerates(withoutSources) {
-		return parseInPieces(size, document, r.files.get, now, append(slices.Clone(tolerate), withoutSources)...)
+	if r.ErrorCount() > 0 && r.HasSources() && r.Tolerates(AcceptedBefore) && !r.Tolerates(legacy.WithoutSources) {
+		return parseInPieces(size, document, r.files.get, now, append(slices.Clone(tolerate), legacy.WithoutSources)...)
 	}
-	r.reportSuspicions()
-	if r.errorCount() > 0 {
+	r.ReportSuspicions()
+	if r.ErrorCount() > 0 {
 		resources = nil
 	}
-	return resources, r.problems()
+	return resources, r.Problems()
 }
 
 // schemeOf returns the scheme of client requests. Templates may need it before the ssl section is read.
 func schemeOf(top value) string {
-	for name, node := range pairs(top.node) {
-		if ssl := top.at(name.Value, node); name.Value == "ssl" && ssl.node.Kind == yaml.MappingNode {
-			for name, node := range pairs(ssl.node) {
-				if on := (&reader{}); name.Value == "enabled" {
-					if enabled, _ := on.boolean(ssl.at(name.Value, node)); enabled {
+	for name, node := range syntax.Pairs(top.Node) {
+		if ssl := top.Child(name.Value, node); name.Value == "ssl" && ssl.Node.Kind == yaml.MappingNode {
+			for name, node := range syntax.Pairs(ssl.Node) {
+				if on := new(syntax.Reader); name.Value == "enabled" {
+					if enabled, _ := on.Bool(ssl.Child(name.Value, node)); enabled {
 						return "https"
 					}
 				}
@@ -127,40 +134,42 @@ type documentSettings struct {
 	ssl       option[sslSettings]
 	locations locationSet
 	security  securitySettings
-	redirects []redirection
+	redirects []legacy.Redirect
 }
 
 const notUsed = "the cluster does not use this section"
 
-var documentSection = section[documentSettings]{
-	form:         "sections, such as server:",
-	anchorPrefix: "x-",
-	keys: []key[documentSettings]{
-		{name: "server", form: "section", about: "where the nodes listen, and the routes",
-			read: func(r *reader, v value, d *documentSettings) {
+var documentSection = section[*reader, documentSettings]{
+	Form:         "sections, such as server:",
+	AnchorPrefix: "x-",
+	Keys: []key[*reader, documentSettings]{
+		{Name: "server", Form: "section", Doc: "where the nodes listen, and the routes",
+			Read: func(r *reader, v value, d *documentSettings) {
 				r.defaultGuards = r.guardsOfDefaults(v) // the defaults may follow the routes
-				serverSection.read(r, v, &d.server)
+				serverSection.Read(r, v, &d.server)
 			}},
-		{name: "ssl", form: "section", about: "TLS between clients and nodes",
-			read: func(r *reader, v value, d *documentSettings) {
-				take(&d.ssl, v, func(v value) (s sslSettings, ok bool) { return s, sslSection.read(r, v, &s) })
+		{Name: "ssl", Form: "section", Doc: "TLS between clients and nodes",
+			Read: func(r *reader, v value, d *documentSettings) {
+				d.ssl.Take(v, func(v value) (s sslSettings, ok bool) { return s, sslSection.Read(sslDecoder{r.fileReader}, v, &s) })
 			}},
-		{name: "extensions", form: "list of extensions", initial: "[]", about: "PyServe's extensions; those of type routing define routes",
-			read: func(r *reader, v value, d *documentSettings) { r.extensions(v, &d.locations, &d.security) }},
-		{name: "http", use: unused, note: notUsed + ": nodes serve no files"},
-		{name: "locations", use: unused, note: noAuthentication,
-			read: func(r *reader, v value, d *documentSettings) { r.passwordLocations(v, &d.server.passwords) }},
-		{name: "logging", use: unused, note: notUsed + ": nodes log as their --log-format and --log-level say"},
-		{name: "redirect_instructions", use: unused, note: "write it below server",
-			read: func(r *reader, v value, d *documentSettings) { r.redirections(v, &d.redirects) }},
-		{name: "backlog", use: unused, note: notUsed},
-		{name: "security", use: unused, note: notUsed,
-			read: func(r *reader, v value, d *documentSettings) { r.security(v, &d.security) }},
-		{name: "version", use: unused, note: "the cluster does not use the version"},
-		{name: "reverse_proxy", use: misplaced, note: "write it below server"},
-		{name: "trusted_proxies", use: misplaced, note: "write it below server"},
-		{name: "host", use: misplaced, note: "write it below server"},
-		{name: "port", use: misplaced, note: "write it below server"},
+		{Name: "extensions", Form: "list of extensions", Default: "[]", Doc: "PyServe's extensions; those of type routing define routes",
+			Read: func(r *reader, v value, d *documentSettings) {
+				r.legacy.Extensions(v, &d.locations.all, &d.security.Security)
+			}},
+		{Name: "http", Use: syntax.Unused, Note: notUsed + ": nodes serve no files"},
+		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
+			Read: func(r *reader, v value, d *documentSettings) { r.legacy.PasswordLocations(v, &d.server.passwords) }},
+		{Name: "logging", Use: syntax.Unused, Note: notUsed + ": nodes log as their --log-format and --log-level say"},
+		{Name: "redirect_instructions", Use: syntax.Unused, Note: "write it below server",
+			Read: func(r *reader, v value, d *documentSettings) { r.legacy.Redirects(v, &d.redirects) }},
+		{Name: "backlog", Use: syntax.Unused, Note: notUsed},
+		{Name: "security", Use: syntax.Unused, Note: notUsed,
+			Read: func(r *reader, v value, d *documentSettings) { r.legacy.Security(v, &d.security.Security) }},
+		{Name: "version", Use: syntax.Unused, Note: "the cluster does not use the version"},
+		{Name: "reverse_proxy", Use: syntax.Misplaced, Note: "write it below server"},
+		{Name: "trusted_proxies", Use: syntax.Misplaced, Note: "write it below server"},
+		{Name: "host", Use: syntax.Misplaced, Note: "write it below server"},
+		{Name: "port", Use: syntax.Misplaced, Note: "write it below server"},
 	},
 }
 
@@ -181,83 +190,66 @@ type serverSettings struct {
 	rollout        option[*resourcev1.Rollout]
 	defaults       option[*entry]
 	routes         option[*routeSet]
-	redirects      []redirection
-	passwords      []passwordLocation
+	redirects      []legacy.Redirect
+	passwords      []legacy.PasswordLocation
 }
 
-var serverSection = section[serverSettings]{
-	form: "a mapping with host, port and reverse_proxy",
-	keys: []key[serverSettings]{
-		{name: "host", form: "host name or IP address", about: "the address that every node listens on, unless its `--listen` differs; without it every address, IPv4 and IPv6, and with `0.0.0.0` only IPv4",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.host, v, r.listenHost) }},
-		{name: "port", form: "number, 1 to 65535", initial: "8000", about: "the port that every node listens on",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.port, v, r.port) }},
-		{name: "http_port", form: "number, 1 to 65535", about: "plain HTTP beside TLS: redirects to https, for the hosts of routes and certificates",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.httpPort, v, r.port) }},
-		{name: "https_port", form: "number, 1 to 65535", about: "the port in these redirects and for HTTP/3, if clients use another one than `port`",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.httpsPort, v, r.port) }},
-		{name: "http3", form: "true or false", initial: "false", about: "HTTP/3 beside HTTP/1.1 and HTTP/2, on the UDP port of the same number; see [HTTP/3](http3.md)",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.http3, v, r.boolean) }},
-		{name: "listeners", form: "list of listeners", initial: "[]", about: "further addresses that every node listens on",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.listeners, v, r.listeners) }},
-		{name: "proxy_protocol", form: "true or false", initial: "false", about: "connections from trusted proxies begin with a PROXY protocol header, version 1 or 2, with the client's address; other connections are served without one",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.proxyProtocol, v, r.boolean) }},
-		{name: "trusted_proxies", form: "list of networks and addresses", initial: "[]", about: "X-Forwarded-* and X-Request-ID from these addresses are trusted and extended, and so is `Forwarded` without X-Forwarded-*; from other clients they are replaced, and `Forwarded` is removed",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.trustedProxies, v, r.networks) }},
-		{name: "timeouts", form: "section", about: "timeouts for clients, and how a node stops",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.timeouts, v, r.clientTimeouts) }},
-		{name: "request_sample", form: "true or false", initial: "true", about: "nodes keep a sample of the last hour's requests in memory, for `pyservectl plan`; see [Security](security.md#sampled-requests)",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.requestSample, v, r.boolean) }},
-		{name: "dns", form: "section", about: "DNS records that follow the nodes; see [DNS](dns.md)",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.dns, v, r.dnsRecords) }},
-		{name: "tracing", form: "section", about: "traces of requests, for an OpenTelemetry collector; see [Traces](tracing.md)",
-			read: func(r *reader, v value, s *serverSettings) { takeUnlessOff(r, &s.tracing, v, nil, r.tracing) }},
-		{name: "rollout", form: "section", about: "how a new configuration reaches the nodes; see [rollouts](rollouts.md)",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.rollout, v, r.rollout) }},
-		{name: "defaults", form: "options of a route", about: "for every route without its own value",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.defaults, v, r.defaults) }},
-		{name: "reverse_proxy", form: "list of routes", initial: "[]", about: "which requests go to which backends",
-			read: func(r *reader, v value, s *serverSettings) { take(&s.routes, v, r.routes) }},
-		{name: "redirect_instructions", form: "list of paths and URLs", initial: "[]", about: "PyServe's redirects: requests for exactly this path are redirected with status 302, unless a route or location matches it",
-			read: func(r *reader, v value, s *serverSettings) { r.redirections(v, &s.redirects) }},
-		{name: "backlog", use: unused, note: "the cluster does not use this setting of PyServe"},
-		{name: "proxy_timeout", use: unused, note: "the cluster does not use this setting: write timeout in a location, or timeouts in a route"},
-		{name: "default_root", use: unused, note: "the cluster does not use this setting of PyServe"},
-		{name: "locations", use: unused, note: noAuthentication,
-			read: func(r *reader, v value, s *serverSettings) { r.passwordLocations(v, &s.passwords) }},
-		{name: "static_dir", use: unused, note: "the cluster does not use this setting of PyServe"},
-		{name: "templates_dir", use: unused, note: "the cluster does not use this setting of PyServe"},
-		{name: "ssl", use: misplaced, note: "write it at the top, beside server"},
+var serverSection = section[*reader, serverSettings]{
+	Form: "a mapping with host, port and reverse_proxy",
+	Keys: []key[*reader, serverSettings]{
+		{Name: "host", Form: "host name or IP address", Doc: "the address that every node listens on, unless its `--listen` differs; without it every address, IPv4 and IPv6, and with `0.0.0.0` only IPv4",
+			Read: func(r *reader, v value, s *serverSettings) { s.host.Take(v, listenerDecoder{r.Reader}.listenHost) }},
+		{Name: "port", Form: "number, 1 to 65535", Default: "8000", Doc: "the port that every node listens on",
+			Read: func(r *reader, v value, s *serverSettings) { s.port.Take(v, r.Port) }},
+		{Name: "http_port", Form: "number, 1 to 65535", Doc: "plain HTTP beside TLS: redirects to https, for the hosts of routes and certificates",
+			Read: func(r *reader, v value, s *serverSettings) { s.httpPort.Take(v, r.Port) }},
+		{Name: "https_port", Form: "number, 1 to 65535", Doc: "the port in these redirects and for HTTP/3, if clients use another one than `port`",
+			Read: func(r *reader, v value, s *serverSettings) { s.httpsPort.Take(v, r.Port) }},
+		{Name: "http3", Form: "true or false", Default: "false", Doc: "HTTP/3 beside HTTP/1.1 and HTTP/2, on the UDP port of the same number; see [HTTP/3](http3.md)",
+			Read: func(r *reader, v value, s *serverSettings) { s.http3.Take(v, r.Bool) }},
+		{Name: "listeners", Form: "list of listeners", Default: "[]", Doc: "further addresses that every node listens on",
+			Read: func(r *reader, v value, s *serverSettings) { s.listeners.Take(v, listenerDecoder{r.Reader}.decode) }},
+		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "connections from trusted proxies begin with a PROXY protocol header, version 1 or 2, with the client's address; other connections are served without one",
+			Read: func(r *reader, v value, s *serverSettings) { s.proxyProtocol.Take(v, r.Bool) }},
+		{Name: "trusted_proxies", Form: "list of networks and addresses", Default: "[]", Doc: "X-Forwarded-* and X-Request-ID from these addresses are trusted and extended, and so is `Forwarded` without X-Forwarded-*; from other clients they are replaced, and `Forwarded` is removed",
+			Read: func(r *reader, v value, s *serverSettings) { s.trustedProxies.Take(v, r.Networks) }},
+		{Name: "timeouts", Form: "section", Doc: "timeouts for clients, and how a node stops",
+			Read: func(r *reader, v value, s *serverSettings) {
+				s.timeouts.Take(v, timeoutsDecoder{r.Reader}.decodeClient)
+			}},
+		{Name: "request_sample", Form: "true or false", Default: "true", Doc: "nodes keep a sample of the last hour's requests in memory, for `pyservectl plan`; see [Security](security.md#sampled-requests)",
+			Read: func(r *reader, v value, s *serverSettings) { s.requestSample.Take(v, r.Bool) }},
+		{Name: "dns", Form: "section", Doc: "DNS records that follow the nodes; see [DNS](dns.md)",
+			Read: func(r *reader, v value, s *serverSettings) { s.dns.Take(v, dnsDecoder{r.fileReader}.decode) }},
+		{Name: "tracing", Form: "section", Doc: "traces of requests, for an OpenTelemetry collector; see [Traces](tracing.md)",
+			Read: func(r *reader, v value, s *serverSettings) {
+				s.tracing.TakeUnlessOff(r, v, nil, tracingDecoder{r.fileReader}.decode)
+			}},
+		{Name: "rollout", Form: "section", Doc: "how a new configuration reaches the nodes; see [rollouts](rollouts.md)",
+			Read: func(r *reader, v value, s *serverSettings) { s.rollout.Take(v, rolloutDecoder{r.Reader}.decode) }},
+		{Name: "defaults", Form: "options of a route", Doc: "for every route without its own value",
+			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
+		{Name: "reverse_proxy", Form: "list of routes", Default: "[]", Doc: "which requests go to which backends",
+			Read: func(r *reader, v value, s *serverSettings) { s.routes.Take(v, r.routes) }},
+		{Name: "redirect_instructions", Form: "list of paths and URLs", Default: "[]", Doc: "PyServe's redirects: requests for exactly this path are redirected with status 302, unless a route or location matches it",
+			Read: func(r *reader, v value, s *serverSettings) { r.legacy.Redirects(v, &s.redirects) }},
+		{Name: "backlog", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+		{Name: "proxy_timeout", Use: syntax.Unused, Note: "the cluster does not use this setting: write timeout in a location, or timeouts in a route"},
+		{Name: "default_root", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
+			Read: func(r *reader, v value, s *serverSettings) { r.legacy.PasswordLocations(v, &s.passwords) }},
+		{Name: "static_dir", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+		{Name: "templates_dir", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+		{Name: "ssl", Use: syntax.Misplaced, Note: "write it at the top, beside server"},
 	},
 }
 
-func (r *reader) listenHost(v value) (string, bool) {
-	if v.node.Value == "*" {
-		r.errorf(v, `"*" is not an address: leave host out for every address, or write 0.0.0.0 for every IPv4 address`)
+func (r listenerDecoder) listenHost(v value) (string, bool) {
+	if v.Node.Value == "*" {
+		r.Errorf(v, `"*" is not an address: leave host out for every address, or write 0.0.0.0 for every IPv4 address`)
 		return "", false
 	}
-	return r.host(v, address.hostAndPort)
-}
-
-// maxNetworks limits the trusted networks, because every request is compared with them.
-const maxNetworks = 10_000
-
-// networks reads a list of networks. It sorts them and removes duplicates, because their order has no meaning.
-func (r *reader) networks(v value) ([]netip.Prefix, bool) {
-	var out []netip.Prefix
-	ok := r.list(v, "a list such as [10.0.0.0/8]", func(item value) {
-		network, ok := r.network(item)
-		if !ok {
-			return
-		}
-		if out = append(out, network); len(out) == maxNetworks+1 {
-			r.errorf(item, "the list has more than %d networks: write larger ones", maxNetworks)
-		}
-	})
-	slices.SortFunc(out, func(a, b netip.Prefix) int {
-		return cmp.Or(a.Addr().Compare(b.Addr()), cmp.Compare(a.Bits(), b.Bits()))
-	})
-	return slices.Compact(out), ok
+	return r.Host(v, syntax.Address.HostAndPort)
 }
 
 func (r *reader) routes(v value) (*routeSet, bool) {
@@ -266,67 +258,65 @@ func (r *reader) routes(v value) (*routeSet, bool) {
 		if e, ok := r.entry(item); ok {
 			set.add(e)
 		}
-		if !r.aliased {
-			item.node.Content = nil // frees memory, if the document was parsed as a whole
-		}
+		r.Release(item)
 	}
-	ok := r.list(v, `a list, in which each route begins with "- "`, add)
-	r.routesApart(v, add)
+	ok := r.List(v, `a list, in which each route begins with "- "`, add)
+	r.EachDeferredRoute(v, add)
 	return set, ok
 }
 
 // document reads a whole document.
 func (r *reader) document(top value) *model.Resources {
 	var d documentSettings
-	if !documentSection.read(r, top, &d) {
+	if !documentSection.Read(r, top, &d) {
 		return nil
 	}
-	for name, node := range pairs(top.node) {
+	for name, node := range syntax.Pairs(top.Node) {
 		if name.Value == "http" {
-			r.refuseRestrictions(top.at(name.Value, node))
+			r.legacy.RejectRestrictions(top.Child(name.Value, node))
 		}
 	}
 	out := &model.Resources{
 		Listener: &resourcev1.Listener{
-			Host: d.server.host.value, // empty: all addresses
-			Port: d.server.port.or(8000),
+			Host: d.server.host.Value, // empty: all addresses
+			Port: d.server.port.Or(8000),
 
-			ProxyProtocol: d.server.proxyProtocol.value,
-			Timeouts:      d.server.timeouts.or(model.DefaultClientTimeouts).Resource(),
-			Tracing:       d.server.tracing.value,
-			ErrorPages:    d.server.defaults.value.pagesWithoutRoute(),
+			ProxyProtocol: d.server.proxyProtocol.Value,
+			Timeouts:      d.server.timeouts.Or(model.DefaultClientTimeouts).Resource(),
+			Tracing:       d.server.tracing.Value,
+			ErrorPages:    d.server.defaults.Value.pagesWithoutRoute(),
 
-			NoRequestSample: !d.server.requestSample.or(true),
+			NoRequestSample: !d.server.requestSample.Or(true),
 		},
 		Certificates: make(map[string]*resourcev1.Certificate),
 		Routes:       make(map[string]*resourcev1.Route),
 		Pools:        make(map[string]*resourcev1.Pool),
-		DNS:          d.server.dns.value,
-		Rollout:      d.server.rollout.value,
+		DNS:          d.server.dns.Value,
+		Rollout:      d.server.rollout.Value,
 	}
-	for _, network := range d.server.trustedProxies.value {
+	for _, network := range d.server.trustedProxies.Value {
 		out.Listener.TrustedProxies = append(out.Listener.TrustedProxies, network.String())
 	}
-	r.warnUntrustedHeaders(len(d.server.trustedProxies.value))
-	if d.server.proxyProtocol.value && len(d.server.trustedProxies.value) == 0 {
-		r.errorf(d.server.proxyProtocol.at, "needs trusted_proxies: write the addresses of the proxies that send the header")
+	r.warnUntrustedHeaders(len(d.server.trustedProxies.Value))
+	if d.server.proxyProtocol.Value && len(d.server.trustedProxies.Value) == 0 {
+		r.Errorf(d.server.proxyProtocol.At, "needs trusted_proxies: write the addresses of the proxies that send the header")
 	}
 	var certificates []filePair
-	if d.ssl.isSet() {
-		usedByOther := slices.ContainsFunc(d.server.listeners.value, func(l listenerSettings) bool { return l.ssl.value })
-		certificates = r.addCertificates(d.ssl.at, &d.ssl.value, usedByOther, out)
+	if d.ssl.IsSet() {
+		usedByOther := slices.ContainsFunc(d.server.listeners.Value, func(l listenerSettings) bool { return l.ssl.Value })
+		certificates = sslDecoder{r.fileReader}.addCertificates(d.ssl.At, &d.ssl.Value, usedByOther, out)
 	}
-	r.checkHTTP3(d.server.http3, d.server.proxyProtocol, out.Listener.Certificate != "", "switch it on with ssl: {enabled: true}")
-	if out.Listener.Http3 = d.server.http3.value; out.Listener.Http3 {
-		out.Listener.Http3Port = d.server.httpsPort.value
+	listenerDecoder{r.Reader}.checkHTTP3(d.server.http3, d.server.proxyProtocol, out.Listener.Certificate != "", "switch it on with ssl: {enabled: true}")
+	if out.Listener.Http3 = d.server.http3.Value; out.Listener.Http3 {
+		out.Listener.Http3Port = d.server.httpsPort.Value
 	}
-	r.addListeners(&d.server, out, out.Certificates[model.CertificateName] != nil || d.ssl.value.hasACME)
-	d.ssl.value.secure(out)
-	routes := d.server.routes.value
+	listenerDecoder{r.Reader}.addListeners(&d.server, out, out.Certificates[model.CertificateName] != nil || d.ssl.Value.hasACME)
+	d.ssl.Value.secure(out)
+	routes := d.server.routes.Value
 	if routes == nil {
 		routes = newRouteSet(r)
 	}
-	routes.defaults = d.server.defaults.value
+	routes.defaults = d.server.defaults.Value
 	routes.checkListeners(out.Listeners())
 	routes.checkUnreached()
 	routes.warnOfLoops(out.Listeners())
@@ -337,14 +327,16 @@ func (r *reader) document(top value) *model.Resources {
 	d.security.narrow(routes)
 	routes.protect(d.server.passwords)
 	routes.security = &d.security
-	isOfUse := func(g *routeGroup) bool { return !g.first.isUnserved && !(g.first.isDeadEnd && servesFiles(top)) }
+	isOfUse := func(g *routeGroup) bool {
+		return !g.first.isUnserved && !(g.first.isDeadEnd && legacy.ServesFiles(top))
+	}
 	hasRoute := slices.ContainsFunc(routes.groups, isOfUse)
 	routes.resources(out)
 	r.addFiles(out)
-	r.checkACME(&d.ssl.value, out)
-	r.warnOfHostsWithoutCertificate(d.ssl.at, certificates, out)
+	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
+	sslDecoder{r.fileReader}.warnOfHostsWithoutCertificate(d.ssl.At, certificates, out)
 	out.Secrets, out.ControlSecrets = r.secrets, r.controlSecrets
-	if r.errorCount() == 0 && !hasRoute {
+	if r.ErrorCount() == 0 && !hasRoute {
 		r.refuseEmpty(top)
 	}
 	return out
@@ -357,25 +349,14 @@ func (r *reader) refuseEmpty(top value) {
 	switch is := otherProgram(top); {
 	case is != "":
 		cause, advice = foreignFile(is), writeRoutes
-	case !slices.ContainsFunc(documentSection.keys, func(k key[documentSettings]) bool { return k.use == supported && top.has(k.name) }):
+	case !slices.ContainsFunc(documentSection.Keys, func(k key[*reader, documentSettings]) bool { return k.Use == syntax.Supported && top.Has(k.Name) }):
 		cause, advice = "this is not a PyServe configuration", "write a server section"
-	case servesFiles(top):
+	case legacy.ServesFiles(top):
 		advice = "write a route to a web server, because nodes do not serve files"
 	}
-	if r.tolerates(AllowEmpty) || r.tolerates(AcceptedBefore) {
-		r.warnf(top, "%s: %s", cause, advice)
+	if r.Tolerates(AllowEmpty) || r.Tolerates(AcceptedBefore) {
+		r.Warnf(top, "%s: %s", cause, advice)
 		return
 	}
-	r.errorf(top, "%s: %s, or use --allow-empty", cause, advice)
-}
-
-// servesFiles reports whether PyServe would serve files with the document.
-func servesFiles(top value) bool {
-	for name, node := range pairs(top.node) {
-		child := top.at(name.Value, node)
-		if name.Value == "http" || name.Value == "extensions" || name.Value == "server" && (child.has("static_dir") || child.has("default_root")) {
-			return true
-		}
-	}
-	return false
+	r.Errorf(top, "%s: %s, or use --allow-empty", cause, advice)
 }

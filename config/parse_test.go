@@ -12,6 +12,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -270,10 +271,10 @@ func TestManyProblemsAreCounted(t *testing.T) {
 		document.WriteString("    - {path: x, websocket: true}\n")
 	}
 	_, problems := Parse([]byte(document.String()), nil)
-	if len(problems) != MaxProblems+1 {
+	if len(problems) != syntax.MaxProblems+1 {
 		t.Fatalf("%d problems", len(problems))
 	}
-	if got, want := problems[MaxProblems].String(), "102: and 50 more errors and 150 more warnings not shown here"; got != want {
+	if got, want := problems[syntax.MaxProblems].String(), "102: and 50 more errors and 150 more warnings not shown here"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if !slices.IsSortedFunc(problems, func(a, b Problem) int { return a.Line - b.Line }) {

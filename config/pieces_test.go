@@ -15,13 +15,14 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/syntax"
 )
 
 // TestPiecesMeanTheSame parses the documents of the repository as a whole and with each route as a piece of its own.
 func TestPiecesMeanTheSame(t *testing.T) {
 	inPieces := 0
 	for _, document := range repositoryDocuments(t) {
-		if (&reader{}).parseRoutesApart([]byte(document), 1) == nil {
+		if new(syntax.Reader).ParseWithoutRoutes([]byte(document), 1) == nil {
 			continue // it is parsed as a whole anyway
 		}
 		inPieces++
@@ -112,7 +113,7 @@ func inLines(node *yaml.Node) {
 
 func TestProblemOfAnAliasInAPieceNamesTheLineOfItsAnchor(t *testing.T) {
 	const document = "x-all: &all {host: a, port: eighty}\nserver:\n  reverse_proxy:\n    - {path: /a}\n    - {<<: *all, path: /b}\n"
-	if (&reader{}).parseRoutesApart([]byte(document), 1) == nil {
+	if new(syntax.Reader).ParseWithoutRoutes([]byte(document), 1) == nil {
 		t.Fatal("the document was parsed as a whole")
 	}
 	_, want := parseInPieces(0, []byte(document), nil, today)

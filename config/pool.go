@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -83,18 +84,18 @@ func (s *routeSet) add(e *entry) {
 	if group, ok := s.byKey[key]; ok {
 		s.rename(group, e)
 		group.join(s.r, e)
-		s.withinLimits(e, len(e.backends.value), 0)
+		s.withinLimits(e, len(e.backends.Value), 0)
 		return
 	}
 	rule := key
-	if len(e.hosts.value) > 0 || len(e.listeners.value) > 0 {
+	if len(e.hosts.Value) > 0 || len(e.listeners.Value) > 0 {
 		rule = e.rule()
 	}
-	if !s.claim(e, rule) || !s.withinLimits(e, len(e.backends.value), len(key)) || !s.nameIsFree(name, e) {
+	if !s.claim(e, rule) || !s.withinLimits(e, len(e.backends.Value), len(key)) || !s.nameIsFree(name, e) {
 		return
 	}
-	group := &routeGroup{name: name, label: e.label, first: e, policies: e.policies, backends: e.backends.value}
-	if e.match.value == "regex" {
+	group := &routeGroup{name: name, label: e.label, first: e, policies: e.policies, backends: e.backends.Value}
+	if e.match.Value == "regex" {
 		s.regexes++
 		group.order = s.regexes
 	}
@@ -137,19 +138,19 @@ func (s *routeSet) nameIsFree(name string, e *entry) bool {
 	other := s.named(name)
 	if other != nil {
 		at := e.at
-		if e.label.isSet() {
-			at = e.label.at
+		if e.label.IsSet() {
+			at = e.label.At
 		}
-		s.r.errorf(at, "the route on %s already has the name %s: write another name", s.r.lineOf(other.first.at), quote(name))
+		s.r.Errorf(at, "the route on %s already has the name %s: write another name", s.r.LineOf(other.first.at), quote(name))
 	}
 	return other == nil
 }
 
 // rename names the route if a later entry has its name.
 func (s *routeSet) rename(group *routeGroup, e *entry) {
-	if e.label.isSet() && !group.label.isSet() && s.nameIsFree(e.label.value, e) {
+	if e.label.IsSet() && !group.label.IsSet() && s.nameIsFree(e.label.Value, e) {
 		delete(s.byName, group.name)
-		group.name = e.label.value
+		group.name = e.label.Value
 		s.byName[group.name] = group
 	}
 	agree(s.r, &group.label, &e.label)
@@ -157,22 +158,22 @@ func (s *routeSet) rename(group *routeGroup, e *entry) {
 
 // claimedHosts returns the hosts that an entry matches. The empty host matches every request.
 func (e *entry) claimedHosts() []string {
-	if len(e.hosts.value) == 0 {
+	if len(e.hosts.Value) == 0 {
 		return everyone
 	}
-	return e.hosts.value
+	return e.hosts.Value
 }
 
 // sites returns the listeners and hosts that an entry matches.
 func (e *entry) sites() []site {
-	if len(e.listeners.value) == 0 && len(e.hosts.value) == 0 {
+	if len(e.listeners.Value) == 0 && len(e.hosts.Value) == 0 {
 		return everySite
 	}
-	listeners := e.listeners.value
+	listeners := e.listeners.Value
 	if len(listeners) == 0 {
 		listeners = everyone
 	}
-	all := make([]site, 0, len(listeners)*max(1, len(e.hosts.value)))
+	all := make([]site, 0, len(listeners)*max(1, len(e.hosts.Value)))
 	for _, listener := range listeners {
 		for _, host := range e.claimedHosts() {
 			all = append(all, site{listener, host})
@@ -192,13 +193,13 @@ var everySite = []site{{}}
 func (s *routeSet) claim(e *entry, rule string) bool {
 	for _, at := range e.sites() {
 		if other := s.claimant(claim{rule, at}); other != nil {
-			if !slices.Equal(other.first.listeners.value, e.listeners.value) {
-				s.r.errorf(e.listeners.at, "the listener %s already has a route for %s on line %d: write the same listeners in both, or delete it from one",
-					model.ShownListener(at.listener), rule, other.first.at.line)
+			if !slices.Equal(other.first.listeners.Value, e.listeners.Value) {
+				s.r.Errorf(e.listeners.At, "the listener %s already has a route for %s on line %d: write the same listeners in both, or delete it from one",
+					model.ShownListener(at.listener), rule, other.first.at.Line)
 				return false
 			}
-			s.r.errorf(e.hosts.at, "%s already has a route for %s on line %d: write the same hosts in both, or delete it from one",
-				quote(at.host), rule, other.first.at.line)
+			s.r.Errorf(e.hosts.At, "%s already has a route for %s on line %d: write the same hosts in both, or delete it from one",
+				quote(at.host), rule, other.first.at.Line)
 			return false
 		}
 	}
@@ -207,11 +208,11 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 
 // countConditional counts a route with conditions, and reports whether the limit allows it.
 func (s *routeSet) countConditional(e *entry) bool {
-	path := model.RuleText(nil, e.pathMatch(), e.path.or("/"), "")
+	path := model.RuleText(nil, e.pathMatch(), e.path.Or("/"), "")
 	for _, of := range e.sites() {
 		at := claim{path, of}
 		if s.alike[at]++; s.alike[at] > maxAlike {
-			s.r.errorf(e.at, "%s has more than %d routes with conditions, which are slow to compare: write fewer, or other paths or hosts",
+			s.r.Errorf(e.at, "%s has more than %d routes with conditions, which are slow to compare: write fewer, or other paths or hosts",
 				path, maxAlike)
 			return false
 		}
@@ -225,11 +226,11 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	s.nameBytes += nameBytes
 	switch {
 	case nameBytes > 0 && len(s.groups) == MaxRoutes:
-		s.r.errorf(e.at, "the document has more than %d routes: write fewer", MaxRoutes)
+		s.r.Errorf(e.at, "the document has more than %d routes: write fewer", MaxRoutes)
 	case s.backends > MaxBackends:
-		s.r.errorf(e.at, "the document has more than %d backends: write fewer", MaxBackends)
+		s.r.Errorf(e.at, "the document has more than %d backends: write fewer", MaxBackends)
 	case s.nameBytes > maxNameBytes:
-		s.r.errorf(e.at, "the paths and hosts up to here have more than %d MiB: write fewer aliases", maxNameBytes>>20)
+		s.r.Errorf(e.at, "the paths and hosts up to here have more than %d MiB: write fewer aliases", maxNameBytes>>20)
 	default:
 		return true
 	}
@@ -239,8 +240,8 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 
 // join adds the backends of another entry. Options that both entries have must be equal.
 func (g *routeGroup) join(r *reader, e *entry) {
-	if g.first.split.isSet() || e.split.isSet() {
-		r.errorf(e.at, "belongs to the same route as the entry on line %d, and only one entry can have a split: write all parts there", g.first.at.line)
+	if g.first.split.IsSet() || e.split.IsSet() {
+		r.Errorf(e.at, "belongs to the same route as the entry on line %d, and only one entry can have a split: write all parts there", g.first.at.Line)
 		return
 	}
 	if len(g.backends) == 1 && g.first.isOfPyServe() && e.isOfPyServe() {
@@ -248,20 +249,20 @@ func (g *routeGroup) join(r *reader, e *entry) {
 	} else if !e.isOfPyServe() {
 		g.secondEntry = place{}
 	}
-	g.backends = append(g.backends, e.backends.value...)
+	g.backends = append(g.backends, e.backends.Value...)
 	if e.policies != &noPolicies {
 		g.ownPolicies()
 		g.policies.join(r, e.policies)
 	}
-	if own := g.directResponse(); own.isSet() && len(g.backends) > 0 {
-		r.errorf(own, "another entry of this route has a backend: delete one of them")
+	if own := g.directResponse(); own.IsSet() && len(g.backends) > 0 {
+		r.Errorf(own, "another entry of this route has a backend: delete one of them")
 	}
 }
 
 // isOfPyServe reports whether an entry has only PyServe's own keys: path, host, port and ssl.
 func (e *entry) isOfPyServe() bool {
-	return !e.label.isSet() && !e.match.isSet() && e.conditions().Count() == 0 && !e.priority.isSet() &&
-		!e.hosts.isSet() && !e.listeners.isSet() && !e.backends.isSet() && reflect.ValueOf(*e.policies).IsZero()
+	return !e.label.IsSet() && !e.match.IsSet() && e.conditions().Count() == 0 && !e.priority.IsSet() &&
+		!e.hosts.IsSet() && !e.listeners.IsSet() && !e.backends.IsSet() && reflect.ValueOf(*e.policies).IsZero()
 }
 
 // warnShared warns of several entries for one route: PyServe sends all requests to the first, and the cluster balances
@@ -269,16 +270,16 @@ func (e *entry) isOfPyServe() bool {
 func (g *routeGroup) warnShared(r *reader) {
 	first := model.BackendAddress(g.backends[0].resource())
 	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {
-		r.warnf(g.secondEntry, "matches the same requests as the entry on line %d, and both backends get a share, but PyServe's Python server uses only the first: delete this entry, or write both in backends of one entry", g.first.at.line)
+		r.Warnf(g.secondEntry, "matches the same requests as the entry on line %d, and both backends get a share, but PyServe's Python server uses only the first: delete this entry, or write both in backends of one entry", g.first.at.Line)
 	}
 }
 
 // directResponse returns the place of the route's own response, which is unset if the route has backends.
 func (g *routeGroup) directResponse() place {
-	if g.redirect.isSet() {
-		return g.redirect.at
+	if g.redirect.IsSet() {
+		return g.redirect.At
 	}
-	return g.respond.at
+	return g.respond.At
 }
 
 // resources adds the routes and pools to out. The set cannot be used afterwards.
@@ -308,14 +309,14 @@ func (s *routeSet) resources(out *model.Resources) {
 		for _, pool := range out.PoolsOf(route) {
 			size += proto.Size(pool)
 		}
-		if g.tls.isSet() && !g.tls.at.isDefault() && !slices.ContainsFunc(g.backends, func(b backend) bool { return b.ssl.value }) && !g.directResponse().isSet() {
-			s.r.warnf(g.tls.at, "is not used: no backend of this route has ssl: true")
+		if g.tls.IsSet() && !fromDefaults(g.tls.At) && !slices.ContainsFunc(g.backends, func(b backend) bool { return b.ssl.Value }) && !g.directResponse().IsSet() {
+			s.r.Warnf(g.tls.At, "is not used: no backend of this route has ssl: true")
 		}
-		if g.secondEntry.isSet() && s.defaults == nil {
+		if g.secondEntry.IsSet() && s.defaults == nil {
 			g.warnShared(s.r)
 		}
 		if size > maxResourceBytes {
-			s.r.errorf(g.first.at, "the resources up to here have more than %d MiB: write fewer aliases, or smaller files", maxResourceBytes>>20)
+			s.r.Errorf(g.first.at, "the resources up to here have more than %d MiB: write fewer aliases, or smaller files", maxResourceBytes>>20)
 			return
 		}
 	}
@@ -324,13 +325,13 @@ func (s *routeSet) resources(out *model.Resources) {
 func (g *routeGroup) route() *resourcev1.Route {
 	match := g.first.pathMatch()
 	route := &resourcev1.Route{
-		Path:        g.first.path.or("/"),
+		Path:        g.first.path.Or("/"),
 		Match:       match,
-		Hosts:       g.first.hosts.value,
-		Listeners:   g.first.listeners.value,
-		Methods:     g.first.methods.value,
-		Headers:     g.first.headers.value,
-		Query:       g.first.query.value,
+		Hosts:       g.first.hosts.Value,
+		Listeners:   g.first.listeners.Value,
+		Methods:     g.first.methods.Value,
+		Headers:     g.first.headers.Value,
+		Query:       g.first.query.Value,
 		StripPath:   match != resourcev1.PathMatch_PATH_MATCH_REGEX,
 		Pool:        g.name,
 		Order:       g.order,
@@ -345,14 +346,14 @@ func (g *routeGroup) route() *resourcev1.Route {
 }
 
 func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *resourcev1.Pool {
-	if g.directResponse().isSet() {
+	if g.directResponse().IsSet() {
 		return &resourcev1.Pool{} // an empty pool, so that every route has one
 	}
 	pool := &resourcev1.Pool{HealthCheck: defaultCheck, Backends: g.uniqueBackends(r)}
 	g.policies.store(pool.ProtoReflect(), poolFields)
 	if pool.SlowStart != nil && pool.LoadBalancing.GetHashOn() != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
-		if !g.slowStart.at.isDefault() {
-			r.warnf(g.slowStart.at, "is not used with %s, because a growing share would move clients to another backend", model.FormatEnum(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
+		if !fromDefaults(g.slowStart.At) {
+			r.Warnf(g.slowStart.At, "is not used with %s, because a growing share would move clients to another backend", model.FormatEnum(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
 		}
 		pool.SlowStart = nil
 	}
@@ -363,10 +364,10 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	}
 	switch {
 	case weights > 0:
-	case g.first.split.isSet():
-		r.warnf(g.backends[0].at, "every backend of this part has weight 0: the other parts get its requests")
+	case g.first.split.IsSet():
+		r.Warnf(g.backends[0].at, "every backend of this part has weight 0: the other parts get its requests")
 	default:
-		r.warnf(g.first.at, "every backend has weight 0: all requests will get 503")
+		r.Warnf(g.first.at, "every backend has weight 0: all requests will get 503")
 	}
 	switch {
 	case !tls:
@@ -394,18 +395,18 @@ func (g *routeGroup) uniqueBackends(r *reader) []*resourcev1.Backend {
 			b.addWeight(r, out[first.index], one, first.line)
 			continue
 		}
-		seen[name] = place{len(out), int(b.at.line)}
+		seen[name] = place{len(out), int(b.at.Line)}
 		out = append(out, one)
 	}
 	return out
 }
 
 func (b *backend) resource() *resourcev1.Backend {
-	one := &resourcev1.Backend{Weight: b.weight.or(1), Tls: b.ssl.value, Http2: b.http2.value}
-	if path, ok := socketPath(b.host.value); ok {
+	one := &resourcev1.Backend{Weight: b.weight.Or(1), Tls: b.ssl.Value, Http2: b.http2.Value}
+	if path, ok := syntax.SocketPath(b.host.Value); ok {
 		one.Socket = path
 	} else {
-		one.Host, one.Port = b.host.or("localhost"), b.port.or(80)
+		one.Host, one.Port = b.host.Or("localhost"), b.port.Or(80)
 	}
 	return one
 }
@@ -414,11 +415,11 @@ func (b *backend) resource() *resourcev1.Backend {
 func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int) {
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:
-		r.errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them", model.BackendAddress(have), first)
+		r.Errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them", model.BackendAddress(have), first)
 	case sum > maxWeight:
-		r.errorf(b.at, "%s is also on line %d of this route, and the sum of the weights is more than %d: keep one of them", model.BackendAddress(have), first, maxWeight)
+		r.Errorf(b.at, "%s is also on line %d of this route, and the sum of the weights is more than %d: keep one of them", model.BackendAddress(have), first, maxWeight)
 	default:
 		have.Weight = sum
-		r.warnf(b.at, "%s is also on line %d of this route: it is one backend with weight %d", model.BackendAddress(have), first, sum)
+		r.Warnf(b.at, "%s is also on line %d of this route: it is one backend with weight %d", model.BackendAddress(have), first, sum)
 	}
 }

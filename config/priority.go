@@ -11,16 +11,16 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-func (r *reader) priority(v value) (int32, bool) {
+func (r matchDecoder) priority(v value) (int32, bool) {
 	const most = math.MaxInt32
-	if r.recordsShape(v, func() shape {
+	if r.RecordsShape(v, func() shape {
 		return shape{"type": []string{"integer", "string"}, "minimum": -most, "maximum": most, "pattern": "^(0|-?[1-9][0-9]*)$"}
 	}) {
 		return 0, false
 	}
-	n, err := strconv.ParseInt(v.node.Value, 10, 32)
-	if v.node.Kind != yaml.ScalarNode || err != nil || n < -most || strconv.FormatInt(n, 10) != v.node.Value {
-		r.wrongValue(v, "write an integer from -2147483647 to 2147483647, such as 10")
+	n, err := strconv.ParseInt(v.Node.Value, 10, 32)
+	if v.Node.Kind != yaml.ScalarNode || err != nil || n < -most || strconv.FormatInt(n, 10) != v.Node.Value {
+		r.WrongValue(v, "write an integer from -2147483647 to 2147483647, such as 10")
 		return 0, false
 	}
 	return int32(n), true
@@ -35,11 +35,11 @@ func (s *routeSet) indexPriorities() priorityIndex {
 	}
 	index := make(priorityIndex)
 	for _, g := range s.groups {
-		if g.first.conditions().Count() > 0 || g.first.match.value == "regex" {
+		if g.first.conditions().Count() > 0 || g.first.match.Value == "regex" {
 			continue
 		}
 		for _, of := range g.first.sites() {
-			at := claim{model.RuleText(nil, g.first.pathMatch(), g.first.path.or("/"), ""), of}
+			at := claim{model.RuleText(nil, g.first.pathMatch(), g.first.path.Or("/"), ""), of}
 			if other := index[at]; other == nil || other.priority() < g.priority() {
 				index[at] = g
 			}
@@ -48,7 +48,7 @@ func (s *routeSet) indexPriorities() priorityIndex {
 	return index
 }
 
-func (g *routeGroup) priority() int32 { return g.first.priority.value }
+func (g *routeGroup) priority() int32 { return g.first.priority.Value }
 
 // hiding returns a route with a higher priority that matches every request of g, or nil if none is known.
 func (index priorityIndex) hiding(g *routeGroup) (by *routeGroup) {
@@ -56,8 +56,8 @@ func (index priorityIndex) hiding(g *routeGroup) (by *routeGroup) {
 		return nil
 	}
 	rules := []string{"/"}
-	if g.first.match.value != "regex" {
-		if rules = placesOf(g.first.path.or("/")); g.first.match.value != "exact" {
+	if g.first.match.Value != "regex" {
+		if rules = placesOf(g.first.path.Or("/")); g.first.match.Value != "exact" {
 			rules = rules[1:] // an exact route does not hide a prefix
 		}
 	}

@@ -36,7 +36,7 @@ type reach struct {
 
 // place returns the route's path, priority, listener and host. Routes in one place differ only in conditions.
 func (g *routeGroup) place(at site) claim {
-	return g.placeFor(g.first.pathMatch(), g.first.path.or("/"), at)
+	return g.placeFor(g.first.pathMatch(), g.first.path.Or("/"), at)
 }
 
 // placeFor returns the place of another path with the route's priority.
@@ -49,13 +49,13 @@ func (s *routeSet) reach() *reach {
 		begins: make(map[*entry]beginning), expressions: make(map[claim][]*routeGroup), first: make(map[claim]uint32),
 		priorities: s.indexPriorities()}
 	for _, g := range s.groups {
-		conditional, isRegex := g.first.conditions().Count() > 0, g.first.match.value == "regex"
+		conditional, isRegex := g.first.conditions().Count() > 0, g.first.match.Value == "regex"
 		if !conditional && !isRegex {
 			continue
 		}
 		begins := beginning{}
 		if isRegex {
-			begins = beginningOf(g.first.path.value)
+			begins = beginningOf(g.first.path.Value)
 			f.begins[g.first] = begins
 		}
 		for _, of := range g.first.sites() {
@@ -99,7 +99,7 @@ func (s *routeSet) checkUnreached() {
 	for _, e := range s.r.advised {
 		g := &routeGroup{first: e, order: 1}
 		for _, other := range s.groups {
-			if other.order > 0 && other.first.at.line < e.at.line {
+			if other.order > 0 && other.first.at.Line < e.at.Line {
 				g.order = other.order + 1
 			}
 		}
@@ -109,11 +109,11 @@ func (s *routeSet) checkUnreached() {
 
 func (f *reach) check(g *routeGroup) {
 	if by := f.priorities.hiding(g); by != nil && !slices.Contains(f.r.advised, g.first) {
-		f.r.warnf(g.first.at, "this route gets no requests: the route on %s matches them all with priority %d",
-			f.r.lineOf(by.first.at), by.priority())
+		f.r.Warnf(g.first.at, "this route gets no requests: the route on %s matches them all with priority %d",
+			f.r.LineOf(by.first.at), by.priority())
 		return
 	}
-	if g.first.conditions().Count() == 0 && g.first.match.value != "regex" {
+	if g.first.conditions().Count() == 0 && g.first.match.Value != "regex" {
 		return // no other route in the same place takes precedence
 	}
 	var by *routeGroup
@@ -124,19 +124,19 @@ func (f *reach) check(g *routeGroup) {
 		}
 		by = cmp.Or(by, winner)
 	}
-	at := g.first.path.at
-	if !at.isSet() {
+	at := g.first.path.At
+	if !at.IsSet() {
 		at = g.first.at
 	}
 	if slices.Contains(f.r.advised, g.first) {
-		f.r.warnf(at, "that expression would get no requests: %s", f.advice(g, by))
+		f.r.Warnf(at, "that expression would get no requests: %s", f.advice(g, by))
 		return
 	}
 	// A hidden route with auth or ip leaves the backend open. Behind a prefix, 0.2.0 accepted that.
-	behindPrefix := by.first.match.or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
-	report := f.r.warnf
-	if !behindPrefix && by.priority() == g.priority() && (g.auth.value != nil || g.ip.value != nil) {
-		report = f.r.refusef
+	behindPrefix := by.first.match.Or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
+	report := f.r.Warnf
+	if !behindPrefix && by.priority() == g.priority() && (g.auth.Value != nil || g.ip.Value != nil) {
+		report = f.r.Refusef
 	}
 	report(at, "this route gets no requests: %s", f.advice(g, by))
 }
@@ -148,12 +148,12 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 			return by
 		}
 	}
-	if g.first.match.value != "regex" {
+	if g.first.match.Value != "regex" {
 		return nil
 	}
 	begins, known := f.begins[g.first]
 	if !known {
-		begins = beginningOf(g.first.path.value)
+		begins = beginningOf(g.first.path.Value)
 	}
 	const exact, prefix = resourcev1.PathMatch_PATH_MATCH_EXACT, resourcev1.PathMatch_PATH_MATCH_PREFIX
 	if by := f.winnerAt(g, g.placeFor(exact, begins.literal, of)); by != nil && begins.only {
@@ -279,19 +279,19 @@ func coversField(wide, one *resourcev1.FieldMatch) bool {
 
 // advice names the route that takes precedence, and what to write so that both get requests.
 func (f *reach) advice(g, by *routeGroup) string {
-	path, line := by.first.path.or("/"), f.r.lineOf(by.first.at)
-	below := by.first.at.line > g.first.at.line
+	path, line := by.first.path.Or("/"), f.r.LineOf(by.first.at)
+	below := by.first.at.Line > g.first.at.Line
 	switch {
 	case by.priority() != g.priority():
 		return fmt.Sprintf("the route on %s matches them all with priority %d", line, by.priority())
 	case by.place(site{}) == g.place(site{}):
-		if len(g.first.methods.value) > 0 && len(by.first.methods.value) > 0 {
+		if len(g.first.methods.Value) > 0 && len(by.first.methods.Value) > 0 {
 			return fmt.Sprintf("the route on %s takes precedence for %s: delete them there, or delete this route", line, strings.Join(shared(g, by), " and "))
 		}
 		return fmt.Sprintf("the route on %s takes precedence for the same requests: write one more condition here, such as methods", line)
-	case by.first.match.value == "regex":
+	case by.first.match.Value == "regex":
 		return fmt.Sprintf("the expression on %s takes precedence for the same requests: write this route above it", line)
-	case by.first.match.value == "exact":
+	case by.first.match.Value == "exact":
 		return fmt.Sprintf("the route on %s matches exactly this path: delete one of them", line)
 	case path == "/":
 		move := ", and move it below this one"
@@ -300,7 +300,7 @@ func (f *reach) advice(g, by *routeGroup) string {
 		}
 		return fmt.Sprintf("the route on %s has the prefix /, and prefixes come before expressions: write match: regex and path: '^/' there%s", line, move)
 	}
-	literal := beginningOf(g.first.path.value).literal
+	literal := beginningOf(g.first.path.Value).literal
 	longer := literal[:strings.LastIndexByte(literal, '/')]
 	if len(longer) > len(path) {
 		return fmt.Sprintf("the route on %s has the prefix %s, and prefixes come before expressions: write match: prefix, path: %s and strip_path: false", line, path, longer)
@@ -310,5 +310,5 @@ func (f *reach) advice(g, by *routeGroup) string {
 
 // shared returns the methods that both routes have.
 func shared(a, b *routeGroup) []string {
-	return slices.DeleteFunc(slices.Clone(a.first.methods.value), func(m string) bool { return !slices.Contains(b.first.methods.value, m) })
+	return slices.DeleteFunc(slices.Clone(a.first.methods.Value), func(m string) bool { return !slices.Contains(b.first.methods.Value, m) })
 }

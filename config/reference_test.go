@@ -5,12 +5,16 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"reflect"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
 
 	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/legacy"
+	"github.com/pyserve/pyserve/config/syntax"
 )
 
 const (
@@ -25,19 +29,19 @@ const (
 var update = flag.Bool("update", false, "write the tables of "+reference+" anew from the sections")
 
 // table writes what a section declares as the reference shows it.
-func table[T any](t *testing.T, s section[T]) string {
+func table[D syntax.Decoder, T any](t *testing.T, s section[D, T]) string {
 	checkBounds(t, s)
 	var b strings.Builder
 	b.WriteString("| key | type | default | meaning |\n|---|---|---|---|\n")
-	for _, k := range s.keys {
-		if k.use != supported {
+	for _, k := range s.Keys {
+		if k.Use != syntax.Supported {
 			continue
 		}
 		initial := ""
-		if k.initial != "" {
-			initial = "`" + k.initial + "`"
+		if k.Default != "" {
+			initial = "`" + k.Default + "`"
 		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", k.name, k.form, initial, k.about)
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", k.Name, k.Form, initial, k.Doc)
 	}
 	return b.String()
 }
@@ -45,11 +49,11 @@ func table[T any](t *testing.T, s section[T]) string {
 var bounds = regexp.MustCompile(`^(?:number|time)[a-z ]*, (\d+)([a-z]*) to (\d+)([a-z]*)(?:, or 0s)?$`)
 
 // checkBounds reads the bounds that the reference states for a key, and the values next to them.
-func checkBounds[T any](t *testing.T, s section[T]) {
+func checkBounds[D syntax.Decoder, T any](t *testing.T, s section[D, T]) {
 	t.Helper()
-	for _, k := range s.keys {
-		m := bounds.FindStringSubmatch(k.form)
-		if m == nil || k.read == nil {
+	for _, k := range s.Keys {
+		m := bounds.FindStringSubmatch(k.Form)
+		if m == nil || k.Read == nil {
 			continue
 		}
 		accepts := func(text string) bool {
@@ -57,9 +61,9 @@ func checkBounds[T any](t *testing.T, s section[T]) {
 			if err := yaml.Unmarshal([]byte(text), &document); err != nil {
 				t.Fatal(err)
 			}
-			r := &reader{files: newFileCache(nil), now: today}
-			k.read(r, value{node: document.Content[0], step: &step{key: k.name, index: noIndex}}, new(T))
-			return r.errorCount() == 0
+			r := newReader(nil, today)
+			k.Read(decoderOf[D](r), value{}.Child(k.Name, document.Content[0]), new(T))
+			return r.ErrorCount() == 0
 		}
 		least, _ := strconv.Atoi(m[1])
 		most, _ := strconv.Atoi(m[3])
@@ -68,17 +72,17 @@ func checkBounds[T any](t *testing.T, s section[T]) {
 			above = strconv.Itoa(most + 1)
 		}
 		if !accepts(m[1]+m[2]) || !accepts(m[3]+m[4]) || accepts(above) || least > 1 && accepts(strconv.Itoa(least-1)+m[2]) {
-			t.Errorf("%s: the parser has other bounds than %q", k.name, k.form)
+			t.Errorf("%s: the parser has other bounds than %q", k.Name, k.Form)
 		}
 	}
 }
 
 // keysThat lists the keys of a section with some use, but those that are read to see what they restrict.
-func keysThat[T any](s section[T], use use) string {
+func keysThat[D syntax.Decoder, T any](s section[D, T], use syntax.Use) string {
 	var words []string
-	for _, k := range s.keys {
-		if k.use == use && k.read == nil {
-			words = append(words, "`"+k.name+"`")
+	for _, k := range s.Keys {
+		if k.Use == use && k.Read == nil {
+			words = append(words, "`"+k.Name+"`")
 		}
 	}
 	return strings.Join(words, ", ") + "\n"
@@ -102,9 +106,9 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"dns_update":      table(t, dnsUpdateSection),
 		"tracing":         table(t, tracingSection),
 		"rollout":         table(t, rolloutSection),
-		"extension":       table(t, extensionSection),
-		"location":        table(t, locationSection),
-		"unused-files":    keysThat(locationSection, unused),
+		"extension":       table(t, legacy.ExtensionSection),
+		"location":        table(t, legacy.LocationSection),
+		"unused-files":    keysThat(legacy.LocationSection, syntax.Unused),
 		"route":           table(t, entrySection),
 		"condition":       table(t, conditionSection),
 		"split":           table(t, splitSection),
@@ -134,8 +138,8 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"retries":         table(t, retriesSection),
 		"cors":            table(t, corsSection),
 		"compression":     table(t, compressionSection),
-		"unused":          keysThat(documentSection, unused),
-		"unused-server":   keysThat(serverSection, unused),
+		"unused":          keysThat(documentSection, syntax.Unused),
+		"unused-server":   keysThat(serverSection, syntax.Unused),
 	}
 	data, err := os.ReadFile(reference)
 	if err != nil {
@@ -176,4 +180,18 @@ func TestExamplesOfTheReferenceAreAccepted(t *testing.T) {
 	for _, example := range examples(t, reference, applications, tlsPage, accessPage, responses, tracingPage) {
 		wantProblems(t, example, files)
 	}
+}
+
+// decoderOf returns r as the decoder of a section: a reader, or a struct that only embeds one.
+func decoderOf[D syntax.Decoder](r *reader) (d D) {
+	slot := reflect.ValueOf(&d).Elem()
+	if slot.Kind() == reflect.Struct {
+		slot = reflect.NewAt(slot.Field(0).Type(), slot.Addr().UnsafePointer()).Elem()
+	}
+	for _, one := range []any{r, r.fileReader, r.Reader, r.legacy} {
+		if reflect.TypeOf(one) == slot.Type() {
+			slot.Set(reflect.ValueOf(one))
+		}
+	}
+	return d
 }

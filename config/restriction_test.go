@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/config/legacy"
 	"github.com/pyserve/pyserve/config/model"
 )
 
@@ -22,8 +23,8 @@ func TestAccessRestrictionsAreRejected(t *testing.T) {
 		"{blocked_ips: [192.0.2.1]}":                          "blocked_ips: " + noAddressRules,
 		"{ip: 192.0.2.1}":                                     "ip: " + noAddressRules,
 		"{whitelist: [192.0.2.1]}":                            "whitelist: " + noAddressRules,
-		"{basic_auth: {username: ann, password: hunter2}}":    "basic_auth: " + noAuthentication,
-		"{api_keys: [hunter2]}":                               "api_keys: " + noAuthentication,
+		"{basic_auth: {username: ann, password: hunter2}}":    "basic_auth: " + legacy.NoAuthentication,
+		"{api_keys: [hunter2]}":                               "api_keys: " + legacy.NoAuthentication,
 		"{csrf_protection: {enabled: true, secret: hunter2}}": "csrf_protection: " + noCSRFCheck,
 		"{rate_limit: 100}":                                   "rate_limit: " + rate("requests: 60, per: 1m"),
 		"{turnstile: hunter2}":                                "turnstile: " + noSuchRule,
@@ -49,7 +50,7 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 	const route = "server: {reverse_proxy: [{path: /a}]}\n"
 	for written, want := range map[string]string{
 		"http: {static_dir: ., allowed_ips: [192.0.2.1]}":                         "http.allowed_ips: " + noAddressRules,
-		"http: {admin: {basic_auth: {password: hunter2}}}":                        "http.admin.basic_auth: " + noAuthentication,
+		"http: {admin: {basic_auth: {password: hunter2}}}":                        "http.admin.basic_auth: " + legacy.NoAuthentication,
 		"extensions: [{type: middleware, config: {a: {whitelist: [192.0.2.1]}}}]": "extensions[0].config.a.whitelist: " + noAddressRules,
 		"extensions: [{type: firewall, config: {rules: [a]}}]":                    `extensions[0].type: the cluster does not use the extension "firewall" of PyServe, which restricts access: restrict it on the backend, and delete this`,
 		"locations: {/a: {auth: {type: digest}}}":                                 `locations."/a".auth: PyServe refuses every request without type: basic: write it`,
@@ -155,3 +156,12 @@ func TestMissingRestrictionsAreThoseOfEachRoute(t *testing.T) {
 		}
 	}
 }
+
+// Messages of package legacy.
+const (
+	noFiles        = "nodes do not serve files: write proxy_pass with the address of a web server"
+	noAddressRules = "the cluster does not use this setting: write ip: {allow: […], deny: […]} below server.defaults, or in its routes, and delete this"
+	noCSRFCheck    = "CSRF tokens stay with the application, which has given them out: let it check them, and delete this"
+	noSuchRule     = "nodes do not support this access rule: restrict access on the backend, and delete this"
+	wholeDocument  = "a source file contains only the type and config of its extension"
+)

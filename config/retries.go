@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -34,36 +35,40 @@ func noRetries() *resourcev1.Retries {
 	return t
 }
 
-var retriesSection = section[resourcev1.Retries]{
-	form: "a mapping such as {attempts: 2, on: [connect_failure, 503]}",
-	keys: []key[resourcev1.Retries]{
-		{name: "attempts", form: "number, 0 to 10", initial: "2", about: "the maximum number of retries of a request, each to another backend if possible; 0: none",
-			read: func(r *reader, v value, t *resourcev1.Retries) { r.count(v, maxAttempts, &t.Attempts) }},
-		{name: "on", form: "list of connect_failure, of statuses, 400 to 599, such as 503, 5xx or 502-504, and of gRPC statuses such as unavailable", initial: "[connect_failure, 502, 503, 504]", about: "the failures after which a request is retried; a gRPC call is retried after the gRPC statuses in the list, if the response has no message",
-			read: func(r *reader, v value, t *resourcev1.Retries) { r.retriedOn(v, t) }},
-		{name: "per_try_timeout", form: "time, 1ms to 8784h, or 0s", initial: "0s", about: "how long one attempt may take until the response header, including the connect; 0s: only `timeouts` apply",
-			read: func(r *reader, v value, t *resourcev1.Retries) { r.timeLimitInto(v, &t.PerTryTimeout) }},
-		{name: "budget_percent", form: "number, 0 to 1000", initial: "20", about: "the maximum number of retries per hundred requests of the route, counted by each node; ten retries in ten seconds are always allowed",
-			read: func(r *reader, v value, t *resourcev1.Retries) { r.count(v, maxBudgetPercent, &t.BudgetPercent) }},
+type retriesDecoder struct{ *syntax.Reader }
+
+var retriesSection = section[retriesDecoder, resourcev1.Retries]{
+	Form: "a mapping such as {attempts: 2, on: [connect_failure, 503]}",
+	Keys: []key[retriesDecoder, resourcev1.Retries]{
+		{Name: "attempts", Form: "number, 0 to 10", Default: "2", Doc: "the maximum number of retries of a request, each to another backend if possible; 0: none",
+			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.CountInto(v, maxAttempts, &t.Attempts) }},
+		{Name: "on", Form: "list of connect_failure, of statuses, 400 to 599, such as 503, 5xx or 502-504, and of gRPC statuses such as unavailable", Default: "[connect_failure, 502, 503, 504]", Doc: "the failures after which a request is retried; a gRPC call is retried after the gRPC statuses in the list, if the response has no message",
+			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.retriedOn(v, t) }},
+		{Name: "per_try_timeout", Form: "time, 1ms to 8784h, or 0s", Default: "0s", Doc: "how long one attempt may take until the response header, including the connect; 0s: only `timeouts` apply",
+			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.timeLimitInto(v, &t.PerTryTimeout) }},
+		{Name: "budget_percent", Form: "number, 0 to 1000", Default: "20", Doc: "the maximum number of retries per hundred requests of the route, counted by each node; ten retries in ten seconds are always allowed",
+			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) {
+				r.CountInto(v, maxBudgetPercent, &t.BudgetPercent)
+			}},
 	},
 }
 
-// retries reads a retries section. Missing keys have their defaults.
-func (r *reader) retries(v value) (*resourcev1.Retries, bool) {
-	before := r.errorCount()
+// decode reads a retries section. Missing keys have their defaults.
+func (r retriesDecoder) decode(v value) (*resourcev1.Retries, bool) {
+	before := r.ErrorCount()
 	t := defaultRetries()
-	retriesSection.read(r, v, t)
-	return t, r.errorCount() == before
+	retriesSection.Read(r, v, t)
+	return t, r.ErrorCount() == before
 }
 
 // retriedOn reads the failures that are retried. They are sorted, because their order has no meaning.
-func (r *reader) retriedOn(v value, t *resourcev1.Retries) {
-	if isNull(v.node) {
+func (r retriesDecoder) retriedOn(v value, t *resourcev1.Retries) {
+	if syntax.IsNull(v.Node) {
 		return
 	}
 	t.ConnectFailure, t.Statuses = false, nil
-	before := r.errorCount()
-	ok := r.list(r.words(v), "a list such as [connect_failure, 503]", func(item value) {
+	before := r.ErrorCount()
+	ok := r.List(r.Words(v), "a list such as [connect_failure, 503]", func(item value) {
 		first, last, known := r.retriedStatuses(item)
 		if known && first == 0 {
 			t.ConnectFailure = true
@@ -73,12 +78,12 @@ func (r *reader) retriedOn(v value, t *resourcev1.Retries) {
 			if !slices.Contains(t.Statuses, status) {
 				t.Statuses = append(t.Statuses, status)
 			} else if first == last {
-				r.warnf(item, "%d is listed twice", status)
+				r.Warnf(item, "%d is listed twice", status)
 			}
 		}
 	})
-	if ok && !t.ConnectFailure && len(t.Statuses) == 0 && r.errorCount() == before {
-		r.warnf(v, "the list is empty, so no request is retried: write attempts: 0 if that is intended")
+	if ok && !t.ConnectFailure && len(t.Statuses) == 0 && r.ErrorCount() == before {
+		r.Warnf(v, "the list is empty, so no request is retried: write attempts: 0 if that is intended")
 	}
 	slices.Sort(t.Statuses)
 }
@@ -89,17 +94,17 @@ var retryWords = map[string]string{
 }
 
 // retriedStatuses reads a range of statuses, a gRPC status, or connect_failure, for which it returns 0.
-func (r *reader) retriedStatuses(v value) (first, last uint32, ok bool) {
-	if r.schema != nil {
-		r.recordsShape(v, func() shape { return numberShape(leastRetried, mostRetried) })
-		r.recordsShape(v, func() shape { return textShape })
+func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
+	if r.Recording() {
+		r.RecordsShape(v, func() shape { return syntax.NumberShape(leastRetried, mostRetried) })
+		r.RecordsShape(v, func() shape { return syntax.TextShape })
 		return 0, 0, false
 	}
-	if v.node.Tag != stringTag {
-		first, ok = r.integer(v, leastRetried, mostRetried)
+	if v.Node.Tag != syntax.StringTag {
+		first, ok = r.Uint32(v, leastRetried, mostRetried)
 		return first, first, ok
 	}
-	text := strings.ToLower(v.node.Value)
+	text := strings.ToLower(v.Node.Value)
 	text = cmp.Or(retryWords[text], strings.TrimPrefix(text, "http_"))
 	if text == "0" {
 		return 0, 0, true
@@ -112,19 +117,19 @@ func (r *reader) retriedStatuses(v value) (first, last uint32, ok bool) {
 	case err == nil && statuses.First >= leastRetried:
 		return statuses.First, statuses.Last, true
 	case err == nil:
-		r.errorf(v, "%s is not the status of an error: write statuses from %d to %d", quote(v.node.Value), leastRetried, mostRetried)
+		r.Errorf(v, "%s is not the status of an error: write statuses from %d to %d", quote(v.Node.Value), leastRetried, mostRetried)
 	case guess != "":
-		r.errorf(v, "%s is not valid here: did you mean %s?", quote(v.node.Value), guess)
+		r.Errorf(v, "%s is not valid here: did you mean %s?", quote(v.Node.Value), guess)
 	default:
-		r.errorf(v, "%s is not valid here: write connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable", quote(v.node.Value))
+		r.Errorf(v, "%s is not valid here: write connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable", quote(v.Node.Value))
 	}
 	return 0, 0, false
 }
 
 // timeLimitInto reads a time limit. It leaves into unset for 0, which means no limit.
-func (r *reader) timeLimitInto(v value, into **durationpb.Duration) {
+func (r retriesDecoder) timeLimitInto(v value, into **durationpb.Duration) {
 	var d time.Duration
-	if r.timeLimit(v, &d); d > 0 {
+	if (timeoutsDecoder{r.Reader}).timeLimit(v, &d); d > 0 {
 		*into = durationpb.New(d)
 	}
 }

@@ -4,13 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"regexp/syntax"
+	resyntax "regexp/syntax"
 	"slices"
 	"strings"
 
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -26,101 +27,103 @@ type queryEdits struct {
 	templates map[*resourcev1.Field]place
 }
 
-var rewriteSection = section[rewriteSettings]{
-	form: `a mapping such as {regex: "^/v1/(.*)", to: "/{1}"}`,
-	keys: []key[rewriteSettings]{
-		{name: "regex", form: "RE2 expression", about: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
-			read: func(r *reader, v value, s *rewriteSettings) {
-				take(&s.regex, v, func(v value) (string, bool) { return r.text(v, `an expression such as "^/v1/(.*)"`) })
+type rewriteDecoder struct{ *fileReader }
+
+var rewriteSection = section[rewriteDecoder, rewriteSettings]{
+	Form: `a mapping such as {regex: "^/v1/(.*)", to: "/{1}"}`,
+	Keys: []key[rewriteDecoder, rewriteSettings]{
+		{Name: "regex", Form: "RE2 expression", Doc: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
+			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
+				s.regex.Take(v, func(v value) (string, bool) { return r.Text(v, `an expression such as "^/v1/(.*)"`) })
 			}},
-		{name: "to", form: "path, a template", about: "can have the groups of `regex` by number or name: `{1}`, `{id}`",
-			read: func(r *reader, v value, s *rewriteSettings) {
-				take(&s.to, v, func(v value) (string, bool) { return r.template(v, `a path such as "/{1}"`) })
+		{Name: "to", Form: "path, a template", Doc: "can have the groups of `regex` by number or name: `{1}`, `{id}`",
+			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
+				s.to.Take(v, func(v value) (string, bool) { return r.Template(v, `a path such as "/{1}"`) })
 			}},
-		{name: "add_prefix", form: "path, a template", about: "written before the path, after the replacement",
-			read: func(r *reader, v value, s *rewriteSettings) {
-				take(&s.prefix, v, func(v value) (string, bool) { return r.template(v, "a path such as /app") })
+		{Name: "add_prefix", Form: "path, a template", Doc: "written before the path, after the replacement",
+			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
+				s.prefix.Take(v, func(v value) (string, bool) { return r.Template(v, "a path such as /app") })
 			}},
-		{name: "query", form: "section", about: "changes to the query parameters",
-			read: func(r *reader, v value, s *rewriteSettings) { queryEditsSection.read(r, v, &s.query) }},
+		{Name: "query", Form: "section", Doc: "changes to the query parameters",
+			Read: func(r rewriteDecoder, v value, s *rewriteSettings) { queryEditsSection.Read(r, v, &s.query) }},
 	},
 }
 
-var queryEditsSection = section[queryEdits]{
-	form: "a mapping such as {set: {lang: en}, remove: [debug]}",
-	keys: []key[queryEdits]{
-		{name: "set", form: "mapping of names to templates or `{file: NAME}`", about: "replaces all parameters with that name; the values are plain text, which the node encodes",
-			read: func(r *reader, v value, q *queryEdits) { r.parameters(v, q) }},
-		{name: "remove", form: "list of names", about: "deletes the parameters with these names",
-			read: func(r *reader, v value, q *queryEdits) {
-				r.list(r.words(v), "a list of names such as [debug]", func(item value) {
-					if name, ok := r.text(item, "a parameter's name such as debug"); ok {
+var queryEditsSection = section[rewriteDecoder, queryEdits]{
+	Form: "a mapping such as {set: {lang: en}, remove: [debug]}",
+	Keys: []key[rewriteDecoder, queryEdits]{
+		{Name: "set", Form: "mapping of names to templates or `{file: NAME}`", Doc: "replaces all parameters with that name; the values are plain text, which the node encodes",
+			Read: func(r rewriteDecoder, v value, q *queryEdits) { r.parameters(v, q) }},
+		{Name: "remove", Form: "list of names", Doc: "deletes the parameters with these names",
+			Read: func(r rewriteDecoder, v value, q *queryEdits) {
+				r.List(r.Words(v), "a list of names such as [debug]", func(item value) {
+					if name, ok := r.Text(item, "a parameter's name such as debug"); ok {
 						q.Remove = append(q.Remove, name)
 					}
 				})
 				slices.Sort(q.Remove)
 				q.Remove = slices.Compact(q.Remove)
 				if len(q.Remove) > maxEdits {
-					r.errorf(v, "the list has %d parameters: write at most %d", len(q.Remove), maxEdits)
+					r.Errorf(v, "the list has %d parameters: write at most %d", len(q.Remove), maxEdits)
 				}
 			}},
 	},
 }
 
 // parameters reads the parameters to set, sorted by name.
-func (r *reader) parameters(v value, q *queryEdits) {
-	if isNull(v.node) {
+func (r rewriteDecoder) parameters(v value, q *queryEdits) {
+	if syntax.IsNull(v.Node) {
 		return
 	}
-	if v.node.Kind != yaml.MappingNode {
-		r.wrongValue(v, "write a mapping such as {lang: en}")
+	if v.Node.Kind != yaml.MappingNode {
+		r.WrongValue(v, "write a mapping such as {lang: en}")
 		return
 	}
 	q.templates = make(map[*resourcev1.Field]place)
-	for name, node := range pairs(v.node) {
-		item, field := v.at(name.Value, node), &resourcev1.Field{Name: name.Value}
+	for name, node := range syntax.Pairs(v.Node) {
+		item, field := v.Child(name.Value, node), &resourcev1.Field{Name: name.Value}
 		ok := false
 		if isSecret(item) {
 			field.Value, ok = r.secretField(item, name.Value)
-		} else if field.Value, ok = r.template(item, "a value such as en"); len(field.Value) > longestFieldValue {
-			r.errorf(item, "the value has %d bytes: write at most %d", len(field.Value), longestFieldValue)
+		} else if field.Value, ok = r.Template(item, "a value such as en"); len(field.Value) > longestFieldValue {
+			r.Errorf(item, "the value has %d bytes: write at most %d", len(field.Value), longestFieldValue)
 		}
 		if q.Set = append(q.Set, field); ok && !isSecret(item) {
-			q.templates[field] = item.where()
+			q.templates[field] = item.Where()
 		}
 	}
 	slices.SortFunc(q.Set, func(a, b *resourcev1.Field) int { return strings.Compare(a.Name, b.Name) })
 	if len(q.Set) > maxEdits {
-		r.errorf(v, "the list has %d parameters: write at most %d", len(q.Set), maxEdits)
+		r.Errorf(v, "the list has %d parameters: write at most %d", len(q.Set), maxEdits)
 	}
 }
 
-// rewrite reads a rewrite section. It returns nil if nothing is rewritten.
-func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
-	before := r.errorCount()
+// decode reads a rewrite section. It returns nil if nothing is rewritten.
+func (r rewriteDecoder) decode(v value, e *entry) (*resourcev1.Rewrite, bool) {
+	before := r.ErrorCount()
 	var s rewriteSettings
-	if !rewriteSection.read(r, v, &s) || r.errorCount() > before {
+	if !rewriteSection.Read(r, v, &s) || r.ErrorCount() > before {
 		return nil, false
 	}
-	out := &resourcev1.Rewrite{Regex: s.regex.value, To: s.to.value, AddPrefix: strings.TrimRight(s.prefix.value, "/")}
-	var own *syntax.Regexp
-	if s.regex.isSet() {
-		if !r.expression(s.regex.at, out.Regex) {
+	out := &resourcev1.Rewrite{Regex: s.regex.Value, To: s.to.Value, AddPrefix: strings.TrimRight(s.prefix.Value, "/")}
+	var own *resyntax.Regexp
+	if s.regex.IsSet() {
+		if !r.CheckRegex(s.regex.At, out.Regex) {
 			return nil, false
 		}
-		if !s.to.isSet() {
-			r.errorf(s.regex.at, `needs to, which replaces its match: write it, such as to: "/{1}"`)
+		if !s.to.IsSet() {
+			r.Errorf(s.regex.At, `needs to, which replaces its match: write it, such as to: "/{1}"`)
 		}
 		if why := unmatchable(out.Regex); why != "" {
-			r.warnf(s.regex.at, "no path matches %s: %s", quote(out.Regex), why)
+			r.Warnf(s.regex.At, "no path matches %s: %s", quote(out.Regex), why)
 		}
-		own, _ = syntax.Parse(out.Regex, syntax.Perl)
+		own, _ = resyntax.Parse(out.Regex, resyntax.Perl)
 	}
 	if own != nil || out.To != "" {
-		r.ownTemplate(e, s.to.at, &out.To, own, func(t model.Template) error { return checkReplacement(t, own) })
+		r.ownTemplate(e, s.to.At, &out.To, own, func(t model.Template) error { return checkReplacement(t, own) })
 	}
 	if out.AddPrefix != "" {
-		r.ownTemplate(e, s.prefix.at, &out.AddPrefix, own, func(t model.Template) error { return checkReplacement(t, nil) })
+		r.ownTemplate(e, s.prefix.At, &out.AddPrefix, own, func(t model.Template) error { return checkReplacement(t, nil) })
 	}
 	for _, field := range s.query.Set {
 		if at, ok := s.query.templates[field]; ok {
@@ -130,7 +133,7 @@ func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
 	if len(s.query.Set)+len(s.query.Remove) > 0 {
 		out.Query = &resourcev1.QueryEdits{Set: s.query.Set, Remove: s.query.Remove}
 	}
-	if r.errorCount() > before {
+	if r.ErrorCount() > before {
 		return nil, false
 	}
 	if out.Regex == "" && out.To == "" && out.AddPrefix == "" && out.Query == nil {
@@ -141,7 +144,7 @@ func (r *reader) rewrite(v value, e *entry) (*resourcev1.Rewrite, bool) {
 
 // checkReplacement accepts templates that yield a normalized path. own is the expression whose match they replace; nil: they are the
 // beginning of the path.
-func checkReplacement(t model.Template, own *syntax.Regexp) error {
+func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 	var sample strings.Builder
 	for _, part := range t {
 		switch part.Variable {
@@ -160,7 +163,7 @@ func checkReplacement(t model.Template, own *syntax.Regexp) error {
 	}
 	text := sample.String()
 	if c := strings.IndexFunc(text, notInPath); c >= 0 {
-		encoded, err := normalPath("/" + strings.TrimPrefix(text, "/"))
+		encoded, err := syntax.NormalizePath("/" + strings.TrimPrefix(text, "/"))
 		if err != nil {
 			return err
 		}
@@ -170,7 +173,7 @@ func checkReplacement(t model.Template, own *syntax.Regexp) error {
 		if !strings.HasPrefix(text, "/") {
 			return errors.New(`does not begin with "/": write "/" first`)
 		}
-		if normal, err := normalPath(text); err != nil || normal != text {
+		if normal, err := syntax.NormalizePath(text); err != nil || normal != text {
 			return errors.New("is not a normalized path: write it without . and .. segments, and with percent-encodings in upper case")
 		}
 		return nil
@@ -179,7 +182,7 @@ func checkReplacement(t model.Template, own *syntax.Regexp) error {
 }
 
 // checkSample replaces the match in a sample path. The result of a real path would not begin with a slash either.
-func checkSample(t model.Template, own *syntax.Regexp) error {
+func checkSample(t model.Template, own *resyntax.Regexp) error {
 	expression, err := regexp.Compile(own.String())
 	if err != nil {
 		return nil // the node compiles the original text
@@ -214,11 +217,11 @@ func checkSample(t model.Template, own *syntax.Regexp) error {
 
 // warnStripped warns of an expression that begins with the prefix that strip_path has already removed.
 func (r *reader) warnStripped(e *entry) {
-	path := e.path.or("/")
-	if e.rewrite.value.GetRegex() == "" || e.match.value == "regex" || !e.stripPath.or(true) || path == "/" {
+	path := e.path.Or("/")
+	if e.rewrite.Value.GetRegex() == "" || e.match.Value == "regex" || !e.stripPath.Or(true) || path == "/" {
 		return
 	}
-	if literal := beginningOf(e.rewrite.value.Regex).literal; literal == path || strings.HasPrefix(literal, path+"/") {
-		r.warnf(e.rewrite.at, "strip_path has removed %s before: write strip_path: false, or an expression without it", path)
+	if literal := beginningOf(e.rewrite.Value.Regex).literal; literal == path || strings.HasPrefix(literal, path+"/") {
+		r.Warnf(e.rewrite.At, "strip_path has removed %s before: write strip_path: false, or an expression without it", path)
 	}
 }

@@ -5,8 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"gopkg.in/yaml.v3"
-
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -92,187 +91,123 @@ func newEntry(at place) *entry {
 
 // newPathEntry returns an entry that PyServe's sections imply. It has policies of its own.
 func newPathEntry(at place, match, path string) *entry {
-	return &entry{at: at, path: option[string]{path, at}, entryConditions: &noConditions, policies: new(policies), entryExtras: &entryExtras{match: option[string]{match, at}}}
+	return &entry{at: at, path: syntax.OptionAt(path, at), entryConditions: &noConditions, policies: new(policies), entryExtras: &entryExtras{match: syntax.OptionAt(match, at)}}
 }
 
 // entrySection declares the keys of a route.
-var entrySection = section[entry]{
-	form: "a mapping such as {path: /api, host: localhost, port: 3000}",
-	keys: slices.Concat(destinationKeys, optionKeys(false), optionKeys(true), formerKeys),
+var entrySection = section[*reader, entry]{
+	Form: "a mapping such as {path: /api, host: localhost, port: 3000}",
+	Keys: slices.Concat(destinationKeys, optionKeys(false), optionKeys(true), formerKeys),
 
-	advise: addressAdvice,
+	Advise: syntax.AddressAdvice,
 }
 
 // destinationKeys are the matching conditions and the backends of a route.
-var destinationKeys = []key[entry]{
-	{name: "name", form: "text, at most 128 bytes", about: "the route's name in metrics, logs and commands; the default consists of the route's conditions, with a short hash instead of each value",
-		read: func(r *reader, v value, e *entry) { take(&e.ownExtras().label, v, r.routeName) }},
-	{name: "path", form: "path, or expression with match regex", initial: "/", about: "the path to match; a prefix ends at a segment: `/api` matches `/api` and `/api/x`, but not `/apix`",
-		read: func(r *reader, v value, e *entry) { take(&e.path, v, r.routePath) }},
-	{name: "match", form: "prefix, exact or regex", initial: "prefix", about: "how `path` is compared; regex is an RE2 expression, which matches anywhere in the path unless it is anchored",
-		read: func(r *reader, v value, e *entry) { take(&e.ownExtras().match, v, r.match) }},
-	{name: "hosts", form: "list of hosts", about: "matches only requests for these hosts; `\"*.example.com\"` is every name below example.com, `\"*\"` every host",
-		read: func(r *reader, v value, e *entry) { take(&e.ownConditions().hosts, v, r.hostPatterns) }},
-	{name: "listeners", form: "list of names", about: "only these listeners serve the route: names of `server.listeners`, `main` for `server.port`, `http` for `server.http_port`; the default is the main one and those with `default: true`",
-		read: func(r *reader, v value, e *entry) { take(&e.ownConditions().listeners, v, r.listenersOfRoute) }},
-	{name: "methods", form: "list of methods", about: "matches only requests with these methods; GET does not include HEAD; `\"*\"` is every method",
-		read: func(r *reader, v value, e *entry) { take(&e.ownConditions().methods, v, r.methods) }},
-	{name: "headers", form: "mapping of names to conditions", about: "matches only requests with these header fields: `{X-Version: \"2\"}`, `{X-Version: {regex: \"^2\"}}`, `{X-Debug: {present: true}}`",
-		read: func(r *reader, v value, e *entry) { take(&e.ownConditions().headers, v, r.headerMatches) }},
-	{name: "query", form: "mapping of names to conditions", about: "matches only requests with these query parameters; the conditions are those of `headers`",
-		read: func(r *reader, v value, e *entry) { take(&e.ownConditions().query, v, r.queryMatches) }},
-	{name: "priority", form: "integer, may be negative", initial: "0",
-		about: "among matching routes, the highest priority wins: see [Which route wins](#which-route-wins)",
-		read:  func(r *reader, v value, e *entry) { take(&e.ownConditions().priority, v, r.priority) }},
-	{name: "host", form: "host name, IP address or Unix socket", initial: "localhost", about: "the backend; a socket is `unix:/run/app.sock`, without a port, and each node uses its own",
-		read: func(r *reader, v value, e *entry) { take(&e.single[0].host, v, r.backendHost) }},
-	{name: "port", form: "number, 1 to 65535", initial: "80", about: "the backend's port",
-		read: func(r *reader, v value, e *entry) { take(&e.single[0].port, v, r.port) }},
-	{name: "ssl", form: "true or false", initial: "false", about: "TLS to the backend",
-		read: func(r *reader, v value, e *entry) { take(&e.single[0].ssl, v, r.boolean) }},
-	{name: "backends", form: "list of backends", about: "instead of host, port and ssl: several backends",
-		read: func(r *reader, v value, e *entry) { take(&e.backends, v, r.backends) }},
-	{name: "split", form: "list of parts", about: "instead of host, port, ssl and backends: several sets of backends, each with its share of the requests",
-		read: func(r *reader, v value, e *entry) { take(&e.ownExtras().split, v, r.split) }},
+var destinationKeys = []key[*reader, entry]{
+	{Name: "name", Form: "text, at most 128 bytes", Doc: "the route's name in metrics, logs and commands; the default consists of the route's conditions, with a short hash instead of each value",
+		Read: func(r *reader, v value, e *entry) { e.ownExtras().label.Take(v, matchDecoder{r.Reader}.routeName) }},
+	{Name: "path", Form: "path, or expression with match regex", Default: "/", Doc: "the path to match; a prefix ends at a segment: `/api` matches `/api` and `/api/x`, but not `/apix`",
+		Read: func(r *reader, v value, e *entry) { e.path.Take(v, matchDecoder{r.Reader}.routePath) }},
+	{Name: "match", Form: "prefix, exact or regex", Default: "prefix", Doc: "how `path` is compared; regex is an RE2 expression, which matches anywhere in the path unless it is anchored",
+		Read: func(r *reader, v value, e *entry) { e.ownExtras().match.Take(v, matchDecoder{r.Reader}.match) }},
+	{Name: "hosts", Form: "list of hosts", Doc: "matches only requests for these hosts; `\"*.example.com\"` is every name below example.com, `\"*\"` every host",
+		Read: func(r *reader, v value, e *entry) {
+			e.ownConditions().hosts.Take(v, matchDecoder{r.Reader}.hostPatterns)
+		}},
+	{Name: "listeners", Form: "list of names", Doc: "only these listeners serve the route: names of `server.listeners`, `main` for `server.port`, `http` for `server.http_port`; the default is the main one and those with `default: true`",
+		Read: func(r *reader, v value, e *entry) {
+			e.ownConditions().listeners.Take(v, matchDecoder{r.Reader}.listenersOfRoute)
+		}},
+	{Name: "methods", Form: "list of methods", Doc: "matches only requests with these methods; GET does not include HEAD; `\"*\"` is every method",
+		Read: func(r *reader, v value, e *entry) { e.ownConditions().methods.Take(v, matchDecoder{r.Reader}.methods) }},
+	{Name: "headers", Form: "mapping of names to conditions", Doc: "matches only requests with these header fields: `{X-Version: \"2\"}`, `{X-Version: {regex: \"^2\"}}`, `{X-Debug: {present: true}}`",
+		Read: func(r *reader, v value, e *entry) {
+			e.ownConditions().headers.Take(v, matchDecoder{r.Reader}.headerMatches)
+		}},
+	{Name: "query", Form: "mapping of names to conditions", Doc: "matches only requests with these query parameters; the conditions are those of `headers`",
+		Read: func(r *reader, v value, e *entry) {
+			e.ownConditions().query.Take(v, matchDecoder{r.Reader}.queryMatches)
+		}},
+	{Name: "priority", Form: "integer, may be negative", Default: "0",
+		Doc: "among matching routes, the highest priority wins: see [Which route wins](#which-route-wins)",
+		Read: func(r *reader, v value, e *entry) {
+			e.ownConditions().priority.Take(v, matchDecoder{r.Reader}.priority)
+		}},
+	{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "the backend; a socket is `unix:/run/app.sock`, without a port, and each node uses its own",
+		Read: func(r *reader, v value, e *entry) { e.single[0].host.Take(v, backendDecoder{r.Reader}.backendHost) }},
+	{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port",
+		Read: func(r *reader, v value, e *entry) { e.single[0].port.Take(v, r.Port) }},
+	{Name: "ssl", Form: "true or false", Default: "false", Doc: "TLS to the backend",
+		Read: func(r *reader, v value, e *entry) { e.single[0].ssl.Take(v, r.Bool) }},
+	{Name: "backends", Form: "list of backends", Doc: "instead of host, port and ssl: several backends",
+		Read: func(r *reader, v value, e *entry) { e.backends.Take(v, backendDecoder{r.Reader}.backends) }},
+	{Name: "split", Form: "list of parts", Doc: "instead of host, port, ssl and backends: several sets of backends, each with its share of the requests",
+		Read: func(r *reader, v value, e *entry) { e.ownExtras().split.Take(v, backendDecoder{r.Reader}.split) }},
 }
 
 // formerKeys are reported with what to write instead.
-var formerKeys = []key[entry]{
-	{name: "websocket", use: unused, note: "is not used, because nodes detect upgrades by their headers: delete it"},
-	{name: "weight", use: misplaced, note: "write backends, and a weight for each"},
+var formerKeys = []key[*reader, entry]{
+	{Name: "websocket", Use: syntax.Unused, Note: "is not used, because nodes detect upgrades by their headers: delete it"},
+	{Name: "weight", Use: syntax.Misplaced, Note: "write backends, and a weight for each"},
 }
 
 // routePath reads a path or an expression. It is checked later, because the key match may come after it.
-func (r *reader) routePath(v value) (string, bool) {
-	return r.text(v, `a path such as "/api"`)
+func (r matchDecoder) routePath(v value) (string, bool) {
+	return r.Text(v, `a path such as "/api"`)
 }
 
-func (r *reader) match(v value) (string, bool) {
-	return r.choice(v, []string{"prefix", "exact", "regex"})
+func (r matchDecoder) match(v value) (string, bool) {
+	return r.Choice(v, []string{"prefix", "exact", "regex"})
 }
 
 // hostPatterns reads a list of hosts. They are sorted, because their order has no meaning.
-func (r *reader) hostPatterns(v value) ([]string, bool) {
-	before := r.errorCount()
+func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
+	before := r.ErrorCount()
 	every := false
 	var hosts []string
-	r.list(r.words(v), "a list such as [api.example.com]", func(item value) {
-		if isEvery(item, "*") || isEvery(item, "_") && !r.tolerates(AcceptedBefore) { // nginx writes "_"
+	r.List(r.Words(v), "a list such as [api.example.com]", func(item value) {
+		if syntax.IsEvery(item, "*") || syntax.IsEvery(item, "_") && !r.Tolerates(AcceptedBefore) { // nginx writes "_"
 			every = true
 			return
 		}
-		host, ok := r.hostPattern(item)
+		host, ok := r.HostPattern(item)
 		switch {
 		case !ok:
 		case len(hosts) == maxHosts:
-			r.errorf(item, "a route has at most %d hosts: write a pattern, or another route for the rest", maxHosts)
+			r.Errorf(item, "a route has at most %d hosts: write a pattern, or another route for the rest", maxHosts)
 		case slices.Contains(hosts, host):
-			r.warnf(item, "%s is listed twice", quote(host))
+			r.Warnf(item, "%s is listed twice", quote(host))
 		default:
 			hosts = append(hosts, host)
 		}
 	})
 	if every {
-		return nil, r.errorCount() == before
+		return nil, r.ErrorCount() == before
 	}
-	if len(hosts) == 0 && r.errorCount() == before {
-		r.errorf(v, "the list has no host: write one, or delete hosts to match every host")
+	if len(hosts) == 0 && r.ErrorCount() == before {
+		r.Errorf(v, "the list has no host: write one, or delete hosts to match every host")
 	}
 	slices.Sort(hosts)
-	return hosts, r.errorCount() == before
-}
-
-// backend is one server of a route as written.
-type backend struct {
-	at     place
-	host   option[string]
-	port   option[uint32]
-	weight option[uint32]
-	ssl    option[bool]
-	http2  option[resourcev1.Http2]
-	part   int // index of the part of a split, from 1; 0 without a split
-}
-
-// written returns the places of host, port and ssl.
-func (b *backend) written() []place { return []place{b.host.at, b.port.at, b.ssl.at} }
-
-var backendSection = section[backend]{
-	form: "a mapping such as {host: 10.0.0.1, port: 8000}",
-
-	advise: addressAdvice,
-	keys: []key[backend]{
-		{name: "host", form: "host name, IP address or Unix socket", initial: "localhost", about: "an IPv6 address with or without brackets; a socket as in a route",
-			read: func(r *reader, v value, b *backend) { take(&b.host, v, r.backendHost) }},
-		{name: "port", form: "number, 1 to 65535", initial: "80", about: "",
-			read: func(r *reader, v value, b *backend) { take(&b.port, v, r.port) }},
-		{name: "weight", form: "number, 0 to 1000", initial: "1", about: "the share of the requests, relative to the other backends; 0: no new requests",
-			read: func(r *reader, v value, b *backend) {
-				take(&b.weight, v, func(v value) (uint32, bool) { return r.integer(v, 0, maxWeight) })
-			}},
-		{name: "ssl", form: "true or false", initial: "false", about: "TLS to this backend",
-			read: func(r *reader, v value, b *backend) { take(&b.ssl, v, r.boolean) }},
-		{name: "http2", form: "auto, true or false", about: "as in a route; the default is that of the route",
-			read: func(r *reader, v value, b *backend) {
-				if take(&b.http2, v, r.http2); b.http2.isSet() && b.http2.value == resourcev1.Http2_HTTP2_UNSPECIFIED {
-					b.http2.value = resourcev1.Http2_HTTP2_AUTO // although the route may have another value
-				}
-			}},
-	},
-}
-
-// http2 reads when HTTP/2 is used.
-func (r *reader) http2(v value) (resourcev1.Http2, bool) {
-	if r.recordsShape(v, func() shape { return shape{"enum": []any{"auto", true, false}} }) {
-		return 0, false
-	}
-	if v.node.Value == "auto" {
-		return resourcev1.Http2_HTTP2_UNSPECIFIED, true
-	}
-	if v.node.Kind != yaml.ScalarNode || v.node.Tag != boolTag && v.node.Tag != stringTag {
-		r.wrongValue(v, "write auto, true or false")
-		return 0, false
-	}
-	on, ok := r.boolean(v)
-	if on {
-		return resourcev1.Http2_HTTP2_TRUE, ok
-	}
-	return resourcev1.Http2_HTTP2_FALSE, ok
-}
-
-func (r *reader) backends(v value) ([]backend, bool) {
-	before := r.errorCount()
-	var out []backend
-	r.list(v, "a list such as [{host: 10.0.0.1, port: 8000}]", func(item value) {
-		b := backend{at: item.where()}
-		if isNull(item.node) {
-			r.wrongValue(item, "write "+backendSection.form)
-		} else if backendSection.read(r, item, &b) {
-			out = append(out, b)
-		}
-	})
-	if len(out) == 0 && r.errorCount() == before {
-		r.errorf(v, "the list has no backend: write one such as {host: 10.0.0.1, port: 8000}")
-	}
-	return out, r.errorCount() == before
+	return hosts, r.ErrorCount() == before
 }
 
 // entry reads and checks one item of reverse_proxy, without comparing it with others. It returns false if the entry has
 // errors.
 func (r *reader) entry(v value) (*entry, bool) {
-	before := r.errorCount()
-	e := newEntry(v.where())
-	if isNull(v.node) {
-		r.wrongValue(v, "write "+entrySection.form)
+	before := r.ErrorCount()
+	e := newEntry(v.Where())
+	if syntax.IsNull(v.Node) {
+		r.WrongValue(v, "write "+entrySection.Form)
 		return nil, false
 	}
-	r.guarded = r.guardsOf(v, r.defaultGuards) != guards{}
-	defer func() { r.guarded = false }()
-	if !entrySection.read(r, v, e) {
+	r.Guarded = r.guardsOf(v, r.defaultGuards) != guards{}
+	defer func() { r.Guarded = false }()
+	if !entrySection.Read(r, v, e) {
 		return nil, false
 	}
-	if e.match.value == "regex" {
+	if e.match.Value == "regex" {
 		r.checkRegex(e)
-	} else if e.path.isSet() {
+	} else if e.path.IsSet() {
 		r.checkPath(e)
 	}
 	r.checkTemplates(e)
@@ -281,64 +216,64 @@ func (r *reader) entry(v value) (*entry, bool) {
 	switch {
 	case e.respondsDirectly():
 		r.checkDirectResponse(e)
-	case e.split.isSet():
+	case e.split.IsSet():
 		r.takeSplit(e)
-	case e.backends.isSet():
+	case e.backends.IsSet():
 		r.refuseBackendKeys(e)
 	default:
 		e.single[0].at = e.at
-		e.backends.value = e.single[:]
-		if b := &e.single[0]; e.hosts.isSet() && !b.host.isSet() && !b.port.isSet() && r.errorCount() == before {
-			r.warnf(e.hosts.at, "the route has no backend, so its requests go to localhost:80: hosts only selects requests; write host and port, or backends")
+		e.backends.Value = e.single[:]
+		if b := &e.single[0]; e.hosts.IsSet() && !b.host.IsSet() && !b.port.IsSet() && r.ErrorCount() == before {
+			r.Warnf(e.hosts.At, "the route has no backend, so its requests go to localhost:80: hosts only selects requests; write host and port, or backends")
 		}
 	}
 	r.checkHostEdit(e)
-	for i := range e.backends.value {
-		b := &e.backends.value[i]
-		if _, socket := socketPath(b.host.value); socket {
-			if b.port.isSet() {
-				r.errorf(b.port.at, "a Unix socket has no port: delete port")
+	for i := range e.backends.Value {
+		b := &e.backends.Value[i]
+		if _, socket := syntax.SocketPath(b.host.Value); socket {
+			if b.port.IsSet() {
+				r.Errorf(b.port.At, "a Unix socket has no port: delete port")
 			}
-		} else if b.ssl.value && !b.port.isSet() {
-			r.warnf(b.ssl.at, "the port for TLS is 80 by default: write port: 443, or port: 80 if that is intended")
+		} else if b.ssl.Value && !b.port.IsSet() {
+			r.Warnf(b.ssl.At, "the port for TLS is 80 by default: write port: 443, or port: 80 if that is intended")
 		}
 	}
-	return e, r.errorCount() == before
+	return e, r.ErrorCount() == before
 }
 
 func (r *reader) checkPath(e *entry) {
-	text, prefix := e.path.value, e.match.or("prefix") == "prefix"
-	if plain, ok := plainPrefix(text); ok && prefix && text != "" {
-		if !r.tolerates(AcceptedBefore) {
+	text, prefix := e.path.Value, e.match.Or("prefix") == "prefix"
+	if plain, ok := syntax.PlainPrefix(text); ok && prefix && text != "" {
+		if !r.Tolerates(AcceptedBefore) {
 			text = plain
 		} else {
-			r.warnf(e.path.at, `"*" is literal text, as in 0.1.0: write %s to match everything below it`, quote(plain))
+			r.Warnf(e.path.At, `"*" is literal text, as in 0.1.0: write %s to match everything below it`, quote(plain))
 		}
 	}
-	path, err := checkPath(text, prefix)
-	if plain, star := plainPrefix(text); !star || !prefix {
-		advice := patternAdvice(text, func(expression string) string { return r.advise(e, expression) })
-		if star && e.path.at != e.at {
+	path, err := syntax.CheckPath(text, prefix)
+	if plain, star := syntax.PlainPrefix(text); !star || !prefix {
+		advice := syntax.PatternAdvice(text, func(expression string) string { return r.advise(e, expression) })
+		if star && e.path.At != e.at {
 			advice = fmt.Sprintf("%s is a prefix: write match: prefix and path: %s", quote(text), plain)
 		}
 		if advice != "" {
 			if err != nil {
-				r.errorf(e.path.at, "%s", advice)
+				r.Errorf(e.path.At, "%s", advice)
 				return
 			}
-			r.unmatchedf(e.path.at, "%s", advice)
+			r.Unmatchedf(e.path.At, "%s", advice)
 		}
 	}
 	if err != nil {
-		r.errorf(e.path.at, "%s", err)
+		r.Errorf(e.path.At, "%s", err)
 		return
 	}
-	e.path.value = path
+	e.path.Value = path
 }
 
 // regexForm returns a regular expression as written in a document, in the syntax of a location or of a route.
 func (e *entry) regexForm(expression string) string {
-	if e.path.at == e.at {
+	if e.path.At == e.at {
 		return quote("~" + expression)
 	}
 	return "match: regex and path: '" + strings.ReplaceAll(expression, "'", "''") + "'"
@@ -347,25 +282,25 @@ func (e *entry) regexForm(expression string) string {
 // advise returns the entry's path written as an expression. It also adds that route to r.advised, which is later
 // checked for other routes that match its requests first.
 func (r *reader) advise(e *entry, expression string) string {
-	if e.path.at != e.at && len(r.advised) < MaxProblems {
+	if e.path.At != e.at && len(r.advised) < syntax.MaxProblems {
 		advised := e.copy()
-		advised.path.value, advised.match.value = expression, "regex"
+		advised.path.Value, advised.match.Value = expression, "regex"
 		r.advised = append(r.advised, advised)
 	}
 	return e.regexForm(expression)
 }
 
 func (r *reader) checkRegex(e *entry) {
-	if e.stripPath.value {
-		r.errorf(e.stripPath.at, "a regular expression cannot be stripped from a path: write strip_path: false, or delete the key")
+	if e.stripPath.Value {
+		r.Errorf(e.stripPath.At, "a regular expression cannot be stripped from a path: write strip_path: false, or delete the key")
 	}
-	if !e.path.isSet() {
-		r.errorf(e.match.at, `match: regex needs an expression: write path, such as path: "^/v[0-9]+/"`)
+	if !e.path.IsSet() {
+		r.Errorf(e.match.At, `match: regex needs an expression: write path, such as path: "^/v[0-9]+/"`)
 		return
 	}
-	if r.expression(e.path.at, e.path.value) {
-		if why := unmatchable(e.path.value); why != "" {
-			r.unmatchedf(e.path.at, "no path matches %s: %s", quote(e.path.value), why)
+	if r.CheckRegex(e.path.At, e.path.Value) {
+		if why := unmatchable(e.path.Value); why != "" {
+			r.Unmatchedf(e.path.At, "no path matches %s: %s", quote(e.path.Value), why)
 		}
 	}
 }
@@ -373,15 +308,15 @@ func (r *reader) checkRegex(e *entry) {
 func (r *reader) refuseBackendKeys(e *entry) {
 	const message = "cannot be combined with backends: write it there, or delete backends"
 	for _, at := range e.single[0].written() {
-		if at.isSet() {
-			r.errorf(at, message)
+		if at.IsSet() {
+			r.Errorf(at, message)
 		}
 	}
 }
 
 // pathMatch returns the value of match in a resource.
 func (e *entry) pathMatch() resourcev1.PathMatch {
-	switch e.match.value {
+	switch e.match.Value {
 	case "exact":
 		return resourcev1.PathMatch_PATH_MATCH_EXACT
 	case "regex":

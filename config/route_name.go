@@ -14,22 +14,22 @@ const longestRouteName = 128
 
 // key returns the [RouteKey] of the entry's route.
 func (e *entry) key() string {
-	return model.RuleText(e.hosts.value, e.pathMatch(), e.path.or("/"), model.WithListeners(e.conditions().String(), e.listeners.value))
+	return model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"), model.WithListeners(e.conditions().String(), e.listeners.Value))
 }
 
 // rule returns the key without listeners and hosts.
 func (e *entry) rule() string {
-	return model.RuleText(nil, e.pathMatch(), e.path.or("/"), e.conditions().String())
+	return model.RuleText(nil, e.pathMatch(), e.path.Or("/"), e.conditions().String())
 }
 
 // name returns the name in the document, or the key without values.
 func (e *entry) name(key string) string {
-	if e.label.isSet() {
-		return e.label.value
+	if e.label.IsSet() {
+		return e.label.Value
 	}
 	name := key
 	if shown := e.conditions().Shown(); shown != nil {
-		name = model.RuleText(e.hosts.value, e.pathMatch(), e.path.or("/"), model.WithListeners(strings.Join(shown, " "), e.listeners.value))
+		name = model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"), model.WithListeners(strings.Join(shown, " "), e.listeners.Value))
 	}
 	if len(name) <= longestRouteName {
 		return name
@@ -44,18 +44,18 @@ func (e *entry) name(key string) string {
 
 // routeName reads the name of a route, which is generated if it is empty. A name cannot end with a bracket, because generated names
 // do.
-func (r *reader) routeName(v value) (string, bool) {
-	name, ok := r.text(v, "a name such as shop")
+func (r matchDecoder) routeName(v value) (string, bool) {
+	name, ok := r.Text(v, "a name such as shop")
 	switch {
 	case !ok, name == "":
 	case len(name) > longestRouteName:
-		r.errorf(v, "the name has %d bytes: write at most %d", len(name), longestRouteName)
+		r.Errorf(v, "the name has %d bytes: write at most %d", len(name), longestRouteName)
 	case strings.TrimSpace(name) != name || strings.ContainsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) }):
-		r.errorf(v, "%s is not a name: write one such as shop", quote(name))
+		r.Errorf(v, "%s is not a name: write one such as shop", quote(name))
 	case strings.HasSuffix(name, "]"):
-		r.errorf(v, `%s ends with "]", like generated names: write another name`, quote(name))
+		r.Errorf(v, `%s ends with "]", like generated names: write another name`, quote(name))
 	case name == "none":
-		r.errorf(v, `"none" is the name for requests without a route: write another name`)
+		r.Errorf(v, `"none" is the name for requests without a route: write another name`)
 	default:
 		return name, true
 	}

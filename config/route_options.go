@@ -1,7 +1,6 @@
 package config
 
 import (
-	"reflect"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -9,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -69,7 +69,7 @@ type routeOption struct {
 	form, initial, about string
 	// read parses the value into its field of policies, which value returns.
 	read  func(r *reader, v value, e *entry)
-	value func(p *policies) setting
+	value func(p *policies) syntax.Setting
 
 	// The rest is for options that differ from most.
 
@@ -84,129 +84,153 @@ type routeOption struct {
 // routeOptions are in the order in which the reference lists them.
 var routeOptions = []routeOption{
 	{name: "strip_path", form: "true or false", initial: "true", about: "`/api/x` is forwarded as `/x`; false for match regex",
-		value: func(p *policies) setting { return &p.stripPath },
-		read:  func(r *reader, v value, e *entry) { take(&e.stripPath, v, r.boolean) }},
+		value: func(p *policies) syntax.Setting { return &p.stripPath },
+		read:  func(r *reader, v value, e *entry) { e.stripPath.Take(v, r.Bool) }},
 	{name: "preserve_host", form: "true or false", initial: "false", about: "the backend gets the client's Host instead of its own",
-		value: func(p *policies) setting { return &p.preserveHost },
-		read:  func(r *reader, v value, e *entry) { take(&e.preserveHost, v, r.boolean) }},
+		value: func(p *policies) syntax.Setting { return &p.preserveHost },
+		read:  func(r *reader, v value, e *entry) { e.preserveHost.Take(v, r.Bool) }},
 	{name: "timeouts", form: "section", about: "how long the parts of a request may take",
-		value: func(p *policies) setting { return &p.timeouts },
+		value: func(p *policies) syntax.Setting { return &p.timeouts },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.timeouts, v, noTimeouts.Resource(), r.timeouts)
+			e.timeouts.TakeUnlessOff(r, v, noTimeouts.Resource(), timeoutsDecoder{r.Reader}.decode)
 		}},
 	{name: "ip", form: "section", about: "which clients are served, by their address; the default is all",
-		value:          func(p *policies) setting { return &p.ip },
-		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.ip, v, nil, r.addresses) },
+		value: func(p *policies) syntax.Setting { return &p.ip },
+		read: func(r *reader, v value, e *entry) {
+			e.ip.TakeUnlessOff(r, v, nil, ipDecoder{r.fileReader}.decode)
+		},
 		withoutBackend: true},
 	{name: "rate_limit", form: "section", about: "how many requests are allowed; the default is no limit",
-		value:          func(p *policies) setting { return &p.rateLimit },
-		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.rateLimit, v, nil, r.rateLimit) },
+		value: func(p *policies) syntax.Setting { return &p.rateLimit },
+		read: func(r *reader, v value, e *entry) {
+			e.rateLimit.TakeUnlessOff(r, v, nil, rateLimitDecoder{r.Reader}.decode)
+		},
 		withoutBackend: true},
 	{name: "auth", form: "section", about: "how clients authenticate; the default is not at all",
-		value:          func(p *policies) setting { return &p.auth },
-		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.auth, v, nil, r.auth) },
+		value:          func(p *policies) syntax.Setting { return &p.auth },
+		read:           func(r *reader, v value, e *entry) { e.auth.TakeUnlessOff(r, v, nil, authDecoder{r}.decode) },
 		withoutBackend: true},
 	{name: "max_body_bytes", form: "number of bytes, 0 to 1099511627776", initial: "0", about: "the maximum length of a request body; longer requests get 413. 0: no limit",
-		value: func(p *policies) setting { return &p.maxBody },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.maxBody, v, 0, r.bodyLimit) }},
+		value: func(p *policies) syntax.Setting { return &p.maxBody },
+		read:  func(r *reader, v value, e *entry) { e.maxBody.TakeUnlessOff(r, v, 0, r.bodyLimit) }},
 	{name: "rewrite_redirects", form: "true or false", initial: "true", about: "URLs of the backend in response headers become public ones, and public ones in `Destination` become the backend's; false: URLs are not changed",
-		value: func(p *policies) setting { return &p.keepURLs },
+		value: func(p *policies) syntax.Setting { return &p.keepURLs },
 		read: func(r *reader, v value, e *entry) {
-			take(&e.keepURLs, v, func(v value) (keep, ok bool) {
-				rewrite, ok := r.boolean(v)
+			e.keepURLs.Take(v, func(v value) (keep, ok bool) {
+				rewrite, ok := r.Bool(v)
 				return !rewrite, ok
 			})
 		}},
 	{name: "rewrite", form: "section", about: "changes to the path and query that the backend gets; `strip_path` comes before",
-		value: func(p *policies) setting { return &p.rewrite },
+		value: func(p *policies) syntax.Setting { return &p.rewrite },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.rewrite, v, nil, func(v value) (*resourcev1.Rewrite, bool) { return r.rewrite(v, e) })
+			e.rewrite.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.Rewrite, bool) { return rewriteDecoder{r.fileReader}.decode(v, e) })
 		}},
 	{name: "request_headers", form: "section", about: "changes to the header fields of requests to the backend",
-		value: func(p *policies) setting { return &p.requestHeaders },
+		value: func(p *policies) syntax.Setting { return &p.requestHeaders },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.requestHeaders, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return r.fieldEdits(v, e, true) })
+			e.requestHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return headerDecoder{r.fileReader}.decode(v, e, true) })
 		},
 		emptyAgrees: true},
 	{name: "response_headers", form: "section", about: "changes to the header fields of responses, including those of `redirect` and `respond`",
-		value: func(p *policies) setting { return &p.responseHeaders },
+		value: func(p *policies) syntax.Setting { return &p.responseHeaders },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.responseHeaders, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return r.fieldEdits(v, e, false) })
+			e.responseHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return headerDecoder{r.fileReader}.decode(v, e, false) })
 		},
 		emptyAgrees: true, withoutBackend: true},
 	{name: "redirect", form: "section", about: "instead of backends: a redirect to another URL",
-		value: func(p *policies) setting { return &p.redirect },
+		value: func(p *policies) syntax.Setting { return &p.redirect },
 		read: func(r *reader, v value, e *entry) {
-			take(&e.redirect, v, func(v value) (*resourcev1.Redirect, bool) { return r.redirect(v, e) })
+			e.redirect.Take(v, func(v value) (*resourcev1.Redirect, bool) { return responseDecoder{r.fileReader}.redirect(v, e) })
 		},
 		withoutBackend: true, perRoute: true},
 	{name: "respond", form: "section", about: "instead of backends: a fixed response",
-		value:          func(p *policies) setting { return &p.respond },
-		read:           func(r *reader, v value, e *entry) { take(&e.respond, v, r.respond) },
+		value:          func(p *policies) syntax.Setting { return &p.respond },
+		read:           func(r *reader, v value, e *entry) { e.respond.Take(v, responseDecoder{r.fileReader}.respond) },
 		withoutBackend: true, perRoute: true},
 	{name: "retries", form: "section", about: "when a request is retried; the default is one retry, if the connection failed and the request is safe to repeat",
-		value: func(p *policies) setting { return &p.retries },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.retries, v, noRetries(), r.retries) }},
-	{name: "sticky", form: "section", about: "a cookie keeps each client on the backend of its first request",
-		value: func(p *policies) setting { return &p.sticky },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.sticky, v, nil, r.sticky) }},
-	{name: "health_check", form: "section", about: "how backends are probed",
-		value: func(p *policies) setting { return &p.check },
+		value: func(p *policies) syntax.Setting { return &p.retries },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.check, v, &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, r.healthCheck)
+			e.retries.TakeUnlessOff(r, v, noRetries(), retriesDecoder{r.Reader}.decode)
+		}},
+	{name: "sticky", form: "section", about: "a cookie keeps each client on the backend of its first request",
+		value: func(p *policies) syntax.Setting { return &p.sticky },
+		read: func(r *reader, v value, e *entry) {
+			e.sticky.TakeUnlessOff(r, v, nil, stickyDecoder{r.Reader}.decode)
+		}},
+	{name: "health_check", form: "section", about: "how backends are probed",
+		value: func(p *policies) syntax.Setting { return &p.check },
+		read: func(r *reader, v value, e *entry) {
+			e.check.TakeUnlessOff(r, v, &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, healthCheckDecoder{r.Reader}.decode)
 		}},
 	{name: "tls", form: "section", about: "TLS to the backends that have `ssl: true`",
-		value: func(p *policies) setting { return &p.tls },
+		value: func(p *policies) syntax.Setting { return &p.tls },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.tls, v, &resourcev1.BackendTls{}, r.backendTLS)
+			e.tls.TakeUnlessOff(r, v, &resourcev1.BackendTls{}, backendTLSDecoder{r.fileReader}.decode)
 		}},
 	{name: "load_balancing", form: "section", about: "how backends are selected",
-		value: func(p *policies) setting { return &p.balancing },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.balancing, v, nil, r.loadBalancing) }},
-	{name: "slow_start", form: "time, 1s to 1h, or 0s", initial: "0s", about: "how long the share of a new or recovered backend grows to its full value; not with " + hashPolicyNames(),
-		value: func(p *policies) setting { return &p.slowStart },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.slowStart, v, nil, r.slowStart) }},
-	{name: "outlier_detection", form: "section", about: "when a backend is ejected because its requests fail; the default is after three consecutive requests without a response",
-		value: func(p *policies) setting { return &p.outliers },
+		value: func(p *policies) syntax.Setting { return &p.balancing },
 		read: func(r *reader, v value, e *entry) {
-			takeUnlessOff(r, &e.outliers, v, noOutlierDetection(), r.outlierDetection)
+			e.balancing.TakeUnlessOff(r, v, nil, balancingDecoder{r.Reader}.decode)
+		}},
+	{name: "slow_start", form: "time, 1s to 1h, or 0s", initial: "0s", about: "how long the share of a new or recovered backend grows to its full value; not with " + hashPolicyNames(),
+		value: func(p *policies) syntax.Setting { return &p.slowStart },
+		read: func(r *reader, v value, e *entry) {
+			e.slowStart.TakeUnlessOff(r, v, nil, balancingDecoder{r.Reader}.slowStart)
+		}},
+	{name: "outlier_detection", form: "section", about: "when a backend is ejected because its requests fail; the default is after three consecutive requests without a response",
+		value: func(p *policies) syntax.Setting { return &p.outliers },
+		read: func(r *reader, v value, e *entry) {
+			e.outliers.TakeUnlessOff(r, v, noOutlierDetection(), outlierDecoder{r.Reader}.decode)
 		}},
 	{name: "circuit_breaker", form: "section", about: "how many concurrent requests the backends get; the default is no limit",
-		value: func(p *policies) setting { return &p.breaker },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.breaker, v, nil, r.circuitBreaker) }},
+		value: func(p *policies) syntax.Setting { return &p.breaker },
+		read: func(r *reader, v value, e *entry) {
+			e.breaker.TakeUnlessOff(r, v, nil, breakerDecoder{r.Reader}.decode)
+		}},
 	{name: "http2", form: "auto, true or false", initial: "auto", about: "whether requests are sent to the backends over HTTP/2: `auto` for gRPC calls and, with `ssl`, if the backend selects HTTP/2 by ALPN; `true` for all requests but WebSockets, in plain text without a negotiation",
-		value: func(p *policies) setting { return &p.http2 },
-		read:  func(r *reader, v value, e *entry) { take(&e.policies.http2, v, r.http2) }},
+		value: func(p *policies) syntax.Setting { return &p.http2 },
+		read:  func(r *reader, v value, e *entry) { e.http2.Take(v, backendDecoder{r.Reader}.http2) }},
 	{name: "grpc_web", form: "true or false", initial: "false", about: "the backends are gRPC servers that browsers call by gRPC-Web and Connect",
-		value: func(p *policies) setting { return &p.grpcWeb },
-		read:  func(r *reader, v value, e *entry) { take(&e.grpcWeb, v, r.boolean) }},
+		value: func(p *policies) syntax.Setting { return &p.grpcWeb },
+		read:  func(r *reader, v value, e *entry) { e.grpcWeb.Take(v, r.Bool) }},
 	{name: "buffering", form: "section", about: "whether a request's body is read completely before a backend is used; the default is to send it as it arrives",
-		value: func(p *policies) setting { return &p.buffering },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.buffering, v, nil, r.buffering) }},
+		value: func(p *policies) syntax.Setting { return &p.buffering },
+		read: func(r *reader, v value, e *entry) {
+			e.buffering.TakeUnlessOff(r, v, nil, bufferingDecoder{r.Reader}.decode)
+		}},
 	{name: "mirror", form: "section", about: "a further backend that gets copies of requests; its responses are dropped",
-		value: func(p *policies) setting { return &p.mirror },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.mirror, v, nil, r.mirror) }},
+		value: func(p *policies) syntax.Setting { return &p.mirror },
+		read: func(r *reader, v value, e *entry) {
+			e.mirror.TakeUnlessOff(r, v, nil, mirrorDecoder{r.Reader}.decode)
+		}},
 	{name: "cors", form: "section", about: "which pages of other sites may use the route from a browser; the default is what the backends say",
-		value:          func(p *policies) setting { return &p.cors },
-		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.cors, v, nil, r.cors) },
+		value: func(p *policies) syntax.Setting { return &p.cors },
+		read: func(r *reader, v value, e *entry) {
+			e.cors.TakeUnlessOff(r, v, nil, corsDecoder{r.Reader}.decode)
+		},
 		withoutBackend: true},
 	{name: "compression", form: "section, or true", about: "compresses response bodies for clients that accept it; the default is not to",
-		value: func(p *policies) setting { return &p.compression },
-		read:  func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.compression, v, nil, r.compression) }},
+		value: func(p *policies) syntax.Setting { return &p.compression },
+		read: func(r *reader, v value, e *entry) {
+			e.compression.TakeUnlessOff(r, v, nil, compressionDecoder{r.Reader}.decode)
+		}},
 	{name: "error_pages", form: "mapping of statuses to files", about: "own pages for the proxy's errors, such as `{404: not-found.html, 5xx: error.html}`; with `backend: true` also for those of the backends; those of `server.defaults` also for requests that no route matches",
-		value:          func(p *policies) setting { return &p.errorPages },
-		read:           func(r *reader, v value, e *entry) { takeUnlessOff(r, &e.policies.errorPages, v, nil, r.errorPages) },
+		value: func(p *policies) syntax.Setting { return &p.errorPages },
+		read: func(r *reader, v value, e *entry) {
+			e.errorPages.TakeUnlessOff(r, v, nil, errorPagesDecoder{r.fileReader}.decode)
+		},
 		withoutBackend: true},
 	{name: "security_headers", form: "true or false", initial: "false", about: "adds the usual security headers to responses without them: see [Responses](responses.md#security-headers)",
-		value:          func(p *policies) setting { return &p.securityHeaders },
-		read:           func(r *reader, v value, e *entry) { take(&e.policies.securityHeaders, v, r.boolean) },
+		value:          func(p *policies) syntax.Setting { return &p.securityHeaders },
+		read:           func(r *reader, v value, e *entry) { e.securityHeaders.Take(v, r.Bool) },
 		withoutBackend: true},
 }
 
 // maxBodyLimit is the greatest max_body_bytes, a tebibyte.
 const maxBodyLimit = 1 << 40
 
-func (r *reader) bodyLimit(v value) (uint64, bool) { return r.bytes(v, 0, maxBodyLimit) }
+func (r *reader) bodyLimit(v value) (uint64, bool) { return r.Bytes(v, 0, maxBodyLimit) }
 
 // routeFields and poolFields are the options stored in a Route and in a Pool.
 var (
@@ -231,56 +255,17 @@ func optionsIn(stored []model.Option) (out []optionField) {
 }
 
 // optionKeys returns the keys of the options that server.defaults has, or of the others.
-func optionKeys(perRoute bool) (keys []key[entry]) {
+func optionKeys(perRoute bool) (keys []key[*reader, entry]) {
 	for _, o := range routeOptions {
 		if o.perRoute == perRoute {
 			read := func(r *reader, v value, e *entry) {
 				e.ownPolicies()
 				o.read(r, v, e)
 			}
-			keys = append(keys, key[entry]{name: o.name, form: o.form, initial: o.initial, about: o.about, read: read})
+			keys = append(keys, key[*reader, entry]{Name: o.name, Form: o.form, Default: o.initial, Doc: o.about, Read: read})
 		}
 	}
 	return keys
-}
-
-// setting is an option[V] of any type V that a resource's field has.
-type setting interface {
-	located
-	isSet() bool
-	isEmpty() bool
-	equal(other setting) bool
-	// assign copies other, which has the same type.
-	assign(other setting)
-	// store writes the value to a field of a resource.
-	store(resource protoreflect.Message, field protoreflect.FieldDescriptor)
-}
-
-func (o *option[V]) where() place { return o.at }
-
-func (o *option[V]) isEmpty() bool { return reflect.ValueOf(&o.value).Elem().IsZero() }
-
-func (o *option[V]) assign(other setting) { *o = *other.(*option[V]) }
-
-func (o *option[V]) equal(other setting) bool {
-	a, b := any(o.value), any(other.(*option[V]).value)
-	if message, ok := a.(proto.Message); ok {
-		return proto.Equal(message, b.(proto.Message))
-	}
-	return reflect.DeepEqual(a, b)
-}
-
-func (o *option[V]) store(resource protoreflect.Message, field protoreflect.FieldDescriptor) {
-	switch x := any(o.value).(type) {
-	case proto.Message:
-		if !o.isEmpty() {
-			resource.Set(field, protoreflect.ValueOfMessage(x.ProtoReflect()))
-		}
-	case protoreflect.Enum:
-		resource.Set(field, protoreflect.ValueOfEnum(x.Number()))
-	default:
-		resource.Set(field, protoreflect.ValueOf(x))
-	}
 }
 
 // join adds the options of another entry of the same route, and reports those that differ.
@@ -289,32 +274,43 @@ func (p *policies) join(r *reader, other *policies) {
 		o := &routeOptions[i]
 		have, more := o.value(p), o.value(other)
 		switch {
-		case !o.emptyAgrees || !more.isSet():
+		case !o.emptyAgrees || !more.IsSet():
 			agree(r, have, more)
-		case have.isEmpty():
-			have.assign(more)
-		case !more.isEmpty():
+		case have.IsEmpty():
+			have.Assign(more)
+		case !more.IsEmpty():
 			agree(r, have, more)
 		}
 	}
 }
 
 // agree takes over an option from a later entry of the same route, or reports that the two differ.
-func agree(r *reader, have, other setting) {
+func agree(r *reader, have, other syntax.Setting) {
 	switch {
-	case !other.isSet():
-	case !have.isSet():
-		have.assign(other)
-	case !have.equal(other):
-		r.errorf(other, "differs from line %d, in another entry of the same route: write the same value in both, or delete one", have.where().line)
+	case !other.IsSet():
+	case !have.IsSet():
+		have.Assign(other)
+	case !have.Equal(other):
+		r.Errorf(other, "differs from line %d, in another entry of the same route: write the same value in both, or delete one", have.Where().Line)
 	}
 }
 
 // store writes the options that are set to a route or pool.
 func (p *policies) store(resource protoreflect.Message, fields []optionField) {
 	for _, f := range fields {
-		if o := f.value(p); o.isSet() {
-			o.store(resource, f.FieldDescriptor)
+		o := f.value(p)
+		if !o.IsSet() {
+			continue
+		}
+		switch x := o.Any().(type) {
+		case proto.Message:
+			if !o.IsEmpty() {
+				resource.Set(f.FieldDescriptor, protoreflect.ValueOfMessage(x.ProtoReflect()))
+			}
+		case protoreflect.Enum:
+			resource.Set(f.FieldDescriptor, protoreflect.ValueOfEnum(x.Number()))
+		default:
+			resource.Set(f.FieldDescriptor, protoreflect.ValueOf(x))
 		}
 	}
 }

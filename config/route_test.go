@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/syntax"
 )
 
 func TestRouteNames(t *testing.T) {
@@ -36,30 +38,30 @@ func TestRouteNames(t *testing.T) {
 func TestPathProblems(t *testing.T) {
 	const refused = " is not a normalized path: write "
 	for path, want := range map[string]string{
-		"":                                     `the value is missing: write a path that begins with "/"`,
-		"api":                                  `"api" does not begin with "/": write "/api"`,
-		"~ ^/x":                                `"~ ^/x" does not begin with "/": for a regular expression write match: regex and the expression as path`,
-		"http://x/a":                           `"http://x/a" is a URL: write hosts: [x] and path: /a`,
-		"/a?b=c":                               `"/a?b=c" has a query: write path: /a and query: {b: "c"}`,
-		"/a#b":                                 `"/a#b" has more than a path: write "/a"`,
-		"/a/../b":                              `"/a/../b"` + refused + `"/b"`,
-		"/a/./b":                               `"/a/./b"` + refused + `"/a/b"`,
-		"/a/%2e%2E/b":                          `"/a/%2e%2E/b"` + refused + `"/b"`,
-		"/a/..":                                `"/a/.."` + refused + `"/"`,
-		"/a/b/..":                              `"/a/b/.."` + refused + `"/a"`,
-		"/..":                                  `"/.." leads above "/": write it without ".."`,
-		"/%41":                                 `"/%41"` + refused + `"/A"`,
-		"/%2f":                                 `"/%2f"` + refused + `"/%2F"`,
-		"/a b":                                 `"/a b"` + refused + `"/a%20b"`,
-		"/café":                                `"/café"` + refused + `"/caf%C3%A9"`,
-		`/a\b`:                                 `"/a\\b"` + refused + `"/a%5Cb"`,
-		"/100%":                                `"/100%" has a "%" that is not a percent-encoding: write %25 for a percent sign`,
-		"/%zz":                                 `"/%zz" has a "%" that is not a percent-encoding: write %25 for a percent sign`,
-		"/a//":                                 `"/a/"` + refused + `"/a"`,
-		"/a\tb":                                `"/a\tb" has a control character: delete it`,
-		"/" + strings.Repeat("a", longestPath): fmt.Sprintf("the path has %d bytes: write at most %d", longestPath+1, longestPath),
+		"":            `the value is missing: write a path that begins with "/"`,
+		"api":         `"api" does not begin with "/": write "/api"`,
+		"~ ^/x":       `"~ ^/x" does not begin with "/": for a regular expression write match: regex and the expression as path`,
+		"http://x/a":  `"http://x/a" is a URL: write hosts: [x] and path: /a`,
+		"/a?b=c":      `"/a?b=c" has a query: write path: /a and query: {b: "c"}`,
+		"/a#b":        `"/a#b" has more than a path: write "/a"`,
+		"/a/../b":     `"/a/../b"` + refused + `"/b"`,
+		"/a/./b":      `"/a/./b"` + refused + `"/a/b"`,
+		"/a/%2e%2E/b": `"/a/%2e%2E/b"` + refused + `"/b"`,
+		"/a/..":       `"/a/.."` + refused + `"/"`,
+		"/a/b/..":     `"/a/b/.."` + refused + `"/a"`,
+		"/..":         `"/.." leads above "/": write it without ".."`,
+		"/%41":        `"/%41"` + refused + `"/A"`,
+		"/%2f":        `"/%2f"` + refused + `"/%2F"`,
+		"/a b":        `"/a b"` + refused + `"/a%20b"`,
+		"/café":       `"/café"` + refused + `"/caf%C3%A9"`,
+		`/a\b`:        `"/a\\b"` + refused + `"/a%5Cb"`,
+		"/100%":       `"/100%" has a "%" that is not a percent-encoding: write %25 for a percent sign`,
+		"/%zz":        `"/%zz" has a "%" that is not a percent-encoding: write %25 for a percent sign`,
+		"/a//":        `"/a/"` + refused + `"/a"`,
+		"/a\tb":       `"/a\tb" has a control character: delete it`,
+		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("the path has %d bytes: write at most %d", syntax.MaxPathBytes+1, syntax.MaxPathBytes),
 	} {
-		if got, err := checkPath(path, true); err == nil || err.Error() != want {
+		if got, err := syntax.CheckPath(path, true); err == nil || err.Error() != want {
 			t.Errorf("%q gave %q, %v\nwant %s", path, got, err, want)
 		}
 	}
@@ -67,11 +69,11 @@ func TestPathProblems(t *testing.T) {
 
 func TestNormalizedPathIsStable(t *testing.T) {
 	for _, path := range []string{"/a/../b", "/a//../b", "/%41%2f%7e", "/a/./", "/a/b/../..", "//", "/..a", "/a b|c"} {
-		normal, err := normalPath(path)
+		normal, err := syntax.NormalizePath(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if again, err := normalPath(normal); err != nil || again != normal {
+		if again, err := syntax.NormalizePath(normal); err != nil || again != normal {
 			t.Errorf("%q became %q and then %q (%v)", path, normal, again, err)
 		}
 	}
@@ -181,11 +183,11 @@ func TestHostPatterns(t *testing.T) {
 func manyTwice(n int) []string {
 	var want []string
 	for i := 1; i < n; i++ {
-		if i <= MaxProblems {
+		if i <= syntax.MaxProblems {
 			want = append(want, fmt.Sprintf(`3: server.reverse_proxy[0].hosts[%d]: warning: "a.com" is listed twice`, i))
 		}
 	}
-	return append(want, fmt.Sprintf("3: warning: and %d more warnings not shown here", n-1-MaxProblems))
+	return append(want, fmt.Sprintf("3: warning: and %d more warnings not shown here", n-1-syntax.MaxProblems))
 }
 
 func TestTrustedProxies(t *testing.T) {

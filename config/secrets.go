@@ -9,6 +9,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -16,41 +17,21 @@ import (
 // secretSettings is {file: NAME} as written.
 type secretSettings struct{ file option[string] }
 
-var secretSection = section[secretSettings]{
-	form: "a text, {file: NAME} or {literal: TEXT}",
-	keys: []key[secretSettings]{
-		{name: "file", form: "file name", about: "the file that has the text; read next to the document and sent along with it",
-			read: func(r *reader, v value, s *secretSettings) {
-				take(&s.file, v, func(v value) (string, bool) { return r.pathOf(v, "a file with the text") })
+var secretSection = section[*fileReader, secretSettings]{
+	Form: "a text, {file: NAME} or {literal: TEXT}",
+	Keys: []key[*fileReader, secretSettings]{
+		{Name: "file", Form: "file name", Doc: "the file that has the text; read next to the document and sent along with it",
+			Read: func(r *fileReader, v value, s *secretSettings) {
+				s.file.Take(v, func(v value) (string, bool) { return r.FilePath(v, "a file with the text") })
 			}},
 	},
 }
 
-// isOfCredential reports whether a value belongs to a header field whose values are usually secret.
-func isOfCredential(l located) bool {
-	s := l.where().step
-	if s != nil && s.index != noIndex {
-		s = s.parent
-	}
-	return s != nil && model.CredentialName.MatchString(s.key)
-}
-
-// mayBeSecret reports whether a value is a credential, or may be one in place of the path of its file.
-func mayBeSecret(l located) bool { return isOfCredential(l) || isFileKey(l) }
-
-// quoteUnlessSecret quotes a value for a message, unless it may be secret.
-func quoteUnlessSecret(l located, text string) string {
-	if mayBeSecret(l) && !(isFileKey(l) && looksLikePath(text)) {
-		return "the value"
-	}
-	return quote(text)
-}
-
 // isSecret reports whether a file is named in place of a text.
-func isSecret(v value) bool { return v.node.Kind == yaml.MappingNode && !v.has("literal") }
+func isSecret(v value) bool { return v.Node.Kind == yaml.MappingNode && !v.Has("literal") }
 
 // secretField reads the value of a header field, which is a template, from a file.
-func (r *reader) secretField(v value, name string) (string, bool) {
+func (r *fileReader) secretField(v value, name string) (string, bool) {
 	text, ok := r.secretValue(v, name)
 	if !ok || isFileMarker(text) {
 		return text, ok
@@ -59,24 +40,24 @@ func (r *reader) secretField(v value, name string) (string, bool) {
 }
 
 // secretValue reads the value of a header field from a file, as it is sent.
-func (r *reader) secretValue(v value, name string) (string, bool) {
+func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	text, file, ok := r.secret(v)
 	text = strings.Trim(text, " \t\r\n")
 	switch {
 	case !ok:
 		return "", false
 	case strings.EqualFold(name, "Host"):
-		r.errorf(v, "Host is not secret: write it here")
+		r.Errorf(v, "Host is not secret: write it here")
 	case isFileMarker(text):
 		return text, true
 	case text == "":
-		r.errorf(v, "%s is empty: write the value into it", quote(file))
+		r.Errorf(v, "%s is empty: write the value into it", quote(file))
 	case len(text) > longestFieldValue:
-		r.errorf(v, "%s has %d bytes: a header's value has at most %d", quote(file), len(text), longestFieldValue)
+		r.Errorf(v, "%s has %d bytes: a header's value has at most %d", quote(file), len(text), longestFieldValue)
 	case strings.ContainsAny(text, "\r\n"):
-		r.errorf(v, "%s has several lines: a header's value is one line", quote(file))
+		r.Errorf(v, "%s has several lines: a header's value is one line", quote(file))
 	case !visible.Is(text):
-		r.errorf(v, "%s has a control character or an invisible one: write only the value into it", quote(file))
+		r.Errorf(v, "%s has a control character or an invisible one: write only the value into it", quote(file))
 	default:
 		return text, true
 	}
@@ -84,7 +65,7 @@ func (r *reader) secretValue(v value, name string) (string, bool) {
 }
 
 // secretBody reads the body of a response from a file. Its length is checked with the other settings of the response.
-func (r *reader) secretBody(v value) (string, bool) {
+func (r *fileReader) secretBody(v value) (string, bool) {
 	text, file, ok := r.secret(v)
 	text = strings.TrimRight(text, "\r\n")
 	switch {
@@ -92,26 +73,26 @@ func (r *reader) secretBody(v value) (string, bool) {
 		return "", false
 	case isFileMarker(text):
 		return text, true
-	case strings.ContainsFunc(text, func(c rune) bool { return isControl(c) && c != '\n' && c != '\r' }):
-		r.errorf(v, "%s is not a text: send it from a backend", quote(file))
+	case strings.ContainsFunc(text, func(c rune) bool { return syntax.IsControl(c) && c != '\n' && c != '\r' }):
+		r.Errorf(v, "%s is not a text: send it from a backend", quote(file))
 		return "", false
 	}
 	return r.keepSecret(text), true
 }
 
 // secret reads the text of a file, in UTF-8 and without a byte order mark.
-func (r *reader) secret(v value) (text, file string, ok bool) {
+func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	var s secretSettings
-	r.recordsShape(v, func() shape { return literalSection.shape(r) }) // valid wherever a secret is
-	before := r.errorCount()
-	if !secretSection.read(r, v, &s) || r.errorCount() > before {
+	r.RecordsShape(v, func() shape { return syntax.LiteralSection.Shape(r.Reader) }) // valid wherever a secret is
+	before := r.ErrorCount()
+	if !secretSection.Read(r, v, &s) || r.ErrorCount() > before {
 		return "", "", false
 	}
-	if !s.file.isSet() {
-		r.errorf(v, "the file is missing: write {file: NAME}, or a text")
+	if !s.file.IsSet() {
+		r.Errorf(v, "the file is missing: write {file: NAME}, or a text")
 		return "", "", false
 	}
-	file = s.file.value
+	file = s.file.Value
 	data, ok := r.textOf(s.file)
 	switch {
 	case !ok:
@@ -119,7 +100,7 @@ func (r *reader) secret(v value) (text, file string, ok bool) {
 	case r.isNameOnly(s.file):
 		return fileMarker + file, file, true
 	case !utf8.Valid(data):
-		r.errorf(s.file.at, "%s is not UTF-8: save it as UTF-8", quote(file))
+		r.Errorf(s.file.At, "%s is not UTF-8: save it as UTF-8", quote(file))
 		return "", file, false
 	}
 	return strings.TrimLeft(string(data), "\uFEFF"), file, true
@@ -127,24 +108,24 @@ func (r *reader) secret(v value) (text, file string, ok bool) {
 
 // textOf returns the content of a file that has a text. If the file was not sent, control has a stored copy only if the active
 // document uses the file as a text, too. Otherwise anyone who may apply a document could have a stored private key sent to clients.
-func (r *reader) textOf(file option[string]) ([]byte, bool) {
-	data, err := r.files.get(file.value)
+func (r *fileReader) textOf(file option[string]) ([]byte, bool) {
+	data, err := r.files.get(file.Value)
 	if err == nil || data == nil && errors.Is(err, ErrStored) {
 		return r.content(file)
 	}
-	stored, errStored := r.files.get(fileMarker + file.value)
+	stored, errStored := r.files.get(fileMarker + file.Value)
 	switch {
 	case stored != nil && errors.Is(errStored, ErrStored):
-		r.warnf(file.at, "%s was not found: control uses its stored copy", quote(file.value))
+		r.Warnf(file.At, "%s was not found: control uses its stored copy", quote(file.Value))
 		return stored, true
 	case errors.Is(err, ErrStored):
-		r.errorf(file.at, "%s was not found, and control has stored it as a key or certificate, not as a text", quote(file.value))
+		r.Errorf(file.At, "%s was not found, and control has stored it as a key or certificate, not as a text", quote(file.Value))
 		return nil, false
 	}
 	return r.content(file) // reports the error
 }
 
-func (r *reader) keepSecret(text string) string {
+func (r *fileReader) keepSecret(text string) string {
 	if text != "" {
 		if r.secrets == nil {
 			r.secrets = make(model.Secrets)

@@ -37,19 +37,19 @@ func TestDiffNamesEachKeyOfHealthCheckAndTLS(t *testing.T) {
 		"type": "http|websocket", "path": "/a|/b", "interval": "5s|6s", "timeout": "1s|2s", "healthy_threshold": "1|2",
 		"unhealthy_threshold": "1|2", "expected_status": "200|204", "expected_body": "a|b",
 	}
-	for _, k := range healthCheckSection.keys {
+	for _, k := range healthCheckSection.Keys {
 		more := "type: http"
-		if k.name == "type" {
+		if k.Name == "type" {
 			more = ""
 		}
-		check("health_check", k.name, checks[k.name], more, k.name+" ")
+		check("health_check", k.Name, checks[k.Name], more, k.Name+" ")
 	}
 	tls := map[string][2]string{ // values, text
 		"ca_file": {"|./ca.pem", "ca_file "}, "cert_file": {"|./ssl/cert.pem, key_file: ./ssl/key.pem", "client certificate "},
 		"key_file": {"|./ssl/key.pem, cert_file: ./ssl/cert.pem", "client certificate "}, "server_name": {"a|b", "server_name "},
 		"insecure_skip_verify": {"false|true", "insecure_skip_verify: "}, "renegotiation": {"false|true", "renegotiation: "},
 	}
-	for _, k := range tlsSection.keys {
-		check("tls", k.name, tls[k.name][0], "", tls[k.name][1])
+	for _, k := range tlsSection.Keys {
+		check("tls", k.Name, tls[k.Name][0], "", tls[k.Name][1])
 	}
 }

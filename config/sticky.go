@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -14,33 +15,35 @@ const (
 	defaultStickyCookie           = "pyserve_backend"
 )
 
-var stickySection = section[resourcev1.Sticky]{
-	form: "a mapping such as {cookie: pyserve_backend, ttl: 1h}",
-	keys: []key[resourcev1.Sticky]{
-		{name: "cookie", form: "name of a cookie", initial: defaultStickyCookie, about: "the name of the cookie, which the first response to a client sets",
-			read: func(r *reader, v value, s *resourcev1.Sticky) {
-				if name, ok := r.token(v, "a name such as "+defaultStickyCookie); ok {
+type stickyDecoder struct{ *syntax.Reader }
+
+var stickySection = section[stickyDecoder, resourcev1.Sticky]{
+	Form: "a mapping such as {cookie: pyserve_backend, ttl: 1h}",
+	Keys: []key[stickyDecoder, resourcev1.Sticky]{
+		{Name: "cookie", Form: "name of a cookie", Default: defaultStickyCookie, Doc: "the name of the cookie, which the first response to a client sets",
+			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
+				if name, ok := r.Token(v, "a name such as "+defaultStickyCookie); ok {
 					s.Cookie = name
 				}
 			}},
-		{name: "ttl", form: "time, 1s to 9600h", about: "how long the client keeps the cookie after the response that sets it; without `ttl`, until the browser is closed",
-			read: func(r *reader, v value, s *resourcev1.Sticky) {
-				r.durationInto(v, leastStickyTTL, mostStickyTTL, &s.Ttl)
+		{Name: "ttl", Form: "time, 1s to 9600h", Doc: "how long the client keeps the cookie after the response that sets it; without `ttl`, until the browser is closed",
+			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
+				r.DurationInto(v, leastStickyTTL, mostStickyTTL, &s.Ttl)
 			}},
-		{name: "same_site", form: "lax, strict or none", initial: "lax", about: "which requests from other sites have the cookie: lax: only links; strict: none; none: all, including those of frames, over HTTPS",
-			read: func(r *reader, v value, s *resourcev1.Sticky) { r.sameSite(v, &s.SameSite) }},
+		{Name: "same_site", Form: "lax, strict or none", Default: "lax", Doc: "which requests from other sites have the cookie: lax: only links; strict: none; none: all, including those of frames, over HTTPS",
+			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) { r.sameSite(v, &s.SameSite) }},
 	},
 }
 
-func (r *reader) sticky(v value) (*resourcev1.Sticky, bool) {
-	before := r.errorCount()
+func (r stickyDecoder) decode(v value) (*resourcev1.Sticky, bool) {
+	before := r.ErrorCount()
 	s := &resourcev1.Sticky{Cookie: defaultStickyCookie}
-	return s, stickySection.read(r, v, s) && r.errorCount() == before
+	return s, stickySection.Read(r, v, s) && r.ErrorCount() == before
 }
 
 // sameSite reads a SameSite attribute. It leaves into unset for lax, the default, as in resources of earlier versions.
-func (r *reader) sameSite(v value, into *resourcev1.SameSite) {
-	word, ok := r.choice(v, []string{"lax", "strict", "none"})
+func (r stickyDecoder) sameSite(v value, into *resourcev1.SameSite) {
+	word, ok := r.Choice(v, []string{"lax", "strict", "none"})
 	switch {
 	case !ok:
 	case word == "strict":
@@ -67,20 +70,20 @@ func (s *routeSet) sharedCookies() {
 	}
 	warned := false // about the cookie in server.defaults
 	for _, g := range s.groups {
-		if g.sticky.value == nil || g.directResponse().isSet() {
+		if g.sticky.Value == nil || g.directResponse().IsSet() {
 			continue
 		}
-		cookie := g.sticky.value.GetCookie()
+		cookie := g.sticky.Value.GetCookie()
 		other := g.sharesCookie(first, cookie)
 		switch {
 		case other == nil || slices.Equal(addresses(g), addresses(other)):
-		case !g.sticky.at.isDefault():
-			s.r.warnf(g.sticky.at, "the route on %s has the cookie %s too, but other backends, so a client of both routes would lose its backend at each switch: write another cookie in one of them",
-				s.r.lineOf(other.first.at), quote(cookie))
+		case !fromDefaults(g.sticky.At):
+			s.r.Warnf(g.sticky.At, "the route on %s has the cookie %s too, but other backends, so a client of both routes would lose its backend at each switch: write another cookie in one of them",
+				s.r.LineOf(other.first.at), quote(cookie))
 		case !warned:
 			warned = true
-			s.r.warnf(g.sticky.at, "the routes on %s and %s have the same cookie, but different backends, so a client of both routes would lose its backend at each switch: write sticky with another cookie in one of them",
-				s.r.lineOf(other.first.at), s.r.lineOf(g.first.at))
+			s.r.Warnf(g.sticky.At, "the routes on %s and %s have the same cookie, but different backends, so a client of both routes would lose its backend at each switch: write sticky with another cookie in one of them",
+				s.r.LineOf(other.first.at), s.r.LineOf(g.first.at))
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -30,7 +31,7 @@ func IsStored(stored map[string][]byte, name string) bool {
 // parseNames parses a document without its files: the resources have the names of the files in place of their contents. If
 // use returns false, the document is parsed again as earlier versions did.
 func parseNames(document []byte, use func(names *model.Resources) bool) {
-	for _, tolerate := range [][]Tolerance{{AllowEmpty, checkingNames}, {AcceptedBefore, checkingNames}} {
+	for _, tolerate := range [][]Tolerance{{AllowEmpty, syntax.NamesOnly}, {AcceptedBefore, syntax.NamesOnly}} {
 		names, _ := Parse(document, func(string) ([]byte, error) { return nil, ErrStored }, tolerate...)
 		if names != nil && use(names) {
 			return

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -14,54 +15,55 @@ var noTimeouts = model.Timeouts{Connect: model.DefaultTimeouts.Connect, KeepAliv
 // The bounds of timeouts. A shorter one could be rounded to 0, which means no limit. Connecting is always limited, because the
 // request cannot go to another backend before it fails.
 const (
-	leastLimit, mostLimit = time.Millisecond, 366 * 24 * time.Hour
-	mostConnect           = 10 * time.Minute
+	mostConnect = 10 * time.Minute
 )
 
-var timeoutsSection = section[model.Timeouts]{
-	form: "a mapping such as {connect: 5s, response_header: 60s}",
-	keys: []key[model.Timeouts]{
-		{name: "connect", form: "time, 1ms to 10m", initial: "5s", about: "DNS, TCP and TLS to the backend",
-			read: func(r *reader, v value, t *model.Timeouts) { r.connectTimeout(v, &t.Connect) }},
-		{name: "response_header", form: "time, 1ms to 8784h, or 0s", initial: "60s",
-			about: "from the end of the request to the response header; 0s: no limit. gRPC calls can wait longer than the default",
-			read:  func(r *reader, v value, t *model.Timeouts) { r.timeLimit(v, &t.ResponseHeader) }},
-		{name: "idle", form: "time, 1ms to 8784h, or 0s", initial: "60s", about: "how long a body may stand still without a byte, upload or response; 0s: no limit",
-			read: func(r *reader, v value, t *model.Timeouts) { r.timeLimit(v, &t.Idle) }},
-		{name: "request", form: "time, 1ms to 8784h, or 0s", initial: "0s", about: "the whole request, from its head to the last byte of the response; 0s: no limit",
-			read: func(r *reader, v value, t *model.Timeouts) { r.timeLimit(v, &t.Request) }},
-		{name: "websocket_idle", form: "time, 1ms to 8784h, or 0s", initial: "1h", about: "how long an upgraded connection may be without a byte either way; 0s: no limit",
-			read: func(r *reader, v value, t *model.Timeouts) { r.timeLimit(v, &t.WebSocketIdle) }},
-		{name: "keep_alive", form: "time, 0s to 1h", initial: "60s", about: "how long a connection to the backend is kept without a request; shorter than the backend keeps it; 0s: a new connection for each request",
-			read: func(r *reader, v value, t *model.Timeouts) {
-				if d, ok := r.duration(v, 0, mostKeepAlive); ok {
+type timeoutsDecoder struct{ *syntax.Reader }
+
+var timeoutsSection = section[timeoutsDecoder, model.Timeouts]{
+	Form: "a mapping such as {connect: 5s, response_header: 60s}",
+	Keys: []key[timeoutsDecoder, model.Timeouts]{
+		{Name: "connect", Form: "time, 1ms to 10m", Default: "5s", Doc: "DNS, TCP and TLS to the backend",
+			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.connectTimeout(v, &t.Connect) }},
+		{Name: "response_header", Form: "time, 1ms to 8784h, or 0s", Default: "60s",
+			Doc:  "from the end of the request to the response header; 0s: no limit. gRPC calls can wait longer than the default",
+			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.ResponseHeader) }},
+		{Name: "idle", Form: "time, 1ms to 8784h, or 0s", Default: "60s", Doc: "how long a body may stand still without a byte, upload or response; 0s: no limit",
+			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Idle) }},
+		{Name: "request", Form: "time, 1ms to 8784h, or 0s", Default: "0s", Doc: "the whole request, from its head to the last byte of the response; 0s: no limit",
+			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Request) }},
+		{Name: "websocket_idle", Form: "time, 1ms to 8784h, or 0s", Default: "1h", Doc: "how long an upgraded connection may be without a byte either way; 0s: no limit",
+			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.WebSocketIdle) }},
+		{Name: "keep_alive", Form: "time, 0s to 1h", Default: "60s", Doc: "how long a connection to the backend is kept without a request; shorter than the backend keeps it; 0s: a new connection for each request",
+			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) {
+				if d, ok := r.Duration(v, 0, mostKeepAlive); ok {
 					t.KeepAlive = d
 				}
 			}},
 	},
 }
 
-// timeouts reads a timeouts section. Keys that are left out have their defaults.
-func (r *reader) timeouts(v value) (*resourcev1.Timeouts, bool) {
-	before := r.errorCount()
+// decode reads a timeouts section. Keys that are left out have their defaults.
+func (r timeoutsDecoder) decode(v value) (*resourcev1.Timeouts, bool) {
+	before := r.ErrorCount()
 	t := model.DefaultTimeouts
-	timeoutsSection.read(r, v, &t)
-	return t.Resource(), r.errorCount() == before
+	timeoutsSection.Read(r, v, &t)
+	return t.Resource(), r.ErrorCount() == before
 }
 
-func (r *reader) connectTimeout(v value, into *time.Duration) {
-	if d, ok := r.duration(v, leastLimit, mostConnect); ok {
+func (r timeoutsDecoder) connectTimeout(v value, into *time.Duration) {
+	if d, ok := r.Duration(v, model.MinTimeout, mostConnect); ok {
 		*into = d
 	}
 }
 
 // timeLimit reads a time, or 0 for none.
-func (r *reader) timeLimit(v value, into *time.Duration) {
-	d, ok := r.duration(v, 0, mostLimit)
+func (r timeoutsDecoder) timeLimit(v value, into *time.Duration) {
+	d, ok := r.Duration(v, 0, model.MaxTimeout)
 	switch {
 	case !ok:
-	case d > 0 && d < leastLimit:
-		r.errorf(v, "%s is out of range: write a time from %s to %s, or 0s for no limit", quote(v.node.Value), visible.Duration(leastLimit), visible.Duration(mostLimit))
+	case d > 0 && d < model.MinTimeout:
+		r.Errorf(v, "%s is out of range: write a time from %s to %s, or 0s for no limit", quote(v.Node.Value), visible.Duration(model.MinTimeout), visible.Duration(model.MaxTimeout))
 	default:
 		*into = d
 	}

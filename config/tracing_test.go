@@ -90,16 +90,16 @@ func TestDiffNamesEachKeyOfTracing(t *testing.T) {
 		"percent": {"1", "2"}, "continue_traces": {"true", "false"}, "service": {"a", "b"},
 	}
 	files := storedSample(t)
-	for _, k := range tracingSection.keys {
+	for _, k := range tracingSection.Keys {
 		with := func(value string) *model.Resources {
-			text := k.name + ": " + value
-			if k.name != "endpoint" {
+			text := k.Name + ": " + value
+			if k.Name != "endpoint" {
 				text += `, endpoint: "https://a"`
 			}
 			return mustParse(t, tracingDocument("{"+text+"}"), files)
 		}
-		if got := changesText(diff.Resources(with(values[k.name][0]), with(values[k.name][1]))); !strings.Contains(got, "tracing: "+k.name) {
-			t.Errorf("a change of %s reads %q", k.name, got)
+		if got := changesText(diff.Resources(with(values[k.Name][0]), with(values[k.Name][1]))); !strings.Contains(got, "tracing: "+k.Name) {
+			t.Errorf("a change of %s reads %q", k.Name, got)
 		}
 	}
 	if got := changesText(diff.Resources(mustParse(t, tracingDocument(`{endpoint: "http://a"}`), nil), mustParse(t, tracingDocument("off"), nil))); !strings.Contains(got, "tracing: off") {

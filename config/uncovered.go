@@ -10,9 +10,9 @@ import (
 
 // warnOfHostsWithoutCertificate reports hosts of routes with TLS that no certificate from a file is for. Clients reject such connections,
 // because they get the certificate of another host. With ssl.acme, control gets the missing certificates.
-func (r *reader) warnOfHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
+func (r sslDecoder) warnOfHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
 	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // otherwise only control has the content of a file
-	if !isKnown || !model.HasTLS(out.Listener) || out.ACME != nil || r.errorCount() > 0 {
+	if !isKnown || !model.HasTLS(out.Listener) || out.ACME != nil || r.ErrorCount() > 0 {
 		return
 	}
 	covered := make(map[string]bool)
@@ -35,5 +35,5 @@ func (r *reader) warnOfHostsWithoutCertificate(at located, certificates []filePa
 	if more := len(uncovered) - 1; more > 0 {
 		also = " and " + visible.Count(more, "more host")
 	}
-	r.warnf(at, "no certificate is for %s%s: clients will reject the connection; add one below certificates", uncovered[0], also)
+	r.Warnf(at, "no certificate is for %s%s: clients will reject the connection; add one below certificates", uncovered[0], also)
 }

@@ -42,3 +42,6 @@ func DefaultHealthCheck() *resourcev1.HealthCheck {
 }
 
 const DefaultTracingService = "pyserve"
+
+// MaxRateRequests is the greatest value of requests and burst.
+const MaxRateRequests = 1_000_000

@@ -101,3 +101,5 @@ func (t Timeouts) List() (all []Timeout) {
 	}
 	return all
 }
+
+const MinTimeout, MaxTimeout = time.Millisecond, 366 * 24 * time.Hour

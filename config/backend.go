@@ -1,0 +1,110 @@
+package config
+
+import (
+	"regexp"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// backend is one server of a route as written.
+type backend struct {
+	at     place
+	host   option[string]
+	port   option[uint32]
+	weight option[uint32]
+	ssl    option[bool]
+	http2  option[resourcev1.Http2]
+	part   int // index of the part of a split, from 1; 0 without a split
+}
+
+// written returns the places of host, port and ssl.
+func (b *backend) written() []place { return []place{b.host.At, b.port.At, b.ssl.At} }
+
+type backendDecoder struct{ *syntax.Reader }
+
+var backendSection = section[backendDecoder, backend]{
+	Form: "a mapping such as {host: 10.0.0.1, port: 8000}",
+
+	Advise: syntax.AddressAdvice,
+	Keys: []key[backendDecoder, backend]{
+		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "an IPv6 address with or without brackets; a socket as in a route",
+			Read: func(r backendDecoder, v value, b *backend) { b.host.Take(v, r.backendHost) }},
+		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "",
+			Read: func(r backendDecoder, v value, b *backend) { b.port.Take(v, r.Port) }},
+		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "the share of the requests, relative to the other backends; 0: no new requests",
+			Read: func(r backendDecoder, v value, b *backend) {
+				b.weight.Take(v, func(v value) (uint32, bool) { return r.Uint32(v, 0, maxWeight) })
+			}},
+		{Name: "ssl", Form: "true or false", Default: "false", Doc: "TLS to this backend",
+			Read: func(r backendDecoder, v value, b *backend) { b.ssl.Take(v, r.Bool) }},
+		{Name: "http2", Form: "auto, true or false", Doc: "as in a route; the default is that of the route",
+			Read: func(r backendDecoder, v value, b *backend) {
+				if b.http2.Take(v, r.http2); b.http2.IsSet() && b.http2.Value == resourcev1.Http2_HTTP2_UNSPECIFIED {
+					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // although the route may have another value
+				}
+			}},
+	},
+}
+
+// http2 reads when HTTP/2 is used.
+func (r backendDecoder) http2(v value) (resourcev1.Http2, bool) {
+	if r.RecordsShape(v, func() shape { return shape{"enum": []any{"auto", true, false}} }) {
+		return 0, false
+	}
+	if v.Node.Value == "auto" {
+		return resourcev1.Http2_HTTP2_UNSPECIFIED, true
+	}
+	if v.Node.Kind != yaml.ScalarNode || v.Node.Tag != syntax.BoolTag && v.Node.Tag != syntax.StringTag {
+		r.WrongValue(v, "write auto, true or false")
+		return 0, false
+	}
+	on, ok := r.Bool(v)
+	if on {
+		return resourcev1.Http2_HTTP2_TRUE, ok
+	}
+	return resourcev1.Http2_HTTP2_FALSE, ok
+}
+
+func (r backendDecoder) backends(v value) ([]backend, bool) {
+	before := r.ErrorCount()
+	var out []backend
+	r.List(v, "a list such as [{host: 10.0.0.1, port: 8000}]", func(item value) {
+		b := backend{at: item.Where()}
+		if syntax.IsNull(item.Node) {
+			r.WrongValue(item, "write "+backendSection.Form)
+		} else if backendSection.Read(r, item, &b) {
+			out = append(out, b)
+		}
+	})
+	if len(out) == 0 && r.ErrorCount() == before {
+		r.Errorf(v, "the list has no backend: write one such as {host: 10.0.0.1, port: 8000}")
+	}
+	return out, r.ErrorCount() == before
+}
+
+// foreignSocket matches the path of a socket as other programs write it: "/run/app.sock", "unix//run/app.sock" or "http://unix:/run/app.sock:/".
+var foreignSocket = regexp.MustCompile(`^(?:http://)?(?:unix[:/]/*)?(/[^:]+)(?::/?)?$`)
+
+// backendHost reads a host, or "unix:" and the path of a socket.
+func (r backendDecoder) backendHost(v value) (string, bool) {
+	text := v.Node.Value
+	if at, ok := syntax.SocketPath(text); ok {
+		if _, ok := r.Text(v, "a host name or an IP address"); !ok {
+			return "", false
+		}
+		if err := syntax.CheckSocket(at); err != nil {
+			r.Errorf(v, "%s", err)
+			return "", false
+		}
+		return text, true
+	}
+	if m := foreignSocket.FindStringSubmatch(text); m != nil && syntax.CheckSocket(m[1]) == nil {
+		r.Errorf(v, "%s is not a host: write %s for the Unix socket", quote(text), quote(model.SocketScheme+m[1]))
+		return "", false
+	}
+	return r.Host(v, syntax.Address.Backend)
+}

@@ -1,0 +1,128 @@
+package config
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/yamltext"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// keepControlSecret adds a file to [Resources.ControlSecrets] and returns its SHA-256.
+func (r *fileReader) keepControlSecret(data []byte) []byte {
+	if r.controlSecrets == nil {
+		r.controlSecrets = make(map[[sha256.Size]byte][]byte)
+	}
+	sum := sha256.Sum256(data)
+	r.controlSecrets[sum] = data
+	return sum[:]
+}
+
+// source returns the content of an extension's source file.
+func (r *fileReader) source(file option[string]) ([]byte, bool) {
+	data, err := r.files.get(file.Value)
+	if err != nil && !errors.Is(err, ErrStored) {
+		r.Refusef(file.At, "%s", syntax.Unreadable(file.Value, err))
+		return nil, false
+	}
+	return data, !r.isNameOnly(file)
+}
+
+// fileReader reads the files that a config names, and collects the resources made from them.
+type fileReader struct {
+	*syntax.Reader
+	files *fileCache
+	now   time.Time // for certificate warnings
+	// secrets and controlSecrets become the fields of the same name in the resources.
+	secrets        model.Secrets
+	controlSecrets map[[sha256.Size]byte][]byte
+	// texts are shared by routes, and keyed by resource name.
+	texts map[string]*resourcev1.Text
+}
+
+// maxFileBytes is the size limit of a file that a document names. A bundle of all public authorities has 220 KiB.
+const maxFileBytes = 1 << 20
+
+// Files returns the content of a file that a document names, by the name in the document. An error is reported as a
+// problem of the line that names the file. [ErrStored] is reported as a warning, and the returned content is used.
+type Files func(name string) ([]byte, error)
+
+// ErrStored means that a file does not exist next to the document, but control has stored its content in an earlier
+// apply. If [Files] returns no content with it, the resources contain the file name in place of the content; they only
+// serve to check the rest of the document.
+var ErrStored = errors.New("only control has the file")
+
+// fileCache reads and parses each file once, even if many routes name it. Problems of a file are therefore also
+// reported once.
+type fileCache struct {
+	read        Files
+	content     map[string]fileContent
+	keyPairs    map[[2]string]keyPair
+	authorities map[string][]byte
+	// normalized has the resource of each list and error page, and forNodes the texts of the lists.
+	normalized map[list]string
+	forNodes   map[string][]byte
+}
+
+func newFileCache(read Files) *fileCache {
+	return &fileCache{
+		read, make(map[string]fileContent), make(map[[2]string]keyPair), make(map[string][]byte), make(map[list]string), make(map[string][]byte),
+	}
+}
+
+type fileContent struct {
+	data []byte
+	err  error
+}
+
+func (c *fileCache) get(name string) ([]byte, error) {
+	found, ok := c.content[name]
+	if !ok {
+		found.data, found.err = c.read(name)
+		if len(found.data) > maxListBytes {
+			found = fileContent{err: tooLarge(len(found.data), maxListBytes)}
+		}
+		c.content[name] = found
+	}
+	return found.data, found.err
+}
+
+func tooLarge(size, limit int) error {
+	return fmt.Errorf("it has %d bytes, and the limit is %d", size, limit)
+}
+
+// content returns the content of a PEM file.
+func (r *fileReader) content(name option[string]) ([]byte, bool) {
+	return r.contentUpTo(name, maxFileBytes)
+}
+
+// contentUpTo returns the content of a file with at most limit bytes.
+func (r *fileReader) contentUpTo(name option[string], limit int) ([]byte, bool) {
+	data, err := r.files.get(name.Value)
+	if len(data) > limit {
+		data, err = nil, tooLarge(len(data), limit)
+	}
+	data, _ = yamltext.DecodeUTF16(data) // Windows saves some PEM files in UTF-16
+	if errors.Is(err, ErrStored) {
+		r.Warnf(name.At, "%s was not found: control uses its stored copy", quote(name.Value))
+		return data, true
+	}
+	if err != nil {
+		r.Errorf(name.At, "%s", syntax.Unreadable(name.Value, err))
+		return nil, false
+	}
+	return data, true
+}
+
+// isNameOnly reports whether only the name of a file is known, not its content; see [ErrStored].
+func (r *fileReader) isNameOnly(file option[string]) bool {
+	if !file.IsSet() {
+		return false
+	}
+	data, err := r.files.get(file.Value)
+	return data == nil && errors.Is(err, ErrStored)
+}

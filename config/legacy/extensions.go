@@ -1,0 +1,176 @@
+package legacy
+
+import (
+	"slices"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// extensionSettings is one item of extensions, as written.
+type extensionSettings struct {
+	kind, source syntax.Option[string]
+	config       syntax.Option[syntax.Value]
+}
+
+// ExtensionSection declares PyServe's extensions. Only the type routing configures the proxy.
+var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
+	Form: "a mapping such as {type: routing, config: {regex_locations: {}}}",
+	Keys: []syntax.Key[*Decoder, extensionSettings]{
+		{Name: "type", Form: "routing", Doc: "other extensions of PyServe are not used and yield a warning, or an error if they restrict access",
+			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
+				e.kind.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "routing") })
+			}},
+		{Name: "config", Form: "section", Doc: "of type routing: its `regex_locations`",
+			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
+				if r.RecordsShape(v, func() syntax.Shape {
+					return syntax.Shape{"anyOf": []syntax.Shape{routingSection.Shape(r), {"type": "object"}}}
+				}) {
+					return
+				}
+				e.config = syntax.OptionAt(v, v.Where())
+			}},
+		{Name: "source", Form: "file name", Doc: "instead of config: a YAML file with the `type` and `config` of this extension; read next to the document and sent along with it",
+			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
+				e.source.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "the path of a YAML file") })
+			}},
+		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
+		{Name: "regex_locations", Use: syntax.Misplaced, Note: "write it below config"},
+	},
+}
+
+const notSwitchable = "PyServe and the cluster ignore this key: to switch an extension off, delete it"
+
+var routingSection = syntax.Section[*Decoder, []*Location]{
+	Form: `a mapping such as {regex_locations: {"=/health": {return: "200 OK"}}}`,
+	Keys: []syntax.Key[*Decoder, []*Location]{
+		{Name: "regex_locations", Form: "mapping of patterns to locations", Doc: "which requests go where",
+			Read: func(r *Decoder, v syntax.Value, s *[]*Location) { r.locations(v, s) }},
+		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
+		{Name: "locations", Use: syntax.Misplaced, Note: "write regex_locations"},
+	},
+}
+
+// Extensions reads the list of extensions.
+func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Security) {
+	r.List(v, "a list such as [{type: routing, config: {regex_locations: {}}}]", func(item syntax.Value) {
+		var e extensionSettings
+		if !ExtensionSection.Read(r, item, &e) {
+			return
+		}
+		switch kind := r.extensionKind(&e); {
+		case !e.kind.IsSet():
+			r.Errorf(item, "has no type: write type: routing")
+		case kind == "routing":
+			if config := r.sourced(&e); config.IsSet() {
+				routingSection.Read(r, config.Value, into)
+			}
+		case kind == "security":
+			if config := r.sourced(&e); config.IsSet() {
+				r.Security(config.Value, security)
+			}
+		case kind != "" && (AccessAdvice(kind) != "" || restrictionBy(kind) != "" && restrictionBy(kind) != noSuchRule):
+			if !e.config.IsSet() || r.IsActive(e.config.Value) {
+				r.Restrictf(e.kind.At, "the cluster does not use the extension %s of PyServe, which restricts access: restrict it on the backend, and delete this", visible.Quote(kind))
+			}
+		case kind != "" && kind != "caching" && kind != "monitoring" && e.config.IsSet() && r.RejectRestrictions(e.config.Value):
+		case kind != "":
+			r.Warnf(e.kind.At, "the cluster does not use the extension %s of PyServe", visible.Quote(kind))
+		}
+	})
+}
+
+// extensionKind returns the type of an extension. It reports a misspelled "routing" and returns "".
+func (r *Decoder) extensionKind(e *extensionSettings) string {
+	kind := e.kind.Value
+	guess := visible.Nearest(kind, []string{"routing", "router", "routes", "security", "caching", "monitoring"})
+	if e.config.IsSet() && slices.ContainsFunc([]string{"rate_limiting", "ip_filtering", "csrf_protection", "security_headers"}, e.config.Value.Has) {
+		guess = "security" // a type that only looks like it, such as in full-width letters, must not drop the settings
+	}
+	routes := guess == "routing" || guess == "router" || guess == "routes" || e.config.IsSet() && e.config.Value.Has("regex_locations")
+	switch {
+	case kind == "routing" || !routes && guess != "security":
+		return kind
+	case routes:
+		r.Warnf(e.kind.At, "%s is not an extension, so it is not used: did you mean routing?", visible.Quote(kind))
+		return ""
+	}
+	return guess
+}
+
+// locations reads the locations of one extension.
+func (r *Decoder) locations(v syntax.Value, into *[]*Location) {
+	switch {
+	case syntax.IsNull(v.Node):
+		return
+	case v.Node.Kind != yaml.MappingNode:
+		r.WrongValue(v, `write a mapping such as {"=/health": {return: "200 OK"}}`)
+		return
+	}
+	for name, node := range syntax.Pairs(v.Node) {
+		child := v.Child(name.Value, node)
+		l := &Location{At: syntax.PlaceOf(name, child.Step), Pattern: patternOf(name.Value)}
+		before := r.ErrorCount()
+		if LocationSection.Read(r, child, l) && r.ErrorCount() == before {
+			*into = append(*into, l)
+		}
+	}
+}
+
+// WithoutSources ignores the locations in source files, as 0.1.0 did.
+const WithoutSources syntax.Tolerance = 1 << 6
+
+// sourceSection declares the content of a source file.
+var sourceSection = syntax.Section[*Decoder, extensionSettings]{
+	Form: "the type and config of an extension",
+	Keys: []syntax.Key[*Decoder, extensionSettings]{
+		{Name: "type", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
+			e.kind.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "routing") })
+		}},
+		{Name: "config", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.config = syntax.OptionAt(v, v.Where()) }},
+		{Name: "source", Use: syntax.Misplaced, Note: "a source file cannot name another one: write the content of that file here"},
+		{Name: "regex_locations", Use: syntax.Misplaced, Note: "write it below config"},
+		{Name: "extensions", Use: syntax.Misplaced, Note: wholeDocument},
+		{Name: "server", Use: syntax.Misplaced, Note: wholeDocument},
+	},
+}
+
+const wholeDocument = "a source file contains only the type and config of its extension"
+
+// sourced returns the configuration of an extension, from the document or from its source file.
+func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
+	switch {
+	case !e.source.IsSet():
+		return e.config
+	case e.config.IsSet():
+		report := r.Refusef // the file may restrict access
+		if e.kind.Value == "routing" {
+			report = r.Warnf
+		}
+		report(e.config.At, "is used instead of source, but PyServe reads only the file: delete one of them")
+		return e.config
+	case e.kind.Value == "routing" && r.Tolerates(WithoutSources):
+		r.Warnf(e.source.At, "%s is not used, because its locations conflict with this document: run pyservectl validate for details", visible.Quote(e.source.Value))
+		return syntax.Option[syntax.Value]{}
+	}
+	root := r.sourceTree(e.source)
+	if root == nil {
+		return syntax.Option[syntax.Value]{}
+	}
+	var inner extensionSettings
+	if top := (syntax.Value{Node: syntax.Resolve(root)}); sourceSection.Read(r, top, &inner) && !inner.kind.IsSet() {
+		r.Warnf(top, "has no type: write type: %s", e.kind.Value)
+	}
+	return inner.config
+}
+
+// sourceTree reads a source file. It returns nil if there is nothing to read, and reports why.
+func (r *Decoder) sourceTree(file syntax.Option[string]) *yaml.Node {
+	data, ok := r.Shared.ReadSource(file)
+	if !ok {
+		return nil
+	}
+	return r.Include(file, data, sourceSection.Resembles)
+}

@@ -1,0 +1,58 @@
+// Package legacy reads the config sections of PyServe's Python server: extensions, locations, redirects, passwords and
+// security settings. Package config converts the results to routes.
+package legacy
+
+import (
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/syntax"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// ServesFiles reports whether PyServe would serve files with the document.
+func ServesFiles(top syntax.Value) bool {
+	for name, node := range syntax.Pairs(top.Node) {
+		child := top.Child(name.Value, node)
+		if name.Value == "http" || name.Value == "extensions" || name.Value == "server" && (child.Has("static_dir") || child.Has("default_root")) {
+			return true
+		}
+	}
+	return false
+}
+
+// IsActive reports whether a setting has an effect. PyServe's settings are off if they are empty or have enabled:
+// false.
+func (r *Decoder) IsActive(v syntax.Value) bool {
+	switch v.Node.Kind {
+	case yaml.MappingNode:
+		active := false
+		for name, node := range syntax.Pairs(v.Node) {
+			is := r.IsActive(v.Child(name.Value, node))
+			if name.Value == "enabled" && !is {
+				return false
+			}
+			active = active || is
+		}
+		return active
+	case yaml.SequenceNode:
+		return len(v.Node.Content) > 0
+	}
+	return !syntax.IsNull(v.Node) && v.Node.Value != "" && v.Node.Value != "0" && !r.IsOff(v)
+}
+
+// Decoder reads the sections of the Python server.
+type Decoder struct {
+	*syntax.Reader
+	Shared Shared
+}
+
+// Shared holds what these sections share with the rest of the config: files, and the options they map to.
+type Shared struct {
+	IP              func(syntax.Value) (*resourcev1.AddressFilter, bool)
+	CORS            func(syntax.Value) (*resourcev1.Cors, bool)
+	ResponseHeaders func(syntax.Value) []*resourcev1.Field
+	// ReadSource returns the content of a source file, or false if it is unavailable. It reports errors.
+	ReadSource func(name syntax.Option[string]) ([]byte, bool)
+	// AddFile stores a file resource and returns its name.
+	AddFile func(content []byte) string
+}

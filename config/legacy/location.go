@@ -1,0 +1,196 @@
+package legacy
+
+import (
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// Location is one of PyServe's regex_locations, as written. answer is its return key.
+type Location struct {
+	At      syntax.Place
+	Pattern string
+
+	ProxyPass, Return         syntax.Option[string]
+	ContentType, CacheControl syntax.Option[string]
+	Body                      syntax.Option[string]
+	Headers                   []headerLine
+	Timeout                   syntax.Option[time.Duration]
+}
+
+const noFiles = "nodes do not serve files: write proxy_pass with the address of a web server"
+
+// LocationSection declares the keys of a location.
+var LocationSection = syntax.Section[*Decoder, Location]{
+	Form: `a mapping such as {proxy_pass: "http://localhost:3000"}`,
+	Keys: []syntax.Key[*Decoder, Location]{
+		{Name: "proxy_pass", Form: "URL", Doc: "the backend; a path in the URL replaces the part that the pattern matched, and may contain groups of the pattern: `http://backend:3000/v{version}/{rest}`",
+			Read: func(r *Decoder, v syntax.Value, l *Location) {
+				l.ProxyPass.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, `a URL such as "http://localhost:3000"`) })
+			}},
+		{Name: "return", Form: "status, and a text or the target of a redirect", Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
+			Read: func(r *Decoder, v syntax.Value, l *Location) {
+				l.Return.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, `a status and a text such as "200 OK"`) })
+			}},
+		{Name: "body", Form: "text", Doc: "the response body, instead of the text of `return`",
+			Read: func(r *Decoder, v syntax.Value, l *Location) {
+				l.Body.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a text such as OK") })
+			}},
+		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the type of the response body",
+			Read: func(r *Decoder, v syntax.Value, l *Location) { l.ContentType.Take(v, r.MediaType) }},
+		{Name: "headers", Form: "list of \"Name: value\"", Doc: "set in the request to the backend; set in the response with `return`, and for fields that only responses have, such as X-Frame-Options; `{group}` is a group of the pattern, `$remote_addr` the client's address",
+			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Headers = r.headerLines(v) }},
+		{Name: "cache_control", Form: "text", Doc: "the Cache-Control of the response",
+			Read: func(r *Decoder, v syntax.Value, l *Location) {
+				l.CacheControl.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a text such as no-cache") })
+			}},
+		{Name: "timeout", Form: "number of seconds", Doc: "the time limit for the start of the response, and for a transfer without progress",
+			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Timeout.Take(v, r.seconds) }},
+		{Name: "root", Use: syntax.Unused, Note: noFiles},
+		{Name: "index_file", Use: syntax.Unused, Note: noFiles},
+		{Name: "spa_fallback", Use: syntax.Unused, Note: noFiles},
+		{Name: "exclude_patterns", Use: syntax.Unused, Note: noFiles},
+		{Name: "vibe_serving", Use: syntax.Unused, Note: "nodes do not create pages: write proxy_pass with the address of a server that does"},
+		{Name: "auth", Use: syntax.Misplaced, Note: NoAuthentication},
+		{Name: "auth_basic", Use: syntax.Misplaced, Note: NoAuthentication},
+		{Name: "allow", Use: syntax.Misplaced, Note: noAddressRules},
+		{Name: "deny", Use: syntax.Misplaced, Note: noAddressRules},
+		{Name: "add_header", Use: syntax.Misplaced, Note: `write headers, a list such as ["X-Frame-Options: DENY"]`},
+		{Name: "proxy_set_header", Use: syntax.Misplaced, Note: `write headers, a list such as ["X-Client: $remote_addr"]`},
+		{Name: "proxy_connect_timeout", Use: syntax.Misplaced, Note: "write timeout, in seconds"},
+		{Name: "proxy_read_timeout", Use: syntax.Misplaced, Note: "write timeout, in seconds"},
+		{Name: "proxy_send_timeout", Use: syntax.Misplaced, Note: "write timeout, in seconds"},
+		{Name: "expires", Use: syntax.Misplaced, Note: "write cache_control, such as max-age=3600"},
+		{Name: "rewrite", Use: syntax.Misplaced, Note: `write the path in proxy_pass, such as "http://backend:3000/new/"`},
+		{Name: "alias", Use: syntax.Misplaced, Note: noFiles},
+		{Name: "try_files", Use: syntax.Misplaced, Note: noFiles},
+	},
+}
+
+// seconds reads a duration in PyServe's form, a number of seconds.
+func (r *Decoder) seconds(v syntax.Value) (time.Duration, bool) {
+	text, ok := r.Text(v, "a number of seconds such as 30")
+	if !ok {
+		return 0, false
+	}
+	n, err := strconv.ParseFloat(text, 64)
+	if least := model.MinTimeout.Seconds(); err != nil || !(n >= least && n <= model.MaxTimeout.Seconds()) {
+		r.Errorf(v, "%s is not a number of seconds from %v to %v: write one such as 30", visible.Quote(text), least, model.MaxTimeout.Seconds())
+		return 0, false
+	}
+	return time.Duration(n * float64(time.Second)), true
+}
+
+// patternOf removes the spaces around a pattern and after its operator, which nginx allows.
+func patternOf(written string) string {
+	pattern := strings.TrimSpace(written)
+	for _, operator := range []string{"~*", "~", "^~", "="} {
+		if rest, ok := strings.CutPrefix(pattern, operator); ok {
+			return operator + strings.TrimSpace(rest)
+		}
+	}
+	return pattern
+}
+
+// pythonOnly matches syntax of Python's regular expressions that RE2 does not have, or reads differently.
+var pythonOnly = []struct {
+	form    *regexp.Regexp
+	escapes bool // match escapes instead of the text outside of them
+	advice  string
+}{
+	{regexp.MustCompile(`\(\?<?[=!]`), false, "has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others"},
+	{regexp.MustCompile(`\\[1-9]`), true, "has a backreference, which RE2 does not support: write out the alternatives"},
+	{regexp.MustCompile(`\(\?P=`), false, "has a backreference, which RE2 does not support: write out the alternatives"},
+	{regexp.MustCompile(`\(\?\(`), false, "has a condition, which RE2 does not support: write a location for each case"},
+	{regexp.MustCompile(`\(\?>|[*+?}]\+`), false, "has a possessive or atomic group, which RE2 does not support: write it without the last + or the ?>"},
+	{regexp.MustCompile(`\(\?#`), false, "has a comment: delete it"},
+	{regexp.MustCompile(`\(\?[ims]*[aLux]`), false, "has a flag that RE2 does not support: write only i, m and s"},
+	{regexp.MustCompile(`\\Z`), true, `has \Z: write \z`},
+	{regexp.MustCompile(`\{,[0-9]+\}`), false, "has a repetition without a minimum: write {0,n}"},
+}
+
+// CheckPython reports syntax that only Python supports, and what to write instead.
+func (l *Location) CheckPython(r *Decoder, expression string) bool {
+	escapes := strings.Join(escape.FindAllString(expression, -1), "")
+	bare := syntax.CharClass.ReplaceAllString(escape.ReplaceAllString(expression, " "), " ")
+	for _, only := range pythonOnly {
+		text := bare
+		if only.escapes {
+			text = escapes
+		}
+		if only.form.MatchString(text) {
+			r.Errorf(l.At, "%s %s", visible.Quote(expression), only.advice)
+			return false
+		}
+	}
+	return true
+}
+
+// PatternKind is a kind of location pattern. The Python server tries the kinds in this order, and the locations of one
+// kind in config order.
+type PatternKind int
+
+const (
+	ExactPattern           PatternKind = iota // "=/path"
+	RegexPattern                              // "~regex" or "~*regex"
+	PreferredPrefixPattern                    // "^~/prefix"
+	PrefixPattern                             // "/prefix"
+	DefaultPattern                            // "__default__"
+)
+
+// Kind returns the kind of the location's pattern.
+func (l *Location) Kind() PatternKind {
+	switch {
+	case strings.HasPrefix(l.Pattern, "="):
+		return ExactPattern
+	case strings.HasPrefix(l.Pattern, "~"):
+		return RegexPattern
+	case strings.HasPrefix(l.Pattern, "^~"):
+		return PreferredPrefixPattern
+	case l.Pattern == "__default__":
+		return DefaultPattern
+	}
+	return PrefixPattern
+}
+
+var escape = regexp.MustCompile(`\\.`)
+
+// headerLine is one item of a location's headers.
+type headerLine struct {
+	At          syntax.Value
+	Name, Value string
+}
+
+// headerLines reads a list of "Name: value" items.
+func (r *Decoder) headerLines(v syntax.Value) []headerLine {
+	var out []headerLine
+	const form = `a line such as "X-Frame-Options: DENY"`
+	r.List(v, "a list such as [\"X-Frame-Options: DENY\"]", func(item syntax.Value) {
+		text, ok := r.Template(item, form)
+		if !ok {
+			return
+		}
+		name, rest, colon := strings.Cut(text, ":")
+		if !colon {
+			r.Errorf(item, "%s has no colon: write %s", visible.Quote(text), form)
+			return
+		}
+		out = append(out, headerLine{item, name, strings.TrimSpace(rest)})
+	})
+	return out
+}
+
+func (h *headerLine) Is(name, value string) bool {
+	return strings.EqualFold(h.Name, name) && strings.NewReplacer("{", "", "}", "").Replace(h.Value) == value
+}
+
+// IsForUpgrades reports whether nginx needs the field for WebSockets or idle connections. Nodes need neither.
+func (h *headerLine) IsForUpgrades() bool {
+	return h.Is("Upgrade", "$http_upgrade") || h.Is("Connection", "$connection_upgrade") || h.Is("Connection", "$http_connection") ||
+		h.Is("Connection", "") || h.Is("Connection", `""`) || strings.EqualFold(h.Name, "Connection") && strings.EqualFold(strings.Trim(h.Value, `"'`), "upgrade")
+}

@@ -1,0 +1,94 @@
+package legacy
+
+import (
+	"strings"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/credentials"
+	"github.com/pyserve/pyserve/config/syntax"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// PasswordLocation is an item of PyServe's server.locations: a path that needs a password.
+type PasswordLocation struct {
+	At   syntax.Place
+	Path string
+	Auth *resourcev1.Auth
+}
+
+// passwordSettings are the auth section of a location as written.
+type passwordSettings struct{ kind, username, password syntax.Option[string] }
+
+var passwordSection = syntax.Section[*Decoder, passwordSettings]{
+	Form: "a mapping such as {type: basic, username: ann, password: …}",
+	Keys: []syntax.Key[*Decoder, passwordSettings]{
+		{Name: "type", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
+			s.kind.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "basic") })
+		}},
+		{Name: "username", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
+			s.username.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a name such as ann") })
+		}},
+		{Name: "password", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
+			s.password.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a text") })
+		}},
+	},
+}
+
+// PasswordLocations reads PyServe's server.locations.
+func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
+	if v.Node.Kind != yaml.MappingNode {
+		if r.IsActive(v) {
+			r.Restrictf(v, "is not a mapping of paths: write {/docs: {auth: {type: basic, username: ann, password: …}}}")
+		}
+		return
+	}
+	for name, node := range syntax.Pairs(v.Node) {
+		child := v.Child(name.Value, node)
+		at := syntax.PlaceOf(name, child.Step)
+		path, err := syntax.CheckPath(name.Value, false)
+		if err != nil {
+			r.Restrictf(at, "%s", err)
+			continue
+		}
+		r.Restricting(func() {
+			if auth := r.passwordOf(at, child); auth != nil && r.Tolerates(WithoutPasswords) {
+				r.Restrictf(at, "needs a password, which the version that applied this document did not ask for")
+			} else if auth != nil {
+				*into = append(*into, PasswordLocation{at, path, auth})
+			}
+		})
+	}
+}
+
+// passwordOf reads the auth section of a location. PyServe refuses every request if it is not complete.
+func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
+	if v.Node.Kind != yaml.MappingNode || !v.Has("auth") {
+		r.Restrictf(at, "PyServe's locations only check passwords: write a route below server.reverse_proxy, or a location below regex_locations of an extension of type routing")
+		return nil
+	}
+	for name, node := range syntax.Pairs(v.Node) {
+		child := v.Child(name.Value, node)
+		if name.Value != "auth" {
+			r.Warnf(syntax.PlaceOf(name, child.Step), "is not used: PyServe's locations only check passwords")
+			continue
+		}
+		before := r.ErrorCount()
+		var s passwordSettings
+		if !passwordSection.Read(r, child, &s) || r.ErrorCount() > before {
+			return nil
+		}
+		user, password := s.username.Value, s.password.Value
+		switch {
+		case s.kind.Value != "basic":
+			r.Restrictf(child, "PyServe refuses every request without type: basic: write it")
+		case user == "" || password == "" || strings.Contains(user, ":"):
+			r.Restrictf(child, "needs a username without a colon, and a password")
+		default:
+			r.Warnf(child, "everyone who can see the configuration can read this password: write a route with auth: {basic: {users_file: htpasswd}}")
+			file := r.Shared.AddFile(credentials.UserLine(user, password))
+			return &resourcev1.Auth{Method: &resourcev1.Auth_Basic{Basic: &resourcev1.BasicAuth{UsersFile: file, Realm: "Restricted Area"}}}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,90 @@
+package legacy
+
+import (
+	"strings"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// maxRedirections is the maximum number of PyServe's redirect_instructions. Each of them is compared with all
+// locations.
+const maxRedirections = 10_000
+
+// Redirect is one of PyServe's redirect_instructions: an exact path and the target, with status 302.
+type Redirect struct {
+	At       syntax.Place
+	Path, To string
+}
+
+const redirectionForm = "a list such as [/old: /new]"
+
+// Redirects reads redirect_instructions, which is a list of mappings or one mapping.
+func (r *Decoder) Redirects(v syntax.Value, into *[]Redirect) {
+	if v.Node.Kind == yaml.MappingNode {
+		r.redirectionPairs(v, into)
+		return
+	}
+	if syntax.IsNull(v.Node) {
+		return
+	}
+	if v.Node.Kind != yaml.SequenceNode {
+		r.Warnf(v, "is not used: %s", syntax.WrongValueMessage(v.Node, "write "+redirectionForm))
+		return
+	}
+	for _, item := range v.Items() {
+		if item.Node.Kind != yaml.MappingNode {
+			r.Warnf(item, "is not used: %s", syntax.WrongValueMessage(item.Node, "write a path and its target, such as /old: /new"))
+			continue
+		}
+		r.redirectionPairs(item, into)
+	}
+}
+
+func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
+	for name, node := range syntax.Pairs(v.Node) {
+		child := v.Child(name.Value, node)
+		if r.RecordsShape(child, func() syntax.Shape { return syntax.TextShape }) {
+			continue
+		}
+		at := syntax.PlaceOf(name, child.Step)
+		path, err := syntax.CheckPath(name.Value, false)
+		to := strings.ReplaceAll(child.Node.Value, "{", "{{")
+		switch {
+		case err != nil:
+			r.Warnf(at, "is not used: %s", err)
+		case child.Node.Kind != yaml.ScalarNode || to == "":
+			r.Warnf(at, "is not used: %s", syntax.WrongValueMessage(child.Node, "write the target of the redirect, such as "+path+": /new"))
+		case strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes:
+			r.Warnf(at, "is not used: %s is not the target of a redirect: write a URL or a path, without spaces", visible.Quote(child.Node.Value))
+		case len(*into) == maxRedirections:
+			r.Warnf(at, "is not used: the list has more than %d redirects: write the others as routes with redirect", maxRedirections)
+			return
+		default:
+			if err := syntax.CheckRedirect(model.Template{{Literal: child.Node.Value}}); err != nil {
+				r.Warnf(at, "is not used: %s: %s", visible.Quote(child.Node.Value), err)
+				continue
+			}
+			*into = append(*into, Redirect{at, path, to})
+		}
+	}
+}
+
+// TargetPath returns the normalized path of the target, or "" if the target has a host.
+func (one *Redirect) TargetPath() string {
+	if !strings.HasPrefix(one.To, "/") {
+		return ""
+	}
+	to := strings.ReplaceAll(one.To, "{{", "{")
+	if end := strings.IndexAny(to, "?#"); end >= 0 {
+		to = to[:end]
+	}
+	path, err := syntax.CheckPath(to, false)
+	if err != nil {
+		return ""
+	}
+	return path
+}

@@ -1,0 +1,118 @@
+package legacy
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/syntax"
+)
+
+// These are for a document that was applied by a version without the policy: PyServe's settings for it had no effect.
+const (
+	WithoutAddresses syntax.Tolerance = 1<<7 + 1 + iota
+	WithoutPasswords
+	WithoutRates
+)
+
+const (
+	noAddressRules   = "the cluster does not use this setting: write ip: {allow: […], deny: […]} below server.defaults, or in its routes, and delete this"
+	NoAuthentication = "the cluster does not use this setting: write auth below server.defaults, or in its routes, and delete this"
+	noCSRFCheck      = "CSRF tokens stay with the application, which has given them out: let it check them, and delete this"
+	noSuchRule       = "nodes do not support this access rule: restrict access on the backend, and delete this"
+)
+
+// restrictionKinds classifies PyServe's security settings by a part of their name. The first match counts.
+var restrictionKinds = []struct {
+	parts  []string
+	advice string // what to write instead; empty if the setting does not restrict access
+}{
+	{[]string{"cors", "origin"}, ""},
+	{[]string{"agent"}, noSuchRule},
+	{[]string{"method"}, "write methods in its routes, and delete this"},
+	{[]string{"host"}, "write hosts in its routes, and delete this"},
+	{[]string{"body", "request_size", "upload"}, "write max_body_bytes below server.defaults, or in its routes, and delete this"},
+	{[]string{"csrf", "xsrf"}, noCSRFCheck},
+	{[]string{"allowed_header", "expose"}, ""},
+	{[]string{"auth", "password", "user", "credential", "token", "jwt", "api_key", "login", "secret"}, NoAuthentication},
+	{[]string{"rate", "throttl", "requests_per", "burst"}, "rate"},
+	{[]string{"header", "hsts", "csp", "content_security", "frame_options", "xss", "referrer", "nosniff"}, ""},
+	{[]string{"ip_", "ips", "_ip", "address", "network", "whitelist", "blacklist", "allow", "deny", "block", "geo", "countr"}, noAddressRules},
+}
+
+// accessWords matches the names of settings and extensions that restrict access.
+var accessWords = regexp.MustCompile(`(?i)(?:^|[_-])(?:ips?|(?:allowed|blocked)ips?|auth(?:entication|orization|_basic.*)?|(?:allow|deny|block|white|black)_?list|passwords?|credentials|api_?keys?|jwt|csrf|acls?|firewall|waf|access_control|limit_req.*)(?:[_-]|$)|^(?:allow|deny|satisfy)$`)
+
+// AccessAdvice returns what to do about a setting of PyServe or nginx that restricts access, or "" if name does not
+// indicate one.
+func AccessAdvice(name string) string {
+	if !accessWords.MatchString(name) {
+		return ""
+	}
+	if advice := restrictionBy(name); advice != "" && advice != "rate" {
+		return advice
+	}
+	return noSuchRule
+}
+
+// RejectRestrictions reports settings that restrict access in a section that is otherwise unused. It returns whether
+// there were any.
+func (r *Decoder) RejectRestrictions(v syntax.Value) (found bool) {
+	if v.Node.Kind != yaml.MappingNode || !r.IsActive(v) {
+		return false
+	}
+	for name, node := range syntax.Pairs(v.Node) {
+		child := v.Child(name.Value, node)
+		if advice := AccessAdvice(name.Value); advice != "" && r.IsActive(child) {
+			r.Restrictf(syntax.PlaceOf(name, child.Step), "%s", advice)
+			found = true
+		} else if r.RejectRestrictions(child) {
+			found = true
+		}
+	}
+	return found
+}
+
+func restrictionBy(name string) string {
+	name = strings.ReplaceAll(strings.ToLower(name), "-", "_")
+	if name == "ip" {
+		return noAddressRules
+	}
+	for _, kind := range restrictionKinds {
+		if slices.ContainsFunc(kind.parts, func(part string) bool { return strings.Contains(name, part) }) {
+			return kind.advice
+		}
+	}
+	return noSuchRule
+}
+
+// rateLimitFor translates PyServe's rate_limiting into the rate_limit of a route.
+func rateLimitFor(v syntax.Value) string {
+	number := func(name, initial string) string {
+		for key, node := range syntax.Pairs(v.Node) {
+			if n := syntax.Resolve(node); key.Value == name && n.Tag == syntax.IntegerTag {
+				return n.Value
+			}
+		}
+		return initial
+	}
+	if v.Node.Kind != yaml.MappingNode {
+		return "rate_limit: {requests: 60, per: 1m}"
+	}
+	out := fmt.Sprintf("rate_limit: {requests: %s, per: 1m", number("requests_per_minute", "60"))
+	if burst := number("burst", ""); burst != "" {
+		out += ", burst: " + burst
+	}
+	return out + "}"
+}
+
+// responseHeadersFor returns what to write instead of settings that only add response headers.
+func responseHeadersFor(v syntax.Value) string {
+	if v.Node.Kind == yaml.MappingNode && v.Has("origins") {
+		return "cors: {origins: […]} below server.defaults, or in its routes"
+	}
+	return "response_headers: {set: {X-Frame-Options: DENY}} and so on below server.defaults"
+}

@@ -1,0 +1,235 @@
+package config
+
+import (
+	"cmp"
+	"net/http"
+	"reflect"
+	"regexp"
+	resyntax "regexp/syntax"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/legacy"
+	"github.com/pyserve/pyserve/config/syntax"
+)
+
+// locationSet has the locations of all routing extensions.
+type locationSet struct {
+	all []*legacy.Location
+	// matchers are compared with the paths of redirects. They are collected only if there are redirects.
+	matchers  []pathMatcher
+	redirects bool
+}
+
+// entries returns the routes of the locations, in the order in which PyServe tries them. Only exact paths stay exact;
+// prefixes become expressions, because PyServe tries them after expressions and nodes would match them before.
+func (s *locationSet) entries(r *reader) []*entry {
+	slices.SortStableFunc(s.all, func(a, b *legacy.Location) int { return cmp.Compare(a.Kind(), b.Kind()) })
+	var out []*entry
+	for _, written := range s.all {
+		l := &location{written}
+		before := r.ErrorCount()
+		e := l.entry(r)
+		if r.ErrorCount() > before {
+			continue
+		}
+		out = append(out, e)
+		if s.redirects {
+			s.matchers = append(s.matchers, l.matchers(e)...)
+		}
+	}
+	return out
+}
+
+// addTo adds the locations to the routes of server.reverse_proxy. Their expressions come before those of the routes, as
+// in PyServe.
+func (s *locationSet) addTo(routes *routeSet) {
+	r := routes.r
+	located := s.entries(r)
+	if len(located) == 0 {
+		return
+	}
+	paths := routes.paths()
+	var entries []*entry
+	var moved []*routeGroup
+	for _, e := range located {
+		if other, ok := routes.byKey[e.key()]; ok {
+			r.Errorf(e.at, "matches the same requests as the route on %s: delete one of them", r.LineOf(other.first.at))
+			continue
+		}
+		shadow, ok := paths.shadowing(e)
+		for ok && !e.isFallback() && routes.canMove(shadow) && len(moved) < maxMoved {
+			moved = append(moved, shadow.group)
+			routes.remove(shadow.group)
+			paths = slices.DeleteFunc(paths, func(p routePath) bool { return p.group == shadow.group })
+			shadow, ok = paths.shadowing(e)
+		}
+		if ok && !e.isFallback() {
+			refuse := r.Errorf
+			if e.respond.Value.GetStatus() == http.StatusNotFound {
+				refuse = r.Refusef // 0.1.0 accepted it, but the backend is left open
+			}
+			refuse(e.at, "in PyServe, this location comes before the route on %s, which would get its requests here: write that route as a location, or delete it", r.LineOf(shadow.at))
+		}
+		entries = append(entries, e)
+	}
+	// The moved routes come after the last specific location and before the fallbacks, with the longest prefix first.
+	slices.SortStableFunc(moved, func(a, b *routeGroup) int { return len(b.first.path.Or("/")) - len(a.first.path.Or("/")) })
+	last := len(entries)
+	for last > 0 && entries[last-1].isFallback() {
+		last--
+	}
+	already := routes.groups
+	routes.groups, routes.regexes = nil, 0
+	for i, e := range entries {
+		if i == last {
+			s.addMoved(routes, moved)
+		}
+		if other, ok := routes.byKey[e.key()]; ok {
+			r.Warnf(e.at, "is never used, in PyServe neither: the location on %s matches all its requests", r.LineOf(other.first.at))
+			continue
+		}
+		routes.add(e)
+	}
+	if last == len(entries) {
+		s.addMoved(routes, moved)
+	}
+	for _, g := range already {
+		if g.order > 0 {
+			routes.regexes++
+			g.order = routes.regexes
+		}
+	}
+	routes.groups = append(routes.groups, already...)
+}
+
+// addMoved adds routes after the present locations.
+func (s *locationSet) addMoved(routes *routeSet, moved []*routeGroup) {
+	for _, g := range moved {
+		routes.addAsExpression(g)
+		if s.redirects {
+			if expression, err := regexp.Compile(g.first.path.Value); err == nil {
+				s.matchers = append(s.matchers, pathMatcher{at: g.first.at, expression: expression})
+			}
+		}
+	}
+}
+
+// isFallback reports whether an entry matches every path, or has neither a backend nor a response.
+func (e *entry) isFallback() bool {
+	return e.path.Value == "^/" && e.match.Value == "regex" || e.isUnserved
+}
+
+// routePaths are the exact and prefix paths of the routes without hosts, sorted. Nodes match them before expressions.
+type routePaths []routePath
+
+type routePath struct {
+	path        string
+	exact       bool
+	conditional bool // the route has conditions, so other routes may receive requests for its path
+	at          place
+	group       *routeGroup
+}
+
+func (s *routeSet) paths() routePaths {
+	var out routePaths
+	for _, g := range s.groups {
+		if match := g.first.match.Value; match != "regex" && len(g.first.hosts.Value) == 0 {
+			out = append(out, routePath{g.first.path.Or("/"), match == "exact", g.first.conditions().Count() > 0, g.first.at, g})
+		}
+	}
+	slices.SortFunc(out, func(a, b routePath) int { return strings.Compare(a.path, b.path) })
+	return out
+}
+
+// from returns the paths from path on.
+func (p routePaths) from(path string) routePaths {
+	i, _ := slices.BinarySearchFunc(p, path, func(r routePath, path string) int { return strings.Compare(r.path, path) })
+	return p[i:]
+}
+
+// shadowing returns a route that would receive requests of e, which is a route with an exact path or an expression.
+func (p routePaths) shadowing(e *entry) (found routePath, ok bool) {
+	if e.match.Value == "exact" {
+		return p.at(e.path.Value, true)
+	}
+	literal := literalStart(e.path.Value)
+	if below := p.from(literal); len(below) > 0 && strings.HasPrefix(below[0].path, literal) {
+		return below[0], true
+	}
+	found, ok = p.at("/", false)
+	for i := 1; i <= len(literal) && !ok; i++ {
+		if i == len(literal) || literal[i] == '/' {
+			found, ok = p.at(literal[:i], false)
+		}
+	}
+	return found, ok
+}
+
+func (p routePaths) at(path string, exact bool) (found routePath, ok bool) {
+	for _, r := range p.from(path) {
+		if r.path != path {
+			break
+		}
+		if r.exact == exact {
+			return r, true
+		}
+	}
+	return routePath{}, false
+}
+
+// literalStart returns the literal text that all matches of an expression begin with. It is empty if there is none or
+// it is not known.
+func literalStart(expression string) string {
+	parsed, err := resyntax.Parse(expression, resyntax.Perl)
+	if err != nil {
+		return ""
+	}
+	parsed = parsed.Simplify()
+	for parsed.Op == resyntax.OpConcat && parsed.Sub[0].Op == resyntax.OpConcat {
+		parsed = parsed.Sub[0]
+	}
+	if parsed.Op != resyntax.OpConcat || parsed.Sub[0].Op != resyntax.OpBeginText {
+		return ""
+	}
+	if literal := parsed.Sub[1]; literal.Op == resyntax.OpLiteral && literal.Flags&resyntax.FoldCase == 0 {
+		return string(literal.Rune)
+	}
+	return ""
+}
+
+// maxMoved limits the routes that become expressions, because a request is compared with one after the other.
+const maxMoved = 100
+
+// canMove reports whether a route can become an expression. This works only for routes with PyServe's own keys.
+func (s *routeSet) canMove(p routePath) bool {
+	return !p.exact && s.defaults == nil && p.group.first.isOfPyServe() && !p.group.first.split.IsSet() && reflect.ValueOf(*p.group.policies).IsZero()
+}
+
+// remove removes a route, which addAsExpression adds again.
+func (s *routeSet) remove(g *routeGroup) {
+	delete(s.byKey, g.first.key())
+	delete(s.byName, g.name)
+	s.groups = slices.DeleteFunc(s.groups, func(other *routeGroup) bool { return other == g })
+}
+
+// addAsExpression turns a prefix into an expression after all present ones. PyServe tries locations before
+// server.reverse_proxy, but nodes match prefixes before expressions.
+func (s *routeSet) addAsExpression(g *routeGroup) {
+	e, path := g.first, g.first.path.Or("/")
+	e.ownExtras().match = syntax.OptionAt("regex", e.at)
+	e.path = syntax.OptionAt("^/.*", e.at)
+	if path != "/" {
+		e.path.Value = "^" + regexp.QuoteMeta(path) + "(?:/(?P<rest>.*))?$"
+		e.forwardPath = "/{rest}"
+		e.useTemplate(e.at, e.forwardPath, checkForwardPath)
+	}
+	if !s.r.CheckRegex(e.at, e.path.Value) {
+		return
+	}
+	s.r.checkTemplates(e)
+	s.regexes++
+	g.order = s.regexes
+	s.groups = append(s.groups, g)
+	s.index(g, e.key(), e.rule())
+}

@@ -1,0 +1,183 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	resyntax "regexp/syntax"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+)
+
+// queryAtEnd matches the variables that make nginx forward the query. Nodes always forward it.
+var queryAtEnd = regexp.MustCompile(`(?:\?|\$is_args|\$\{is_args\})(?:\$(?:args|query_string)|\$\{(?:args|query_string)\}|\{query\})$`)
+
+// applyProxyPass translates proxy_pass.
+func (l *location) applyProxyPass(r *reader, e *entry) {
+	written := l.ProxyPass.Value
+	l.ProxyPass.Value = queryAtEnd.ReplaceAllString(written, "")
+	whole, hasPath := l.withoutPath(e)
+	scheme, rest, ok := strings.Cut(whole, "://")
+	authority, path, slash := strings.Cut(rest, "/")
+	if socket, is := syntax.SocketPath(rest); is { // "unix:/run/app.sock:/path"
+		socket, path, _ = strings.Cut(socket, ":")
+		authority = model.SocketScheme + socket
+		path, slash = strings.CutPrefix(path, "/")
+	}
+	switch {
+	case !ok || scheme != "http" && scheme != "https":
+		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: write one such as "http://localhost:3000"`, quote(whole))
+		return
+	case strings.ContainsAny(authority, "{$"):
+		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: write a location for each", quote(whole))
+		return
+	case strings.ContainsAny(rest, "?#@"):
+		r.Errorf(l.ProxyPass.At, "%s has more than a host, port and path: delete the rest", quote(whole))
+		return
+	}
+	b, ok := l.backendAt(r, scheme, authority)
+	if !ok {
+		return
+	}
+	at := l.ProxyPass.At
+	e.backends.Value = []backend{b}
+	if l.Timeout.IsSet() {
+		t := model.DefaultTimeouts
+		t.ResponseHeader, t.Idle = l.Timeout.Value, l.Timeout.Value
+		e.timeouts.Value, e.timeouts.At = t.Resource(), l.Timeout.At
+	}
+	switch {
+	case !slash || path == "":
+	case hasPath:
+		l.forwardAs(e, strings.TrimRight(l.template(r, at, "/"+path, e), "/")+"{path}")
+	case written != l.ProxyPass.Value: // as in nginx, a URL with variables contains the whole path
+		l.forwardAs(e, l.template(r, at, "/"+path, e))
+	default:
+		l.forwardPath(r, e, "/"+path)
+	}
+}
+
+// backendAt returns the backend for the scheme and authority of a URL. The authority of a Unix socket is "unix:" and its path.
+func (l *location) backendAt(r *reader, scheme, authority string) (b backend, ok bool) {
+	at, tls := l.ProxyPass.At, scheme == "https"
+	b = backend{at: at, ssl: syntax.OptionAt(tls, at)}
+	if socket, is := syntax.SocketPath(authority); is {
+		if err := syntax.CheckSocket(socket); err != nil {
+			r.Errorf(at, "%s", err)
+			return b, false
+		}
+		b.host = syntax.OptionAt(authority, at)
+		return b, true
+	}
+	port := uint32(80)
+	if tls {
+		port = 443
+	}
+	u, err := url.Parse(scheme + "://" + authority)
+	if err != nil || u.Host == "" {
+		r.Errorf(at, "%s has no valid host and port: write a URL such as \"http://localhost:3000\"", quote(scheme+"://"+authority))
+		return b, false
+	}
+	host, err := syntax.ParseHost(u.Hostname(), syntax.Address.HostOnly)
+	if err != nil {
+		r.Errorf(at, "%s", err)
+		return b, false
+	}
+	if u.Port() != "" {
+		n, err := strconv.ParseUint(u.Port(), 10, 16)
+		if err != nil || n == 0 {
+			r.Errorf(at, "%s is not a port: write a number from 1 to 65535", quote(u.Port()))
+			return b, false
+		}
+		port = uint32(n)
+	}
+	b.host, b.port = syntax.OptionAt(host, at), syntax.OptionAt(port, at)
+	return b, true
+}
+
+// withoutPath removes a final variable for the request's path from proxy_pass, and reports whether there was one. A
+// group of the same name is not the request's path.
+func (l *location) withoutPath(e *entry) (rest string, is bool) {
+	for _, word := range []string{"{path}", "$request_uri", "${request_uri}", "$uri", "${uri}", "$document_uri"} {
+		if rest, is := strings.CutSuffix(l.ProxyPass.Value, word); is && !slices.Contains(e.groups(), strings.Trim(word, "{}")) {
+			return rest, true
+		}
+	}
+	return l.ProxyPass.Value, false
+}
+
+func (l *location) forwardAs(e *entry, template string) {
+	e.useTemplate(l.ProxyPass.At, template, checkForwardPath)
+	e.forwardPath = template
+}
+
+// forwardPath replaces the part of the path that the pattern matched with the path in proxy_pass. A path with groups
+// replaces the whole path.
+func (l *location) forwardPath(r *reader, e *entry, path string) {
+	template := l.template(r, l.ProxyPass.At, path, e)
+	switch {
+	case template != path || e.match.Value == "exact" || strings.Contains(path, "{"):
+	case !strings.HasPrefix(path, "/"), !beginsAtStart(e.path.Value):
+		r.Errorf(l.ProxyPass.At, "the part of the path to replace is ambiguous: begin the expression with ^, or write a group such as (?P<rest>.*) there and {rest} here")
+		return
+	default:
+		group := "rest"
+		for slices.Contains(e.groups(), group) {
+			group += "_"
+		}
+		if strings.HasSuffix(e.path.Value, "/") {
+			template = strings.TrimRight(template, "/") + "/"
+		}
+		e.path.Value, template = fmt.Sprintf("(?:%s)(?P<%s>.*)$", e.path.Value, group), template+"{"+group+"}"
+	}
+	l.forwardAs(e, template)
+}
+
+// beginsAtStart reports whether an expression matches only at the beginning of the path.
+func beginsAtStart(expression string) bool {
+	parsed, err := resyntax.Parse(expression, resyntax.Perl)
+	return err == nil && anchored(parsed)
+}
+
+func anchored(e *resyntax.Regexp) bool {
+	switch e.Op {
+	case resyntax.OpBeginText:
+		return true
+	case resyntax.OpConcat, resyntax.OpCapture:
+		return anchored(e.Sub[0])
+	case resyntax.OpAlternate:
+		return !slices.ContainsFunc(e.Sub, func(sub *resyntax.Regexp) bool { return !anchored(sub) })
+	}
+	return false
+}
+
+// checkForwardPath accepts templates that always yield a path. They may contain the request's path and the groups of
+// the expression.
+func checkForwardPath(t model.Template) error {
+	var sample strings.Builder
+	for _, part := range t {
+		switch part.Variable {
+		case model.NoVariable:
+			sample.WriteString(part.Literal)
+		case model.VariablePath:
+			sample.WriteString("/x")
+		case model.VariableGroup:
+			sample.WriteByte('x')
+		default:
+			return errors.New("a path can only contain {path} and groups of the pattern: delete the other variables")
+		}
+	}
+	text := sample.String()
+	if !strings.HasPrefix(text, "/") {
+		return errors.New(`does not begin with "/", so a request could select more than the path: write "/" first`)
+	}
+	if normal, err := syntax.NormalizePath(text); err != nil || normal != text {
+		return errors.New("is not a normalized path: write it without . and .. segments, and with percent-encodings")
+	}
+	return nil
+}

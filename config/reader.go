@@ -1,0 +1,52 @@
+package config
+
+import (
+	"time"
+
+	"github.com/pyserve/pyserve/config/legacy"
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+func newReader(files Files, now time.Time, tolerate ...Tolerance) *reader {
+	base := &syntax.Reader{Tolerate: tolerate, Advise: legacy.AccessAdvice}
+	r := &reader{fileReader: &fileReader{Reader: base, files: newFileCache(files), now: now}}
+	r.legacy = &legacy.Decoder{Reader: base, Shared: legacy.Shared{
+		IP:              ipDecoder{r.fileReader}.decode,
+		CORS:            corsDecoder{r.Reader}.decode,
+		ResponseHeaders: r.legacyHeaders,
+		ReadSource:      r.source,
+		AddFile:         r.addFile,
+	}}
+	return r
+}
+
+// reader holds the state of one Parse. It reads the top level and the routes, and leaves the other sections to their
+// decoders. Each decoder embeds the narrowest reader that it needs: syntax.Reader, fileReader or reader.
+type reader struct {
+	*fileReader
+	legacy *legacy.Decoder
+	// scheme is the URL scheme that clients use, http or https.
+	scheme string
+	// defaultGuards are the restrictions that routes inherit from server.defaults.
+	defaultGuards guards
+	// advised are the routes that problems suggest rewriting with a regex.
+	advised []*entry
+	// trustedHeaders are the entries of forward.request_headers that only trusted proxies can supply.
+	trustedHeaders []place
+}
+
+// Aliases for the types of package syntax that every section declaration uses.
+type (
+	value   = syntax.Value
+	place   = syntax.Place
+	located = syntax.Located
+	shape   = syntax.Shape
+
+	option[V any]                    = syntax.Option[V]
+	section[D syntax.Decoder, T any] = syntax.Section[D, T]
+	key[D syntax.Decoder, T any]     = syntax.Key[D, T]
+)
+
+// quote quotes text for a message.
+func quote(text string) string { return visible.Quote(text) }

@@ -1,0 +1,59 @@
+package syntax
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+)
+
+// NginxVariableIn returns the first nginx variable in text, such as $host, or "".
+func NginxVariableIn(text string) string {
+	for _, found := range NginxVariable.FindAllStringSubmatch(text, -1) {
+		name := cmp.Or(found[1], found[2])
+		_, known := NginxTemplates[name]
+		if _, other := NginxAdvice(name); known || other || name == "scheme" {
+			return found[0]
+		}
+	}
+	return ""
+}
+
+// NginxTemplates maps nginx variables to templates.
+var NginxTemplates = map[string]string{
+	"remote_addr": "{client_ip}", "realip_remote_addr": "{client_ip}", "host": "{host}", "uri": "{path}", "document_uri": "{path}",
+	"args": "{query}", "query_string": "{query}", "is_args": "?", "request_uri": "{path}?{query}",
+}
+
+const (
+	passesAnyway = "the backend is sent it as it came: leave it out"
+	nameIt       = "write the name itself, or {host} for the one that the client named"
+)
+
+// nginxOnly has the nginx variables without an equivalent, and what to do instead. A name that ends with "_" is a
+// prefix.
+var nginxOnly = map[string]string{
+	"http_host": "write {host} and the port, or, for the Host of requests, preserve_host: true", "server_name": nameIt, "hostname": nameIt,
+	"proxy_host": "write the backend's host itself", "proxy_port": "write the backend's port itself", "server_port": "write the port itself",
+	"proxy_add_x_forwarded_for": "the backend is sent it as X-Forwarded-For: leave it out",
+	"request_id":                "the backend is sent it as X-Request-ID: leave it out",
+	"http_":                     passesAnyway, "cookie_": passesAnyway, "arg_": "write {query} for the whole query",
+	"remote_user": "", "remote_port": "", "request": "", "request_method": "", "request_body": "", "request_time": "", "request_length": "",
+	"server_addr": "", "server_protocol": "", "status": "", "time_local": "", "time_iso8601": "", "msec": "", "document_root": "",
+	"request_filename": "", "binary_remote_addr": "", "content_type": "", "content_length": "", "body_bytes_sent": "", "bytes_sent": "",
+	"connection_upgrade": "", "upstream_": "", "sent_http_": "", "ssl_": "", "geoip_": "", "geoip2_": "", "proxy_protocol_": "",
+}
+
+// NginxVariable matches nginx variables and numbered groups.
+var NginxVariable = regexp.MustCompile(`\$(?:\{([A-Za-z0-9_]+)\}|([1-9]\b|[A-Za-z_][A-Za-z0-9_]*))`)
+
+// GroupReference matches a numbered group that could not be translated.
+var GroupReference = regexp.MustCompile(`\$(?:[1-9]\b|\{[1-9]\})`)
+
+// NginxAdvice returns what to write instead of an nginx variable without an equivalent. ok is false if nginx has no
+// such variable.
+func NginxAdvice(name string) (advice string, ok bool) {
+	for end := len(name); end > 0 && !ok; end = strings.LastIndexByte(name[:end-1], '_') + 1 {
+		advice, ok = nginxOnly[name[:end]]
+	}
+	return cmp.Or(advice, "write a text, {path}, {host}, {query} or {client_ip}"), ok
+}

@@ -1,0 +1,311 @@
+package syntax
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// longestHost is the maximum length of a DNS name (RFC 1035 section 2.3.4).
+const longestHost = 253
+
+// Address is the backend address found in text that is more than a host.
+type Address struct {
+	Host string
+	Port string // empty if neither written nor implied by the scheme
+	tls  bool
+	Path string // of a URL; empty if there is none or it is "/"
+}
+
+// HostOnly returns what to write where only a host is valid.
+func (a Address) HostOnly() string { return a.Host }
+
+// HostAndPort returns what to write in a section with a key for the port.
+func (a Address) HostAndPort() string {
+	if a.Port == "" {
+		return "host: " + a.Host
+	}
+	return "host: " + a.Host + " and port: " + a.Port
+}
+
+// Backend returns what to write in a section with keys for the port and for TLS.
+func (a Address) Backend() string {
+	if a.tls {
+		return a.HostAndPort() + " and ssl: true"
+	}
+	return a.HostAndPort()
+}
+
+// ParseHost returns the canonical form of a host name or IP address: lower case, IPv6 without brackets. If text is an
+// address with more than a host, the error contains the result of advise.
+func ParseHost(text string, advise func(Address) string) (string, error) {
+	if text == "" {
+		return "", errors.New("the value is missing: write a host name or an IP address")
+	}
+	if ip, err := netip.ParseAddr(unbracket(text)); err == nil {
+		if ip.Zone() != "" {
+			return "", fmt.Errorf("%s has a zone, which is different on every machine: write the address without %%%s", visible.Quote(text), ip.Zone())
+		}
+		return ip.String(), nil
+	}
+	if strings.ContainsAny(text, ":/@[]?#") {
+		if a, ok := SplitAddress(text); ok {
+			return "", fmt.Errorf("%s is more than a host: write %s", visible.Quote(text), advise(a))
+		}
+		return "", fmt.Errorf("%s is not a host: write a host name or an IP address, without scheme, port or path", visible.Quote(text))
+	}
+	if strings.Trim(text, "0123456789.") == "" {
+		return "", fmt.Errorf("%s is not an IPv4 address: write four numbers from 0 to 255", visible.Quote(text))
+	}
+	name := strings.ToLower(text)
+	if err := CheckHostName(name); err != nil {
+		return "", fmt.Errorf("%s is not a host name: %w", visible.Quote(text), err)
+	}
+	return name, nil
+}
+
+func unbracket(text string) string {
+	if inner, ok := strings.CutPrefix(text, "["); ok {
+		if inner, ok := strings.CutSuffix(inner, "]"); ok && strings.Contains(inner, ":") {
+			return inner
+		}
+	}
+	return text
+}
+
+// SplitAddress parses "http://host:port/path", "host:port" or "host/path".
+func SplitAddress(text string) (Address, bool) {
+	if !strings.Contains(text, "://") {
+		text = "//" + text
+	}
+	u, err := url.Parse(text)
+	if err != nil {
+		return Address{}, false
+	}
+	a := Address{strings.ToLower(u.Hostname()), u.Port(), u.Scheme == "https" || u.Scheme == "wss", strings.TrimPrefix(u.EscapedPath(), "/")}
+	if a.Path != "" {
+		a.Path = "/" + a.Path
+	}
+	if _, err := netip.ParseAddr(a.Host); err != nil && CheckHostName(a.Host) != nil {
+		return Address{}, false
+	}
+	if n, err := strconv.Atoi(a.Port); a.Port != "" && (err != nil || n < 1 || n > 65535) {
+		return Address{}, false
+	}
+	if a.Port == "" && a.tls {
+		a.Port = "443"
+	}
+	return a, true
+}
+
+// CheckHostName checks a host name in lower case. It accepts underscores, which RFC 952 excludes, because container
+// networks use them.
+func CheckHostName(name string) error {
+	if len(name) > longestHost {
+		return fmt.Errorf("write at most %d characters", longestHost)
+	}
+	if trimmed, dotted := strings.CutSuffix(name, "."); dotted && trimmed != "" {
+		return fmt.Errorf("write it without the trailing dot, %s", visible.Quote(trimmed))
+	}
+	for label := range strings.SplitSeq(name, ".") {
+		if label == "" {
+			return errors.New("write a name on both sides of each dot")
+		}
+		if len(label) > 63 {
+			return errors.New("write at most 63 characters between dots")
+		}
+		if label[0] == '-' || label[len(label)-1] == '-' {
+			return errors.New(`write parts that do not begin or end with "-"`)
+		}
+		for _, c := range label {
+			if c > 0x7F {
+				return errors.New("write international names in their ASCII form, which begins with xn--")
+			}
+			if c != '-' && c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z') {
+				return errors.New("write letters, digits, hyphens and dots")
+			}
+		}
+	}
+	return nil
+}
+
+// Host reads a host. advise returns what to write instead of an address with more than a host.
+func (r *Reader) Host(v Value, advise func(Address) string) (string, bool) {
+	text, ok := r.Text(v, "a host name or an IP address")
+	if !ok {
+		return "", false
+	}
+	host, err := ParseHost(text, advise)
+	if err != nil {
+		r.Errorf(v, "%s", err)
+	}
+	return host, err == nil
+}
+
+var (
+	// hostPlace matches the first label of "{tenant}.example.com".
+	hostPlace = regexp.MustCompile(`^(?:\{[^{}]*\}|<[^<>]*>|\*\*|:\w+)\.`)
+	hostSigns = regexp.MustCompile(`^[~^]|[\\()+$]`)
+	hostCall  = regexp.MustCompile("^Host\\([`'\"]([^`'\"]*)[`'\"]\\)$")
+)
+
+// hostAdvice explains what to write instead of a host pattern of another program. It returns "" if text may be a host.
+func hostAdvice(text string) string {
+	_, rest, scheme := strings.Cut(text, "://")
+	if !scheme {
+		rest = text
+	}
+	host, path, below := strings.Cut(rest, "/")
+	name, port, _ := strings.Cut(host, ":")
+	isPort := port != "" && strings.Trim(port, "0123456789") == ""
+	wild := strings.HasPrefix(name, "*.") && CheckHostName(strings.ToLower(name[2:])) == nil
+	switch {
+	case hostCall.MatchString(text):
+		return fmt.Sprintf("%s is a Traefik rule: write %s", visible.Quote(text), visible.Quote(hostCall.FindStringSubmatch(text)[1]))
+	case NginxVariableIn(text) != "":
+		return fmt.Sprintf("%s is literal text here: write the host name, or delete hosts to match every host", visible.Quote(text))
+	case name == "" && isPort:
+		return fmt.Sprintf("%s is a port, not a host: delete hosts to match every host", visible.Quote(text))
+	case strings.HasPrefix(text, ".") && CheckHostName(strings.ToLower(text[1:])) == nil:
+		return fmt.Sprintf(`%s begins with a dot: write %s, "*.%s" or both`, visible.Quote(text), visible.Quote(text[1:]), text[1:])
+	case hostPlace.MatchString(text) && CheckHostName(strings.ToLower(hostPlace.ReplaceAllString(text, ""))) == nil:
+		return fmt.Sprintf("%s is not a host name: write %s for every name below it", visible.Quote(text), visible.Quote("*."+hostPlace.ReplaceAllString(text, "")))
+	case hostSigns.MatchString(text):
+		return fmt.Sprintf(`%s is a regular expression, not a host name: write each host, or "*.example.com" for all names below example.com`, visible.Quote(text))
+	case below && path != "" && (wild || CheckHostName(strings.ToLower(name)) == nil):
+		return fmt.Sprintf("%s is more than a host: write %s, and the rest as path", visible.Quote(text), hostInList(name))
+	case wild && scheme:
+		return fmt.Sprintf("%s is more than a host: write %s", visible.Quote(text), visible.Quote(name))
+	case wild && isPort:
+		return fmt.Sprintf("%s has a port: write %s, which matches every port", visible.Quote(text), visible.Quote(name))
+	}
+	return ""
+}
+
+// hostInList returns a host as an item of a YAML list: a leading "*" needs quotes.
+func hostInList(name string) string {
+	if strings.HasPrefix(name, "*") {
+		return visible.Quote(name)
+	}
+	return name
+}
+
+// HostPattern reads a host of a route: a host name, or "*." and a host name for all names below it.
+func (r *Reader) HostPattern(v Value) (string, bool) {
+	text, ok := r.Text(v, `a host such as api.example.com or "*.example.com"`)
+	if !ok {
+		return "", false
+	}
+	if strings.HasPrefix(text, ".") || strings.ContainsFunc(text, func(c rune) bool { return !isNameCharacter(c) }) {
+		if advice := hostAdvice(text); advice != "" {
+			r.Errorf(v, "%s", advice)
+			return "", false
+		}
+	}
+	name, wild := strings.CutPrefix(text, "*.")
+	if !wild {
+		host, err := ParseHost(text, Address.HostOnly)
+		if err != nil {
+			if strings.Contains(text, "*") {
+				err = fmt.Errorf(`%s has a "*" that is not at the beginning: write "*.example.com" or the whole name`, visible.Quote(text))
+			}
+			r.Errorf(v, "%s", err)
+		}
+		return host, err == nil
+	}
+	name = strings.ToLower(name)
+	if err := CheckHostName(name); err != nil {
+		r.Errorf(v, "%s is not a host pattern: %s", visible.Quote(text), err)
+		return "", false
+	}
+	return "*." + name, true
+}
+
+// isNameCharacter reports whether c can be part of a host name. Nearly all hosts have only such characters, so most need no advice.
+func isNameCharacter(c rune) bool {
+	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '.' || c == '-'
+}
+
+// network reads a network in CIDR notation, or a single address.
+func (r *Reader) network(v Value) (netip.Prefix, bool) {
+	text, ok := r.Text(v, "a network such as 10.0.0.0/8, or an address")
+	if !ok {
+		return netip.Prefix{}, false
+	}
+	if ip, err := netip.ParseAddr(text); err == nil && ip.Zone() == "" {
+		ip = ip.Unmap()
+		return netip.PrefixFrom(ip, ip.BitLen()), true
+	}
+	network, err := netip.ParsePrefix(text)
+	switch {
+	case err != nil:
+		r.Errorf(v, "%s is not a network: write one such as 10.0.0.0/8 or fd00::/8, or an address", visible.Quote(text))
+		return netip.Prefix{}, false
+	case network != network.Masked():
+		r.Errorf(v, "%s is not the first address of the network: write %s, or the address alone", visible.Quote(text), network.Masked())
+		return netip.Prefix{}, false
+	}
+	return network, true
+}
+
+// NotInHost reports whether a character is invalid in a host with a port. IPv6 addresses are in brackets.
+func NotInHost(c rune) bool {
+	return c > 0x7F || !model.IsUnreserved(byte(c)) && !strings.ContainsRune(":[]", c)
+}
+
+// maxNetworks limits the trusted networks, because every request is compared with them.
+const maxNetworks = 10_000
+
+// Networks reads a list of networks. It sorts them and removes duplicates, because their order has no meaning.
+func (r *Reader) Networks(v Value) ([]netip.Prefix, bool) {
+	var out []netip.Prefix
+	ok := r.List(v, "a list such as [10.0.0.0/8]", func(item Value) {
+		network, ok := r.network(item)
+		if !ok {
+			return
+		}
+		if out = append(out, network); len(out) == maxNetworks+1 {
+			r.Errorf(item, "the list has more than %d networks: write larger ones", maxNetworks)
+		}
+	})
+	slices.SortFunc(out, func(a, b netip.Prefix) int {
+		return cmp.Or(a.Addr().Compare(b.Addr()), cmp.Compare(a.Bits(), b.Bits()))
+	})
+	return slices.Compact(out), ok
+}
+
+const (
+	// longestSocket is the longest path of a Unix socket that Linux and macOS accept, in bytes.
+	longestSocket = 103
+)
+
+// SocketPath returns the path after "unix:". It returns false for any other host.
+func SocketPath(host string) (string, bool) { return strings.CutPrefix(host, model.SocketScheme) }
+
+// CheckSocket checks the path of a socket.
+func CheckSocket(at string) error {
+	clean := path.Clean("/" + strings.TrimSuffix(at, ":"))
+	switch {
+	case !strings.HasPrefix(at, "/"):
+		return fmt.Errorf("%s has no absolute path: write one such as unix:/run/app.sock", visible.Quote(model.SocketScheme+at))
+	case strings.ContainsFunc(at, func(c rune) bool { return c < ' ' || c == 0x7F }):
+		return fmt.Errorf("%s has a control character: write a path without it", visible.Quote(model.SocketScheme+at))
+	case clean == "/":
+		return errors.New("the path is that of a directory: write one such as unix:/run/app.sock")
+	case clean != at:
+		return fmt.Errorf("%s is not a plain path: write %s", visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
+	case len(at) > longestSocket:
+		return fmt.Errorf("the path of a Unix socket has at most %d bytes: write a shorter one", longestSocket)
+	}
+	return nil
+}

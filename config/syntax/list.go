@@ -1,0 +1,96 @@
+package syntax
+
+import (
+	"slices"
+	"strings"
+
+	"gopkg.in/yaml.v3"
+)
+
+// EachPair calls read for each key of a mapping with user-defined keys.
+func (r *Reader) EachPair(v Value, form string, read func(name string, child Value)) {
+	if IsNull(v.Node) {
+		return
+	}
+	if v.Node.Kind != yaml.MappingNode {
+		if !r.Recording() {
+			r.WrongValue(v, "write "+form)
+		}
+		return
+	}
+	for name, node := range Pairs(v.Node) {
+		read(name.Value, v.Child(name.Value, node))
+	}
+}
+
+// Wildcard is the item of a list that stands for all others.
+const Wildcard = "*"
+
+// Set reads a list without an order: it sorts the items and removes duplicates. An item that stands for everything replaces the others.
+func (r *Reader) Set(v Value, form string, most int, one func(Value) (string, bool)) ([]string, bool) {
+	before := r.ErrorCount()
+	var out []string
+	r.List(r.Words(v), form, func(item Value) {
+		if text, ok := one(item); ok {
+			if out = append(out, text); len(out) == most+1 {
+				r.Errorf(item, "the list has more than %d items: write fewer", most)
+			}
+		}
+	})
+	if slices.Contains(out, Wildcard) {
+		out = []string{Wildcard}
+	}
+	slices.Sort(out)
+	return slices.Compact(out), r.ErrorCount() == before
+}
+
+// IsEvery reports whether an item is one of the words for "everything".
+func IsEvery(item Value, words ...string) bool {
+	return item.Node.Kind == yaml.ScalarNode && slices.Contains(words, strings.ToUpper(item.Node.Value))
+}
+
+// Words returns a list of strings. It splits a string such as "GET|POST" or "GET, POST" into its parts.
+func (r *Reader) Words(v Value) Value {
+	items := []*yaml.Node{v.Node}
+	if v.Node.Kind == yaml.SequenceNode {
+		items = v.Node.Content
+	} else if v.Node.Kind != yaml.ScalarNode || v.Node.Tag != StringTag {
+		return v
+	}
+	separators := ", |"
+	if r.Tolerates(AcceptedBefore) {
+		separators = ", " // 0.1.0 read "GET|POST" as one method
+	}
+	out := *v.Node
+	out.Kind, out.Tag, out.Content = yaml.SequenceNode, sequenceTag, nil
+	for _, item := range items {
+		parts := strings.FieldsFunc(Resolve(item).Value, func(c rune) bool { return strings.ContainsRune(separators, c) })
+		if Resolve(item).Tag != StringTag || len(parts) < 2 {
+			out.Content = append(out.Content, item)
+			continue
+		}
+		for _, part := range parts {
+			one := *Resolve(item)
+			one.Value = part
+			out.Content = append(out.Content, &one)
+		}
+	}
+	return Value{&out, v.Step}
+}
+
+// List calls item for each value of a list. Null is an empty list. For any other value, list reports a problem with
+// form, which is what to write instead, and returns false.
+func (r *Reader) List(v Value, form string, item func(Value)) bool {
+	if IsNull(v.Node) {
+		return true
+	}
+	if v.Node.Kind != yaml.SequenceNode {
+		r.WrongValue(v, "write "+form)
+		return false
+	}
+	for _, child := range v.Items() {
+		r.CheckForeign(child, true)
+		item(child)
+	}
+	return true
+}

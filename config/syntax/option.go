@@ -1,0 +1,86 @@
+package syntax
+
+import (
+	"reflect"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"gopkg.in/yaml.v3"
+)
+
+// Setting is an option[V] of any type V that a resource's field has.
+type Setting interface {
+	Located
+	IsSet() bool
+	IsEmpty() bool
+	Equal(other Setting) bool
+	// Assign copies other, which has the same type.
+	Assign(other Setting)
+	// Any returns the value.
+	Any() any
+}
+
+func (o *Option[V]) Where() Place { return o.At }
+
+func (o *Option[V]) IsEmpty() bool { return reflect.ValueOf(&o.Value).Elem().IsZero() }
+
+func (o *Option[V]) Assign(other Setting) { *o = *other.(*Option[V]) }
+
+func (o *Option[V]) Equal(other Setting) bool {
+	a, b := any(o.Value), any(other.(*Option[V]).Value)
+	if message, ok := a.(proto.Message); ok {
+		return proto.Equal(message, b.(proto.Message))
+	}
+	return reflect.DeepEqual(a, b)
+}
+
+func (o *Option[V]) Any() any { return o.Value }
+
+// Option is an optional value with its place in the document. The zero value is unset.
+type Option[V any] struct {
+	Value V
+	At    Place
+}
+
+func (o *Option[V]) IsSet() bool { return o.At.IsSet() }
+
+// Or returns the value, or initial if the option is unset.
+func (o *Option[V]) Or(initial V) V {
+	if o.IsSet() {
+		return o.Value
+	}
+	return initial
+}
+
+// Take sets the option to the result of parse, unless parse returns false.
+func (o *Option[V]) Take(v Value, parse func(Value) (V, bool)) {
+	if x, ok := parse(v); ok {
+		*o = Option[V]{x, v.Where()}
+	}
+}
+
+// OptionAt returns an option that is set.
+func OptionAt[V any](v V, at Place) Option[V] { return Option[V]{v, at} }
+
+// TakeUnlessOff is like Take, but sets the option to off if v is false, off or no.
+func (o *Option[V]) TakeUnlessOff(d Decoder, v Value, off V, parse func(Value) (V, bool)) {
+	if d.base().IsOff(v) {
+		*o = Option[V]{off, v.Where()}
+		return
+	}
+	o.Take(v, parse)
+}
+
+func (r *Reader) IsOff(v Value) bool {
+	if r.RecordsShape(v, func() Shape { return Shape{"enum": []any{false, "off", "Off", "OFF", "no", "No", "NO"}} }) {
+		return false
+	}
+	if v.Node.Kind != yaml.ScalarNode || v.Node.Tag != BoolTag && v.Node.Tag != StringTag || !isPlain(v.Node) {
+		return false
+	}
+	switch strings.ToLower(v.Node.Value) {
+	case "off", "false", "no":
+		return true
+	}
+	return false
+}

@@ -1,0 +1,204 @@
+package syntax
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	resyntax "regexp/syntax"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+const (
+	// MaxPathBytes is the length limit of a route's path, in bytes.
+	MaxPathBytes = 4 << 10
+	// longestExpression is the length limit of a regular expression, in bytes.
+	longestExpression = 1 << 10
+	// largestExpression limits the instructions that one regular expression compiles to, and largestExpressions those
+	// of all expressions in a document. A short expression such as (x{99}){99} can have very many, and every node keeps
+	// them in memory.
+	largestExpression, largestExpressions = 10_000, 1_000_000
+)
+
+// CheckPath returns the normalized path of a prefix or exact route. A path in another form would never match, or match
+// something else, and so it is an error that names the normalized form. Only the trailing slash of a prefix is removed
+// silently: "/api/" and "/api" are the same prefix.
+func CheckPath(text string, prefix bool) (string, error) {
+	switch {
+	case text == "":
+		return "", errors.New(`the value is missing: write a path that begins with "/"`)
+	case len(text) > MaxPathBytes:
+		return "", fmt.Errorf("the path has %d bytes: write at most %d", len(text), MaxPathBytes)
+	case text[0] != '/' && strings.Contains(text, "://"):
+		if u, err := url.Parse(text); err == nil && u.Hostname() != "" {
+			return "", fmt.Errorf("%s is a URL: write hosts: [%s] and path: %s", visible.Quote(text), u.Hostname(), cmp.Or(u.EscapedPath(), "/"))
+		}
+		return "", fmt.Errorf(`%s is a URL: write its path alone, such as "/api"`, visible.Quote(text))
+	case strings.HasPrefix(text, "~"):
+		return "", fmt.Errorf("%s does not begin with \"/\": for a regular expression write match: regex and the expression as path", visible.Quote(text))
+	case text[0] != '/' && hostBefore(text) != "":
+		host := hostBefore(text)
+		return "", fmt.Errorf("%s begins with a host: write hosts: [%s] and path: %s", visible.Quote(text), host, text[len(host):])
+	case text[0] != '/':
+		return "", fmt.Errorf("%s does not begin with \"/\": write %s", visible.Quote(text), visible.Quote("/"+text))
+	case strings.Contains(text, "=") && strings.Contains(text, "?"):
+		path, query, _ := strings.Cut(text, "?")
+		name, value, _ := strings.Cut(query, "=")
+		value, _, _ = strings.Cut(value, "&")
+		return "", fmt.Errorf("%s has a query: write path: %s and query: {%s: %q}", visible.Quote(text), path, name, value)
+	case strings.ContainsAny(text, "?#"):
+		return "", fmt.Errorf("%s has more than a path: write %s", visible.Quote(text), visible.Quote(text[:strings.IndexAny(text, "?#")]))
+	}
+	normal, err := NormalizePath(text)
+	if err != nil {
+		return "", err
+	}
+	if prefix && len(text) > 1 {
+		text = strings.TrimSuffix(text, "/")
+		normal = strings.TrimRight(normal, "/")
+		if normal == "" {
+			normal = "/"
+		}
+	}
+	if normal != text {
+		return "", fmt.Errorf("%s is not a normalized path: write %s", visible.Quote(text), visible.Quote(normal))
+	}
+	return normal, nil
+}
+
+// hostBefore returns the host in "example.com/api", or "".
+func hostBefore(text string) string {
+	host, _, ok := strings.Cut(text, "/")
+	if !ok || !strings.Contains(host, ".") || CheckHostName(strings.ToLower(host)) != nil {
+		return ""
+	}
+	return host
+}
+
+// NormalizePath normalizes a path in the way that nodes do before they match a request. It resolves dot segments (RFC 3986
+// section 5.2.4), decodes unreserved characters and writes other percent-encodings in upper case (section 6.2.2), and
+// encodes characters that are not allowed in a path. It keeps empty segments.
+func NormalizePath(text string) (string, error) {
+	encoded, err := NormalizeEncoding(text)
+	if err != nil {
+		return "", err
+	}
+	var kept []string
+	segments := strings.Split(encoded[1:], "/")
+	for i, segment := range segments {
+		switch segment {
+		case ".", "..":
+			if segment == ".." {
+				if len(kept) == 0 {
+					return "", fmt.Errorf(`%s leads above "/": write it without ".."`, visible.Quote(text))
+				}
+				kept = kept[:len(kept)-1]
+			}
+			if i == len(segments)-1 {
+				kept = append(kept, "")
+			}
+		default:
+			kept = append(kept, segment)
+		}
+	}
+	return "/" + strings.Join(kept, "/"), nil
+}
+
+func NormalizeEncoding(text string) (string, error) {
+	const upperHex = "0123456789ABCDEF"
+	var b strings.Builder
+	for i := 0; i < len(text); i++ {
+		c := text[i]
+		switch {
+		case c == '%':
+			n, err := strconv.ParseUint(text[i+1:min(i+3, len(text))], 16, 8)
+			decoded := byte(n)
+			if err != nil || i+3 > len(text) {
+				return "", fmt.Errorf(`%s has a "%%" that is not a percent-encoding: write %%25 for a percent sign`, visible.Quote(text))
+			}
+			i += 2
+			if model.IsUnreserved(decoded) {
+				b.WriteByte(decoded)
+			} else {
+				b.Write([]byte{'%', upperHex[decoded>>4], upperHex[decoded&0xF]})
+			}
+		case c < ' ' || c == 0x7F:
+			return "", fmt.Errorf("%s has a control character: delete it", visible.Quote(text))
+		case model.IsUnreserved(c) || strings.IndexByte("/:@!$&'()*+,;=", c) >= 0:
+			b.WriteByte(c)
+		default:
+			b.Write([]byte{'%', upperHex[c>>4], upperHex[c&0xF]})
+		}
+	}
+	return b.String(), nil
+}
+
+var lookaround = regexp.MustCompile(`\(\?<?[=!]`)
+
+// checkExpression checks a regular expression. It returns the approximate number of instructions that it compiles to.
+func checkExpression(text string) (int, error) {
+	switch {
+	case text == "":
+		return 0, errors.New(`the value is missing: write an expression such as "^/v[0-9]+/"`)
+	case len(text) > longestExpression:
+		return 0, fmt.Errorf("the expression has %d bytes: write at most %d", len(text), longestExpression)
+	case strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c == 0x7F }):
+		return 0, fmt.Errorf(`%s has a control character: write it as an escape such as \n`, visible.Quote(text))
+	}
+	parsed, err := resyntax.Parse(text, resyntax.Perl)
+	if prefix, star := PlainPrefix(text); err != nil && star {
+		return 0, fmt.Errorf("%s is a prefix: write match: prefix and path: %s", visible.Quote(text), prefix)
+	}
+	if err != nil && lookaround.MatchString(text) {
+		return 0, fmt.Errorf("%s has a lookaround, which RE2 does not support: write the paths to match, and a route before this one for the others", visible.Quote(text))
+	}
+	if err != nil {
+		reason := err.Error()
+		if e, ok := errors.AsType[*resyntax.Error](err); ok {
+			reason = fmt.Sprintf("%s in %s", e.Code, visible.Quote(e.Expr))
+		}
+		return 0, fmt.Errorf("%s is not a regular expression (RE2): %s", visible.Quote(text), reason)
+	}
+	size := expressionSize(parsed)
+	if size > largestExpression {
+		return 0, fmt.Errorf("%s has more than %d steps: write smaller repetitions", visible.Quote(text), largestExpression)
+	}
+	return size, nil
+}
+
+// expressionSize estimates the number of instructions with all repetitions expanded. It does not compile the
+// expression, which could exhaust the memory. The parser limits repetitions, so the sum does not overflow.
+func expressionSize(e *resyntax.Regexp) int {
+	inner := 0
+	for _, sub := range e.Sub {
+		inner += expressionSize(sub)
+	}
+	switch e.Op {
+	case resyntax.OpLiteral:
+		return len(e.Rune)
+	case resyntax.OpRepeat: // Max is -1 without an upper bound; the last repetition then becomes a loop
+		return inner*max(e.Max, e.Min) + 1
+	}
+	return inner + 1
+}
+
+var CharClass = regexp.MustCompile(`\[\^?\]?[^\]]*\]`)
+
+// CheckRegex checks a regular expression and adds its size to that of all expressions in the document.
+func (r *Reader) CheckRegex(at Located, text string) bool {
+	size, err := checkExpression(text)
+	if err != nil {
+		r.Errorf(at, "%s", err)
+		return false
+	}
+	if r.expressions += size; r.expressions > largestExpressions && r.expressions-size <= largestExpressions {
+		r.Errorf(at, "the expressions up to here have more than %d steps together: write fewer or smaller ones", largestExpressions)
+		return false
+	}
+	return true
+}

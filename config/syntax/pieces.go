@@ -1,0 +1,86 @@
+package syntax
+
+import (
+	"errors"
+	"io"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/yamltext"
+)
+
+// PieceBytes is the length of the text whose tree is in memory at a time. A shorter list of routes is parsed with its document.
+const PieceBytes = 64 << 10
+
+// routeDepth is the depth of a route in the tree: below the document, server and reverse_proxy.
+const routeDepth = 4
+
+// ParseWithoutRoutes parses a document without its routes, which [reader.routesApart] parses later. It returns nil if the document has
+// to be parsed as a whole.
+func (r *Reader) ParseWithoutRoutes(document []byte, size int) *yaml.Node {
+	if size == 0 {
+		return nil
+	}
+	r.pieces = yamltext.ParseInPieces(document, size, "server", "reverse_proxy")
+	if r.pieces == nil {
+		return nil
+	}
+	return r.pieces.Root
+}
+
+// EachDeferredRoute calls add for each route that is not in the tree. v is the list with those that are.
+func (r *Reader) EachDeferredRoute(v Value, add func(Value)) {
+	if r.pieces == nil || r.pieces.List != v.Node {
+		return
+	}
+	index := len(v.Node.Content)
+	for next := parseAhead(r.pieces); ; {
+		now := <-next
+		if errors.Is(now.err, io.EOF) {
+			return
+		}
+		if now.err != nil || !r.areSound(now.routes) {
+			r.needsWhole = true
+			return
+		}
+		next = parseAhead(r.pieces)
+		for _, node := range now.routes {
+			item := Value{Resolve(node), &step{v.Step, "", index}}
+			r.CheckForeign(item, true)
+			add(item)
+			index++
+		}
+	}
+}
+
+// piece is a result of [yamltext.Pieces.Next].
+type piece struct {
+	routes []*yaml.Node
+	err    error
+}
+
+// parseAhead parses the next piece while the caller reads the one before, which takes about as long. The caller must receive the
+// result.
+func parseAhead(pieces *yamltext.Pieces) <-chan piece {
+	result := make(chan piece, 1)
+	go func() {
+		routes, err := pieces.Next()
+		result <- piece{routes, err}
+	}()
+	return result
+}
+
+// areSound reports whether [checkTree] would accept the routes. It returns false, too, if they come near its limit of values.
+func (r *Reader) areSound(nodes []*yaml.Node) bool {
+	c := treeCheck{r: &Reader{}, anchored: make(map[*yaml.Node]extent), apart: true}
+	for _, node := range nodes {
+		r.nodes += c.node(node, routeDepth).nodes
+	}
+	return c.r.ErrorCount() == 0 && r.nodes <= maxNodes/2
+}
+
+// InPieces reports whether the routes were left out of the tree.
+func (r *Reader) InPieces() bool { return r.pieces != nil }
+
+// NeedsWhole reports whether the config must be parsed again as a whole. Everything read so far is then invalid.
+func (r *Reader) NeedsWhole() bool { return r.needsWhole }

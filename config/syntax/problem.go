@@ -1,0 +1,114 @@
+package syntax
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// MaxProblems is the number of problems of a document that are listed. Further ones are only counted.
+const MaxProblems = 100
+
+// Problem is an error in a document, or a warning.
+type Problem struct {
+	// Line and Column count from 1. Column is 0 if it is not known.
+	Line, Column int
+	// Path names the field, such as "server.reverse_proxy[2].port". It is empty for problems of the whole document.
+	Path string
+	// Message names the cause and what to write instead. It never contains the content of a key file.
+	Message string
+	// A document with only warnings is accepted.
+	Warning bool
+	// Access means that the setting restricts access, and nodes do not support it.
+	Access bool
+}
+
+// String returns "LINE: path.to.field: message", with "warning: " before the message of a warning.
+func (p Problem) String() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%d: ", p.Line)
+	if p.Path != "" {
+		b.WriteString(p.Path)
+		b.WriteString(": ")
+	}
+	if p.Warning {
+		b.WriteString("warning: ")
+	}
+	b.WriteString(p.Message)
+	return b.String()
+}
+
+// Problems are the problems of one document, sorted by line.
+type Problems []Problem
+
+// HasErrors reports whether any problem is an error.
+func (p Problems) HasErrors() bool {
+	return slices.ContainsFunc(p, func(p Problem) bool { return !p.Warning })
+}
+
+// report collects problems. It keeps the first MaxProblems errors and as many warnings, so that a document with a
+// million errors takes no more memory than one with a hundred.
+type report struct {
+	errors, warnings         []Problem
+	errorsMore, warningsMore int
+}
+
+// add adds a problem. It calls text only if the problem is kept.
+func (r *report) add(warning bool, line, column int, text func() (path, message string)) {
+	kept, more := &r.errors, &r.errorsMore
+	if warning {
+		kept, more = &r.warnings, &r.warningsMore
+	}
+	if len(*kept) == MaxProblems {
+		*more++
+		return
+	}
+	path, message := text()
+	*kept = append(*kept, Problem{Line: max(line, 1), Column: column, Path: path, Message: message, Warning: warning})
+}
+
+// ErrorCount returns the number of errors so far.
+func (r *report) ErrorCount() int { return len(r.errors) + r.errorsMore }
+
+// excuse turns all errors into warnings but the first ones: those that kept and more, as errorsMore, had counted before.
+func (r *report) excuse(kept, more int) {
+	for _, p := range r.errors[kept:] {
+		if len(r.warnings) == MaxProblems {
+			r.warningsMore++
+			continue
+		}
+		p.Warning = true
+		r.warnings = append(r.warnings, p)
+	}
+	r.warningsMore += r.errorsMore - more
+	r.errors, r.errorsMore = r.errors[:kept], more
+}
+
+// Problems returns the kept problems and a last one that counts the rest. Errors take precedence over warnings if there
+// are more than MaxProblems.
+func (r *report) Problems() Problems {
+	room := min(len(r.warnings), MaxProblems-len(r.errors))
+	all := slices.Concat(Problems(r.errors), r.warnings[:room])
+	slices.SortStableFunc(all, func(a, b Problem) int {
+		return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Column, b.Column))
+	})
+	warningsMore := r.warningsMore + len(r.warnings) - room
+	var more []string
+	if r.errorsMore > 0 {
+		more = append(more, visible.Count(r.errorsMore, "more error"))
+	}
+	if warningsMore > 0 {
+		more = append(more, visible.Count(warningsMore, "more warning"))
+	}
+	if more != nil {
+		all = append(all, Problem{
+			Line:    all[len(all)-1].Line,
+			Message: "and " + strings.Join(more, " and ") + " not shown here",
+			Warning: r.errorsMore == 0,
+		})
+	}
+	return all
+}

@@ -1,0 +1,120 @@
+// Package syntax reads the YAML values of a config: it tracks positions, collects problems, suggests corrections and
+// parses scalars such as durations, hosts and paths. Packages config and legacy declare the sections and their meaning.
+package syntax
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pyserve/pyserve/config/yamltext"
+)
+
+// Tolerance makes [Parse] accept documents that it would otherwise reject. It reports warnings instead of errors.
+type Tolerance uint8
+
+const (
+	// AllowEmpty accepts a document without routes.
+	AllowEmpty Tolerance = 1 + iota
+	// AcceptedBefore is the fallback for a config that may be in use and is refused without it. It accepts a config without
+	// routes or with an unusable source file, and reads wildcards in paths, methods and hosts literally, as 0.1.0 did.
+	// That changes the meaning of valid configs, so try without it first.
+	AcceptedBefore
+)
+
+// NamesOnly is for callers that only need the names of files. Missing access restrictions are then only warnings.
+const NamesOnly Tolerance = 1 << 7
+
+// Restrictf reports a setting that restricts access and that nodes do not support. It is an error even for a document
+// that is already active, because a warning would leave the backends open. Messages never quote values, which may be
+// passwords.
+func (r *Reader) Restrictf(l Located, format string, args ...any) {
+	before := len(r.errors)
+	r.Problemf(r.Tolerates(NamesOnly), l, format, args...)
+	for i := range r.errors[before:] {
+		r.errors[before+i].Access = true
+	}
+}
+
+// Restricting calls read for a setting that restricts access. Its errors are then like those of restrictf.
+func (r *Reader) Restricting(read func()) {
+	kept, more := len(r.errors), r.errorsMore
+	read()
+	for i := range r.errors[kept:] {
+		r.errors[kept+i].Access = true
+	}
+	if r.Tolerates(NamesOnly) {
+		r.excuse(kept, more)
+	}
+}
+
+// Reader reads the values of one config and collects its problems. The zero value is ready to use.
+type Reader struct {
+	report
+	// Tolerate lists the errors that are only warnings.
+	Tolerate []Tolerance
+	// Advise returns the message for an unknown key that resembles no known key, or "". It may be nil.
+	Advise func(key string) string
+	// Guarded must be set while a route with auth or ip is read; see [Reader.Unmatchedf].
+	Guarded bool
+
+	sources     []sourceFile     // included files so far
+	aliased     bool             // nodes may be read more than once
+	pieces      *yamltext.Pieces // routes that are not in the tree; nil if there are none
+	needsWhole  bool             // a piece depends on the rest of the config
+	nodes       int              // YAML nodes checked, with aliases expanded
+	expressions int              // instructions of all regexes
+	schema      *schemaRecorder  // set during [Reader.Schema]
+	literals    map[spot]bool    // values written as {literal: TEXT}
+
+	// suspicions become warnings at the end unless they explain an error. suspected indexes them by position.
+	suspicions []*suspicion
+	suspected  map[spot]*suspicion
+}
+
+// Decoder is a *Reader or a type that embeds one.
+type Decoder interface{ base() *Reader }
+
+func (r *Reader) base() *Reader { return r }
+
+// Release frees the subtree of a value that has been read, unless an alias may refer to it.
+func (r *Reader) Release(v Value) {
+	if !r.aliased {
+		v.Node.Content = nil
+	}
+}
+
+func (r *Reader) Tolerates(t Tolerance) bool { return slices.Contains(r.Tolerate, t) }
+
+// Refusef reports an error that is only a warning with [AcceptedBefore]. It is for settings that would remove routes or
+// leave a backend open. Any other suspected mistake in something that a release accepted is a warning.
+func (r *Reader) Refusef(l Located, format string, args ...any) {
+	r.Problemf(r.Tolerates(AcceptedBefore), l, format, args...)
+}
+
+func (r *Reader) Errorf(l Located, format string, args ...any) { r.Problemf(false, l, format, args...) }
+
+func (r *Reader) Warnf(l Located, format string, args ...any) { r.Problemf(true, l, format, args...) }
+
+// Problemf reports a warning or an error, or lets a suspicion about the same value stand for it.
+func (r *Reader) Problemf(warning bool, l Located, format string, args ...any) {
+	at := l.Where()
+	if s := r.suspected[spotOf(at)]; s != nil {
+		if !warning && !s.isError {
+			s.isError = true
+			s.report(r)
+		}
+		return
+	}
+	r.add(warning, int(at.Line), int(at.Column), func() (string, string) {
+		return at.Step.String(), fmt.Sprintf(format, args...)
+	})
+}
+
+// IgnoreIfInvalid calls read for a setting that 0.1.0 ignored and that does not restrict access. Its errors become warnings.
+func (r *Reader) IgnoreIfInvalid(v Value, read func()) {
+	kept, more := len(r.errors), r.errorsMore
+	if read(); r.ErrorCount() > kept+more {
+		r.excuse(kept, more)
+		r.Warnf(v, "is not used until this is corrected")
+	}
+}

@@ -1,0 +1,77 @@
+package syntax
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// MaxRedirectBytes is the maximum length of the target of a redirect as written, in bytes.
+const MaxRedirectBytes = 4096
+
+// CheckRedirect rejects templates in which a client's path or query could become the scheme or the host of the target.
+// Otherwise the redirect would be open.
+func CheckRedirect(t model.Template) error {
+	if len(t) == 0 {
+		return errors.New("the value is missing: write the target of the redirect")
+	}
+	if t[0].Variable == model.VariablePath {
+		return nil
+	}
+	if t[0].Variable == model.VariableScheme && len(t) > 1 && strings.HasPrefix(t[1].Literal, "://") {
+		return checkAuthority(append(model.Template{{Literal: t[1].Literal[len("://"):]}}, t[2:]...))
+	}
+	first := t[0].Literal
+	_, authority, absolute := strings.Cut(first, "://")
+	switch {
+	case strings.HasPrefix(first, "//"):
+		return errors.New("the target begins with // and has no scheme: write https:// or http://")
+	case strings.HasPrefix(first, "/"):
+		return nil
+	case absolute && (strings.HasPrefix(first, "https://") || strings.HasPrefix(first, "http://")):
+		return checkAuthority(append(model.Template{{Literal: authority}}, t[1:]...))
+	}
+	return errors.New("the target is not an absolute URL or path: begin with https://, http://, / or {path}")
+}
+
+// checkAuthority checks the template after "https://", up to the path. Groups are not allowed there, because their text
+// could end the host.
+func checkAuthority(t model.Template) error {
+	named := false
+	for _, part := range t {
+		switch part.Variable {
+		case model.NoVariable:
+			host := part.Literal
+			end := strings.IndexAny(host, "/?#")
+			if end >= 0 {
+				host = host[:end]
+			}
+			if c := strings.IndexFunc(host, NotInHost); c >= 0 {
+				return fmt.Errorf("%s is not valid in a host: write https://, a host and a path", visible.Quote(host[c:c+1]))
+			}
+			if named = named || host != ""; end >= 0 {
+				return authorityEnds(named)
+			}
+		case model.VariablePath:
+			return authorityEnds(named)
+		case model.VariableHost:
+			named = true
+		default:
+			return errors.New("{host} is the only variable that is allowed in the host: write a / before other variables")
+		}
+	}
+	return authorityEnds(named)
+}
+
+func authorityEnds(named bool) error {
+	if !named {
+		return errors.New("the host after // is missing: write one, or {host} for the host of the request")
+	}
+	return nil
+}
+
+// NotInURL reports whether a character has to be percent-encoded in the target of a redirect.
+func NotInURL(c rune) bool { return c <= ' ' || c >= 0x7F || c == '\\' }

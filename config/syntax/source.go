@@ -1,0 +1,92 @@
+package syntax
+
+import (
+	"bytes"
+	"strconv"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// sourceFile is a YAML file that an extension names in its source key.
+type sourceFile struct {
+	name string
+	at   Place // where the document names the file
+}
+
+const (
+	// sourceLines is more than the number of lines of any document. Line n of source file i, which counts from 1, has
+	// the number i*sourceLines + n.
+	sourceLines = 1 << 24
+	// maxSources keeps these line numbers within the int32 of a place.
+	maxSources = 100
+)
+
+// Include parses and checks an extension's source file, so that its values can be read like those of the config.
+// isExtension reports whether a tree looks like an extension. Include returns nil after reporting a problem.
+func (r *Reader) Include(file Option[string], data []byte, isExtension func(*yaml.Node) bool) *yaml.Node {
+	if len(r.sources) == maxSources {
+		r.Refusef(file.At, "the document has more than %d source files: write the content of this one here", maxSources)
+		return nil
+	}
+	r.sources = append(r.sources, sourceFile{file.Value, file.At})
+	before := len(r.sources) * sourceLines
+	root, problems := ParseText(data)
+	foreign := problems != nil && WithoutContent(data, problems)[0] == NotAConfig || problems == nil && !isExtension(Resolve(root))
+	switch {
+	case len(bytes.TrimSpace(data)) == 0:
+		r.Refusef(file.At, "%s is empty: write type and config in it", visible.Quote(file.Value))
+		return nil
+	case foreign: // may be a key file, so the message does not quote it
+		r.Refusef(file.At, "%s does not contain an extension: write type and config in it", visible.Quote(file.Value))
+		return nil
+	case problems != nil:
+		for _, p := range problems {
+			r.add(r.Tolerates(AcceptedBefore), before+p.Line, p.Column, func() (string, string) { return p.Path, p.Message })
+		}
+		return nil
+	}
+	countFrom(root, before)
+	aliased := r.aliased
+	ok := CheckTree(r, root)
+	if r.aliased = r.aliased || aliased; !ok {
+		return nil
+	}
+	return root
+}
+
+func countFrom(node *yaml.Node, before int) {
+	node.Line += before
+	for _, child := range node.Content {
+		countFrom(child, before)
+	}
+}
+
+// add reports a problem. Problems of a source file are reported at the line that names the file.
+func (r *Reader) add(warning bool, line, column int, text func() (path, message string)) {
+	if line < sourceLines {
+		r.report.add(warning, line, column, text)
+		return
+	}
+	file := r.sources[line/sourceLines-1]
+	r.report.add(warning, int(file.at.Line), int(file.at.Column), func() (string, string) {
+		path, message := text()
+		if path != "" {
+			path += ": "
+		}
+		return file.at.Step.String(), file.name + ":" + strconv.Itoa(line%sourceLines) + ": " + path + message
+	})
+}
+
+// LineOf names the line of a place: "line 5", or "line 5 of ./routing.yaml".
+func (r *Reader) LineOf(at Place) string {
+	line := "line " + strconv.Itoa(int(at.Line)%sourceLines)
+	if at.Line < sourceLines {
+		return line
+	}
+	return line + " of " + r.sources[at.Line/sourceLines-1].name
+}
+
+// HasSources reports whether the config has included a source file.
+func (r *Reader) HasSources() bool { return len(r.sources) > 0 }

@@ -1,0 +1,213 @@
+package syntax
+
+import (
+	"cmp"
+	"fmt"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+const (
+	// maxNodes is the limit of YAML nodes in a document with all aliases expanded. The largest valid document has half
+	// as many.
+	maxNodes = 6_000_000
+	// maxDepth is the limit of nested mappings and lists. Valid documents need nine levels.
+	maxDepth = 64
+)
+
+// extent is the size of a subtree with all aliases expanded.
+type extent struct {
+	nodes, depth int
+}
+
+// treeCheck checks a whole tree before its sections are read. Afterwards, following aliases terminates and visits at
+// most maxNodes nodes.
+type treeCheck struct {
+	r *Reader
+	// anchored holds the extents of complete anchored nodes. An alias to any other node refers to a node that contains
+	// it.
+	anchored map[*yaml.Node]extent
+	// path leads to the current node.
+	path []step
+	// apart is set if the tree has aliases of nodes outside, which were checked before.
+	apart bool
+	// refused is set if following aliases might not terminate, or might visit too many nodes.
+	refused bool
+}
+
+// CheckTree reports duplicate keys, unknown tags and keys that are not text. It returns whether the tree is safe to
+// read.
+func CheckTree(r *Reader, root *yaml.Node) bool {
+	c := treeCheck{r: r, anchored: make(map[*yaml.Node]extent)}
+	r.nodes += c.node(root, 1).nodes
+	r.aliased = len(c.anchored) > 0
+	return !c.refused
+}
+
+func (c *treeCheck) refuse(node *yaml.Node, message string) {
+	if !c.refused {
+		c.refused = true
+		c.errorf(node, "%s", message)
+	}
+}
+
+func (c *treeCheck) errorf(node *yaml.Node, format string, args ...any) {
+	c.r.add(false, node.Line, node.Column, func() (string, string) {
+		var last *step
+		for _, s := range c.path {
+			last = &step{last, s.Key, s.index}
+		}
+		return last.String(), fmt.Sprintf(format, args...)
+	})
+}
+
+// stepTo returns the path step to a child of node. The keys of a mapping have no step of their own.
+func stepTo(node *yaml.Node, child int) (step, bool) {
+	switch {
+	case node.Kind == yaml.SequenceNode:
+		return step{index: child}, true
+	case child%2 == 1 && Resolve(node.Content[child-1]).Kind == yaml.ScalarNode:
+		return step{Key: Resolve(node.Content[child-1]).Value, index: noIndex}, true
+	}
+	return step{}, false
+}
+
+// node checks one node, which is depth levels below the top, and its children.
+func (c *treeCheck) node(node *yaml.Node, depth int) extent {
+	if node.Kind == yaml.AliasNode {
+		return c.alias(node, depth)
+	}
+	if depth > maxDepth {
+		c.refuse(node, "nested too deeply")
+		return extent{1, 1}
+	}
+	c.tag(node)
+	total := extent{nodes: 1}
+	for i, child := range node.Content {
+		path := c.path
+		if s, ok := stepTo(node, i); ok {
+			c.path = append(c.path, s)
+		}
+		inner := c.node(child, depth+1)
+		c.path = path
+		if total.nodes += inner.nodes; total.nodes > maxNodes {
+			c.refuse(child, "more than 6,000,000 values with all aliases expanded: write fewer aliases")
+			total.nodes = maxNodes // prevents an overflow of the sum
+		}
+		total.depth = max(total.depth, inner.depth)
+	}
+	total.depth++
+	if node.Kind == yaml.MappingNode {
+		c.keys(node)
+	}
+	if node.Anchor != "" {
+		c.anchored[node] = total
+	}
+	return total
+}
+
+func (c *treeCheck) alias(node *yaml.Node, depth int) extent {
+	inner, finished := c.anchored[node.Alias]
+	if !finished && c.apart {
+		inner, finished = c.node(node.Alias, depth), true
+	}
+	switch {
+	case !finished:
+		c.refuse(node, "the alias *"+node.Value+" refers to itself: write the value")
+		return extent{1, 1}
+	case depth+inner.depth > maxDepth+1:
+		c.refuse(node, "nested too deeply")
+	}
+	return inner
+}
+
+// tag rejects explicit tags other than those of plain YAML.
+func (c *treeCheck) tag(node *yaml.Node) {
+	if node.Style&yaml.TaggedStyle == 0 {
+		return
+	}
+	switch node.Tag {
+	case nullTag, BoolTag, StringTag, IntegerTag, floatTag, timestampTag, sequenceTag, mappingTag:
+	default:
+		if last := len(c.path) - 1; last >= 0 && IsFileKey(Place{Step: &c.path[last]}) {
+			c.errorf(node, `the value begins with "!", like a tag: write the path of a file`)
+			return
+		}
+		c.errorf(node, "unknown tag %s: delete it", visible.Quote(node.Tag))
+	}
+}
+
+// keys rejects duplicate keys, keys that are not text, and "<<" without a mapping.
+func (c *treeCheck) keys(mapping *yaml.Node) {
+	const few = 16 // for few keys, comparing them pairwise is faster than a map
+	var seen map[string]*yaml.Node
+	if len(mapping.Content) > 2*few {
+		seen = make(map[string]*yaml.Node, len(mapping.Content)/2)
+	}
+	for i := 0; i+1 < len(mapping.Content); i += 2 {
+		written := mapping.Content[i]
+		name := Resolve(written)
+		if name == nil || name.Kind != yaml.ScalarNode {
+			c.errorf(written, "this key is not text: write \"key: value\", with quotes around text that begins with { or [")
+			continue
+		}
+		if name.Tag == mergeTag {
+			c.merge(mapping.Content[i+1])
+		}
+		var first *yaml.Node
+		if seen != nil {
+			if first = seen[name.Value]; first == nil {
+				seen[name.Value] = written
+			}
+		} else {
+			first = sameKey(mapping.Content[:i], name.Value)
+		}
+		switch {
+		case first != nil && name.Tag == mergeTag:
+			c.errorf(written, `duplicate "<<", first on line %d: write one with a list, such as <<: [*a, *b]`, first.Line)
+		case first != nil && oddKey(name.Value) != "": // reported, and the cause
+		case first != nil:
+			c.errorf(written, "duplicate key %s, first on line %d: keep one of them%s",
+				visible.Quote(name.Value), first.Line%sourceLines, c.orNewItem())
+		}
+	}
+}
+
+// orNewItem returns a hint to begin a new list item: two items without "- " between them become one mapping with
+// duplicate keys.
+func (c *treeCheck) orNewItem() string {
+	last := len(c.path) - 1
+	if last < 0 || c.path[last].index == noIndex {
+		return ""
+	}
+	item := "item"
+	if last > 0 {
+		item = cmp.Or(map[string]string{"reverse_proxy": "route", "backends": "backend", "extensions": "extension"}[c.path[last-1].Key], item)
+	}
+	return ", or begin a new " + item + ` with "- "`
+}
+
+// sameKey returns the key with this name in the content of a mapping, or nil.
+func sameKey(content []*yaml.Node, name string) *yaml.Node {
+	for i := 0; i < len(content); i += 2 {
+		if Resolve(content[i]).Value == name {
+			return content[i]
+		}
+	}
+	return nil
+}
+
+// merge rejects "<<" with anything but a mapping or a list of mappings, which pairs could not read.
+func (c *treeCheck) merge(node *yaml.Node) {
+	sources := []*yaml.Node{node}
+	if Resolve(node).Kind == yaml.SequenceNode {
+		sources = Resolve(node).Content
+	}
+	for _, source := range sources {
+		if Resolve(source).Kind != yaml.MappingNode {
+			c.refuse(source, `"<<" merges only mappings: write an alias of a mapping, such as *defaults`)
+		}
+	}
+}
