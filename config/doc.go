@@ -1,14 +1,10 @@
-// Package config reads documents, the YAML files that users write, and returns the resources that nodes serve. It reports
-// all problems of a document at once, each with its line, the path of the field and what to write instead. It also
-// describes the differences between two sets of resources.
+// Package config parses config files into the resources that nodes serve. It reports all problems at once, each with its
+// line, its key path and a suggested fix.
 //
-// It opens no files and no connections and resolves no names. The same document with the same files yields the same
-// resources on every machine.
+// [Parse] opens no files or connections and resolves no names, so the same config and files yield the same resources on
+// every machine. [ReadFile] loads its input from disk, and [NamedFiles] lists the files that a config needs.
 //
-// Order of calls: [NamedFiles] returns the files that a document needs, [Parse] returns the resources, and [Diff] compares
-// them with the active ones. Nodes read timeouts with [TimeoutsOf] and [ClientTimeoutsOf].
-//
-// A document passes three steps. Package yamltext reads the tree, that of a long list of routes in pieces (pieces.go), and tree.go checks it. Each section of a document has a
-// table that declares its keys once, and section.go reads them all; route_options.go has the options of routes. pool.go
-// combines the entries into routes and checks them as a whole. DESIGN.md has the reasons.
+// Each section has a table that declares its keys, and a decoder that reads them. route_options.go declares the route
+// options, route_set.go merges entries into routes, and the legacy_ files convert the Python server's sections to
+// routes. Package syntax reads YAML values, package model defines the result, and package diff compares two results.
 package config

@@ -4,11 +4,14 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/syntax"
-	"github.com/pyserve/pyserve/config/yamltext"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -125,4 +128,34 @@ func (r *fileReader) isNameOnly(file option[string]) bool {
 	}
 	data, err := r.files.get(file.Value)
 	return data == nil && errors.Is(err, ErrStored)
+}
+
+// ReadFile returns the config at path, and a function that reads the files it names relative to its directory. If stdin
+// is not nil, the path "-" reads from it, and file names are relative to the working directory.
+//
+// Reads stop one byte after the size limits, so that [Parse] reports a file that is too large.
+func ReadFile(path string, stdin io.Reader) (text []byte, files Files, err error) {
+	if path == "-" && stdin != nil {
+		text, err = io.ReadAll(io.LimitReader(stdin, yamltext.MaxBytes+1))
+	} else {
+		text, err = readAtMost(path, yamltext.MaxBytes+1)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("cannot read the configuration: %w", err)
+	}
+	return text, func(name string) ([]byte, error) {
+		if !filepath.IsAbs(name) {
+			name = filepath.Join(filepath.Dir(path), name)
+		}
+		return readAtMost(name, maxListBytes+1)
+	}, nil
+}
+
+func readAtMost(path string, limit int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, limit))
 }

@@ -7,7 +7,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config/syntax"
-	"github.com/pyserve/pyserve/config/yamltext"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
 // ownSection matches a top-level section that only PyServe has.

@@ -5,7 +5,7 @@ import (
 	"encoding/hex"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/config/yamltext"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
 // maxListBytes is the size limit of a file with users, keys or addresses. A list of 500,000 networks has 8 MB.

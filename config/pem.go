@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/config/credentials"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/config/pemfile"
 )
 
 // keyPair is a certificate chain and its private key, in PEM.
@@ -81,7 +81,7 @@ func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Cer
 	if !ok {
 		return nil
 	}
-	blocks := pemfile.Parse(data)
+	blocks := credentials.ParsePEM(data)
 	before := r.ErrorCount()
 	var out []*x509.Certificate
 	number := 0
@@ -107,7 +107,7 @@ func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Cer
 	case out == nil && number > 0:
 		r.Errorf(file.At, "%s contains no readable certificate: write the name of another file", quote(file.Value))
 	case out == nil:
-		r.Errorf(file.At, "%s %s", quote(file.Value), pemfile.Missing(data, blocks, "certificate", "-----BEGIN CERTIFICATE-----"))
+		r.Errorf(file.At, "%s %s", quote(file.Value), credentials.DescribeMissing(data, blocks, "certificate", "-----BEGIN CERTIFICATE-----"))
 	}
 	return out
 }
@@ -138,10 +138,10 @@ func (r *fileReader) privateKey(file option[string]) *pem.Block {
 	if !ok {
 		return nil
 	}
-	blocks := pemfile.Parse(data)
-	i := slices.IndexFunc(blocks, pemfile.Block.IsKey)
+	blocks := credentials.ParsePEM(data)
+	i := slices.IndexFunc(blocks, credentials.PEMBlock.IsKey)
 	if i < 0 {
-		r.Errorf(file.At, "%s %s", quote(file.Value), pemfile.Missing(data, blocks, "private key", "-----BEGIN PRIVATE KEY-----"))
+		r.Errorf(file.At, "%s %s", quote(file.Value), credentials.DescribeMissing(data, blocks, "private key", "-----BEGIN PRIVATE KEY-----"))
 		return nil
 	}
 	switch key := blocks[i]; {

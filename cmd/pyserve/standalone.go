@@ -12,7 +12,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/config/docfile"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -68,7 +67,7 @@ func reloader(ctx context.Context, n *node.Node, file string, logger *slog.Logge
 // loadFile parses a config file and logs its warnings. A starting node has no previous config to keep, so
 // it falls back to the more lenient rules of 0.1.0.
 func loadFile(file string, starting bool, logger *slog.Logger) (*model.Resources, error) {
-	text, files, err := docfile.Read(file, nil)
+	text, files, err := config.ReadFile(file, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -22,7 +22,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/config/docfile"
 	"github.com/pyserve/pyserve/control"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -144,7 +143,7 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 	if u.options.config == "" {
 		return u.startDemo()
 	}
-	document, read, err := docfile.Read(u.options.config, nil)
+	document, read, err := config.ReadFile(u.options.config, nil)
 	if err != nil {
 		return nil, nil, err
 	}

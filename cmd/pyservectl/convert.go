@@ -14,8 +14,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/convert"
-	"github.com/pyserve/pyserve/config/docfile"
-	"github.com/pyserve/pyserve/config/yamltext"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
 func newConvertCommand(s *settings) *cobra.Command {
@@ -87,7 +86,7 @@ func convertFile(name, from string, stdin io.Reader) (*convert.Result, error) {
 
 // readForeign reads another proxy's config, normalizing its encoding and line endings.
 func readForeign(name string, stdin io.Reader) (string, error) {
-	data, _, err := docfile.Read(name, stdin)
+	data, _, err := config.ReadFile(name, stdin)
 	if err != nil {
 		return "", err
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
-	"github.com/pyserve/pyserve/config/docfile"
 	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -35,7 +34,7 @@ func readDocument(path string, stdin io.Reader) (*document, error) {
 	if path == "-" {
 		d.name = "standard input"
 	}
-	text, read, err := docfile.Read(path, stdin)
+	text, read, err := config.ReadFile(path, stdin)
 	if err != nil {
 		return nil, err
 	}

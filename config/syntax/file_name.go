@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/config/yamltext"
 )
 
 // FileName reads the name of a PEM file. Empty text means no file.

@@ -9,7 +9,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"github.com/pyserve/pyserve/config/yamltext"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
 // Placeholder matches what a template engine or a shell should have replaced.

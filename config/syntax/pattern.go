@@ -8,8 +8,8 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/config/yamltext"
 )
 
 // PlainPrefix returns the prefix that "/api/*" or "/api/**" stands for.

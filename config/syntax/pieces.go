@@ -6,7 +6,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"github.com/pyserve/pyserve/config/yamltext"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
 // PieceBytes is the length of the text whose tree is in memory at a time. A shorter list of routes is parsed with its document.

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/config/yamltext"
 )
 
 // The tags that yaml.v3 assigns to nodes, whether written or inferred.

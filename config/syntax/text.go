@@ -7,7 +7,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"github.com/pyserve/pyserve/config/yamltext"
+	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
 // ToUTF8 returns a document in UTF-8, as [Parse] reads it. It returns documents that Parse rejects unchanged.

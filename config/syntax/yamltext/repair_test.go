@@ -35,7 +35,7 @@ func TestCharactersAndPlaceholdersOfOtherPrograms(t *testing.T) {
 }
 
 func TestRepairKeepsValidDocuments(t *testing.T) {
-	for _, name := range []string{"../testdata/unused.yaml", "../testdata/pyserve/mixed.yaml"} {
+	for _, name := range []string{"../../testdata/unused.yaml", "../../testdata/pyserve/mixed.yaml"} {
 		text, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)

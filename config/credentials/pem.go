@@ -1,6 +1,4 @@
-// Package pemfile reads certificates and private keys from files as editors and other programs leave them: with a byte order
-// mark, Windows line ends, indentation or text around the blocks. It explains what is wrong with a file, and never quotes it.
-package pemfile
+package credentials
 
 import (
 	"bytes"
@@ -11,8 +9,8 @@ import (
 	"strings"
 )
 
-// Block is one PEM block of a file.
-type Block struct {
+// PEMBlock is one PEM block of a file.
+type PEMBlock struct {
 	Kind string // for example "CERTIFICATE"
 	DER  []byte
 	// Encrypted reports whether the block needs a passphrase.
@@ -23,25 +21,25 @@ type Block struct {
 }
 
 // IsCertificate reports whether the block is a certificate.
-func (b Block) IsCertificate() bool {
+func (b PEMBlock) IsCertificate() bool {
 	return b.Kind == "CERTIFICATE" || b.Kind == "X509 CERTIFICATE" || b.Kind == "TRUSTED CERTIFICATE"
 }
 
 // IsKey reports whether the block is a private key.
-func (b Block) IsKey() bool {
+func (b PEMBlock) IsKey() bool {
 	return b.Kind == "PRIVATE KEY" || strings.HasSuffix(b.Kind, " PRIVATE KEY")
 }
 
 // PEM returns the block in the form that crypto/tls reads.
-func (b Block) PEM() *pem.Block { return &pem.Block{Type: b.Kind, Bytes: b.DER} }
+func (b PEMBlock) PEM() *pem.Block { return &pem.Block{Type: b.Kind, Bytes: b.DER} }
 
 const pemBegin, pemEnd, pemDashes = "-----BEGIN ", "-----END ", "-----"
 
-// Parse reads the blocks of a file in UTF-8, or of one certificate or key in DER. encoding/pem silently skips a block after a byte order mark, a block without a
-// final line break and a truncated block; Parse accepts the first two and reports the third.
-func Parse(data []byte) []Block {
-	text, found := clean(data), false
-	var blocks []Block
+// ParsePEM reads the blocks of a file in UTF-8, or of one certificate or key in DER. encoding/pem silently skips a block after a byte order mark, a block without a
+// final line break and a truncated block; ParsePEM accepts the first two and reports the third.
+func ParsePEM(data []byte) []PEMBlock {
+	text, found := cleanPEM(data), false
+	var blocks []PEMBlock
 	for {
 		if _, text, found = strings.Cut(text, pemBegin); !found {
 			break
@@ -50,7 +48,7 @@ func Parse(data []byte) []Block {
 		if strings.ContainsAny(kind, "\r\n") || body == "" { // the first line itself is truncated
 			kind, body, _ = strings.Cut(text, "\n")
 		}
-		block := Block{Kind: strings.TrimSpace(kind)}
+		block := PEMBlock{Kind: strings.TrimSpace(kind)}
 		if strings.HasPrefix("CERTIFICATE", block.Kind) {
 			block.Kind = "CERTIFICATE"
 		}
@@ -73,13 +71,13 @@ func Parse(data []byte) []Block {
 	return blocks
 }
 
-// clean removes characters that editors and other programs add to PEM files. None of them occurs in a valid block.
-func clean(data []byte) string {
+// cleanPEM removes characters that editors and other programs add to PEM files. None of them occurs in a valid block.
+func cleanPEM(data []byte) string {
 	return strings.NewReplacer("\uFEFF", "", "\u200B", "", "\u00A0", " ", `\r`, "", `\n`, "\n").Replace(string(data))
 }
 
 // decode reads the lines between the first and the last line of a block.
-func (b *Block) decode(body string) {
+func (b *PEMBlock) decode(body string) {
 	var encoded strings.Builder
 	for line := range strings.Lines(body) {
 		if name, value, isHeader := strings.Cut(line, ":"); isHeader { // headers of RFC 1421, in old encrypted keys
@@ -112,22 +110,22 @@ func isTruncated(der []byte) bool {
 }
 
 // parseDER reads a file that holds one certificate or key in DER, the binary form that Windows exports.
-func parseDER(data []byte) []Block {
+func parseDER(data []byte) []PEMBlock {
 	if _, err := x509.ParseCertificate(data); err == nil {
-		return []Block{{Kind: "CERTIFICATE", DER: data}}
+		return []PEMBlock{{Kind: "CERTIFICATE", DER: data}}
 	}
 	_, ofPKCS8 := x509.ParsePKCS8PrivateKey(data)
 	_, ofPKCS1 := x509.ParsePKCS1PrivateKey(data)
 	_, ofSEC1 := x509.ParseECPrivateKey(data)
 	if ofPKCS8 == nil || ofPKCS1 == nil || ofSEC1 == nil {
-		return []Block{{Kind: "PRIVATE KEY", DER: data}}
+		return []PEMBlock{{Kind: "PRIVATE KEY", DER: data}}
 	}
 	return nil
 }
 
-// Missing explains why a file has no block of the wanted kind, "certificate" or "private key", whose first line is
+// DescribeMissing explains why a file has no block of the wanted kind, "certificate" or "private key", whose first line is
 // begin. The text continues a sentence that starts with the file name. It never quotes the file, which may hold a key.
-func Missing(data []byte, blocks []Block, wanted, begin string) string {
+func DescribeMissing(data []byte, blocks []PEMBlock, wanted, begin string) string {
 	for _, b := range blocks {
 		switch {
 		case b.IsKey():

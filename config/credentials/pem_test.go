@@ -1,8 +1,7 @@
-package pemfile
+package credentials
 
 import "testing"
 
-// FuzzParse checks that every unencrypted block has either content or a problem.
 func FuzzParse(f *testing.F) {
 	for _, seed := range []string{
 		"-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n", "\uFEFF-----BEGIN A-----MAA-----END A----------BEGIN B-----\nx: y\n\n-----END B-----",
@@ -11,7 +10,7 @@ func FuzzParse(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		for _, block := range Parse(data) {
+		for _, block := range ParsePEM(data) {
 			if (block.Problem == "") == (len(block.DER) == 0) && !block.Encrypted {
 				t.Fatalf("%+v", block)
 			}
