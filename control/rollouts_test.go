@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/e2e/testenv"
@@ -288,7 +288,7 @@ func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 	commitNewer := func() {
 		t.Helper()
 		active := c.store.Active()
-		newer, err := bundle.New(append(slices.Collect(active.Bundle.All()), bundle.Resource{Key: bundle.Key{Kind: config.KindOption, Name: "from-the-future"}}))
+		newer, err := bundle.New(append(slices.Collect(active.Bundle.All()), bundle.Resource{Key: bundle.Key{Kind: model.KindOption, Name: "from-the-future"}}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -151,7 +151,7 @@ func TestCachedResourcesEqualTheDecodedBundle(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if changes := config.Diff(want, kept); len(changes) > 0 || again.Digest() != active.Bundle.Digest() {
+	if changes := diff.Resources(want, kept); len(changes) > 0 || again.Digest() != active.Bundle.Digest() {
 		t.Errorf("it means something else: %v", changes)
 	}
 	result, s := apply(t, c, document(1, 3), nil)

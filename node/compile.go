@@ -3,8 +3,8 @@ package node
 import (
 	"runtime/debug"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -72,7 +72,7 @@ func (c *compiler) build() {
 	if c.readListeners(); len(c.refusals) > 0 {
 		return
 	}
-	c.g.timeouts = config.ClientTimeoutsOf(c.listeners[0])
+	c.g.timeouts = model.ClientTimeoutsOf(c.listeners[0])
 	c.readTracing()
 	c.readCertificates()
 	c.buildServices()

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	"github.com/pyserve/pyserve/node/downstream/listener"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
@@ -23,16 +23,16 @@ const bindTimeout = 5 * time.Second
 
 // readListeners reads the main listener first, and then the others.
 func (c *compiler) readListeners() {
-	section := c.g.section(config.KindListener)
-	if at, ok := section.Find(config.ListenerName); ok {
+	section := c.g.section(model.KindListener)
+	if at, ok := section.Find(model.ListenerName); ok {
 		c.readListener(section.At(at))
 	} else if c.listen != "" {
-		c.addListener(config.ListenerName, &resourcev1.Listener{})
+		c.addListener(model.ListenerName, &resourcev1.Listener{})
 	} else {
 		c.refusals.addf("server", "the bundle has no listener")
 	}
 	for i := range section.Len() {
-		if r := section.At(i); r.Name != config.ListenerName {
+		if r := section.At(i); r.Name != model.ListenerName {
 			c.readListener(r)
 		}
 	}
@@ -44,7 +44,7 @@ func (c *compiler) readListener(resource bundle.Resource) {
 		c.refusals.addf("", "%v", err)
 		return
 	}
-	if resource.Name != config.ListenerName && l.GetAdditional() == nil && !l.GetHttpsRedirect() {
+	if resource.Name != model.ListenerName && l.GetAdditional() == nil && !l.GetHttpsRedirect() {
 		c.refusals.addf("", "the bundle has another main listener, %q", resource.Name)
 		return
 	}
@@ -55,7 +55,7 @@ func (c *compiler) addListener(name string, l *resourcev1.Listener) {
 	c.listeners = append(c.listeners, l)
 	c.g.services = append(c.g.services, &service{
 		generation: c.g, name: name, number: l.GetPort(),
-		routes: routeSet{others: name == config.ListenerName || l.GetHttpsRedirect() || l.GetAdditional().GetDefault()},
+		routes: routeSet{others: name == model.ListenerName || l.GetHttpsRedirect() || l.GetAdditional().GetDefault()},
 	})
 }
 
@@ -146,7 +146,7 @@ func (c *compiler) addressOf(name string, l *resourcev1.Listener) string {
 func (n *Node) flagAddress(name string) string {
 	address := n.listenAt[name]
 	switch {
-	case name == config.ListenerName:
+	case name == model.ListenerName:
 		return n.listen
 	case address == "" && n.ownPort != nil:
 		return n.ownPort(name)
@@ -208,9 +208,9 @@ func (c *compiler) bindField(name string, err error) string {
 	switch {
 	case c.flagAddress(name) != "":
 		return flagListen
-	case name == config.PlainListenerName && !badHost:
+	case name == model.PlainListenerName && !badHost:
 		return fieldPlainPort
-	case name != config.ListenerName && name != config.PlainListenerName:
+	case name != model.ListenerName && name != model.PlainListenerName:
 		return fieldListeners
 	case badHost:
 		return fieldHost

@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/proxy"
@@ -66,11 +66,11 @@ type removedPools map[*upstream.Pool]struct{}
 
 // buildPools reuses the pools of the live generation whose resources are unchanged, and builds the others.
 func (c *compiler) buildPools() removedPools {
-	section := c.g.section(config.KindPool)
+	section := c.g.section(model.KindPool)
 	removed := make(removedPools)
 	c.g.pools = make([]*pool, 0, section.Len())
-	kept := make([]bool, c.previous.section(config.KindPool).Len())
-	for i, at := range section.Unchanged(c.previous.section(config.KindPool)) {
+	kept := make([]bool, c.previous.section(model.KindPool).Len())
+	for i, at := range section.Unchanged(c.previous.section(model.KindPool)) {
 		c.pace.Step()
 		if at < 0 {
 			c.addPool(section.At(i))
@@ -124,7 +124,7 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 		return nil, err
 	}
 	to.options.SlowStart = p.GetSlowStart().AsDuration()
-	to.options.PanicPercent = config.PanicPercentOf(p.GetLoadBalancing())
+	to.options.PanicPercent = model.PanicPercentOf(p.GetLoadBalancing())
 	if l := p.GetLoadBalancing(); l.GetPolicy() > resourcev1.BalancingPolicy_BALANCING_POLICY_ROUND_ROBIN {
 		to.options.Balancing = proto.CloneOf(l)
 	}
@@ -145,7 +145,7 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 		}
 		backend, err := c.registry.Acquire(spec)
 		if err != nil {
-			c.refusals.addf(fieldRoutes, "pool %s, backend %s: %v", resource.Name, config.BackendAddress(b), err)
+			c.refusals.addf(fieldRoutes, "pool %s, backend %s: %v", resource.Name, model.BackendAddress(b), err)
 			continue
 		}
 		to.backends = append(to.backends, backend)
@@ -163,7 +163,7 @@ type (
 // buildRoutes reuses the routes of the live generation whose resources and pools are unchanged, and builds the others. Then it builds
 // the routing table: from the live one if few routes are new.
 func (c *compiler) buildRoutes(removed removedPools) {
-	section, old := c.g.section(config.KindRoute), c.previous.section(config.KindRoute)
+	section, old := c.g.section(model.KindRoute), c.previous.section(model.KindRoute)
 	c.g.routes = make([]*proxy.Route, section.Len())
 	var changed []int // indexes of new and changed routes
 	kept := make([]bool, old.Len())
@@ -262,7 +262,7 @@ func (c *compiler) text(name string) errorpage.Text {
 	if text := c.texts[name]; text != nil {
 		return text
 	}
-	section, m := c.g.section(config.KindText), &resourcev1.Text{}
+	section, m := c.g.section(model.KindText), &resourcev1.Text{}
 	at, ok := section.Find(name)
 	if !ok || section.At(at).Decode(m) != nil {
 		return nil
@@ -285,7 +285,7 @@ func (c *compiler) poolsOf(route string, r *resourcev1.Route) ([]*upstream.Pool,
 	}
 	pools := make([]*upstream.Pool, 0, len(names))
 	for _, name := range names {
-		at, ok := c.g.section(config.KindPool).Find(name)
+		at, ok := c.g.section(model.KindPool).Find(name)
 		if !ok {
 			c.refusals.addf(fieldRoutes, "route %s: the bundle has no pool %q", route, name)
 			return nil, false
@@ -296,7 +296,7 @@ func (c *compiler) poolsOf(route string, r *resourcev1.Route) ([]*upstream.Pool,
 }
 
 func ruleOf(r *resourcev1.Route, value *proxy.Route) rule {
-	return rule{Path: r.GetPath(), Match: r.GetMatch(), Hosts: r.GetHosts(), Order: r.GetOrder(), Conditions: config.ConditionsOf(r), Value: value}
+	return rule{Path: r.GetPath(), Match: r.GetMatch(), Hosts: r.GetHosts(), Order: r.GetOrder(), Conditions: model.ConditionsOf(r), Value: value}
 }
 
 // decodeRule reads the rule of an unchanged or removed route from its resource.

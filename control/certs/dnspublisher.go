@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/replication"
@@ -154,11 +154,11 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 // settings returns server.dns of the active revision, or nil.
 func (p *DNSPublisher) settings() *resourcev1.DnsRecords {
 	active := p.o.Store.Active()
-	if active == nil || active.Bundle.Section(config.KindDNS).Len() == 0 {
+	if active == nil || active.Bundle.Section(model.KindDNS).Len() == 0 {
 		return nil
 	}
 	settings := &resourcev1.DnsRecords{}
-	if err := active.Bundle.Section(config.KindDNS).At(0).Decode(settings); err != nil {
+	if err := active.Bundle.Section(model.KindDNS).At(0).Decode(settings); err != nil {
 		p.setProblem(err.Error())
 		return nil
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/journal"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -19,8 +19,8 @@ const expiryCheckInterval = time.Hour
 func (c *Inventory) expiring() (rows []*operatorv1.CertificateSummary) {
 	if a := c.o.Store.Active(); a != nil {
 		for _, leaf := range c.leavesIn(a.Bundle.Digest(), a.Number) {
-			if config.ExpiresSoon(leaf.NotAfter, c.o.Now()) {
-				rows = append(rows, config.SummarizeCertificate(leaf, config.CertificateFromFile, c.o.Now()))
+			if model.ExpiresSoon(leaf.NotAfter, c.o.Now()) {
+				rows = append(rows, model.SummarizeCertificate(leaf, model.CertificateFromFile, c.o.Now()))
 			}
 		}
 	}

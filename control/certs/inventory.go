@@ -12,8 +12,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -68,7 +68,7 @@ func (c *Inventory) fromFiles(nodes []fleet.Node) []*operatorv1.CertificateSumma
 				row.Nodes = slices.Sorted(slices.Values(slices.Concat(row.Nodes, servedBy[digest])))
 				continue
 			}
-			row := config.SummarizeCertificate(leaf, config.CertificateFromFile, c.o.Now())
+			row := model.SummarizeCertificate(leaf, model.CertificateFromFile, c.o.Now())
 			row.Nodes = servedBy[digest] // shared by all rows of the revision
 			if digest != active {
 				row.Reason = fmt.Sprintf("from revision %d, which these nodes still serve", revisions[digest])
@@ -93,7 +93,7 @@ func (c *Inventory) leavesIn(digest bundle.Digest, revision uint64) []*x509.Cert
 				return nil
 			}
 		}
-		leaves = leavesOf(snapshot.Bundle.Section(config.KindCertificate))
+		leaves = leavesOf(snapshot.Bundle.Section(model.KindCertificate))
 		if c.leaves == nil {
 			c.leaves = make(map[bundle.Digest][]*x509.Certificate)
 		}
@@ -128,7 +128,7 @@ func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.Certificate
 		if leaf == nil {
 			continue
 		}
-		row := config.SummarizeCertificate(leaf, config.CertificateFromACME, c.o.Now())
+		row := model.SummarizeCertificate(leaf, model.CertificateFromACME, c.o.Now())
 		state := states[strings.TrimPrefix(e.Key, acme.CertificatePrefix)]
 		switch {
 		case state.Failed:
@@ -149,7 +149,7 @@ func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.Certificate
 	}
 	for _, s := range states {
 		row := &operatorv1.CertificateSummary{
-			Names: []string{s.Name}, Source: config.CertificateFromACME, State: "pending", Reason: s.Describe(),
+			Names: []string{s.Name}, Source: model.CertificateFromACME, State: "pending", Reason: s.Describe(),
 		}
 		if s.Failed {
 			row.State = "failed"

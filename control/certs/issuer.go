@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -107,7 +108,7 @@ func (i *Issuer) settings() (acme.Settings, bool) {
 		return known.settings, true
 	}
 	var s acme.Settings
-	if active.Bundle.Section(config.KindACME).Len() > 0 {
+	if active.Bundle.Section(model.KindACME).Len() > 0 {
 		resources, err := i.o.Revisions.Resources(active)
 		if err != nil {
 			i.o.Logger.Error("cannot read the ACME settings of the active revision; certificates are not renewed", "error", err)
@@ -119,7 +120,7 @@ func (i *Issuer) settings() (acme.Settings, bool) {
 	return s, true
 }
 
-func settingsOf(r *config.Resources, provider func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)) acme.Settings {
+func settingsOf(r *model.Resources, provider func(*resourcev1.DnsProvider) (dnsrecords.Provider, error)) acme.Settings {
 	m := r.ACME
 	newCA := func(directory string, roots []byte, eab *resourcev1.ExternalAccount) acme.CA {
 		ca := acme.CA{Directory: directory, Roots: string(roots), KeyID: eab.GetKeyId()}

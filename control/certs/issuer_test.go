@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -16,11 +16,11 @@ import (
 func TestSettingsOf(t *testing.T) {
 	key := []byte("zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W==\n")
 	sum := sha256.Sum256(key)
-	r := &config.Resources{
+	r := &model.Resources{
 		Routes:         map[string]*resourcev1.Route{"/": {Hosts: []string{"shop.example.com"}}},
 		ControlSecrets: map[[sha256.Size]byte][]byte{sum: key},
 		ACME: &resourcev1.Acme{
-			Email: "ops@example.com", Directory: "https://ca.example/dir", Fallback: config.LetsEncrypt, Profile: "shortlived", Challenge: config.ChallengeDNS,
+			Email: "ops@example.com", Directory: "https://ca.example/dir", Fallback: model.LetsEncrypt, Profile: "shortlived", Challenge: model.ChallengeDNS,
 			CaPem: []byte("primary"),
 			Eab:   &resourcev1.ExternalAccount{KeyId: "kid-1", HmacSha256: sum[:]},
 			Dns:   &resourcev1.DnsProvider{Rfc2136: &resourcev1.DnsUpdate{Server: "ns1:53"}},
@@ -30,14 +30,14 @@ func TestSettingsOf(t *testing.T) {
 	s := settingsOf(r, func(*resourcev1.DnsProvider) (dnsrecords.Provider, error) { return provider, nil })
 	want := []acme.CA{
 		{Directory: "https://ca.example/dir", Roots: "primary", Profile: "shortlived", KeyID: "kid-1", MACKey: strings.TrimRight(string(key), "=\n")},
-		{Directory: config.LetsEncrypt, Roots: "primary", AddSystemRoots: true}, // without the binding and the profile
+		{Directory: model.LetsEncrypt, Roots: "primary", AddSystemRoots: true}, // without the binding and the profile
 	}
 	if !slices.Equal(s.CAs, want) || !slices.Equal(s.Names, []string{"shop.example.com"}) || s.DNS.Primary != "ns1:53" || s.DNS.Provider != provider {
 		t.Errorf("got %+v", s)
 	}
 	r.ACME.FallbackCaPem, r.ACME.FallbackEab = []byte("own"), &resourcev1.ExternalAccount{KeyId: "kid-2", HmacSha256: sum[:]}
 	s = settingsOf(r, func(*resourcev1.DnsProvider) (dnsrecords.Provider, error) { return nil, errors.New("no --dns-hook") })
-	if want := (acme.CA{Directory: config.LetsEncrypt, Roots: "own", KeyID: "kid-2", MACKey: want[0].MACKey}); s.CAs[1] != want {
+	if want := (acme.CA{Directory: model.LetsEncrypt, Roots: "own", KeyID: "kid-2", MACKey: want[0].MACKey}); s.CAs[1] != want {
 		t.Errorf("the fallback CA is %+v, want %+v", s.CAs[1], want)
 	}
 	if s.DNS.Provider != nil || s.DNS.Problem != "no --dns-hook" {

@@ -3,8 +3,8 @@ package deploy
 import (
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // acmeFallbackVersion is the first cluster version whose control nodes know the fallback CA's own settings.
@@ -24,7 +24,7 @@ func (r *Rollouts) acmeFallbackRefusal(next *bundle.Bundle) string {
 }
 
 func hasACMEFallbackSettings(b *bundle.Bundle) bool {
-	options := b.Section(config.KindOption)
+	options := b.Section(model.KindOption)
 	for i := range options.Len() {
 		if strings.HasPrefix(options.At(i).Name, "ssl.acme.fallback.") {
 			return true

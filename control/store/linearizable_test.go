@@ -15,8 +15,8 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
@@ -138,7 +138,7 @@ func (c *clients) attempt(ctx context.Context, s *Store, in call, request Reques
 	if c.large {
 		body = largeBody(body)
 	}
-	b, err := bundle.New([]bundle.Resource{{Key: bundle.Key{Kind: config.KindRoute, Name: "a"}, Body: []byte(body)}})
+	b, err := bundle.New([]bundle.Resource{{Key: bundle.Key{Kind: model.KindRoute, Name: "a"}, Body: []byte(body)}})
 	if err != nil {
 		panic(err)
 	}

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -173,11 +173,11 @@ func Dial(t testing.TB, address string) net.Conn {
 }
 
 // Build creates resources without a document.
-type Build struct{ config.Resources }
+type Build struct{ model.Resources }
 
 // NewBuild returns resources with a listener on a free loopback port.
 func NewBuild() *Build {
-	return &Build{config.Resources{
+	return &Build{model.Resources{
 		Listener:     &resourcev1.Listener{Host: "127.0.0.1"},
 		Certificates: make(map[string]*resourcev1.Certificate),
 		Routes:       make(map[string]*resourcev1.Route),
@@ -207,8 +207,8 @@ func (b *Build) Listen(name string, all bool) *Build {
 
 // Serve enables TLS on the listener.
 func (b *Build) Serve(chain, key []byte) *Build {
-	b.Certificates[config.CertificateName] = &resourcev1.Certificate{ChainPem: chain, KeyPem: key}
-	b.Listener.Certificate = config.CertificateName
+	b.Certificates[model.CertificateName] = &resourcev1.Certificate{ChainPem: chain, KeyPem: key}
+	b.Listener.Certificate = model.CertificateName
 	return b
 }
 

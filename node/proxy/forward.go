@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/challenge"
 	"github.com/pyserve/pyserve/node/filter/cors"
@@ -98,7 +98,7 @@ type Route struct {
 	keepURLs     bool   // URLs in header fields are not translated
 	hosts        string // separated by commas
 	listeners    []string
-	timeouts     config.Timeouts
+	timeouts     model.Timeouts
 	retries      *retry.Policy
 
 	// The fields below are nil or 0 if the route does not use them.
@@ -147,9 +147,9 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 		prefix = prefix[:len(prefix)-1]
 	}
 	made := &Route{
-		name: name, key: config.MatchKey(r), Policy: selection.New(r.GetSticky(), pool), path: r.GetPath(), match: r.GetMatch(), stripPath: r.GetStripPath(), preserveHost: r.GetPreserveHost(), prefix: prefix,
+		name: name, key: model.MatchKey(r), Policy: selection.New(r.GetSticky(), pool), path: r.GetPath(), match: r.GetMatch(), stripPath: r.GetStripPath(), preserveHost: r.GetPreserveHost(), prefix: prefix,
 		keepURLs: r.GetKeepBackendUrls(), hosts: strings.Join(r.GetHosts(), ","), listeners: r.GetListeners(),
-		conditions: strings.Join(config.ConditionsOf(r).Shown(), " "), timeouts: config.TimeoutsOf(r),
+		conditions: strings.Join(model.ConditionsOf(r).Shown(), " "), timeouts: model.TimeoutsOf(r),
 		retries: retry.New(r.GetRetries(), 0), keepAlive: newKeepAlive(r.GetTimeouts()),
 		maxBody: int64(min(r.GetMaxBodyBytes(), math.MaxInt64)), grpcWeb: r.GetGrpcWeb(), buffering: int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)), access: shared.Access,
 		fixedStatus: int(cmp.Or(r.GetRespond().GetStatus(), r.GetRedirect().GetStatus())), redirects: r.GetRedirect() != nil,
@@ -186,7 +186,7 @@ func (r *Route) RateLimit() *ratelimit.Filter { return filterOf[*ratelimit.Filte
 // Name returns the route's name.
 func (r *Route) Name() string { return r.name }
 
-// Key returns the key of what the route matches; see [config.MatchKey].
+// Key returns the key of what the route matches; see [model.MatchKey].
 func (r *Route) Key() string { return r.key }
 
 // Listeners returns the names of the listeners that serve the route. Nil: those that serve every route without such names.

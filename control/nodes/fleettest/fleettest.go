@@ -7,7 +7,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -110,7 +110,7 @@ func (c *Conn) Wait() error {
 
 // Hello and the functions below create messages from a node.
 func Hello(name string, applied *fleetv1.Release) *fleetv1.FromNode {
-	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{Name: name, BootId: "boot", Version: "test", Applied: applied, Options: config.NewerOptions()}}}
+	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{Name: name, BootId: "boot", Version: "test", Applied: applied, Options: model.NewerOptions()}}}
 }
 
 // Prepared responds to an offer. Without refusals, the node accepts it.

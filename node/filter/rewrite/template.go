@@ -8,7 +8,7 @@ package rewrite
 import (
 	"regexp"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -59,20 +59,20 @@ type Template []templatePart
 
 type templatePart struct {
 	literal    string
-	variable   config.Variable
+	variable   model.Variable
 	expression *regexp.Regexp // of VariableGroup
 	group      int
 	adjacent   bool // the group is one of an expression next to the template, not of the route's
 }
 
 // Part returns the text or the variable of part i.
-func (t Template) Part(i int) (literal string, variable config.Variable) {
+func (t Template) Part(i int) (literal string, variable model.Variable) {
 	return t[i].literal, t[i].variable
 }
 
 // Literal returns the text of a template without variables.
 func (t Template) Literal() (text string, ok bool) {
-	if len(t) != 1 || t[0].variable != config.NoVariable {
+	if len(t) != 1 || t[0].variable != model.NoVariable {
 		return "", false
 	}
 	return t[0].literal, true
@@ -83,24 +83,24 @@ func (t Template) Literal() (text string, ok bool) {
 func (t Template) Append(out []byte, v *Variables) []byte {
 	for i := range t {
 		switch p := &t[i]; p.variable {
-		case config.NoVariable:
+		case model.NoVariable:
 			out = append(out, p.literal...)
-		case config.VariablePath:
+		case model.VariablePath:
 			out = append(out, v.Path...)
-		case config.VariableHost:
+		case model.VariableHost:
 			out = append(out, v.Client.Hostname(v.Request)...)
-		case config.VariableQuery:
+		case model.VariableQuery:
 			query, _ := v.Request.Query()
 			out = append(out, query...)
-		case config.VariableClientIP:
+		case model.VariableClientIP:
 			out = v.Client.RealIP.AppendTo(out)
-		case config.VariableScheme:
+		case model.VariableScheme:
 			out = append(out, v.Client.Scheme...)
-		case config.VariableMethod:
+		case model.VariableMethod:
 			out = append(out, v.Request.MethodName()...)
-		case config.VariableRequestID:
+		case model.VariableRequestID:
 			out = append(out, v.Client.RequestID...)
-		case config.VariableGroup:
+		case model.VariableGroup:
 			if p.adjacent {
 				out = append(out, v.adjacent(p.group)...)
 			} else {
@@ -120,7 +120,7 @@ type compiler struct {
 }
 
 func (c *compiler) compile(text string) (Template, error) {
-	return c.compileWith(config.ParseTemplate, text)
+	return c.compileWith(model.ParseTemplate, text)
 }
 
 func newCompiler(r *resourcev1.Route) *compiler {
@@ -132,7 +132,7 @@ func Compile(r *resourcev1.Route, text string) (Template, error) { return newCom
 
 // CompileBody is Compile for a response body, in which unknown braces are text.
 func CompileBody(r *resourcev1.Route, text string) (Template, error) {
-	return newCompiler(r).compileWith(config.ParseBody, text)
+	return newCompiler(r).compileWith(model.ParseBody, text)
 }
 
 func (c *compiler) compileWith(parser parser, text string) (Template, error) {
@@ -152,14 +152,14 @@ func (c *compiler) compileWith(parser parser, text string) (Template, error) {
 
 // compileNextTo compiles a template with the groups of the expression next to it.
 func compileNextTo(expression *regexp.Regexp, text string) (Template, error) {
-	out, groups, err := parse(config.ParseTemplate, text, config.GroupsOf(expression.SubexpNames()))
+	out, groups, err := parse(model.ParseTemplate, text, model.GroupsOf(expression.SubexpNames()))
 	for i, name := range groups {
-		out[i].adjacent, out[i].group = true, config.GroupIndex(expression, name)
+		out[i].adjacent, out[i].group = true, model.GroupIndex(expression, name)
 	}
 	return out, err
 }
 
-type parser func(text string, groups []string) (config.Template, error)
+type parser func(text string, groups []string) (model.Template, error)
 
 // parse returns a template, and the name of the group for each part that is one.
 func parse(parser parser, text string, names []string) (out Template, groups map[int]string, err error) {
@@ -170,7 +170,7 @@ func parse(parser parser, text string, names []string) (out Template, groups map
 	out = make(Template, len(parsed))
 	for i, p := range parsed {
 		out[i] = templatePart{literal: p.Literal, variable: p.Variable}
-		if p.Variable == config.VariableGroup {
+		if p.Variable == model.VariableGroup {
 			if groups == nil {
 				groups = make(map[int]string)
 			}

@@ -19,8 +19,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/ipset"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
@@ -241,7 +241,7 @@ func newTable(t testing.TB, s Settings, sites []Site) (*proxy.Table, []*upstream
 		restrictions.Add(compiled)
 		rules = append(rules, route.Rule[*proxy.Route]{
 			Path: one.Route.Path, Match: one.Route.Match, Hosts: one.Route.Hosts, Order: one.Route.Order,
-			Conditions: config.ConditionsOf(one.Route), Value: compiled,
+			Conditions: model.ConditionsOf(one.Route), Value: compiled,
 		})
 	}
 	routes, err := route.Compile(rules, nil)

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/source"
@@ -38,9 +38,9 @@ func New(route *resourcev1.Route) (source.Source, error) {
 	for i := range location {
 		literal, variable := location.Part(i)
 		r.dropsQuery = strings.HasSuffix(literal, "?")
-		r.appendsQuery = r.appendsQuery && variable != config.VariableQuery && !strings.ContainsAny(literal, "?#")
-		r.needsHost = r.needsHost || variable == config.VariableHost
-		r.relative = r.relative || i == 0 && !strings.HasPrefix(literal, "http") && variable != config.VariableScheme
+		r.appendsQuery = r.appendsQuery && variable != model.VariableQuery && !strings.ContainsAny(literal, "?#")
+		r.needsHost = r.needsHost || variable == model.VariableHost
+		r.relative = r.relative || i == 0 && !strings.HasPrefix(literal, "http") && variable != model.VariableScheme
 	}
 	return r, nil
 }
