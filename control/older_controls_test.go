@@ -75,8 +75,26 @@ func TestACMEFallbackSettingsWaitForAllControlNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		result, _ := apply(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
-		if got := strings.Contains(result.GetReason(), "require version 0.3.0"); got != wantRefused {
+		if got := strings.Contains(result.GetReason(), "requires version 0.3.0 on every control node: upgrade c2,"); got != wantRefused {
 			t.Errorf("with a control node of cluster version %d: got %v, want refused: %v", version, result, wantRefused)
+		}
+	}
+}
+
+func TestOnlyUnreleasedOptionsWaitForControlNodesOf020(t *testing.T) {
+	c := start(t, optionsFor(t.TempDir()))
+	join(t, c, &fleettest.Node{Name: "n1"})
+	err := c.store.Membership.PutServer(t.Context(), store.Server{
+		ID: "c2/1", Name: "c2", RaftAddress: "127.0.0.1:1", Endpoint: "127.0.0.1:2", Joined: time.Now(), CommandVersion: 8,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for option, wantRefused := range map[string]bool{"priority: 1": true, "compression: true": false} {
+		d := deploy.Document{Data: []byte("server: {reverse_proxy: [{host: a, " + option + "}]}")}
+		result, _ := apply(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
+		if got := strings.Contains(result.GetReason(), "requires version 0.3.0"); got != wantRefused {
+			t.Errorf("%s: got %v, want refused: %v", option, result, wantRefused)
 		}
 	}
 }

@@ -114,7 +114,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 		}
 		encoded = encoded.ShareBodies(active.Bundle) // saves memory: the fleet keeps recent bundles to compute deltas
 	}
-	if reason := r.acmeFallbackRefusal(encoded); reason != "" {
+	if reason := r.newOptionRefusal(encoded); reason != "" {
 		return r.refused(reason), nil
 	}
 	if old := strings.Join(r.releasedControls(), ", "); old != "" {

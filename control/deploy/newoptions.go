@@ -1,0 +1,53 @@
+package deploy
+
+import (
+	_ "embed"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// newOptionsVersion is the first cluster version whose control nodes know the options added since 0.2.0.
+const newOptionsVersion = 9
+
+// releasedOptions lists the options that 0.2.0 knows and 0.1.0 does not, one per line.
+//
+//go:embed options-0.2.0.txt
+var releasedOptions string
+
+// newOptionRefusal returns why next must wait for an upgrade of the control nodes, or "". An older leader cannot
+// decode such a bundle, so it could neither replace it nor renew its certificates.
+func (r *Rollouts) newOptionRefusal(next *bundle.Bundle) string {
+	used := usedNewOptions(next)
+	if used == nil || r.store.Replica.ClusterVersion() >= newOptionsVersion {
+		return ""
+	}
+	if active := r.store.Active(); active != nil && usedNewOptions(active.Bundle) != nil {
+		return "" // a downgraded control node must not block other changes
+	}
+	return fmt.Sprintf("`%s` requires version 0.3.0 on every control node: upgrade %s, or apply without it",
+		strings.Join(used, "`, `"), strings.Join(olderServers(r.store.Replica.Servers()), ", "))
+}
+
+func olderServers(servers []store.Server) (names []string) {
+	for _, server := range servers {
+		if server.CommandVersion < newOptionsVersion {
+			names = append(names, server.Name)
+		}
+	}
+	return names
+}
+
+func usedNewOptions(b *bundle.Bundle) (used []string) {
+	released, options := strings.Split(releasedOptions, "\n"), b.Section(model.KindOption)
+	for i := range options.Len() {
+		if name := options.At(i).Name; !slices.Contains(released, name) {
+			used = append(used, name)
+		}
+	}
+	return used
+}
