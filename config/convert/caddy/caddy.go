@@ -87,9 +87,9 @@ func (r *reader) globalOptions(block []*directive) {
 	for _, d := range block {
 		port, err := strconv.ParseUint(d.arg(0), 10, 16)
 		switch {
-		case d.name == "http_port" && err == nil:
+		case d.name == "http_port" && err == nil && port > 0:
 			r.httpPort = int(port)
-		case d.name == "https_port" && err == nil:
+		case d.name == "https_port" && err == nil && port > 0:
 			r.httpsPort = int(port)
 		case d.name == "email" && !strings.Contains(d.arg(0), "{"):
 			r.email = d.arg(0)

@@ -113,16 +113,19 @@ func (r *reader) container(root, service, labels *node) {
 		}
 	}
 	if http := labels.get("http"); http != nil {
-		mergeInto(root, http)
+		r.merge(root, http)
 	}
 }
 
-func mergeInto(parent, n *node) {
+func (r *reader) merge(parent, n *node) {
 	own := parent.ensure(n.line, n.name)
+	if own.text != "" && n.text != "" && own.text != n.text {
+		r.listf(n, "another container sets %s differently, which Traefik rejects; the first value is used", n.name)
+	}
 	own.text = cmp.Or(own.text, n.text)
 	for _, child := range n.children {
 		if n.key() != "loadbalancer" || child.key() != "server" {
-			mergeInto(own, child)
+			r.merge(own, child)
 		}
 	}
 }

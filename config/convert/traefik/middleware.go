@@ -22,6 +22,7 @@ type request struct {
 	entryPoint *entryPoint
 	path       pathedit.Path
 	edited     []string // request headers
+	limited    bool     // by rateLimit
 }
 
 func withoutProvider(name string) string {
@@ -106,7 +107,7 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 	o := &model.Options{}
 	switch m.key() {
 	case "":
-		return r.closef(m, "the middleware %s is not in this file, and may affect access", m.text)
+		return r.closef(m, "the middleware %s is not in this file, and may affect access: copy it here", m.text)
 	case "ipallowlist", "ipwhitelist":
 		return r.allowList(m)
 	case "basicauth":
@@ -138,6 +139,10 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 		}
 		r.headers(m, o, req)
 	case "ratelimit":
+		if req.limited {
+			r.listf(m, "a route can have only one rate_limit, so the last rateLimit is used")
+		}
+		req.limited = true
 		r.rateLimit(m, o)
 	case "compress":
 		o.Set("compression", true)

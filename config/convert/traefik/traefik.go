@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 
 	"gopkg.in/yaml.v3"
 
@@ -55,6 +56,8 @@ func Read(file model.File, _ model.Included) (*model.Config, error) {
 		if r.root, err = r.compose(services); err != nil {
 			return nil, err
 		}
+	} else {
+		r.listTemplates(r.root)
 	}
 	routers := r.root.get("http", "routers").all()
 	if len(routers) == 0 {
@@ -78,6 +81,16 @@ func (r *reader) listf(n *node, format string, args ...any) { r.Listf(r.at(n), f
 
 func (r *reader) closef(n *node, format string, args ...any) model.Rule {
 	return r.Close(r.at(n), format, args...)
+}
+
+// listTemplates lists the values with Go templates, which Traefik evaluates before it parses a file.
+func (r *reader) listTemplates(n *node) {
+	for _, child := range n.all() {
+		if strings.Contains(child.text, "{{") {
+			r.listf(child, "templates are not evaluated: replace them with their values")
+		}
+		r.listTemplates(child)
+	}
 }
 
 func (r *reader) addCertificates() {

@@ -71,6 +71,22 @@ func TestEntryPoints(t *testing.T) {
 	}
 }
 
+func TestFindings(t *testing.T) {
+	const rule = "rule: 'Path(`/`)', "
+	container := func(name string) string {
+		return fmt.Sprintf("  %s: {labels: ['traefik.http.routers.r.rule=Path(`/%[1]s`)']}\n", name)
+	}
+	for text, want := range map[string]string{
+		withRouter(rule+"middlewares: [m, m]") + "  middlewares: {m: {rateLimit: {average: 1}}}":              "only one rate_limit",
+		withRouter(rule+"middlewares: [m]") + "  middlewares: {m: {addPrefix: {prefix: '/{{ env \"A\" }}'}}}": "templates",
+		"services:\n" + container("a") + container("b"):                                                       "another container sets rule",
+	} {
+		if got := fmt.Sprint(convertValid(t, text).Findings); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
+	}
+}
+
 func TestAliasLoop(t *testing.T) {
 	if _, err := Read(model.File{Name: "f", Text: "http: &a {routers: *a}"}, nil); err == nil {
 		t.Error("got no error for an alias that contains itself")
