@@ -10,6 +10,7 @@ import (
 var caddy = dialect{
 	format:   convert.Caddy,
 	optional: true,
+	minExact: 40,
 	decodes:  true,
 	preamble: "{\n  auto_https off\n}\n",
 	generate: func(g *generator) { caddyGenerator{g}.config() },

@@ -2,7 +2,8 @@
 // each in the original proxy and, converted, in a node, and sends both the same requests.
 //
 // A request that the original refuses must never reach a backend. If the conversion lists nothing (exit code 0), the status, the
-// backend, the forwarded URL, the redirect target, a fixed body and the test headers must be equal too.
+// backend, the forwarded URL, the redirect target, a fixed body and the test headers must be equal too. The exceptions, for
+// requests that are not in normal form, are in dialect.judge.
 //
 // CONVERT_CONFIGS sets the number of configs for each dialect, and CONVERT_SEED the seed of the first. A failure prints its seed:
 //

@@ -12,6 +12,7 @@ import (
 var traefik = dialect{
 	format:   convert.Traefik,
 	optional: true,
+	minExact: 45,
 	decodes:  true,
 	generate: func(g *generator) { traefikGenerator{g}.config() },
 	command: func(t *testing.T, dir string, batch []*sample) []string {

@@ -2,6 +2,7 @@ package convert_test
 
 import (
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -48,6 +49,8 @@ func (d dialect) judge(q request, got, want outcome, exact bool, ask func(reques
 		return opened
 	case q.repeats || oddSlash && d.decodes || got.refused() && (oddSlash || strings.Contains(path, ";")):
 		return ambiguous
+	case strings.Contains(path, ";") && got.sameRoute(ask(withoutParameters(q))):
+		return ambiguous
 	case exact:
 		return different
 	}
@@ -65,6 +68,18 @@ func normalize(target string) string {
 		return string(normal) + "?" + query
 	}
 	return string(normal)
+}
+
+// withoutParameters removes the parameters of path segments, which nodes ignore when they select a route.
+func withoutParameters(q request) request {
+	q.target = segmentParameters.ReplaceAllString(q.target, "")
+	return q
+}
+
+var segmentParameters = regexp.MustCompile(`;[^/?]*`)
+
+func (o outcome) sameRoute(other outcome) bool {
+	return o.status == other.status && o.backend == other.backend
 }
 
 func (o outcome) refused() bool {
@@ -102,6 +117,8 @@ func TestJudge(t *testing.T) {
 		{"/admin/%78", to("/admin/x"), false, opened},
 		{"/admin/../x", to("/x"), true, normalized},
 		{"/%61dmin", forbidden, true, normalized},
+		{"/admin;v=1", to("/admin;v=1"), true, opened},
+		{"/x;v=1", outcome{status: http.StatusOK, backend: "B"}, true, different},
 		{"//x", forbidden, true, ambiguous},
 		{"//x", to("/x"), true, different},
 	} {
