@@ -34,6 +34,13 @@ var importRules = []struct {
 	{"node/proxy", "node/agent", "a request never waits for a control node"},
 }
 
+// modelUsers are the data plane and the packages that it imports. Of config/, they may import only modelPackages, which
+// do not depend on the YAML parser. Test support is exempt.
+const (
+	modelPackages = "config/model config/bundle config/credentials config/datafile config/ipset config/visible"
+	modelUsers    = "node config/diff " + modelPackages
+)
+
 // libraryUsers confines a library to the folders that wrap it.
 var libraryUsers = map[string]string{
 	"github.com/hashicorp/memberlist": "cluster/gossip cluster/gossiptest",
@@ -50,12 +57,18 @@ func TestImports(t *testing.T) {
 					t.Errorf("%s imports %s, want that only in %s", pkg, path, users)
 				}
 			}
+			if within(pkg, modelUsers) && within(path, "gopkg.in/yaml.v3") {
+				t.Errorf("%s must not import %s: the data plane does not parse YAML", pkg, path)
+			}
 			imported, ours := strings.CutPrefix(path, module)
 			if !ours {
 				continue
 			}
 			if isTestSupport(imported) && !isTestSupport(pkg) {
 				t.Errorf("%s imports %s, which is only for tests", pkg, imported)
+			}
+			if within(pkg, modelUsers) && !isTestSupport(pkg) && within(imported, "config") && !within(imported, modelPackages) {
+				t.Errorf("%s must not import %s: the data plane uses config/model, not the parser", pkg, imported)
 			}
 			for _, rule := range importRules {
 				if within(pkg, rule.folder) && within(imported, rule.forbidden) {

@@ -44,18 +44,14 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 		{Name: "ca_file", Form: "file name", Doc: "PEM roots that verify the ACME server; the default is the system roots",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "profile", Form: "name",
-			Doc: "a certificate profile of the primary CA, such as `shortlived`. Changing it replaces all certificates",
-			Read: func(r acmeDecoder, v value, s *acmeSettings) {
-				s.profile.Take(v, func(v value) (string, bool) { return r.Text(v, "a profile name") })
-			}},
+			Doc:  "a certificate profile of the primary CA, such as `shortlived`. Changing it replaces all certificates",
+			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.profile.Take(v, r.AsText("a profile name")) }},
 		{Name: "eab", Form: "section", Doc: "external account binding, if the CA requires it",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.eab.Take(v, r.externalAccount) }},
 		{Name: "challenge", Form: "http-01, tls-alpn-01 or dns-01", Default: model.ChallengeHTTP,
 			Doc: "how the CA validates a name: on port 80, on port 443, or with a TXT record",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) {
-				s.challenge.Take(v, func(v value) (string, bool) {
-					return r.Choice(v, []string{model.ChallengeHTTP, model.ChallengeTLS, model.ChallengeDNS})
-				})
+				s.challenge.Take(v, r.AsChoice(model.ChallengeHTTP, model.ChallengeTLS, model.ChallengeDNS))
 			}},
 		{Name: "dns", Form: "section", Doc: "how to change DNS records for `dns-01`",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.dns.Take(v, dnsDecoder{r.fileReader}.acmeDNS) }},
@@ -126,19 +122,18 @@ var externalAccountSection = section[acmeDecoder, externalAccountSettings]{
 	Keys: []key[acmeDecoder, externalAccountSettings]{
 		{Name: "key_id", Form: "text", Doc: "the key ID from the CA",
 			Read: func(r acmeDecoder, v value, s *externalAccountSettings) {
-				s.keyID.Take(v, func(v value) (string, bool) { return r.Text(v, "the key ID from the CA") })
+				s.keyID.Take(v, r.AsText("the key ID from the CA"))
 			}},
 		{Name: "hmac_file", Form: "file name", Doc: "the HMAC key in base64; relative to the config file, never sent to nodes",
 			Read: func(r acmeDecoder, v value, s *externalAccountSettings) {
-				s.hmacFile.Take(v, func(v value) (string, bool) { return r.FilePath(v, "a file with the HMAC key") })
+				s.hmacFile.Take(v, r.AsFilePath("a file with the HMAC key"))
 			}},
 	},
 }
 
 func (r acmeDecoder) externalAccount(v value) (*resourcev1.ExternalAccount, bool) {
-	before := r.ErrorCount()
 	var s externalAccountSettings
-	if !externalAccountSection.Read(r, v, &s) || r.ErrorCount() != before {
+	if !externalAccountSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	if s.keyID.Value == "" && s.hmacFile.Value == "" {

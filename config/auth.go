@@ -37,9 +37,8 @@ var authSection = section[authDecoder, authSettings]{
 
 // decode reads a route's authentication method.
 func (r authDecoder) decode(v value) (*resourcev1.Auth, bool) {
-	before := r.ErrorCount()
 	var s authSettings
-	if !authSection.Read(r, v, &s) || r.ErrorCount() > before {
+	if !authSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	var methods []*resourcev1.Auth

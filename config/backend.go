@@ -36,9 +36,7 @@ var backendSection = section[backendDecoder, backend]{
 		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "",
 			Read: func(r backendDecoder, v value, b *backend) { b.port.Take(v, r.Port) }},
 		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "the share of the requests, relative to the other backends; 0: no new requests",
-			Read: func(r backendDecoder, v value, b *backend) {
-				b.weight.Take(v, func(v value) (uint32, bool) { return r.Uint32(v, 0, maxWeight) })
-			}},
+			Read: func(r backendDecoder, v value, b *backend) { b.weight.Take(v, r.AsUint32(0, maxWeight)) }},
 		{Name: "ssl", Form: "true or false", Default: "false", Doc: "TLS to this backend",
 			Read: func(r backendDecoder, v value, b *backend) { b.ssl.Take(v, r.Bool) }},
 		{Name: "http2", Form: "auto, true or false", Doc: "as in a route; the default is that of the route",

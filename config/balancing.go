@@ -74,9 +74,8 @@ var hashSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 
 // decode reads a load_balancing section. It returns nil for the defaults, even if they are written.
 func (r balancingDecoder) decode(v value) (*resourcev1.LoadBalancing, bool) {
-	before := r.ErrorCount()
 	l := &resourcev1.LoadBalancing{}
-	if !balancingSection.Read(r, v, l) || r.ErrorCount() != before {
+	if !balancingSection.ReadValid(r, v, l) {
 		return nil, false
 	}
 	if model.PanicPercentOf(l) == model.DefaultPanicPercent {
@@ -103,8 +102,7 @@ func (r balancingDecoder) decode(v value) (*resourcev1.LoadBalancing, bool) {
 
 // hash reads a hash section.
 func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
-	before := r.ErrorCount()
-	if !hashSection.Read(r, v, l) || r.ErrorCount() != before {
+	if !hashSection.ReadValid(r, v, l) {
 		return
 	}
 	switch l.HashOn {

@@ -24,9 +24,8 @@ var bufferingSection = section[bufferingDecoder, resourcev1.Buffering]{
 
 // decode reads a buffering section. It returns nil if the section switches it off.
 func (r bufferingDecoder) decode(v value) (*resourcev1.Buffering, bool) {
-	before := r.ErrorCount()
 	b := &resourcev1.Buffering{}
-	if !bufferingSection.Read(r, v, b) || r.ErrorCount() != before {
+	if !bufferingSection.ReadValid(r, v, b) {
 		return nil, false
 	}
 	if b.MaxBytes == 0 {

@@ -4,10 +4,12 @@ import (
 	"crypto/x509"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -30,9 +32,8 @@ const maxCertificates = 10_000
 func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
 	r.List(v, "a list such as [{cert_file: shop.pem, key_file: shop.key}]", func(item value) {
 		var c certificateFiles
-		before := r.ErrorCount()
 		switch {
-		case !certificateSection.Read(r, item, &c) || r.ErrorCount() > before:
+		case !certificateSection.ReadValid(r, item, &c):
 		case !c.certFile.IsSet():
 			r.Errorf(item, "the certificate is missing: write cert_file, the path of a PEM file")
 		case !c.keyFile.IsSet():
@@ -139,4 +140,34 @@ func (r sslDecoder) warnOfSharedNames(pairs []filePair) {
 		r.Warnf(p.file.At, "two certificates are for %s%s: clients get the one in %s, which expires on %s, and not the one in %s", lost[0], also,
 			quote(winner.file.Value), winner.leaf.NotAfter.UTC().Format(time.DateOnly), quote(p.file.Value))
 	}
+}
+
+// warnOfHostsWithoutCertificate reports hosts of routes with TLS that no certificate from a file is for. Clients reject such connections,
+// because they get the certificate of another host. With ssl.acme, control gets the missing certificates.
+func (r sslDecoder) warnOfHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
+	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // otherwise only control has the content of a file
+	if !isKnown || !model.HasTLS(out.Listener) || out.ACME != nil || r.ErrorCount() > 0 {
+		return
+	}
+	covered := make(map[string]bool)
+	for _, c := range certificates {
+		for _, name := range model.CertificateNames(c.leaf) {
+			covered[name] = true
+		}
+		for _, address := range c.leaf.IPAddresses {
+			covered[address.String()] = true
+		}
+	}
+	uncovered := slices.DeleteFunc(out.SecureHosts(), func(host string) bool {
+		_, parent, _ := strings.Cut(host, ".")
+		return covered[host] || !strings.HasPrefix(host, "*.") && covered["*."+parent]
+	})
+	if len(uncovered) == 0 {
+		return
+	}
+	also := ""
+	if more := len(uncovered) - 1; more > 0 {
+		also = " and " + visible.Count(more, "more host")
+	}
+	r.Warnf(at, "no certificate is for %s%s: clients will reject the connection; add one below certificates", uncovered[0], also)
 }

@@ -29,25 +29,24 @@ var circuitBreakerSection = section[breakerDecoder, breakerSettings]{
 	Form: "a mapping such as {max_requests: 1000, max_pending: 100}",
 	Keys: []key[breakerDecoder, breakerSettings]{
 		{Name: "max_connections", Form: "number, 0 to 1000000", Default: "0", Doc: "the maximum number of concurrent requests and upgraded connections per backend; further requests go to other backends. 0: no limit",
-			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.connections.Take(v, r.concurrency) }},
+			Read: func(r breakerDecoder, v value, s *breakerSettings) {
+				s.connections.Take(v, r.AsUint32(0, maxConcurrency))
+			}},
 		{Name: "max_requests", Form: "number, 0 to 1000000", Default: "0", Doc: "the same for all backends together; 0: no limit",
-			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.requests.Take(v, r.concurrency) }},
+			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.requests.Take(v, r.AsUint32(0, maxConcurrency)) }},
 		{Name: "max_pending", Form: "number, 0 to 1000000", Default: "0", Doc: "how many requests may wait if a limit is reached; further requests get 503. 0: requests do not wait",
-			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.pending.Take(v, r.concurrency) }},
+			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.pending.Take(v, r.AsUint32(0, maxConcurrency)) }},
 		{Name: "pending_timeout", Form: "time, 1ms to 1h", Default: "5s", Doc: "how long a request waits before it gets 503",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) {
-				s.timeout.Take(v, func(v value) (time.Duration, bool) { return r.Duration(v, leastPending, mostPending) })
+				s.timeout.Take(v, r.AsDuration(leastPending, mostPending))
 			}},
 	},
 }
 
-func (r breakerDecoder) concurrency(v value) (uint32, bool) { return r.Uint32(v, 0, maxConcurrency) }
-
 // decode reads a circuit_breaker section. It returns nil if the section has no limit.
 func (r breakerDecoder) decode(v value) (*resourcev1.CircuitBreaker, bool) {
-	before := r.ErrorCount()
 	var s breakerSettings
-	if !circuitBreakerSection.Read(r, v, &s) || r.ErrorCount() != before {
+	if !circuitBreakerSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	out := &resourcev1.CircuitBreaker{

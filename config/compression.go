@@ -34,13 +34,11 @@ var compressionSection = section[compressionDecoder, compressionSettings]{
 			Read: func(r compressionDecoder, v value, s *compressionSettings) { s.algorithms.Take(v, r.codings) }},
 		{Name: "types", Form: "list of media types", Default: "[]", Doc: "the types of bodies that are compressed, such as `text/*`; without it, text, JSON, XML and the like, but no event streams",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) {
-				s.types.Take(v, func(v value) ([]string, bool) {
-					return r.Set(v, "a list such as [text/html, application/json]", maxTypes, r.compressedType)
-				})
+				s.types.Take(v, r.AsSet("a list such as [text/html, application/json]", maxTypes, r.compressedType))
 			}},
 		{Name: "min_bytes", Form: "number of bytes, 0 to 1073741824", Default: "1024", Doc: "shorter bodies are not compressed",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) {
-				s.minBytes.Take(v, func(v value) (uint64, bool) { return r.Bytes(v, 0, 1<<30) })
+				s.minBytes.Take(v, r.AsBytes(0, 1<<30))
 			}},
 	},
 }

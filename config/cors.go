@@ -33,41 +33,31 @@ var corsSection = section[corsDecoder, corsSettings]{
 	Keys: []key[corsDecoder, corsSettings]{
 		{Name: "origins", Form: "list of origins", Doc: "the sites whose pages may use the route: `https://app.example.com`, `https://*.example.com` for every name below example.com, or `\"*\"` for every site; required, and `[]` is like `off`",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.origins.Take(v, func(v value) ([]string, bool) {
-					return r.Set(v, "a list such as [https://app.example.com]", maxOrigins, r.origin)
-				})
+				s.origins.Take(v, r.AsSet("a list such as [https://app.example.com]", maxOrigins, r.origin))
 			}},
 		{Name: "methods", Form: "list of methods", Default: `["*"]`, Doc: "the methods that pages may use; `\"*\"` is every method",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.methods.Take(v, func(v value) ([]string, bool) {
-					return r.Set(v, "a list such as [GET, POST]", maxMethods, r.orEverything(r.Method))
-				})
+				s.methods.Take(v, r.AsSet("a list such as [GET, POST]", maxMethods, r.orEverything(r.Method)))
 			}},
 		{Name: "headers", Form: "list of header names", Default: `["*"]`, Doc: "the request headers that pages may set; `\"*\"` is every header",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.headers.Take(v, func(v value) ([]string, bool) {
-					return r.Set(v, "a list such as [Authorization, Content-Type]", maxEdits, r.orEverything(r.headerName))
-				})
+				s.headers.Take(v, r.AsSet("a list such as [Authorization, Content-Type]", maxEdits, r.orEverything(r.headerName)))
 			}},
 		{Name: "expose", Form: "list of header names", Default: "[]", Doc: "the response headers that pages may read, beside the common ones",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.expose.Take(v, func(v value) ([]string, bool) {
-					return r.Set(v, "a list such as [X-Request-ID]", maxEdits, r.orEverything(r.headerName))
-				})
+				s.expose.Take(v, r.AsSet("a list such as [X-Request-ID]", maxEdits, r.orEverything(r.headerName)))
 			}},
 		{Name: "credentials", Form: "true or false", Default: "false", Doc: "pages may send cookies and client certificates; not with the origin `\"*\"`",
 			Read: func(r corsDecoder, v value, s *corsSettings) { s.credentials.Take(v, r.Bool) }},
 		{Name: "max_age", Form: "time, 0s to 24h", Default: "10m", Doc: "how long browsers may reuse the response to a preflight",
-			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.maxAge.Take(v, func(v value) (time.Duration, bool) { return r.Duration(v, 0, 24*time.Hour) })
-			}},
+			Read: func(r corsDecoder, v value, s *corsSettings) { s.maxAge.Take(v, r.AsDuration(0, 24*time.Hour)) }},
 	},
 }
 
 func (r corsDecoder) decode(v value) (*resourcev1.Cors, bool) {
 	before := r.ErrorCount()
 	var s corsSettings
-	if !corsSection.Read(r, v, &s) || r.ErrorCount() > before {
+	if !corsSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	if s.origins.IsSet() && len(s.origins.Value) == 0 {

@@ -30,12 +30,10 @@ var redirectSection = section[responseDecoder, redirectSettings]{
 	Keys: []key[responseDecoder, redirectSettings]{
 		{Name: "to", Form: "URL or path, a template", Doc: "the target; the request's query is added unless the target has `?`, `#` or `{query}`",
 			Read: func(r responseDecoder, v value, s *redirectSettings) {
-				s.to.Take(v, func(v value) (string, bool) { return r.Template(v, `a URL such as "https://example.com{path}"`) })
+				s.to.Take(v, r.AsTemplate(`a URL such as "https://example.com{path}"`))
 			}},
 		{Name: "status", Form: "301, 302, 303, 307 or 308", Default: "308", Doc: "301 and 308 are permanent, and browsers cache them; with 303, the next request is a GET; 307 and 308 keep method and body",
-			Read: func(r responseDecoder, v value, s *redirectSettings) {
-				s.status.Take(v, r.redirectStatus)
-			}},
+			Read: func(r responseDecoder, v value, s *redirectSettings) { s.status.Take(v, r.redirectStatus) }},
 	},
 }
 
@@ -98,9 +96,7 @@ var respondSection = section[responseDecoder, respondSettings]{
 	Form: `a mapping such as {status: 200, body: "ok"}`,
 	Keys: []key[responseDecoder, respondSettings]{
 		{Name: "status", Form: "number, 200 to 599", Default: "200", Doc: "the status of the response",
-			Read: func(r responseDecoder, v value, s *respondSettings) {
-				s.status.Take(v, func(v value) (uint32, bool) { return r.Uint32(v, 200, 599) })
-			}},
+			Read: func(r responseDecoder, v value, s *respondSettings) { s.status.Take(v, r.AsUint32(200, 599)) }},
 		{Name: "body", Form: "text, `{literal: TEXT}` or `{file: NAME}`, at most 64 KiB", Doc: "can have [variables](#variables); other braces, and a text from a file, are sent literally",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.body.Take(v, r.body) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain; charset=utf-8", Doc: "the type of the body",

@@ -75,7 +75,7 @@ func (r dnsDecoder) dnsProvider(at located, s dnsProviderSettings) *resourcev1.D
 func (r dnsDecoder) decode(v value) (*resourcev1.DnsRecords, bool) {
 	before := r.ErrorCount()
 	var s dnsSettings
-	if !dnsSection.Read(r, v, &s) || r.ErrorCount() != before {
+	if !dnsSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	if len(s.names.Value) == 0 {
@@ -135,15 +135,11 @@ var dnsUpdateSection = section[dnsDecoder, updateSettings]{
 		{Name: "key", Form: "name", Doc: "the name of the TSIG key; not needed if `secret_file` has it",
 			Read: func(r dnsDecoder, v value, s *updateSettings) { s.key.Take(v, r.dnsName) }},
 		{Name: "secret_file", Form: "file name",
-			Doc: "the output of `tsig-keygen`, or only the base64 secret; relative to the config file, never sent to nodes",
-			Read: func(r dnsDecoder, v value, s *updateSettings) {
-				s.secretFile.Take(v, func(v value) (string, bool) { return r.FilePath(v, "a TSIG key") })
-			}},
+			Doc:  "the output of `tsig-keygen`, or only the base64 secret; relative to the config file, never sent to nodes",
+			Read: func(r dnsDecoder, v value, s *updateSettings) { s.secretFile.Take(v, r.AsFilePath("a TSIG key")) }},
 		{Name: "algorithm", Form: strings.Join(tsigAlgorithms, ", "), Default: defaultTSIGAlgorithm,
-			Doc: "the key's algorithm; not needed if `secret_file` has it",
-			Read: func(r dnsDecoder, v value, s *updateSettings) {
-				s.algorithm.Take(v, func(v value) (string, bool) { return r.Choice(v, tsigAlgorithms) })
-			}},
+			Doc:  "the key's algorithm; not needed if `secret_file` has it",
+			Read: func(r dnsDecoder, v value, s *updateSettings) { s.algorithm.Take(v, r.AsChoice(tsigAlgorithms...)) }},
 	},
 }
 
@@ -151,7 +147,7 @@ var dnsUpdateSection = section[dnsDecoder, updateSettings]{
 func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	before := r.ErrorCount()
 	var s updateSettings
-	if !dnsUpdateSection.Read(r, v, &s) || r.ErrorCount() != before {
+	if !dnsUpdateSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	for _, needed := range []struct {

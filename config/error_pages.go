@@ -42,8 +42,7 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 	}
 	before := r.ErrorCount()
 	out := &resourcev1.ErrorPages{}
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		if name.Value == "backend" {
 			out.Backend, _ = r.Bool(child)
 			continue
@@ -75,7 +74,7 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 		page.Last += 99
 	}
 	var file option[string]
-	file.Take(v, func(v value) (string, bool) { return r.FilePath(v, "a page such as error.html") })
+	file.Take(v, r.AsFilePath("a page such as error.html"))
 	if !file.IsSet() {
 		return nil, false
 	}

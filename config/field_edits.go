@@ -79,12 +79,11 @@ var fieldEditsSection = section[headerDecoder, fieldEdits]{
 
 // decode reads a request_headers or response_headers section. It returns nil if there are no edits.
 func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.FieldEdits, bool) {
-	before := r.ErrorCount()
 	edits := &fieldEdits{entry: e, rules: responseFields, request: request}
 	if request {
 		edits.rules = requestFields
 	}
-	if !fieldEditsSection.Read(r, v, edits) || r.ErrorCount() > before {
+	if !fieldEditsSection.ReadValid(r, v, edits) {
 		return nil, false
 	}
 	for _, f := range edits.Set {
@@ -108,8 +107,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		return nil
 	}
 	var out []*resourcev1.Field
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		at := syntax.PlaceOf(name, child.Step)
 		if !r.fieldName(at, name.Value, e, add) {
 			continue

@@ -20,11 +20,11 @@ var replacementSection = section[headerDecoder, replacementSettings]{
 	Keys: []key[headerDecoder, replacementSettings]{
 		{Name: "regex", Form: "RE2 expression", Doc: "",
 			Read: func(r headerDecoder, v value, s *replacementSettings) {
-				s.regex.Take(v, func(v value) (string, bool) { return r.Text(v, `an expression such as "^https:"`) })
+				s.regex.Take(v, r.AsText(`an expression such as "^https:"`))
 			}},
 		{Name: "to", Form: "template", Doc: "",
 			Read: func(r headerDecoder, v value, s *replacementSettings) {
-				s.to.Take(v, func(v value) (string, bool) { return r.Template(v, `a text such as "http:"`) })
+				s.to.Take(v, r.AsTemplate(`a text such as "http:"`))
 			}},
 	},
 }
@@ -39,8 +39,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		return nil
 	}
 	var out []*resourcev1.FieldReplacement
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		at := syntax.PlaceOf(name, child.Step)
 		if !r.fieldName(at, name.Value, e, false) {
 			continue
@@ -70,8 +69,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 
 func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldReplacement {
 	var s replacementSettings
-	before := r.ErrorCount()
-	if !replacementSection.Read(r, v, &s) || r.ErrorCount() > before {
+	if !replacementSection.ReadValid(r, v, &s) {
 		return nil
 	}
 	switch to := s.to.Value; {

@@ -49,8 +49,7 @@ func otherProgram(top value) string {
 		return ""
 	}
 	for _, other := range otherKeys {
-		for name, node := range syntax.Pairs(top.Node) {
-			child := top.Child(name.Value, node)
+		for name, child := range top.Entries() {
 			if name.Value != other.key || other.below != nil && child.Node.Kind != yaml.MappingNode {
 				continue
 			}

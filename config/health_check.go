@@ -44,36 +44,30 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 	Keys: []key[healthCheckDecoder, checkSettings]{
 		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp", Doc: "tcp: a connection opens (with `ssl`, the handshake succeeds); http: GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
-				s.kind.Take(v, func(v value) (string, bool) {
-					return r.Choice(v, []string{"tcp", "http", "grpc", "websocket", "none"})
-				})
+				s.kind.Take(v, r.AsChoice("tcp", "http", "grpc", "websocket", "none"))
 			}},
 		{Name: "path", Form: "path, with a query if need be", Default: "/", Doc: "the path of the request, with type http and websocket; with type grpc, `/` and the name of a service, such as `/shop.Cart`, or `/` for the whole server",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.path.Take(v, r.probePath) }},
 		{Name: "interval", Form: "time, 100ms to 1h", Default: "5s", Doc: "the time between two probes of a backend",
-			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.interval.Take(v, r.interval) }},
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
+				s.interval.Take(v, r.AsDuration(leastInterval, mostInterval))
+			}},
 		{Name: "timeout", Form: "time, 10ms to `interval`", Default: "2s", Doc: "how long a probe may take; if `interval` is shorter than 2s, it is the default",
-			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.timeout.Take(v, r.probeTimeout) }},
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
+				s.timeout.Take(v, r.AsDuration(leastTimeout, mostInterval))
+			}},
 		{Name: "healthy_threshold", Form: "number, 1 to 100", Default: "2", Doc: "successes in a row that make an unhealthy backend healthy",
-			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.healthy.Take(v, r.threshold) }},
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.healthy.Take(v, r.AsUint32(1, mostThreshold)) }},
 		{Name: "unhealthy_threshold", Form: "number, 1 to 100", Default: "3", Doc: "failures in a row that make a healthy backend unhealthy",
-			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.unhealthy.Take(v, r.threshold) }},
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
+				s.unhealthy.Take(v, r.AsUint32(1, mostThreshold))
+			}},
 		{Name: "expected_status", Form: "statuses and ranges", Default: `"200-399"`, Doc: "such as 200, 2xx, \"200,204\" or \"200-299,404\"; only with type http",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.statuses.Take(v, r.statuses) }},
 		{Name: "expected_body", Form: "text, at most 1 KiB", Doc: "text that the first 64 KiB of the response body must contain, case-sensitive; only with type http",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.body.Take(v, r.expectedBody) }},
 	},
 }
-
-func (r healthCheckDecoder) interval(v value) (time.Duration, bool) {
-	return r.Duration(v, leastInterval, mostInterval)
-}
-
-func (r healthCheckDecoder) probeTimeout(v value) (time.Duration, bool) {
-	return r.Duration(v, leastTimeout, mostInterval)
-}
-
-func (r healthCheckDecoder) threshold(v value) (uint32, bool) { return r.Uint32(v, 1, mostThreshold) }
 
 // decode reads a health_check section.
 func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {

@@ -47,9 +47,7 @@ var sslSection = section[sslDecoder, sslSettings]{
 		{Name: "min_version", Form: "1.2 or 1.3", Default: `"1.2"`, Doc: "the lowest version of TLS",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.minVersion.Take(v, r.tlsVersion) }},
 		{Name: "hsts", Form: "time, 0s to 17520h", Default: "0s", Doc: "browsers use only HTTPS for this time after a response over TLS (`Strict-Transport-Security`); a backend's own header stays. 0s: no header",
-			Read: func(r sslDecoder, v value, s *sslSettings) {
-				s.hsts.Take(v, func(v value) (time.Duration, bool) { return r.Duration(v, 0, mostHSTS) })
-			}},
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.hsts.Take(v, r.AsDuration(0, mostHSTS)) }},
 		{Name: "client_auth", Form: "section", Doc: "certificates of clients",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.clientAuth.Take(v, r.clientAuth) }},
 		{Name: "acme", Form: "section", Doc: "certificates that control gets and renews; see [TLS and certificates](tls.md)",
@@ -114,7 +112,7 @@ var clientAuthSection = section[sslDecoder, clientAuth]{
 	Keys: []key[sslDecoder, clientAuth]{
 		{Name: "mode", Form: "off, request or require", Default: "off", Doc: "request: clients can show a certificate; require: connections without one are refused. An invalid certificate is refused with both",
 			Read: func(r sslDecoder, v value, c *clientAuth) {
-				c.mode.TakeUnlessOff(r, v, "off", func(v value) (string, bool) { return r.Choice(v, []string{"off", "request", "require"}) })
+				c.mode.TakeUnlessOff(r, v, "off", r.AsChoice("off", "request", "require"))
 			}},
 		{Name: "ca_file", Form: "file name", Doc: "PEM: the authorities that may have signed the clients' certificates",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.caFile.Take(v, r.FileName) }},

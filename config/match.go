@@ -74,8 +74,7 @@ func (r matchDecoder) fieldMatches(v value, form string, one func(at place, name
 		return nil, false
 	}
 	var out []*resourcev1.FieldMatch
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		at := syntax.PlaceOf(name, child.Step)
 		m, ok := one(at, name.Value, child)
 		switch {

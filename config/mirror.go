@@ -34,9 +34,8 @@ var mirrorSection = section[mirrorDecoder, resourcev1.Mirror]{
 }
 
 func (r mirrorDecoder) decode(v value) (*resourcev1.Mirror, bool) {
-	before := r.ErrorCount()
 	m := &resourcev1.Mirror{Port: 80, Percent: 100}
-	if !mirrorSection.Read(r, v, m) || r.ErrorCount() != before {
+	if !mirrorSection.ReadValid(r, v, m) {
 		return nil, false
 	}
 	if m.Host == "" {

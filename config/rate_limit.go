@@ -32,24 +32,22 @@ var rateLimitSection = section[rateLimitDecoder, rateSettings]{
 	Form: "a mapping such as {requests: 100, per: 1s}",
 	Keys: []key[rateLimitDecoder, rateSettings]{
 		{Name: "requests", Form: "number, 1 to 1000000", Doc: "the number of requests allowed in each `per`; required",
-			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.requests.Take(v, r.rateCount) }},
-		{Name: "per", Form: "time, 100ms to 24h", Default: "1s", Doc: "the period of `requests`",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
-				s.per.Take(v, func(v value) (time.Duration, bool) { return r.Duration(v, leastPer, mostPer) })
+				s.requests.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},
+		{Name: "per", Form: "time, 100ms to 24h", Default: "1s", Doc: "the period of `requests`",
+			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.per.Take(v, r.AsDuration(leastPer, mostPer)) }},
 		{Name: "burst", Form: "number, 1 to 1000000", Default: "requests", Doc: "how many requests may arrive at once after a pause; the burst refills evenly, by `requests` in each `per`",
-			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.burst.Take(v, r.rateCount) }},
+			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
+				s.burst.Take(v, r.AsUint32(1, model.MaxRateRequests))
+			}},
 		{Name: "key", Form: "client_ip, route or header:NAME", Default: "client_ip", Doc: "what has its own limit: each client address (the first 64 bits of IPv6), each value of a header field, or the whole route",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.key.Take(v, r.rateKey) }},
 		{Name: "scope", Form: "node or cluster", Default: "node", Doc: "node: the limit applies to each node; cluster: it applies to all nodes together",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
-				s.scope.Take(v, func(v value) (string, bool) { return r.Choice(v, []string{"node", "cluster"}) })
+				s.scope.Take(v, r.AsChoice("node", "cluster"))
 			}},
 	},
-}
-
-func (r rateLimitDecoder) rateCount(v value) (uint32, bool) {
-	return r.Uint32(v, 1, model.MaxRateRequests)
 }
 
 const headerKey = "header:"
@@ -77,9 +75,8 @@ func (r rateLimitDecoder) rateKey(v value) (string, bool) {
 
 // decode reads a rate_limit section.
 func (r rateLimitDecoder) decode(v value) (*resourcev1.RateLimit, bool) {
-	before := r.ErrorCount()
 	var s rateSettings
-	if !rateLimitSection.Read(r, v, &s) || r.ErrorCount() != before {
+	if !rateLimitSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	if !s.requests.IsSet() {

@@ -34,15 +34,15 @@ var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 	Keys: []key[rewriteDecoder, rewriteSettings]{
 		{Name: "regex", Form: "RE2 expression", Doc: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
-				s.regex.Take(v, func(v value) (string, bool) { return r.Text(v, `an expression such as "^/v1/(.*)"`) })
+				s.regex.Take(v, r.AsText(`an expression such as "^/v1/(.*)"`))
 			}},
 		{Name: "to", Form: "path, a template", Doc: "can have the groups of `regex` by number or name: `{1}`, `{id}`",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
-				s.to.Take(v, func(v value) (string, bool) { return r.Template(v, `a path such as "/{1}"`) })
+				s.to.Take(v, r.AsTemplate(`a path such as "/{1}"`))
 			}},
 		{Name: "add_prefix", Form: "path, a template", Doc: "written before the path, after the replacement",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
-				s.prefix.Take(v, func(v value) (string, bool) { return r.Template(v, "a path such as /app") })
+				s.prefix.Take(v, r.AsTemplate("a path such as /app"))
 			}},
 		{Name: "query", Form: "section", Doc: "changes to the query parameters",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) { queryEditsSection.Read(r, v, &s.query) }},
@@ -102,7 +102,7 @@ func (r rewriteDecoder) parameters(v value, q *queryEdits) {
 func (r rewriteDecoder) decode(v value, e *entry) (*resourcev1.Rewrite, bool) {
 	before := r.ErrorCount()
 	var s rewriteSettings
-	if !rewriteSection.Read(r, v, &s) || r.ErrorCount() > before {
+	if !rewriteSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	out := &resourcev1.Rewrite{Regex: s.regex.Value, To: s.to.Value, AddPrefix: strings.TrimRight(s.prefix.Value, "/")}

@@ -30,28 +30,25 @@ var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 	Keys: []key[rolloutDecoder, rolloutSettings]{
 		{Name: "strategy", Form: "all or waves", Default: "all", Doc: "whether all nodes switch to a new configuration at once, or more and more of them",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
-				s.strategy.Take(v, func(v value) (string, bool) { return r.Choice(v, []string{model.RolloutAll, model.RolloutWaves}) })
+				s.strategy.Take(v, r.AsChoice(model.RolloutAll, model.RolloutWaves))
 			}},
 		{Name: "waves", Form: "list of numbers and percentages", Default: "[1, 10%, 50%, 100%]", Doc: "how many nodes have the new configuration in each wave; then all have it",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) { s.waves.Take(v, r.waves) }},
 		{Name: "max_wait", Form: "time, 10s to 24h", Default: "10m", Doc: "how long a wave waits for enough traffic to compare the nodes",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
-				s.maxWait.Take(v, func(v value) (time.Duration, bool) { return r.Duration(v, 10*time.Second, 24*time.Hour) })
+				s.maxWait.Take(v, r.AsDuration(10*time.Second, 24*time.Hour))
 			}},
 		{Name: "on_little_traffic", Form: "continue or stop", Default: "continue", Doc: "what follows `max_wait`: the next wave, or the old configuration on all nodes",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
-				s.onLittleTraffic.Take(v, func(v value) (string, bool) {
-					return r.Choice(v, []string{model.OnLittleTrafficContinue, model.OnLittleTrafficStop})
-				})
+				s.onLittleTraffic.Take(v, r.AsChoice(model.OnLittleTrafficContinue, model.OnLittleTrafficStop))
 			}},
 	},
 }
 
 // decode reads server.rollout.
 func (r rolloutDecoder) decode(v value) (*resourcev1.Rollout, bool) {
-	before := r.ErrorCount()
 	var s rolloutSettings
-	if !rolloutSection.Read(r, v, &s) || r.ErrorCount() != before {
+	if !rolloutSection.ReadValid(r, v, &s) {
 		return nil, false
 	}
 	return &resourcev1.Rollout{

@@ -112,7 +112,7 @@ var routeOptions = []routeOption{
 		withoutBackend: true},
 	{name: "max_body_bytes", form: "number of bytes, 0 to 1099511627776", initial: "0", about: "the maximum length of a request body; longer requests get 413. 0: no limit",
 		value: func(p *policies) syntax.Setting { return &p.maxBody },
-		read:  func(r *reader, v value, e *entry) { e.maxBody.TakeUnlessOff(r, v, 0, r.bodyLimit) }},
+		read:  func(r *reader, v value, e *entry) { e.maxBody.TakeUnlessOff(r, v, 0, r.AsBytes(0, maxBodyLimit)) }},
 	{name: "rewrite_redirects", form: "true or false", initial: "true", about: "URLs of the backend in response headers become public ones, and public ones in `Destination` become the backend's; false: URLs are not changed",
 		value: func(p *policies) syntax.Setting { return &p.keepURLs },
 		read: func(r *reader, v value, e *entry) {
@@ -229,8 +229,6 @@ var routeOptions = []routeOption{
 
 // maxBodyLimit is the greatest max_body_bytes, a tebibyte.
 const maxBodyLimit = 1 << 40
-
-func (r *reader) bodyLimit(v value) (uint64, bool) { return r.Bytes(v, 0, maxBodyLimit) }
 
 // routeFields and poolFields are the options stored in a Route and in a Pool.
 var (

@@ -22,7 +22,7 @@ var secretSection = section[*fileReader, secretSettings]{
 	Keys: []key[*fileReader, secretSettings]{
 		{Name: "file", Form: "file name", Doc: "the file that has the text; read next to the document and sent along with it",
 			Read: func(r *fileReader, v value, s *secretSettings) {
-				s.file.Take(v, func(v value) (string, bool) { return r.FilePath(v, "a file with the text") })
+				s.file.Take(v, r.AsFilePath("a file with the text"))
 			}},
 	},
 }
@@ -84,8 +84,7 @@ func (r *fileReader) secretBody(v value) (string, bool) {
 func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	var s secretSettings
 	r.RecordsShape(v, func() shape { return syntax.LiteralSection.Shape(r.Reader) }) // valid wherever a secret is
-	before := r.ErrorCount()
-	if !secretSection.Read(r, v, &s) || r.ErrorCount() > before {
+	if !secretSection.ReadValid(r, v, &s) {
 		return "", "", false
 	}
 	if !s.file.IsSet() {

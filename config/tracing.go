@@ -48,7 +48,7 @@ var tracingSection = section[tracingDecoder, tracingSettings]{
 		{Name: "protocol", Form: "grpc or http", Default: protocolGRPC,
 			Doc: "OTLP over gRPC or HTTP; with `http`, `/v1/traces` is appended to the URL",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) {
-				s.protocol.Take(v, func(v value) (string, bool) { return r.Choice(v, []string{protocolGRPC, protocolHTTP}) })
+				s.protocol.Take(v, r.AsChoice(protocolGRPC, protocolHTTP))
 			}},
 		{Name: "headers", Form: "mapping of names to values or `{file: NAME}`",
 			Doc:  "headers for the collector, such as an API key",
@@ -65,7 +65,7 @@ var tracingSection = section[tracingDecoder, tracingSettings]{
 			Read: func(r tracingDecoder, v value, s *tracingSettings) { s.continueTraces.Take(v, r.Bool) }},
 		{Name: "service", Form: "text", Default: model.DefaultTracingService, Doc: "the `service.name` of the spans",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) {
-				s.service.Take(v, func(v value) (string, bool) { return r.Text(v, "a name such as edge") })
+				s.service.Take(v, r.AsText("a name such as edge"))
 			}},
 	},
 }
@@ -161,8 +161,7 @@ func (r tracingDecoder) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 		return nil, false
 	}
 	var out []*resourcev1.Field
-	for name, node := range syntax.Pairs(v.Node) {
-		item := v.Child(name.Value, node)
+	for name, item := range v.Entries() {
 		field := &resourcev1.Field{Name: strings.ToLower(name.Value)}
 		switch {
 		case !syntax.IsToken(name.Value), strings.HasPrefix(field.Name, "grpc-"),

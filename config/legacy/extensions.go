@@ -20,9 +20,7 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	Form: "a mapping such as {type: routing, config: {regex_locations: {}}}",
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
 		{Name: "type", Form: "routing", Doc: "other extensions of PyServe are not used and yield a warning, or an error if they restrict access",
-			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
-				e.kind.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "routing") })
-			}},
+			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.kind.Take(v, r.AsText("routing")) }},
 		{Name: "config", Form: "section", Doc: "of type routing: its `regex_locations`",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
 				if r.RecordsShape(v, func() syntax.Shape {
@@ -34,7 +32,7 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 			}},
 		{Name: "source", Form: "file name", Doc: "instead of config: a YAML file with the `type` and `config` of this extension; read next to the document and sent along with it",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
-				e.source.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "the path of a YAML file") })
+				e.source.Take(v, r.AsText("the path of a YAML file"))
 			}},
 		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
 		{Name: "regex_locations", Use: syntax.Misplaced, Note: "write it below config"},
@@ -109,8 +107,7 @@ func (r *Decoder) locations(v syntax.Value, into *[]*Location) {
 		r.WrongValue(v, `write a mapping such as {"=/health": {return: "200 OK"}}`)
 		return
 	}
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		l := &Location{At: syntax.PlaceOf(name, child.Step), Pattern: patternOf(name.Value)}
 		before := r.ErrorCount()
 		if LocationSection.Read(r, child, l) && r.ErrorCount() == before {
@@ -126,9 +123,7 @@ const WithoutSources syntax.Tolerance = 1 << 6
 var sourceSection = syntax.Section[*Decoder, extensionSettings]{
 	Form: "the type and config of an extension",
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
-		{Name: "type", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
-			e.kind.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "routing") })
-		}},
+		{Name: "type", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.kind.Take(v, r.AsText("routing")) }},
 		{Name: "config", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.config = syntax.OptionAt(v, v.Where()) }},
 		{Name: "source", Use: syntax.Misplaced, Note: "a source file cannot name another one: write the content of that file here"},
 		{Name: "regex_locations", Use: syntax.Misplaced, Note: "write it below config"},

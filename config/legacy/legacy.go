@@ -11,8 +11,7 @@ import (
 
 // ServesFiles reports whether PyServe would serve files with the document.
 func ServesFiles(top syntax.Value) bool {
-	for name, node := range syntax.Pairs(top.Node) {
-		child := top.Child(name.Value, node)
+	for name, child := range top.Entries() {
 		if name.Value == "http" || name.Value == "extensions" || name.Value == "server" && (child.Has("static_dir") || child.Has("default_root")) {
 			return true
 		}

@@ -31,23 +31,21 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 	Keys: []syntax.Key[*Decoder, Location]{
 		{Name: "proxy_pass", Form: "URL", Doc: "the backend; a path in the URL replaces the part that the pattern matched, and may contain groups of the pattern: `http://backend:3000/v{version}/{rest}`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
-				l.ProxyPass.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, `a URL such as "http://localhost:3000"`) })
+				l.ProxyPass.Take(v, r.AsText(`a URL such as "http://localhost:3000"`))
 			}},
 		{Name: "return", Form: "status, and a text or the target of a redirect", Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
-				l.Return.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, `a status and a text such as "200 OK"`) })
+				l.Return.Take(v, r.AsText(`a status and a text such as "200 OK"`))
 			}},
 		{Name: "body", Form: "text", Doc: "the response body, instead of the text of `return`",
-			Read: func(r *Decoder, v syntax.Value, l *Location) {
-				l.Body.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a text such as OK") })
-			}},
+			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Body.Take(v, r.AsText("a text such as OK")) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the type of the response body",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.ContentType.Take(v, r.MediaType) }},
 		{Name: "headers", Form: "list of \"Name: value\"", Doc: "set in the request to the backend; set in the response with `return`, and for fields that only responses have, such as X-Frame-Options; `{group}` is a group of the pattern, `$remote_addr` the client's address",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Headers = r.headerLines(v) }},
 		{Name: "cache_control", Form: "text", Doc: "the Cache-Control of the response",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
-				l.CacheControl.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a text such as no-cache") })
+				l.CacheControl.Take(v, r.AsText("a text such as no-cache"))
 			}},
 		{Name: "timeout", Form: "number of seconds", Doc: "the time limit for the start of the response, and for a transfer without progress",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Timeout.Take(v, r.seconds) }},

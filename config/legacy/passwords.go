@@ -23,15 +23,11 @@ type passwordSettings struct{ kind, username, password syntax.Option[string] }
 var passwordSection = syntax.Section[*Decoder, passwordSettings]{
 	Form: "a mapping such as {type: basic, username: ann, password: …}",
 	Keys: []syntax.Key[*Decoder, passwordSettings]{
-		{Name: "type", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
-			s.kind.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "basic") })
-		}},
+		{Name: "type", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) { s.kind.Take(v, r.AsText("basic")) }},
 		{Name: "username", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
-			s.username.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a name such as ann") })
+			s.username.Take(v, r.AsText("a name such as ann"))
 		}},
-		{Name: "password", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
-			s.password.Take(v, func(v syntax.Value) (string, bool) { return r.Text(v, "a text") })
-		}},
+		{Name: "password", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) { s.password.Take(v, r.AsText("a text")) }},
 	},
 }
 
@@ -43,8 +39,7 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 		}
 		return
 	}
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		at := syntax.PlaceOf(name, child.Step)
 		path, err := syntax.CheckPath(name.Value, false)
 		if err != nil {
@@ -67,15 +62,13 @@ func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 		r.Restrictf(at, "PyServe's locations only check passwords: write a route below server.reverse_proxy, or a location below regex_locations of an extension of type routing")
 		return nil
 	}
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		if name.Value != "auth" {
 			r.Warnf(syntax.PlaceOf(name, child.Step), "is not used: PyServe's locations only check passwords")
 			continue
 		}
-		before := r.ErrorCount()
 		var s passwordSettings
-		if !passwordSection.Read(r, child, &s) || r.ErrorCount() > before {
+		if !passwordSection.ReadValid(r, child, &s) {
 			return nil
 		}
 		user, password := s.username.Value, s.password.Value

@@ -45,8 +45,7 @@ func (r *Decoder) Redirects(v syntax.Value, into *[]Redirect) {
 }
 
 func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		if r.RecordsShape(child, func() syntax.Shape { return syntax.TextShape }) {
 			continue
 		}

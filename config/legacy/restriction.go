@@ -64,8 +64,7 @@ func (r *Decoder) RejectRestrictions(v syntax.Value) (found bool) {
 	if v.Node.Kind != yaml.MappingNode || !r.IsActive(v) {
 		return false
 	}
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		if advice := AccessAdvice(name.Value); advice != "" && r.IsActive(child) {
 			r.Restrictf(syntax.PlaceOf(name, child.Step), "%s", advice)
 			found = true

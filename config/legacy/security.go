@@ -95,8 +95,12 @@ var rateLimitingSection = syntax.Section[*Decoder, rateLimitingSettings]{
 	Form: "a mapping such as {requests_per_minute: 60, burst: 10}",
 	Keys: []syntax.Key[*Decoder, rateLimitingSettings]{
 		{Name: "enabled", Read: func(*Decoder, syntax.Value, *rateLimitingSettings) {}}, // isActive has read it
-		{Name: "requests_per_minute", Read: func(r *Decoder, v syntax.Value, s *rateLimitingSettings) { s.requests.Take(v, r.rateCount) }},
-		{Name: "burst", Read: func(r *Decoder, v syntax.Value, s *rateLimitingSettings) { s.burst.Take(v, r.rateCount) }},
+		{Name: "requests_per_minute", Read: func(r *Decoder, v syntax.Value, s *rateLimitingSettings) {
+			s.requests.Take(v, r.AsUint32(1, model.MaxRateRequests))
+		}},
+		{Name: "burst", Read: func(r *Decoder, v syntax.Value, s *rateLimitingSettings) {
+			s.burst.Take(v, r.AsUint32(1, model.MaxRateRequests))
+		}},
 		{Name: "rules", Read: func(r *Decoder, v syntax.Value, s *rateLimitingSettings) { s.rules = syntax.OptionAt(v, v.Where()) }},
 	},
 }
@@ -120,8 +124,7 @@ func (r *Decoder) rateLimiting(v syntax.Value, into *Security) {
 		r.WrongValue(s.rules.Value, "write a mapping such as {/api/: {requests_per_minute: 30}}")
 		return
 	}
-	for name, node := range syntax.Pairs(s.rules.Value.Node) {
-		child := s.rules.Value.Child(name.Value, node)
+	for name, child := range s.rules.Value.Entries() {
 		if child.Node.Kind == yaml.MappingNode && child.Has("enabled") && !r.IsActive(child) {
 			continue
 		}
@@ -194,10 +197,6 @@ func translated(v syntax.Value, names map[string]string) syntax.Value {
 	return syntax.Value{Node: &node, Step: v.Step}
 }
 
-func (r *Decoder) rateCount(v syntax.Value) (uint32, bool) {
-	return r.Uint32(v, 1, model.MaxRateRequests)
-}
-
 // Security reads PyServe's security settings. Those that have a counterpart become policies. Of the others, it rejects those that restrict access,
 // and warns of the rest.
 func (r *Decoder) Security(v syntax.Value, into *Security) {
@@ -208,8 +207,7 @@ func (r *Decoder) Security(v syntax.Value, into *Security) {
 		r.Restrictf(v, noSuchRule)
 		return
 	}
-	for name, node := range syntax.Pairs(v.Node) {
-		child := v.Child(name.Value, node)
+	for name, child := range v.Entries() {
 		if name.Value == "enabled" || !r.IsActive(child) {
 			continue
 		}

@@ -3,6 +3,7 @@ package syntax
 import (
 	"reflect"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"gopkg.in/yaml.v3"
@@ -83,4 +84,40 @@ func (r *Reader) IsOff(v Value) bool {
 		return true
 	}
 	return false
+}
+
+// Parser reads a value. It returns false after reporting a problem. The As methods bind the arguments of the reader
+// of the same name, for [Option.Take].
+type Parser[V any] = func(Value) (V, bool)
+
+func (r *Reader) AsText(form string) Parser[string] {
+	return func(v Value) (string, bool) { return r.Text(v, form) }
+}
+
+func (r *Reader) AsTemplate(form string) Parser[string] {
+	return func(v Value) (string, bool) { return r.Template(v, form) }
+}
+
+func (r *Reader) AsFilePath(what string) Parser[string] {
+	return func(v Value) (string, bool) { return r.FilePath(v, what) }
+}
+
+func (r *Reader) AsChoice(words ...string) Parser[string] {
+	return func(v Value) (string, bool) { return r.Choice(v, words) }
+}
+
+func (r *Reader) AsUint32(least, most uint32) Parser[uint32] {
+	return func(v Value) (uint32, bool) { return r.Uint32(v, least, most) }
+}
+
+func (r *Reader) AsBytes(least, most uint64) Parser[uint64] {
+	return func(v Value) (uint64, bool) { return r.Bytes(v, least, most) }
+}
+
+func (r *Reader) AsDuration(least, most time.Duration) Parser[time.Duration] {
+	return func(v Value) (time.Duration, bool) { return r.Duration(v, least, most) }
+}
+
+func (r *Reader) AsSet(form string, most int, item Parser[string]) Parser[[]string] {
+	return func(v Value) ([]string, bool) { return r.Set(v, form, most, item) }
 }

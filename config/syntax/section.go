@@ -94,6 +94,12 @@ func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 	return true
 }
 
+// ReadValid is like Read, but also returns false if any key has an error.
+func (s *Section[D, T]) ReadValid(d D, v Value, into *T) bool {
+	before := d.base().ErrorCount()
+	return s.Read(d, v, into) && d.base().ErrorCount() == before
+}
+
 // index returns the position of a key of the mapping v, or -1. The key on may also be written as true: that is how programs with YAML 1.1,
 // such as Python's PyYAML, write it after reading it.
 func (s *Section[D, T]) index(v Value, name string) int {

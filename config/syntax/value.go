@@ -69,6 +69,17 @@ func (v Value) Has(name string) bool {
 	return false
 }
 
+// Entries yields the keys and values of the mapping v; see [Pairs].
+func (v Value) Entries() iter.Seq2[*yaml.Node, Value] {
+	return func(yield func(*yaml.Node, Value) bool) {
+		for name, node := range Pairs(v.Node) {
+			if !yield(name, v.Child(name.Value, node)) {
+				return
+			}
+		}
+	}
+}
+
 // Items returns the values of the list v.
 func (v Value) Items() iter.Seq2[int, Value] {
 	return func(yield func(int, Value) bool) {
