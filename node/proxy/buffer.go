@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -24,60 +25,60 @@ const (
 var errTooLong = &Failure{Class: ClassClient, Err: errors.New("the body is too long to be buffered")}
 
 // bufferBody reads the whole body of the request, up to most bytes, before a backend is selected. Trailers are dropped.
-func (x *Exchange) bufferBody(most int64) *Failure {
+func (u *upload) bufferBody(most int64) *Failure {
 	switch {
-	case x.Request.Framing == http1.None:
+	case u.req.Request.Framing == http1.None:
 		return nil
-	case !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never):
-		return x.AttemptFailure(context.Canceled, false)
+	case !u.req.Arm(&u.req.Timer, deadline.PhaseUpload, deadline.Never):
+		return u.abort(context.Canceled)
 	}
-	if f := x.sendContinue(); f != nil {
+	if f := u.sendContinue(); f != nil {
 		return f
 	}
-	f := x.readWholeBody(most)
+	f := u.readWholeBody(most)
 	if f == errTooLong {
-		return x.bodyTooLong()
+		return u.req.bodyTooLong()
 	}
 	if f == nil {
-		x.Request.Framing, x.Request.ContentLength = http1.Length, int64(len(x.upload.kept.wire))
+		u.req.Request.Framing, u.req.Request.ContentLength = http1.Length, int64(len(u.kept.wire))
 	}
 	return f
 }
 
 // readWholeBody reads the data of the whole body into upload.kept. The failure is errTooLong if there are more than most bytes.
-func (x *Exchange) readWholeBody(most int64) *Failure {
-	x.downstream.Rewind(true)
-	x.upload.source = x.uploadFrom()
-	x.upload.started = true // a partial body cannot be read again from its beginning
-	x.upload.read.Store(false)
-	x.upload.responded.Store(false)
-	x.upload.kept.wire = x.upload.kept.wire[:0]
+func (u *upload) readWholeBody(most int64) *Failure {
+	u.req.downstream.Rewind(true)
+	u.source = u.newSource(deadline.Never)
+	u.started = true // a partial body cannot be read again from its beginning
+	u.read.Store(false)
+	u.responded.Store(false)
+	u.kept.wire = u.kept.wire[:0]
 	for done := false; !done; {
-		if !x.upload.arm() {
-			return x.AttemptFailure(context.Canceled, false)
+		if !u.arm() {
+			return u.abort(context.Canceled)
 		}
-		data, last, err := x.downstream.ReadMore()
+		data, last, err := u.req.downstream.ReadMore()
 		if err != nil {
-			x.upload.outcome = uploadOutcome{client: &clientError{err}}
-			return x.AttemptFailure(err, false)
+			u.outcome = uploadOutcome{client: &clientError{err}}
+			return u.abort(err)
 		}
-		if f := x.hold(data, most); f != nil {
-			x.upload.disarm()
+		if f := u.hold(data, most); f != nil {
+			u.disarm()
 			return f
 		}
 		done = last
 	}
-	x.upload.kept.whole.Store(true)
-	x.upload.started = false
-	if !x.upload.disarm() {
-		return x.AttemptFailure(context.Canceled, false)
+	u.kept.whole.Store(true)
+	u.started = false
+	if !u.disarm() {
+		return u.abort(context.Canceled)
 	}
 	return nil
 }
 
 // hold appends data to the buffered body.
-func (x *Exchange) hold(data []byte, most int64) *Failure {
-	wire := x.upload.kept.wire
+func (u *upload) hold(data []byte, most int64) *Failure {
+	wire := u.kept.wire
 	size := len(wire) + len(data)
 	if int64(size) > most {
 		return errTooLong
@@ -86,28 +87,28 @@ func (x *Exchange) hold(data []byte, most int64) *Failure {
 		next := max(size, min(2*max(cap(wire), shortBody), int(most)))
 		// The whole length is claimed early, so that partial bodies do not wait for each other, but not before the client
 		// has sent a part of it.
-		if n := x.Request.ContentLength; n > 0 && n <= most && 8*int64(size) >= n {
+		if n := u.req.Request.ContentLength; n > 0 && n <= most && 8*int64(size) >= n {
 			next = int(n)
 		}
-		if f := x.growBody(next); f != nil {
+		if f := u.growBody(next); f != nil {
 			return f
 		}
 	}
-	x.upload.kept.wire = append(x.upload.kept.wire, data...)
+	u.kept.wire = append(u.kept.wire, data...)
 	return nil
 }
 
 // growBody enlarges the buffer of the body to size bytes. While it waits for memory nothing is read, so the client is slowed down.
-func (x *Exchange) growBody(size int) *Failure {
-	for due := x.clock.After(memoryTimeout); !x.claims.body.Grow(x.owner(), budget.Bodies, size); time.Sleep(memoryInterval) {
-		if !x.upload.disarm() || x.Interrupted() != deadline.CauseNone { // the wait is not the client's fault
-			return x.AttemptFailure(context.Canceled, false)
+func (u *upload) growBody(size int) *Failure {
+	for due := u.req.clock.After(memoryTimeout); !u.req.claims.body.Grow(u.req.Owner(), budget.Bodies, size); time.Sleep(memoryInterval) {
+		if !u.disarm() || u.req.Interrupted() != deadline.CauseNone { // the wait is not the client's fault
+			return u.abort(context.Canceled)
 		}
-		if x.clock.Now() >= due || size > x.memory.MaxBody() {
-			return x.noMemory()
+		if u.req.clock.Now() >= due || size > u.req.memory.MaxBody() {
+			return u.req.noMemory()
 		}
 	}
-	x.upload.kept.wire = append(make([]byte, 0, size), x.upload.kept.wire...)
+	u.kept.wire = append(make([]byte, 0, size), u.kept.wire...)
 	return nil
 }
 
@@ -124,3 +125,11 @@ func (h *heldBody) ReadMore() (wire []byte, done bool, err error) {
 }
 
 func (h *heldBody) Unbuffered() (*socket.Conn, *http1.Body) { return nil, nil }
+
+// abort returns the failure of a body that could not be buffered.
+func (u *upload) abort(err error) *Failure {
+	if f := u.interruption(err); f != nil {
+		return f
+	}
+	return cmp.Or(u.failure(), internalError(err))
+}

@@ -1,12 +1,10 @@
 package proxy
 
 import (
-	"context"
 	"errors"
 	"math/rand/v2"
 	"time"
 
-	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
@@ -32,16 +30,16 @@ type declines struct {
 
 // repeatDeclined handles a failure of sendOnce. It returns nil if the request is to be sent to the same backend again, and
 // otherwise the failure of the attempt.
-func (x *Exchange) repeatDeclined(f *Failure) *Failure {
-	if !f.unsent || !errors.Is(f.Err, http2.ErrDeclined) || x.route.retries.Forbids() || !x.canRepeat(f) || !x.prepareRetry(f) {
+func (fw *forwarder) repeatDeclined(f *Failure) *Failure {
+	if !f.unsent || !errors.Is(f.Err, http2.ErrDeclined) || fw.route.retries.Forbids() || !fw.canRepeat(f) || !fw.prepareRetry(f) {
 		return f
 	}
-	d := &x.attempt.declines
+	d := &fw.attempt.declines
 	if d.count++; d.count == 1 {
-		d.until = x.clock.After(x.responseHeaderTimeout())
+		d.until = fw.clock.After(fw.responseHeaderTimeout())
 	}
-	if d.count > immediateRepeats && !x.backOff(backoff(d.count-immediateRepeats)) {
-		return x.dialFailure(f.Err)
+	if d.count > immediateRepeats && !fw.pause(backoff(d.count-immediateRepeats), min(d.until, fw.attempt.end)) {
+		return fw.dialFailure(f.Err)
 	}
 	// GOAWAY is routine and must not move a client to another backend. REFUSED_STREAM means overload.
 	if errors.Is(f.Err, http2.ErrRetired) && d.count%connectionsPerAttempt != 0 {
@@ -56,17 +54,4 @@ func (x *Exchange) repeatDeclined(f *Failure) *Failure {
 func backoff(n int) time.Duration {
 	d := min(minBackoff<<min(n-1, 16), maxBackoff)
 	return d/2 + rand.N(d/2)
-}
-
-// backOff waits for d. It reports false if the request was interrupted, for example at the deadline for repeats.
-func (x *Exchange) backOff(d time.Duration) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), d)
-	defer cancel()
-	x.Dialing.Store(&cancel)
-	defer x.Dialing.Store(nil)
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, min(x.attempt.declines.until, x.attempt.end)) {
-		return false
-	}
-	<-ctx.Done()
-	return x.Arm(&x.Timer, deadline.PhaseResponse, deadline.Never)
 }

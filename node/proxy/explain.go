@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/netip"
 	"strings"
-	"time"
 
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/filter/cors"
@@ -59,7 +58,8 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	x := p.NewExchange()
 	client := &explained{x: x}
 	x.downstream = client
-	x.client.Secure, x.result.begun, x.ctx.Start = secure, time.Now(), time.Now()
+	x.client.Secure = secure
+	x.begin()
 	defer x.ctx.Reset()
 	table, unpin := source.Pin()
 	defer unpin()
@@ -154,8 +154,8 @@ func (e *Explanation) decided(x *Exchange) {
 	if x.result.headSent {
 		e.Status, e.Sentence = x.result.status, "The proxy itself responds."
 	}
-	e.Path, e.Route = string(x.target.path), x.route
-	if x.target.path == nil {
+	e.Path, e.Route = string(x.ctx.Target.Path), x.route
+	if x.ctx.Target.Path == nil {
 		return
 	}
 	host := route.CanonicalHost(nil, x.Request.Authority())
@@ -165,7 +165,7 @@ func (e *Explanation) decided(x *Exchange) {
 		e.Steps, e.Open = nil, append(e.Open, "a preflight does not show whether the request will meet the route's conditions")
 	}
 	if e.Route == nil {
-		e.Near, _, _ = x.table.Routes.Lookup(host, bytes.ToLower(x.target.path), &x.Request)
+		e.Near, _, _ = x.table.Routes.Lookup(host, bytes.ToLower(x.ctx.Target.Path), &x.Request)
 	}
 }
 
@@ -210,17 +210,17 @@ func (e *Explanation) skips(x *Exchange, name string, step any) bool {
 
 // aim adds the backend and the head that it would get.
 func (e *Explanation) aim(x *Exchange) *Failure {
-	first, eligible, stuck := x.selection.Preview(x.cookies)
+	first, eligible, stuck := x.backend.selection.Preview(x.cookies)
 	if first == nil {
 		return unavailable(selection.ErrNoBackend)
 	}
-	e.Backend, e.Part, e.Stuck = first.Address(), x.selection.Part(), stuck
-	e.StrangeHost = x.foreignHost(first)
-	if err := x.appendRequestHead(first); err != nil {
+	e.Backend, e.Part, e.Stuck = first.Address(), x.backend.selection.Part(), stuck
+	e.StrangeHost = x.backend.translate.foreignHost(first)
+	if err := x.backend.buildHead(first); err != nil {
 		return HeadFailure(err)
 	}
 	// Not the request parser: with the proxy's headers, a forwarded head may exceed its limits. Host is the first header.
-	lines := strings.Split(strings.TrimSuffix(string(x.out), "\r\n\r\n"), "\r\n")
+	lines := strings.Split(strings.TrimSuffix(string(x.backend.out), "\r\n\r\n"), "\r\n")
 	requestLine := strings.Split(lines[0], " ")
 	e.Method, e.Target, e.Fields = requestLine[0], requestLine[1], lines[1:]
 	e.Authority = strings.TrimPrefix(e.Fields[0], "Host: ")

@@ -59,6 +59,8 @@ type Failure struct {
 
 	// setting is the key of the configuration that would change the failure. Set it only where settingFor cannot tell it from the rest.
 	setting string
+	// header has additional lines for the error response.
+	header []byte
 
 	// The retry policy depends on these.
 	unsent    bool // there was no connection to the backend, or refused
@@ -74,8 +76,8 @@ func refused(status int, sentence string, err error) *Failure {
 const tooLong = "The body of the request is too long."
 
 // bodyTooLong is the failure of a body whose announced length exceeds the limit.
-func (x *Exchange) bodyTooLong() *Failure {
-	x.Meter.Rejected(meter.Client, int(http1.BodyTooLong))
+func (req *request) bodyTooLong() *Failure {
+	req.Meter.Rejected(meter.Client, int(http1.BodyTooLong))
 	return refused(http.StatusRequestEntityTooLarge, tooLong, http1.BodyTooLong)
 }
 
@@ -91,8 +93,8 @@ func panicked(cause any) error { return fmt.Errorf("%w: %v\n%s", errPanic, cause
 var errClientGone = errors.New("the client has closed the connection")
 
 // interruption returns the failure that made the sweeper interrupt the request; nil: the sweeper did not.
-func (x *Exchange) interruption(err error) *Failure {
-	switch x.Interrupted() {
+func (u *upload) interruption(err error) *Failure {
+	switch u.req.Interrupted() {
 	case deadline.CauseClientGone:
 		return &Failure{Class: ClassClient, Err: errClientGone}
 	case deadline.CauseDrain:
@@ -104,31 +106,31 @@ func (x *Exchange) interruption(err error) *Failure {
 		return &Failure{Class: ClassUpstreamBefore, Status: http.StatusGatewayTimeout, timeout: true,
 			Message: "The backend did not respond in time.", Err: err}
 	case deadline.CauseUpload:
-		return x.uploadTimeout(err)
+		return u.timeoutFailure(err)
 	}
 	return nil
 }
 
-// uploadTimeout is the failure of a body that made no progress: the client did not send it, or the backend did not read it.
-func (x *Exchange) uploadTimeout(err error) *Failure {
-	if x.upload.running { // it was interrupted, and ends soon
-		x.upload.wait()
+// timeoutFailure is the failure of a body that made no progress: the client did not send it, or the backend did not read it.
+func (u *upload) timeoutFailure(err error) *Failure {
+	if u.running { // it was interrupted, and ends soon
+		u.wait()
 	}
-	if x.upload.outcome.client != nil {
+	if u.outcome.client != nil {
 		return &Failure{Class: ClassClient, Status: http.StatusRequestTimeout, timeout: true,
-			Message: "The request body timed out.", Err: x.upload.outcome.client}
+			Message: "The request body timed out.", Err: u.outcome.client}
 	}
 	return &Failure{Class: ClassUpstreamBefore, Status: http.StatusGatewayTimeout, timeout: true,
 		Message: "The backend did not read the request in time.", Err: err}
 }
 
-// AttemptFailure classifies an error of an attempt. responded is whether the backend has sent some of a response.
-func (x *Exchange) AttemptFailure(err error, responded bool) *Failure {
-	if f := x.interruption(err); f != nil {
+// attemptFailure classifies an error of an attempt. responded is whether the backend has sent some of a response.
+func (fw *forwarder) attemptFailure(err error, responded bool) *Failure {
+	if f := fw.upload.interruption(err); f != nil {
 		f.responded = responded
 		return f
 	}
-	if f := x.uploadFailure(); f != nil {
+	if f := fw.upload.failure(); f != nil {
 		f.responded = responded
 		return f
 	}
@@ -141,7 +143,7 @@ func (x *Exchange) AttemptFailure(err error, responded bool) *Failure {
 	var reason http1.Reason
 	switch {
 	case errors.As(err, &reason) && reason != http1.Truncated:
-		x.Meter.Rejected(meter.Backend, int(reason))
+		fw.Meter.Rejected(meter.Backend, int(reason))
 		f.responded, f.Message = true, "The backend's response is invalid."
 	case responded:
 		f.Message = "The backend's response is incomplete."
@@ -152,8 +154,8 @@ func (x *Exchange) AttemptFailure(err error, responded bool) *Failure {
 }
 
 // dialFailure classifies an error of connecting to a backend.
-func (x *Exchange) dialFailure(err error) *Failure {
-	if f := x.interruption(err); f != nil {
+func (fw *forwarder) dialFailure(err error) *Failure {
+	if f := fw.upload.interruption(err); f != nil {
 		return f
 	}
 	if upstream.IsLocal(err) {
@@ -182,13 +184,13 @@ func (e *clientError) Error() string { return "read the request's body: " + e.er
 
 func (e *clientError) Unwrap() error { return e.err }
 
-// uploadFailure returns the client's failure to send the body; nil: the client has sent it, is still sending it, or has stopped because of
+// failure returns the client's failure to send the body; nil: the client has sent it, is still sending it, or has stopped because of
 // an error response, or the backend failed.
-func (x *Exchange) uploadFailure() *Failure {
-	if x.rejected() || x.upload.running && !x.upload.poll() {
+func (u *upload) failure() *Failure {
+	if u.req.rejected() || u.running && !u.poll() {
 		return nil
 	}
-	err := x.upload.outcome.client
+	err := u.outcome.client
 	switch {
 	case err == nil:
 		return nil
@@ -199,7 +201,7 @@ func (x *Exchange) uploadFailure() *Failure {
 	var reason http1.Reason
 	switch {
 	case errors.As(err, &reason):
-		x.Meter.Rejected(meter.Client, int(reason))
+		u.req.Meter.Rejected(meter.Client, int(reason))
 		f.Status = reason.Status()
 		if reason == http1.BodyTooLong {
 			f.Message = tooLong

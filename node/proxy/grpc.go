@@ -33,31 +33,31 @@ func isGRPC(r *http1.Request) bool {
 func namesMethod(rest []byte) bool { return bytes.Count(rest, []byte("/")) < 2 }
 
 // isCall reports whether the backend gets a gRPC call.
-func (x *Exchange) isCall() bool { return x.webCall != grpcweb.None || isGRPC(&x.Request) }
+func (req *request) isCall() bool { return req.webCall != grpcweb.None || isGRPC(&req.Request) }
 
 // protocol returns how the request can be sent to the backend. gRPC servers speak nothing but HTTP/2. Upgrades, and logins that belong to a connection, exist
 // only in HTTP/1.1.
-func (x *Exchange) protocol(b *upstream.Backend) upstream.Protocol {
+func (fw *forwarder) protocol(b *upstream.Backend) upstream.Protocol {
 	s := b.Spec()
 	switch {
-	case x.webCall != grpcweb.None && !x.target.upgrade:
+	case fw.webCall != grpcweb.None && !fw.ctx.Target.Upgrade:
 		return upstream.HTTP2
-	case x.target.upgrade, x.attempt.needsHTTP1, s.HTTP2 == resourcev1.Http2_HTTP2_FALSE:
+	case fw.ctx.Target.Upgrade, fw.attempt.needsHTTP1, s.HTTP2 == resourcev1.Http2_HTTP2_FALSE:
 		return upstream.HTTP1
-	case s.HTTP2 == resourcev1.Http2_HTTP2_TRUE, isGRPC(&x.Request):
+	case s.HTTP2 == resourcev1.Http2_HTTP2_TRUE, isGRPC(&fw.Request):
 		return upstream.HTTP2
-	case s.TLS == nil, bindsConnection(&x.Request.Fields, http1.Authorization):
+	case s.TLS == nil, bindsConnection(&fw.Request.Fields, http1.Authorization):
 		return upstream.HTTP1
 	}
 	return upstream.Negotiated
 }
 
 // grpcTimeout returns the timeout that the client has set for a call, or 0 if there is none.
-func (x *Exchange) grpcTimeout() time.Duration {
-	if !x.isCall() {
+func (req *request) grpcTimeout() time.Duration {
+	if !req.isCall() {
 		return 0
 	}
-	d, ok := grpcweb.Timeout(&x.Request, cmp.Or(x.webCall, grpcweb.Web)) // gRPC and gRPC-Web use the same header
+	d, ok := grpcweb.Timeout(&req.Request, cmp.Or(req.webCall, grpcweb.Web)) // gRPC and gRPC-Web use the same header
 	if !ok {
 		return 0
 	}
@@ -68,12 +68,12 @@ var defaultResponseHeader = model.TimeoutsOf(nil).ResponseHeader
 
 // responseHeaderTimeout returns the timeout for the response header; 0 means no limit. gRPC servers send their header with
 // the first message, so for a call the default gives way to the client's deadline or to a longer idle timeout.
-func (x *Exchange) responseHeaderTimeout() time.Duration {
-	t := &x.route.timeouts
+func (req *request) responseHeaderTimeout() time.Duration {
+	t := &req.route.timeouts
 	switch {
-	case t.ResponseHeader != defaultResponseHeader || !x.isCall():
+	case t.ResponseHeader != defaultResponseHeader || !req.isCall():
 		return t.ResponseHeader
-	case t.Idle == 0, x.grpcTimeout() > 0: // RequestEnd enforces the latter
+	case t.Idle == 0, req.grpcTimeout() > 0: // RequestEnd enforces the latter
 		return 0
 	}
 	return max(t.ResponseHeader, t.Idle)
@@ -81,33 +81,17 @@ func (x *Exchange) responseHeaderTimeout() time.Duration {
 
 // appendTimeLeft appends the timeout of a gRPC call without the time that has passed, as after an earlier attempt. It reports false for other fields, and if
 // the field can be forwarded as it is.
-func (x *Exchange) appendTimeLeft(out, name []byte) ([]byte, bool) {
-	p := cmp.Or(x.webCall, grpcweb.Web) // gRPC and gRPC-Web use the same header
-	if !http1.EqualFold(name, grpcweb.TimeoutField(p)) || !x.isCall() {
+func (tr *translator) appendTimeLeft(out, name []byte) ([]byte, bool) {
+	p := cmp.Or(tr.webCall, grpcweb.Web) // gRPC and gRPC-Web use the same header
+	if !http1.EqualFold(name, grpcweb.TimeoutField(p)) || !tr.isCall() {
 		return out, false
 	}
-	passed := time.Since(x.result.begun)
-	timeout, ok := grpcweb.Timeout(&x.Request, p)
+	passed := time.Since(tr.result.begun)
+	timeout, ok := grpcweb.Timeout(&tr.Request, p)
 	if !ok || passed < time.Millisecond {
 		return out, false
 	}
 	return grpcweb.AppendTimeout(out, p, timeout-passed), true
-}
-
-// respondGRPC sends an error in the form that gRPC clients read: a status in the header, and no body.
-func (x *Exchange) respondGRPC(status int, sentence string) error {
-	x.out = x.appendErrorFields(x.out[:0], status, grpcType, 0)
-	x.result.grpcStatus = grpcStatusOf(status)
-	if x.callExpired() {
-		x.result.grpcStatus = statusDeadlineExceeded // as the client will say itself
-	}
-	x.out = strconv.AppendInt(append(x.out, "Grpc-Status: "...), int64(x.result.grpcStatus), 10)
-	x.out = append(append(x.out, "\r\nGrpc-Message: "...), sentence...)
-	x.out = append(append(x.out, " (request "...), x.client.RequestID...)
-	x.out = append(x.out, ")\r\n"...)
-	err := x.downstream.SendOwn(http.StatusOK, x.out, nil)
-	x.result.status = status // for logs and metrics, where it is a failure
-	return err
 }
 
 const grpcStatusField = "grpc-status"
@@ -116,30 +100,30 @@ const grpcStatusField = "grpc-status"
 const statusDeadlineExceeded, statusResourceExhausted, statusUnavailable = 4, 8, 14
 
 // callExpired reports whether the time that the client gave a gRPC call is over.
-func (x *Exchange) callExpired() bool {
-	d := x.grpcTimeout()
-	if d == 0 || x.route == nil {
+func (req *request) callExpired() bool {
+	d := req.grpcTimeout()
+	if d == 0 || req.route == nil {
 		return false
 	}
 	// On a busy node the sweeper's clock lags, so that it may enforce the deadline slightly early.
-	limit := x.route.timeouts.Request
-	enforced := x.Interrupted() == deadline.CauseRequest && (limit == 0 || d <= limit)
-	return enforced || time.Since(x.result.begun) >= d
+	limit := req.route.timeouts.Request
+	enforced := req.Interrupted() == deadline.CauseRequest && (limit == 0 || d <= limit)
+	return enforced || time.Since(req.result.begun) >= d
 }
 
 // lateStatus returns the status of a call that fails after its response has begun. f may be nil.
-func (x *Exchange) lateStatus(f *Failure) int {
+func (req *request) lateStatus(f *Failure) int {
 	switch {
 	case f != nil && errors.Is(f.Err, http1.BodyTooLong):
 		return statusResourceExhausted
-	case x.callExpired():
+	case req.callExpired():
 		return statusDeadlineExceeded
 	}
 	return statusUnavailable
 }
 
 // lateMessage returns the message for a result of lateStatus.
-func (x *Exchange) lateMessage(status int) string {
+func (req *request) lateMessage(status int) string {
 	message := "The call was interrupted."
 	switch status {
 	case statusResourceExhausted:
@@ -147,7 +131,7 @@ func (x *Exchange) lateMessage(status int) string {
 	case statusDeadlineExceeded:
 		message = "The deadline of the call was exceeded."
 	}
-	return message + " (request " + string(x.client.RequestID) + ")"
+	return message + " (request " + string(req.client.RequestID) + ")"
 }
 
 // AppendLateStatus appends the trailers that end a gRPC call whose response has begun before it failed. It appends nothing for other requests.
@@ -162,19 +146,19 @@ func (x *Exchange) AppendLateStatus(out []byte) []byte {
 
 // grpcStatus returns the status of a gRPC call: that of the proxy's own response, or the backend's, which is in the trailers, or in the header of a
 // response without a message. -1: the request is no gRPC call, or its status is not there yet.
-func (x *Exchange) grpcStatus() int {
+func (fw *forwarder) grpcStatus() int {
 	switch {
-	case !x.isCall():
+	case !fw.isCall():
 		return -1
-	case x.result.grpcStatus > 0:
-		return x.result.grpcStatus
-	case x.attempt.web != nil:
-		return x.attempt.web.Status()
+	case fw.result.grpcStatus > 0:
+		return fw.result.grpcStatus
+	case fw.attempt.web != nil:
+		return fw.attempt.web.Status()
 	}
-	fields := &x.Response.Fields
+	fields := &fw.response.Fields
 	i := fields.Lookup(grpcStatusField, 0)
-	if i < 0 && x.FromBackend.Body.Done() {
-		fields = x.FromBackend.Body.Trailer()
+	if i < 0 && fw.in.Body.Done() {
+		fields = fw.in.Body.Trailer()
 		i = fields.Lookup(grpcStatusField, 0)
 	}
 	if i < 0 {

@@ -26,8 +26,8 @@ func (t *Table) redirectsToHTTPS(found *Route) bool {
 }
 
 // cameEncrypted reports whether a trusted proxy received the request by https.
-func (x *Exchange) cameEncrypted() bool {
-	return x.client.Trusted && x.client.HTTPS()
+func (req *request) cameEncrypted() bool {
+	return req.client.Trusted && req.client.HTTPS()
 }
 
 // isOurs reports whether a route or a certificate is for the host.

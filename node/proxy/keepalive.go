@@ -30,8 +30,8 @@ func newKeepAlive(t *resourcev1.Timeouts) time.Duration {
 //
 // idle is up to a second shorter than the backend's timeout. A request that crosses the backend's FIN is lost, and a POST must not
 // be repeated.
-func (x *Exchange) backendKeepAlive() (idle time.Duration, more bool) {
-	a := &x.Response
+func (fw *forwarder) backendKeepAlive() (idle time.Duration, more bool) {
+	a := &fw.response
 	more = true
 	for i := a.Find(http1.KeepAlive, 0); i >= 0; i = a.Find(http1.KeepAlive, i+1) {
 		for element, rest := http1.NextElement(a.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
@@ -46,7 +46,7 @@ func (x *Exchange) backendKeepAlive() (idle time.Duration, more bool) {
 				idle -= min(idle/2, time.Second)
 				more = more && n > 0
 			case bytes.EqualFold(name, keepAliveMax):
-				more = x.attempt.conn.LimitRequests(int(n)) && more
+				more = fw.attempt.conn.LimitRequests(int(n)) && more
 			}
 		}
 	}

@@ -33,7 +33,7 @@ type Logins struct {
 
 // requestLogin is a request's use of a login.
 type requestLogin struct {
-	all  *Logins        // of the client's connection
+	tr   *translator
 	used *login         // nil: none
 	conn *upstream.Conn // of used, until the first attempt takes it
 }
@@ -148,33 +148,33 @@ func (l *Logins) Close() {
 }
 
 // loginBackend selects the backend that the client is logged in to, for the first attempt; nil: there is none on this route.
-func (x *Exchange) loginBackend() *upstream.Backend {
-	if !x.login.all.some.Load() || x.Request.Has(http1.Authorization) && !bindsConnection(&x.Request.Fields, http1.Authorization) {
+func (fw *forwarder) loginBackend() *upstream.Backend {
+	if !fw.logins.some.Load() || fw.Request.Has(http1.Authorization) && !bindsConnection(&fw.Request.Fields, http1.Authorization) {
 		return nil // Basic and Bearer identify the client in each request
 	}
 	var gone <-chan struct{}
-	if x.Stream != nil {
-		gone = x.Stream.Done()
+	if fw.Stream != nil {
+		gone = fw.Stream.Done()
 	}
-	one, conn := x.login.all.take(x.fits, gone)
+	one, conn := fw.logins.take(fw.login.fits, gone)
 	if one == nil {
 		return nil
 	}
-	x.login.used, x.login.conn = one, conn
-	pool := x.route.PoolOf(one.backend)
+	fw.login.used, fw.login.conn = one, conn
+	pool := fw.route.PoolOf(one.backend)
 	switch {
 	case pool == nil, !one.until.IsZero() && time.Now().After(one.until):
-		x.login.release()
+		fw.login.release()
 		return nil
-	case !x.selection.Choose(pool, one.backend, x.cookies): // the backend is full: the request waits or uses another one, and the login stays
+	case !fw.selection.Choose(pool, one.backend, fw.cookies): // the backend is full: the request waits or uses another one, and the login stays
 		if !conn.Hold() {
-			x.login.release()
+			fw.login.release()
 			return nil
 		}
 		kept := *one
 		kept.conn = conn
-		x.login.all.keep(one, kept)
-		x.login.used, x.login.conn = nil, nil
+		fw.logins.keep(one, kept)
+		fw.login.used, fw.login.conn = nil, nil
 		return nil
 	}
 	return one.backend
@@ -182,47 +182,47 @@ func (x *Exchange) loginBackend() *upstream.Backend {
 
 // fits reports whether the request can use the connection of a login: the client is the same, and the backend belongs to the route
 // under the same TLS name.
-func (x *Exchange) fits(one *login) bool {
-	if one.client != x.client.RealIP || x.route.PoolOf(one.backend) == nil {
+func (l *requestLogin) fits(one *login) bool {
+	if one.client != l.tr.client.RealIP || l.tr.route.PoolOf(one.backend) == nil {
 		return false
 	}
-	as := x.tlsIdentity(one.backend)
+	as := l.tr.tlsIdentity(one.backend)
 	return one.name == string(as.Name) && one.accepted == as.Accepted
 }
 
-func (x *Exchange) newLogin() login {
-	b := x.attempt.conn.Backend()
-	as := x.tlsIdentity(b)
-	return login{backend: b, client: x.client.RealIP, name: string(as.Name), accepted: as.Accepted}
+func (l *requestLogin) newLogin(a *attempt) login {
+	b := a.conn.Backend()
+	as := l.tr.tlsIdentity(b)
+	return login{backend: b, client: l.tr.client.RealIP, name: string(as.Name), accepted: as.Accepted}
 }
 
-// reserveLogin registers a new login as in use before its first response is sent. An HTTP/2 or HTTP/3 client can send the
+// reserve registers a new login as in use before its first response is sent. An HTTP/2 or HTTP/3 client can send the
 // next step before this request has ended, and that step has to wait for this connection.
-func (x *Exchange) reserveLogin() {
-	if !x.attempt.private || x.Stream == nil || x.login.used != nil || x.attempt.conn.IsStream() {
+func (l *requestLogin) reserve(a *attempt) {
+	if !a.private || l.tr.Stream == nil || l.used != nil || a.conn.IsStream() {
 		return
 	}
-	one, l := x.newLogin(), x.login.all
-	one.since, x.login.used = time.Now(), &one
-	l.some.Store(true)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.list = append(l.list, &one)
+	one, all := l.newLogin(a), l.tr.logins
+	one.since, l.used = time.Now(), &one
+	all.some.Store(true)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.list = append(all.list, &one)
 }
 
-// keepLoginConn reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0: a login takes
+// keep reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0: a login takes
 // several requests on one connection.
-func (x *Exchange) keepLoginConn() {
-	if !x.attempt.conn.Hold() {
+func (l *requestLogin) keep(a *attempt) {
+	if !a.conn.Hold() {
 		return
 	}
-	one := x.newLogin()
-	one.conn = x.attempt.conn
-	if x.attempt.keepAlive > 0 {
-		one.until = time.Now().Add(x.attempt.keepAlive)
+	one := l.newLogin(a)
+	one.conn = a.conn
+	if a.keepAlive > 0 {
+		one.until = time.Now().Add(a.keepAlive)
 	}
-	x.login.all.keep(x.login.used, one)
-	x.login.used = nil
+	l.tr.logins.keep(l.used, one)
+	l.used = nil
 }
 
 // release ends the request's use of the login that loginBackend found.
@@ -234,7 +234,7 @@ func (l *requestLogin) release() {
 		l.conn.Close()
 		l.conn = nil
 	}
-	l.all.leave(l.used)
+	l.tr.logins.leave(l.used)
 	l.used = nil
 }
 

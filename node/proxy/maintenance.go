@@ -43,8 +43,8 @@ func (x *Exchange) checkMaintenance() *Failure {
 	}
 	var header filter.Header
 	header.AddRetryAfter(m.Until.Sub(now))
-	x.errorHeader = header.Buf
 	f := refused(http.StatusServiceUnavailable, "This site is in maintenance until "+m.Until.UTC().Format("15:04 MST on 2 January 2006")+".", nil)
+	f.header = header.Buf
 	f.setting = "none: pyservectl maintenance end " + x.route.name + " opens the route"
 	return f
 }

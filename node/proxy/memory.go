@@ -33,64 +33,65 @@ var errNoMemory = errors.New("the route or the client has used its share of the 
 // Memory returns the node's memory budget, or nil if there is none.
 func (p *Proxy) Memory() *budget.Budget { return p.memory }
 
-func (x *Exchange) owner() budget.Owner { return x.memory.Owner(x.route.name, x.client.RealIP) }
+// Owner implements [filter.Engine].
+func (req *request) Owner() budget.Owner { return req.memory.Owner(req.route.name, req.client.RealIP) }
 
 // claimRequest claims the request's buffers, or rejects it. toStream is whether the backend may use HTTP/2.
-func (x *Exchange) claimRequest(toStream bool) *Failure {
+func (req *request) claimRequest(toStream bool) *Failure {
 	size := requestMemory
-	if toStream && !x.isCall() {
+	if toStream && !req.isCall() {
 		size += backendStreamMemory
 	}
-	if x.Stream != nil && !x.isCall() && x.Request.Framing != http1.None {
+	if req.Stream != nil && !req.isCall() && req.Request.Framing != http1.None {
 		size += clientStreamMemory
 	}
-	if !x.claims.request.Grow(x.owner(), budget.Requests, size) {
-		return x.noMemory()
+	if !req.claims.request.Grow(req.Owner(), budget.Requests, size) {
+		return req.noMemory()
 	}
 	return nil
 }
 
 // claimUpload prepares for a request body that does not arrive with the head, or for a tunnel.
-func (x *Exchange) claimUpload() *Failure {
-	if x.Request.ContentLength <= shortBody && x.Request.Framing != http1.Chunked && !x.target.upgrade {
+func (req *request) claimUpload() *Failure {
+	if req.Request.ContentLength <= shortBody && req.Request.Framing != http1.Chunked && !req.ctx.Target.Upgrade {
 		return nil
 	}
-	if s, ok := x.Stream.(*http2.Stream); ok {
-		s.ChargeTo(x.owner())
+	if s, ok := req.Stream.(*http2.Stream); ok {
+		s.ChargeTo(req.Owner())
 	}
-	return x.claimRequest(false)
+	return req.claimRequest(false)
 }
 
 // claimResponse adjusts the claim when the response begins. The backend has processed the request, so it is not rejected.
-func (x *Exchange) claimResponse() {
-	if x.claims.request.Size() > 0 || x.isLongResponse() {
-		x.claims.request.Set(x.owner(), budget.Requests, requestMemory)
+func (fw *forwarder) claimResponse() {
+	if fw.claims.request.Size() > 0 || fw.isLongResponse() {
+		fw.claims.request.Set(fw.Owner(), budget.Requests, requestMemory)
 	}
 }
 
 // isLongResponse reports whether the response is large or may be a stream.
-func (x *Exchange) isLongResponse() bool {
-	switch x.Response.Framing {
+func (fw *forwarder) isLongResponse() bool {
+	switch fw.response.Framing {
 	case http1.None:
 		return false
 	case http1.Length:
-		return x.Response.ContentLength > backendBufferSize
+		return fw.response.ContentLength > backendBufferSize
 	}
 	// The body of a short gRPC response often arrives just after its head. freeStreams bounds what is missed.
-	return !x.attempt.conn.IsStream() && !bytes.HasSuffix(x.FromBackend.Unread(), []byte("0\r\n\r\n"))
+	return !fw.attempt.conn.IsStream() && !bytes.HasSuffix(fw.in.Unread(), []byte("0\r\n\r\n"))
 }
 
 // GrowWindow claims a flow control window of size bytes for the request's body, and reports whether it was granted.
 // The first initial bytes cannot be declined. It is for the reader of the body.
-func (x *Exchange) GrowWindow(initial, size int) bool {
-	if x.claims.window.Size() < initial {
-		x.claims.window.Set(x.owner(), budget.Windows, initial)
+func (req *request) GrowWindow(initial, size int) bool {
+	if req.claims.window.Size() < initial {
+		req.claims.window.Set(req.Owner(), budget.Windows, initial)
 	}
-	return x.claims.window.Grow(x.owner(), budget.Windows, size)
+	return req.claims.window.Grow(req.Owner(), budget.Windows, size)
 }
 
-func (x *Exchange) noMemory() *Failure {
-	x.Request.KeepAlive = false // an idle connection needs memory too
+func (req *request) noMemory() *Failure {
+	req.Request.KeepAlive = false // an idle connection needs memory too
 	return &Failure{
 		Class: ClassOurs, Status: http.StatusServiceUnavailable, Message: "Too many requests are in progress.",
 		Err: errNoMemory, setting: "pyserve node --max-memory",
@@ -98,16 +99,13 @@ func (x *Exchange) noMemory() *Failure {
 }
 
 // releaseMemory releases all claims. The upload must have ended.
-func (x *Exchange) releaseMemory() {
-	c := &x.claims
+func (fw *forwarder) releaseMemory() {
+	c := &fw.claims
 	if c.body.Size() > 0 || c.kept.Size() > 0 {
-		x.upload.kept.wire = nil
+		fw.upload.kept.wire = nil
 	}
 	c.request.Release()
 	c.kept.Release()
 	c.body.Release()
 	c.window.Release()
 }
-
-// Owner implements [filter.Engine].
-func (x *Exchange) Owner() budget.Owner { return x.owner() }

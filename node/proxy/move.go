@@ -55,33 +55,33 @@ func (u *upload) canLeave() bool {
 	return u.kept.on && !u.to.ended
 }
 
-// canMoveUpload reports whether the upload can go on at the connection of the next attempt. f is the failure of the last one, or nil. Its backend has
+// canMove reports whether the upload can go on at the connection of the next attempt. f is the failure of the last one, or nil. Its backend has
 // refused the request, or could not be reached by an attempt for which the upload already waited.
-func (x *Exchange) canMoveUpload(f *Failure) bool {
-	return f != nil && (f.refused || f.unsent && x.upload.to.leaving) && x.upload.canLeave()
+func (u *upload) canMove(f *Failure) bool {
+	return f != nil && (f.refused || f.unsent && u.to.leaving) && u.canLeave()
 }
 
 // moveUpload continues the upload at the attempt's connection, which has got the request's head.
-func (x *Exchange) moveUpload() *Failure {
-	u := &x.upload
+func (fw *forwarder) moveUpload() *Failure {
+	u := &fw.upload
 	u.to.leaving = false
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.attempt.end) {
-		return x.AttemptFailure(context.Canceled, false)
+	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.attempt.end) {
+		return fw.attemptFailure(context.Canceled, false)
 	}
-	if u.continueAt(x.attempt.conn) {
+	if u.continueAt(fw.attempt.conn) {
 		return nil
 	}
 	u.wait() // it has ended meanwhile
-	if f := x.uploadFailure(); f != nil {
+	if f := fw.upload.failure(); f != nil {
 		return f
 	}
 	if !u.kept.whole.Load() {
-		return x.AttemptFailure(errNotKept, false)
+		return fw.attemptFailure(errNotKept, false)
 	}
-	_, err := x.attempt.conn.Write(u.kept.wire)
+	_, err := fw.attempt.conn.Write(u.kept.wire)
 	u.outcome = uploadOutcome{complete: err == nil, backend: err}
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.within(x.responseHeaderTimeout())) {
-		return x.AttemptFailure(context.Canceled, false)
+	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.within(fw.responseHeaderTimeout())) {
+		return fw.attemptFailure(context.Canceled, false)
 	}
 	return nil
 }

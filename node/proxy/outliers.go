@@ -10,46 +10,46 @@ import (
 
 // observe reports the result of an attempt at b to its pool. An error that the client caused, or a lack of resources on this machine,
 // says nothing about the backend. The result of a response that began well is reported at its end, by concluded.
-func (x *Exchange) reportAttempt(b *upstream.Backend, f *Failure) {
+func (fw *forwarder) reportAttempt(b *upstream.Backend, f *Failure) {
 	switch {
 	case f == nil || f.responded:
 		b.Responded()
 	case f.Class == ClassUpstreamBefore && !upstream.IsLocal(f.Err):
-		b.NoResponse(time.Since(x.result.begun), true)
+		b.NoResponse(time.Since(fw.result.begun), true)
 	}
 	switch {
-	case f == nil && x.outcome() == outlier.Success:
-		x.attempt.succeeding = b
+	case f == nil && fw.outcome() == outlier.Success:
+		fw.attempt.succeeding = b
 	case f == nil:
-		x.selection.Pool.Observe(b, outlier.ErrorResponse)
+		fw.selection.Pool.Observe(b, outlier.ErrorResponse)
 	case f.Class == ClassUpstreamBefore && !upstream.IsLocal(f.Err):
-		x.selection.Pool.Observe(b, outlier.NoResponse)
+		fw.selection.Pool.Observe(b, outlier.NoResponse)
 	}
 }
 
 // concluded reports the end of a response that began well. f is why it did not come to its end; nil: it did.
-func (x *Exchange) reportEnd(f *Failure) {
-	b := x.attempt.succeeding
+func (fw *forwarder) reportEnd(f *Failure) {
+	b := fw.attempt.succeeding
 	if b == nil {
 		return
 	}
-	x.attempt.succeeding = nil
+	fw.attempt.succeeding = nil
 	outcome := outlier.Success
 	switch {
 	case f == nil:
-		outcome = x.outcome() // gRPC has its status at the end
+		outcome = fw.outcome() // gRPC has its status at the end
 	case f.Class == ClassUpstreamAfter:
 		outcome = outlier.NoResponse
 	}
-	x.selection.Pool.Observe(b, outcome)
+	fw.selection.Pool.Observe(b, outcome)
 }
 
 // outcome returns what the response says about the backend.
-func (x *Exchange) outcome() outlier.Outcome {
-	if status := x.grpcStatus(); status >= 0 && FailedGRPC(status) {
+func (fw *forwarder) outcome() outlier.Outcome {
+	if status := fw.grpcStatus(); status >= 0 && FailedGRPC(status) {
 		return outlier.ErrorResponse
 	}
-	return outcomeOf(x.Response.Status)
+	return outcomeOf(fw.response.Status)
 }
 
 // grpcFailures has a bit for each gRPC status that counts against the backend: those that correspond to a 5xx status, except UNIMPLEMENTED

@@ -38,10 +38,10 @@ func TestLocalResourceErrorsDoNotEjectBackends(t *testing.T) {
 	pool := upstream.NewPool(members, upstream.PoolOptions{})
 	t.Cleanup(pool.Close)
 	pool.DetectOutliers(detector, 0, func(*upstream.Backend) {})
-	x, b := &Exchange{}, members[0].Backend
-	x.selection.Pool = pool
+	x, b := new(Proxy).NewExchange(), members[0].Backend
+	x.backend.selection.Pool = pool
 	for _, errno := range []error{syscall.EMFILE, syscall.EADDRNOTAVAIL, syscall.ECONNREFUSED} {
-		x.reportAttempt(b, &Failure{Class: ClassUpstreamBefore, Err: &upstream.DialError{Address: b.Address(), Err: errno}})
+		x.backend.reportAttempt(b, &Failure{Class: ClassUpstreamBefore, Err: &upstream.DialError{Address: b.Address(), Err: errno}})
 		if _, ejected := pool.Ejection(b); ejected != (errno == syscall.ECONNREFUSED) {
 			t.Errorf("after %q: ejected %t", errno, ejected)
 		}

@@ -16,43 +16,48 @@ import (
 // request until its head is too long, with a connection for each lap.
 const maxLaps = 16
 
+// translator converts the request head for a backend, and the backend's response header for the client.
+type translator struct {
+	*request
+	edited filter.Header // a field, because passing it to a filter would allocate
+}
+
 // appendRequestHead writes the head for b to x.out. Errors: something cannot be expressed in HTTP/1, or the head is too long.
-func (x *Exchange) appendRequestHead(b *upstream.Backend) error {
-	r := &x.Request
+func (tr *translator) appendRequestHead(out []byte, b *upstream.Backend) ([]byte, error) {
+	r := &tr.Request
 	query, hasQuery := r.Query()
-	if q := x.ctx.Target.Query; q != nil {
+	if q := tr.ctx.Target.Query; q != nil {
 		query, hasQuery = q, len(q) > 0
 	}
-	out, err := http1.AppendRequestLine(x.out[:0], r.MethodName(), x.forwardedPath(), query, hasQuery)
+	out, err := http1.AppendRequestLine(out, r.MethodName(), tr.forwardedPath(), query, hasQuery)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	out = append(x.appendHost(append(out, "Host: "...), b), "\r\n"...)
+	out = append(tr.appendHost(append(out, "Host: "...), b), "\r\n"...)
 	start := len(out)
-	out = x.appendFields(out, b)
-	out = x.client.Append(out, r, x.ctx.Target.SentPrefix)
-	if x.trace != nil {
-		out = append(x.trace.AppendParent(append(out, parentField+": "...)), "\r\n"...)
+	out = tr.appendFields(out, b)
+	out = tr.client.Append(out, r, tr.ctx.Target.SentPrefix)
+	if tr.ctx.Trace != nil {
+		out = append(tr.ctx.Trace.AppendParent(append(out, parentField+": "...)), "\r\n"...)
 	}
 	out = append(out, "Via: "...)
-	out = append(out, x.downstream.Version()...)
+	out = append(out, tr.downstream.Version()...)
 	out = append(out, " "+forwarded.Pseudonym+"\r\n"...)
-	x.forwarded = filter.Header{Buf: out, Start: start}
-	for _, f := range x.route.filters.forward {
-		if err := f.FilterForward(&x.ctx, &x.forwarded); err != nil {
-			return err
+	tr.edited = filter.Header{Buf: out, Start: start}
+	for _, f := range tr.route.filters.forward {
+		if err := f.FilterForward(&tr.ctx, &tr.edited); err != nil {
+			return nil, err
 		}
 	}
-	out = x.forwarded.Buf
-	x.out = http1.AppendHeadEnd(appendConnection(&x.Request, x.target.upgrade, out))
-	return nil
+	out = tr.edited.Buf
+	return http1.AppendHeadEnd(appendConnection(&tr.Request, tr.ctx.Target.Upgrade, out)), nil
 }
 
 // forwardedPath returns the path that backends get.
-func (x *Exchange) forwardedPath() []byte {
-	path := x.ctx.Target.Routed[x.ctx.Target.Stripped:]
-	if x.ctx.Target.Rewritten != nil {
-		path = x.ctx.Target.Rewritten
+func (tr *translator) forwardedPath() []byte {
+	path := tr.ctx.Target.Routed[tr.ctx.Target.Stripped:]
+	if tr.ctx.Target.Rewritten != nil {
+		path = tr.ctx.Target.Rewritten
 	}
 	if len(path) == 0 {
 		return rootPath
@@ -61,34 +66,34 @@ func (x *Exchange) forwardedPath() []byte {
 }
 
 // appendHost appends the Host for b.
-func (x *Exchange) appendHost(out []byte, b *upstream.Backend) []byte {
+func (tr *translator) appendHost(out []byte, b *upstream.Backend) []byte {
 	switch {
-	case x.route.rules.Host != nil:
-		return x.route.rules.Host.Append(out, rewrite.VariablesOf(&x.ctx))
-	case x.route.preserveHost:
-		return append(out, x.Request.Authority()...)
+	case tr.route.rules.Host != nil:
+		return tr.route.rules.Host.Append(out, rewrite.VariablesOf(&tr.ctx))
+	case tr.route.preserveHost:
+		return append(out, tr.Request.Authority()...)
 	}
 	return append(out, b.Authority()...)
 }
 
 // tlsIdentity returns the TLS server name for b: that of Host, since servers reject a request for another name with 421 (RFC 9110
 // section 15.5.20).
-func (x *Exchange) tlsIdentity(b *upstream.Backend) upstream.Identity {
-	if !x.route.preserveHost && x.route.rules.Host == nil {
+func (tr *translator) tlsIdentity(b *upstream.Backend) upstream.Identity {
+	if !tr.route.preserveHost && tr.route.rules.Host == nil {
 		return upstream.Identity{}
 	}
 	s := b.Spec()
 	if s.TLS == nil || s.TLS.GetServerName() != "" {
 		return upstream.Identity{}
 	}
-	host, accepted := x.Request.Authority(), x.route.hosts
-	if t := x.route.rules.Host; t != nil {
-		host = t.Append(nil, rewrite.VariablesOf(&x.ctx))
+	host, accepted := tr.Request.Authority(), tr.route.hosts
+	if t := tr.route.rules.Host; t != nil {
+		host = t.Append(nil, rewrite.VariablesOf(&tr.ctx))
 		if text, ok := t.Literal(); ok {
 			accepted = text
 		}
 	}
-	name := route.CanonicalHost(x.target.hostBuffer, host)
+	name := route.CanonicalHost(tr.hostBuffer, host)
 	if len(name) == 0 || string(name) == s.Host {
 		return upstream.Identity{}
 	}
@@ -96,8 +101,8 @@ func (x *Exchange) tlsIdentity(b *upstream.Backend) upstream.Identity {
 }
 
 // appendFields copies the end-to-end fields, except those that are written anew.
-func (x *Exchange) appendFields(out []byte, b *upstream.Backend) []byte {
-	r := &x.Request
+func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
+	r := &tr.Request
 	list := r.List()
 	for i := range list {
 		if list[i].Hop {
@@ -108,27 +113,27 @@ func (x *Exchange) appendFields(out []byte, b *upstream.Backend) []byte {
 			http1.XRealIP, http1.XRequestID:
 			continue
 		case http1.XForwardedPort:
-			if !x.client.Trusted {
+			if !tr.client.Trusted {
 				continue
 			}
 		case http1.XForwardedOther:
-			if !x.client.Trusted || len(x.ctx.Target.SentPrefix) > 0 && http1.EqualFold(r.Name(i), forwarded.PrefixField) {
+			if !tr.client.Trusted || len(tr.ctx.Target.SentPrefix) > 0 && http1.EqualFold(r.Name(i), forwarded.PrefixField) {
 				continue
 			}
 		case http1.Forwarded:
-			if !x.client.SentForwarded() {
+			if !tr.client.SentForwarded() {
 				continue // servers that read it would prefer it to the fields below
 			}
 		case http1.Other:
-			if x.trace != nil && x.replacesTrace(r.Name(i)) {
+			if tr.ctx.Trace != nil && tr.replacesTrace(r.Name(i)) {
 				continue
 			}
-			if r.Method == http1.OtherMethod && !x.route.keepURLs && http1.EqualFold(r.Name(i), "destination") {
+			if r.Method == http1.OtherMethod && !tr.route.keepURLs && http1.EqualFold(r.Name(i), "destination") {
 				out = append(append(out, r.Name(i)...), ": "...)
-				out = append(x.publicURLs(b).AppendBackend(out, r.Value(i)), "\r\n"...)
+				out = append(tr.publicURLs(b).AppendBackend(out, r.Value(i)), "\r\n"...)
 				continue
 			}
-			if left, ok := x.appendTimeLeft(out, r.Name(i)); ok {
+			if left, ok := tr.appendTimeLeft(out, r.Name(i)); ok {
 				out = left
 				continue
 			}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"log/slog"
 	"net/http"
 	"time"
 
@@ -12,15 +11,14 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/source"
 	"github.com/pyserve/pyserve/node/wire/http1"
-	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // filterRequest runs the route's request filters, and reports whether one of them ended the request.
 func (x *Exchange) filterRequest() (_ *Failure, ended bool) {
 	for _, f := range x.route.filters.request {
 		r := f.filter.FilterRequest(&x.ctx)
-		if x.aborted != nil {
-			return x.aborted, true
+		if x.sleepFailure != nil {
+			return x.sleepFailure, true
 		}
 		if r != nil {
 			r.Setting = cmp.Or(r.Setting, f.key)
@@ -35,17 +33,11 @@ func (x *Exchange) Sleep(d time.Duration) {
 	if x.Watch == nil { // the request is only explained
 		return
 	}
-	if x.aborted = x.claimRequest(false); x.aborted != nil { // paused requests pile up
+	if x.sleepFailure = x.claimRequest(false); x.sleepFailure != nil { // paused requests pile up
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), d)
-	defer cancel()
-	x.Dialing.Store(&cancel)
-	defer x.Dialing.Store(nil)
-	if x.Arm(&x.Timer, deadline.PhaseResponse, deadline.Never) {
-		<-ctx.Done()
-	}
-	x.aborted = x.interruption(context.Canceled)
+	x.pause(d, deadline.Never)
+	x.sleepFailure = x.backend.upload.interruption(context.Canceled)
 }
 
 // fromSource returns a source's response, or nil if the source falls through.
@@ -98,15 +90,12 @@ func (x *Exchange) filterResponse(r *filter.Response) *Failure {
 // respond sends the response of a filter, a source or the proxy itself. For an error it only returns the failure.
 func (x *Exchange) respond(r *filter.Response) *Failure {
 	if r.Kind == filter.Error {
-		x.errorHeader = bytes.Clone(r.Header.Buf)
 		return failureOf(r)
 	}
 	if r.Err != nil && r.Status >= http.StatusInternalServerError { // a filter relays another server's error
 		f := failureOf(r)
-		x.recordFailure(f)
-		x.result.class = f.Class
-		x.counts().Failed(x.shard, f.Class.index())
-		defer x.logFailure(f, slog.LevelError)
+		x.record.recordFailure(f)
+		defer x.record.countFailure(f)
 	}
 	if r.Reader != nil {
 		defer r.Reader.Close()
@@ -114,7 +103,7 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 			r.Header.Buf = http1.AppendContentLength(r.Header.Buf, r.Length)
 		}
 	}
-	if r.Kind == filter.Content && r.Status/100 == 2 && x.target.upgrade && x.downstream.Version() >= "2.0" {
+	if r.Kind == filter.Content && r.Status/100 == 2 && x.ctx.Target.Upgrade && x.downstream.Version() >= "2.0" {
 		// A 2xx response to CONNECT would open a WebSocket (RFC 8441 section 5, RFC 9220).
 		return refused(http.StatusBadRequest, "No WebSocket can be opened here.", nil)
 	}
@@ -122,7 +111,7 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 		return f
 	}
 	if r.Streamed {
-		body := &readerBody{reader: r.Reader, in: &x.FromBackend}
+		body := &readerBody{reader: r.Reader, in: &x.backend.in}
 		body.in.Reset()
 		x.streamed = Response{Reason: []byte(http.StatusText(r.Status)), Dated: r.Header.Has("date"), Body: body}
 		if x.Request.Method == http1.HEAD {
@@ -140,6 +129,7 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 
 func failureOf(r *filter.Response) *Failure {
 	f := &Failure{Class: ClassClient, Status: r.Status, Message: r.Message, Err: r.Err, setting: r.Setting}
+	f.header = bytes.Clone(r.Header.Buf)
 	if r.Status >= http.StatusInternalServerError {
 		f.Class = ClassOurs
 	}
@@ -155,54 +145,37 @@ type Response struct {
 	// Framing describes the bytes in the body's buffer. With http1.Length, Header includes Content-Length.
 	Framing http1.Framing
 	Body    Body
-}
-
-// backendBody is the body of the backend's response.
-type backendBody struct{ x *Exchange }
-
-func (b backendBody) Buffer() *http1.ResponseBuffer { return &b.x.FromBackend }
-func (b backendBody) Fill() *Failure {
-	if err := b.x.FromBackend.Fill(b.x.attempt.conn); err != nil {
-		return b.x.ResponseFailure(err)
-	}
-	return nil
-}
-func (b backendBody) Trailer() *http1.Fields { return b.x.FromBackend.Body.Trailer() }
-func (b backendBody) Socket() *socket.Conn   { return b.x.Unbuffered() }
-
-func (b backendBody) Failure(err error) *Failure {
-	if !b.x.result.headSent {
-		return b.x.AttemptFailure(err, true)
-	}
-	return b.x.InvalidResponse(err)
+	// Upstream is the backend's parsed head, or nil if the response comes from a source.
+	Upstream *http1.Response
 }
 
 // relay sends the backend's response.
 func (x *Exchange) relay() *Failure {
-	a := &x.Response
+	a := &x.backend.response
 	r := x.ctx.Stream(a.Status, nil, a.ContentLength)
 	r.Kind = filter.Proxied
-	r.Header.Buf = x.appendResponseHeader(r.Header.Buf)
+	r.Header.Buf = x.backend.translate.appendResponseHeader(r.Header.Buf, a, x.backend.attempt.backend)
 	if len(x.route.filters.body) > 0 && a.Framing == http1.Chunked {
-		r.Length = x.FromBackend.BodySize()
+		r.Length = x.backend.in.BodySize()
 	}
 	if f := x.filterResponse(r); f != nil {
 		return f
 	}
-	if x.target.upgrade && r.Status == http.StatusForbidden {
-		x.logForeignOrigin(r.Status)
+	if x.ctx.Target.Upgrade && r.Status == http.StatusForbidden {
+		x.record.logForeignOrigin(r.Status)
 	}
 	// The sticky cookie comes last, so that response_headers cannot edit it.
-	r.Header.Buf = x.selection.AppendCookie(r.Header.Buf, r.Header.Buf, x.attempt.backend, x.client.HTTPS(), x.cookies)
+	r.Header.Buf = x.backend.selection.AppendCookie(r.Header.Buf, r.Header.Buf, x.backend.attempt.backend, x.client.HTTPS(), x.cookies)
 	if !r.Streamed { // a filter has replaced the body
-		x.FromBackend.Discard()
+		x.backend.in.Discard()
 		if err := x.downstream.SendOwn(r.Status, r.Header.Buf, r.Body); err != nil {
 			return x.WriteFailure(err)
 		}
 		return nil
 	}
 	x.streamed = Response{
-		Status: r.Status, Reason: a.ReasonPhrase(), Header: r.Header.Buf, Dated: isDated(a), Framing: a.Framing, Body: backendBody{x},
+		Status: r.Status, Reason: a.ReasonPhrase(), Header: r.Header.Buf, Dated: isDated(a), Framing: a.Framing,
+		Body: &x.backend, Upstream: a,
 	}
 	if r.Status == http.StatusSwitchingProtocols {
 		return x.downstream.StartTunnel(&x.streamed)

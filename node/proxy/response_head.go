@@ -7,8 +7,7 @@ import (
 )
 
 // appendResponseHeader copies the end-to-end headers of the backend's response.
-func (x *Exchange) appendResponseHeader(out []byte) []byte {
-	a := &x.Response
+func (tr *translator) appendResponseHeader(out []byte, a *http1.Response, b *upstream.Backend) []byte {
 	list := a.List()
 	sized := a.Status < 200 || a.Status == 204 // these have no Content-Length (RFC 9110 section 8.6)
 	for i := range list {
@@ -27,15 +26,16 @@ func (x *Exchange) appendResponseHeader(out []byte) []byte {
 				continue
 			}
 		case id == http1.Location, id == http1.ContentLocation:
-			if !x.route.keepURLs {
-				out = x.appendReference(out, i)
+			if !tr.route.keepURLs {
+				out = append(append(out, a.Name(i)...), ": "...)
+				out = append(tr.publicURLs(b).AppendPublic(out, a.Value(i)), "\r\n"...)
 				continue
 			}
 		case id == http1.SetCookie:
-			if len(x.ctx.Target.Prefix)+len(x.ctx.Target.Mount) > 0 && !x.route.keepURLs {
+			if len(tr.ctx.Target.Prefix)+len(tr.ctx.Target.Mount) > 0 && !tr.route.keepURLs {
 				out = append(append(out, a.Name(i)...), ": "...)
-				urls := x.publicURLs(x.attempt.conn.Backend())
-				urls.OtherRoute = x.isOtherRoute
+				urls := tr.publicURLs(b)
+				urls.OtherRoute = tr.isOtherRoute
 				out = append(urls.AppendPublicCookie(out, a.Value(i)), "\r\n"...)
 				continue
 			}
@@ -47,37 +47,25 @@ func (x *Exchange) appendResponseHeader(out []byte) []byte {
 	return out
 }
 
-// appendReference appends a Location or Content-Location for the client.
-func (x *Exchange) appendReference(out []byte, i int) []byte {
-	a := &x.Response
-	out = append(out, a.Name(i)...)
-	out = append(out, ": "...)
-	out = x.publicURLs(x.attempt.conn.Backend()).AppendPublic(out, a.Value(i))
-	return append(out, "\r\n"...)
-}
-
 // isOtherRoute reports whether a path of the request's host belongs to another route with a backend.
-func (x *Exchange) isOtherRoute(path []byte) bool {
-	return x.table.Routes.Claims(x.ctx.Target.Host, path, &x.Request, func(r *Route) bool { return r != x.route && r.fixedStatus == 0 })
+func (tr *translator) isOtherRoute(path []byte) bool {
+	return tr.table.Routes.Claims(tr.ctx.Target.Host, path, &tr.Request, func(r *Route) bool { return r != tr.route && r.fixedStatus == 0 })
 }
 
 // publicURLs translates between the URLs of b and those of the client.
-func (x *Exchange) publicURLs(b *upstream.Backend) *publicurl.Mapping {
+func (tr *translator) publicURLs(b *upstream.Backend) *publicurl.Mapping {
 	m := &publicurl.Mapping{
-		BackendAddress: []byte(b.Address()), BackendHost: x.appendHost(nil, b), BackendScheme: "http",
-		PublicScheme: x.client.Scheme, PublicHost: x.client.Host, Prefix: string(x.ctx.Target.Prefix), BackendPrefix: string(x.ctx.Target.Mount),
+		BackendAddress: []byte(b.Address()), BackendHost: tr.appendHost(nil, b), BackendScheme: "http",
+		PublicScheme: tr.client.Scheme, PublicHost: tr.client.Host, Prefix: string(tr.ctx.Target.Prefix), BackendPrefix: string(tr.ctx.Target.Mount),
 	}
-	if path := x.route.rules.Path; path.ChangesPath() {
-		m.Forward = func(public []byte) ([]byte, bool) { return path.Forwarded(&x.ctx, public) }
+	if path := tr.route.rules.Path; path.ChangesPath() {
+		m.Forward = func(public []byte) ([]byte, bool) { return path.Forwarded(&tr.ctx, public) }
 	}
 	if b.Spec().TLS != nil {
 		m.BackendScheme = "https"
 	}
-	if x.client.Trusted && x.Request.Has(http1.XForwardedOther) {
-		m.OuterPrefix = string(x.client.AppendPrefix(nil, &x.Request, x.ctx.Target.Prefix))
+	if tr.client.Trusted && tr.Request.Has(http1.XForwardedOther) {
+		m.OuterPrefix = string(tr.client.AppendPrefix(nil, &tr.Request, tr.ctx.Target.Prefix))
 	}
 	return m
 }
-
-// AppendInterimFields appends the header of a 1xx response.
-func (x *Exchange) AppendInterimFields(out []byte) []byte { return x.appendResponseHeader(out) }

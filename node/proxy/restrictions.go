@@ -38,11 +38,11 @@ func (r *Route) refuses() bool {
 
 // loggable returns a request target or URL without API keys. The key can be that of another route: browsers send it in Referer, a client may have
 // misspelled the path, and a request that is redirected to HTTPS or rejected has no route.
-func (x *Exchange) loggable(target []byte) []byte {
-	table := x.table
+func (rec *recorder) loggable(target []byte) []byte {
+	table := rec.table
 	if table == nil { // the request was rejected before it needed one
 		var unpin func()
-		table, unpin = x.source.Pin()
+		table, unpin = rec.tables.Pin()
 		defer unpin()
 	}
 	if table == nil {

@@ -25,24 +25,24 @@ func idempotent(m http1.Method) bool {
 
 // nextBackend selects the backend of another attempt; nil: there must be none, and the result of the last one stands. f is the
 // failure of that attempt. If it is nil, the response is in x.Response, and nothing of it was sent to the client.
-func (x *Exchange) nextBackend(f *Failure) *upstream.Backend {
-	if d := &x.attempt.declines; d.failover {
+func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
+	if d := &fw.attempt.declines; d.failover {
 		d.failover = false
-		return x.selection.Retry(true)
+		return fw.selection.Retry(true)
 	}
-	p := x.route.retries
-	if f == nil && p == nil || f != nil && !mayFailOver(f) || !p.Allows(x.attemptResult(f)) || !x.canRepeat(f) {
+	p := fw.route.retries
+	if f == nil && p == nil || f != nil && !mayFailOver(f) || !p.Allows(fw.attemptResult(f)) || !fw.canRepeat(f) {
 		return nil
 	}
-	next := x.selection.Retry(f == nil || !f.unsent || f.refused) // the same backend if there is no other: it may have restarted
+	next := fw.selection.Retry(f == nil || !f.unsent || f.refused) // the same backend if there is no other: it may have restarted
 	if next == nil {
 		return nil
 	}
 	if p != nil && !p.Acquire() {
-		x.counts().RetryDenied(x.shard)
+		fw.counts().RetryDenied(fw.shard)
 		return nil
 	}
-	if !x.prepareRetry(f) {
+	if !fw.prepareRetry(f) {
 		return nil
 	}
 	return next
@@ -55,13 +55,13 @@ func mayFailOver(f *Failure) bool {
 }
 
 // attemptResult describes the last attempt for the retry policy.
-func (x *Exchange) attemptResult(f *Failure) retry.Result {
-	counted := x.attempt.number - x.attempt.declines.attempts
-	r := retry.Result{Attempt: counted, Status: x.Response.Status, Idempotent: idempotent(x.Request.Method)}
+func (fw *forwarder) attemptResult(f *Failure) retry.Result {
+	counted := fw.attempt.number - fw.attempt.declines.attempts
+	r := retry.Result{Attempt: counted, Status: fw.response.Status, Idempotent: idempotent(fw.Request.Method)}
 	if f == nil {
-		x.endWithoutMessage()
-		if web := x.attempt.web; web == nil || !web.HasMessage() {
-			r.GRPCStatus = max(x.grpcStatus(), 0)
+		fw.endWithoutMessage()
+		if web := fw.attempt.web; web == nil || !web.HasMessage() {
+			r.GRPCStatus = max(fw.grpcStatus(), 0)
 		}
 	} else {
 		r.Status, r.Failed, r.Unsent, r.Responded, r.TimedOut = f.Status, true, f.unsent, f.responded, f.timeout
@@ -70,32 +70,32 @@ func (x *Exchange) attemptResult(f *Failure) retry.Result {
 }
 
 // endWithoutMessage reads the trailers of a gRPC response without a message if they have come with its header, as some servers send them.
-func (x *Exchange) endWithoutMessage() {
-	if x.route.retries != nil && isGRPC(&x.Request) && x.downstream.Version() >= "2" && bytes.HasPrefix(x.FromBackend.Unread(), []byte("0\r\n")) {
-		x.FromBackend.Take(false) // an error comes again with the next call
+func (fw *forwarder) endWithoutMessage() {
+	if fw.route.retries != nil && isGRPC(&fw.Request) && fw.downstream.Version() >= "2" && bytes.HasPrefix(fw.in.Unread(), []byte("0\r\n")) {
+		fw.in.Take(false) // an error comes again with the next call
 	}
 }
 
 // canRepeat reports whether the request can be sent again: its time is not up, and its body is complete or can be kept until it is (see
 // prepareRetry). Without a retry policy, the body must have come with the head, unless the backend has not processed the request.
-func (x *Exchange) canRepeat(f *Failure) bool {
-	cause := x.Interrupted()
+func (fw *forwarder) canRepeat(f *Failure) bool {
+	cause := fw.Interrupted()
 	switch {
-	case x.attempt.interims > 0:
+	case fw.attempt.interims > 0:
 		return false
-	case cause == deadline.CauseNone && x.canMoveUpload(f):
+	case cause == deadline.CauseNone && fw.upload.canMove(f):
 		return true
-	case x.route.retries == nil:
+	case fw.route.retries == nil:
 		return cause == deadline.CauseNone &&
-			(!x.upload.started || x.upload.kept.buffered() || f != nil && f.unsent && x.upload.kept.whole.Load())
-	case cause != deadline.CauseNone && cause != deadline.CauseTimeout, x.UploadTimer.Expired(), x.clock.Now() >= x.RequestEnd.Load():
+			(!fw.upload.started || fw.upload.kept.buffered() || f != nil && f.unsent && fw.upload.kept.whole.Load())
+	case cause != deadline.CauseNone && cause != deadline.CauseTimeout, fw.UploadTimer.Expired(), fw.clock.Now() >= fw.RequestEnd.Load():
 		return false
-	case !x.upload.started, x.upload.kept.buffered():
+	case !fw.upload.started, fw.upload.kept.buffered():
 		return true
-	case !x.upload.running || f == nil && x.Request.Framing != http1.Length: // closing the connection loses the response
-		return x.upload.kept.whole.Load()
+	case !fw.upload.running || f == nil && fw.Request.Framing != http1.Length: // closing the connection loses the response
+		return fw.upload.kept.whole.Load()
 	}
-	return !x.upload.kept.denied && x.Request.ContentLength <= maxKept // -1 for chunks
+	return !fw.upload.kept.denied && fw.Request.ContentLength <= maxKept // -1 for chunks
 }
 
 // maxKept is how much of a request's body is kept for a retry, in bytes as sent.
@@ -135,17 +135,17 @@ func (k *replayBody) reset() {
 
 // keepForRetry starts to keep the body, which begins with wire, if the request may be retried or is copied to a mirror. Over HTTP/2, that is possible for all methods: the
 // backend may refuse a request without processing it.
-func (x *Exchange) keepForRetry(wire []byte) {
-	if x.upload.kept.whole.Load() {
+func (u *upload) keepForRetry(wire []byte, toStream bool) {
+	if u.kept.whole.Load() {
 		return
 	}
-	if p := x.route.retries; !p.Forbids() && (p != nil && idempotent(x.Request.Method) || x.attempt.conn.IsStream()) || x.mirrored {
-		if n := x.Request.ContentLength; (n < 0 || n > shortBody) && !x.claims.kept.Grow(x.owner(), budget.Copies, maxKept) {
-			x.upload.kept.denied = true
+	if p := u.req.route.retries; !p.Forbids() && (p != nil && idempotent(u.req.Request.Method) || toStream) || u.req.mirrored {
+		if n := u.req.Request.ContentLength; (n < 0 || n > shortBody) && !u.req.claims.kept.Grow(u.req.Owner(), budget.Copies, maxKept) {
+			u.kept.denied = true
 			return
 		}
-		x.upload.kept.on = true
-		x.upload.kept.keep(wire, false)
+		u.kept.on = true
+		u.kept.keep(wire, false)
 	}
 }
 
@@ -153,59 +153,59 @@ func (x *Exchange) keepForRetry(wire []byte) {
 //
 // It does not interrupt the upload, since the client sends its body only once. The wait has the timeout of an upload, and that of
 // the request.
-func (x *Exchange) prepareRetry(f *Failure) bool {
-	if x.Interrupted() == deadline.CauseTimeout { // of the attempt, which is over
-		x.Forgive()
-		x.Timer.Set(deadline.PhaseResponse, deadline.Never)
+func (fw *forwarder) prepareRetry(f *Failure) bool {
+	if fw.Interrupted() == deadline.CauseTimeout { // of the attempt, which is over
+		fw.Forgive()
+		fw.Timer.Set(deadline.PhaseResponse, deadline.Never)
 	}
-	if x.upload.to.leaving = x.canMoveUpload(f); x.upload.to.leaving {
-		x.closeBackend()
+	if fw.upload.to.leaving = fw.upload.canMove(f); fw.upload.to.leaving {
+		fw.closeBackend()
 		return true
 	}
-	if x.upload.running {
-		if !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never) {
+	if fw.upload.running {
+		if !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 			return false
 		}
-		if x.attempt.conn != nil { // nil: the upload waited for this attempt, which got no connection
-			x.attempt.conn.Close()
+		if fw.attempt.conn != nil { // nil: the upload waited for this attempt, which got no connection
+			fw.attempt.conn.Close()
 		}
-		x.upload.wait()
+		fw.upload.wait()
 	}
-	if x.Interrupted() != deadline.CauseNone || x.upload.started && !x.upload.kept.whole.Load() {
+	if fw.Interrupted() != deadline.CauseNone || fw.upload.started && !fw.upload.kept.whole.Load() {
 		return false
 	}
 	if f == nil {
-		x.discardResponse()
+		fw.discardResponse()
 	}
-	x.closeBackend()
+	fw.closeBackend()
 	return true
 }
 
 // changeToHTTP1 prepares to repeat a request that the backend has refused over HTTP/2 because it serves it only over HTTP/1.1. There are no gRPC calls over
 // HTTP/1.1.
-func (x *Exchange) changeToHTTP1(f *Failure) bool {
-	if !f.refused || x.isCall() || !x.canRepeat(f) || x.upload.started && !x.prepareRetry(f) {
+func (fw *forwarder) changeToHTTP1(f *Failure) bool {
+	if !f.refused || fw.isCall() || !fw.canRepeat(f) || fw.upload.started && !fw.prepareRetry(f) {
 		return false
 	}
-	x.closeBackend()
-	x.attempt.needsHTTP1 = true
+	fw.closeBackend()
+	fw.attempt.needsHTTP1 = true
 	return true
 }
 
 // discardResponse drops the response of an attempt. The connection is reused if the whole response was read.
-func (x *Exchange) discardResponse() {
-	x.FromBackend.Discard()
-	x.endBackend(true)
+func (fw *forwarder) discardResponse() {
+	fw.in.Discard()
+	fw.endBackend(true)
 }
 
 // within returns the deadline that is d from now, or that of the attempt if it is earlier. 0: only the latter.
-func (x *Exchange) within(d time.Duration) int64 {
-	return min(x.clock.After(d), x.attempt.end)
+func (fw *forwarder) within(d time.Duration) int64 {
+	return min(fw.clock.After(d), fw.attempt.end)
 }
 
 // beginAttempt sets the deadline of the attempt as a whole.
-func (x *Exchange) beginAttempt() {
-	x.attempt.end = x.clock.After(x.route.retries.Timeout())
+func (fw *forwarder) beginAttempt() {
+	fw.attempt.end = fw.clock.After(fw.route.retries.Timeout())
 }
 
 // connectTimeout returns how long it may take to open a connection.

@@ -6,27 +6,27 @@ import (
 )
 
 // sampleRequest keeps the key of the request for `pyservectl plan`, if the sample chooses it.
-func (x *Exchange) sampleRequest() {
-	mark := &x.sampledUnrouted
-	if x.route != nil {
-		mark = &x.route.sampled
+func (rec *recorder) sampleRequest() {
+	mark := &rec.sampledUnrouted
+	if rec.route != nil {
+		mark = &rec.route.sampled
 	}
-	if choice := x.sample.Pick(mark, x.shard, x.result.begun); choice.Kept() {
-		x.sample.Keep(choice, x.result.begun, x.key().Append(nil))
+	if choice := rec.sample.Pick(mark, rec.shard, rec.result.begun); choice.Kept() {
+		rec.sample.Keep(choice, rec.result.begun, rec.key().Append(nil))
 	}
 }
 
 // key returns what routes can ask about the request.
-func (x *Exchange) key() *recentrequests.Key {
-	r := &x.Request
+func (rec *recorder) key() *recentrequests.Key {
+	r := &rec.Request
 	k := &recentrequests.Key{
-		Listener: []byte(x.table.Listener), Method: r.MethodName(), Announced: cors.Announced(r),
-		Host: x.ctx.Target.Host, Path: x.target.path, Encrypted: x.cameEncrypted(),
+		Listener: []byte(rec.table.Listener), Method: r.MethodName(), Announced: cors.Announced(r),
+		Host: rec.ctx.Target.Host, Path: rec.ctx.Target.Path, Encrypted: rec.cameEncrypted(),
 	}
 	for i := range r.Len() {
-		k.AddField(x.table.Asked, r.Name(i), r.Value(i))
+		k.AddField(rec.table.Asked, r.Name(i), r.Value(i))
 	}
 	query, _ := r.Query()
-	k.AddQuery(x.table.Asked, query)
+	k.AddQuery(rec.table.Asked, query)
 	return k
 }

@@ -12,10 +12,10 @@ import (
 )
 
 // selectFirst selects the backend of the first attempt. The request may have to wait for a permit.
-func (x *Exchange) selectFirst() (*upstream.Backend, *Failure) {
-	b, err := x.selection.First(x.cookies)
+func (fw *forwarder) selectFirst() (*upstream.Backend, *Failure) {
+	b, err := fw.selection.First(fw.cookies)
 	if err == selection.ErrBusy {
-		return x.waitForPermit()
+		return fw.waitForPermit()
 	}
 	if err != nil {
 		return nil, unavailable(err)
@@ -24,26 +24,26 @@ func (x *Exchange) selectFirst() (*upstream.Backend, *Failure) {
 }
 
 // waitForPermit waits until a backend of the pool has room, the request's time is up, or the client goes away.
-func (x *Exchange) waitForPermit() (*upstream.Backend, *Failure) {
-	w, err := x.selection.Queue()
+func (fw *forwarder) waitForPermit() (*upstream.Backend, *Failure) {
+	w, err := fw.selection.Queue()
 	if err != nil {
 		return nil, unavailable(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	x.Dialing.Store(&cancel)
-	defer x.Dialing.Store(nil)
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, deadline.Never) {
+	fw.Dialing.Store(&cancel)
+	defer fw.Dialing.Store(nil)
+	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, deadline.Never) {
 		cancel()
 	}
-	b, err := x.selection.Wait(ctx, w)
+	b, err := fw.selection.Wait(ctx, w)
 	switch {
 	case err == nil:
 		return b, nil
 	case errors.Is(err, upstream.ErrPendingTimeout), err == selection.ErrNoBackend:
 		return nil, unavailable(err)
 	}
-	return nil, x.dialFailure(err)
+	return nil, fw.dialFailure(err)
 }
 
 // unavailable is the failure of a request that no backend can take at the moment.

@@ -16,66 +16,66 @@ const (
 )
 
 // beginTrace begins the request's span. Call it after readClient, and only if the table has a policy.
-func (x *Exchange) beginTrace() {
+func (rec *recorder) beginTrace() {
 	var parent []byte
-	if at := x.Request.Lookup(parentField, 0); at >= 0 && x.Request.Lookup(parentField, at+1) < 0 { // two would contradict each other
-		parent = x.Request.Value(at)
+	if at := rec.Request.Lookup(parentField, 0); at >= 0 && rec.Request.Lookup(parentField, at+1) < 0 { // two would contradict each other
+		parent = rec.Request.Value(at)
 	}
-	x.trace = x.table.Tracing.Begin(x.result.begun, parent, x.client.Trusted)
+	rec.ctx.Trace = rec.table.Tracing.Begin(rec.result.begun, parent, rec.client.Trusted)
 }
 
 // replacesTrace reports whether a field of the client describes a span that is not the backend's parent.
-func (x *Exchange) replacesTrace(name []byte) bool {
-	return http1.EqualFold(name, parentField) || !x.trace.Continues() && http1.EqualFold(name, stateField)
+func (tr *translator) replacesTrace(name []byte) bool {
+	return http1.EqualFold(name, parentField) || !tr.ctx.Trace.Continues() && http1.EqualFold(name, stateField)
 }
 
 // endAttemptSpan ends the span of the attempt at b. f is its failure, or nil if it had a response.
-func (x *Exchange) endAttemptSpan(b *upstream.Backend, f *Failure, grpcStatus string) {
-	if !x.trace.Sampled() {
+func (fw *forwarder) endAttemptSpan(b *upstream.Backend, f *Failure, grpcStatus string) {
+	if !fw.ctx.Trace.Sampled() {
 		return
 	}
 	spec := b.Spec()
 	s := tracing.AttemptSpan{
-		Number: x.attempt.number, Method: x.Request.MethodName(), Path: x.forwardedPath(), Address: b.Address(),
+		Number: fw.attempt.number, Method: fw.Request.MethodName(), Path: fw.translate.forwardedPath(), Address: b.Address(),
 		Host: cmp.Or(spec.Socket, spec.Host), Port: spec.Port, Secure: spec.TLS != nil, GRPCStatus: grpcStatus,
 	}
-	if f == nil || x.result.headSent {
-		s.Status = x.Response.Status
+	if f == nil || fw.result.headSent {
+		s.Status = fw.response.Status
 	}
 	s.Failure, s.Message = describeFailure(f)
-	x.trace.EndAttempt(&s)
+	fw.ctx.Trace.EndAttempt(&s)
 }
 
 // endTrace ends the spans of the request. f is its failure, or nil.
-func (x *Exchange) endTrace(f *Failure, grpcStatus int) {
-	trace := x.trace
+func (rec *recorder) endTrace(f *Failure, grpcStatus int) {
+	trace := rec.ctx.Trace
 	if !trace.Sampled() {
-		x.trace = nil
+		rec.ctx.Trace = nil
 		trace.End(nil)
 		return
 	}
-	r := &x.Request
+	r := &rec.Request
 	s := tracing.RequestSpan{
-		Method: r.MethodName(), Scheme: x.client.Scheme, Host: http1.WithoutPort(x.client.Host), Path: x.target.path, UserAgent: r.Get(http1.UserAgent),
-		RequestID: x.client.RequestID, Version: x.downstream.Version(), Client: x.client.RealIP.String(), Listener: model.ShownListener(x.table.Listener),
-		Status: x.result.status,
+		Method: r.MethodName(), Scheme: rec.client.Scheme, Host: http1.WithoutPort(rec.client.Host), Path: rec.ctx.Target.Path, UserAgent: r.Get(http1.UserAgent),
+		RequestID: rec.client.RequestID, Version: rec.downstream.Version(), Client: rec.client.RealIP.String(), Listener: model.ShownListener(rec.table.Listener),
+		Status: rec.result.status,
 	}
 	if s.Path == nil {
 		s.Path = r.Path()
 	}
-	if x.route != nil {
-		s.Rule, s.Route = x.route.path, x.route.name
+	if rec.route != nil {
+		s.Rule, s.Route = rec.route.path, rec.route.name
 	}
 	if grpcStatus >= 0 {
 		s.GRPCStatus = model.GRPCStatuses[grpcStatus]
 	}
 	if trace.InAttempt() {
-		x.endAttemptSpan(x.attempt.backend, f, s.GRPCStatus)
+		rec.backend.endAttemptSpan(rec.backend.attempt.backend, f, s.GRPCStatus)
 	}
-	if f == nil || f.Class != ClassClient || x.result.status/100 != 4 { // a refused request is the client's error, not the server's
+	if f == nil || f.Class != ClassClient || rec.result.status/100 != 4 { // a refused request is the client's error, not the server's
 		s.Failure, s.Message = describeFailure(f)
 	}
-	x.trace = nil
+	rec.ctx.Trace = nil
 	trace.End(&s)
 }
 

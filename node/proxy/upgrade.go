@@ -19,15 +19,15 @@ func mayUpgradeTo(protocol []byte) bool {
 	return !bytes.EqualFold(name, []byte("h2c")) && !bytes.EqualFold(name, []byte("tls"))
 }
 
-// HandOver releases both connections from the sweeper and starts a tunnel between them (RFC 9110 section 7.8). read is what was already read from
+// startTunnel releases both connections from the sweeper and starts a tunnel between them (RFC 9110 section 7.8). read is what was already read from
 // client. ended is called with the reason when the tunnel ends or could not start; it may be nil. The request's goroutine, buffers and generation
 // are released while the tunnel is open, so that the tunnel must not refer to the exchange.
-func (x *Exchange) HandOver(client net.Conn, read []byte, ended func(error)) *Failure {
-	backend := x.attempt.conn
-	x.BackendConn.Store(nil)
-	x.attempt.conn = nil
-	x.clock.Forget(x.Watch)
-	if x.Interrupted() != deadline.CauseNone { // just before the sweeper forgot the connection
+func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)) *Failure {
+	backend := fw.attempt.conn
+	fw.BackendConn.Store(nil)
+	fw.attempt.conn = nil
+	fw.clock.Forget(fw.Watch)
+	if fw.Interrupted() != deadline.CauseNone { // just before the sweeper forgot the connection
 		client.Close()
 		backend.Close()
 		if ended != nil {
@@ -35,22 +35,22 @@ func (x *Exchange) HandOver(client net.Conn, read []byte, ended func(error)) *Fa
 		}
 		return &Failure{Class: ClassClient, Err: errClientGone}
 	}
-	origin := x.tunnelOrigin()
-	log := tunnelLog(x.Logger, x.route.name, origin)
+	origin := fw.tunnelOrigin()
+	log := tunnelLog(fw.Logger, fw.route.name, origin)
 	t := tunnel.Tunnel{
-		Client: client, Backend: backend, FromClient: bytes.Clone(read), FromBackend: bytes.Clone(x.FromBackend.Unread()),
-		WebSocket: x.Response.WebSocket, Idle: tunnelIdle(x.route.timeouts.WebSocketIdle),
-		Owner: TunnelOwner{Route: x.route.name, Key: x.route.key, Listener: x.table.Listener, Backend: backend.Backend(), Origin: origin},
-		Ended: releasing(x.selection.Permit(), reporting(log, ended)),
+		Client: client, Backend: backend, FromClient: bytes.Clone(read), FromBackend: bytes.Clone(fw.in.Unread()),
+		WebSocket: fw.response.WebSocket, Idle: tunnelIdle(fw.route.timeouts.WebSocketIdle),
+		Owner: TunnelOwner{Route: fw.route.name, Key: fw.route.key, Listener: fw.table.Listener, Backend: backend.Backend(), Origin: origin},
+		Ended: releasing(fw.selection.Permit(), reporting(log, ended)),
 	}
-	if err := x.tunnels.Start(t); err != nil { // it has closed both connections
-		x.Logger.Debug("tunnel not started", "route", x.route.name, "request_id", string(x.client.RequestID), "error", err)
+	if err := fw.tunnels.Start(t); err != nil { // it has closed both connections
+		fw.Logger.Debug("tunnel not started", "route", fw.route.name, "request_id", string(fw.client.RequestID), "error", err)
 		if ended != nil {
 			ended(err)
 		}
 		return nil
 	}
-	x.selection.HandOver()
+	fw.selection.HandOver()
 	return nil
 }
 
@@ -76,26 +76,26 @@ func tunnelIdle(d time.Duration) time.Duration {
 }
 
 // finishUpload waits for the end of the request's body: the protocol changes only after it.
-func (x *Exchange) finishUpload() *Failure {
-	if x.upload.running {
-		x.upload.wait()
+func (fw *forwarder) finishUpload() *Failure {
+	if fw.upload.running {
+		fw.upload.wait()
 	}
 	switch {
-	case x.upload.outcome.complete:
+	case fw.upload.outcome.complete:
 		return nil
-	case x.upload.outcome.client != nil:
-		return x.uploadFailure()
+	case fw.upload.outcome.client != nil:
+		return fw.upload.failure()
 	}
-	return x.AttemptFailure(errors.Join(errors.New("send the body before the change of protocol"), x.upload.outcome.backend), true)
+	return fw.attemptFailure(errors.Join(errors.New("send the body before the change of protocol"), fw.upload.outcome.backend), true)
 }
 
 // tunnelOrigin returns nil if the log level is too high for the end of the tunnel. It must not refer to the exchange, which would
 // live as long as the tunnel.
-func (x *Exchange) tunnelOrigin() *TunnelOrigin {
-	if !x.Logger.Enabled(context.Background(), slog.LevelDebug) {
+func (req *request) tunnelOrigin() *TunnelOrigin {
+	if !req.Logger.Enabled(context.Background(), slog.LevelDebug) {
 		return nil
 	}
-	return &TunnelOrigin{RequestID: string(x.client.RequestID), Client: x.client.RealIP, Began: x.result.begun}
+	return &TunnelOrigin{RequestID: string(req.client.RequestID), Client: req.client.RealIP, Began: req.result.begun}
 }
 
 // tunnelLog logs the end of a tunnel; nil: it is not logged.

@@ -29,6 +29,7 @@ type uploadOutcome struct {
 // upload sends the part of a request's body that did not come with the head. It has a goroutine of its own, since the backend may respond
 // before the body ends.
 type upload struct {
+	req     *request // not for the goroutine, which uses source
 	source  uploadSource
 	running bool // the goroutine runs, or its outcome was not received yet
 	started bool // the goroutine has read some of the body
@@ -60,9 +61,10 @@ type uploadSource struct {
 	attemptEnd      int64         // deadline of the attempt
 }
 
+// reset clears everything but the channels and a small buffer.
 func (u *upload) reset() {
-	u.running, u.started, u.outcome, u.received, u.to.leaving = false, false, uploadOutcome{}, 0, false
 	u.kept.reset()
+	*u = upload{req: u.req, done: u.done, arrival: u.arrival, kept: replayBody{wire: u.kept.wire}}
 }
 
 // wait receives the outcome of the goroutine.
@@ -77,25 +79,25 @@ func (u *upload) poll() bool {
 	return true
 }
 
-// uploadFrom returns the source of the request's body.
-func (x *Exchange) uploadFrom() uploadSource {
-	t, client := &x.route.timeouts, RequestBody(x.downstream)
-	if x.upload.kept.whole.Load() {
-		client = &heldBody{client, x.upload.kept.wire}
+// newSource returns the source of the request's body.
+func (u *upload) newSource(attemptEnd int64) uploadSource {
+	t, client := &u.req.route.timeouts, RequestBody(u.req.downstream)
+	if u.kept.whole.Load() {
+		client = &heldBody{client, u.kept.wire}
 	}
 	return uploadSource{
-		watch: x.Watch, clock: x.clock, client: client,
-		timeout: t.Idle, responseTimeout: x.responseHeaderTimeout(), attemptEnd: x.attempt.end,
+		watch: u.req.Watch, clock: u.req.clock, client: client,
+		timeout: t.Idle, responseTimeout: u.req.responseHeaderTimeout(), attemptEnd: attemptEnd,
 	}
 }
 
 // startUpload starts the goroutine that sends the rest of the body. upload.end ends it.
-func (x *Exchange) startUpload() *Failure {
-	x.upload.outcome = uploadOutcome{}
-	if !x.Arm(&x.Timer, deadline.PhaseResponse, x.attempt.end) {
-		return x.AttemptFailure(context.Canceled, false)
+func (fw *forwarder) startUpload() *Failure {
+	fw.upload.outcome = uploadOutcome{}
+	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.attempt.end) {
+		return fw.attemptFailure(context.Canceled, false)
 	}
-	x.upload.start(x.uploadFrom(), x.attempt.conn)
+	fw.upload.start(fw.upload.newSource(fw.attempt.end), fw.attempt.conn)
 	return nil
 }
 
@@ -153,17 +155,17 @@ func (u *upload) disarm() bool {
 
 // waitForArrival reports whether the client is sending its body. Most clients send it right after the head, but a response may be
 // faster.
-func (x *Exchange) waitForArrival() bool {
-	if x.upload.arrived.Load() || !x.Response.KeepAlive || x.Request.ExpectContinue && x.attempt.interims == 0 {
-		return x.upload.arrived.Load()
+func (fw *forwarder) waitForArrival() bool {
+	if fw.upload.arrived.Load() || !fw.response.KeepAlive || fw.Request.ExpectContinue && fw.attempt.interims == 0 {
+		return fw.upload.arrived.Load()
 	}
-	if !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never) {
+	if !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 		return false
 	}
 	timer := time.NewTimer(arrivalTimeout)
 	defer timer.Stop()
 	select {
-	case <-x.upload.arrival:
+	case <-fw.upload.arrival:
 		return true
 	case <-timer.C:
 		return false
@@ -172,28 +174,28 @@ func (x *Exchange) waitForArrival() bool {
 
 // deliverRest continues to send the body after the whole response, as long as the backend keeps its connection open: after a
 // success, the client relies on that. After an error response the rest is dropped.
-func (x *Exchange) deliverRest() {
-	if x.attempt.conn == nil || x.Response.Status >= 400 || !x.FromBackend.Empty() {
+func (fw *forwarder) deliverRest() {
+	if fw.attempt.conn == nil || fw.response.Status >= 400 || !fw.in.Empty() {
 		return
 	}
-	timeout, ok := x.downstream.ContinueUpload()
-	if !ok || x.upload.read.Load() && x.upload.endsSoon() || !x.Arm(&x.Timer, deadline.PhaseUpload, deadline.Never) {
+	timeout, ok := fw.downstream.ContinueUpload()
+	if !ok || fw.upload.read.Load() && fw.upload.endsSoon() || !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 		return
 	}
-	x.Response.KeepAlive = false // a backend that ignores the body would read it as the next request
-	x.upload.restTimeout = timeout
-	if !x.upload.responded.Swap(true) {
-		x.UploadTimer.Change(deadline.PhaseUpload, deadline.PhaseUpload, x.clock.After(timeout))
-		for len(x.upload.done) == 0 && x.Interrupted() == deadline.CauseNone {
-			x.attempt.conn.SetReadDeadline(time.Now().Add(RestInterval)) // the error is that of a closed connection
-			if _, err := x.attempt.conn.Read(x.out[:1]); !isTimeout(err) {
-				x.downstream.FlushHeld(true)
+	fw.response.KeepAlive = false // a backend that ignores the body would read it as the next request
+	fw.upload.restTimeout = timeout
+	if !fw.upload.responded.Swap(true) {
+		fw.UploadTimer.Change(deadline.PhaseUpload, deadline.PhaseUpload, fw.clock.After(timeout))
+		for len(fw.upload.done) == 0 && fw.Interrupted() == deadline.CauseNone {
+			fw.attempt.conn.SetReadDeadline(time.Now().Add(RestInterval)) // the error is that of a closed connection
+			if _, err := fw.attempt.conn.Read(fw.out[:1]); !isTimeout(err) {
+				fw.downstream.FlushHeld(true)
 				return // the backend has closed the connection, or sent more than its response
 			}
-			x.downstream.FlushHeld(false)
+			fw.downstream.FlushHeld(false)
 		}
 	}
-	x.upload.wait()
+	fw.upload.wait()
 }
 
 // endsSoon reports whether the last of the body is written within RestInterval. Usually it was when the backend responded.

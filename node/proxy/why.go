@@ -26,64 +26,64 @@ func (p *Proxy) LatestFailures(n int) (ofClients, others []*failurelog.Request) 
 }
 
 // recordAttempt counts and keeps an attempt that failed, or whose response is not used, and ends its span.
-func (x *Exchange) recordAttempt(b *upstream.Backend, f *Failure) {
-	one := failurelog.Attempt{Backend: b.Address(), Took: x.attemptTook(time.Since(x.result.begun))}
+func (fw *forwarder) recordAttempt(b *upstream.Backend, f *Failure) {
+	one := failurelog.Attempt{Backend: b.Address(), Took: fw.attemptTook(time.Since(fw.result.begun))}
 	if f == nil {
-		one.Status = x.Response.Status
-		b.Attempts.Ended(x.shard, statusToCount(one.Status, x.grpcStatus()), one.Took)
+		one.Status = fw.response.Status
+		b.Attempts.Ended(fw.shard, statusToCount(one.Status, fw.grpcStatus()), one.Took)
 	} else {
-		x.countFailed(b, f, one.Took)
+		fw.countFailed(b, f, one.Took)
 		if f.Err != nil {
 			one.Error = recorded(errorText(f.Err))
 		}
 	}
-	x.result.attempts = append(x.result.attempts, one)
-	if x.trace != nil {
-		x.endAttemptSpan(b, f, "")
+	fw.result.attempts = append(fw.result.attempts, one)
+	if fw.ctx.Trace != nil {
+		fw.endAttemptSpan(b, f, "")
 	}
 }
 
 // countFailed counts an attempt that failed. Only a failure of the backend is an error of the backend.
-func (x *Exchange) countFailed(b *upstream.Backend, f *Failure, took time.Duration) {
+func (fw *forwarder) countFailed(b *upstream.Backend, f *Failure, took time.Duration) {
 	switch f.Class {
 	case ClassClient:
-		b.Attempts.Ended(x.shard, http.StatusBadRequest, took) // f has no status if the client has gone
+		b.Attempts.Ended(fw.shard, http.StatusBadRequest, took) // f has no status if the client has gone
 	case ClassOurs:
 	default:
-		b.Attempts.Ended(x.shard, f.Status, took)
+		b.Attempts.Ended(fw.shard, f.Status, took)
 	}
 }
 
 // attemptTook returns the duration of the last attempt of a request that has taken the given time.
-func (x *Exchange) attemptTook(request time.Duration) time.Duration {
-	for _, earlier := range x.result.attempts {
+func (fw *forwarder) attemptTook(request time.Duration) time.Duration {
+	for _, earlier := range fw.result.attempts {
 		request -= earlier.Took
 	}
 	return request
 }
 
 // recordFailure keeps the request for `pyservectl why`. Call it before the error response, which has the request's ID.
-func (x *Exchange) recordFailure(f *Failure) {
-	one := x.newRecord()
-	one.Class, one.Sentence, one.Setting, one.Status = string(f.Class), f.Message, x.settingFor(f), f.Status
+func (rec *recorder) recordFailure(f *Failure) {
+	one := rec.newRecord()
+	one.Class, one.Sentence, one.Setting, one.Status = string(f.Class), f.Message, rec.settingFor(f), f.Status
 	if f.Err != nil {
 		one.Error = recorded(errorText(f.Err))
 	}
-	x.recent.Add(one, f.Class == ClassClient)
+	rec.recent.Add(one, f.Class == ClassClient)
 }
 
 // recordBackendError keeps a request to which the backend itself responded with an error.
-func (x *Exchange) recordBackendError() {
-	one := x.newRecord()
-	one.Sentence = fmt.Sprintf("The backend %s itself responded with %d.", x.attempt.backend.Address(), x.result.status)
-	x.recent.Add(one, false)
+func (rec *recorder) recordBackendError() {
+	one := rec.newRecord()
+	one.Sentence = fmt.Sprintf("The backend %s itself responded with %d.", rec.backend.attempt.backend.Address(), rec.result.status)
+	rec.recent.Add(one, false)
 }
 
-func (x *Exchange) newRecord() *failurelog.Request {
-	r := &x.Request
+func (rec *recorder) newRecord() *failurelog.Request {
+	r := &rec.Request
 	return &failurelog.Request{
-		ID: string(x.client.RequestID), Begun: x.result.begun, Took: time.Since(x.result.begun), Route: x.routeName(), Method: recorded(string(r.MethodName())),
-		Host: recorded(string(r.Authority())), Path: recorded(string(x.target.path)), Client: x.client.RealIP.String(), Status: x.result.status, Attempts: x.result.attempts,
+		ID: string(rec.client.RequestID), Begun: rec.result.begun, Took: time.Since(rec.result.begun), Route: rec.routeName(), Method: recorded(string(r.MethodName())),
+		Host: recorded(string(r.Authority())), Path: recorded(string(rec.ctx.Target.Path)), Client: rec.client.RealIP.String(), Status: rec.result.status, Attempts: rec.result.attempts,
 	}
 }
 
@@ -95,11 +95,11 @@ func recorded(text string) string {
 }
 
 // settingFor returns the key of the configuration that would change a failure; empty: there is none.
-func (x *Exchange) settingFor(f *Failure) string {
+func (rec *recorder) settingFor(f *Failure) string {
 	switch {
 	case f.setting != "":
 		return f.setting
-	case f.Status == http.StatusNotFound && x.route == nil:
+	case f.Status == http.StatusNotFound && rec.route == nil:
 		return "server.reverse_proxy: a route for this host and path"
 	case f.Status == http.StatusTooManyRequests:
 		return "rate_limit"
@@ -109,24 +109,24 @@ func (x *Exchange) settingFor(f *Failure) string {
 		return "circuit_breaker"
 	case f.Status == http.StatusServiceUnavailable && f.Class == ClassUpstreamBefore:
 		return "health_check, if the backends work: see pyservectl get backends"
-	case x.closedForOrigin(f):
+	case rec.closedForOrigin(f):
 		return "preserve_host"
-	case f.timeout && x.route != nil:
-		return x.timeoutSetting(f)
+	case f.timeout && rec.route != nil:
+		return rec.timeoutSetting(f)
 	}
 	return ""
 }
 
 // timeoutSetting returns the key of the timeout that ended the request.
-func (x *Exchange) timeoutSetting(f *Failure) string {
+func (rec *recorder) timeoutSetting(f *Failure) string {
 	switch {
-	case x.Interrupted() == deadline.CauseRequest:
+	case rec.Interrupted() == deadline.CauseRequest:
 		return "timeouts.request"
-	case x.Interrupted() == deadline.CauseUpload, x.result.headSent:
+	case rec.Interrupted() == deadline.CauseUpload, rec.result.headSent:
 		return "timeouts.idle"
 	case f.unsent:
 		return "timeouts.connect"
-	case x.route.retries.Timeout() > 0:
+	case rec.route.retries.Timeout() > 0:
 		return "retries.per_try_timeout"
 	}
 	return "timeouts.response_header"

@@ -413,14 +413,12 @@ func (c *conn) mustClose() bool {
 
 // SendInterim has a deadline of its own: the phase is the wait for the backend, and its end does not interrupt writes to the
 // client. If this resets a deadline that the sweeper has just set, the next phase finds its time expired.
-func (c *conn) SendInterim() error {
-	x := c.x
-	out, err := http1.AppendStatusLine(c.in.out[:0], x.Response.Status, x.Response.ReasonPhrase())
+func (c *conn) SendInterim(status int, reason, header []byte) error {
+	out, err := http1.AppendStatusLine(c.in.out[:0], status, reason)
 	if err != nil {
 		return err
 	}
-	out = x.AppendInterimFields(out)
-	c.in.out = http1.AppendHeadEnd(out)
+	c.in.out = http1.AppendHeadEnd(append(out, header...))
 	if err := c.nc.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return err
 	}

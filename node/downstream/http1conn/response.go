@@ -44,7 +44,7 @@ func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 	how, endless := deliveryOf(&x.Request, a)
 	c.delivers = x.ContinuesUpload()
 	// A client that reads "Connection: close" may stop sending, and consider its body delivered.
-	c.closing = endless || !x.Request.KeepAlive || !(c.delivers && !c.bodyConsumed() && x.Response.KeepAlive) && c.mustClose()
+	c.closing = endless || !x.Request.KeepAlive || !(c.delivers && !c.bodyConsumed() && a.Upstream.KeepAlive) && c.mustClose()
 	if f := c.appendHead(a, how == deliverRaw || how == deliverChunks); f != nil {
 		return f
 	}

@@ -16,14 +16,14 @@ func (c *conn) StartTunnel(a *proxy.Response) *proxy.Failure {
 		return proxy.HeadFailure(err)
 	}
 	out = append(out, a.Header...)
-	for i := x.Response.Find(http1.Upgrade, 0); i >= 0; i = x.Response.Find(http1.Upgrade, i+1) {
-		out = x.Response.AppendLine(out, i)
+	for i := a.Upstream.Find(http1.Upgrade, 0); i >= 0; i = a.Upstream.Find(http1.Upgrade, i+1) {
+		out = a.Upstream.AppendLine(out, i)
 	}
 	c.in.out = http1.AppendHeadEnd(append(out, "Connection: Upgrade\r\n"...))
 	if !c.Arm(&c.Timer, deadline.PhaseBody, c.server.After(writeTimeout)) {
 		return x.ResponseFailure(context.Canceled)
 	}
-	x.BeginResponse(x.Response.Status)
+	x.BeginResponse(a.Status)
 	if f := c.write(c.in.out); f != nil {
 		return f
 	}

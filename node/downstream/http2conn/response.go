@@ -55,12 +55,12 @@ func appendLines(section, lines []byte) []byte {
 }
 
 // SendInterim sends a 1xx response.
-func (s *stream) SendInterim() error {
+func (s *stream) SendInterim(status int, _, header []byte) error {
 	if s.handshake.Begun() {
 		return nil // few clients expect a 1xx response to CONNECT
 	}
-	s.out = s.x.AppendInterimFields(s.out[:0])
-	s.encode(s.x.Response.Status)
+	s.out = append(s.out[:0], header...)
+	s.encode(status)
 	err := s.client.Respond(s.section, false)
 	s.client.Flush()
 	return err

@@ -29,7 +29,7 @@ func (s *stream) notSwitched() *proxy.Failure {
 // StartTunnel responds with 200 and makes the stream one side of a tunnel.
 func (s *stream) StartTunnel(a *proxy.Response) *proxy.Failure {
 	x := s.x
-	if !s.handshake.Accepted(&x.Response) {
+	if !s.handshake.Accepted(a.Upstream) {
 		return s.notSwitched()
 	}
 	s.encodeFinal(http.StatusOK, a)

@@ -47,12 +47,11 @@ func isLeftOut(name []byte) bool {
 }
 
 // SendInterim sends a 1xx response.
-func (t *stream) SendInterim() error {
+func (t *stream) SendInterim(status int, _, header []byte) error {
 	if t.handshake.Begun() {
 		return nil // few clients expect a 1xx response to CONNECT
 	}
-	t.in.out = t.x.AppendInterimFields(t.in.out[:0])
-	t.in.wire = appendHeaders(t.in.wire[:0], t.x.Response.Status, t.in.out)
+	t.in.wire = appendHeaders(t.in.wire[:0], status, header)
 	if err := t.quic.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return err
 	}

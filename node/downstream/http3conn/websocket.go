@@ -29,7 +29,7 @@ func (t *stream) notSwitched() *proxy.Failure {
 // StartTunnel responds with 200 and makes the stream one side of a tunnel.
 func (t *stream) StartTunnel(a *proxy.Response) *proxy.Failure {
 	x := t.x
-	if !t.handshake.Accepted(&x.Response) {
+	if !t.handshake.Accepted(a.Upstream) {
 		return t.notSwitched()
 	}
 	t.fillHead(http.StatusOK, a)

@@ -12,17 +12,6 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// target is the engine's part of the request target; see also [filter.Target].
-type target struct {
-	path     []byte // in normal form
-	upgrade  bool   // the backend is offered the protocols of Upgrade
-	compared bool   // the request was compared with the routes
-
-	pathBuffer, hostBuffer []byte
-}
-
-func (t *target) reset() { t.path, t.upgrade, t.compared = nil, false, false }
-
 // findRoute finds the client's address and the route. It may respond to a request that is about the server itself.
 func (x *Exchange) findRoute() *Failure {
 	if x.table != nil && x.table.SubjectHeader != "" {
@@ -33,8 +22,7 @@ func (x *Exchange) findRoute() *Failure {
 		return &Failure{Class: ClassOurs, Status: http.StatusServiceUnavailable, Message: "This node has no configuration."}
 	}
 	if x.table.Tracing != nil {
-		x.beginTrace()
-		x.ctx.Trace = x.trace
+		x.record.beginTrace()
 	}
 	return x.lookUp()
 }
@@ -69,21 +57,21 @@ func (x *Exchange) lookUp() *Failure {
 	if len(raw) == 0 {
 		raw = rootPath // RFC 3986 section 6.2.3
 	}
-	path, err := route.NormalizePath(x.target.pathBuffer, raw)
+	path, err := route.NormalizePath(x.pathBuffer, raw)
 	if err != nil {
 		return refused(http.StatusBadRequest, "The path of the request is not valid.", err)
 	}
-	x.target.path, x.ctx.Target.Path = path, path
+	x.ctx.Target.Path = path
 	if body := x.challenges.Response(path); body != nil && (r.Method == http1.GET || r.Method == http1.HEAD) {
 		return x.respondToChallenge(body)
 	}
 	if r.Has(http1.Via) && countLaps(&x.Request) >= maxLaps {
 		return refused(http.StatusLoopDetected, "Proxy loop detected.", errors.New("loop"))
 	}
-	host := route.CanonicalHost(x.target.hostBuffer, r.Authority())
+	host := route.CanonicalHost(x.hostBuffer, r.Authority())
 	found, compared, ok, err := x.table.findByPath(host, path, &x.Request, cors.Announced(&x.Request))
 	x.ctx.Target.Matched = compared
-	x.ctx.Target.Host, x.target.compared = host, err == nil
+	x.ctx.Target.Host, x.lookedUp = host, err == nil
 	switch {
 	case err != nil:
 		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long to be compared with the routes.", err)
@@ -98,7 +86,7 @@ func (x *Exchange) lookUp() *Failure {
 		routed = movedParameters(path, found.prefix)
 	}
 	x.ctx.Target.Routed = routed
-	x.selection.Begin(&found.Policy, &x.Request, path, x.client.RealIP)
+	x.backend.selection.Begin(&found.Policy, &x.Request, path, x.client.RealIP)
 	if found.grpcWeb {
 		x.webCall = grpcweb.Of(r)
 	}
@@ -108,8 +96,7 @@ func (x *Exchange) lookUp() *Failure {
 		x.ctx.Target.Prefix = routed[:x.ctx.Target.Stripped]
 		x.ctx.Target.SentPrefix = x.ctx.Target.Prefix
 	}
-	x.target.upgrade = r.Upgrade && offersUpgrade(&x.Request)
-	x.ctx.Target.Upgrade = x.target.upgrade
+	x.ctx.Target.Upgrade = r.Upgrade && offersUpgrade(&x.Request)
 	if x.table.Restrictions.restricted {
 		if f := x.checkSpelling(host, path); f != nil {
 			return f
@@ -144,6 +131,18 @@ func checkMaxForwards(r *http1.Request) *Failure {
 		return refused(http.StatusBadRequest, "Max-Forwards is not a number.", err)
 	case n == 0:
 		return refused(http.StatusNotImplemented, "This proxy does not respond to TRACE or OPTIONS itself.", nil)
+	}
+	return nil
+}
+
+// checkConnection rejects a request that must not come over this connection, or with a body.
+func (x *Exchange) checkConnection() *Failure {
+	r := &x.Request
+	switch {
+	case r.HTTPS && !x.client.Secure && !x.client.Trusted: // RFC 9110 section 7.4
+		return refused(http.StatusMisdirectedRequest, "An https URL cannot be requested over a connection without TLS.", nil)
+	case r.Method == http1.TRACE && r.Framing != http1.None: // RFC 9110 section 9.3.8
+		return refused(http.StatusBadRequest, "A TRACE request must not have a body.", nil)
 	}
 	return nil
 }

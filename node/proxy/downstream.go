@@ -1,0 +1,138 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/pyserve/pyserve/node/proxy/deadline"
+	"github.com/pyserve/pyserve/node/wire/forwarded"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// RequestBody is a request body as the client sends it.
+type RequestBody interface {
+	// Rewind restarts the body. Only Buffered and EndsWithin may have been called before. If unframed is set, later calls
+	// return the data without chunk framing.
+	Rewind(unframed bool)
+	// Buffered returns the next bytes that are already read, framed for the backend, or nil. It does not block. done is
+	// set with the last bytes. wire is valid until the next call.
+	Buffered() (wire []byte, done bool, err error)
+	// ReadMore is like Buffered, but waits for the client if nothing is buffered. wire is empty if only framing arrived.
+	ReadMore() (wire []byte, done bool, err error)
+	// EndsWithin waits up to d for the end of the body, without consuming it. It reports whether the whole body arrived
+	// and has no trailers. It may give up after limit bytes.
+	EndsWithin(d time.Duration, limit int) bool
+	// Unbuffered returns the connection from which the rest of the body can be spliced, and the body's decoder, on which
+	// the caller calls Skip. Both are nil if bytes are buffered or the connection is not plain TCP.
+	Unbuffered() (*socket.Conn, *http1.Body)
+}
+
+// Downstream is the client side of an exchange: an HTTP/1 connection, or an HTTP/2 or HTTP/3 stream. Headers are passed
+// as lines in HTTP/1 wire format.
+type Downstream interface {
+	RequestBody
+	// Version returns the protocol version for Via (RFC 9110 section 7.6.3).
+	Version() string
+	// Received returns the size of the request body as the client sent it. forwarded is its size with the chunk framing
+	// that the backend gets.
+	Received(forwarded int64) int64
+	// SendInterim sends a 1xx response.
+	SendInterim(status int, reason, header []byte) error
+	// SendResponse sends a streamed final response.
+	SendResponse(*Response) *Failure
+	// SendOwn sends a final response whose body is in memory.
+	SendOwn(status int, header, body []byte) error
+	// StartTunnel sends the backend's 101 and hands both connections to a tunnel.
+	StartTunnel(*Response) *Failure
+	// ContinueUpload is called after SendResponse if the client is still sending its body. It reports whether the backend
+	// gets the rest, and the timeout for each read.
+	ContinueUpload() (timeout time.Duration, ok bool)
+	// FlushHeld is then called every RestInterval, and with last set when the backend stops reading. Some clients send
+	// nothing until they have the whole response.
+	FlushHeld(last bool)
+}
+
+// Connection is what the requests on a client connection share.
+type Connection struct {
+	Client forwarded.Client // only Peer, Secure and Subject are set
+	Logins *Logins
+	Source Source            // the listener's
+	Clock  *deadline.Sweeper // watches the connection or stream
+}
+
+// MaxBody returns how long the request's body may be, in bytes. 0: there is no limit.
+func (x *Exchange) MaxBody() int64 {
+	if x.route == nil {
+		return 0
+	}
+	return x.route.maxBody
+}
+
+// BodyTimeout returns how long the bodies may make no progress. 0: there is no limit.
+func (x *Exchange) BodyTimeout() time.Duration { return x.route.timeouts.Idle }
+
+// BodyRead reports whether the whole body of the request was read from the client. It is not known if all that was read is still buffered.
+func (x *Exchange) BodyRead() (all, known bool) {
+	switch {
+	case x.Request.Framing == http1.None, x.backend.upload.outcome.complete, x.backend.upload.kept.whole.Load():
+		return true, true
+	case x.backend.upload.running, x.backend.upload.started:
+		return x.backend.upload.read.Load(), true // the response may come before the upload's outcome
+	}
+	return false, false
+}
+
+// ContinuesUpload reports whether the backend gets the rest of the request's body after this response.
+func (x *Exchange) ContinuesUpload() bool {
+	return x.backend.upload.running && x.backend.response.Status < 400 && x.backend.waitForArrival()
+}
+
+// BeginResponse is called before the head of the final response is sent.
+func (x *Exchange) BeginResponse(status int) {
+	x.result.status, x.result.headSent = status, true
+	if x.rejected() {
+		x.backend.upload.rejected.Store(true)
+	}
+}
+
+// rejected reports whether an error response or a redirect has begun. Clients such as curl stop sending the request's body then.
+func (req *request) rejected() bool { return req.result.headSent && req.result.status >= 300 }
+
+// Responded reports whether the final response has begun.
+func (x *Exchange) Responded() bool { return x.result.headSent }
+
+// CountSent counts bytes of the response's body.
+func (x *Exchange) CountSent(n int) { x.result.sent += int64(n) }
+
+// ArmBody starts the timeout for the next bytes of the response's body.
+func (x *Exchange) ArmBody() *Failure {
+	if x.Arm(&x.Timer, deadline.PhaseBody, x.clock.After(x.route.timeouts.Idle)) {
+		return nil
+	}
+	return x.ResponseFailure(context.Canceled)
+}
+
+// WriteFailure classifies an error of a write to the client.
+func (x *Exchange) WriteFailure(err error) *Failure {
+	f := x.backend.upload.interruption(err)
+	if f == nil {
+		return &Failure{Class: ClassClient, Err: fmt.Errorf("write to client: %w", err)}
+	}
+	if f.Class == ClassUpstreamBefore {
+		f.Class = ClassClient // the client did not read in time
+	}
+	return f
+}
+
+// ResponseFailure classifies a timeout while a response is sent. It returns nil if the rest of the body reports the
+// failure to the client.
+func (x *Exchange) ResponseFailure(err error) *Failure { return x.backend.bodyFailure(err) }
+
+// HandOver starts a tunnel between client and the backend. read is what was already read from client. ended, if not nil,
+// is called with the reason when the tunnel ends or fails to start.
+func (x *Exchange) HandOver(client net.Conn, read []byte, ended func(error)) *Failure {
+	return x.backend.startTunnel(client, read, ended)
+}

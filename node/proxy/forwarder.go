@@ -1,0 +1,172 @@
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/selection"
+	"github.com/pyserve/pyserve/node/wire/grpcweb"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	"github.com/pyserve/pyserve/node/wire/socket"
+)
+
+// forwarder is the response source for routes with backends. It selects backends, makes and repeats attempts, and
+// implements [Body] for the response.
+type forwarder struct {
+	*request
+	translate translator
+	upload    upload
+	selection selection.Selection
+	login     requestLogin
+	attempt   attempt
+
+	out      []byte // the request head, and the start of its body
+	in       http1.ResponseBuffer
+	response http1.Response
+}
+
+// attempt is the state of the current attempt, and what earlier ones left behind.
+type attempt struct {
+	number     int // from 1
+	backend    *upstream.Backend
+	conn       *upstream.Conn
+	private    bool              // conn belongs to the client's connection; see Logins
+	keepAlive  time.Duration     // idle timeout of conn afterwards; see newKeepAlive
+	end        int64             // deadline of the whole attempt, or deadline.Never
+	interims   int               // 1xx responses of all attempts
+	succeeding *upstream.Backend // its response began well, and the outcome is not reported yet
+	web        *grpcweb.Conn     // conn, if it translates gRPC-Web or Connect
+	needsHTTP1 bool              // a backend has refused the request over HTTP/2
+	declines   declines
+	aborted    *Failure // reported to the client at the end of a complete response; see abortWebCall
+}
+
+func (fw *forwarder) init(req *request) {
+	fw.request, fw.translate.request = req, req
+	fw.in, fw.out = http1.NewResponseBuffer(backendBufferSize), make([]byte, 0, HeadBufferSize)
+	fw.upload = upload{req: req, done: make(chan uploadOutcome, 1), arrival: make(chan struct{}, 1)}
+}
+
+func (fw *forwarder) reset() {
+	fw.attempt, fw.login = attempt{}, requestLogin{tr: &fw.translate}
+	fw.upload.reset()
+}
+
+// forward sends the request to a backend, and reads the head of the final response.
+func (fw *forwarder) forward() *Failure {
+	if f := fw.checkHead(); f == errLengthOverLimit {
+		return fw.bodyTooLong()
+	} else if f != nil {
+		return f
+	}
+	if d := fw.route.timeouts.Request; d > 0 {
+		fw.RequestEnd.Store(fw.clock.After(d))
+	}
+	if d := fw.grpcTimeout(); d > 0 {
+		fw.RequestEnd.Store(min(fw.RequestEnd.Load(), fw.clock.After(d)))
+	}
+	if f := fw.claimUpload(); f != nil {
+		return f
+	}
+	if limit := fw.bufferLimit(); limit > 0 {
+		if f := fw.upload.bufferBody(limit); f != nil {
+			return f
+		}
+	}
+	fw.mirrored = fw.route.mirror != nil && !fw.ctx.Target.Upgrade && fw.route.mirror.Selects()
+	if f := fw.send(); f != nil {
+		return f
+	}
+	if fw.response.Status == http.StatusSwitchingProtocols {
+		return fw.finishUpload()
+	}
+	fw.claimResponse()
+	return nil
+}
+
+// bufferLimit returns the maximum size of a request body that is read before a backend is selected, or 0 if the body is
+// streamed.
+func (req *request) bufferLimit() int64 {
+	switch {
+	case req.route.buffering == 0 && req.webCall == grpcweb.Unary && req.Request.Framing == http1.Chunked:
+		return maxUnsizedCall
+	case req.ctx.Target.Upgrade:
+		return 0
+	}
+	return req.route.buffering
+}
+
+// finish runs after the response: it completes the upload, mirrors the request, and releases the backend connection.
+// f is the request's failure, or nil.
+func (fw *forwarder) finish(f *Failure) {
+	fw.reportEnd(f)
+	if f == nil && fw.upload.running {
+		fw.deliverRest()
+	}
+	fw.upload.end(fw.attempt.conn)
+	if fw.mirrored {
+		fw.sendCopy()
+	}
+	fw.endBackend(f == nil)
+	fw.login.release()
+}
+
+// release frees what the request still holds. It also runs after a panic.
+func (fw *forwarder) release() {
+	fw.closeBackend()
+	fw.selection.End()
+	fw.releaseMemory()
+}
+
+func (fw *forwarder) Buffer() *http1.ResponseBuffer { return &fw.in }
+
+func (fw *forwarder) Trailer() *http1.Fields { return fw.in.Body.Trailer() }
+
+func (fw *forwarder) Fill() *Failure {
+	if err := fw.in.Fill(fw.attempt.conn); err != nil {
+		return fw.bodyFailure(err)
+	}
+	return nil
+}
+
+func (fw *forwarder) Socket() *socket.Conn {
+	if !fw.in.Empty() {
+		return nil
+	}
+	return fw.attempt.conn.Plain()
+}
+
+func (fw *forwarder) Failure(err error) *Failure {
+	if !fw.result.headSent {
+		return fw.attemptFailure(err, true)
+	}
+	if reason, ok := err.(http1.Reason); ok && reason != http1.Truncated {
+		fw.Meter.Rejected(meter.Backend, int(reason))
+	}
+	return fw.bodyFailure(err)
+}
+
+// bodyFailure classifies an error that came after the head of the response was read. It returns nil if the rest of the
+// body reports the error to the client.
+func (fw *forwarder) bodyFailure(err error) *Failure {
+	f := fw.upload.interruption(err)
+	if f == nil {
+		f = fw.upload.failure()
+	}
+	if f == nil && fw.attempt.conn == nil { // the response comes from a source
+		return internalError(err)
+	}
+	if f == nil {
+		f = &Failure{Class: ClassUpstreamAfter, Err: fmt.Errorf("read the response of %s: %w", fw.attempt.conn.Backend().Address(), err)}
+	}
+	if f.Class == ClassUpstreamBefore && fw.result.headSent {
+		f.Class = ClassUpstreamAfter
+	}
+	if fw.abortWebCall(f) {
+		return nil
+	}
+	return f
+}
