@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"time"
+
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 )
 
 // minIdle is how long a connection must have been idle before it is closed to make room: the next request of a busy client may be
@@ -14,31 +16,19 @@ const minIdle = 100 * time.Millisecond
 // HTTP/3 clients get GOAWAY. It returns how many, and does not wait for their end.
 func (f *Server) CloseIdle(n int) int {
 	latest := f.Now() - int64(minIdle)
-	var idle []idleConn
-	for _, c := range f.http2.IdleConns(latest) {
-		idle = append(idle, idleConn{c.Since, c.Close})
-	}
-	for _, c := range f.http3.IdleConns(latest) {
-		idle = append(idle, idleConn{c.Since, c.Close})
-	}
+	idle := append(f.http2.IdleConns(latest), f.http3.IdleConns(latest)...)
 	for _, c := range f.IdleConns(latest) {
-		idle = append(idle, idleConn{c.Since, c.Close})
+		idle = append(idle, multiplex.IdleConn{Since: c.Since, Close: c.Close})
 	}
-	slices.SortFunc(idle, func(a, b idleConn) int { return cmp.Compare(a.since, b.since) })
+	slices.SortFunc(idle, func(a, b multiplex.IdleConn) int { return cmp.Compare(a.Since, b.Since) })
 	closed := 0
 	for _, c := range idle {
 		if closed == n {
 			break
 		}
-		if c.close() {
+		if c.Close() {
 			closed++
 		}
 	}
 	return closed
-}
-
-// idleConn is a connection without a request.
-type idleConn struct {
-	since int64       // by the server's clock
-	close func() bool // reports whether the connection was still idle
 }

@@ -27,29 +27,29 @@ type conn struct {
 
 	streams atomic.Int32 // requests in progress
 	since   atomic.Int64 // idle since, by the sweeper's clock; valid if there are no streams
-	leaving atomic.Bool  // closeIdle was successful
+	leaving atomic.Bool  // CloseIdle was successful
 }
 
 func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func() bool) *conn {
-	_, idle := h.proxy.ClientTimeouts()
+	_, idle := h.Proxy.ClientTimeouts()
 	_, secure := nc.(*tls.Conn)
 	c := &conn{server: h, stale: stale, socket: socket{Conn: nc, in: r, sweeper: h.Sweeper}}
 	c.common = proxy.Connection{
-		Client: forwarded.Client{Peer: client, Secure: secure, Subject: proxy.SubjectOf(nc)}, Logins: new(proxy.Logins), Source: h.source, Clock: h.Sweeper,
+		Client: forwarded.Client{Peer: client, Secure: secure, Subject: proxy.SubjectOf(nc)}, Logins: new(proxy.Logins), Source: h.Source, Clock: h.Sweeper,
 	}
 	c.socket.ClientConn, c.socket.Multiplexed = nc, true
 	if tcp, ok := c.socket.below().(syscall.Conn); ok {
 		c.socket.Counters, _ = tcp.SyscallConn() // the error is that of a closed connection
 	}
 	c.Server = http2.NewServer(&c.socket, &h.memory, &h.workers, idle)
-	c.Owner = h.proxy.Memory().Owner("", client)
+	c.Owner = h.Proxy.Memory().Owner("", client)
 	c.since.Store(h.Now())
 	return c
 }
 
 // serve serves the connection until it ends, and closes it.
 func (c *conn) serve() {
-	number := c.server.numbers.Add(1)
+	number := c.server.Numbers.Add(1)
 	c.server.Watch(&c.socket.Watch, number)
 	c.Serve(c.serveStream)
 	c.socket.awaitDelivery()
@@ -65,14 +65,14 @@ func (c *conn) close(s *http2.Stream) {
 	c.streams.Add(-1)
 }
 
-// idle returns since when the connection has had no request. It reports false if there are requests, or if the client got GOAWAY.
-func (c *conn) idle() (since int64, ok bool) {
+// IdleSince returns since when the connection has had no request. It reports false if there are requests, or if the client got GOAWAY.
+func (c *conn) IdleSince() (since int64, ok bool) {
 	since = c.since.Load()
 	return since, c.streams.Load() == 0 && !c.leaving.Load()
 }
 
-// closeIdle ends an idle connection. It reports whether the connection was idle and this was the first call.
-func (c *conn) closeIdle() bool {
+// CloseIdle ends an idle connection. It reports whether the connection was idle and this was the first call.
+func (c *conn) CloseIdle() bool {
 	if c.streams.Load() > 0 || c.leaving.Swap(true) {
 		return false
 	}
@@ -80,8 +80,8 @@ func (c *conn) closeIdle() bool {
 	return true
 }
 
-// cut closes what is below TLS: the end of TLS itself would wait for a client that does not read.
-func (c *conn) cut() { c.socket.below().Close() }
+// Cut closes what is below TLS: the end of TLS itself would wait for a client that does not read.
+func (c *conn) Cut() { c.socket.below().Close() }
 
 // socket is the client's connection as package http2 uses it. The sweeper ends writes of which no byte leaves for deadline.StallTimeout, and follows the
 // bodies of the streams by what is counted here.

@@ -1,6 +1,8 @@
 package http2conn
 
+import "github.com/pyserve/pyserve/node/downstream/multiplex"
+
 const (
 	EndTimeout   = endTimeout
-	WriteTimeout = writeTimeout
+	WriteTimeout = multiplex.WriteTimeout
 )

@@ -1,11 +1,11 @@
 package http2conn
 
 import (
-	"bytes"
 	"context"
 	"net/http"
 	"time"
 
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -24,100 +24,58 @@ const (
 	maxRest    = 16 << 20
 )
 
-// encode encodes the head of a response from the lines in s.out.
-func (s *stream) encode(status int) {
-	s.section = appendLines(http2.AppendStatus(s.section[:0], status), s.out)
-}
-
-// appendLines encodes header lines that http1 has checked.
-func appendLines(section, lines []byte) []byte {
+// encode encodes header lines into s.section. Status 0 is for trailers.
+func (s *stream) encode(status int, lines []byte) {
+	if s.section = s.section[:0]; status > 0 {
+		s.section = http2.AppendStatus(s.section, status)
+	}
 	var space [64]byte
-	for len(lines) > 0 {
-		var line []byte
-		line, lines, _ = bytes.Cut(lines, []byte("\r\n"))
-		name, value, ok := bytes.Cut(line, []byte(": "))
-		if !ok {
-			continue
-		}
+	for name, value := range multiplex.Fields(lines) {
 		lower := append(space[:0], name...)
 		for i, c := range lower {
 			if 'A' <= c && c <= 'Z' {
 				lower[i] = c + 'a' - 'A'
 			}
 		}
-		switch string(lower) {
-		case "upgrade", "sec-websocket-accept": // they are there with a 426 or a 101, for HTTP/1
-		default:
-			section = http2.AppendField(section, lower, value)
-		}
+		s.section = http2.AppendField(s.section, lower, value)
 	}
-	return section
 }
 
 // SendInterim sends a 1xx response.
 func (s *stream) SendInterim(status int, _, header []byte) error {
-	if s.handshake.Begun() {
+	if s.x.IsWebSocket() {
 		return nil // few clients expect a 1xx response to CONNECT
 	}
-	s.out = append(s.out[:0], header...)
-	s.encode(status)
+	s.encode(status, header)
 	err := s.client.Respond(s.section, false)
 	s.client.Flush()
 	return err
 }
 
-// encodeFinal encodes the head of a final response or a 101.
-func (s *stream) encodeFinal(status int, a *proxy.Response) {
-	if s.out = append(s.out[:0], a.Header...); !a.Dated { // RFC 9110 section 6.6.1
-		s.out = append(s.out, s.conn.server.Date()...)
-	}
-	s.encode(status)
-	s.leave()
-}
-
 // leave sends GOAWAY with this response if the connection is to end.
 func (s *stream) leave() {
-	if s.conn.server.leaving.Load() || s.conn.stale != nil && s.conn.stale() {
+	if s.conn.server.Leaving.Load() || s.conn.stale != nil && s.conn.stale() {
 		s.conn.GoAway()
 	}
 }
 
-func (s *stream) SendResponse(a *proxy.Response) *proxy.Failure {
-	x := s.x
-	if s.handshake.Begun() && a.Status/100 == 2 {
-		return s.notSwitched()
-	}
-	s.encodeFinal(a.Status, a)
-	in := a.Body.Buffer()
-	s.body = a.Body
-	for first, last := true, false; !last; first = false { // the end of the connection may end the body
-		data, n, err := in.Take(false)
-		if err != nil {
-			return a.Body.Failure(err)
+func (s *stream) SendResponse(r *proxy.Response) *proxy.Failure {
+	s.encode(r.Status, s.x.Header(r, s.conn.server.Sweeper))
+	s.leave()
+	return s.x.SendBody(r, func(data []byte, last bool) *proxy.Failure {
+		if f := s.armSend(); f != nil {
+			return f
 		}
-		if first {
-			x.BeginResponse(a.Status)
+		s.x.CountSent(len(data))
+		var trailer []byte
+		if last {
+			trailer = s.x.Trailer(r.Body.Trailer())
 		}
-		last = in.Body.Done()
-		if len(data) > 0 || last || first {
-			if f := s.armSend(); f != nil {
-				return f
-			}
-			x.CountSent(len(data))
-			if err := s.send(data, last); err != nil {
-				return x.WriteFailure(err)
-			}
+		if err := s.send(data, last, trailer); err != nil {
+			return s.x.WriteFailure(err)
 		}
-		if len(data) == 0 && n == 0 && !last {
-			if f := x.ArmBody(); f != nil {
-				return f
-			}
-			if f := a.Body.Fill(); f != nil {
-				return f
-			}
-		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // armSend starts the timeout for the client to accept the next bytes.
@@ -132,17 +90,17 @@ func (s *stream) armSend() *proxy.Failure {
 }
 
 // send sends a piece of the body, the first time with the head.
-func (s *stream) send(data []byte, last bool) error {
-	trailer := last && s.body.Trailer().Len() > 0
-	s.open = last && !trailer && !s.client.Ended()
+func (s *stream) send(data []byte, last bool, trailer []byte) error {
+	ends := last && len(trailer) == 0
+	s.open = ends && !s.client.Ended()
 	if s.open && !s.begun && len(data) <= maxHeld {
 		s.held = append(s.held, data...)
 		return nil
 	}
-	return s.sendNow(data, last && !trailer && !s.open, trailer)
+	return s.sendNow(data, ends && !s.open, trailer)
 }
 
-func (s *stream) sendNow(data []byte, end, trailer bool) error {
+func (s *stream) sendNow(data []byte, end bool, trailer []byte) error {
 	if !s.begun {
 		s.begun = true
 		headOnly := end && len(data) == 0
@@ -151,30 +109,16 @@ func (s *stream) sendNow(data []byte, end, trailer bool) error {
 		}
 	}
 	if len(data) > 0 || end {
-		if err := s.client.Send(data, end); err != nil || !trailer {
+		if err := s.client.Send(data, end); err != nil || len(trailer) == 0 {
 			return err
 		}
 	}
-	if trailer {
-		return s.sendTrailer()
+	if len(trailer) > 0 {
+		s.encode(0, trailer)
+		return s.client.Respond(s.section, true)
 	}
 	s.client.Flush()
 	return nil
-}
-
-func (s *stream) sendTrailer() error {
-	t := s.body.Trailer()
-	s.out = s.out[:0]
-	for i, field := range t.List() {
-		if !field.Hop {
-			s.out = t.AppendLine(s.out, i)
-		}
-	}
-	if len(s.out) == 0 {
-		return s.client.Send(nil, true)
-	}
-	s.section = appendLines(s.section[:0], s.out)
-	return s.client.Respond(s.section, true)
 }
 
 // sendHeld sends a short response, without its end.
@@ -182,7 +126,7 @@ func (s *stream) sendHeld() error {
 	if !s.open || s.begun {
 		return nil
 	}
-	return s.sendNow(s.held, false, false)
+	return s.sendNow(s.held, false, nil)
 }
 
 // ContinueUpload gives the client little time for each piece: some clients send nothing more until the response ends. A client that may send trailers, as
@@ -199,7 +143,7 @@ func (s *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 func (s *stream) FlushHeld(over bool) {
 	reads := s.reads.Load()
 	if over || reads == s.nudged && reads%2 == 1 {
-		s.client.SetSendDeadline(time.Now().Add(writeTimeout))
+		s.client.SetSendDeadline(time.Now().Add(multiplex.WriteTimeout))
 		if s.sendHeld() != nil { // the client has gone, or accepts no data
 			s.open = false
 		}
@@ -225,14 +169,14 @@ func (s *stream) finish(idle bool) {
 	if s.begun {
 		s.held = s.held[:0]
 	}
-	s.sendNow(s.held, true, false) // the error means that the client has gone
+	s.sendNow(s.held, true, nil) // the error means that the client has gone
 }
 
 // endCall ends a gRPC call that has failed after its response had begun. Clients report a reset as an internal error.
 func (s *stream) endCall() {
-	if s.out = s.x.AppendLateStatus(s.out[:0]); len(s.out) > 0 {
+	if trailer := s.x.LateStatus(); len(trailer) > 0 {
 		s.client.SetSendDeadline(time.Time{}) // the request may have timed out
-		s.section = appendLines(s.section[:0], s.out)
+		s.encode(0, trailer)
 		s.client.Respond(s.section, true) // the error means that the client has gone
 	}
 }
@@ -241,7 +185,7 @@ func (s *stream) endCall() {
 func (s *stream) dropRest(patience time.Duration) {
 	s.client.SetReceiveDeadline(time.Now().Add(patience))
 	for n := 0; n < maxRest; {
-		more, err := s.client.Receive(s.buf, true)
+		more, err := s.client.Receive(s.x.Room(), true)
 		if n += more; err != nil {
 			return
 		}
@@ -262,15 +206,14 @@ func (s *stream) endPatience(idle bool) time.Duration {
 
 // armOwn starts the timeout for the client to accept what does not come from the backend.
 func (s *stream) armOwn() {
-	if !s.Arm(&s.Timer, deadline.PhaseBody, s.conn.server.After(writeTimeout)) { // the time of the backend was up, not that of the client
-		s.Timer.Set(deadline.PhaseBody, s.conn.server.After(writeTimeout))
+	if !s.Arm(&s.Timer, deadline.PhaseBody, s.conn.server.After(multiplex.WriteTimeout)) { // the time of the backend was up, not that of the client
+		s.Timer.Set(deadline.PhaseBody, s.conn.server.After(multiplex.WriteTimeout))
 		s.client.SetSendDeadline(time.Time{})
 	}
 }
 
 func (s *stream) SendOwn(status int, fields, body []byte) error {
-	s.out = append(append(s.out[:0], fields...), s.conn.server.Date()...)
-	s.encode(status)
+	s.encode(status, s.x.Dated(fields, s.conn.server.Sweeper))
 	s.leave()
 	s.armOwn()
 	s.x.BeginResponse(status)
@@ -282,5 +225,5 @@ func (s *stream) SendOwn(status int, fields, body []byte) error {
 		s.held = append(s.held[:0], body...)
 		return nil
 	}
-	return s.sendNow(body, true, false)
+	return s.sendNow(body, true, nil)
 }

@@ -1,25 +1,21 @@
 package http2conn
 
 import (
-	"errors"
 	"io"
-	"net/http"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 	"github.com/pyserve/pyserve/node/downstream/requesthead"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
-	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	"github.com/pyserve/pyserve/node/wire/http2"
 	tcpsocket "github.com/pyserve/pyserve/node/wire/socket"
 )
 
 const (
-	// writeTimeout is for the proxy's own responses and the head of a tunnel.
-	writeTimeout = 10 * time.Second
 	// bodyPatience is how long the head of a request waits for the end of a short body.
 	bodyPatience = time.Millisecond
 )
@@ -29,14 +25,10 @@ type stream struct {
 	deadline.Watch
 	conn   *conn
 	client *http2.Stream
-	x      *proxy.Exchange
+	x      multiplex.Exchange
 
 	builder requesthead.Builder
-	buf     []byte // the head in the form of HTTP/1, and the last piece of the body
-	headEnd int
-	last    []byte // the last piece, with trailers
-	out     []byte // the header lines of the response
-	section []byte // the same, encoded
+	section []byte // the encoded response header
 	request
 }
 
@@ -50,17 +42,11 @@ type request struct {
 	first    int   // bytes of the piece that Buffered has returned; -1: none
 	again    bool  // Buffered returns it once more
 
-	handshake requesthead.Handshake // with a WebSocket backend
-	tunneled  bool                  // a tunnel owns the client's stream
+	tunneled bool // a tunnel owns the client's stream
 
-	body  proxy.Body
 	begun bool   // the head of the response was sent
 	held  []byte // the body of a short response that was not sent
 	open  bool   // the end of the response was not sent
-}
-
-func newStream(p *proxy.Proxy) *stream {
-	return &stream{x: p.NewExchange(), buf: make([]byte, proxy.ClientBufferSize), out: make([]byte, 0, proxy.HeadBufferSize)}
 }
 
 // serveStream serves one request.
@@ -72,7 +58,7 @@ func (c *conn) serveStream(client *http2.Stream) {
 	s.conn, s.client, s.request = c, client, request{first: -1, held: s.held[:0]}
 	s.Watch = deadline.Watch{ClientConn: s, Stream: client, Counters: c.socket.Counters, Carrier: &c.socket.carrier}
 	client.Track(&s.Moved)
-	number := h.numbers.Add(1)
+	number := h.Numbers.Add(1)
 	h.Watch(&s.Watch, number)
 	s.Begin()
 	s.x.Attach(&c.common, &s.Watch, s, number)
@@ -96,7 +82,7 @@ func (s *stream) end() {
 	if !s.tunneled {
 		s.conn.close(s.client)
 	}
-	if cause == nil && s.x.Detach() && max(cap(s.buf), cap(s.last), cap(s.out), cap(s.section), s.builder.Memory()) <= proxy.MaxPooledSize {
+	if cause == nil && s.x.Detach() && max(cap(s.section), s.builder.Memory()) <= proxy.MaxPooledSize {
 		h := s.conn.server
 		s.conn, s.client = nil, nil
 		h.streams.Put(s)
@@ -105,24 +91,6 @@ func (s *stream) end() {
 
 // handle returns the failure, whose status is 0 if the client got no response.
 func (s *stream) handle() *proxy.Failure {
-	err := s.head()
-	switch {
-	case err == nil:
-		return s.x.Handle()
-	case errors.Is(err, requesthead.ErrMalformed):
-		s.client.Reject()
-		return &proxy.Failure{Class: proxy.ClassClient, Err: err}
-	}
-	status, sentence := http.StatusNotImplemented, "Only WebSocket is supported as a protocol of CONNECT."
-	if reason, ok := errors.AsType[http1.Reason](err); ok {
-		status, sentence = reason.Status(), "The request is invalid: "+reason.String()+"."
-		s.x.Meter.Rejected(meter.Client, int(reason))
-	}
-	return s.x.Reject(status, sentence, err, nil)
-}
-
-// head converts and parses the head of the request. That of a rejected request is parsed for the error response.
-func (s *stream) head() error {
 	b := &s.builder
 	b.Reset()
 	fields, bodiless := s.client.Request()
@@ -133,27 +101,13 @@ func (s *stream) head() error {
 	if fields.TooLarge {
 		b.TooLong()
 	}
-	out, rejected := b.Finish(s.buf[:0], s.measure(bodiless))
-	switch {
-	case rejected == requesthead.ErrMalformed:
-		return rejected
-	case rejected == nil && b.Protocol() != nil:
-		out, rejected = s.handshake.Append(out, b.Protocol())
+	err := s.x.Parse(b, s.measure(bodiless))
+	f, ok := s.x.Serve(err)
+	if !ok {
+		s.client.Reject()
+		return &proxy.Failure{Class: proxy.ClassClient, Err: err}
 	}
-	out = http1.AppendHeadEnd(out)
-	s.buf, s.headEnd = out[:cap(out)], len(out)
-	s.x.Request.Reset()
-	n, err := s.x.Request.Parse(out)
-	if err != nil {
-		s.x.Request.Reset() // the parts of a head that was not read to its end cannot be used
-	}
-	switch {
-	case rejected != nil:
-		err = rejected
-	case err == nil && n != len(out):
-		err = http1.BadRequestLine // a head within the head, which package requesthead prevents
-	}
-	return err
+	return f
 }
 
 // measure returns the length of the body if all of it has come, as is usual for a short one: many backends do not accept chunks. It sets s.length.
@@ -219,50 +173,31 @@ func (s *stream) ReadMore() (wire []byte, done bool, err error) {
 	return s.piece(n, err == io.EOF)
 }
 
-// receive reads a piece into the buffer, with room for its framing.
+// receive reads a piece of the body into the exchange's buffer.
 func (s *stream) receive(wait bool) (int, error) {
-	if len(s.buf)-s.headEnd < proxy.ClientBufferSize/2 {
-		larger := make([]byte, s.headEnd+proxy.ClientBufferSize)
-		copy(larger, s.buf[:s.headEnd])
-		s.buf = larger
-	}
-	n, err := s.client.Receive(s.buf[s.headEnd+http1.MaxChunkHeader:len(s.buf)-len("\r\n")], wait)
+	n, err := s.client.Receive(s.x.Room(), wait)
 	s.read += int64(n)
-	if most := s.x.MaxBody(); most > 0 && s.read > most {
-		return 0, http1.BodyTooLong
+	if err := s.x.CheckSize(s.read); err != nil {
+		return 0, err
 	}
 	return n, err
 }
 
-// piece returns n bytes in the buffer as the backend gets them.
+// piece returns the n received bytes, framed for the backend.
 func (s *stream) piece(n int, ended bool) (wire []byte, done bool, err error) {
-	start := s.headEnd + http1.MaxChunkHeader
 	if s.length >= 0 || s.unframed {
-		return s.buf[start : start+n], ended || s.read == s.length, nil
+		return s.x.Room()[:n], ended || s.read == s.length, nil
 	}
-	begin, end := http1.PutChunkHeader(s.buf[:start], int64(n)), start+n
-	if n > 0 {
-		end += copy(s.buf[end:], "\r\n")
+	var trailers *requesthead.Trailers
+	if ended {
+		trailers = new(requesthead.Trailers)
+		for t, i := s.client.Trailer(), 0; t != nil && i < t.Len(); i++ {
+			name, value := t.At(i)
+			requesthead.AddTrailer(trailers, name, value)
+		}
 	}
-	if !ended {
-		return s.buf[begin:end], false, nil
-	}
-	s.last, err = s.appendLastChunk(append(s.last[:0], s.buf[begin:end]...))
-	return s.last, true, err
-}
-
-// appendLastChunk appends the last chunk with the trailers.
-func (s *stream) appendLastChunk(out []byte) ([]byte, error) {
-	t := s.client.Trailer()
-	if t == nil {
-		return http1.AppendHeadEnd(http1.AppendLastChunk(out)), nil
-	}
-	var trailers requesthead.Trailers
-	for i := range t.Len() {
-		name, value := t.At(i)
-		requesthead.AddTrailer(&trailers, name, value)
-	}
-	return trailers.Finish(out, &s.x.Request.Head)
+	wire, err = s.x.Chunk(n, trailers)
+	return wire, ended, err
 }
 
 // SetReadDeadline and SetWriteDeadline interrupt a read or write if the deadline is in the past.

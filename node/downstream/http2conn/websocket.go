@@ -13,40 +13,19 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// A WebSocket over HTTP/2 begins with CONNECT and :protocol (RFC 8441). The backend gets an HTTP/1.1 GET with Upgrade and a new
-// key, and its 101 becomes a 200.
-
-var errNotSwitched = errors.New("the backend did not change to WebSocket")
-
-// notSwitched is the failure of a backend that does not accept the handshake. Its 2xx response must not be forwarded: for the
-// client, a 2xx would open the WebSocket.
-func (s *stream) notSwitched() *proxy.Failure {
-	return &proxy.Failure{
-		Class: proxy.ClassUpstreamBefore, Status: http.StatusBadGateway, Message: "The backend does not speak WebSocket here.", Err: errNotSwitched,
-	}
-}
-
 // StartTunnel responds with 200 and makes the stream one side of a tunnel.
-func (s *stream) StartTunnel(a *proxy.Response) *proxy.Failure {
-	x := s.x
-	if !s.handshake.Accepted(a.Upstream) {
-		return s.notSwitched()
-	}
-	s.encodeFinal(http.StatusOK, a)
-	if !s.Arm(&s.Timer, deadline.PhaseBody, s.conn.server.After(writeTimeout)) {
-		return x.ResponseFailure(errNotSwitched)
-	}
-	x.BeginResponse(http.StatusOK)
-	if err := s.sendNow(nil, false, false); err != nil {
-		return x.WriteFailure(err)
-	}
-	if !s.Arm(&s.Timer, deadline.PhaseNone, 0) {
-		return x.ResponseFailure(errNotSwitched)
+func (s *stream) StartTunnel(r *proxy.Response) *proxy.Failure {
+	if f := s.x.AcceptWebSocket(r, s.conn.server.Sweeper, func() error {
+		s.encode(http.StatusOK, s.x.Header(r, s.conn.server.Sweeper))
+		s.leave()
+		return s.sendNow(nil, false, nil)
+	}); f != nil {
+		return f
 	}
 	s.tunneled = true
 	s.client.Track(nil)
 	joined := &streamConn{Stream: s.client, conn: s.conn}
-	return x.HandOver(joined, nil, joined.end)
+	return s.x.HandOver(joined, nil, joined.end)
 }
 
 // streamConn is a stream as a net.Conn, for a tunnel.

@@ -214,7 +214,7 @@ func (t *stream) Buffered() (wire []byte, done bool, err error) {
 	}
 	in.given = true
 	if t.isRaw() {
-		return in.early, t.isWhole(), t.checkSize()
+		return in.early, t.isWhole(), t.x.CheckSize(t.received)
 	}
 	in.last = in.last[:0]
 	if len(in.early) > 0 {
@@ -223,7 +223,7 @@ func (t *stream) Buffered() (wire []byte, done bool, err error) {
 	if t.ended {
 		in.last, err = t.r.trailer.Finish(in.last, &t.x.Request.Head)
 	}
-	return in.last, t.ended, errors.Join(err, t.checkSize())
+	return in.last, t.ended, errors.Join(err, t.x.CheckSize(t.received))
 }
 
 // isRaw reports whether the backend gets the body without chunks.
@@ -232,13 +232,6 @@ func (t *stream) isRaw() bool { return t.length != requesthead.Unknown || t.in.u
 // isWhole reports whether the backend has no more data to expect.
 func (t *stream) isWhole() bool { return t.ended || t.received == t.length }
 
-func (t *stream) checkSize() error {
-	if most := t.x.MaxBody(); most > 0 && t.received > most {
-		return http1.BodyTooLong
-	}
-	return nil
-}
-
 // ReadMore reads the body, and adds chunk framing if its length is unknown.
 func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 	if !t.in.given {
@@ -246,13 +239,12 @@ func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 			return wire, done, err
 		}
 	}
-	in := t.in
-	room := in.room()
+	room := t.x.Room()
 	n, err := t.readData(room)
 	if err != nil && err != io.EOF {
 		return nil, false, err
 	}
-	if err := t.checkSize(); err != nil {
+	if err := t.x.CheckSize(t.received); err != nil {
 		return nil, false, err
 	}
 	t.limitWindow(n)
@@ -262,16 +254,12 @@ func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 		}
 		return room[:n], t.isWhole(), nil
 	}
-	start := in.headEnd + http1.MaxChunkHeader
-	begin, end := http1.PutChunkHeader(in.buf[:start], int64(n)), start+n
-	if n > 0 {
-		end += copy(in.buf[end:], "\r\n")
+	var trailers *requesthead.Trailers
+	if t.ended {
+		trailers = &t.r.trailer
 	}
-	if !t.ended {
-		return in.buf[begin:end], false, nil
-	}
-	in.last, err = t.r.trailer.Finish(append(in.last[:0], in.buf[begin:end]...), &t.x.Request.Head)
-	return in.last, true, err
+	wire, err = t.x.Chunk(n, trailers)
+	return wire, t.ended, err
 }
 
 // awaitEnd reads the end of the stream after the whole body, if it has come too. Otherwise the stream would be cancelled after the response.

@@ -79,7 +79,7 @@ func reject(stream *quic.Stream) {
 // fail ends the connection if err is a connError.
 func (c *conn) fail(err error) {
 	if e, ok := errors.AsType[*connError](err); ok {
-		c.server.proxy.Logger.Debug("closing an HTTP/3 connection", "client", c.common.Client.Peer, "reason", e.reason)
+		c.server.Proxy.Logger.Debug("closing an HTTP/3 connection", "client", c.common.Client.Peer, "reason", e.reason)
 		c.quic.CloseWithError(e.code, e.reason)
 	}
 }
@@ -122,8 +122,8 @@ func (c *conn) after(d time.Duration, step func()) {
 	c.end = time.AfterFunc(d, step)
 }
 
-// goAway asks the client to use another connection. Requests in progress are served, and those that come within lastRequests.
-func (c *conn) goAway() {
+// GoAway asks the client to use another connection. Requests in progress are served, and those that come within lastRequests.
+func (c *conn) GoAway() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.leaving {
@@ -158,9 +158,18 @@ func (c *conn) close() {
 	}
 }
 
-// idleSince returns since when the connection has had no request. It reports false if there are requests, or if the client was asked to leave.
-func (c *conn) idleSince() (since time.Time, ok bool) {
+func (c *conn) Cut() { c.quic.CloseWithError(codeNoError, "") }
+
+func (c *conn) IdleSince() (since int64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.idleAt, c.requests == 0 && !c.leaving
+	return c.server.Now() - int64(time.Since(c.idleAt)), c.requests == 0 && !c.leaving
+}
+
+func (c *conn) CloseIdle() bool {
+	_, idle := c.IdleSince()
+	if idle {
+		c.refuse()
+	}
+	return idle
 }

@@ -3,9 +3,9 @@ package http3conn
 import (
 	"bufio"
 
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 	"github.com/pyserve/pyserve/node/downstream/requesthead"
 	"github.com/pyserve/pyserve/node/proxy"
-	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
 // readerSize is the size of the buffer for frames. It holds a usual header section. Bodies are read past it.
@@ -34,35 +34,18 @@ func (s *Server) releaseReader(r *reader) {
 
 // input has what a request needs once its head has come. It is pooled.
 type input struct {
-	x        *proxy.Exchange
-	buf      []byte // the head in the form of HTTP/1.1, and behind it the last piece of the body
-	headEnd  int
+	x        multiplex.Exchange
 	early    []byte // the beginning of the body, which was read before the request was handled
 	given    bool   // the exchange has early
 	unframed bool   // the body is returned without chunk framing
-	last     []byte // a piece that needs another buffer
-	out      []byte // the header lines of the response
+	last     []byte // early, framed as a chunk
 	wire     []byte // frames for the client
-}
-
-func newInput(p *proxy.Proxy) *input {
-	return &input{x: p.NewExchange(), buf: make([]byte, proxy.ClientBufferSize), out: make([]byte, 0, proxy.HeadBufferSize)}
-}
-
-// room returns the memory for a piece of the body, behind the head and a chunk header.
-func (in *input) room() []byte {
-	if len(in.buf)-in.headEnd < proxy.ClientBufferSize/2 {
-		larger := make([]byte, in.headEnd+proxy.ClientBufferSize)
-		copy(larger, in.buf[:in.headEnd])
-		in.buf = larger
-	}
-	return in.buf[in.headEnd+http1.MaxChunkHeader : len(in.buf)-len("\r\n")]
 }
 
 // releaseInput returns an input to the pool, unless its buffers have grown too large.
 func (s *Server) releaseInput(in *input) {
 	in.early, in.given, in.unframed = in.early[:0], false, false
-	if in.x.Detach() && max(cap(in.buf), cap(in.early), cap(in.last), cap(in.out), cap(in.wire)) <= proxy.MaxPooledSize {
+	if in.x.Detach() && max(cap(in.early), cap(in.last), cap(in.wire)) <= proxy.MaxPooledSize {
 		s.inputs.Put(in)
 	}
 }

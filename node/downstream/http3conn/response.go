@@ -1,10 +1,10 @@
 package http3conn
 
 import (
-	"bytes"
 	"cmp"
 	"time"
 
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -25,12 +25,8 @@ func appendHeaders(dst []byte, status int, lines []byte) []byte {
 	if status > 0 {
 		dst = appendStatus(dst, status)
 	}
-	for len(lines) > 0 {
-		line, rest, _ := bytes.Cut(lines, crlf)
-		lines = rest
-		if name, value, ok := bytes.Cut(line, colon); ok && !isLeftOut(name) {
-			dst = appendField(dst, name, value)
-		}
+	for name, value := range multiplex.Fields(lines) {
+		dst = appendField(dst, name, value)
 	}
 	var header [maxFrameHeader]byte
 	section := dst[begin+maxFrameHeader:]
@@ -39,20 +35,13 @@ func appendHeaders(dst []byte, status int, lines []byte) []byte {
 	return dst[:begin+n+copy(dst[begin+n:], section)]
 }
 
-var crlf, colon = []byte("\r\n"), []byte(": ")
-
-// isLeftOut reports whether a field is only for HTTP/1.1: Upgrade, which a 426 response has, and the end of a WebSocket handshake.
-func isLeftOut(name []byte) bool {
-	return http1.EqualFold(name, "upgrade") || http1.EqualFold(name, "sec-websocket-accept")
-}
-
 // SendInterim sends a 1xx response.
 func (t *stream) SendInterim(status int, _, header []byte) error {
-	if t.handshake.Begun() {
+	if t.x.IsWebSocket() {
 		return nil // few clients expect a 1xx response to CONNECT
 	}
 	t.in.wire = appendHeaders(t.in.wire[:0], status, header)
-	if err := t.quic.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
+	if err := t.quic.SetWriteDeadline(time.Now().Add(multiplex.WriteTimeout)); err != nil {
 		return err
 	}
 	defer t.quic.SetWriteDeadline(time.Time{}) // as in readEarly
@@ -60,69 +49,34 @@ func (t *stream) SendInterim(status int, _, header []byte) error {
 	return err
 }
 
-// fillHead writes the HEADERS frame of the final response to in.wire.
-func (t *stream) fillHead(status int, a *proxy.Response) {
-	if t.in.out = append(t.in.out[:0], a.Header...); !a.Dated { // RFC 9110 section 6.6.1
-		t.in.out = append(t.in.out, t.server.Date()...)
-	}
-	t.in.wire = appendHeaders(t.in.wire[:0], status, t.in.out)
-}
-
-func (t *stream) SendResponse(a *proxy.Response) *proxy.Failure {
-	t.body = a.Body
-	if t.handshake.Begun() && a.Status/100 == 2 {
-		return t.notSwitched()
-	}
-	t.fillHead(a.Status, a)
+func (t *stream) SendResponse(r *proxy.Response) *proxy.Failure {
+	head := appendHeaders(t.in.wire[:0], r.Status, t.x.Header(r, t.server.Sweeper))
 	t.sayClosing()
-	f := t.sendFirst(a.Status)
-	for f == nil && !t.body.Buffer().Body.Done() {
-		f = t.sendMore()
+	f := t.x.SendBody(r, func(data []byte, _ bool) (f *proxy.Failure) {
+		if len(head)+len(data) > 0 {
+			f = t.send(head, data, r.Body)
+		}
+		head = t.in.wire[:0]
+		return f
+	})
+	if f != nil {
+		return f
 	}
-	if f == nil {
-		f = t.sendTrailers()
+	if trailer := t.x.Trailer(r.Body.Trailer()); len(trailer) > 0 {
+		return t.send(appendHeaders(head, 0, trailer), nil, r.Body)
 	}
-	return f
+	return nil
 }
 
 // sayClosing asks the client to use another connection, if this one is to end.
 func (t *stream) sayClosing() {
-	if t.server.leaving.Load() || t.conn.stale != nil && t.conn.stale() {
-		t.conn.goAway()
+	if t.server.Leaving.Load() || t.conn.stale != nil && t.conn.stale() {
+		t.conn.GoAway()
 	}
-}
-
-// sendFirst sends the head, with the first bytes of the body.
-func (t *stream) sendFirst(status int) *proxy.Failure {
-	x := t.x
-	data, _, err := t.body.Buffer().Take(false)
-	if err != nil {
-		return t.body.Failure(err)
-	}
-	x.BeginResponse(status)
-	return t.send(t.in.wire, data)
-}
-
-// sendMore sends a piece of the body, or reads more. It sends every piece at once, so that event streams and long polls need no special case.
-func (t *stream) sendMore() *proxy.Failure {
-	x := t.x
-	data, n, err := t.body.Buffer().Take(false)
-	switch {
-	case err != nil:
-		return t.body.Failure(err)
-	case len(data) > 0:
-		return t.send(t.in.wire[:0], data)
-	case n > 0 || t.body.Buffer().Body.Done():
-		return nil
-	}
-	if f := x.ArmBody(); f != nil {
-		return f
-	}
-	return t.body.Fill()
 }
 
 // send writes what is in head, and a DATA frame.
-func (t *stream) send(head, data []byte) *proxy.Failure {
+func (t *stream) send(head, data []byte, body proxy.Body) *proxy.Failure {
 	x := t.x
 	if f := x.ArmBody(); f != nil {
 		return f
@@ -136,7 +90,7 @@ func (t *stream) send(head, data []byte) *proxy.Failure {
 	t.in.wire = head
 	t.sent += int64(len(data))
 	x.CountSent(len(data))
-	if whole := t.body.Buffer().Prepend(head, data); whole != nil {
+	if whole := body.Buffer().Prepend(head, data); whole != nil {
 		head, data = whole, nil
 	}
 	t.whole = false
@@ -151,40 +105,25 @@ func (t *stream) send(head, data []byte) *proxy.Failure {
 	return nil
 }
 
-func (t *stream) sendTrailers() *proxy.Failure {
-	trailer := t.body.Trailer()
-	lines := t.in.out[:0]
-	for i, field := range trailer.List() {
-		if !field.Hop {
-			lines = trailer.AppendLine(lines, i)
-		}
-	}
-	t.in.out = lines
-	if len(lines) == 0 {
-		return nil
-	}
-	return t.send(appendHeaders(t.in.wire[:0], 0, lines), nil)
-}
-
 // endCall ends a gRPC call that has failed after its response had begun, and reports whether it did. Clients report a reset as an internal error.
 func (t *stream) endCall() bool {
 	if !t.whole {
 		return false
 	}
-	if t.in.out = t.x.AppendLateStatus(t.in.out[:0]); len(t.in.out) == 0 {
+	trailer := t.x.LateStatus()
+	if len(trailer) == 0 {
 		return false
 	}
-	t.quic.SetWriteDeadline(time.Now().Add(writeTimeout)) // the request may have timed out
-	_, err := t.quic.Write(appendHeaders(t.in.wire[:0], 0, t.in.out))
+	t.quic.SetWriteDeadline(time.Now().Add(multiplex.WriteTimeout)) // the request may have timed out
+	_, err := t.quic.Write(appendHeaders(t.in.wire[:0], 0, trailer))
 	return err == nil
 }
 
 func (t *stream) SendOwn(status int, fields, body []byte) error {
 	t.sayClosing()
-	t.in.out = append(append(t.in.out[:0], fields...), t.server.Date()...)
-	out := appendHeaders(t.in.wire[:0], status, t.in.out)
-	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(writeTimeout)) { // the time of the backend was up, not that of the client
-		t.Timer.Set(deadline.PhaseBody, t.server.After(writeTimeout))
+	out := appendHeaders(t.in.wire[:0], status, t.x.Dated(fields, t.server.Sweeper))
+	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(multiplex.WriteTimeout)) { // the time of the backend was up, not that of the client
+		t.Timer.Set(deadline.PhaseBody, t.server.After(multiplex.WriteTimeout))
 	}
 	t.x.BeginResponse(status)
 	if t.x.Request.Method != http1.HEAD && len(body) > 0 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quic-go/quic-go"
 
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 	"github.com/pyserve/pyserve/node/downstream/requesthead"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
@@ -28,27 +29,19 @@ const (
 	firstWindow, maxWindow, connectionWindow = 256 << 10, 4 << 20, 32 << 20
 )
 
-// Server serves the HTTP/3 connections of a listener. Its methods may be called concurrently.
+// Server serves the HTTP/3 connections of a listener. It is safe for concurrent use.
 type Server struct {
-	*deadline.Sweeper
-	proxy   *proxy.Proxy
-	source  proxy.Source
-	leaving *atomic.Bool
-	numbers atomic.Uint32
-	readers sync.Pool // of reader
-	inputs  sync.Pool // of input
-
-	// mu guards conns.
-	mu    sync.Mutex
-	conns map[*conn]struct{}
+	multiplex.Server
+	readers sync.Pool // of *reader
+	inputs  sync.Pool // of *input
 }
 
 // NewServer returns a server. The sweeper watches its requests. If leaving is set, responses end their connection.
 func NewServer(p *proxy.Proxy, source proxy.Source, s *deadline.Sweeper, leaving *atomic.Bool) *Server {
 	return &Server{
-		Sweeper: s, proxy: p, source: source, leaving: leaving, conns: make(map[*conn]struct{}),
+		Server:  multiplex.Server{Sweeper: s, Proxy: p, Source: source, Leaving: leaving},
 		readers: sync.Pool{New: func() any { return newReader() }},
-		inputs:  sync.Pool{New: func() any { return newInput(p) }},
+		inputs:  sync.Pool{New: func() any { return &input{x: multiplex.NewExchange(p)} }},
 	}
 }
 
@@ -69,78 +62,19 @@ func Config(idle time.Duration) *quic.Config {
 // Serve serves a connection until it ends. client is its address. stale is called before each response, concurrently; if it returns true, the
 // connection ends after the requests in progress. Nil: never.
 func (s *Server) Serve(q *quic.Conn, client netip.Addr, stale func() bool) {
-	number := s.numbers.Add(1)
-	s.proxy.Meter.AddConnections(number, 1)
-	defer s.proxy.Meter.AddConnections(number, -1)
+	number := s.Numbers.Add(1)
+	s.Proxy.Meter.AddConnections(number, 1)
+	defer s.Proxy.Meter.AddConnections(number, -1)
 	var logins proxy.Logins
 	defer logins.Close()
 	c := &conn{server: s, quic: q, stale: stale, idleAt: time.Now(), common: proxy.Connection{
 		Client: forwarded.Client{Peer: client, Secure: true, Subject: proxy.SubjectIn(q.ConnectionState().TLS)},
-		Logins: &logins, Source: s.source, Clock: s.Sweeper,
+		Logins: &logins, Source: s.Source, Clock: s.Sweeper,
 	}}
-	s.mu.Lock()
-	s.conns[c] = struct{}{}
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.conns, c)
-	}()
-	switch {
-	case s.Cutting():
-		q.CloseWithError(codeNoError, "")
-	case s.leaving.Load():
-		c.goAway()
-	}
-	c.serve()
-}
-
-// Leave asks the clients of all connections to use other ones. Requests in progress are served.
-func (s *Server) Leave() {
-	for _, c := range s.all() {
-		c.goAway()
-	}
-}
-
-// Cut closes every connection.
-func (s *Server) Cut() {
-	for _, c := range s.all() {
-		c.quic.CloseWithError(codeNoError, "")
-	}
-}
-
-func (s *Server) all() []*conn {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	conns := make([]*conn, 0, len(s.conns))
-	for c := range s.conns {
-		conns = append(conns, c)
-	}
-	return conns
-}
-
-// IdleConn is a connection without a request.
-type IdleConn struct {
-	Since int64 // by the sweeper's clock
-	conn  *conn
-}
-
-// Close asks the client to use another connection. It reports whether the connection was still idle.
-func (c IdleConn) Close() bool {
-	if _, idle := c.conn.idleSince(); !idle {
-		return false
-	}
-	c.conn.refuse()
-	return true
-}
-
-// IdleConns returns the connections that have been idle since latest or longer.
-func (s *Server) IdleConns(latest int64) (idle []IdleConn) {
-	for _, c := range s.all() {
-		at, ok := c.idleSince()
-		if since := s.Now() - int64(time.Since(at)); ok && since <= latest {
-			idle = append(idle, IdleConn{since, c})
+	s.Track(c, func() {
+		if s.Leaving.Load() {
+			c.GoAway()
 		}
-	}
-	return idle
+		c.serve()
+	})
 }

@@ -11,15 +11,12 @@ import (
 
 	"github.com/quic-go/quic-go"
 
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 	"github.com/pyserve/pyserve/node/downstream/requesthead"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
-	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
-
-// writeTimeout is for the proxy's own responses and 1xx responses.
-const writeTimeout = 10 * time.Second
 
 // stream is one request. It is the downstream of its exchange.
 type stream struct {
@@ -30,7 +27,7 @@ type stream struct {
 	life   lifetime
 	r      *reader
 	in     *input // nil until the head has come
-	x      *proxy.Exchange
+	x      *multiplex.Exchange
 
 	declared int64 // length of the body as the client has declared it, or requesthead.Unknown
 	length   int64 // length of the body for the backend; requesthead.Unknown: it gets chunks
@@ -40,12 +37,10 @@ type stream struct {
 	// sendsLong is whether the client may send until the response ends, as with gRPC.
 	sendsLong bool
 
-	body      proxy.Body
-	handshake requesthead.Handshake // with a WebSocket backend
-	tunneled  bool                  // a tunnel owns the stream
-	sent      int64                 // bytes of the response's body
-	whole     bool                  // the response has begun, and no frame of it is incomplete
-	delivers  bool                  // the backend gets the rest of the request's body after the response
+	tunneled bool  // a tunnel owns the stream
+	sent     int64 // bytes of the response's body
+	whole    bool  // the response has begun, and no frame of it is incomplete
+	delivers bool  // the backend gets the rest of the request's body after the response
 }
 
 // lifetime is the context of a stream. It ends when the client cancels the request or the connection ends, and not when the response is
@@ -69,10 +64,10 @@ func (s *Server) serveStream(c *conn, q *quic.Stream) error {
 	t.r.frames.in.Reset(q)
 	t.life.Context, t.life.connection = q.Context(), c.quic.Context()
 	t.ClientConn, t.Stream = q, &t.life
-	number := s.numbers.Add(1)
+	number := s.Numbers.Add(1)
 	s.Watch(&t.Watch, number)
 	defer t.end()
-	head, _ := s.proxy.ClientTimeouts()
+	head, _ := s.Proxy.ClientTimeouts()
 	t.Timer.Set(deadline.PhaseHead, s.After(head))
 	err := t.readHead()
 	if _, broken := errors.AsType[*connError](err); broken {
@@ -83,7 +78,7 @@ func (s *Server) serveStream(c *conn, q *quic.Stream) error {
 		return nil
 	}
 	t.in = s.inputs.Get().(*input)
-	t.x = t.in.x
+	t.x = &t.in.x
 	t.x.Attach(&c.common, &t.Watch, t, number)
 	var failure *proxy.Failure
 	if err != nil {
@@ -104,7 +99,7 @@ func (t *stream) end() {
 	cause := recover()
 	t.server.Forget(&t.Watch)
 	if cause != nil {
-		t.server.proxy.Logger.Error("panic while serving a request", "client", t.conn.common.Client.Peer, "panic", cause, "stack", string(debug.Stack()))
+		t.server.Proxy.Logger.Error("panic while serving a request", "client", t.conn.common.Client.Peer, "panic", cause, "stack", string(debug.Stack()))
 	}
 	switch {
 	case t.tunneled: // the tunnel continues to read
@@ -176,52 +171,26 @@ func (t *stream) handle() (*proxy.Failure, error) {
 		err = t.parse()
 	}
 	t.Begin()
-	var reason http1.Reason
-	switch {
-	case err == nil:
-		return t.x.Handle(), nil
-	case errors.As(err, &reason):
-		t.server.proxy.Meter.Rejected(meter.Client, int(reason))
-		return t.x.Reject(reason.Status(), "The request is invalid: "+reason.String()+".", err, nil), nil
-	case errors.Is(err, requesthead.ErrProtocol):
-		return t.x.Reject(http.StatusNotImplemented, "Only WebSocket is supported as a protocol of CONNECT.", err, nil), nil
+	if f, ok := t.x.Serve(err); ok {
+		return f, nil
 	}
 	return nil, err
 }
 
-// parse parses the head with the parser of HTTP/1.1. What the backend could read as two lines or two requests is rejected by the same
-// rules (RFC 9114 section 10.3). The head of a rejected request is parsed for the error response.
 func (t *stream) parse() error {
-	body := int64(requesthead.Unknown)
+	length := int64(requesthead.Unknown)
 	if t.ended && t.r.trailer.Count() == 0 {
-		body = t.received
+		length = t.received
 	}
-	out, refused := t.r.head.Finish(t.in.buf[:0], body)
-	if errors.Is(refused, requesthead.ErrMalformed) {
-		return refused
+	if err := t.x.Parse(&t.r.head, length); err != nil {
+		return err
 	}
-	if protocol := t.r.head.Protocol(); protocol != nil && refused == nil {
-		out, refused = t.handshake.Append(out, protocol)
+	r := &t.x.Request
+	if r.Framing == http1.Length {
+		t.length = r.ContentLength
 	}
-	out = http1.AppendHeadEnd(out)
-	t.in.buf, t.in.headEnd = out[:cap(out)], len(out)
-	request := &t.x.Request
-	request.Reset()
-	n, err := request.Parse(out)
-	if err == nil && n != len(out) {
-		err = http1.BadRequestLine // a head within the head, which AppendField prevents
-	}
-	if err != nil {
-		request.Reset()
-	}
-	if refused != nil {
-		return refused
-	}
-	if request.Framing == http1.Length {
-		t.length = request.ContentLength
-	}
-	t.sendsLong = request.Has(http1.Trailer) || request.Has(http1.TE)
-	return err
+	t.sendsLong = r.Has(http1.Trailer) || r.Has(http1.TE)
+	return nil
 }
 
 func (t *stream) Version() string { return "3.0" }

@@ -1,7 +1,6 @@
 package http3conn
 
 import (
-	"errors"
 	"net"
 	"net/http"
 	"sync"
@@ -10,44 +9,21 @@ import (
 	"github.com/quic-go/quic-go"
 
 	"github.com/pyserve/pyserve/node/proxy"
-	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
 
-// A WebSocket over HTTP/3 begins with CONNECT and :protocol (RFC 9220). The backend gets an HTTP/1.1 GET with Upgrade and a new key, and
-// its 101 becomes a 200.
-
-var errNotSwitched = errors.New("the backend did not change to WebSocket")
-
-// notSwitched is the failure of a backend that does not accept a handshake. Its 2xx response must not be forwarded: for the client, a 2xx
-// would open the WebSocket.
-func (t *stream) notSwitched() *proxy.Failure {
-	return &proxy.Failure{
-		Class: proxy.ClassUpstreamBefore, Status: http.StatusBadGateway, Message: "The backend does not speak WebSocket here.", Err: errNotSwitched,
-	}
-}
-
 // StartTunnel responds with 200 and makes the stream one side of a tunnel.
-func (t *stream) StartTunnel(a *proxy.Response) *proxy.Failure {
-	x := t.x
-	if !t.handshake.Accepted(a.Upstream) {
-		return t.notSwitched()
-	}
-	t.fillHead(http.StatusOK, a)
-	t.sayClosing()
-	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(writeTimeout)) {
-		return x.ResponseFailure(errNotSwitched)
-	}
-	x.BeginResponse(http.StatusOK)
-	if _, err := t.quic.Write(t.in.wire); err != nil {
-		return x.WriteFailure(err)
-	}
-	if !t.Arm(&t.Timer, deadline.PhaseNone, 0) {
-		return x.ResponseFailure(errNotSwitched)
+func (t *stream) StartTunnel(r *proxy.Response) *proxy.Failure {
+	if f := t.x.AcceptWebSocket(r, t.server.Sweeper, func() error {
+		t.sayClosing()
+		_, err := t.quic.Write(appendHeaders(t.in.wire[:0], http.StatusOK, t.x.Header(r, t.server.Sweeper)))
+		return err
+	}); f != nil {
+		return f
 	}
 	t.tunneled = true
 	t.conn.enterTunnel()
 	client := &tunnelConn{conn: t.conn, quic: t.quic, frames: t.r.frames}
-	return x.HandOver(client, nil, client.ended)
+	return t.x.HandOver(client, nil, client.ended)
 }
 
 // tunnelConn is a stream as a net.Conn. Its data is in DATA frames (RFC 9114 section 4.4).
