@@ -38,9 +38,10 @@ func (fw *forwarder) repeatDeclined(f *Failure) *Failure {
 	if d.count++; d.count == 1 {
 		d.until = fw.clock.After(fw.responseHeaderTimeout())
 	}
-	if d.count > immediateRepeats && !fw.pause(backoff(d.count-immediateRepeats), min(d.until, fw.attempt.end)) {
+	if d.count > immediateRepeats && !fw.pause(backoff(d.count-immediateRepeats), d.until) {
 		return fw.dialFailure(f.Err)
 	}
+	fw.beginAttempt() // the per-try timeout applies to each repeat, not to the backoff
 	// GOAWAY is routine and must not move a client to another backend. REFUSED_STREAM means overload.
 	if errors.Is(f.Err, http2.ErrRetired) && d.count%connectionsPerAttempt != 0 {
 		return nil

@@ -127,6 +127,10 @@ func TestDeclinedRequests(t *testing.T) {
 		"beyond the retry policy": {
 			&resourcev1.Retries{Attempts: 1}, until(5*time.Second, refuseStream), 204, 5 * time.Second, 25,
 		},
+		"beyond the per-try timeout": {
+			&resourcev1.Retries{Attempts: 1, PerTryTimeout: Seconds(300 * time.Millisecond)},
+			until(5*time.Second, goAway), 204, 5 * time.Second, 25,
+		},
 		"REFUSED_STREAM forever": {nil, refuseStream, 504, 10 * time.Second, 35},
 		"GOAWAY forever":         {nil, goAway, 504, 10 * time.Second, 35},
 		"retries are off":        {&resourcev1.Retries{}, refuseStream, 502, 0, 1},
