@@ -7,11 +7,13 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/config/convert/caddy"
+	"github.com/pyserve/pyserve/config/convert/haproxy"
 	"github.com/pyserve/pyserve/config/convert/model"
+	"github.com/pyserve/pyserve/config/convert/nginx"
 	"github.com/pyserve/pyserve/config/convert/traefik"
 )
 
-// Format is the syntax of a configuration.
+// Format is the syntax of a config.
 type Format string
 
 // The formats that Convert reads.
@@ -35,6 +37,8 @@ type (
 
 // dialects translate a config into the shared model.
 var dialects = map[Format]func(File, Included) (*model.Config, error){
+	Nginx:   nginx.Read,
+	HAProxy: haproxy.Read,
 	Caddy:   caddy.Read,
 	Traefik: traefik.Read,
 }
@@ -42,25 +46,15 @@ var dialects = map[Format]func(File, Included) (*model.Config, error){
 // Convert converts a config. It fails if the syntax is invalid or the file has no reverse proxy.
 func Convert(format Format, file File, included Included) (*Result, error) {
 	file.Text = strings.TrimPrefix(strings.ReplaceAll(file.Text, "\r\n", "\n"), "\uFEFF")
-	if read, ok := dialects[format]; ok {
-		c, err := read(file, included)
-		if err != nil {
-			return nil, err
-		}
-		return c.Emit(file.Name, string(format))
-	}
-	readers := map[Format]func(*writer, File, Included) error{
-		Nginx: readNginx, HAProxy: readHAProxy,
-	}
-	read, ok := readers[format]
+	read, ok := dialects[format]
 	if !ok {
 		return nil, fmt.Errorf("unknown format %q", format)
 	}
-	w := &writer{source: file.Name, format: format}
-	if err := read(w, file, included); err != nil {
+	c, err := read(file, included)
+	if err != nil {
 		return nil, err
 	}
-	return w.result()
+	return c.Emit(file.Name, string(format))
 }
 
 // marks are lines that only one format has. Traefik comes last: its words are the least special.
@@ -69,8 +63,10 @@ var marks = []struct {
 	line   *regexp.Regexp
 }{
 	{HAProxy, regexp.MustCompile(`(?m)^(frontend|backend|listen|defaults|global)\b[^{;:]*$`)},
-	{Nginx, regexp.MustCompile(`(?m)^\s*((server|http|events|upstream\s+\S+|location\s[^{]+)\s*\{|(proxy_pass|server_name|listen|include|worker_processes)\s[^;{}]*;)`)},
-	{Traefik, regexp.MustCompile(`(?m)^\s*(\[?(http|tcp|udp)\.(routers|services|middlewares)\b|(http|"http"|tls|entryPoints):\s*$|(routers|services):\s*$)`)},
+	{Nginx, regexp.MustCompile(`(?m)^\s*((server|http|events|upstream\s+\S+|location\s[^{]+)\s*\{|` +
+		`(proxy_pass|server_name|listen|include|worker_processes)\s[^;{}]*;)`)},
+	{Traefik, regexp.MustCompile(`(?m)^\s*(\[?(http|tcp|udp)\.(routers|services|middlewares)\b|` +
+		`(http|"http"|tls|entryPoints):\s*$|(routers|services):\s*$)`)},
 	{Caddy, regexp.MustCompile(`(?m)^(\S[^{}]*\{\s*$|\s*(reverse_proxy|redir|respond|file_server)\b)`)},
 }
 
@@ -82,5 +78,5 @@ func Detect(text string) (Format, error) {
 			return m.format, nil
 		}
 	}
-	return "", errors.New("this is no configuration of nginx, Traefik, Caddy or HAProxy that is known here: name its format with --from")
+	return "", errors.New("not recognized as an nginx, Traefik, Caddy or HAProxy config: set the format with --from")
 }

@@ -2,6 +2,7 @@ package convert
 
 import (
 	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -73,7 +74,7 @@ func TestConvert(t *testing.T) {
 	}
 }
 
-// TestAccessRulesAreNeverLost has access rules of all formats. Each route with backends must have a policy for them, or refuse.
+// TestAccessRulesAreNeverLost checks that each route with backends has a policy or condition for its access rule.
 func TestAccessRulesAreNeverLost(t *testing.T) {
 	nginx := func(server, location string) string {
 		return "server {\n listen 80 default_server;\n" + server + "\n location / {\n" + location + "\n proxy_pass http://10.0.0.1;\n }\n}\n"
@@ -107,7 +108,7 @@ func TestAccessRulesAreNeverLost(t *testing.T) {
 		"HAProxy password":     haproxy("http-request auth unless { http_auth(users) }", ""),
 		"HAProxy backend":      haproxy("", "http-request auth unless { http_auth(users) }"),
 		"HAProxy connections":  haproxy("tcp-request connection reject if { src -f blocked }", ""),
-		"HAProxy certificates": haproxy("bind :443 ssl crt a.pem verify required", ""),
+		"HAProxy certificates": strings.Replace(haproxy("", ""), ":80", ":443 ssl crt a.pem verify required", 1),
 	} {
 		t.Run(name, func(t *testing.T) {
 			result, resources := mustConvert(t, "a", text, noFiles)
@@ -115,7 +116,7 @@ func TestAccessRulesAreNeverLost(t *testing.T) {
 				t.Fatalf("no routes:\n%s", result.Document)
 			}
 			for _, r := range resources.Routes {
-				if r.GetRespond() == nil && r.GetAuth() == nil && r.GetIp() == nil {
+				if r.GetRespond() == nil && r.GetAuth() == nil && r.GetIp() == nil && r.Headers == nil && r.Methods == nil {
 					t.Errorf("the route %v is open:\n%s", r, result.Document)
 				}
 			}
@@ -123,66 +124,69 @@ func TestAccessRulesAreNeverLost(t *testing.T) {
 	}
 }
 
-// TestOrder has rules of which the first one counts. The more specific route of a later rule must not get its requests.
-func TestOrder(t *testing.T) {
-	const server = "\nserver s 10.0.0.1:80"
-	for name, c := range map[string]struct{ text, want string }{
-		"HAProxy refusal": {"frontend a\nbind :80\nhttp-request deny if { path_beg /admin }\nuse_backend b if { hdr(host) a.example.com }\nbackend b" + server,
-			"{path: '^/admin(?:)', match: regex, hosts: [a.example.com], respond: {status: 403}}"},
-		"HAProxy method": {"frontend a\nbind :80\nhttp-request deny if { method POST }\nuse_backend b if { path_beg /api }\nbackend b" + server,
-			"{path: /api, methods: [POST], respond: {status: 403}}"},
-		"HAProxy ending": {"frontend a\nbind :80\nhttp-request deny if { path_end .php }\nuse_backend b if { path_beg /api }\nbackend b" + server,
-			"{path: \\.php$, match: regex, respond: {status: 403}}\n    - {path: ^/api, match: regex, host: 10.0.0.1, port: 80, preserve_host: true}"},
-		"HAProxy backend": {"frontend a\nbind :80\nuse_backend b if { path_beg /admin }\nuse_backend c if { hdr(host) a.example.com }\nbackend b" + server + "\nbackend c\nserver s 10.0.0.2:80",
-			"{path: /admin, hosts: [a.example.com], host: 10.0.0.1, port: 80, strip_path: false}"},
-		"nginx prefix": {"server { listen 80 default_server; location /admin { deny all; } location / { proxy_pass http://10.0.0.1; } }",
-			"{path: ^/admin, match: regex, respond: {status: 403}}"},
+// TestNginxRoutes compares routes in their written form. e2e/convert tests their behaviour.
+func TestNginxRoutes(t *testing.T) {
+	const (
+		pass    = "proxy_pass http://10.0.0.1:80;"
+		backend = "host: 10.0.0.1, port: 80"
+	)
+	for _, c := range []struct{ text, want string }{
+		{"location /a/ { " + pass + " }", "{path: /a, " + backend + ", strip_path: false}"},
+		{"location /a/ { proxy_pass http://10.0.0.1/; }", "{path: /a, " + backend + "}"},
+		{"location /a/ { proxy_pass http://10.0.0.1/b/; }", "{path: /a, " + backend + ", rewrite: {add_prefix: /b}}"},
+		{"location = /a { proxy_pass http://10.0.0.1/b; }",
+			"{path: /a, match: exact, " + backend + ", rewrite: {to: /b}, strip_path: false}"},
+		{"location / { proxy_pass http://unix:/run/app.sock:/; }", "{path: /, host: 'unix:/run/app.sock'}"},
+		{"location / { set $up 10.0.0.1; proxy_pass http://$up:81$request_uri; }", "{path: /, host: 10.0.0.1, port: 81}"},
+		{"location / { proxy_pass http://$host; }", "{path: /, respond: {status: 403}}"},
+		{"location / { deny all; }", "{path: /, respond: {status: 403}}"},
+		{"location / { allow 10.1.2.3/8; deny all; " + pass + " }", "{path: /, " + backend + ", ip: {allow: [10.0.0.0/8]}}"},
+		{"location / { deny 192.0.2.1; allow all; " + pass + " }", "{path: /, " + backend + ", ip: {deny: [192.0.2.1]}}"},
+		{`location / { return 200 '{"ok": true}'; default_type application/json; }`,
+			`{path: /, respond: {status: 200, body: '{"ok": true}', content_type: application/json}}`},
+		{`location / { return 200 "ok\n"; add_header A b always; }`,
+			`{path: /, respond: {status: 200, body: "ok\n"}, response_headers: {add: {A: b}}}`},
+		{"location / { return 410; add_header A b; }", "{path: /, respond: {status: 410}}"},
+		{"location / { proxy_send_timeout 1d; " + pass + " }", "{path: /, " + backend + ", timeouts: {idle: 24h}}"},
+		{"location / { client_max_body_size 20m; " + pass + " }", "{path: /, " + backend + ", max_body_bytes: 20MiB}"},
+		{"if ($host = a.example.com) { return 301 https://$host$request_uri; } return 404;",
+			"{path: /, hosts: [a.example.com], redirect: {to: 'https://{host}{path}', status: 301}}"},
+		{"rewrite ^/old/(.*)$ https://example.com/$1 permanent;",
+			"{path: ^/old/(.*)$, match: regex, priority: 10, redirect: {to: 'https://example.com/${1}', status: 301}}"},
 	} {
-		if result, _ := mustConvert(t, "a", c.text, noFiles); !strings.Contains(string(result.Document), "- "+c.want+"\n") {
-			t.Errorf("%s: no route %s in\n%s", name, c.want, result.Document)
+		for _, whole := range []string{"server {\n listen 80 default_server;\n" + c.text + "\n}", c.text} {
+			if !strings.HasPrefix(whole, "server") && !strings.HasPrefix(whole, "location") {
+				continue // only a location can stand without its server
+			}
+			result, _ := mustConvert(t, "a", "client_max_body_size 0;\n"+whole, noFiles)
+			if !strings.Contains(string(result.Document), "- "+c.want+"\n") {
+				t.Errorf("%s: no route %s in\n%s", whole, c.want, result.Document)
+			}
 		}
 	}
 }
 
-// TestNginxRoutes has lines of nginx whose routes are compared in the written form.
-func TestNginxRoutes(t *testing.T) {
-	const pass = "proxy_pass http://10.0.0.1:80;"
-	for text, want := range map[string]string{
-		"location /a/ { proxy_pass http://10.0.0.1; }":                                        "{path: /a, host: 10.0.0.1, port: 80, strip_path: false}",
-		"location /a/ { proxy_pass http://10.0.0.1/; }":                                       "{path: /a, host: 10.0.0.1, port: 80}",
-		"location /a/ { proxy_pass http://10.0.0.1/b/; }":                                     "{path: /a, host: 10.0.0.1, port: 80, rewrite: {add_prefix: /b}}",
-		"location = /a { proxy_pass http://10.0.0.1/b; }":                                     "{path: /a, match: exact, host: 10.0.0.1, port: 80, strip_path: false, rewrite: {to: /b}}",
-		"location / { proxy_pass http://unix:/run/app.sock:/; }":                              "{path: /, host: 'unix:/run/app.sock'}",
-		"location / { set $up 10.0.0.1; proxy_pass http://$up:81$request_uri; }":              "{path: /, host: 10.0.0.1, port: 81}",
-		"location / { proxy_pass http://$host; }":                                             "{path: /, respond: {status: 501}}",
-		"location /a { return 301 /a/; } location /a/ { " + pass + " }":                       "{path: /a, match: exact, redirect: {to: '/a/?', status: 301}}",
-		"location / { deny all; }":                                                            "{path: /, respond: {status: 403}}",
-		"location / { allow 10.1.2.3/8; deny all; " + pass + " }":                             "{path: /, host: 10.0.0.1, port: 80, ip: {allow: [10.0.0.0/8]}}",
-		"location / { deny 192.0.2.1; allow all; " + pass + " }":                              "{path: /, host: 10.0.0.1, port: 80, ip: {deny: [192.0.2.1]}}",
-		"location / { proxy_set_header X-Frame-Options DENY; " + pass + " }":                  "{path: /, host: 10.0.0.1, port: 80}",
-		"location / { return 200 '{\"ok\": true}'; default_type application/json; }":          "{path: /, respond: {status: 200, body: '{\"ok\": true}', content_type: application/json}}",
-		"location / { proxy_send_timeout 1d; " + pass + " }":                                  "{path: /, host: 10.0.0.1, port: 80, timeouts: {idle: 24h}}",
-		"location /.well-known/acme-challenge/ { root /var/www; } location / { " + pass + "}": "{path: /, host: 10.0.0.1, port: 80}",
-		"if ($host = a.example.com) { return 301 https://$host$request_uri; } return 404;":    "{path: /, hosts: [a.example.com], redirect: {to: 'https://{host}{path}', status: 301}}",
-		"rewrite ^/old/(.*)$ https://example.com/$1 permanent; location / { " + pass + "}":    "{path: ^/old/(.*)$, match: regex, redirect: {to: 'https://example.com/$1', status: 301}}",
-	} {
-		for _, whole := range []string{"server {\n listen 80 default_server;\n" + text + "\n}", text} {
-			if !strings.HasPrefix(whole, "server") && !strings.HasPrefix(whole, "location") {
-				continue // only a location can stand without its server
-			}
-			if result, _ := mustConvert(t, "a", whole, noFiles); !strings.Contains(string(result.Document), "- "+want+"\n") {
-				t.Errorf("%s: no route %s in\n%s", whole, want, result.Document)
-			}
+func TestHAProxyOutputIsLinear(t *testing.T) {
+	const n = 100
+	text := "frontend f\n mode http\n bind :::80 v4v6\n"
+	for _, rule := range []string{"path_beg /p%d/", "hdr(host) -i s%d.example"} {
+		for i := range n {
+			text += " use_backend b if { " + fmt.Sprintf(rule, i) + " }\n"
 		}
+	}
+	result, _ := mustConvert(t, "a", text+"backend b\n server a 10.0.0.1:80\n", noFiles)
+	if result.Routes != 2*n+1 {
+		t.Errorf("got %d routes, want %d", result.Routes, 2*n+1)
 	}
 }
 
 func TestNginxExpressionForAPathWithoutSlash(t *testing.T) {
 	const location = " location /a/ { proxy_pass http://10.0.0.1; } "
 	for _, rule := range []string{"rewrite ^/a$ /a/ permanent;", "location ~ ^/a$ { return 301 /a/; }", "location ~* ^/A$ { return 301 /a/; }"} {
-		result, _ := mustConvert(t, "a", "server { listen 80; "+rule+location+"}", noFiles) // a second route for /a would make the document invalid
-		if strings.Contains(string(result.Document), "exact") {
-			t.Errorf("%s: two routes for /a in\n%s", rule, result.Document)
+		// nginx's own redirect to /a/ comes after the server's rewrites and before regex locations.
+		result, _ := mustConvert(t, "a", "server { listen 80; "+rule+location+"}", noFiles)
+		if got, want := strings.Contains(string(result.Document), "exact"), strings.HasPrefix(rule, "location"); got != want {
+			t.Errorf("%s: has an exact route for /a: got %t, want %t\n%s", rule, got, want, result.Document)
 		}
 	}
 }
@@ -276,7 +280,7 @@ func TestUnreadable(t *testing.T) {
 		"no frontend":         {HAProxy, "backend a\n", "a has no frontend"},
 		"HAProxy, no quote":   {HAProxy, "frontend a\n acl 'x", "a:2: a quoted text does not end"},
 	} {
-		if _, err := Convert(c.format, File{"a", c.text}, noFiles); err == nil || !strings.HasPrefix(err.Error(), c.want) {
+		if _, err := Convert(c.format, File{Name: "a", Text: c.text}, noFiles); err == nil || !strings.HasPrefix(err.Error(), c.want) {
 			t.Errorf("%s: the error is %v, want %s", name, err, c.want)
 		}
 	}
@@ -286,29 +290,32 @@ func TestInclude(t *testing.T) {
 	files := func(pattern string) ([]File, error) {
 		switch pattern {
 		case "sites/*.conf":
-			return []File{{"a.conf", "server { listen 80; location / { include backend; } }"}}, nil
+			return []File{{Name: "a.conf", Text: "server { listen 80; location / { include backend; } }"}}, nil
 		case "backend":
-			return []File{{"backend", "allow 10.0.0.0/8;\ndeny all;\nproxy_pass http://10.0.0.1;\nproxy_cache x;"}}, nil
+			return []File{{Name: "backend", Text: "allow 10.0.0.0/8;\ndeny all;\nproxy_pass http://10.0.0.1;\nproxy_cache x;"}}, nil
 		case "loop":
-			return []File{{"loop", "include loop;"}}, nil
+			return []File{{Name: "loop", Text: "include loop;"}}, nil
 		}
 		return nil, nil
 	}
-	result, resources := mustConvert(t, "nginx.conf", "http {\n include sites/*.conf;\n include gone.conf;\n}", files)
+	result, resources := mustConvert(t, "nginx.conf", "http {\n include sites/*.conf;\n}", files)
 	for _, r := range resources.Routes {
 		if r.GetIp() == nil {
 			t.Errorf("the included access rules are missing:\n%s", result.Document)
 		}
 	}
-	var lines []string
-	for _, f := range result.Findings {
-		lines = append(lines, f.String())
+	result, resources = mustConvert(t, "nginx.conf", "http {\n include sites/*.conf;\n include gone.conf;\n}", files)
+	for _, r := range resources.Routes {
+		if r.GetRespond().GetStatus() != 403 {
+			t.Errorf("a route is open although a file is missing:\n%s", result.Document)
+		}
 	}
-	want := "backend:4: proxy_cache x: nodes have no cache: put one in front of them, or leave it out\nnginx.conf:3: include gone.conf: the file cannot be read: what it has is missing here, access rules too"
-	if got := strings.Join(lines, "\n"); got != want {
-		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	want := "[backend:4: proxy_cache x: nodes have no cache " +
+		"nginx.conf:3: include gone.conf: cannot read the file, which may have access rules]"
+	if got := fmt.Sprint(result.Findings); got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
-	if _, err := Convert(Nginx, File{"a", "include loop;"}, files); err == nil {
+	if _, err := Convert(Nginx, File{Name: "a", Text: "include loop;"}, files); err == nil {
 		t.Error("a file that includes itself is accepted")
 	}
 }
@@ -316,12 +323,16 @@ func TestInclude(t *testing.T) {
 // FuzzConvert checks that no text stops a reader, and that comments cannot become settings.
 func FuzzConvert(f *testing.F) {
 	f.Add("server { listen 80; location ~ ^/(a)$ { proxy_pass http://b/$1; } }")
+	f.Add("server { listen 80; set $a b; if ($http_x !~* a) { return 403; } location ^~ /a/ { allow ::1; deny all; " +
+		"limit_except GET { deny all; } rewrite ^/a/(.*) /$1 break; proxy_pass http://$a:81; } }")
+	f.Add("listen a\nmode http\nbind :::80 v4v6\nhttp-request allow if { hdr_end(host) .a } !{ method GET }\n" +
+		"http-request replace-path ^/a(.*) /\\1\nredirect scheme https unless { ssl_fc }\nserver s b:80 ssl")
 	f.Add("a.com {\n@x path /a*\nreverse_proxy @x b:80\n}")
 	f.Add("http: {routers: {a: {rule: 'Host(`a`) && (Path(`/b`) || !Path(`/c`))', service: s}}}")
 	f.Add("frontend a\nbind :80\nacl x path_beg /a\nuse_backend b if x || { src 10.0.0.1 }\nbackend b\nserver s 10.0.0.1:80")
 	f.Fuzz(func(t *testing.T, text string) {
 		for _, format := range Formats() {
-			result, err := Convert(format, File{"a", text}, noFiles)
+			result, err := Convert(format, File{Name: "a", Text: text}, noFiles)
 			if err != nil {
 				continue
 			}
@@ -330,7 +341,7 @@ func FuzzConvert(f *testing.F) {
 				t.Errorf("%s: %v\n%s", format, err, result.Document)
 			}
 			for name := range sections {
-				if name != "server" && name != "ssl" {
+				if name != "server" && name != "ssl" && name != "x-shared" {
 					t.Errorf("%s: a section %q in\n%s", format, name, result.Document)
 				}
 			}

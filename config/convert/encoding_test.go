@@ -5,9 +5,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// TestEncodedPaths has paths with characters that a document needs percent-encoded. nginx compares decoded paths, and the others encoded ones.
+// TestEncodedPaths has paths that a config needs percent-encoded.
 func TestEncodedPaths(t *testing.T) {
 	nginx := func(location string) string {
 		return "server { listen 80; location " + location + " { proxy_pass http://10.0.0.1; } }"
@@ -22,21 +24,21 @@ func TestEncodedPaths(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{nginx(`"/my files/"`), "/my%20files,"},
 		{nginx(`= "/say \"hi\""`), "/say%20%22hi%22,"},
-		{nginx(`/100%`), "/100%25,"},
-		{nginx(`/a%20b`), "/a%2520b,"},
+		{nginx(`/100%`), "^/100%25,"},
+		{nginx(`/a%20b`), "^/a%2520b,"},
 		{nginx(`/größe`), "/gr%C3%B6%C3%9Fe,"},
 		{nginx(`"/{id}"`), "/%7Bid%7D,"},
-		{nginx(`"/a;b"`), "/a;b,"},
+		{nginx(`"/a;b"`), "^/a(?:;|%3B)b"},
 		{nginx(`/a\\b`), "/a%5Cb,"},
 		{nginx(`"/a?b#c"`), "/a%3Fb%23c,"},
 		{nginx(`~ "^/my files/\d+$"`), "my%20files/"},
 		{nginx(`~ "^/my[ _]files/"`), "%20"},
-		{nginx(`~* \.(jpg|größe)$`), "gr%C3%B6%C3%9Fe"},
+		{nginx(`~ \.(jpg|größe)$`), "gr%C3%B6%C3%9Fe"},
 		{traefik("PathPrefix(`/my files`)"), "^/my%20files\n"},
 		{traefik("Path(`/a%2fb`)"), "/a%2Fb\n"},
 		{traefik("PathRegexp(`^/größe/`)"), "gr%C3%B6%C3%9Fe/"},
-		{haproxy(`path_beg /my\ files/`), "/my%20files,"},
-		{haproxy(`path "/a|b"`), "/a%7Cb,"},
+		{haproxy(`path_beg /my\ files/`), "^/my%20files/"},
+		{haproxy(`path "/a|b"`), "/a%7Cb"},
 		{haproxy(`path_end größe`), "gr%C3%B6%C3%9Fe"},
 		{caddy(`"/my files/*"`), "(?i)^/my%20files/\n"},
 		{caddy(`/größe`), "(?i)^/gr(?:%C3%B6|%C3%96)(?:%C3%9F|%E1%BA%9E)e$\n"},
@@ -48,13 +50,16 @@ func TestEncodedPaths(t *testing.T) {
 	}
 }
 
-func TestEncodedExpressionInAnyCase(t *testing.T) {
-	expression := regexp.MustCompile(encodeExpression("(?i)^/größe ö+$"))
+func TestEncodedRegexInAnyCase(t *testing.T) {
+	pattern, err := model.Decoded.Regex("(?i)^/größe ö+$")
+	if err != nil {
+		t.Fatal(err)
+	}
 	for path, want := range map[string]bool{
 		"/gr%C3%B6%C3%9Fe%20%C3%B6": true, "/GR%C3%96%C3%9FE%20%C3%96%C3%B6": true, "/gr%C3%A4%C3%9Fe%20%C3%B6": false,
 	} {
-		if got := expression.MatchString(path); got != want {
-			t.Errorf("%s matches %s: %v", expression, path, got)
+		if got := regexp.MustCompile(pattern.String()).MatchString(path); got != want {
+			t.Errorf("%s matches %s: got %t, want %t", pattern, path, got, want)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 var haproxy = dialect{
 	format:   convert.HAProxy,
+	minExact: 45,
 	generate: func(g *generator) { (&haproxyGenerator{generator: g}).config() },
 	command: func(t *testing.T, dir string, batch []*sample) []string {
 		global := "global\n  maxconn 200\n  nbthread 1\n  noreuseport\n"
@@ -142,4 +143,42 @@ func (g *haproxyGenerator) test() (text string) {
 		option(&text, 4, g.pick("url_param(debug) 1", "urlp(debug) -m str 1", "url_param(debug) -m found")),
 	)
 	return text
+}
+
+func TestHAProxyCases(t *testing.T) {
+	file := func(frontend, backend string) string {
+		return "defaults\nmode http\nfrontend f\nbind :::80 v4v6\n" + frontend + "\ndefault_backend a\n" +
+			"backend a\nserver s <A>\nbackend b\n" + backend + "\nserver s <B>\n"
+	}
+	const (
+		useB   = "use_backend b if { path_beg /b }\n"
+		closed = "/x => 403"
+	)
+	runCases(t, convert.HAProxy, []fixedCase{
+		{"deny below use_backend", file("use_backend b if { hdr(host) a.example.com }\nhttp-request deny if { path_beg /admin }", ""), "",
+			"/admin.php => 403\n/x => B /x"},
+		{"method and suffix", file(useB+"http-request deny if METH_POST || { path_end .php }", ""), "",
+			"POST /b => 403\n/b/x.php => 403\n/b => B /b"},
+		{"first use_backend wins", file(useB+"use_backend a if { hdr(host) a.example.com }", ""), "", "/b-docs => B /b-docs"},
+		{"negation", file("http-request deny if !{ path_beg /public/ } !{ src 127.0.0.2 }", ""), "",
+			"/x => 403\n/public/x => A /public/x\nfrom 127.0.0.2 /x => A /x"},
+		{"case and directories", file("http-request deny if { path_beg -i /admin } || { path_dir .git }", ""), "",
+			"/Admin => 403\n/a/.git/x => 403\n/a.git => A /a.git"},
+		{"allow ends one rule set", file(useB+"http-request allow if { path_end .png }\nhttp-request deny", "http-request deny"), "",
+			"/x.png => A /x.png\n/x => 403\n/b.png => 403"},
+		{"rules in defaults", "defaults base\nmode http\ntcp-request content reject unless { src 127.0.0.2 }\n" +
+			"defaults other\nmode http\nlisten l from base\nbind :80\nserver s <A>\n", "", "/x => 403\nfrom 127.0.0.2 /x => A /x"},
+		{"list in a header", file("http-request deny if { hdr(X-Key) a }", ""), "", "/x X-Key:b,a => 403\n/x X-Key:ba => A /x"},
+		{"header edit below use_backend", file(useB+"http-request del-header X-Tag", ""), "", "/b X-Tag:root => B /b"},
+		{"unconverted header value", file("http-request set-header X-Tag %[ssl_c_s_dn]", ""), "removed", "/x X-Tag:root => A /x"},
+		{"host domain", file("use_backend b if { hdr_dom(host) -i example.com }", ""), "host", "/x => B /x"},
+		{"backend by address", file("use_backend b if { src 127.0.0.2 }", "http-request deny if { path /a }"), "address",
+			"from 127.0.0.2 /a => 403\n/x => A /x"},
+		{"test after a rewrite", file("http-request set-path /a%[path]\nhttp-request deny if { path /a/x }", ""), "changed", closed},
+		{"query condition", file("http-request deny if { url_param(a) 1 }", ""), "url_param", closed},
+		{"variable", file(`http-request deny if { path "$SECRET" }`, ""), "environment", closed},
+		{"conditional block", file(".if defined(A)\nhttp-request deny\n.endif", ""), "environment", closed},
+		{"unknown action", file("http-request lua.check if { path /a }", ""), "lua.check", "/a => 403\n/x => A /x"},
+		{"unknown keyword", file(useB, "filter spoe engine waf"), "filter", "/b => 403\n/x => A /x"},
+	})
 }

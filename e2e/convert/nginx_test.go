@@ -10,6 +10,7 @@ import (
 
 var nginx = dialect{
 	format:   convert.Nginx,
+	minExact: 60,
 	decodes:  true,
 	generate: func(g *generator) { nginxGenerator{g}.config() },
 	command: func(t *testing.T, dir string, batch []*sample) []string {
@@ -93,6 +94,9 @@ func (g nginxGenerator) location(parent string, seen map[string]bool) {
 	isRegex := strings.HasPrefix(modifier, "~")
 	if isRegex {
 		path = g.regex()
+		if g.chance(8) {
+			path = g.pick(`/a(?!pi)`, `^/(?!api/).*`, `^/api/(?!v1|admin)`)
+		}
 	}
 	key := fmt.Sprint(modifier == "= ", path)
 	if seen[key] {
@@ -101,7 +105,7 @@ func (g nginxGenerator) location(parent string, seen map[string]bool) {
 	seen[key] = true
 	g.block("location "+modifier+path, func() {
 		g.content(path, !isRegex)
-		if !isRegex && modifier != "= " && parent == "" && g.chance(15) {
+		if !isRegex && modifier != "= " && g.depth < 4 && g.chance(15) {
 			g.repeat(1, 2, func() { g.location(path, seen) })
 		}
 	})
@@ -119,6 +123,8 @@ func (g nginxGenerator) content(path string, isPrefix bool) {
 	choices := []choice{
 		g.emit(45, "proxy_pass %s;", upstream),
 		g.emit(4, "proxy_pass %s$request_uri;", upstream),
+		g.emit(2, "proxy_pass %s/v2$request_uri;", upstream),
+		g.emit(2, `set $to "%s"; proxy_pass $to;`, upstream),
 		g.emit(6, "return %s;", g.pick("403", "404", "410", "444")),
 		g.emit(5, `return 200 "%s";`, g.pick("ok", `ok\n`, `say \"hi\"`)),
 		g.emit(6, "return %s %s;", g.pick("301", "302", "308"),
@@ -166,8 +172,9 @@ func (g nginxGenerator) condition() {
 		"$arg_debug", "$arg_debug = 1", "$args ~ debug=1",
 		"$http_x_env = beta", "$http_x_env != beta", "$http_x_env ~* ^beta",
 		"$remote_addr = 127.0.0.2", "$remote_addr != 127.0.0.1",
-		"$host != a.example.com", "$request_uri ~* ^/admin", "$uri ~ "+g.regex())
-	g.line("if (%s) { return %s; }", test, g.pick("403", "403", "405", "302 /new"))
+		"$http_x_env", `$http_x_env = ""`, "$host != a.example.com", "$request_uri ~* ^/admin", "$uri ~ "+g.regex())
+	g.line("if (%s) { %s; }", test, g.pick("return 403", "return 403", "return 405", "return 302 /new",
+		"rewrite ^/(.*)$ https://new.example.com/$1 redirect", "set $seen 1", "break"))
 }
 
 func (g nginxGenerator) headers() {
@@ -177,4 +184,52 @@ func (g nginxGenerator) headers() {
 	if g.chance(10) {
 		g.line("add_header X-Mark %s%s;", g.name("mark"), g.pick("", " always"))
 	}
+}
+
+func TestNginxCases(t *testing.T) {
+	server := func(text string) string {
+		return "server {\nlisten 80;\n" + text + "\nlocation / { proxy_pass http://<A>; }\n}\n"
+	}
+	const (
+		pass   = " proxy_pass http://<B>; "
+		login  = " auth_basic x; auth_basic_user_file <USERS>; "
+		closed = "/x => 403"
+	)
+	runCases(t, convert.Nginx, []fixedCase{
+		{"prefix ends anywhere", server("location /admin { deny all; }"), "", "/admin.php => 403\n//admin => 400\n/x => A /x"},
+		{"longer prefix below ^~", server("location ^~ /app/ {" + pass + "} location /app/admin/ {" + login + pass + "}" +
+			`location ~ \.git { deny all; }`), "",
+			"/app/.git => B /app/.git\n/app/admin/x => 401\n/app/admin/.git => 403\n/app => 301 http://a.example.com/app/"},
+		{"nested regex first", server(`location ~ \.php$ { deny all; } location /a/ { location ~ \.php$ {` + pass + "} }"), "",
+			"/a/x.php => B /a/x.php\n/x.php => 403"},
+		{"return before access", server("location /a { deny all; return 302 /b; }"), "", "/a?q => 302 http://a.example.com/b"},
+		{"server rewrite first", server("rewrite ^/old/(.*)$ /new/$1 permanent; location = /old/a {" + pass + "}"), "",
+			"/old/a?q => 301 http://a.example.com/new/a?q"},
+		{"break in a server", server("if ($http_x_key) { break; } return 403;"), "", "/x X-Key:1 => A /x\n/x => 403"},
+		{"inherited access", server("deny all; location /a { allow all;" + pass + "}"), "", "/a => B /a\n/x => 403"},
+		{"server names", "server { listen 80; server_name *.example.com; return 403; }" +
+			server("server_name a.example.com *.sub.example.com;"), "",
+			"/x => A /x\nx.sub.example.com/x => A /x\nb.example.com/x => 403\nother.test/x => 403"},
+		{"request_uri", server("location /a { proxy_pass http://<B>/v2$request_uri; }"), "", "/a?q=1 => B /v2/a?q=1"},
+		{"groups in proxy_pass", server("location ~ ^/a/(.*) { proxy_pass http://<B>/$1$is_args$args; }"), "", "/a/b?q => B /b?q"},
+		{"lookahead", server(`location ~ /\.(?!well-known).* { deny all; }`), "",
+			"/.env => 403\n/.well => 403\n/.well-known/a => A /.well-known/a\n/.well-known/.git => 403"},
+		{"line feed before $", server(`location ~ \.php$ { deny all; }`), "", "/a.php%0A => 400"},
+		{"encoded delimiter", server("location /a@b { deny all; }"), "", "/a%40b => 403"},
+		{"mixed spellings", server("location /admin/ { deny all; }"), "", "//admin/x%5C..%5C..%5Cy => 400"},
+		{"other refusals", server(`location /old/ { return 410; } location ~ \.sql$ { return 404; }`), "",
+			"//old/x => 400\n/a;b.sql => 404"},
+		{"limit_except", server("location /a { limit_except GET { deny all; }" + pass + "}"), "", "/a => B /a\nPOST /a => 403"},
+		{"secret header", server(`if ($http_x_key != "a") { return 403; }`), "", "/x => 403\n/x X-Key:a => A /x"},
+		{"unconverted header value", server("proxy_set_header X-Tag $remote_user;"), "removed", "/x X-Tag:root => A /x"},
+		{"unsupported regex", server(`location ~ ^/a(?<!b)/ { deny all; }`), "RE2", "/a/x => 403\n/x => A /x"},
+		{"regex server name", `server { listen 80; server_name ~^b\.; location /a { deny all; } location / {` + pass + "} }" +
+			"server { listen 80 default_server; location / { proxy_pass http://<A>; } }", "server_name", "/a => 403\n/x => A /x"},
+		{"variable set by if", server("set $no 0; if ($http_x_key) { set $no 1; } if ($no) { return 403; }"), "$no", closed},
+		{"query condition", server("if ($arg_debug) { return 403; }"), "$arg_debug", closed},
+		{"login redirect", server("if ($cookie_id = '') { return 302 /login; }"), "$cookie_id", closed},
+		{"unknown directive", server("location /a { waf on;" + pass + "}"), "waf", "/a => 403\n/x => A /x"},
+		{"other real_ip header", server("set_real_ip_from 127.0.0.1; allow 127.0.0.1; deny all;"), "set_real_ip_from", closed},
+		{"rewrite last", server("rewrite ^/a /b last;"), "rewrite", "/a => 403\n/x => A /x"},
+	})
 }

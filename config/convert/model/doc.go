@@ -30,8 +30,8 @@
 //
 //   - [Config.Listf] lists a difference that cannot let a refused request through.
 //   - [Config.Unknown] stands for a condition that cannot be converted. Wherever it might hold, the refusals,
-//     authentication and redirects of its rule become 403, and the rest of the rule is skipped. Narrow it with known
-//     bounds: And(necessary, unknown) and Or(sufficient, unknown).
+//     authentication, redirects and fixed responses of its rule become 403, and the rest is skipped. Narrow it with
+//     known bounds: And(necessary, unknown) and Or(sufficient, unknown).
 //   - [Config.Close] is a rule that responds 403 in place of a directive that may affect access or routing.
 //
 // Emit lists its own limits in the same way: an action selected by the client's address (only 403 versus one action

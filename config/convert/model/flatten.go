@@ -44,10 +44,13 @@ type flattener struct {
 	maxEntries int
 	// work is the number of entries that the current rule may still create.
 	work int
+	// visits is the number of rules that may still be visited. Each unknown condition visits its block twice.
+	visits int
 }
 
 func flatten(c *Config) *entry {
 	f := &flattener{config: c, maxEntries: 500 + 10*weight(c.Rules)}
+	f.visits = 10 * f.maxEntries
 	return f.block(c.Rules, always(outcome{action: Status(http.StatusNotFound)}))
 }
 
@@ -93,6 +96,9 @@ func (f *flattener) block(rules []Rule, rest *entry) *entry {
 func (f *flattener) rule(r *Rule, rest *entry) *entry {
 	if r.When.isNever() {
 		return rest
+	}
+	if f.visits--; f.visits < 0 {
+		return always(closedBy(findingf(Source{}, "too many nested conditions could not be converted")))
 	}
 	certain, otherwise := r.When, rest
 	if unknowns := r.When.unknowns(); unknowns != nil {
@@ -144,7 +150,7 @@ func (f *flattener) body(r *Rule, rest *entry) *entry {
 }
 
 // failClosed responds 403 to the requests within maybe that the rule could refuse, and leaves the others to rest.
-// guards is set if a redirect counts as a refusal.
+// guards is set if redirects and other fixed responses count as refusals, because they may ask for a login.
 func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, rest *entry) *entry {
 	var refused []*Cond
 	for e := f.body(r, always(outcome{action: &Action{}})); e != nil; e = e.next {
@@ -152,7 +158,8 @@ func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, 
 		if e.size() == 0 {
 			within = nil
 		}
-		if e.action.refuses() || e.action.Auth != nil || guards && r.Do != nil && r.Do.Redirect != nil {
+		responds := e.action.Redirect != nil || e.action.Respond != nil && e.action.status() != http.StatusNotImplemented
+		if e.action.refuses() || e.action.Auth != nil || guards && responds {
 			refused = append(refused, within)
 		} else {
 			refused = append(refused, And(within, clientsIn(e.denied)))

@@ -14,38 +14,31 @@ const (
 	priorityStep = 10
 )
 
-// dropHidden removes routes that get no requests.
+// dropHidden removes the sockets on which a route gets no requests, and the routes that have none left.
 func dropHidden(routes []*route) (kept []*route) {
+	if len(routes) > maxCompared {
+		return routes
+	}
 	for _, r := range routes {
-		i := -1
-		if len(routes) <= maxCompared {
-			i = slices.IndexFunc(kept, func(earlier *route) bool { return earlier.covers(&r.region) })
+		var by *route
+		hidden := func(sockets ...Socket) bool {
+			part := r.region
+			part.sockets = sockets
+			i := slices.IndexFunc(kept, func(earlier *route) bool { return earlier.covers(&part) })
+			if i >= 0 {
+				by = kept[i]
+			}
+			return i >= 0
 		}
-		if i < 0 {
-			i = coveredOnEachSocket(kept, r)
-		}
-		if i < 0 {
-			kept = append(kept, r)
-		} else if by := kept[i]; by.closed && !r.action.refuses() {
+		open := slices.DeleteFunc(slices.Clone(r.sockets), func(s Socket) bool { return hidden(s) })
+		switch {
+		case len(open) > 0 || r.sockets == nil && !hidden():
+			r.sockets, kept = open, append(kept, r)
+		case by.closed && !r.action.refuses():
 			by.hidden = append(by.hidden, r)
 		}
 	}
 	return kept
-}
-
-// coveredOnEachSocket returns the index of one of the routes that together cover r on all its sockets, or -1.
-func coveredOnEachSocket(routes []*route, r *route) (index int) {
-	if len(r.sockets) < 2 || len(routes) > maxCompared {
-		return -1
-	}
-	for _, s := range r.sockets {
-		part := r.region
-		part.sockets = []Socket{s}
-		if index = slices.IndexFunc(routes, func(earlier *route) bool { return earlier.covers(&part) }); index < 0 {
-			break
-		}
-	}
-	return index
 }
 
 // simplify prefers prefixes to regexes, and removes routes whose requests a later route treats the same.

@@ -60,6 +60,21 @@ func Regex(text string) (*Pattern, error) {
 // String returns the pattern as a regex. Groups keep their numbers.
 func (p *Pattern) String() string { return p.regex }
 
+// Whole returns a regex that extends each match to the whole text, for a rewrite that replaces the whole path.
+func (p *Pattern) Whole() string {
+	text := p.regex
+	if strings.ContainsAny(text, "|") || strings.HasPrefix(text, "(?") {
+		text = "(?:" + text + ")"
+	}
+	if !strings.HasPrefix(text, "^") {
+		text = "^.*?" + text
+	}
+	if strings.HasSuffix(text, "(.*)") || strings.HasSuffix(text, "$") && !strings.HasSuffix(text, `\$`) {
+		return text
+	}
+	return text + ".*"
+}
+
 // overlaps reports whether a text may match both patterns. It errs towards true.
 func (p *Pattern) overlaps(o *Pattern) bool {
 	switch {

@@ -195,7 +195,9 @@ func (p *regexEncoder) class(text string, ranges []rune, repeated bool) string {
 	}
 	var encodings []string
 	for high, low := range digits {
-		if low != "" {
+		if len(low) == 1 {
+			encodings = append(encodings, fmt.Sprintf("%X%s", high, low))
+		} else if low != "" {
 			encodings = append(encodings, fmt.Sprintf("%X[%s]", high, strings.Replace(low, "0123456789ABCDEF", "0-9A-F", 1)))
 		}
 	}

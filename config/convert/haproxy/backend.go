@@ -1,0 +1,195 @@
+package haproxy
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
+)
+
+// forward returns the rules that send a request to the section's servers.
+func (p *proxy) forward(frontend *proxy) []model.Rule {
+	s, a := p.section, &model.Action{}
+	var defaults []string
+	checked := false
+	for _, d := range s.lines {
+		switch {
+		case d.Name == "default-server":
+			defaults = append(defaults, d.Args...)
+		case d.Name == "server":
+			options := slices.Concat(defaults, d.Args[min(2, len(d.Args)):])
+			checked = checked || slices.Contains(options, "check")
+			if problem := p.server(d, options, a); problem != "" {
+				return p.close(d, problem)
+			}
+		}
+		if p.uncertain[d] && model.OneOf(d.Name, "server default-server") {
+			return p.close(d, dependsOnEnvironment)
+		}
+	}
+	if a.Backends == nil {
+		return []model.Rule{{At: s.Source, Do: model.Status(http.StatusServiceUnavailable)}}
+	}
+	a.Set("preserve_host", true)
+	a.Set("rewrite_redirects", false)
+	if s.last("compression", "algo") != nil || p.front.last("compression", "algo") != nil {
+		a.Set("compression", true)
+	}
+	p.balance(a)
+	p.timeouts(a)
+	if checked {
+		p.healthCheck(a)
+	}
+	rules := frontend.responseRules("http-response")
+	if frontend != p {
+		rules = append(rules, p.responseRules("http-response")...)
+	}
+	return append(rules, model.Rule{At: s.Source, Do: a})
+}
+
+// server adds a server to the action. It returns the reason if the backend cannot be converted.
+func (p *proxy) server(d *directive, options []string, a *model.Action) (problem string) {
+	has := func(name string) bool { // unless a later no-NAME resets it
+		last := slices.Clone(options)
+		slices.Reverse(last)
+		i := slices.IndexFunc(last, func(word string) bool { return word == name || word == "no-"+name })
+		return i >= 0 && last[i] == name
+	}
+	b := model.Backend{SSL: has("ssl")}
+	address := strings.TrimPrefix(strings.TrimPrefix(strings.TrimPrefix(d.Arg(1), "unix@"), "ipv4@"), "ipv6@")
+	if strings.HasPrefix(address, "/") {
+		b.Host = "unix:" + address
+	} else {
+		address, _, _ = strings.Cut(address, "/") // HAProxy ignores text after the port
+		var ok bool
+		if b.Host, b.Port, ok = splitAddress(address); !ok || has("redir") {
+			return "the server needs a fixed host and port"
+		}
+	}
+	if has("backup") {
+		p.Listf(d.Source, "server %s: left out: backup servers are not supported", d.Arg(0))
+		return ""
+	}
+	for _, name := range []string{"maxconn", "send-proxy", "send-proxy-v2", "sni", "source", "crl-file"} {
+		if has(name) {
+			p.Listf(d.Source, "server %s: %s is not converted", d.Arg(0), name)
+		}
+	}
+	if weight, err := strconv.Atoi(after(options, "weight")); err == nil && weight != 1 {
+		b.Weight = &weight
+	}
+	if has("disabled") && !has("enabled") {
+		b.Weight = new(int)
+	}
+	if after(options, "proto") == "h2" {
+		a.Set("http2", true)
+	} else if has("proto") && after(options, "proto") != "h1" {
+		return "the protocol is not supported"
+	}
+	if b.SSL {
+		section := p.serverTLS(options)
+		if other, ok := a.Other["tls"]; ok && !reflect.DeepEqual(other, section) {
+			return "all servers of a route need the same TLS options"
+		}
+		a.Set("tls", section)
+	}
+	a.Backends = append(a.Backends, b)
+	return ""
+}
+
+func (p *proxy) serverTLS(options []string) model.Map {
+	section := model.Map{}
+	if cmp.Or(after(options, "verify"), p.global.value("ssl-server-verify")) == "none" {
+		section["insecure_skip_verify"] = true
+	} else if ca := after(options, "ca-file"); ca != "" && ca != "@system-ca" {
+		section["ca_file"] = p.file("ca-base", ca)
+	}
+	if name := after(options, "crt"); name != "" {
+		section["cert_file"], section["key_file"] = p.file("crt-base", name), p.file("crt-base", name)
+	}
+	if name := after(options, "verifyhost"); name != "" {
+		section["server_name"] = name
+	}
+	return section
+}
+
+func (p *proxy) balance(a *model.Action) {
+	if d := p.section.last("balance"); d != nil {
+		switch name, argument, _ := strings.Cut(strings.TrimSuffix(d.Arg(0), ")"), "("); name {
+		case "roundrobin", "static-rr":
+		case "leastconn":
+			a.Set("load_balancing", model.Map{"policy": "least_request"})
+		case "random":
+			a.Set("load_balancing", model.Map{"policy": "random"})
+		case "source":
+			a.Set("load_balancing", model.Map{"policy": "maglev"})
+		case "uri":
+			a.Set("load_balancing", model.Map{"policy": "maglev", "hash": model.Map{"on": "path"}})
+		case "hdr":
+			a.Set("load_balancing", model.Map{"policy": "maglev", "hash": model.Map{"on": "header", "name": argument}})
+		default:
+			p.Listf(d.Source, "%s: not supported, so the policy is round_robin", d)
+		}
+	}
+	if d := p.section.last("cookie"); d != nil && d.Has("insert") {
+		a.Set("sticky", model.Map{"cookie": d.Arg(0)})
+	} else if d != nil {
+		p.Listf(d.Source, "%s: nodes cannot use the application's cookie: use sticky", d)
+	}
+}
+
+func (p *proxy) timeouts(a *model.Action) {
+	timeouts := model.Map{}
+	for key, name := range map[string]string{
+		"connect": "connect", "response_header": "server", "idle": "server", "websocket_idle": "tunnel",
+	} {
+		if text := p.section.value("timeout", name); text != "" {
+			timeouts[key] = duration(text)
+		}
+	}
+	if len(timeouts) > 0 {
+		a.Set("timeouts", timeouts)
+	}
+}
+
+// duration converts a time. HAProxy's default unit is milliseconds.
+func duration(text string) string {
+	n, err := strconv.ParseUint(strings.TrimSuffix(text, "d"), 10, 32)
+	switch {
+	case err != nil:
+		return text
+	case strings.HasSuffix(text, "d"):
+		return fmt.Sprintf("%dh", 24*n)
+	case n%1000 == 0:
+		return fmt.Sprintf("%ds", n/1000)
+	}
+	return text + "ms"
+}
+
+// healthCheck converts option httpchk. Without it, both programs check by TCP.
+func (p *proxy) healthCheck(a *model.Action) {
+	d := p.section.last("option", "httpchk")
+	if d == nil {
+		return
+	}
+	check := model.Map{"type": "http"}
+	if i := slices.IndexFunc(d.Args, func(word string) bool { return strings.HasPrefix(word, "/") }); i >= 0 {
+		check["path"] = d.Args[i]
+	}
+	if send := p.section.last("http-check", "send"); send != nil && send.Has("uri") {
+		check["path"] = after(send.Args, "uri")
+	}
+	for _, expect := range p.section.all("http-check", "expect") {
+		if key := map[string]string{"status": "expected_status", "string": "expected_body"}[expect.Arg(1)]; key != "" {
+			check[key] = expect.Arg(2)
+		} else {
+			p.Listf(expect.Source, "%s: not converted", expect)
+		}
+	}
+	a.Set("health_check", check)
+}

@@ -1,0 +1,53 @@
+package model
+
+import (
+	"slices"
+	"strings"
+)
+
+// Directive is a statement of a config file, with its nested statements.
+type Directive struct {
+	Source
+	Name  string
+	Args  []string
+	Block []*Directive
+}
+
+// Arg returns an argument, or "".
+func (d *Directive) Arg(i int) string {
+	if i < 0 || i >= len(d.Args) {
+		return ""
+	}
+	return d.Args[i]
+}
+
+// Has reports whether word is among the arguments.
+func (d *Directive) Has(word string) bool { return slices.Contains(d.Args, word) }
+
+// String returns the directive without its block, shortened for messages.
+func (d *Directive) String() string {
+	text := []rune(strings.Join(append([]string{d.Name}, d.Args...), " "))
+	if len(text) > 80 {
+		return string(text[:77]) + "..."
+	}
+	return string(text)
+}
+
+// Count returns the number of directives, including nested ones.
+func Count(all []*Directive) int {
+	n := len(all)
+	for _, d := range all {
+		n += Count(d.Block)
+	}
+	return n
+}
+
+// OneOf reports whether word is in a space-separated list.
+func OneOf(word, list string) bool {
+	for item := range strings.FieldsSeq(list) {
+		if item == word {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,119 @@
+package nginx
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
+)
+
+// content returns the rules for the access and content phases.
+func (r request) content() []model.Rule {
+	rules, refusesAll := r.access()
+	if refusesAll {
+		return rules
+	}
+	return append(rules, r.handler()...)
+}
+
+// access converts allow, deny and authentication.
+func (r request) access() (rules []model.Rule, refusesAll bool) {
+	// The first matching rule decides.
+	denied, allowed := model.Never(), model.Never()
+	for _, d := range r.scope.all("allow deny") {
+		var match *model.Cond
+		if network, err := model.ParseNetwork(d.Arg(0)); err == nil {
+			match = r.clients(network)
+		} else if d.Arg(0) == "unix:" {
+			continue
+		} else if d.Arg(0) != "all" {
+			match = r.Unknown(d.Source, "%s: invalid address", d)
+		}
+		if d.Name == "deny" {
+			denied = model.Or(denied, model.And(match, model.Not(allowed)))
+		} else {
+			allowed = model.Or(allowed, match)
+		}
+	}
+	if d := r.scope.find("auth_request"); d != nil && d.Arg(0) != "off" {
+		rules = r.close(d, "use auth.forward with the URL of the authentication service")
+	}
+	realm, file := r.scope.find("auth_basic"), r.scope.value("auth_basic_user_file")
+	hasPassword := realm != nil && realm.Arg(0) != "off"
+	if satisfy := r.scope.find("satisfy"); hasPassword && satisfy != nil && satisfy.Arg(0) == "any" {
+		denied = model.Never()
+		if r.scope.find("allow") != nil {
+			r.Listf(satisfy.Source, "satisfy any: clients with an allowed address need the password too")
+		}
+	}
+	rules = append(rules, model.Rule{At: r.block.Source, When: denied, Do: model.Status(http.StatusForbidden)})
+	switch {
+	case denied == nil || !hasPassword:
+	case file == "" || strings.Contains(file+realm.Arg(0), "$"):
+		rules = append(rules, r.close(realm, "auth.basic needs a fixed users_file and realm")...)
+	default:
+		auth := model.Map{"basic": model.Map{"users_file": file, "realm": realm.Arg(0)}}
+		rules = append(rules, model.Rule{At: realm.Source, With: &model.Options{Auth: auth}})
+	}
+	return rules, denied == nil
+}
+
+// own returns a directive of the selected block that nested blocks do not inherit, or nil.
+func (r request) own(names string) *directive {
+	if r.block.Name == "server" {
+		return first(r.server.scope.own(names))
+	}
+	return first((&scope{block: r.block.Block}).own(names))
+}
+
+func (r request) pass() *directive { return r.own("proxy_pass grpc_pass") }
+
+// handler converts what produces the response.
+func (r request) handler() []model.Rule {
+	try, pass := r.own("try_files"), r.pass()
+	if try != nil && pass != nil {
+		return r.close(try, "nodes cannot test for files")
+	}
+	if pass != nil {
+		return r.proxy(pass)
+	}
+	if try != nil && !strings.HasPrefix(r.block.Arg(0), "@") && r.rewritten == nil {
+		name := try.Arg(len(try.Args) - 1)
+		all := r.server.scope.own("location")
+		if i := slices.IndexFunc(all, func(d *directive) bool { return strings.HasPrefix(name, "@") && d.Arg(0) == name }); i >= 0 {
+			r.Listf(try.Source, "%s: nodes do not serve files, so all requests go to %s", try, name)
+			r.scope = r.server.scope
+			return r.enter(locationOf(all[i])).handle()
+		}
+	}
+	if try == nil && r.own(applications) == nil && r.scope.find("root alias") == nil {
+		return r.do(model.Status(http.StatusNotFound))
+	}
+	r.Listf(r.block.Source, "%s: nodes serve no files or application protocols: put a web server behind this route", r.block)
+	return r.do(model.Status(http.StatusNotImplemented))
+}
+
+// withHeaders adds the headers of add_header directives to an action.
+func (r request) withHeaders(a *model.Action) *model.Action {
+	r.groups = nil
+	isError := a.Respond != nil && !slices.Contains([]int{200, 201, 204, 206, 304}, a.Respond.Status)
+	for _, d := range r.scope.all("add_header") {
+		name, always := d.Arg(0), d.Arg(2) == "always"
+		value, missing := r.template(d.Arg(1))
+		switch {
+		case isError && !always:
+		case missing != "":
+			r.Listf(d.Source, "add_header %s: %s is not supported", name, missing)
+		case value == "":
+		case a.Respond != nil && strings.EqualFold(name, "Content-Type"):
+			a.Respond.ContentType = d.Arg(1)
+		default:
+			if a.Backends != nil && !always && model.OneOf(strings.ToLower(name), "cache-control expires") {
+				r.Listf(d.Source, "%s: nodes also add it to the backend's error responses", d)
+			}
+			a.Response = append(a.Response, model.HeaderEdit{Op: model.Add, Name: name, Value: value})
+		}
+	}
+	return a
+}
