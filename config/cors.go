@@ -99,7 +99,7 @@ func (r corsDecoder) checkCredentials(s *corsSettings) {
 // orEverything accepts "*" beside what one reads.
 func (r corsDecoder) orEverything(one func(value) (string, bool)) func(value) (string, bool) {
 	return func(v value) (string, bool) {
-		if syntax.IsEvery(v, syntax.Wildcard) {
+		if syntax.IsWildcard(v, syntax.Wildcard) {
 			return syntax.Wildcard, true
 		}
 		return one(v)

@@ -30,7 +30,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 	every := false
 	var methods []string
 	r.List(r.Words(v), "a list such as [GET, POST]", func(item value) {
-		if syntax.IsEvery(item, "*", "ANY", "ALL") && !r.Tolerates(AcceptedBefore) {
+		if syntax.IsWildcard(item, "*", "ANY", "ALL") && !r.Tolerates(AcceptedBefore) {
 			every = true
 			return
 		}

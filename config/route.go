@@ -168,7 +168,7 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 	every := false
 	var hosts []string
 	r.List(r.Words(v), "a list such as [api.example.com]", func(item value) {
-		if syntax.IsEvery(item, "*") || syntax.IsEvery(item, "_") && !r.Tolerates(AcceptedBefore) { // nginx writes "_"
+		if syntax.IsWildcard(item, "*") || syntax.IsWildcard(item, "_") && !r.Tolerates(AcceptedBefore) { // nginx writes "_"
 			every = true
 			return
 		}

@@ -1,14 +1,11 @@
-// Package bundle defines the immutable form in which resources are sent and stored. A [Bundle] is a set of resources
-// with a manifest and a digest. A [Delta] leads from one bundle to another. A release is a bundle's position in the
-// history with control's signature. A [Directory] stores bundles and their releases on disk, and marks the one that is
-// on trial.
+// Package bundle defines the immutable form in which resources are sent and stored. A [Bundle] is a set of
+// resources with a manifest and a digest. A [Delta] transforms one bundle into another. A release is a
+// bundle's signed position in the history. A [Directory] stores bundles and releases on disk and marks the
+// bundle on trial.
 //
-// The package does not parse documents (package config does) and does not decide which bundle is valid: control signs
-// releases, nodes verify them.
-//
-// Order of calls: [Encode] resources → [Sign] the digest → [Between] two bundles → send → [Delta.Apply] → [Verify] →
-// [Bundle.Decode] → [Directory.Stage] → [Staged.BeginTrial] → serve the bundle → [Staged.Commit] →
-// [Directory.ClearTrial].
+// The usual call order is [Encode], [Sign] and [Between] on the control node, then [Delta.Apply], [Verify],
+// [Bundle.Decode], [Directory.Stage] and [Staged.BeginTrial] on a node, and finally [Staged.Commit] and
+// [Directory.ClearTrial] once the bundle is being served.
 package bundle
 
 import (
@@ -28,21 +25,20 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Limits for data from the network or from disk. No valid document can exceed them.
+// Limits for data from the network or disk. No valid config exceeds them.
 const (
 	// MaxResources is the maximum number of resources in a bundle.
 	MaxResources = 1_000_000
 	// MaxNameBytes is the maximum length of a resource's name.
 	MaxNameBytes = 64 << 10
-	// MaxBytes is the maximum size of all bodies of a bundle together.
+	// MaxBytes is the maximum total size of a bundle's bodies.
 	MaxBytes = 256 << 20
 )
 
-// manifestMagic starts every manifest, so that its digest cannot be the digest of other data.
+// manifestMagic prefixes every manifest for domain separation.
 const manifestMagic = "pyserve manifest 1\n"
 
-// Digest is the SHA-256 of a bundle's manifest. Bundles with equal digests have equal content. The zero value is no
-// bundle's digest.
+// Digest is the SHA-256 of a bundle's manifest and identifies its content. The zero value means no bundle.
 type Digest [sha256.Size]byte
 
 // String returns the digest in hexadecimal, or "" for the zero value.
@@ -59,7 +55,7 @@ func (d Digest) Short() string {
 	return s[:min(len(s), 12)]
 }
 
-// ParseDigest converts the 32 bytes in a message.
+// ParseDigest converts 32 raw bytes to a Digest.
 func ParseDigest(raw []byte) (Digest, error) {
 	if len(raw) != len(Digest{}) {
 		return Digest{}, fmt.Errorf("a digest has %d bytes, got %d", len(Digest{}), len(raw))
@@ -81,23 +77,24 @@ func (k Key) compare(other Key) int {
 	return strings.Compare(k.Name, other.Name)
 }
 
-// Resource is a resource in its stored form. The body is never re-encoded: protobuf output is not canonical, and the
-// manifest has the hash of exactly these bytes.
+// Resource is an encoded resource. Its body is never re-encoded, because protobuf output is not canonical and
+// the manifest hashes these exact bytes.
 type Resource struct {
 	Key
 	Body []byte
 }
 
-// Bundle is an immutable set of resources. It is safe for concurrent use. Do not modify what its methods return.
+// Bundle is an immutable set of resources and is safe for concurrent use. Callers must not modify returned
+// values.
 type Bundle struct {
 	resources []Resource // sorted by key
-	sums      []sum      // of the bodies
+	sums      []sum      // body hashes
 	digest    Digest
 }
 
 type sum = [sha256.Size]byte
 
-// New creates a bundle from resources in any order. It fails if two have the same key or a limit is exceeded.
+// New creates a bundle from resources in any order. It fails on duplicate keys and exceeded limits.
 func New(resources []Resource) (*Bundle, error) {
 	own := make([]Resource, 0, len(resources))
 	var pace Pace
@@ -108,7 +105,7 @@ func New(resources []Resource) (*Bundle, error) {
 	return newSorted(own)
 }
 
-// newSorted is New without a copy: it sorts and keeps the slice.
+// newSorted is like New, but sorts and retains the slice.
 func newSorted(resources []Resource) (*Bundle, error) {
 	if len(resources) > MaxResources {
 		return nil, fmt.Errorf("a bundle holds at most %d resources, got %d", MaxResources, len(resources))
@@ -138,7 +135,7 @@ func newSorted(resources []Resource) (*Bundle, error) {
 	return b, nil
 }
 
-// finish checks the limits of the whole bundle and sets the digest. The resources and sums must be sorted.
+// finish checks the bundle-wide limits and computes the digest. The resources must be sorted.
 func (b *Bundle) finish() error {
 	if len(b.resources) > MaxResources {
 		return fmt.Errorf("a bundle holds at most %d resources, got %d", MaxResources, len(b.resources))
@@ -155,8 +152,8 @@ func (b *Bundle) finish() error {
 	return nil
 }
 
-// manifestDigest hashes the manifest without building it. The manifest is manifestMagic, then for each resource in
-// order its kind and name, each after its length, and the SHA-256 of its body.
+// manifestDigest hashes the manifest without building it. The manifest consists of manifestMagic and, for
+// each resource, the length-prefixed kind and name and the body's SHA-256.
 func (b *Bundle) manifestDigest() Digest {
 	h := sha256.New()
 	h.Write([]byte(manifestMagic))
@@ -172,7 +169,7 @@ func (b *Bundle) manifestDigest() Digest {
 	return Digest(h.Sum(nil))
 }
 
-// appendField appends a text after its length.
+// appendField appends a length-prefixed field.
 func appendField[T ~string | ~[]byte](to []byte, text T) []byte {
 	return append(binary.AppendUvarint(to, uint64(len(text))), text...)
 }
@@ -183,10 +180,10 @@ func (b *Bundle) Digest() Digest { return b.digest }
 // Len returns the number of resources.
 func (b *Bundle) Len() int { return len(b.resources) }
 
-// All returns the resources in the order of the manifest.
+// All yields the resources in manifest order.
 func (b *Bundle) All() iter.Seq[Resource] { return slices.Values(b.resources) }
 
-// Encode creates the bundle of typed resources.
+// Encode encodes resources as a bundle.
 func Encode(r *model.Resources) (*Bundle, error) {
 	out := make([]Resource, 0, 1+len(r.FurtherListeners)+len(r.Certificates)+len(r.Files)+len(r.Routes)+len(r.Pools))
 	var problems []error
@@ -200,7 +197,7 @@ func Encode(r *model.Resources) (*Bundle, error) {
 		out = append(out, Resource{Key{kind, name}, body})
 		model.AddNewerOptions(options, kind, body)
 	}
-	// In the order of the manifest: sorting only the names is faster than sorting the resources.
+	// Add in manifest order: sorting names is faster than sorting resources.
 	if r.ACME != nil {
 		add(model.KindACME, model.ACMEName, r.ACME)
 	}
@@ -238,7 +235,7 @@ func Encode(r *model.Resources) (*Bundle, error) {
 	return newSorted(out)
 }
 
-// byName iterates over a map in the order of its keys.
+// byName iterates over a map in key order.
 func byName[V any](m map[string]V) iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
 		for _, name := range slices.Sorted(maps.Keys(m)) {

@@ -6,17 +6,17 @@ import (
 	"slices"
 )
 
-// ErrWrongBase means that a delta was made against another bundle. The sender must send the full bundle.
+// ErrWrongBase means that a delta has a different base. The sender must send the full bundle.
 var ErrWrongBase = errors.New("the delta is against another bundle")
 
-// Delta leads from a base to a target. With a zero Base it contains the full target.
+// Delta transforms a base bundle into a target. If Base is zero, it contains the full target.
 type Delta struct {
 	Base     Digest
 	Removed  []Key
 	Upserted []Resource
 }
 
-// Between returns the delta from base to target. A nil base gives the full target.
+// Between returns the delta from base, which may be nil, to target.
 func Between(base, target *Bundle) Delta {
 	if base == nil {
 		return Delta{Upserted: target.resources}
@@ -52,8 +52,8 @@ func (b *Bundle) compareAt(i int, other *Bundle, j int) int {
 	return b.resources[i].Key.compare(other.resources[j].Key)
 }
 
-// Apply returns the target. It fails with [ErrWrongBase] if base is not the delta's base, and if the delta is
-// malformed. The caller must compare the digest of the result with the expected one.
+// Apply returns the target. It fails if the delta is malformed, or with [ErrWrongBase]. The caller must
+// verify the result's digest.
 func (d Delta) Apply(base *Bundle) (*Bundle, error) {
 	if d.Base == (Digest{}) {
 		if len(d.Removed) > 0 {
@@ -64,17 +64,16 @@ func (d Delta) Apply(base *Bundle) (*Bundle, error) {
 	if base == nil || base.digest != d.Base {
 		return nil, fmt.Errorf("%w: %s", ErrWrongBase, d.Base.Short())
 	}
-	brought, err := New(d.Upserted)
+	upserted, err := New(d.Upserted)
 	if err != nil {
 		return nil, err
 	}
 	removed := slices.Clone(d.Removed)
 	slices.SortFunc(removed, Key.compare)
-	return base.merge(brought, removed)
+	return base.merge(upserted, removed)
 }
 
-// ShareBodies returns a copy of b that uses base's memory for all resources that both contain. Several similar bundles
-// then take little more memory than one.
+// ShareBodies returns a copy of b that shares the memory of unchanged resources with base.
 func (b *Bundle) ShareBodies(base *Bundle) *Bundle {
 	shared := &Bundle{resources: slices.Clone(b.resources), sums: b.sums, digest: b.digest}
 	j := 0
@@ -91,11 +90,10 @@ func (b *Bundle) ShareBodies(base *Bundle) *Bundle {
 	return shared
 }
 
-// ApplyAll applies consecutive deltas to base, at the cost of a single one. The caller must compare the digest of the
-// result with the expected one.
-func ApplyAll(base *Bundle, way []Delta) (*Bundle, error) {
-	last := make(map[Key]*Resource) // nil: removed
-	for _, d := range way {
+// ApplyAll applies consecutive deltas to base in one pass. The caller must verify the result's digest.
+func ApplyAll(base *Bundle, deltas []Delta) (*Bundle, error) {
+	last := make(map[Key]*Resource) // nil if removed
+	for _, d := range deltas {
 		for _, key := range d.Removed {
 			last[key] = nil
 		}
@@ -119,21 +117,21 @@ func (b *Bundle) has(key Key) bool {
 	return ok
 }
 
-// merge returns the bundle with the resources of brought and without those in removed, which is sorted. Unchanged
-// bodies are not hashed again.
-func (b *Bundle) merge(brought *Bundle, removed []Key) (*Bundle, error) {
-	most := len(b.resources) + len(brought.resources)
+// merge returns b with upserted applied and the sorted keys in removed deleted. It does not rehash unchanged
+// bodies.
+func (b *Bundle) merge(upserted *Bundle, removed []Key) (*Bundle, error) {
+	most := len(b.resources) + len(upserted.resources)
 	m := &Bundle{resources: make([]Resource, 0, most), sums: make([]sum, 0, most)}
 	take := func(from *Bundle, at int) {
 		m.resources, m.sums = append(m.resources, from.resources[at]), append(m.sums, from.sums[at])
 	}
 	i, j := 0, 0
 	var pace Pace
-	for i < len(b.resources) || j < len(brought.resources) {
+	for i < len(b.resources) || j < len(upserted.resources) {
 		pace.Step()
-		order := b.compareAt(i, brought, j)
+		order := b.compareAt(i, upserted, j)
 		if order >= 0 {
-			take(brought, j)
+			take(upserted, j)
 			j++
 		}
 		if order > 0 {

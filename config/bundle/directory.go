@@ -16,25 +16,25 @@ const (
 	currentFile  = "current.bundle"
 	previousFile = "previous.bundle"
 	trialFile    = "trial.mark"
-	// temporaryPattern matches files that are not renamed yet. OpenDirectory removes those that a crash left behind.
+	// temporaryPattern matches files awaiting a rename. OpenDirectory removes those left by a crash.
 	temporaryPattern = "next-*.tmp"
 )
 
-// Directory stores a node's last known good bundle, the one before it, and the mark of a trial. At every moment, even
-// after a power failure, the current bundle is either the old or the new one. The methods for bundles must not run
-// concurrently with each other, and neither must those for the mark; a method for bundles may run concurrently with one
-// for the mark.
+// Directory stores a node's last known good bundle, its predecessor and the trial mark. Even after a power
+// failure, the current bundle is either the old or the new one. At most one bundle method and one trial
+// method may run at a time.
 type Directory struct {
 	path string
 	fs   fsOps
 }
 
-// OpenDirectory creates the directory with mode 0700 if necessary, and removes unfinished files of a crash.
+// OpenDirectory creates the directory with mode 0700 if necessary, and removes leftover temporary files.
 func OpenDirectory(path string) (*Directory, error) { return openDirectory(path, osFS) }
 
 func openDirectory(path string, disk fsOps) (*Directory, error) {
-	// Without the directory there is nothing to load, and Stage reports the error.
-	if err := os.MkdirAll(path, 0o700); err != nil && !errors.Is(err, syscall.EROFS) && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, fs.ErrPermission) {
+	// If the directory cannot be created, there is nothing to load, and Stage reports the error.
+	err := os.MkdirAll(path, 0o700)
+	if err != nil && !errors.Is(err, syscall.EROFS) && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, fs.ErrPermission) {
 		return nil, fmt.Errorf("make the bundle directory: %w", err)
 	}
 	left, err := filepath.Glob(filepath.Join(path, temporaryPattern))
@@ -42,20 +42,21 @@ func openDirectory(path string, disk fsOps) (*Directory, error) {
 		return nil, fmt.Errorf("look for temporary files: %w", err)
 	}
 	for _, file := range left {
-		disk.remove(file) // ignore errors: the files only take space, and a node must start even from a read-only disk
+		disk.remove(file) // best effort: a node must start even from a read-only disk
 	}
 	return &Directory{path, disk}, nil
 }
 
-// Staged is a new bundle on disk, with the mark of its trial, that is not current yet. All steps that need disk space
-// are done. It must end with Commit or Discard.
+// Staged is a bundle and its trial mark, written to disk but not yet current. No later step needs disk space.
+// The caller must call Commit or Discard.
 type Staged struct {
 	directory    *Directory
 	bundle, mark string // temporary files; empty once renamed
 }
 
-// Stage writes the bundle and the mark of its trial to temporary files, so that a full disk is detected before anything
-// has changed. tries is stored in the mark. Bundles contain private keys, so the files have mode 0600.
+// Stage writes the bundle and its trial mark to temporary files, so that a full disk is detected before
+// anything changes. tries is stored in the mark. The files have mode 0600, because bundles contain private
+// keys.
 func (d *Directory) Stage(release *fleetv1.Release, b *Bundle, tries uint64) (*Staged, error) {
 	data, err := Marshal(release, b)
 	if err != nil {
@@ -76,7 +77,7 @@ func (d *Directory) Stage(release *fleetv1.Release, b *Bundle, tries uint64) (*S
 	return s, nil
 }
 
-// BeginTrial puts the mark in place, durably. If the bundle then crashes the process, the next start finds the mark.
+// BeginTrial durably installs the trial mark, so that the next start can detect a crash caused by the bundle.
 func (s *Staged) BeginTrial() error {
 	if err := s.directory.replace(s.mark, trialFile); err != nil {
 		return fmt.Errorf("mark the new bundle as on trial: %w", err)
@@ -85,9 +86,9 @@ func (s *Staged) BeginTrial() error {
 	return nil
 }
 
-// Commit makes the staged bundle current. currentProven reports whether the bundle that it replaces has passed its
-// trial and becomes the previous one. Otherwise the previous bundle stays, because it is known to work, unless there is
-// none. After an error the current bundle is either the old or the new one.
+// Commit makes the staged bundle current. The replaced bundle becomes the previous one if it passed its trial
+// (currentProven) or there is no previous bundle. After an error, either the old or the new bundle is
+// current.
 func (s *Staged) Commit(currentProven bool) error {
 	defer s.Discard()
 	if currentProven || !s.directory.has(previousFile) {
@@ -102,14 +103,14 @@ func (s *Staged) Commit(currentProven bool) error {
 	return nil
 }
 
-// Discard removes the temporary files that are left. It does nothing if s is nil.
+// Discard removes any remaining temporary files. s may be nil.
 func (s *Staged) Discard() {
 	if s == nil {
 		return
 	}
 	for _, file := range []string{s.bundle, s.mark} {
 		if file != "" {
-			s.directory.fs.remove(file) // the next start removes what is left
+			s.directory.fs.remove(file) // the next start cleans up after a failure
 		}
 	}
 	s.bundle, s.mark = "", ""
@@ -147,8 +148,8 @@ func (d *Directory) replace(temporary, name string) error {
 	return d.fs.sync(d.path)
 }
 
-// keepCurrent also makes the current bundle the previous one. It links or copies the file, under a temporary name first, so
-// that both a current and a previous file exist at every moment.
+// keepCurrent links or copies the current bundle to the previous one. It goes through a temporary name, so
+// that both files exist at all times.
 func (d *Directory) keepCurrent() error {
 	link := filepath.Join(d.path, "next-link.tmp")
 	d.fs.remove(link) // left over if the last removal failed
@@ -161,8 +162,8 @@ func (d *Directory) keepCurrent() error {
 		return d.copyCurrent()
 	}
 	err = d.fs.rename(link, filepath.Join(d.path, previousFile))
-	// After a crash at this point, both names are links to one file. Then the rename has no effect and the temporary
-	// link remains.
+	// If an earlier crash left both names linked to one file, the rename is a no-op and the temporary link
+	// remains.
 	if removing := d.fs.remove(link); !errors.Is(removing, fs.ErrNotExist) {
 		err = errors.Join(err, removing)
 	}
@@ -197,11 +198,11 @@ func (d *Directory) has(name string) bool {
 // ErrEmpty means that no bundle was ever stored.
 var ErrEmpty = errors.New("no bundle on disk")
 
-// errMissing replaces the system's error for a missing file, which repeats the path.
+// errMissing replaces the OS error for a missing file, which repeats the path.
 var errMissing = errors.New("the file is missing")
 
-// Load returns the current bundle if accept returns no error for it, otherwise the previous one, with the reason in
-// skipped. It fails with [ErrEmpty] if there is neither. If neither can be used, the error describes both problems.
+// Load returns the current bundle if accept approves it. Otherwise it returns the previous bundle, with the
+// reason in skipped. It returns [ErrEmpty] if neither exists, and both errors if neither is usable.
 func (d *Directory) Load(accept func(*fleetv1.Release, *Bundle) error) (release *fleetv1.Release, b *Bundle, skipped error, err error) {
 	release, b, current := d.loadAccepted(currentFile, accept)
 	if current == nil {

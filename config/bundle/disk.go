@@ -7,15 +7,15 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// fsOps are the calls that modify a directory, one per step, so that tests can make each step fail. Reads need no such
-// hook, because a checksum verifies what was read.
+// fsOps holds the mutating file system calls, so that tests can make each fail. Reads need no hook, because a
+// checksum verifies them.
 type fsOps struct {
 	// create creates a new file with mode 0600, like os.CreateTemp.
 	create func(directory, pattern string) (file, error)
 	link   func(from, to string) error
 	rename func(from, to string) error
 	remove func(path string) error
-	// sync makes the names in a directory durable.
+	// sync makes a directory's entries durable.
 	sync func(directory string) error
 }
 
@@ -29,7 +29,7 @@ var osFS = fsOps{
 	create: func(directory, pattern string) (file, error) {
 		f, err := os.CreateTemp(directory, pattern)
 		if err != nil {
-			return nil, err // not f: a nil *os.File is a non-nil file
+			return nil, err // a nil *os.File would be a non-nil interface
 		}
 		return f, nil
 	},

@@ -17,8 +17,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// fileMagic starts a bundle file. It is followed by the release (protobuf), the number of resources, and the kind, name
-// and body of each, every field after its length as a uvarint. The SHA-256 of all this ends the file.
+// fileMagic starts a bundle file. It is followed by the release (protobuf), the resource count, each
+// resource's kind, name and body, and a SHA-256 trailer. Fields are prefixed with their uvarint length.
 const fileMagic = "pyserve bundle 1\n"
 
 // Marshal encodes a bundle and its release with a checksum, as stored on disk.
@@ -27,7 +27,7 @@ func Marshal(release *fleetv1.Release, b *Bundle) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode the release: %w", err)
 	}
-	out := make([]byte, 0, b.fileBytes()+len(head)) // growing the slice would leave three times as much garbage
+	out := make([]byte, 0, b.fileBytes()+len(head)) // growing the slice would triple the garbage
 	out = appendField(append(out, fileMagic...), head)
 	out = binary.AppendUvarint(out, uint64(len(b.resources)))
 	var pace Pace
@@ -59,8 +59,8 @@ func seal(data []byte) []byte {
 	return append(data, sum[:]...)
 }
 
-// checksum returns the SHA-256 of data. It hashes short pieces, because a goroutine cannot be stopped within one. If the garbage
-// collector had to stop the program meanwhile, requests would wait for the hash of a whole bundle.
+// checksum returns the SHA-256 of data. It hashes small chunks because hashing is not preemptible, and a
+// stop-the-world pause would otherwise stall requests for the whole bundle.
 func checksum(data []byte) (sum sum) {
 	h := sha256.New()
 	var pace Pace
@@ -91,7 +91,7 @@ func unseal(magic string, data []byte) (*reader, error) {
 	return &reader{rest: body[:len(body)-sha256.Size]}, nil
 }
 
-// checkVersion returns a [datafile.VersionError] for a file of the same kind whose magic has a higher number.
+// checkVersion returns a [datafile.VersionError] if data starts with a higher version of magic.
 func checkVersion(magic string, data []byte) error {
 	known, version := 0, 0
 	format := magic[:strings.LastIndexByte(magic, ' ')+1] + "%d\n"
@@ -104,8 +104,7 @@ func checkVersion(magic string, data []byte) error {
 	return datafile.Check(version, known)
 }
 
-// Unmarshal decodes what [Marshal] encoded. Any flipped or missing byte is an error. It does not verify the release's
-// signature.
+// Unmarshal decodes the output of [Marshal] and verifies its checksum, but not the release signature.
 func Unmarshal(data []byte) (*fleetv1.Release, *Bundle, error) {
 	r, err := unseal(fileMagic, data)
 	if err != nil {
@@ -166,7 +165,7 @@ func (r *reader) bytes(limit uint64) []byte {
 	return out
 }
 
-// end returns the first error, or an error if data is left.
+// end returns the first error, or an error if there is trailing data.
 func (r *reader) end() error {
 	if r.err == nil && len(r.rest) > 0 {
 		return fmt.Errorf("the file has %d bytes too many", len(r.rest))

@@ -10,7 +10,7 @@ import (
 // Sum is the SHA-256 of a resource's body.
 type Sum = [sha256.Size]byte
 
-// Entry is the entry of a resource in a manifest.
+// Entry is a manifest entry.
 type Entry struct {
 	Key
 	Sum Sum
@@ -27,7 +27,7 @@ func (b *Bundle) Manifest() iter.Seq[Entry] {
 	}
 }
 
-// Manifest lists the content of a bundle. It is verified by its digest before the bodies are available.
+// Manifest lists a bundle's content. It can be verified against the digest before the bodies are available.
 type Manifest struct {
 	entries []Entry
 	digest  Digest
@@ -36,13 +36,13 @@ type Manifest struct {
 // ErrManifest means that a list of entries does not match the expected digest.
 var ErrManifest = errors.New("the manifest is not the one that control signed")
 
-// NewManifest creates a manifest from ordered entries and keeps the slice. It fails with [ErrManifest] if the digest
-// does not match, and if a limit is exceeded.
+// NewManifest creates a manifest from sorted entries and retains the slice. It fails if a limit is exceeded,
+// or with [ErrManifest].
 func NewManifest(digest Digest, entries []Entry) (*Manifest, error) {
 	if len(entries) > MaxResources {
 		return nil, fmt.Errorf("a bundle holds at most %d resources, got %d", MaxResources, len(entries))
 	}
-	// The digest also verifies the order and that keys are unique, because every bundle has these properties.
+	// A matching digest also proves that the keys are sorted and unique.
 	b := &Bundle{resources: make([]Resource, len(entries)), sums: make([]Sum, len(entries))}
 	for i, e := range entries {
 		b.resources[i].Key, b.sums[i] = e.Key, e.Sum
@@ -53,7 +53,7 @@ func NewManifest(digest Digest, entries []Entry) (*Manifest, error) {
 	return &Manifest{entries: entries, digest: digest}, nil
 }
 
-// Missing returns the hashes of the bodies that base does not contain, without duplicates. base may be nil.
+// Missing returns the distinct body hashes that base lacks. base may be nil.
 func (m *Manifest) Missing(base *Bundle) []Sum {
 	have := make(map[Sum]bool)
 	if base != nil {
@@ -71,8 +71,8 @@ func (m *Manifest) Missing(base *Bundle) []Sum {
 	return missing
 }
 
-// Assemble builds the bundle from the bodies in base and the missing ones, by hash. It fails if a body is missing. The
-// bundle's digest verifies that each body matches its hash.
+// Assemble builds the bundle from base's bodies and the given ones, and verifies its digest. It fails if a
+// body is missing.
 func (m *Manifest) Assemble(base *Bundle, bodies map[Sum][]byte) (*Bundle, error) {
 	held := make(map[Sum][]byte)
 	if base != nil {

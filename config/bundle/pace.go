@@ -3,30 +3,30 @@ package bundle
 import "time"
 
 const (
-	// maxBurst is the longest time without a pause, and pauseTime the minimum length of a pause.
+	// maxBurst is the maximum time between pauses, and pauseTime the minimum pause.
 	maxBurst  = time.Millisecond
 	pauseTime = 50 * time.Microsecond
-	// stepsPerCheck is how many steps pass between two looks at the clock.
+	// stepsPerCheck is the number of steps between clock reads.
 	stepsPerCheck = 16
 )
 
-// Pace slows down work on whole bundles, so that it does not delay requests. A goroutine that only computes keeps its
-// processor for 10 ms, and while all processors are busy, no goroutine polls the network. Yielding does not help:
-// without other runnable goroutines, the scheduler resumes the same one at once. A Pace belongs to one goroutine. The
-// zero value is ready for use.
+// Pace throttles work on whole bundles so that it does not delay requests. A CPU-bound goroutine holds its
+// processor for 10 ms, and nothing polls the network while all processors are busy. Yielding does not help,
+// because the scheduler immediately resumes the only runnable goroutine. The zero value is ready to use by
+// one goroutine.
 type Pace struct {
 	steps uint32
 	since time.Time
 }
 
-// Step must be called after each small part of the work. It sleeps now and then.
+// Step must be called after each small unit of work. It sleeps occasionally.
 func (p *Pace) Step() {
 	if p.steps++; p.steps%stepsPerCheck == 0 {
 		p.LongStep()
 	}
 }
 
-// LongStep is Step after a part that may take as long as a burst.
+// LongStep is like Step, for a unit that may take as long as a burst.
 func (p *Pace) LongStep() {
 	switch now := time.Now(); {
 	case p.since.IsZero():

@@ -9,13 +9,13 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// releaseMagic starts the signed data, so that the signature of a release is not valid for other data.
+// releaseMagic prefixes the signed data for domain separation.
 const releaseMagic = "pyserve release 1\n"
 
 // ErrSignature means that the release was not signed by the expected key.
 var ErrSignature = errors.New("the release is not signed by this cluster's control")
 
-// Sign returns the signed release of the bundle with this digest.
+// Sign returns a signed release for a bundle digest.
 func Sign(key ed25519.PrivateKey, epoch, revision uint64, digest Digest) *fleetv1.Release {
 	return &fleetv1.Release{
 		Epoch:     epoch,
@@ -25,8 +25,8 @@ func Sign(key ed25519.PrivateKey, epoch, revision uint64, digest Digest) *fleetv
 	}
 }
 
-// VerifyRelease checks that one of the public keys has signed a release, and returns its digest. There are several keys while
-// the cluster replaces its key. It fails with [ErrSignature] if the signature is not valid.
+// VerifyRelease returns a release's digest if one of keys signed it, and [ErrSignature] otherwise. There are
+// several keys during a key rotation.
 func VerifyRelease(keys [][]byte, release *fleetv1.Release) (Digest, error) {
 	digest, err := ParseDigest(release.GetDigest())
 	if err != nil {
@@ -44,8 +44,7 @@ func VerifyRelease(keys [][]byte, release *fleetv1.Release) (Digest, error) {
 	return Digest{}, ErrSignature
 }
 
-// Verify checks that one of the public keys has signed a release, and that it belongs to b. It fails with [ErrSignature] if the
-// signature is not valid.
+// Verify is like [VerifyRelease], and also checks that the release is for b.
 func Verify(keys [][]byte, release *fleetv1.Release, b *Bundle) error {
 	digest, err := VerifyRelease(keys, release)
 	if err != nil {

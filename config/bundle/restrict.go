@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// Restrict makes secret files of a data directory accessible to their owner alone, and logs each change: a copy or a restored
-// backup may have lost their modes. names are those of files, or of directories, which it restricts together with the files in
-// them. It includes damaged copies and temporary files. Missing files are no error.
+// Restrict makes the named secret files and directories in dir owner-only and logs each change, since a copy
+// or restore may lose their modes. It includes directory contents, ".damaged" copies and temporary files, and
+// ignores missing files.
 func Restrict(logger *slog.Logger, dir string, names ...string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -36,8 +36,9 @@ func Restrict(logger *slog.Logger, dir string, names ...string) error {
 	return errors.Join(failures...)
 }
 
-// writableByOthers reports whether other users can replace files in a directory. The group may do so where the directory is shared with it on
-// purpose, which the setgid bit shows: Kubernetes sets both for the fsGroup of a volume, and a process cannot change them.
+// writableByOthers reports whether other users can replace files in a directory. Group write access is
+// accepted with the setgid bit: Kubernetes sets both for a volume's fsGroup, and the process cannot change
+// them.
 func writableByOthers(dir fs.FileMode) bool {
 	others := fs.FileMode(0o022)
 	if dir&fs.ModeSetgid != 0 {
@@ -46,7 +47,7 @@ func writableByOthers(dir fs.FileMode) bool {
 	return dir&others != 0 && dir&fs.ModeSticky == 0
 }
 
-// isFormOf reports whether file is the name, or that of a damaged copy or a temporary file.
+// isFormOf reports whether file is name, its ".damaged" copy or its temporary file.
 func isFormOf(file, name string) bool {
 	rest, ok := strings.CutPrefix(strings.TrimPrefix(file, "."), name)
 	return ok && (rest == "" || rest == ".damaged" || strings.HasPrefix(rest, "-") && strings.HasSuffix(rest, ".tmp"))
@@ -55,7 +56,7 @@ func isFormOf(file, name string) bool {
 func restrict(logger *slog.Logger, path string) error {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // removed since, or a symbolic link to nothing
+		return nil // removed concurrently, or a dangling symlink
 	}
 	if err != nil {
 		return err

@@ -41,8 +41,8 @@ func (s Section) Find(name string) (at int, ok bool) {
 	return slices.BinarySearchFunc(s.resources, name, func(r Resource, name string) int { return strings.Compare(r.Name, name) })
 }
 
-// Unchanged returns, for each index of s, the index in old of the resource with the same name and body, or -1. Both
-// sections must be of the same kind. It compares hashes and reads no bodies.
+// Unchanged maps each index of s to the index of the identical resource in old, or -1. Both sections must be
+// of the same kind. It compares only hashes.
 func (s Section) Unchanged(old Section) []int32 {
 	same := make([]int32, len(s.resources))
 	j := 0
@@ -81,8 +81,8 @@ func (s Section) Without(other Section) iter.Seq[string] {
 	}
 }
 
-// MissingOptions returns the options that the bundle needs and that known does not have. The options inside a missing
-// one are left out.
+// MissingOptions returns the required options that are not in known, omitting sub-options of a missing
+// option.
 func (b *Bundle) MissingOptions(known []string) []string {
 	var missing []string
 	needed := b.Section(model.KindOption)
@@ -98,15 +98,16 @@ func (b *Bundle) MissingOptions(known []string) []string {
 	return missing
 }
 
-// CheckSupported fails if the bundle contains a resource that this version does not support, or with
-// [model.ErrNewerVersion] if it needs something that only a newer version has. A node must not serve only a part of a bundle.
+// CheckSupported returns [model.ErrNewerVersion] if the bundle needs an unknown option or resource kind. A
+// node must never serve a partial bundle.
 func (b *Bundle) CheckSupported() error {
 	if missing := b.MissingOptions(model.NewerOptions()); missing != nil {
 		return fmt.Errorf("the bundle needs `%s`, %w", strings.Join(missing, "`, `"), model.ErrNewerVersion)
 	}
 	for i := range b.resources {
 		switch r := &b.resources[i]; r.Kind {
-		case model.KindRoute, model.KindPool, model.KindCertificate, model.KindListener, model.KindDNS, model.KindRollout, model.KindACME, model.KindFile, model.KindText, model.KindOption:
+		case model.KindRoute, model.KindPool, model.KindCertificate, model.KindListener, model.KindDNS,
+			model.KindRollout, model.KindACME, model.KindFile, model.KindText, model.KindOption:
 		default:
 			return fmt.Errorf("the bundle holds a resource of kind %.64q, %w", r.Kind, model.ErrNewerVersion)
 		}

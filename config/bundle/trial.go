@@ -13,18 +13,18 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// trialMagic starts the mark of a trial. It is followed by the release after its length, the tries as a uvarint, and
-// the SHA-256 of all this.
+// trialMagic starts a trial mark. It is followed by the length-prefixed release, Tries as a uvarint, and a
+// SHA-256 trailer.
 const trialMagic = "pyserve trial 1\n"
 
 // maxReleaseBytes is the maximum size of a release in a file.
 const maxReleaseBytes = 1 << 10
 
-// Trial marks a release that is served but not proven yet.
+// Trial marks a release that is being served but has not yet proven stable.
 type Trial struct {
 	Release *fleetv1.Release
-	// Tries counts how often the release was activated since the last clean stop of the node. While the release is
-	// served, this is one more than the number of crashes under it.
+	// Tries is the number of activations since the node's last clean stop: one more than the number of
+	// crashes.
 	Tries uint64
 }
 

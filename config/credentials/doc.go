@@ -1,4 +1,4 @@
-// Package credentials parses htpasswd files, API key files and JWT key sets, and verifies passwords and API keys.
+// Package credentials parses PEM, htpasswd and API key files and JWT key sets, and verifies passwords and API keys.
 //
 // The config parser validates and normalizes these files, and nodes load the normalized form, which contains no
 // plaintext passwords or API keys and parses to the same result. Errors never contain secrets, because they appear in

@@ -9,14 +9,13 @@ import (
 	"strings"
 )
 
-// PEMBlock is one PEM block of a file.
+// PEMBlock is a possibly invalid PEM block.
 type PEMBlock struct {
 	Kind string // for example "CERTIFICATE"
 	DER  []byte
 	// Encrypted reports whether the block needs a passphrase.
 	Encrypted bool
-	// Problem completes a sentence such as "certificate 2 in a.pem is damaged". It is empty for a valid block;
-	// otherwise DER is empty.
+	// Problem completes a sentence such as "certificate 2 in a.pem is corrupt". If it is set, DER is empty.
 	Problem string
 }
 
@@ -35,8 +34,9 @@ func (b PEMBlock) PEM() *pem.Block { return &pem.Block{Type: b.Kind, Bytes: b.DE
 
 const pemBegin, pemEnd, pemDashes = "-----BEGIN ", "-----END ", "-----"
 
-// ParsePEM reads the blocks of a file in UTF-8, or of one certificate or key in DER. encoding/pem silently skips a block after a byte order mark, a block without a
-// final line break and a truncated block; ParsePEM accepts the first two and reports the third.
+// ParsePEM parses a PEM file, or a single DER certificate or key. encoding/pem silently skips a block after a
+// byte order mark, without a final newline, or truncated; ParsePEM accepts the first two and reports the
+// third.
 func ParsePEM(data []byte) []PEMBlock {
 	text, found := cleanPEM(data), false
 	var blocks []PEMBlock
@@ -71,16 +71,16 @@ func ParsePEM(data []byte) []PEMBlock {
 	return blocks
 }
 
-// cleanPEM removes characters that editors and other programs add to PEM files. None of them occurs in a valid block.
+// cleanPEM removes characters that editors add and that no valid block contains.
 func cleanPEM(data []byte) string {
 	return strings.NewReplacer("\uFEFF", "", "\u200B", "", "\u00A0", " ", `\r`, "", `\n`, "\n").Replace(string(data))
 }
 
-// decode reads the lines between the first and the last line of a block.
+// decode decodes a block's body.
 func (b *PEMBlock) decode(body string) {
 	var encoded strings.Builder
 	for line := range strings.Lines(body) {
-		if name, value, isHeader := strings.Cut(line, ":"); isHeader { // headers of RFC 1421, in old encrypted keys
+		if name, value, isHeader := strings.Cut(line, ":"); isHeader { // RFC 1421 headers of legacy encrypted keys
 			b.Encrypted = b.Encrypted || strings.TrimSpace(name) == "Proc-Type" && strings.Contains(value, "ENCRYPTED")
 			continue
 		}
@@ -102,14 +102,14 @@ func (b *PEMBlock) decode(body string) {
 	}
 }
 
-// isTruncated reports whether an ASN.1 sequence, such as a certificate or a key, has fewer bytes than its header says.
+// isTruncated reports whether an ASN.1 sequence is shorter than its declared length.
 func isTruncated(der []byte) bool {
 	var all asn1.RawValue
 	_, err := asn1.Unmarshal(der, &all)
 	return len(der) == 0 || der[0] == 0x30 && err != nil
 }
 
-// parseDER reads a file that holds one certificate or key in DER, the binary form that Windows exports.
+// parseDER parses a single DER certificate or key, as exported by Windows.
 func parseDER(data []byte) []PEMBlock {
 	if _, err := x509.ParseCertificate(data); err == nil {
 		return []PEMBlock{{Kind: "CERTIFICATE", DER: data}}
@@ -123,8 +123,8 @@ func parseDER(data []byte) []PEMBlock {
 	return nil
 }
 
-// DescribeMissing explains why a file has no block of the wanted kind, "certificate" or "private key", whose first line is
-// begin. The text continues a sentence that starts with the file name. It never quotes the file, which may hold a key.
+// DescribeMissing explains why a file has no "certificate" or "private key" block starting with begin. The
+// result follows the file name in a message. It never quotes the file, which may hold a key.
 func DescribeMissing(data []byte, blocks []PEMBlock, wanted, begin string) string {
 	for _, b := range blocks {
 		switch {

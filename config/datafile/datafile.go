@@ -1,9 +1,8 @@
-// Package datafile provides what the files in the data directories have in common: atomic writes, a format version, and keys
-// added by later releases. docs/files.md lists the files.
+// Package datafile provides atomic writes, format versions and forward-compatible JSON for the files in data
+// directories, which docs/files.md lists.
 //
-// A file without a version has version 1, since the released programs reject or ignore a key for it. A program that reads a
-// higher version than it knows returns a [VersionError] and leaves the file as it is. Unknown keys are kept when the file is
-// written again.
+// A file without a version is version 1, because released binaries reject or ignore a version key. A higher
+// version yields a [VersionError] and leaves the file untouched. Unknown keys are preserved on rewrite.
 package datafile
 
 import (
@@ -15,9 +14,9 @@ import (
 	"strings"
 )
 
-// VersionError means that a later program wrote the file in a format that this one does not know.
+// VersionError means that a file has a newer, unsupported format.
 type VersionError struct {
-	// Version is that of the file, Known the highest that this program reads.
+	// Version is the file's version, and Known the highest supported version.
 	Version, Known int
 }
 
@@ -25,7 +24,7 @@ func (e *VersionError) Error() string {
 	return fmt.Sprintf("a newer version of PyServe wrote it, in format %d, and this one reads only format %d: start the newer version again", e.Version, e.Known)
 }
 
-// Check returns a [VersionError] if version is higher than known. 0 stands for a file without a version.
+// Check returns a [VersionError] if version exceeds known. Zero means unversioned.
 func Check(version, known int) error {
 	if version > known {
 		return &VersionError{version, known}
@@ -33,11 +32,11 @@ func Check(version, known int) error {
 	return nil
 }
 
-// Unknown has the keys of a JSON object that this program does not know. It is immutable.
+// Unknown holds a JSON object's unrecognized keys. It is immutable.
 type Unknown map[string]json.RawMessage
 
-// Decode decodes one JSON object into the struct that into points to, and returns the keys that the struct does not have.
-// The key "version" is checked against known.
+// Decode decodes a JSON object into a struct pointer and returns the unrecognized keys. It checks the
+// "version" key against known.
 func Decode(data []byte, into any, known int) (Unknown, error) {
 	var all Unknown
 	decoder := json.NewDecoder(strings.NewReader(string(data)))

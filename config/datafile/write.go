@@ -23,8 +23,8 @@ func WriteFile(path string, data []byte) error {
 	return nil
 }
 
-// Replace atomically replaces the file at path with the output of write. After an error or a power failure, the file has
-// either its old or its new content. The directory must exist.
+// Replace atomically replaces the file at path with the output of write. After an error or a power failure,
+// the file has either its old or its new content. The directory must exist.
 func Replace(path string, mode fs.FileMode, write func(io.Writer) error) error {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+"-*.tmp") // mode 0600
@@ -51,8 +51,8 @@ func Replace(path string, mode fs.FileMode, write func(io.Writer) error) error {
 	return SyncDirectory(dir)
 }
 
-// SyncDirectory makes the names in a directory durable. Without it, a power failure can undo a rename. It succeeds on file
-// systems that cannot sync a directory, such as some network and FUSE ones: they give no better guarantee.
+// SyncDirectory makes a directory's entries durable, so that a power failure cannot undo a rename. It
+// succeeds on file systems that do not support this, such as some network and FUSE mounts.
 func SyncDirectory(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -62,7 +62,7 @@ func SyncDirectory(path string) error {
 	return ignoreUnsupported(f.Sync())
 }
 
-// ignoreUnsupported returns nil for the errors of a sync that the file system does not implement.
+// ignoreUnsupported returns nil if err means that the file system does not implement sync.
 func ignoreUnsupported(err error) error {
 	for _, unsupported := range []error{syscall.EINVAL, syscall.ENOTSUP, syscall.ENOSYS, syscall.EBADF} {
 		if errors.Is(err, unsupported) {

@@ -10,10 +10,10 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxDetails is the maximum number of details listed for one change. The rest is counted.
+// maxDetails limits the details listed per change.
 const maxDetails = 20
 
-// Action is how an object changes.
+// Action is the type of a change.
 type Action string
 
 const (
@@ -22,19 +22,19 @@ const (
 	Removed Action = "removed"
 )
 
-// Change is an object that differs between two sets of resources. Changes of a pool are part of its route.
+// Change describes an added, modified or removed object. Pool changes are reported with their route.
 type Change struct {
 	Action Action
 	// Kind is KindListener, KindCertificate, KindACME, KindDNS, KindRollout or KindRoute.
 	Kind model.Kind
 	Name string
-	// Details describe the differences for users, such as "backends: + 10.0.0.3:8000". They contain neither private keys nor [Secrets].
-	// Removed objects have none.
+	// Details lists the differences, such as "backends: + 10.0.0.3:8000", without private keys or secrets. It
+	// is empty for a removal.
 	Details []string
 }
 
-// Resources compares two sets of resources by their meaning. Another order or form with the same meaning is not a change.
-// Nil is an empty set. The changes are sorted by kind (listener, certificates, ACME, DNS records, rollout, routes) and then by name.
+// Resources compares two sets of resources semantically, ignoring order and spelling. Nil is an empty set.
+// Changes are sorted by kind (listeners, certificates, ACME, DNS, rollout, routes), then by name.
 func Resources(old, new *model.Resources) []Change {
 	if old == nil {
 		old = &model.Resources{}
@@ -60,7 +60,7 @@ func Resources(old, new *model.Resources) []Change {
 	return append(changes, diffRoutes(old, new)...)
 }
 
-// one returns a resource in a map by name, like the kinds of which a document may have several. Nil is no resource.
+// one wraps an optional singleton resource in a map.
 func one[T any](name string, resource *T) map[string]*T {
 	if resource == nil {
 		return nil
@@ -68,8 +68,8 @@ func one[T any](name string, resource *T) map[string]*T {
 	return map[string]*T{name: resource}
 }
 
-// diffKind compares objects of one kind. details returns the differences between two objects with one name, or none if
-// they are equal. If the first object is nil, it describes the second.
+// diffKind compares objects of one kind by name. details returns their differences, or describes b if a is
+// nil.
 func diffKind[T any](kind model.Kind, old, new map[string]*T, details func(name string, a, b *T) []string) []Change {
 	var changes []Change
 	for name, a := range old {
@@ -96,8 +96,7 @@ func shorten(details []string) []string {
 	return append(details[:maxDetails:maxDetails], fmt.Sprintf("and %d more", len(details)-maxDetails))
 }
 
-// detail returns "name: a → b", or nothing if they are equal. For a new object, which first reports, it returns "name:
-// b".
+// detail returns "name: a → b" if the values differ, or "name: b" if the object is new (first).
 func detail[V comparable](first bool, name string, a, b V) []string {
 	switch {
 	case first:
@@ -108,7 +107,7 @@ func detail[V comparable](first bool, name string, a, b V) []string {
 	return nil
 }
 
-// detailUnless is detail, but omits the default of a new object.
+// detailUnless is like detail, but omits a new object's default value.
 func detailUnless[V comparable](initial V, first bool, name string, a, b V) []string {
 	if first && b == initial {
 		return nil
@@ -116,7 +115,7 @@ func detailUnless[V comparable](initial V, first bool, name string, a, b V) []st
 	return detail(first, name, a, b)
 }
 
-// setDetails returns what was added to a list and what was removed from it, "+" before "-".
+// setDetails lists additions, then removals.
 func setDetails(name string, a, b []string) []string {
 	var details []string
 	compare := func(sign string, these, others []string) {
@@ -135,7 +134,7 @@ func setDetails(name string, a, b []string) []string {
 	return details
 }
 
-// present describes how the contents of a file changed.
+// present describes how a file changed.
 func present(a, b []byte) string {
 	switch {
 	case len(a) == 0:

@@ -47,7 +47,7 @@ func certificateDetails(a, b *resourcev1.Certificate) []string {
 	case !bytes.Equal(a.ChainPem, b.ChainPem):
 		return []string{"certificate: changed (" + expiry(b.ChainPem) + ")"}
 	case !bytes.Equal(a.KeyPem, b.KeyPem):
-		return []string{"key: written in another form"} // the certificate, and so its public key, is the same
+		return []string{"key: written in another form"} // the same certificate implies the same key
 	}
 	return nil
 }
@@ -62,7 +62,7 @@ func expiry(chain []byte) string {
 	return "cannot be read"
 }
 
-// listenerTLSDetails describes the TLS settings that changed; for a new listener, those that are not the defaults.
+// listenerTLSDetails describes the changed TLS settings, or a new listener's non-default settings.
 func listenerTLSDetails(first bool, a, b *resourcev1.Listener) []string {
 	version := func(l *resourcev1.Listener) string { return cmp.Or(l.GetMinVersion(), "1.2") }
 	hsts := func(l *resourcev1.Listener) string { return visible.Duration(l.GetHsts().AsDuration()) }

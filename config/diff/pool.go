@@ -18,7 +18,7 @@ func poolDetails(a, b *resourcev1.Pool) []string {
 	return append(backendDetails(a.GetBackends(), b.GetBackends()), sharedDetails(a, b)...)
 }
 
-// sharedDetails compares the options of two pools, which all pools of a route share.
+// sharedDetails compares the options that all pools of a route share.
 func sharedDetails(a, b *resourcev1.Pool) (details []string) {
 	for i := range model.PoolOptions {
 		switch o := &model.PoolOptions[i]; o.Name {
@@ -33,7 +33,7 @@ func sharedDetails(a, b *resourcev1.Pool) (details []string) {
 	return details
 }
 
-// backendDetails compares backends by address: first those added, then changed, then removed.
+// backendDetails lists added, changed and removed backends, in that order.
 func backendDetails(a, b []*resourcev1.Backend) []string {
 	if slices.EqualFunc(a, b, sameBackend) {
 		return nil
@@ -62,7 +62,7 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 			changed = append(changed, fmt.Sprintf("backends: %s http2 %s → %s", name, http2Text(was.Http2), http2Text(one.Http2)))
 		}
 	}
-	var order []string // of those that stayed, as it was
+	var order []string // previous order of the remaining backends
 	for _, one := range a {
 		if name := model.BackendAddress(one); before[name] != nil {
 			removed = append(removed, "backends: - "+name)
@@ -77,7 +77,6 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 	return details
 }
 
-// sameBackend reports whether backendDetails finds no difference.
 func sameBackend(a, b *resourcev1.Backend) bool {
 	return a.Host == b.Host && a.Port == b.Port && a.Socket == b.Socket && a.Weight == b.Weight && a.Tls == b.Tls && a.Http2 == b.Http2
 }
@@ -102,7 +101,7 @@ func describeBackend(name string, b *resourcev1.Backend) string {
 	return name
 }
 
-// checkDetails omits the default health check of a new route.
+// checkDetails compares health checks. It omits a new route's default check.
 func checkDetails(a, b *resourcev1.HealthCheck) []string {
 	switch {
 	case b == nil:
@@ -114,7 +113,7 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 		return []string{"health_check: " + describeCheck(b)}
 	}
 	var details []string
-	// Texts are formatted only for differences: a cluster may have very many equal checks.
+	// Format only differences, because a cluster may have many identical checks.
 	compare := func(name string, same bool, text func(*resourcev1.HealthCheck) string) {
 		if !same {
 			details = append(details, fmt.Sprintf("health_check: %s %s → %s", name, cmp.Or(text(a), "none"), cmp.Or(text(b), "none")))
@@ -122,7 +121,7 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 	}
 	compare("type", a.GetType() == b.GetType(), checkType)
 	if b.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE || a.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
-		return details // the rest is there only where there are probes
+		return details // the other settings apply only to probes
 	}
 	compare("path", a.GetPath() == b.GetPath(), (*resourcev1.HealthCheck).GetPath)
 	compare("interval", a.GetInterval().AsDuration() == b.GetInterval().AsDuration(), func(c *resourcev1.HealthCheck) string {
@@ -164,7 +163,7 @@ func checkType(c *resourcev1.HealthCheck) string {
 	return strings.ToLower(strings.TrimPrefix(c.GetType().String(), "HEALTH_CHECK_TYPE_"))
 }
 
-// statusText formats statuses as in a document: "200-299,404".
+// statusText formats status ranges in config syntax, as in "200-299,404".
 func statusText(ranges []*resourcev1.StatusRange) string {
 	var parts []string
 	for _, r := range ranges {
@@ -202,8 +201,7 @@ func tlsDetails(a, b *resourcev1.BackendTls) []string {
 	return append(details, detail(false, "tls: insecure_skip_verify", a.GetInsecureSkipVerify(), b.GetInsecureSkipVerify())...)
 }
 
-// routePools describes the differences between the pools of two routes. Options other than backends are the same in all
-// pools of a route.
+// routePools compares the pools of two routes.
 func routePools(old, new *model.Resources, a, b *resourcev1.Route) []string {
 	if len(a.GetSplit()) == 0 && len(b.GetSplit()) == 0 {
 		return poolDetails(old.Pools[a.GetPool()], new.Pools[b.GetPool()])

@@ -14,7 +14,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// respondDetails describes how the respond option differs between two routes; a is nil for a new route.
+// respondDetails compares the respond option. a is nil for a new route.
 func respondDetails(a, b *resourcev1.Route) []string {
 	details := policyDetails("respond", a.GetRespond(), b.GetRespond())
 	if len(details) == 0 && a.GetRespondVariables() != b.GetRespondVariables() {
@@ -23,7 +23,7 @@ func respondDetails(a, b *resourcev1.Route) []string {
 	return details
 }
 
-// diffRoutes compares routes that match the same requests, whatever their names.
+// diffRoutes pairs routes by what they match, not by name.
 func diffRoutes(old, new *model.Resources) []Change {
 	before, oldNames := model.IndexRoutes(old.Routes)
 	after, newNames := model.IndexRoutes(new.Routes)
@@ -31,7 +31,7 @@ func diffRoutes(old, new *model.Resources) []Change {
 	changes := diffKind(model.KindRoute, before, after, func(key string, a, b *resourcev1.Route) []string {
 		var details []string
 		if a != nil && oldNames[key] != newNames[key] {
-			details = append(details, "name: "+newNames[key]) // not the old one: released versions put values into names
+			details = append(details, "name: "+newNames[key]) // omit the old name: earlier releases put values in names
 		}
 		hiddenA, hiddenB, changed := hideSecrets(a, b, old.Secrets, new.Secrets)
 		details = append(details, routeDetails(hiddenA, hiddenB)...)
@@ -65,8 +65,8 @@ func routeDetails(a, b *resourcev1.Route) (details []string) {
 	return details
 }
 
-// movedRegexes returns the regex routes of both sets whose relative order changed. Their order numbers are not
-// compared, because they shift when an earlier route is added or removed.
+// movedRegexes returns the regex routes whose relative order changed. Absolute order numbers shift whenever
+// an earlier route is added or removed.
 func movedRegexes(old, new map[string]*resourcev1.Route) map[string]bool {
 	ranked := func(routes map[string]*resourcev1.Route) []string {
 		var names []string
@@ -168,8 +168,9 @@ func timeoutDetails[T interface {
 	return details
 }
 
-// hideSecrets returns two versions of a route without secrets, and a line for each secret that differs between them. A text is
-// also hidden if it was or becomes a secret, or is a credential: apply runs in CI, whose logs many can read. a may be nil.
+// hideSecrets redacts two versions of a route and lists the secrets that changed. It also redacts credentials
+// and values that are secret in only one version, because apply often runs in CI with widely readable logs. a
+// may be nil.
 func hideSecrets(a, b *resourcev1.Route, ofA, ofB model.Secrets) (hiddenA, hiddenB *resourcev1.Route, changed []string) {
 	if len(model.SentTexts(a))+len(model.SentTexts(b)) == 0 {
 		return a, b, nil

@@ -1,8 +1,7 @@
-// Package ipset looks up IP addresses in large sets. A set is made of a text with one address, network or range a line, as block lists are
-// published. It stores ranges: 8 bytes for one of IPv4 and 32 for one of IPv6, so that 100,000 networks need less than a megabyte, and a lookup takes
-// 17 comparisons.
+// Package ipset looks up IP addresses in large sets, such as published block lists. A range takes 8 bytes for
+// IPv4 and 32 for IPv6, so 100,000 IPv4 networks need less than a megabyte and 17 comparisons per lookup.
 //
-// IPv4 addresses in IPv6 form (::ffff:192.0.2.1) are IPv4 addresses, in the text and in lookups. The package does not know what a set is for.
+// IPv4-mapped addresses (::ffff:192.0.2.1) are treated as IPv4.
 package ipset
 
 import (
@@ -18,13 +17,13 @@ type Set struct {
 	v6 []span[ip6]
 }
 
-// span is a range of addresses, both ends included.
+// span is an inclusive address range.
 type span[A address[A]] struct{ first, last A }
 
 type address[A any] interface {
 	comparable
 	compare(A) int
-	next() A // the first address follows the last one
+	next() A // wraps around
 }
 
 type ip4 uint32
@@ -64,7 +63,7 @@ func ip6Of(a netip.Addr) ip6 {
 	return ip6{binary.BigEndian.Uint64(bytes[:8]), binary.BigEndian.Uint64(bytes[8:])}
 }
 
-// Contains reports whether the address is in the set. It ignores a zone. The zero address is in no set.
+// Contains reports whether a is in the set, ignoring its zone. It returns false for the zero address.
 func (s *Set) Contains(a netip.Addr) bool {
 	switch a = a.Unmap(); {
 	case a.Is4():
@@ -80,15 +79,15 @@ func contains[A address[A]](sorted []span[A], a A) bool {
 	return found || after > 0 && a.compare(sorted[after-1].last) <= 0
 }
 
-// Len returns the number of ranges. Networks that overlap or touch are one range.
+// Len returns the number of ranges after merging.
 func (s *Set) Len() int { return len(s.v4) + len(s.v6) }
 
-// Equal reports whether both sets have the same addresses.
+// Equal reports whether both sets contain the same addresses.
 func (s *Set) Equal(t *Set) bool {
 	return s == t || slices.Equal(s.v4, t.v4) && slices.Equal(s.v6, t.v6)
 }
 
-// add adds the range from first to last, which are of one family and not mapped.
+// add adds a range. Both addresses must be unmapped and of the same family.
 func (s *Set) add(first, last netip.Addr) {
 	if first.Is4() {
 		s.v4 = append(s.v4, span[ip4]{ip4Of(first), ip4Of(last)})
@@ -97,10 +96,10 @@ func (s *Set) add(first, last netip.Addr) {
 	}
 }
 
-// finish makes the set ready for lookups.
+// finish prepares the set for lookups.
 func (s *Set) finish() { s.v4, s.v6 = merged(s.v4), merged(s.v6) }
 
-// merged sorts the ranges and joins those that overlap or touch.
+// merged sorts ranges and merges overlapping or adjacent ones.
 func merged[A address[A]](all []span[A]) []span[A] {
 	slices.SortFunc(all, func(a, b span[A]) int { return a.first.compare(b.first) })
 	out := all[:0]

@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// maxProblems is the number of problems that Parse returns. A file of another kind would have one for each line.
+// maxProblems limits Parse's errors. A file in the wrong format would otherwise yield one per line.
 const maxProblems = 10
 
-// Parse reads a list: one address, network or range such as 192.0.2.1-192.0.2.9 a line. "#" and ";" begin a comment. If there are problems, the
-// set is nil. Each names its line and what to write there, but not
-// what the line has: the text may be a secret file, named by mistake.
+// Parse parses one address, network or range (192.0.2.1-192.0.2.9) per line. "#" and ";" start comments. The
+// set is nil if there are problems. Errors never quote a line, because the file may be a secret passed by
+// mistake.
 func Parse(text []byte) (set *Set, problems []error) {
 	set = &Set{}
 	text = bytes.TrimPrefix(text, []byte("\uFEFF"))
@@ -40,7 +40,7 @@ func Parse(text []byte) (set *Set, problems []error) {
 	return set, nil
 }
 
-// parseRange reads an entry. It returns addresses of one family that are not mapped.
+// parseRange parses an entry into unmapped addresses of one family.
 func parseRange(text string) (first, last netip.Addr, err error) {
 	if from, to, ok := strings.Cut(text, "-"); ok {
 		first, err = parseAddress(strings.TrimSpace(from))
@@ -60,7 +60,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 	if err != nil {
 		return first, last, errors.New("is not a network: write one such as 192.0.2.0/24 or 2001:db8::/32")
 	}
-	if network != network.Masked() { // a set must not silently contain more than one address
+	if network != network.Masked() { // the user may have meant a single address
 		return first, last, fmt.Errorf("is not the first address of the network: write %s, or the address alone", network.Masked())
 	}
 	const mappedBits = 96 // of ::ffff:0:0/96
@@ -88,10 +88,10 @@ func lastOf(network netip.Prefix) netip.Addr {
 	return last
 }
 
-// Text returns the set as a text for Parse. Equal sets have equal texts.
+// Text returns the set's canonical form for Parse.
 func (s *Set) Text() []byte {
 	if s.Len() == 0 {
-		return []byte("# no addresses\n") // control keeps no empty files
+		return []byte("# no addresses\n") // the control node does not store empty files
 	}
 	var out []byte
 	for _, r := range s.v4 {
@@ -115,7 +115,7 @@ func appendRange(out []byte, first, last netip.Addr) []byte {
 	return append(out, '\n')
 }
 
-// networkBits returns the length of the prefix if the range is a network.
+// networkBits returns the prefix length if the range is a network.
 func networkBits(first, last netip.Addr) (bits int, ok bool) {
 	for bits = range first.BitLen() {
 		if network := netip.PrefixFrom(first, bits); network.Masked().Addr() == first && lastOf(network) == last {

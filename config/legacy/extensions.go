@@ -9,13 +9,13 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// extensionSettings is one item of extensions, as written.
+// extensionSettings is an item of extensions, as written.
 type extensionSettings struct {
 	kind, source syntax.Option[string]
 	config       syntax.Option[syntax.Value]
 }
 
-// ExtensionSection declares PyServe's extensions. Only the type routing configures the proxy.
+// ExtensionSection declares the keys of an extension.
 var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	Form: "a mapping such as {type: routing, config: {regex_locations: {}}}",
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
@@ -85,7 +85,7 @@ func (r *Decoder) extensionKind(e *extensionSettings) string {
 	kind := e.kind.Value
 	guess := visible.Nearest(kind, []string{"routing", "router", "routes", "security", "caching", "monitoring"})
 	if e.config.IsSet() && slices.ContainsFunc([]string{"rate_limiting", "ip_filtering", "csrf_protection", "security_headers"}, e.config.Value.Has) {
-		guess = "security" // a type that only looks like it, such as in full-width letters, must not drop the settings
+		guess = "security" // a lookalike type, such as in full-width letters, must not drop the settings
 	}
 	routes := guess == "routing" || guess == "router" || guess == "routes" || e.config.IsSet() && e.config.Value.Has("regex_locations")
 	switch {
@@ -119,7 +119,7 @@ func (r *Decoder) locations(v syntax.Value, into *[]*Location) {
 // WithoutSources ignores the locations in source files, as 0.1.0 did.
 const WithoutSources syntax.Tolerance = 1 << 6
 
-// sourceSection declares the content of a source file.
+// sourceSection declares the keys of a source file.
 var sourceSection = syntax.Section[*Decoder, extensionSettings]{
 	Form: "the type and config of an extension",
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
@@ -134,7 +134,7 @@ var sourceSection = syntax.Section[*Decoder, extensionSettings]{
 
 const wholeDocument = "a source file contains only the type and config of its extension"
 
-// sourced returns the configuration of an extension, from the document or from its source file.
+// sourced returns an extension's config, either inline or from its source file.
 func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 	switch {
 	case !e.source.IsSet():
@@ -161,7 +161,7 @@ func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 	return inner.config
 }
 
-// sourceTree reads a source file. It returns nil if there is nothing to read, and reports why.
+// sourceTree parses a source file. It returns nil if the file is unavailable or invalid.
 func (r *Decoder) sourceTree(file syntax.Option[string]) *yaml.Node {
 	data, ok := r.Shared.ReadSource(file)
 	if !ok {

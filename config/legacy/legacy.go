@@ -9,7 +9,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// ServesFiles reports whether PyServe would serve files with the document.
+// ServesFiles reports whether the Python server would serve files with this config.
 func ServesFiles(top syntax.Value) bool {
 	for name, child := range top.Entries() {
 		if name.Value == "http" || name.Value == "extensions" || name.Value == "server" && (child.Has("static_dir") || child.Has("default_root")) {
@@ -19,8 +19,7 @@ func ServesFiles(top syntax.Value) bool {
 	return false
 }
 
-// IsActive reports whether a setting has an effect. PyServe's settings are off if they are empty or have enabled:
-// false.
+// IsActive reports whether a setting has an effect, that is, it is neither empty nor disabled.
 func (r *Decoder) IsActive(v syntax.Value) bool {
 	switch v.Node.Kind {
 	case yaml.MappingNode:

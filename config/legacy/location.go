@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// Location is one of PyServe's regex_locations, as written. answer is its return key.
+// Location is an item of regex_locations, as written.
 type Location struct {
 	At      syntax.Place
 	Pattern string
@@ -70,7 +70,7 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 	},
 }
 
-// seconds reads a duration in PyServe's form, a number of seconds.
+// seconds reads a duration given as a number of seconds.
 func (r *Decoder) seconds(v syntax.Value) (time.Duration, bool) {
 	text, ok := r.Text(v, "a number of seconds such as 30")
 	if !ok {
@@ -84,7 +84,7 @@ func (r *Decoder) seconds(v syntax.Value) (time.Duration, bool) {
 	return time.Duration(n * float64(time.Second)), true
 }
 
-// patternOf removes the spaces around a pattern and after its operator, which nginx allows.
+// patternOf trims the spaces that nginx allows around a pattern and after its operator.
 func patternOf(written string) string {
 	pattern := strings.TrimSpace(written)
 	for _, operator := range []string{"~*", "~", "^~", "="} {
@@ -95,10 +95,10 @@ func patternOf(written string) string {
 	return pattern
 }
 
-// pythonOnly matches syntax of Python's regular expressions that RE2 does not have, or reads differently.
+// pythonOnly matches Python regex syntax that RE2 lacks or interprets differently.
 var pythonOnly = []struct {
 	form    *regexp.Regexp
-	escapes bool // match escapes instead of the text outside of them
+	escapes bool // match against the escape sequences only
 	advice  string
 }{
 	{regexp.MustCompile(`\(\?<?[=!]`), false, "has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others"},
@@ -112,7 +112,7 @@ var pythonOnly = []struct {
 	{regexp.MustCompile(`\{,[0-9]+\}`), false, "has a repetition without a minimum: write {0,n}"},
 }
 
-// CheckPython reports syntax that only Python supports, and what to write instead.
+// CheckPython reports Python-only regex syntax and returns false if there is any.
 func (l *Location) CheckPython(r *Decoder, expression string) bool {
 	escapes := strings.Join(escape.FindAllString(expression, -1), "")
 	bare := syntax.CharClass.ReplaceAllString(escape.ReplaceAllString(expression, " "), " ")
@@ -158,7 +158,7 @@ func (l *Location) Kind() PatternKind {
 
 var escape = regexp.MustCompile(`\\.`)
 
-// headerLine is one item of a location's headers.
+// headerLine is an item of a location's headers.
 type headerLine struct {
 	At          syntax.Value
 	Name, Value string
@@ -187,7 +187,7 @@ func (h *headerLine) Is(name, value string) bool {
 	return strings.EqualFold(h.Name, name) && strings.NewReplacer("{", "", "}", "").Replace(h.Value) == value
 }
 
-// IsForUpgrades reports whether nginx needs the field for WebSockets or idle connections. Nodes need neither.
+// IsForUpgrades reports whether the header is nginx boilerplate for WebSockets or keep-alive.
 func (h *headerLine) IsForUpgrades() bool {
 	return h.Is("Upgrade", "$http_upgrade") || h.Is("Connection", "$connection_upgrade") || h.Is("Connection", "$http_connection") ||
 		h.Is("Connection", "") || h.Is("Connection", `""`) || strings.EqualFold(h.Name, "Connection") && strings.EqualFold(strings.Trim(h.Value, `"'`), "upgrade")

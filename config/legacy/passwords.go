@@ -10,14 +10,14 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// PasswordLocation is an item of PyServe's server.locations: a path that needs a password.
+// PasswordLocation is a password-protected path in server.locations.
 type PasswordLocation struct {
 	At   syntax.Place
 	Path string
 	Auth *resourcev1.Auth
 }
 
-// passwordSettings are the auth section of a location as written.
+// passwordSettings is a location's auth section, as written.
 type passwordSettings struct{ kind, username, password syntax.Option[string] }
 
 var passwordSection = syntax.Section[*Decoder, passwordSettings]{
@@ -31,7 +31,7 @@ var passwordSection = syntax.Section[*Decoder, passwordSettings]{
 	},
 }
 
-// PasswordLocations reads PyServe's server.locations.
+// PasswordLocations reads server.locations.
 func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 	if v.Node.Kind != yaml.MappingNode {
 		if r.IsActive(v) {
@@ -56,7 +56,7 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 	}
 }
 
-// passwordOf reads the auth section of a location. PyServe refuses every request if it is not complete.
+// passwordOf reads a location's auth section. If it is incomplete, the Python server rejects every request.
 func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 	if v.Node.Kind != yaml.MappingNode || !v.Has("auth") {
 		r.Restrictf(at, "PyServe's locations only check passwords: write a route below server.reverse_proxy, or a location below regex_locations of an extension of type routing")

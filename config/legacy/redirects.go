@@ -10,11 +10,10 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// maxRedirections is the maximum number of PyServe's redirect_instructions. Each of them is compared with all
-// locations.
+// maxRedirections limits redirect_instructions, because each is compared with every location.
 const maxRedirections = 10_000
 
-// Redirect is one of PyServe's redirect_instructions: an exact path and the target, with status 302.
+// Redirect is an item of redirect_instructions: a 302 redirect from an exact path.
 type Redirect struct {
 	At       syntax.Place
 	Path, To string
@@ -22,7 +21,7 @@ type Redirect struct {
 
 const redirectionForm = "a list such as [/old: /new]"
 
-// Redirects reads redirect_instructions, which is a list of mappings or one mapping.
+// Redirects reads redirect_instructions, which is a mapping or a list of mappings.
 func (r *Decoder) Redirects(v syntax.Value, into *[]Redirect) {
 	if v.Node.Kind == yaml.MappingNode {
 		r.redirectionPairs(v, into)
@@ -72,7 +71,7 @@ func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
 	}
 }
 
-// TargetPath returns the normalized path of the target, or "" if the target has a host.
+// TargetPath returns the target's normalized path, or "" if the target has a host.
 func (one *Redirect) TargetPath() string {
 	if !strings.HasPrefix(one.To, "/") {
 		return ""

@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// These are for a document that was applied by a version without the policy: PyServe's settings for it had no effect.
+// These tolerances are for a config applied by a version that ignored the corresponding settings.
 const (
 	WithoutAddresses syntax.Tolerance = 1<<7 + 1 + iota
 	WithoutPasswords
@@ -25,10 +25,10 @@ const (
 	noSuchRule       = "nodes do not support this access rule: restrict access on the backend, and delete this"
 )
 
-// restrictionKinds classifies PyServe's security settings by a part of their name. The first match counts.
+// restrictionKinds classifies security settings by a substring of their name. The first match wins.
 var restrictionKinds = []struct {
 	parts  []string
-	advice string // what to write instead; empty if the setting does not restrict access
+	advice string // empty if the setting does not restrict access
 }{
 	{[]string{"cors", "origin"}, ""},
 	{[]string{"agent"}, noSuchRule},
@@ -46,8 +46,7 @@ var restrictionKinds = []struct {
 // accessWords matches the names of settings and extensions that restrict access.
 var accessWords = regexp.MustCompile(`(?i)(?:^|[_-])(?:ips?|(?:allowed|blocked)ips?|auth(?:entication|orization|_basic.*)?|(?:allow|deny|block|white|black)_?list|passwords?|credentials|api_?keys?|jwt|csrf|acls?|firewall|waf|access_control|limit_req.*)(?:[_-]|$)|^(?:allow|deny|satisfy)$`)
 
-// AccessAdvice returns what to do about a setting of PyServe or nginx that restricts access, or "" if name does not
-// indicate one.
+// AccessAdvice returns advice for a key that looks like an access restriction, or "".
 func AccessAdvice(name string) string {
 	if !accessWords.MatchString(name) {
 		return ""
@@ -58,8 +57,7 @@ func AccessAdvice(name string) string {
 	return noSuchRule
 }
 
-// RejectRestrictions reports settings that restrict access in a section that is otherwise unused. It returns whether
-// there were any.
+// RejectRestrictions reports access restrictions in an otherwise unused section, and whether it found any.
 func (r *Decoder) RejectRestrictions(v syntax.Value) (found bool) {
 	if v.Node.Kind != yaml.MappingNode || !r.IsActive(v) {
 		return false
@@ -88,7 +86,7 @@ func restrictionBy(name string) string {
 	return noSuchRule
 }
 
-// rateLimitFor translates PyServe's rate_limiting into the rate_limit of a route.
+// rateLimitFor formats rate_limiting as the equivalent rate_limit option.
 func rateLimitFor(v syntax.Value) string {
 	number := func(name, initial string) string {
 		for key, node := range syntax.Pairs(v.Node) {
@@ -108,7 +106,7 @@ func rateLimitFor(v syntax.Value) string {
 	return out + "}"
 }
 
-// responseHeadersFor returns what to write instead of settings that only add response headers.
+// responseHeadersFor suggests a replacement for settings that only add response headers.
 func responseHeadersFor(v syntax.Value) string {
 	if v.Node.Kind == yaml.MappingNode && v.Has("origins") {
 		return "cors: {origins: […]} below server.defaults, or in its routes"

@@ -13,27 +13,27 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Security are the policies that PyServe's security settings stand for. They apply to every route without its own.
+// Security holds the route options that the security settings map to. A route's own options take precedence.
 type Security struct {
-	// read has the place of each setting, by its name.
+	// read records where each setting first occurs.
 	read map[string]syntax.Place
 	Rate syntax.Option[*resourcev1.RateLimit]
 	Cors syntax.Option[*resourcev1.Cors]
 	Ip   syntax.Option[*resourcev1.AddressFilter]
-	// Rules are the rate limits of single paths, the longest path first.
+	// Rules holds the per-path rate limits, longest path first.
 	Rules []RateRule
-	// Headers are set in responses, sorted by name.
+	// Headers holds the response headers, sorted by name.
 	Headers []*resourcev1.Field
 }
 
-// RateRule is a rate limit for the requests below a path.
+// RateRule is a rate limit for a path prefix.
 type RateRule struct {
 	At    syntax.Place
 	Path  string
 	Limit *resourcev1.RateLimit
 }
 
-// securityPolicy reads one of PyServe's security settings. It returns false if nodes have no policy for it.
+// securityPolicy reads one security setting. It returns false if no route option corresponds to it.
 func (r *Decoder) securityPolicy(name string, v syntax.Value, into *Security) bool {
 	if v.Node.Kind != yaml.MappingNode {
 		return false
@@ -48,9 +48,9 @@ func (r *Decoder) securityPolicy(name string, v syntax.Value, into *Security) bo
 		if r.Tolerates(WithoutAddresses) {
 			return false
 		}
-		r.Restricting(func() { r.once(name, v, into, r.addressesOfPyServe) })
+		r.Restricting(func() { r.once(name, v, into, r.ipFiltering) })
 	case "cors":
-		r.IgnoreIfInvalid(v, func() { r.once(name, v, into, r.corsOfPyServe) })
+		r.IgnoreIfInvalid(v, func() { r.once(name, v, into, r.cors) })
 	case "security_headers":
 		if !v.Has("headers") {
 			return false
@@ -62,7 +62,7 @@ func (r *Decoder) securityPolicy(name string, v syntax.Value, into *Security) bo
 	return true
 }
 
-// once calls read for the first setting with a name. A second one would replace it.
+// once calls read for the first occurrence of a setting and rejects duplicates.
 func (r *Decoder) once(name string, v syntax.Value, into *Security, read func(syntax.Value, *Security)) {
 	if first, again := into.read[name]; again {
 		r.Errorf(v, "is also on %s: write all of it in one place", r.LineOf(first))
@@ -75,17 +75,16 @@ func (r *Decoder) once(name string, v syntax.Value, into *Security, read func(sy
 	read(v, into)
 }
 
-// addressesOfPyServe reads ip_filtering.
-func (r *Decoder) addressesOfPyServe(v syntax.Value, into *Security) {
+// ipFiltering reads ip_filtering.
+func (r *Decoder) ipFiltering(v syntax.Value, into *Security) {
 	into.Ip.Take(translated(v, map[string]string{"enabled": "", "whitelist": "allow", "blacklist": "deny"}), r.Shared.IP)
 }
 
-// corsOfPyServe reads the cors section of PyServe.
-func (r *Decoder) corsOfPyServe(v syntax.Value, into *Security) {
+func (r *Decoder) cors(v syntax.Value, into *Security) {
 	into.Cors.Take(inSeconds(translated(v, map[string]string{"enabled": ""}), "max_age"), r.Shared.CORS)
 }
 
-// rateLimitingSettings are PyServe's rate_limiting, or one of its rules.
+// rateLimitingSettings is rate_limiting or one of its rules.
 type rateLimitingSettings struct {
 	requests, burst syntax.Option[uint32]
 	rules           syntax.Option[syntax.Value]
@@ -94,7 +93,7 @@ type rateLimitingSettings struct {
 var rateLimitingSection = syntax.Section[*Decoder, rateLimitingSettings]{
 	Form: "a mapping such as {requests_per_minute: 60, burst: 10}",
 	Keys: []syntax.Key[*Decoder, rateLimitingSettings]{
-		{Name: "enabled", Read: func(*Decoder, syntax.Value, *rateLimitingSettings) {}}, // isActive has read it
+		{Name: "enabled", Read: func(*Decoder, syntax.Value, *rateLimitingSettings) {}}, // handled by IsActive
 		{Name: "requests_per_minute", Read: func(r *Decoder, v syntax.Value, s *rateLimitingSettings) {
 			s.requests.Take(v, r.AsUint32(1, model.MaxRateRequests))
 		}},
@@ -105,10 +104,9 @@ var rateLimitingSection = syntax.Section[*Decoder, rateLimitingSettings]{
 	},
 }
 
-// defaultRequests is PyServe's requests_per_minute.
+// defaultRequests is the default requests_per_minute.
 const defaultRequests = 60
 
-// rateLimiting reads PyServe's rate_limiting.
 func (r *Decoder) rateLimiting(v syntax.Value, into *Security) {
 	limit, s := r.requestsPerMinute(v, defaultRequests)
 	if limit == nil {
@@ -140,7 +138,7 @@ func (r *Decoder) rateLimiting(v syntax.Value, into *Security) {
 	slices.SortStableFunc(into.Rules, func(a, b RateRule) int { return cmp.Compare(len(b.Path), len(a.Path)) })
 }
 
-// requestsPerMinute reads a rate limit in PyServe's form. It is nil if the section is invalid.
+// requestsPerMinute reads a rate limit. It returns nil if the section is invalid.
 func (r *Decoder) requestsPerMinute(v syntax.Value, initial uint32) (*resourcev1.RateLimit, *rateLimitingSettings) {
 	before, s := r.ErrorCount(), new(rateLimitingSettings)
 	if !rateLimitingSection.Read(r, v, s) || r.ErrorCount() > before {
@@ -153,7 +151,6 @@ func (r *Decoder) requestsPerMinute(v syntax.Value, initial uint32) (*resourcev1
 	}, s
 }
 
-// securityHeaders reads the headers of PyServe's security_headers.
 func (r *Decoder) securityHeaders(v syntax.Value, into *Security) {
 	for name, node := range syntax.Pairs(v.Node) {
 		switch child := v.Child(name.Value, node); name.Value {
@@ -169,7 +166,7 @@ func (r *Decoder) securityHeaders(v syntax.Value, into *Security) {
 	}
 }
 
-// inSeconds adds the unit to the value of a key of v, which PyServe writes as a number.
+// inSeconds appends the unit "s" to the number at key.
 func inSeconds(v syntax.Value, key string) syntax.Value {
 	for i := 0; i+1 < len(v.Node.Content); i += 2 {
 		if number := v.Node.Content[i+1]; v.Node.Content[i].Value == key && number.Tag == syntax.IntegerTag {
@@ -181,7 +178,7 @@ func inSeconds(v syntax.Value, key string) syntax.Value {
 	return v
 }
 
-// translated returns a mapping with the names that our own section has for its keys. Keys with an empty name and empty values are left out.
+// translated returns a copy of a mapping with its keys renamed. It drops empty values and keys renamed to "".
 func translated(v syntax.Value, names map[string]string) syntax.Value {
 	node := *v.Node
 	node.Content = nil
@@ -197,8 +194,8 @@ func translated(v syntax.Value, names map[string]string) syntax.Value {
 	return syntax.Value{Node: &node, Step: v.Step}
 }
 
-// Security reads PyServe's security settings. Those that have a counterpart become policies. Of the others, it rejects those that restrict access,
-// and warns of the rest.
+// Security reads the security settings. An unsupported setting is an error if it restricts access, and a
+// warning otherwise.
 func (r *Decoder) Security(v syntax.Value, into *Security) {
 	if !r.IsActive(v) {
 		return

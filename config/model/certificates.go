@@ -13,14 +13,14 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// warnBeforeExpiry is how long before its end people are told to renew a certificate.
+// warnBeforeExpiry is the remaining validity at which renewal warnings start.
 const warnBeforeExpiry = 21 * 24 * time.Hour
 
-// ExpiresSoon reports whether a certificate that ends then should have been renewed.
+// ExpiresSoon reports whether a certificate that expires at end is due for renewal.
 func ExpiresSoon(end, now time.Time) bool { return end.Sub(now) < warnBeforeExpiry }
 
-// CertificateNames returns the host names of a certificate in lower case. One without DNS names has its common name, which some clients
-// still accept.
+// CertificateNames returns a certificate's lowercase DNS names. Without any SAN it falls back to the common
+// name, which some clients still accept.
 func CertificateNames(leaf *x509.Certificate) []string {
 	names := leaf.DNSNames
 	if len(names) == 0 && len(leaf.IPAddresses) == 0 && leaf.Subject.CommonName != "" {
@@ -33,8 +33,8 @@ func CertificateNames(leaf *x509.Certificate) []string {
 	return lower
 }
 
-// CompareCertificates orders certificates with the same name. Nodes send the first one that a client supports: ECDSA before RSA, which
-// takes ten times as much CPU time, then the one that expires last.
+// CompareCertificates ranks certificates for the same name: ECDSA before RSA, which costs ten times the CPU,
+// then by latest expiry. Nodes serve the first that the client supports.
 func CompareCertificates(a, b *x509.Certificate) int {
 	return cmp.Or(cmp.Compare(KeyRank(a), KeyRank(b)), b.NotAfter.Compare(a.NotAfter), bytes.Compare(a.Raw, b.Raw))
 }
@@ -49,13 +49,13 @@ func KeyRank(c *x509.Certificate) int {
 	return 1
 }
 
-// The sources of certificates, as users read them.
+// Certificate sources, as displayed.
 const (
 	CertificateFromFile = "file"
 	CertificateFromACME = "acme"
 )
 
-// SummarizeCertificate describes a certificate at a time, without the nodes that serve it.
+// SummarizeCertificate describes a certificate as of now. The caller fills in the nodes.
 func SummarizeCertificate(leaf *x509.Certificate, source string, now time.Time) *operatorv1.CertificateSummary {
 	row := &operatorv1.CertificateSummary{
 		Names: CertificateNames(leaf), Issuer: issuerOf(leaf), Serial: hex.EncodeToString(leaf.SerialNumber.Bytes()),
@@ -78,7 +78,7 @@ func SummarizeCertificate(leaf *x509.Certificate, source string, now time.Time) 
 	return row
 }
 
-// issuerOf returns a short name of the authority, such as "Let's Encrypt R12".
+// issuerOf returns a short CA name, such as "Let's Encrypt R12".
 func issuerOf(leaf *x509.Certificate) string {
 	organization, name := strings.Join(leaf.Issuer.Organization, " "), leaf.Issuer.CommonName
 	if strings.HasPrefix(name, organization) {

@@ -9,15 +9,16 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// ClientTimeouts are the timeouts of client connections. [ClientTimeoutsOf] returns those of a listener.
+// ClientTimeouts holds a listener's timeouts; see [ClientTimeoutsOf].
 type ClientTimeouts struct {
-	// RequestHeader is the time from a request's first byte to the end of its header. It is more than 0.
+	// RequestHeader limits the time from a request's first byte to the end of its headers. It is positive.
 	RequestHeader time.Duration
-	// KeepAlive is how long a connection is kept without a request. It is more than 0.
+	// KeepAlive is the idle timeout between requests. It is positive.
 	KeepAlive time.Duration
-	// Drain is how long requests and upgraded connections may take after ShutdownDelay. With 0, they end at once.
+	// Drain is the grace period for requests and upgraded connections after ShutdownDelay. Zero aborts them.
 	Drain time.Duration
-	// ShutdownDelay is how long a node accepts new clients after SIGTERM, while /readyz returns 503.
+	// ShutdownDelay is the period after SIGTERM in which a node still accepts clients but /readyz returns
+	// 503.
 	ShutdownDelay time.Duration
 }
 
@@ -28,7 +29,6 @@ var DefaultClientTimeouts = ClientTimeouts{
 	ShutdownDelay: 5 * time.Second,
 }
 
-// clientTimeoutField is a client timeout in each of its forms.
 type clientTimeoutField struct {
 	name     string
 	value    func(*ClientTimeouts) *time.Duration
@@ -46,7 +46,7 @@ var clientTimeoutFields = []clientTimeoutField{
 		func(m *resourcev1.ClientTimeouts) **durationpb.Duration { return &m.ShutdownDelay }},
 }
 
-// ClientTimeoutsOf returns a listener's client timeouts with defaults filled in. A nil listener has all defaults.
+// ClientTimeoutsOf returns a listener's timeouts with defaults filled in. listener may be nil.
 func ClientTimeoutsOf(listener *resourcev1.Listener) ClientTimeouts {
 	t := DefaultClientTimeouts
 	if message := listener.GetTimeouts(); message != nil {
@@ -59,8 +59,7 @@ func ClientTimeoutsOf(listener *resourcev1.Listener) ClientTimeouts {
 	return t
 }
 
-// Resource returns the timeouts that differ from their defaults, or nil, so that written defaults do not change a
-// digest.
+// Resource returns the non-default timeouts or nil, so that explicit defaults do not change the digest.
 func (t ClientTimeouts) Resource() *resourcev1.ClientTimeouts {
 	if t == DefaultClientTimeouts {
 		return nil

@@ -9,23 +9,21 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Conditions are what a route requires of a request besides its host and path. A request must meet all of them. The
-// zero value matches every request. Conditions are read-only.
+// Conditions are a route's requirements other than host and path. A request must meet all of them, and the
+// zero value matches every request. They are read-only.
 type Conditions struct {
-	// as in resourcev1.Route
 	Methods        []string
 	Headers, Query []*resourcev1.FieldMatch
 	// Priority does not restrict requests and is not counted, but it is part of a route's identity.
 	Priority int32
 }
 
-// ConditionsOf returns the conditions of a route. They share its slices.
+// ConditionsOf returns a route's conditions without copying its slices.
 func ConditionsOf(r *resourcev1.Route) Conditions {
 	return Conditions{Methods: r.GetMethods(), Headers: r.GetHeaders(), Query: r.GetQuery(), Priority: r.GetPriority()}
 }
 
-// Count returns the number of conditions. All methods together are one condition; each header and each parameter is
-// one.
+// Count returns the number of conditions. The method list counts as one.
 func (c Conditions) Count() int {
 	n := len(c.Headers) + len(c.Query)
 	if len(c.Methods) > 0 {
@@ -34,9 +32,8 @@ func (c Conditions) Count() int {
 	return n
 }
 
-// String returns the conditions with their values, such as `GET,POST x-version="2" ?beta="1"`. Different conditions
-// have different strings. Use it only for comparisons, because values may be secrets; [Conditions.Shown] is for
-// display.
+// String formats the conditions unambiguously, as in `GET,POST x-version="2" ?beta="1"`. Values may be
+// secret, so use [Conditions.Shown] for display.
 func (c Conditions) String() string { return strings.Join(c.texts(strconv.Quote), " ") }
 
 // Shown returns each condition with a short hash in place of its value, such as `x-version=#d4735e3a`.
@@ -85,7 +82,7 @@ func conditionText(name string, m *resourcev1.FieldMatch, value func(string) str
 	return name + "=present"
 }
 
-// isPlainName reports whether the name of a parameter can be written without quotes.
+// isPlainName reports whether a parameter name needs no quotes.
 func isPlainName(name string) bool {
 	odd := func(c rune) bool { return c >= 0x80 || !IsUnreserved(byte(c)) }
 	return name != "" && !strings.ContainsFunc(name, odd)

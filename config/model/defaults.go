@@ -8,8 +8,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// DefaultPanicPercent makes a pool fail open if no backend is healthy, or only one of more than a hundred. Pools do not
-// store the default.
+// DefaultPanicPercent makes a pool fail open if fewer than 1% of its backends are healthy. Pools do not store
+// it.
 const DefaultPanicPercent = 1
 
 // PanicPercentOf returns the percentage of healthy backends below which a pool fails open. l may be nil.
@@ -22,7 +22,7 @@ func PanicPercentOf(l *resourcev1.LoadBalancing) uint32 {
 
 const DefaultDNSTTL = 30 * time.Second
 
-// The defaults of a health check.
+// Health check defaults.
 const (
 	DefaultProbeInterval      = 5 * time.Second
 	DefaultProbeTimeout       = 2 * time.Second
@@ -30,7 +30,7 @@ const (
 	DefaultUnhealthyThreshold = 3
 )
 
-// DefaultHealthCheck returns the health check of routes without their own.
+// DefaultHealthCheck returns the health check for routes that configure none.
 func DefaultHealthCheck() *resourcev1.HealthCheck {
 	return &resourcev1.HealthCheck{
 		Type:               resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
@@ -43,5 +43,5 @@ func DefaultHealthCheck() *resourcev1.HealthCheck {
 
 const DefaultTracingService = "pyserve"
 
-// MaxRateRequests is the greatest value of requests and burst.
+// MaxRateRequests is the upper bound of a rate limit's requests and burst.
 const MaxRateRequests = 1_000_000

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// FormatErrorPages describes error pages on one line, with the hashes of their contents.
+// FormatErrorPages formats error pages on one line, with content hashes.
 func FormatErrorPages(p *resourcev1.ErrorPages) string {
 	var parts []string
 	for _, page := range p.GetPages() {
@@ -44,7 +44,7 @@ func FormatMessage(m protoreflect.Message) string {
 	return strings.Join(parts, ", ")
 }
 
-// unset has the defaults of fields whose unset value is not "none".
+// unset holds the display text of unset fields whose default is not "none".
 var unset = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.LoadBalancing.panic_percent": strconv.Itoa(DefaultPanicPercent),
 	"pyserve.resource.v1.Sticky.same_site":            "lax",

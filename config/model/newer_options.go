@@ -15,8 +15,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// version1 has the highest number of each message's fields, and of each enum's values, in 0.1.0.
-// Every lower number is in use there. Nodes of that version ignore all other fields.
+// version1 holds the highest field or value number of each message and enum in 0.1.0. That release uses all
+// lower numbers and ignores higher ones.
 var version1 = map[protoreflect.Name]int32{
 	"Listener": 5, "Certificate": 2, "Route": 21, "FieldMatch": 4, "RateLimit": 6, "Field": 2, "FieldEdits": 3,
 	"Redirect": 2, "Respond": 3, "Retries": 5, "Part": 2, "Sticky": 2, "Timeouts": 5, "Pool": 7, "LoadBalancing": 4,
@@ -24,7 +24,7 @@ var version1 = map[protoreflect.Name]int32{
 	"PathMatch": 3, "RateKey": 3, "RateScope": 2, "BalancingPolicy": 6, "HashOn": 4, "HealthCheckType": 5,
 }
 
-// FieldKeys are the config keys of newer fields inside an option, where the name of the field is not its key.
+// FieldKeys maps newer fields to their config keys where the names differ.
 var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.DnsUpdate.secret_sha256": "secret_file",
 	"pyserve.resource.v1.Listener.additional":     "listeners",
@@ -38,12 +38,12 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.Listener.no_request_sample": "request_sample",
 	"pyserve.resource.v1.Listener.error_pages":       "defaults.error_pages",
 
-	"pyserve.resource.v1.FieldReplacement.name":   "regex", // a replacement has both
+	"pyserve.resource.v1.FieldReplacement.name":   "regex", // a replacement always has a regex
 	"pyserve.resource.v1.Route.respond_variables": "respond.body: variables",
 	"pyserve.resource.v1.Route.strip_prefix":      "rules of rate_limiting",
 	"pyserve.resource.v1.JwtAuth.issuers":         "issuer: list",
 
-	// These have keys of the user's choice.
+	// These have user-defined keys.
 	"pyserve.resource.v1.ClaimMatch.name":    "name",
 	"pyserve.resource.v1.ClaimMatch.values":  "values",
 	"pyserve.resource.v1.ClaimHeader.header": "header",
@@ -63,12 +63,11 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.ErrorPage.text":   keyOfMessage,
 }
 
-// keyOfMessage stands for the key of the message around a field that has none of its own.
+// keyOfMessage marks a field that shares the key of its enclosing message.
 const keyOfMessage = "."
 
-// knownMessage has the fields of a message that this version knows, by their numbers. It is used on encoded resources,
-// because reflection on decoded ones takes several times as long, and a node checks 100,000 routes before it serves a
-// bundle.
+// knownMessage indexes a message's known fields by number. It works on encoded resources because reflection
+// is several times slower, and a node checks up to 100,000 routes before serving a bundle.
 type knownMessage struct {
 	name   protoreflect.Name
 	fields map[protowire.Number]*knownField
@@ -76,12 +75,12 @@ type knownMessage struct {
 
 type knownField struct {
 	name    protoreflect.Name
-	option  string           // empty: 0.1.0 has the field
-	values  map[int32]string // the option of each value of an enum, or empty; nil: no enum
-	message *knownMessage    // nil: no message
+	option  string           // empty if 0.1.0 has the field
+	values  map[int32]string // option of each enum value; nil for other types
+	message *knownMessage    // nil for other types
 }
 
-// knownResources has the message of each kind of resource with a body, and the names of all newer options, sorted.
+// knownResources holds each resource kind's message and the sorted names of all newer options.
 type knownResources struct {
 	messages map[Kind]*knownMessage
 	options  []string
@@ -137,7 +136,7 @@ func describeValues(enum protoreflect.EnumDescriptor, key string, found map[stri
 	return values
 }
 
-// listenerKey returns the key of a listener's field, which is in the section server or ssl.
+// listenerKey returns the server or ssl key of a Listener field.
 func listenerKey(f protoreflect.FieldDescriptor) string {
 	if slices.Contains([]protoreflect.Name{"min_version", "hsts", "client_auth", "acme"}, f.Name()) {
 		return keysBelow("ssl")(f)
@@ -145,7 +144,7 @@ func listenerKey(f protoreflect.FieldDescriptor) string {
 	return keysBelow("server")(f)
 }
 
-// optionKey returns the key of a field that stores one of the options, or the field's name.
+// optionKey maps a field to its option's key, falling back to the field name.
 func optionKey(options []Option) func(protoreflect.FieldDescriptor) string {
 	return func(f protoreflect.FieldDescriptor) string {
 		for _, o := range options {
@@ -157,7 +156,7 @@ func optionKey(options []Option) func(protoreflect.FieldDescriptor) string {
 	}
 }
 
-// keysBelow returns the keys of the fields inside a section.
+// keysBelow maps a field to its key within section.
 func keysBelow(section string) func(protoreflect.FieldDescriptor) string {
 	return func(f protoreflect.FieldDescriptor) string {
 		switch key := FieldKeys[f.FullName()]; key {
@@ -171,22 +170,22 @@ func keysBelow(section string) func(protoreflect.FieldDescriptor) string {
 	}
 }
 
-// NewerOptions returns the options of this version that 0.1.0 does not have, sorted. Their names are config keys,
-// such as "server.timeouts.keep_alive"; those of a route have no prefix.
+// NewerOptions returns the sorted config keys of the options added since 0.1.0, such as
+// "server.timeouts.keep_alive". Route options have no prefix.
 func NewerOptions() []string { return known().options }
 
-// AddNewerOptions adds the options that an encoded resource uses, and that 0.1.0 does not have, to used.
+// AddNewerOptions adds the [NewerOptions] that an encoded resource uses to used.
 func AddNewerOptions(used map[string]bool, kind Kind, body []byte) {
 	if m := known().messages[kind]; m != nil {
-		_ = m.check(body, func(option string) { used[option] = true }) // a resource of this version has only known fields
+		_ = m.check(body, func(option string) { used[option] = true }) // this version encoded it, so all fields are known
 	}
 }
 
-// ErrNewerVersion ends a sentence about something that a newer version has made.
+// ErrNewerVersion completes an error message about data from a newer version.
 var ErrNewerVersion = errors.New("which this version does not know: upgrade it")
 
-// CheckKnown fails with [ErrNewerVersion] if an encoded resource has an unknown field or enum value, at any depth.
-// It can be an access rule, so nothing of such a resource may be served.
+// CheckKnown returns [ErrNewerVersion] if an encoded resource has an unknown field or enum value at any
+// depth. Such a resource must not be served, because the field may be an access rule.
 func CheckKnown(kind Kind, body []byte) error {
 	m := known().messages[kind]
 	if m == nil {
@@ -232,7 +231,7 @@ func (f *knownField) check(of *knownMessage, wireType protowire.Type, value []by
 	if f.message != nil {
 		return f.message.check(value, use)
 	}
-	for len(value) > 0 { // several in a list
+	for len(value) > 0 { // packed repeated field
 		number, n := protowire.ConsumeVarint(value)
 		if n < 0 {
 			return nil

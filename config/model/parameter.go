@@ -2,10 +2,10 @@ package model
 
 import "strings"
 
-// EncodeParameter returns a text as the name or value of a query parameter.
+// EncodeParameter percent-encodes a query parameter's name or value.
 func EncodeParameter(text string) string { return encodeParameter(text, false) }
 
-// EncodeSeparators is [EncodeParameter] for a text that is already percent-encoded.
+// EncodeSeparators is like [EncodeParameter], but preserves existing percent-encodings.
 func EncodeSeparators(text string) string { return encodeParameter(text, true) }
 
 func encodeParameter(text string, keepsEncodings bool) string {

@@ -12,7 +12,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Kind names a type of resource in manifests, changes and logs.
+// Kind identifies a resource type in manifests, diffs and logs.
 type Kind string
 
 const (
@@ -20,61 +20,57 @@ const (
 	KindCertificate Kind = "certificate"
 	KindRoute       Kind = "route"
 	KindPool        Kind = "pool"
-	// KindOption is an option that the bundle uses and that 0.1.0 does not have; see [NewerOptions]. Its body is empty.
+	// KindOption marks the use of one of the [NewerOptions]. Its body is empty.
 	KindOption Kind = "option"
-	// KindFile is a file that routes refer to by its name, the SHA-256 of its content in hexadecimal. Its body is the normalized text, not a message.
+	// KindFile is a normalized text file, named by its hex SHA-256. Its body is not a protobuf message.
 	KindFile Kind = "file"
-	// KindDNS is the resource of `server.dns`. Only controls use it.
-	KindDNS Kind = "dns"
-	// KindACME is the resource of `ssl.acme`. Only controls use it.
-	KindACME Kind = "acme"
-	// KindRollout is the resource of `server.rollout`. Only controls use it.
+	// KindDNS, KindACME and KindRollout hold server.dns, ssl.acme and server.rollout. Only control nodes use
+	// them.
+	KindDNS     Kind = "dns"
+	KindACME    Kind = "acme"
 	KindRollout Kind = "rollout"
-	// KindText is a text that routes share.
+	// KindText is a string that routes share.
 	KindText Kind = "text"
 )
 
 const (
-	// ListenerName is the name of the main listener's resource.
+	// ListenerName is the main listener's resource name.
 	ListenerName = "default"
-	// MainListener is the name that users write for it.
+	// MainListener is its user-facing name.
 	MainListener = "main"
-	// PlainListenerName is the name of the listener of server.http_port.
+	// PlainListenerName names the listener on server.http_port.
 	PlainListenerName = "http"
 )
 
-// DNSName is the name of the resource of a document's `server.dns`.
-const DNSName = "default"
+// Names of the singleton resources and of the default certificate.
+const (
+	DNSName         = "default"
+	RolloutName     = "default"
+	ACMEName        = "default"
+	CertificateName = "default"
+)
 
-// RolloutName is the name of the resource of a document's `server.rollout`.
-const RolloutName = "default"
-
-// ACMEName is the name of the resource of a document's `ssl.acme`.
-const ACMEName = "default"
-
-// CertificateName is the name of the certificate in a document's ssl section.
-const CertificateName = "default"
-
-// Resources are the parsed and validated content of a document, with all defaults except timeouts (see [TimeoutsOf]).
-// They are immutable and safe for concurrent use. The zero value has no listener; no document yields it.
+// Resources is a parsed and validated config, with all defaults filled in except timeouts (see [TimeoutsOf]).
+// It is immutable and safe for concurrent use.
 type Resources struct {
 	// Listener is the main listener.
 	Listener *resourcev1.Listener
-	// FurtherListeners are the others, by name. Nil: there are none.
+	// FurtherListeners holds the additional listeners by name. It may be nil.
 	FurtherListeners map[string]*resourcev1.Listener
 
 	Certificates map[string]*resourcev1.Certificate
 	Routes       map[string]*resourcev1.Route
 	Pools        map[string]*resourcev1.Pool
-	// Files are the resources of kind file, by name. Nil: there are none. They have hashes of passwords, so that operators must not see them.
+	// Files holds the file resources by name. They contain password hashes and must not be shown to
+	// operators.
 	Files   map[string][]byte
-	Texts   map[string]*resourcev1.Text // that routes refer to; nil: there are none
-	DNS     *resourcev1.DnsRecords      // nil: the cluster keeps no records
-	ACME    *resourcev1.Acme            // nil: control gets no certificates
-	Rollout *resourcev1.Rollout         // nil: the default
-	// Secrets are the texts that the document takes from files. A bundle does not mark them: see [SecretsOf].
+	Texts   map[string]*resourcev1.Text // shared by routes; may be nil
+	DNS     *resourcev1.DnsRecords      // nil if DNS records are not managed
+	ACME    *resourcev1.Acme            // nil if ACME is off
+	Rollout *resourcev1.Rollout         // nil for the default
+	// Secrets holds the values read from files. Bundles do not mark them; see config.SecretsOf.
 	Secrets Secrets
-	// ControlSecrets are the files that only controls need, by their SHA-256, which the resources contain. They are not in a bundle.
+	// ControlSecrets holds the control-only files by SHA-256. Bundles contain only the hashes.
 	ControlSecrets map[[sha256.Size]byte][]byte
 }
 
@@ -88,10 +84,10 @@ func (r *Resources) Listeners() map[string]*resourcev1.Listener {
 	return all
 }
 
-// HasTLS reports whether a listener speaks TLS.
+// HasTLS reports whether a listener terminates TLS.
 func HasTLS(l *resourcev1.Listener) bool { return l.GetCertificate() != "" || l.GetAcme() }
 
-// ShownListener returns the name of a listener for users.
+// ShownListener returns a listener's user-facing name.
 func ShownListener(resource string) string {
 	if resource == ListenerName {
 		return MainListener
@@ -99,8 +95,7 @@ func ShownListener(resource string) string {
 	return resource
 }
 
-// BackendAddress returns the host:port of a backend, with brackets around an IPv6 address, or "unix:" and the path of its
-// socket. It names the backend in status and logs.
+// BackendAddress returns a backend's host:port or unix:path, which identifies it in status and logs.
 func BackendAddress(b *resourcev1.Backend) string {
 	if b.GetSocket() != "" {
 		return SocketScheme + b.GetSocket()
@@ -121,7 +116,7 @@ var ClientAuthModes = map[resourcev1.ClientAuthMode]string{
 	resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUIRE: "require",
 }
 
-// FilesOf returns the names of the resources of kind file that a route uses. Empty names are for files that it does not use.
+// FilesOf returns the names of a route's file resources. Unused slots are empty.
 func FilesOf(route *resourcev1.Route) []string {
 	if route.GetAuth() == nil && route.GetIp() == nil {
 		return nil
@@ -130,14 +125,14 @@ func FilesOf(route *resourcev1.Route) []string {
 	return []string{auth.GetBasic().GetUsersFile(), auth.GetJwt().GetJwksFile(), auth.GetApiKey().GetKeysFile(), ip.GetAllowFile(), ip.GetDenyFile()}
 }
 
-// SocketScheme precedes the path of a Unix socket where a host is written.
+// SocketScheme is the prefix of a Unix socket address.
 const SocketScheme = "unix:"
 
-// MaxParts is the number of parts that a split may have.
+// MaxParts is the maximum number of parts in a split.
 const MaxParts = 32
 
-// PoolsOf returns the pools of a route with their part numbers. A split route has parts from 1 on; any other route has
-// one pool with the number 0. A missing pool is nil.
+// PoolsOf yields a route's pools with their part numbers, which start at 1 in a split and are 0 otherwise. A
+// missing pool is nil.
 func (r *Resources) PoolsOf(route *resourcev1.Route) iter.Seq2[int, *resourcev1.Pool] {
 	return func(yield func(int, *resourcev1.Pool) bool) {
 		if len(route.GetSplit()) == 0 {
@@ -152,8 +147,7 @@ func (r *Resources) PoolsOf(route *resourcev1.Route) iter.Seq2[int, *resourcev1.
 	}
 }
 
-// BackendOf finds a backend of a route by its address. It returns the sum of its weights and the number of its part,
-// which is 0 if the route is not split.
+// BackendOf returns the total weight and the part number of the route's backend at address.
 func (r *Resources) BackendOf(route *resourcev1.Route, address string) (weight, part uint32) {
 	for number, pool := range r.PoolsOf(route) {
 		for _, b := range pool.GetBackends() {
@@ -165,7 +159,8 @@ func (r *Resources) BackendOf(route *resourcev1.Route, address string) (weight, 
 	return weight, part
 }
 
-// AnyPool returns a pool of the route, with TLS if there is one, because all pools with TLS have the same settings.
+// AnyPool returns one of the route's pools, preferring a pool with TLS. All such pools share their TLS
+// settings.
 func (r *Resources) AnyPool(route *resourcev1.Route) (found *resourcev1.Pool) {
 	for _, pool := range r.PoolsOf(route) {
 		if found == nil || found.GetTls() == nil {

@@ -13,14 +13,14 @@ import (
 
 var DefaultWaves = []string{"1", "10%", "50%", "100%"}
 
-// DefaultRollout returns the settings of a rollout in waves without `server.rollout`.
+// DefaultRollout returns the settings that apply without server.rollout.
 func DefaultRollout() *resourcev1.Rollout {
 	return &resourcev1.Rollout{
 		Strategy: RolloutAll, Waves: slices.Clone(DefaultWaves), MaxWait: durationpb.New(DefaultMaxWait), OnLittleTraffic: OnLittleTrafficContinue,
 	}
 }
 
-// ParseWave reads the size of a wave: a number of nodes, or a percentage.
+// ParseWave parses a wave size: a number of nodes or a percentage.
 func ParseWave(text string) (number int, percent, ok bool) {
 	digits, percent := strings.CutSuffix(text, "%")
 	number, err := strconv.Atoi(digits)

@@ -7,24 +7,24 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// RouteKey describes what a route matches, including values. No two routes of a document have the same key. Use it only
-// for comparisons, because it may contain secrets.
+// RouteKey returns a string that identifies what a route matches and is unique within a config. It may
+// contain secrets, so use it only for comparisons.
 func RouteKey(r *resourcev1.Route) string {
 	return RuleText(r.GetHosts(), r.GetMatch(), r.GetPath(), WithListeners(ConditionsOf(r).String(), r.GetListeners()))
 }
 
-// MatchKey is [RouteKey] without the listeners. Routes of different listeners can have the same one.
+// MatchKey is [RouteKey] without the listeners, so it is not unique across listeners.
 func MatchKey(r *resourcev1.Route) string {
 	return RuleText(r.GetHosts(), r.GetMatch(), r.GetPath(), ConditionsOf(r).String())
 }
 
-// RoutesByKey returns the routes by [RouteKey].
+// RoutesByKey indexes routes by [RouteKey].
 func RoutesByKey(routes map[string]*resourcev1.Route) map[string]*resourcev1.Route {
 	out, _ := IndexRoutes(routes)
 	return out
 }
 
-// IndexRoutes returns the routes, and their names, by [RouteKey].
+// IndexRoutes indexes routes and their names by [RouteKey].
 func IndexRoutes(routes map[string]*resourcev1.Route) (map[string]*resourcev1.Route, map[string]string) {
 	out, names := make(map[string]*resourcev1.Route, len(routes)), make(map[string]string, len(routes))
 	for name, r := range routes {
@@ -34,7 +34,7 @@ func IndexRoutes(routes map[string]*resourcev1.Route) (map[string]*resourcev1.Ro
 	return out, names
 }
 
-// WithListeners adds "on internal" to the text of a route's conditions.
+// WithListeners appends the listeners to formatted conditions, as in "GET on internal".
 func WithListeners(conditions string, listeners []string) string {
 	if len(listeners) == 0 {
 		return conditions
@@ -46,8 +46,8 @@ func WithListeners(conditions string, listeners []string) string {
 	return strings.TrimPrefix(conditions+" on "+strings.Join(shown, ","), " ")
 }
 
-// RuleText formats hosts, path and conditions: `a.example.com = /api [GET]`. It quotes an expression if the following
-// text could be mistaken for a part of it.
+// RuleText formats hosts, path and conditions, as in `a.example.com = /api [GET]`. It quotes a regex that
+// would otherwise be ambiguous.
 func RuleText(hosts []string, match resourcev1.PathMatch, path, conditions string) string {
 	switch match {
 	case resourcev1.PathMatch_PATH_MATCH_EXACT:

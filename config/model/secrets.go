@@ -9,22 +9,22 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Secrets are the texts that a document takes from files with {file: NAME}, as its resources contain them. Resources do not
-// mark them, so that nodes of every version can serve them; only the document tells which ones they are.
+// Secrets is the set of values that a config reads with {file: NAME}. Resources do not mark them, so that
+// nodes of every version can serve them; only the config identifies them.
 type Secrets map[string]bool
 
-// Redacted is shown in place of a secret.
+// Redacted replaces a secret in output.
 const Redacted = "(secret)"
 
-// CredentialName matches the names of header fields whose values are usually secret.
+// CredentialName matches the names of headers that usually carry secrets.
 var CredentialName = regexp.MustCompile(`(?i)^(authorization|cookie)$|token|secret|password|api[-_]?key`)
 
-// IsCredential reports whether a header's value is usually secret, although the document has it as a text.
+// IsCredential reports whether a header's inline value is probably a secret.
 func IsCredential(name, value string) bool {
 	return CredentialName.MatchString(name) && value != "" && !strings.Contains(value, "{")
 }
 
-// Cover reports whether s has all secrets of other.
+// Cover reports whether s is a superset of other.
 func (s Secrets) Cover(other Secrets) bool {
 	for text := range other {
 		if !s[text] {
@@ -34,7 +34,7 @@ func (s Secrets) Cover(other Secrets) bool {
 	return true
 }
 
-// HideField returns a header field that a node sends, "Name: value", without its value if that is a secret.
+// HideField redacts a secret value in a "Name: value" header line.
 func (s Secrets) HideField(line string) string {
 	name, value, _ := strings.Cut(line, ": ")
 	if s[EscapeTemplate(value)] {
@@ -43,7 +43,7 @@ func (s Secrets) HideField(line string) string {
 	return line
 }
 
-// HideTarget returns a request target that a node sends, without the secrets in its query.
+// HideTarget redacts secrets in a request target's query.
 func (s Secrets) HideTarget(target string) string {
 	path, query, _ := strings.Cut(target, "?")
 	if query == "" || len(s) == 0 {
@@ -61,7 +61,7 @@ func (s Secrets) HideTarget(target string) string {
 	return path + "?" + strings.Join(parameters, "&")
 }
 
-// HidePolicy returns a line of [PoliciesOf] without secrets.
+// HidePolicy redacts secrets in a line of [PoliciesOf].
 func (s Secrets) HidePolicy(line string) string {
 	for text := range s {
 		line = strings.ReplaceAll(line, strconv.Quote(text), strconv.Quote(Redacted))
@@ -69,12 +69,12 @@ func (s Secrets) HidePolicy(line string) string {
 	return line
 }
 
-// SentText is a text of a route that a document can take from a file.
+// SentText is a route value that may come from a file.
 type SentText struct {
-	// Key is where the document has it: "request_headers: Authorization".
+	// Key locates the value in the config, as in "request_headers: Authorization".
 	Key  string
 	Text *string
-	// Field is the name of the header field or query parameter; empty for a body, which is no template.
+	// Field is the header or query parameter name. It is empty for a body, which is not a template.
 	Field string
 }
 

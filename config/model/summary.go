@@ -15,7 +15,7 @@ var pathMatches = map[resourcev1.PathMatch]string{
 	resourcev1.PathMatch_PATH_MATCH_REGEX:  "regex",
 }
 
-// RouteSummaries returns the routes in the form for operators, sorted by name.
+// RouteSummaries returns the routes for the operator API, sorted by name.
 func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 	out := make([]*operatorv1.RouteSummary, 0, len(r.Routes))
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
@@ -35,7 +35,7 @@ func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 	return out
 }
 
-// responseText describes the proxy's own response of a route. It is empty for a route with backends.
+// responseText describes a route's redirect or fixed response, or returns "".
 func responseText(route *resourcev1.Route) string {
 	switch {
 	case route.GetRedirect() != nil:

@@ -25,11 +25,10 @@ const (
 	VariableQuery
 	// VariableClientIP is the client's address.
 	VariableClientIP
-	// VariableGroup is the text that a named group of the route's expression matched in the path.
+	// VariableGroup is a capture group of the route's regex.
 	VariableGroup
-	// VariableScheme is "http" or "https", as the client requested.
+	// VariableScheme is the client's scheme, "http" or "https".
 	VariableScheme
-	// VariableMethod is the request's method.
 	VariableMethod
 	// VariableRequestID is the request's X-Request-ID.
 	VariableRequestID
@@ -40,7 +39,8 @@ var VariableNames = map[string]Variable{
 	"scheme": VariableScheme, "method": VariableMethod, "request_id": VariableRequestID,
 }
 
-// IsReserved reports whether 0.1.0 has the variable. A group can have the name of any other one, and is then meant.
+// IsReserved reports whether a capture group may not use the variable's name. Groups shadow the variables
+// added after 0.1.0.
 func (v Variable) IsReserved() bool { return v < VariableGroup }
 
 // TemplatePart is either literal text or a variable.
@@ -48,18 +48,19 @@ type TemplatePart struct {
 	// Literal is empty for a variable.
 	Literal  string
 	Variable Variable
-	// Group is the name of the group, for VariableGroup.
+	// Group is the capture group's name, for VariableGroup.
 	Group string
 }
 
-// Template is text with variables of the request. A template without parts is the empty text.
+// Template is a string with request variables.
 type Template []TemplatePart
 
-// MaxVariables limits the length of the result: each variable may be as long as a request target.
+// MaxVariables bounds the size of an expanded template, since each variable may be as long as a request
+// target.
 const MaxVariables = 16
 
-// ParseTemplate parses a template. "{name}" is a variable or one of groups, and "{{" is a literal brace. An unpaired
-// "}" is literal. Errors state what to write instead.
+// ParseTemplate parses a template. "{name}" is a variable or one of groups. "{{" and an unpaired "}" are
+// literal braces.
 func ParseTemplate(text string, groups []string) (Template, error) {
 	var parts Template
 	var literal strings.Builder
@@ -99,7 +100,7 @@ func ParseTemplate(text string, groups []string) (Template, error) {
 	return parts, nil
 }
 
-// otherNames maps Caddy's placeholders to ours.
+// otherNames maps Caddy placeholders to variables.
 var otherNames = map[string]string{
 	"uri": "{path}?{query}", "http.request.uri": "{path}?{query}", "http.request.uri.path": "{path}", "http.request.uri.query": "{query}",
 	"remote_host": "{client_ip}", "http.request.remote.host": "{client_ip}", "remote": "{client_ip}", "remote_addr": "{client_ip}",
@@ -130,11 +131,11 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: write {%s}, or "{{" for a brace`, visible.ShortWord(name), strings.Join(names, "}, {"))
 }
 
-// BracedWord matches a word in braces, with all braces before it.
+// BracedWord matches a word in braces, including any extra opening braces.
 var BracedWord = regexp.MustCompile(`\{+\w+\}`)
 
-// ParseBody parses the body of a response. Unlike in other templates, only a variable or one of groups in single braces is not literal: bodies are
-// often JSON, or pages with templates such as {{path}} for the browser. The result has one part if the body has no variables.
+// ParseBody parses a response body. Only known variables and groups in single braces are expanded, because
+// bodies often contain JSON or client-side templates such as {{path}}. A body without variables has one part.
 func ParseBody(text string, groups []string) (Template, error) {
 	var parts Template
 	rest := 0
@@ -150,7 +151,8 @@ func ParseBody(text string, groups []string) (Template, error) {
 		if m[0] > rest {
 			parts = append(parts, TemplatePart{Literal: text[rest:m[0]]})
 		}
-		// Texts between the variables are parts, too. Adjacent variables are counted by checkBody, because nodes must accept stored bodies.
+		// Literals count as parts. The parser enforces the exact limit, because nodes must accept stored
+		// bodies.
 		if parts, rest = append(parts, part), m[1]; len(parts) > 2*MaxVariables {
 			return nil, fmt.Errorf("the body has more than %d variables: write fewer", MaxVariables)
 		}
@@ -170,8 +172,7 @@ func (t Template) CountVariables() (n int) {
 	return n
 }
 
-// GroupsOf returns the groups of an expression as the templates next to it name them: by number, and by name. names are those of
-// [regexp.Regexp.SubexpNames].
+// GroupsOf returns the group numbers and names that a template may use, given [regexp.Regexp.SubexpNames].
 func GroupsOf(names []string) []string {
 	groups := make([]string, 0, 2*len(names))
 	for i := range names {
@@ -185,7 +186,8 @@ func GroupsOf(names []string) []string {
 	return groups
 }
 
-// GroupIndex returns the index of a group that [GroupsOf] has returned. A number that the expression does not have is a name, as in (?P<404>.*).
+// GroupIndex returns the index of a group from [GroupsOf]. An out-of-range number is a name, as in
+// (?P<404>.*).
 func GroupIndex(e *regexp.Regexp, group string) int {
 	if i, err := strconv.Atoi(group); err == nil && i <= e.NumSubexp() && strconv.Itoa(i) == group {
 		return i
@@ -193,5 +195,5 @@ func GroupIndex(e *regexp.Regexp, group string) int {
 	return e.SubexpIndex(group)
 }
 
-// EscapeTemplate returns a template without variables that yields the text.
+// EscapeTemplate returns a template that expands to text.
 func EscapeTemplate(text string) string { return strings.ReplaceAll(text, "{", "{{") }

@@ -9,24 +9,23 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Timeouts are how long the parts of a route's requests may take. The zero value limits nothing. [TimeoutsOf] returns
-// those of a route, with defaults.
+// Timeouts holds a route's timeouts; see [TimeoutsOf]. Zero means no limit unless noted.
 type Timeouts struct {
-	// DNS, TCP and TLS to the backend. More than 0.
+	// Connect covers DNS, TCP and TLS to the backend. It is positive.
 	Connect time.Duration
-	// From the end of the request to the head of the response. 0: no limit.
+	// ResponseHeader runs from the end of the request to the response headers.
 	ResponseHeader time.Duration
-	// How long a body, the request's or the response's, may stand still without a byte. 0: no limit.
+	// Idle limits a stall in the request or response body.
 	Idle time.Duration
-	// The whole request, from its head to the last byte of the response. 0: no limit.
+	// Request runs from the request headers to the end of the response.
 	Request time.Duration
-	// How long an upgraded connection may be without a byte either way. 0: no limit.
+	// WebSocketIdle is the idle timeout of an upgraded connection.
 	WebSocketIdle time.Duration
-	// How long a connection to the backend is kept without a request. 0: it is used once.
+	// KeepAlive is the idle timeout of a backend connection. Zero disables reuse.
 	KeepAlive time.Duration
 }
 
-// DefaultTimeouts apply to routes without timeouts.
+// DefaultTimeouts applies to routes that configure none.
 var DefaultTimeouts = Timeouts{
 	Connect:        5 * time.Second,
 	ResponseHeader: time.Minute,
@@ -35,7 +34,6 @@ var DefaultTimeouts = Timeouts{
 	KeepAlive:      time.Minute,
 }
 
-// timeoutField is a timeout in each of its forms.
 type timeoutField struct {
 	name     string
 	value    func(*Timeouts) *time.Duration
@@ -57,12 +55,11 @@ var timeoutFields = []timeoutField{
 		func(m *resourcev1.Timeouts) **durationpb.Duration { return &m.KeepAlive }},
 }
 
-// TimeoutsOf returns a route's timeouts with defaults filled in. A nil route has all defaults. [Parse] checks the bounds;
-// TimeoutsOf does not.
+// TimeoutsOf returns a route's timeouts with defaults filled in. route may be nil. Bounds are not checked.
 func TimeoutsOf(route *resourcev1.Route) Timeouts {
 	message := route.GetTimeouts()
 	if message == nil {
-		return DefaultTimeouts // most routes: without the copy that is filled in below
+		return DefaultTimeouts // fast path
 	}
 	t := DefaultTimeouts
 	for _, f := range timeoutFields {
@@ -73,7 +70,7 @@ func TimeoutsOf(route *resourcev1.Route) Timeouts {
 	return t
 }
 
-// Resource returns the timeouts that differ from their defaults, or nil, so that written defaults do not change a digest.
+// Resource returns the non-default timeouts or nil, so that explicit defaults do not change the digest.
 func (t Timeouts) Resource() *resourcev1.Timeouts {
 	if t == DefaultTimeouts {
 		return nil

@@ -13,10 +13,10 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// FileName reads the name of a PEM file. Empty text means no file.
+// FileName reads the path of a PEM file. An empty string means no file.
 func (r *Reader) FileName(v Value) (string, bool) { return r.FilePath(v, "a PEM file") }
 
-// FilePath reads the name of a file. what is what it should be.
+// FilePath reads a file path. what describes the expected file.
 func (r *Reader) FilePath(v Value, what string) (string, bool) {
 	name, ok := r.Text(v, "the path of "+what)
 	if !ok {
@@ -24,20 +24,20 @@ func (r *Reader) FilePath(v Value, what string) (string, bool) {
 	}
 	if len(name) > 4096 || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7F }) {
 		r.Errorf(v, "the value is not a file name: write the path of %s, not its content", what)
-		return name, r.suspected[spotOf(v)] != nil // so that the key is not reported as missing as well
+		return name, r.suspected[spotOf(v)] != nil // avoid also reporting the key as missing
 	}
 	return name, name != ""
 }
 
-// pathShape matches text that is a path rather than a password, token or key. Base64 has slashes and a JWT has dots, so
-// neither is enough: the text must begin like a directory or end with a usual extension.
+// pathShape matches a path but not a password, token or key. Base64 contains slashes and a JWT contains dots,
+// so a path must start with a directory or end with a common extension.
 var pathShape = regexp.MustCompile(`^(?:(?:\.\.?|~|/[A-Z]?[a-z]{3,})/[\pL\w./ -]{1,200}|[\pL\w./-]{1,200}\.(?:pem|crt|cer|der|key|ya?ml|json|txt|html?|conf))$`)
 
-// looksLikePath reports whether a message may show the name of a file that could not be read. Any other name may be a
-// secret that was written in place of its file's path.
+// looksLikePath reports whether an unreadable file's name is safe to print. Users sometimes write the secret
+// itself instead of its path.
 func looksLikePath(name string) bool { return pathShape.MatchString(name) }
 
-// QuoteFile names a file that is not known to exist.
+// QuoteFile quotes the name of a file that may not exist, unless the name may be a secret.
 func QuoteFile(name string) string {
 	if looksLikePath(name) {
 		return visible.Quote(name)
@@ -45,10 +45,10 @@ func QuoteFile(name string) string {
 	return "the file"
 }
 
-// Unreadable returns the message for a file that could not be read.
+// Unreadable returns the message for an unreadable file.
 func Unreadable(name string, err error) string {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
-		err = e.Err // without the name
+		err = e.Err // strip the name
 	}
 	if looksLikePath(name) {
 		return fmt.Sprintf("%s cannot be read: %s", visible.Quote(name), err)
@@ -56,18 +56,18 @@ func Unreadable(name string, err error) string {
 	return fmt.Sprintf("the file cannot be read: %s; write its path, not its content (the value is not shown, because it may be a secret)", err)
 }
 
-// IsFileKey reports whether a value belongs to a key that takes the path of a file.
+// IsFileKey reports whether a value's key takes a file path.
 func IsFileKey(l Located) bool {
 	s := l.Where().Step
 	return s != nil && (s.Key == "file" || s.Key == "source" || strings.HasSuffix(s.Key, "_file") ||
 		s.Parent != nil && s.Parent.Key == "error_pages")
 }
 
-// fileKeyValue matches a key that takes the path of a file, and its value, in a line that may have a syntax error.
+// fileKeyValue matches a file key and its value in a possibly malformed line.
 var fileKeyValue = regexp.MustCompile(`(?:\bfile|_file|\bsource)\b["']?[\s:=]+["'“‘]?([^,}"'”’\r\n]*)`)
 
-// withoutSecrets returns the message of a syntax error, unless that may quote a line of a PEM block or a secret in place
-// of a path.
+// withoutSecrets returns a syntax error's message, or a generic one if it might quote a PEM block or a
+// secret.
 func withoutSecrets(text []byte, p yamltext.Problem) string {
 	var line []byte
 	inPEM, number := false, 0
@@ -92,10 +92,10 @@ func withoutSecrets(text []byte, p yamltext.Problem) string {
 	return p.Message
 }
 
-// ListFileName reads the name of a file that becomes a resource of kind file.
+// ListFileName reads the path of a file that becomes a file resource.
 func (r *Reader) ListFileName(v Value) (string, bool) { return r.FilePath(v, "the file") }
 
-// InCredential reports whether a value belongs to a header field whose values are usually secret.
+// InCredential reports whether a value belongs to a header that usually carries a secret.
 func InCredential(l Located) bool {
 	s := l.Where().Step
 	if s != nil && s.index != noIndex {
@@ -104,7 +104,7 @@ func InCredential(l Located) bool {
 	return s != nil && model.CredentialName.MatchString(s.Key)
 }
 
-// mayBeSecret reports whether a value is a credential, or may be one in place of the path of its file.
+// mayBeSecret reports whether a value is a credential or may be a secret written instead of a path.
 func mayBeSecret(l Located) bool { return InCredential(l) || IsFileKey(l) }
 
 // QuoteUnlessSecret quotes a value for a message, unless it may be secret.

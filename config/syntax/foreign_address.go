@@ -10,10 +10,10 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// addressKeys matches the keys that other proxies use for the address of a backend.
+// addressKeys matches the keys that other proxies use for a backend address.
 var addressKeys = regexp.MustCompile(`(?i)^((?:[a-z]+_?)*ur[li]|link|dial|remote|proxy_?pass|proxy(_?to)?|targets?|upstreams?|servers?|address(es)?|addr|backend|dest(ination)?|endpoints?|origin|forward(_?to)?|service|to|host_?port|host_?name|ip)$`)
 
-// AddressAdvice explains how to write the address at a key of another proxy. It returns "" if name is not such a key.
+// AddressAdvice suggests a replacement for another proxy's address key, or returns "".
 func AddressAdvice(name string, v Value) string {
 	if !addressKeys.MatchString(name) {
 		return ""
@@ -41,7 +41,7 @@ func AddressAdvice(name string, v Value) string {
 	return advice
 }
 
-// writtenAddress returns the address in "http://host:port/path" or "host:port", or in a mapping with a key for it.
+// writtenAddress extracts an address from a URL, a host:port, or a mapping with an address key.
 func writtenAddress(node *yaml.Node) (Address, bool) {
 	node = Resolve(node)
 	if node.Kind == yaml.MappingNode {
@@ -57,7 +57,7 @@ func writtenAddress(node *yaml.Node) (Address, bool) {
 	return SplitAddress(node.Value)
 }
 
-// keys returns the address as the keys of a backend: "host: 10.0.0.1, port: 8000".
+// keys formats the address as backend keys, as in "host: 10.0.0.1, port: 8000".
 func (a Address) keys() string {
 	port := a.Port
 	if port == "" {

@@ -6,7 +6,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// foreignKeys maps the keys of other proxies, and own keys outside their section, as returned by fold, to what to write instead.
+// foreignKeys maps the folded names of other proxies' keys, and of misplaced keys, to their replacements.
 var foreignKeys = []struct{ write, names string }{
 	{"path", "location prefix pathprefix context contextpath route from source urlpath matchpath uri url endpoint"},
 	{"hosts", "domain domains servername servernames virtualhost virtualhosts vhost hostnames"},
@@ -48,7 +48,7 @@ var foreignKeys = []struct{ write, names string }{
 	{"ssl", "tls https certificates"},
 }
 
-// foreignKey returns what to write for a key of another proxy in a section with the given keys, or "".
+// foreignKey returns the replacement for another proxy's key in a section with the given keys, or "".
 func foreignKey(name string, keys []string) string {
 	name = visible.Fold(name)
 	for _, other := range foreignKeys {

@@ -12,17 +12,17 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// Placeholder matches what a template engine or a shell should have replaced.
+// Placeholder matches an unexpanded template or shell variable.
 var Placeholder = regexp.MustCompile(`\$\{[A-Za-z_][^{}]*\}|\{\{-?\s*[.$A-Za-z_][^{}":]*\}\}|\{%.*?%\}|<%.*?%>|\$\([A-Za-z_]\w*\)|\$[A-Z][A-Z0-9_]+\b|^%[A-Z][A-Z0-9_]+%$|^@[A-Z][A-Z0-9_]+@$|` + bracedVariable.String())
 
 var bracedVariable = regexp.MustCompile(`^\{(\$|env\.)[A-Za-z_][A-Za-z0-9_:]*\}$`)
 
-// bareVariable matches the placeholders that could also be passwords.
+// bareVariable matches placeholders that could also be passwords.
 var bareVariable = regexp.MustCompile(`^[$%@]\w+[%@]?$`)
 
 var braceVariable = regexp.MustCompile(`^\$\{[a-z_]+\}$`)
 
-// SeparatorProblems returns the line separators that yaml.v3 treats differently from editors.
+// SeparatorProblems reports line separators that yaml.v3 and editors treat differently.
 func SeparatorProblems(document []byte) (problems Problems) {
 	for _, p := range yamltext.LineSeparators(document) {
 		problems = append(problems, Problem{Line: p.Line, Column: p.Column, Message: p.Message})
@@ -30,8 +30,8 @@ func SeparatorProblems(document []byte) (problems Problems) {
 	return problems
 }
 
-// CheckForeign looks for characters and placeholders of other programs in a value. If template is set, nginx variables
-// such as ${host} are allowed.
+// CheckForeign checks a value for unexpanded placeholders and stray characters. If template is set, nginx
+// variables such as ${host} are allowed.
 func (r *Reader) CheckForeign(v Value, template bool) {
 	text, isText := scalarOrBraced(v.Node)
 	if !isText || r.schema != nil {
@@ -70,16 +70,17 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 		return
 	}
 	if r.decidesAccess(v) {
-		r.Refusef(v, "") // with the message of the suspicion
+		r.Refusef(v, "") // reports the suspicion's message
 	}
 }
 
-// isOnlyPlaceholder reports whether text is the placeholder, or a path with it. A password can contain what looks like one.
+// isOnlyPlaceholder reports whether text is just the placeholder or a path containing it. A password may
+// contain a lookalike.
 func isOnlyPlaceholder(text, placeholder string) bool {
 	return text == placeholder || pathShape.MatchString(strings.Replace(text, placeholder, ".", 1)) && strings.Contains(text, "/")
 }
 
-// placeholderIn returns the first placeholder of a template. Most values have none of the characters that one needs.
+// placeholderIn returns the first placeholder in text, skipping the regex for most values.
 func placeholderIn(text string) string {
 	if !strings.ContainsAny(text, "$%@<{") {
 		return ""
@@ -87,8 +88,8 @@ func placeholderIn(text string) string {
 	return Placeholder.FindString(text)
 }
 
-// scalarOrBraced returns the text of a scalar, or of a Caddy placeholder such as {$HOST}, which YAML reads as a
-// mapping.
+// scalarOrBraced returns the text of a scalar, or of a Caddy placeholder such as {$HOST}, which YAML parses
+// as a mapping.
 func scalarOrBraced(node *yaml.Node) (string, bool) {
 	if node.Kind == yaml.MappingNode && len(node.Content) == 2 && IsNull(node.Content[1]) {
 		text := "{" + node.Content[0].Value + "}"
@@ -97,7 +98,8 @@ func scalarOrBraced(node *yaml.Node) (string, bool) {
 	return node.Value, node.Kind == yaml.ScalarNode
 }
 
-// controlsIn explains the control characters in a double-quoted text such as "C:\new" or "^/api\b".
+// controlsIn explains the control characters in a double-quoted string such as "C:
+// ew" or "^/api\b".
 func controlsIn(text string) string {
 	var escapes []string
 	for _, c := range text {
@@ -118,7 +120,7 @@ func controlsIn(text string) string {
 	return "in double quotes " + strings.Join(escapes[:len(escapes)-1], ", ") + " and " + escapes[len(escapes)-1] + " are control characters: write single quotes"
 }
 
-// oddKey explains an unexpected character in the name of a key. It returns "" if there is none.
+// oddKey explains an unexpected character in a key, or returns "".
 func oddKey(name string) string {
 	for i, c := range name {
 		odd, plain, ok := yamltext.OddCharacter(c)

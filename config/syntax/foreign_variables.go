@@ -29,8 +29,7 @@ const (
 	nameIt       = "write the name itself, or {host} for the one that the client named"
 )
 
-// nginxOnly has the nginx variables without an equivalent, and what to do instead. A name that ends with "_" is a
-// prefix.
+// nginxOnly maps unsupported nginx variables to advice. A name ending in "_" is a prefix.
 var nginxOnly = map[string]string{
 	"http_host": "write {host} and the port, or, for the Host of requests, preserve_host: true", "server_name": nameIt, "hostname": nameIt,
 	"proxy_host": "write the backend's host itself", "proxy_port": "write the backend's port itself", "server_port": "write the port itself",
@@ -49,8 +48,7 @@ var NginxVariable = regexp.MustCompile(`\$(?:\{([A-Za-z0-9_]+)\}|([1-9]\b|[A-Za-
 // GroupReference matches a numbered group that could not be translated.
 var GroupReference = regexp.MustCompile(`\$(?:[1-9]\b|\{[1-9]\})`)
 
-// NginxAdvice returns what to write instead of an nginx variable without an equivalent. ok is false if nginx has no
-// such variable.
+// NginxAdvice returns advice for an unsupported nginx variable. ok is false if nginx has no such variable.
 func NginxAdvice(name string) (advice string, ok bool) {
 	for end := len(name); end > 0 && !ok; end = strings.LastIndexByte(name[:end-1], '_') + 1 {
 		advice, ok = nginxOnly[name[:end]]

@@ -19,18 +19,18 @@ import (
 // longestHost is the maximum length of a DNS name (RFC 1035 section 2.3.4).
 const longestHost = 253
 
-// Address is the backend address found in text that is more than a host.
+// Address is a backend address parsed from a URL or host:port.
 type Address struct {
 	Host string
-	Port string // empty if neither written nor implied by the scheme
+	Port string // empty unless explicit or implied by the scheme
 	tls  bool
-	Path string // of a URL; empty if there is none or it is "/"
+	Path string // empty if absent or "/"
 }
 
-// HostOnly returns what to write where only a host is valid.
+// HostOnly formats the address for a key that takes only a host.
 func (a Address) HostOnly() string { return a.Host }
 
-// HostAndPort returns what to write in a section with a key for the port.
+// HostAndPort formats the address for a section with host and port keys.
 func (a Address) HostAndPort() string {
 	if a.Port == "" {
 		return "host: " + a.Host
@@ -38,7 +38,7 @@ func (a Address) HostAndPort() string {
 	return "host: " + a.Host + " and port: " + a.Port
 }
 
-// Backend returns what to write in a section with keys for the port and for TLS.
+// Backend formats the address for a section with host, port and ssl keys.
 func (a Address) Backend() string {
 	if a.tls {
 		return a.HostAndPort() + " and ssl: true"
@@ -46,8 +46,8 @@ func (a Address) Backend() string {
 	return a.HostAndPort()
 }
 
-// ParseHost returns the canonical form of a host name or IP address: lower case, IPv6 without brackets. If text is an
-// address with more than a host, the error contains the result of advise.
+// ParseHost returns the canonical form of a host name or IP address: lowercase, and IPv6 without brackets. If
+// text also has a scheme, port or path, the error includes advise's suggestion.
 func ParseHost(text string, advise func(Address) string) (string, error) {
 	if text == "" {
 		return "", errors.New("the value is missing: write a host name or an IP address")
@@ -108,8 +108,8 @@ func SplitAddress(text string) (Address, bool) {
 	return a, true
 }
 
-// CheckHostName checks a host name in lower case. It accepts underscores, which RFC 952 excludes, because container
-// networks use them.
+// CheckHostName validates a lowercase host name. Unlike RFC 952, it allows underscores, which container
+// networks use.
 func CheckHostName(name string) error {
 	if len(name) > longestHost {
 		return fmt.Errorf("write at most %d characters", longestHost)
@@ -139,7 +139,7 @@ func CheckHostName(name string) error {
 	return nil
 }
 
-// Host reads a host. advise returns what to write instead of an address with more than a host.
+// Host reads a host; see [ParseHost].
 func (r *Reader) Host(v Value, advise func(Address) string) (string, bool) {
 	text, ok := r.Text(v, "a host name or an IP address")
 	if !ok {
@@ -159,7 +159,7 @@ var (
 	hostCall  = regexp.MustCompile("^Host\\([`'\"]([^`'\"]*)[`'\"]\\)$")
 )
 
-// hostAdvice explains what to write instead of a host pattern of another program. It returns "" if text may be a host.
+// hostAdvice suggests a replacement for another proxy's host pattern, or returns "".
 func hostAdvice(text string) string {
 	_, rest, scheme := strings.Cut(text, "://")
 	if !scheme {
@@ -192,7 +192,7 @@ func hostAdvice(text string) string {
 	return ""
 }
 
-// hostInList returns a host as an item of a YAML list: a leading "*" needs quotes.
+// hostInList formats a host as a YAML list item, where a leading "*" needs quotes.
 func hostInList(name string) string {
 	if strings.HasPrefix(name, "*") {
 		return visible.Quote(name)
@@ -200,7 +200,7 @@ func hostInList(name string) string {
 	return name
 }
 
-// HostPattern reads a host of a route: a host name, or "*." and a host name for all names below it.
+// HostPattern reads a host name or a wildcard such as "*.example.com".
 func (r *Reader) HostPattern(v Value) (string, bool) {
 	text, ok := r.Text(v, `a host such as api.example.com or "*.example.com"`)
 	if !ok {
@@ -231,7 +231,7 @@ func (r *Reader) HostPattern(v Value) (string, bool) {
 	return "*." + name, true
 }
 
-// isNameCharacter reports whether c can be part of a host name. Nearly all hosts have only such characters, so most need no advice.
+// isNameCharacter reports whether c is valid in a host name. It lets most hosts skip hostAdvice.
 func isNameCharacter(c rune) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '.' || c == '-'
 }
@@ -258,15 +258,15 @@ func (r *Reader) network(v Value) (netip.Prefix, bool) {
 	return network, true
 }
 
-// NotInHost reports whether a character is invalid in a host with a port. IPv6 addresses are in brackets.
+// NotInHost reports whether c is invalid in a host:port.
 func NotInHost(c rune) bool {
 	return c > 0x7F || !model.IsUnreserved(byte(c)) && !strings.ContainsRune(":[]", c)
 }
 
-// maxNetworks limits the trusted networks, because every request is compared with them.
+// maxNetworks limits a network list, because every request is compared with it.
 const maxNetworks = 10_000
 
-// Networks reads a list of networks. It sorts them and removes duplicates, because their order has no meaning.
+// Networks reads a list of networks and returns it sorted and deduplicated.
 func (r *Reader) Networks(v Value) ([]netip.Prefix, bool) {
 	var out []netip.Prefix
 	ok := r.List(v, "a list such as [10.0.0.0/8]", func(item Value) {
@@ -285,14 +285,14 @@ func (r *Reader) Networks(v Value) ([]netip.Prefix, bool) {
 }
 
 const (
-	// longestSocket is the longest path of a Unix socket that Linux and macOS accept, in bytes.
+	// longestSocket is the maximum Unix socket path length on Linux and macOS, in bytes.
 	longestSocket = 103
 )
 
-// SocketPath returns the path after "unix:". It returns false for any other host.
+// SocketPath returns the path of a "unix:" host.
 func SocketPath(host string) (string, bool) { return strings.CutPrefix(host, model.SocketScheme) }
 
-// CheckSocket checks the path of a socket.
+// CheckSocket validates a Unix socket path.
 func CheckSocket(at string) error {
 	clean := path.Clean("/" + strings.TrimSuffix(at, ":"))
 	switch {

@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// Token reads the name of a header field or cookie (RFC 9110 section 5.6.2, RFC 6265 section 4.1.1).
+// Token reads a header or cookie name (RFC 9110 section 5.6.2, RFC 6265 section 4.1.1).
 func (r *Reader) Token(v Value, form string) (string, bool) {
 	const longest = 256
 	name, ok := r.Text(v, form)
@@ -40,7 +40,7 @@ func (r *Reader) MediaType(v Value) (string, bool) {
 	return text, true
 }
 
-// WarnOfInvisible reports characters in a header's value that are invisible or control a terminal.
+// WarnOfInvisible warns about invisible or control characters in a header value.
 func (r *Reader) WarnOfInvisible(v Value, text string) {
 	if !visible.Is(text) {
 		r.Warnf(v, "%s has an invisible character, or one that controls how text is shown: delete it", QuoteUnlessSecret(v, text))
@@ -49,7 +49,7 @@ func (r *Reader) WarnOfInvisible(v Value, text string) {
 
 func IsControl(c rune) bool { return c < ' ' && c != '\t' || c == 0x7F }
 
-// responseOnly are the fields that only responses have, in lower case. A name that ends with a hyphen is a prefix.
+// responseOnly lists the response-only headers in lowercase. A name ending in "-" is a prefix.
 var responseOnly = []string{
 	"access-control-allow-", "access-control-expose-headers", "access-control-max-age", "strict-transport-security", "content-security-policy",
 	"content-security-policy-report-only", "x-frame-options", "x-content-type-options", "x-xss-protection", "referrer-policy", "permissions-policy",
@@ -67,10 +67,10 @@ func IsResponseHeader(name string) bool {
 	})
 }
 
-// longestMethod is the longest method that a node accepts from a client, in bytes.
+// longestMethod is the maximum method length that nodes accept, in bytes.
 const longestMethod = 64
 
-// Method reads a method. Methods are case-sensitive (RFC 9110 section 9.1), and all common ones are in upper case.
+// Method reads an HTTP method. Methods are case-sensitive (RFC 9110 section 9.1), so it requires uppercase.
 func (r *Reader) Method(v Value) (string, bool) {
 	method, ok := r.Text(v, "a method such as GET")
 	if !ok {

@@ -23,10 +23,10 @@ func (r *Reader) EachPair(v Value, form string, read func(name string, child Val
 	}
 }
 
-// Wildcard is the item of a list that stands for all others.
+// Wildcard is the list item that matches everything.
 const Wildcard = "*"
 
-// Set reads a list without an order: it sorts the items and removes duplicates. An item that stands for everything replaces the others.
+// Set reads an unordered list and returns it sorted and deduplicated. A [Wildcard] replaces all other items.
 func (r *Reader) Set(v Value, form string, most int, one func(Value) (string, bool)) ([]string, bool) {
 	before := r.ErrorCount()
 	var out []string
@@ -44,12 +44,12 @@ func (r *Reader) Set(v Value, form string, most int, one func(Value) (string, bo
 	return slices.Compact(out), r.ErrorCount() == before
 }
 
-// IsEvery reports whether an item is one of the words for "everything".
-func IsEvery(item Value, words ...string) bool {
+// IsWildcard reports whether item is one of the uppercase words, ignoring case.
+func IsWildcard(item Value, words ...string) bool {
 	return item.Node.Kind == yaml.ScalarNode && slices.Contains(words, strings.ToUpper(item.Node.Value))
 }
 
-// Words returns a list of strings. It splits a string such as "GET|POST" or "GET, POST" into its parts.
+// Words returns v as a list, splitting strings such as "GET|POST" or "GET, POST".
 func (r *Reader) Words(v Value) Value {
 	items := []*yaml.Node{v.Node}
 	if v.Node.Kind == yaml.SequenceNode {
@@ -78,8 +78,8 @@ func (r *Reader) Words(v Value) Value {
 	return Value{&out, v.Step}
 }
 
-// List calls item for each value of a list. Null is an empty list. For any other value, list reports a problem with
-// form, which is what to write instead, and returns false.
+// List calls item for each element of a list. Null is an empty list. For any other value it reports a problem
+// that suggests form, and returns false.
 func (r *Reader) List(v Value, form string, item func(Value)) bool {
 	if IsNull(v.Node) {
 		return true

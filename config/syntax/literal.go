@@ -22,7 +22,7 @@ func (r *Reader) Literal(v Value) (string, bool) {
 	return text.Value, text.IsSet()
 }
 
-// Template reads a template, or {literal: TEXT} as a template without variables. form is what to write instead.
+// Template reads a template, or {literal: TEXT} as an escaped template. form describes the expected value.
 func (r *Reader) Template(v Value, form string) (string, bool) {
 	if v.Node.Kind != yaml.MappingNode || !r.Recording() && !v.Has("literal") {
 		return r.Text(v, form)

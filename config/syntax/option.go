@@ -9,13 +9,13 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Setting is an option[V] of any type V that a resource's field has.
+// Setting is an *Option of any type.
 type Setting interface {
 	Located
 	IsSet() bool
 	IsEmpty() bool
 	Equal(other Setting) bool
-	// Assign copies other, which has the same type.
+	// Assign copies other, which must have the same type.
 	Assign(other Setting)
 	// Any returns the value.
 	Any() any
@@ -37,7 +37,7 @@ func (o *Option[V]) Equal(other Setting) bool {
 
 func (o *Option[V]) Any() any { return o.Value }
 
-// Option is an optional value with its place in the document. The zero value is unset.
+// Option is an optional value and its position. The zero value is unset.
 type Option[V any] struct {
 	Value V
 	At    Place

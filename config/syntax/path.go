@@ -15,19 +15,17 @@ import (
 )
 
 const (
-	// MaxPathBytes is the length limit of a route's path, in bytes.
+	// MaxPathBytes limits the length of a route's path.
 	MaxPathBytes = 4 << 10
-	// longestExpression is the length limit of a regular expression, in bytes.
+	// longestExpression limits the length of a regex, in bytes.
 	longestExpression = 1 << 10
-	// largestExpression limits the instructions that one regular expression compiles to, and largestExpressions those
-	// of all expressions in a document. A short expression such as (x{99}){99} can have very many, and every node keeps
-	// them in memory.
+	// largestExpression and largestExpressions limit the compiled instructions per regex and per config. A
+	// short regex such as (x{99}){99} compiles to many, and every node keeps them in memory.
 	largestExpression, largestExpressions = 10_000, 1_000_000
 )
 
-// CheckPath returns the normalized path of a prefix or exact route. A path in another form would never match, or match
-// something else, and so it is an error that names the normalized form. Only the trailing slash of a prefix is removed
-// silently: "/api/" and "/api" are the same prefix.
+// CheckPath validates the path of a prefix or exact route. A non-normalized path would not match as intended,
+// so it is an error that suggests the normalized form. Only a prefix's trailing slash is removed silently.
 func CheckPath(text string, prefix bool) (string, error) {
 	switch {
 	case text == "":
@@ -80,9 +78,9 @@ func hostBefore(text string) string {
 	return host
 }
 
-// NormalizePath normalizes a path in the way that nodes do before they match a request. It resolves dot segments (RFC 3986
-// section 5.2.4), decodes unreserved characters and writes other percent-encodings in upper case (section 6.2.2), and
-// encodes characters that are not allowed in a path. It keeps empty segments.
+// NormalizePath normalizes a path as nodes do before matching. It resolves dot segments (RFC 3986 section
+// 5.2.4), decodes unreserved characters, uppercases other percent-encodings (section 6.2.2) and encodes
+// invalid characters. It preserves empty segments.
 func NormalizePath(text string) (string, error) {
 	encoded, err := NormalizeEncoding(text)
 	if err != nil {
@@ -140,7 +138,7 @@ func NormalizeEncoding(text string) (string, error) {
 
 var lookaround = regexp.MustCompile(`\(\?<?[=!]`)
 
-// checkExpression checks a regular expression. It returns the approximate number of instructions that it compiles to.
+// checkExpression validates a regex and estimates its compiled size.
 func checkExpression(text string) (int, error) {
 	switch {
 	case text == "":
@@ -171,8 +169,8 @@ func checkExpression(text string) (int, error) {
 	return size, nil
 }
 
-// expressionSize estimates the number of instructions with all repetitions expanded. It does not compile the
-// expression, which could exhaust the memory. The parser limits repetitions, so the sum does not overflow.
+// expressionSize estimates the instruction count without compiling, which could exhaust memory. The regex
+// parser limits repetitions, so the sum cannot overflow.
 func expressionSize(e *resyntax.Regexp) int {
 	inner := 0
 	for _, sub := range e.Sub {
@@ -189,7 +187,7 @@ func expressionSize(e *resyntax.Regexp) int {
 
 var CharClass = regexp.MustCompile(`\[\^?\]?[^\]]*\]`)
 
-// CheckRegex checks a regular expression and adds its size to that of all expressions in the document.
+// CheckRegex validates a regex and counts it toward the config's total size limit.
 func (r *Reader) CheckRegex(at Located, text string) bool {
 	size, err := checkExpression(text)
 	if err != nil {

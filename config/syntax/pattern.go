@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// PlainPrefix returns the prefix that "/api/*" or "/api/**" stands for.
+// PlainPrefix returns the prefix equivalent to "/api/*" or "/api/**".
 func PlainPrefix(text string) (string, bool) {
 	rest, ok := strings.CutSuffix(strings.TrimSuffix(text, "*"), "*")
 	if text == "*" || !ok && strings.HasSuffix(text, "/*") {
@@ -24,31 +24,30 @@ func PlainPrefix(text string) (string, bool) {
 	return cmp.Or(strings.TrimSuffix(rest, "/"), "/"), true
 }
 
-// Patterns that other programs use in paths.
+// Path patterns of other proxies and frameworks.
 var (
-	// unfilled matches a placeholder that a program should have replaced.
+	// unfilled matches an unexpanded placeholder.
 	unfilled = regexp.MustCompile(`\$\{[^}]*\}?|\{\{.*|<%.*`)
-	// expressionPart matches syntax of regular expressions that is unlikely in a path.
+	// expressionPart matches regex syntax that is unlikely in a path.
 	expressionPart = regexp.MustCompile(`\.[*+]|\\[a-zA-Z.]|\(\?|\[[^\]]*[-^\\][^\]]*\]|\][*+?{]|\([^)]*\|`)
-	// parameter matches a named part of a path: {id}, {id:[0-9]+}, {*rest}, {rest...}, <int:id>, [id], [...rest], :id,
-	// *rest.
+	// parameter matches {id}, {id:[0-9]+}, {*rest}, {rest...}, <int:id>, [id], [...rest], :id and *rest.
 	parameter = regexp.MustCompile(`\{(\*?)([A-Za-z_][\w-]*)(\.\.\.|[*+?])?(?::([^{}]*(?:\{[0-9,]+\}[^{}]*)?))?\}|<(?:(\w+):)?([A-Za-z_]\w*)>|\[(\.\.\.)?([A-Za-z_]\w*)\]|(^|/):([A-Za-z_]\w*)(?:\(([^()]*)\))?\??|/\*([A-Za-z_]\w*)$`)
 	star      = regexp.MustCompile(`(^|/)(\*\*?)(/|$)|/\*\.\w+$|[\w-]\*$`)
 	// startOfSegment matches "/api*", which includes "/apis" in Caddy.
 	startOfSegment = regexp.MustCompile(`[\w-]\*$`)
-	// matcher matches a part of a Traefik rule.
+	// matcher matches a Traefik rule matcher.
 	matcher   = regexp.MustCompile("\\b(Host|HostSNI|HostRegexp|PathPrefix|PathRegexp|PathRegex|Path|Method|Headers?|HeadersRegexp|HeaderRegexp|Query|QueryRegexp|ClientIP)\\(((?:\\s*(?:`[^`]*`|'[^']*'|\"[^\"]*\")\\s*,?)+)\\)")
 	quotedArg = regexp.MustCompile("`([^`]*)`|'([^']*)'|\"([^\"]*)\"")
-	// directive matches a directive of nginx or Caddy before a path.
+	// directive matches an nginx or Caddy directive before a path.
 	directive = regexp.MustCompile(`^(?:location|handle|handle_path|route|path|path_regexp|redir|reverse_proxy|ProxyPass|Location)\s+`)
 	// withMethod matches "GET /api" and "GET,POST:/api".
 	withMethod = regexp.MustCompile(`^([A-Z]+(?:[,|] ?[A-Z]+)*)(?: |: ?)(/.*)$`)
-	// choices matches "{a,b}" of a shell pattern.
+	// choices matches a shell brace expansion such as "{a,b}".
 	choices = regexp.MustCompile(`\{([^{},/]*(?:,[^{},/]*)+)\}`)
 )
 
-// PatternAdvice explains what to write instead of a path that is a pattern, or returns "". regex formats an expression
-// for the section at hand.
+// PatternAdvice suggests a replacement for a path that looks like a pattern, or returns "". regex formats a
+// regex in the current section's syntax.
 func PatternAdvice(text string, regex func(string) string) string {
 	if isPlainPath(text) {
 		return ""
@@ -126,8 +125,7 @@ func PatternAdvice(text string, regex func(string) string) string {
 	return ""
 }
 
-// isPlainPath reports whether a path has none of the characters that patterns need. This fast path matters for
-// documents with 100,000 routes.
+// isPlainPath reports whether a path contains no pattern characters. It is the fast path for large configs.
 func isPlainPath(text string) bool {
 	for i := range len(text) {
 		switch c := text[i]; {
@@ -140,7 +138,7 @@ func isPlainPath(text string) bool {
 	return strings.HasPrefix(text, "/")
 }
 
-// ruleAdvice translates a Traefik rule into the keys of a route.
+// ruleAdvice translates a Traefik rule into route keys.
 func ruleAdvice(text string, regex func(string) string) string {
 	var hosts, methods, paths []string
 	for _, call := range matcher.FindAllStringSubmatch(text, -1) {
@@ -182,7 +180,7 @@ func ruleAdvice(text string, regex func(string) string) string {
 	return fmt.Sprintf("%s is a Traefik rule: write %s", visible.Quote(text), strings.Join(keys, " and "))
 }
 
-// severalPaths splits "/a|/b", "/a, /b" or "/a /b". It returns nil if text is one path.
+// severalPaths splits "/a|/b", "/a, /b" or "/a /b". It returns nil for a single path.
 func severalPaths(text string) []string {
 	paths := strings.FieldsFunc(strings.ReplaceAll(text, ",/", " /"), func(c rune) bool { return c == '|' || c == ' ' })
 	for i := range paths {
@@ -194,13 +192,13 @@ func severalPaths(text string) []string {
 	return paths
 }
 
-// converters maps the types that web frameworks use in path parameters, such as Starlette's {id:int}, to expressions.
+// converters maps path parameter types, such as Starlette's {id:int}, to regexes.
 var converters = map[string]string{
 	"int": "[0-9]+", "long": "[0-9]+", "float": "[0-9.]+", "path": ".*", "str": "[^/]+", "string": "[^/]+", "slug": "[^/]+", "alpha": "[A-Za-z]+",
 	"uuid": "[0-9A-Fa-f-]+", "guid": "[0-9A-Fa-f-]+",
 }
 
-// expressionOf translates a path with parameters and stars into a regular expression.
+// expressionOf translates a path with parameters and wildcards into a regex.
 func expressionOf(path string) string {
 	var out strings.Builder
 	seen := []string{"path", "host", "query", "client_ip"}
@@ -242,7 +240,7 @@ func expressionOf(path string) string {
 	return "^" + out.String() + starsOf(path) + "$"
 }
 
-// starsOf translates literal text with stars into an expression: "*" matches within a segment, "**" across segments.
+// starsOf translates a glob into a regex: "*" matches within a segment, "**" across segments.
 func starsOf(text string) string {
 	normal, err := NormalizeEncoding(text)
 	if err != nil {

@@ -9,14 +9,14 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// PieceBytes is the length of the text whose tree is in memory at a time. A shorter list of routes is parsed with its document.
+// PieceBytes is the size of the pieces in which a long route list is parsed, to bound memory.
 const PieceBytes = 64 << 10
 
-// routeDepth is the depth of a route in the tree: below the document, server and reverse_proxy.
+// routeDepth is a route's depth in the tree, below the root, server and reverse_proxy.
 const routeDepth = 4
 
-// ParseWithoutRoutes parses a document without its routes, which [reader.routesApart] parses later. It returns nil if the document has
-// to be parsed as a whole.
+// ParseWithoutRoutes parses a config but defers its routes to [Reader.EachDeferredRoute]. It returns nil if
+// the config must be parsed as a whole.
 func (r *Reader) ParseWithoutRoutes(document []byte, size int) *yaml.Node {
 	if size == 0 {
 		return nil
@@ -28,7 +28,7 @@ func (r *Reader) ParseWithoutRoutes(document []byte, size int) *yaml.Node {
 	return r.pieces.Root
 }
 
-// EachDeferredRoute calls add for each route that is not in the tree. v is the list with those that are.
+// EachDeferredRoute calls add for each route omitted from the list v.
 func (r *Reader) EachDeferredRoute(v Value, add func(Value)) {
 	if r.pieces == nil || r.pieces.List != v.Node {
 		return
@@ -39,7 +39,7 @@ func (r *Reader) EachDeferredRoute(v Value, add func(Value)) {
 		if errors.Is(now.err, io.EOF) {
 			return
 		}
-		if now.err != nil || !r.areSound(now.routes) {
+		if now.err != nil || !r.checkPiece(now.routes) {
 			r.needsWhole = true
 			return
 		}
@@ -59,8 +59,8 @@ type piece struct {
 	err    error
 }
 
-// parseAhead parses the next piece while the caller reads the one before, which takes about as long. The caller must receive the
-// result.
+// parseAhead parses the next piece concurrently, which takes about as long as decoding the previous one. The
+// caller must receive the result.
 func parseAhead(pieces *yamltext.Pieces) <-chan piece {
 	result := make(chan piece, 1)
 	go func() {
@@ -70,8 +70,8 @@ func parseAhead(pieces *yamltext.Pieces) <-chan piece {
 	return result
 }
 
-// areSound reports whether [checkTree] would accept the routes. It returns false, too, if they come near its limit of values.
-func (r *Reader) areSound(nodes []*yaml.Node) bool {
+// checkPiece reports whether [CheckTree] would accept the routes with a wide margin to maxNodes.
+func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
 	c := treeCheck{r: &Reader{}, anchored: make(map[*yaml.Node]extent), apart: true}
 	for _, node := range nodes {
 		r.nodes += c.node(node, routeDepth).nodes

@@ -9,20 +9,20 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// MaxProblems is the number of problems of a document that are listed. Further ones are only counted.
+// MaxProblems limits the problems listed per config. The rest are only counted.
 const MaxProblems = 100
 
-// Problem is an error in a document, or a warning.
+// Problem is an error or a warning in a config.
 type Problem struct {
-	// Line and Column count from 1. Column is 0 if it is not known.
+	// Line and Column start at 1. Column is 0 if unknown.
 	Line, Column int
-	// Path names the field, such as "server.reverse_proxy[2].port". It is empty for problems of the whole document.
+	// Path is the key path, such as "server.reverse_proxy[2].port". It is empty for the config as a whole.
 	Path string
-	// Message names the cause and what to write instead. It never contains the content of a key file.
+	// Message states the cause and the fix. It never contains the content of a key file.
 	Message string
-	// A document with only warnings is accepted.
+	// Warning is set if the problem does not invalidate the config.
 	Warning bool
-	// Access means that the setting restricts access, and nodes do not support it.
+	// Access is set for an access restriction that nodes would not enforce.
 	Access bool
 }
 
@@ -41,7 +41,7 @@ func (p Problem) String() string {
 	return b.String()
 }
 
-// Problems are the problems of one document, sorted by line.
+// Problems lists a config's problems, sorted by line.
 type Problems []Problem
 
 // HasErrors reports whether any problem is an error.
@@ -49,8 +49,7 @@ func (p Problems) HasErrors() bool {
 	return slices.ContainsFunc(p, func(p Problem) bool { return !p.Warning })
 }
 
-// report collects problems. It keeps the first MaxProblems errors and as many warnings, so that a document with a
-// million errors takes no more memory than one with a hundred.
+// report collects up to MaxProblems errors and as many warnings, so that its memory is bounded.
 type report struct {
 	errors, warnings         []Problem
 	errorsMore, warningsMore int
@@ -73,8 +72,9 @@ func (r *report) add(warning bool, line, column int, text func() (path, message 
 // ErrorCount returns the number of errors so far.
 func (r *report) ErrorCount() int { return len(r.errors) + r.errorsMore }
 
-// excuse turns all errors into warnings but the first ones: those that kept and more, as errorsMore, had counted before.
-func (r *report) excuse(kept, more int) {
+// demote turns recent errors into warnings. kept and more are the earlier values of len(r.errors) and
+// r.errorsMore.
+func (r *report) demote(kept, more int) {
 	for _, p := range r.errors[kept:] {
 		if len(r.warnings) == MaxProblems {
 			r.warningsMore++
@@ -87,8 +87,7 @@ func (r *report) excuse(kept, more int) {
 	r.errors, r.errorsMore = r.errors[:kept], more
 }
 
-// Problems returns the kept problems and a last one that counts the rest. Errors take precedence over warnings if there
-// are more than MaxProblems.
+// Problems returns up to MaxProblems problems, preferring errors, followed by a count of the rest.
 func (r *report) Problems() Problems {
 	room := min(len(r.warnings), MaxProblems-len(r.errors))
 	all := slices.Concat(Problems(r.errors), r.warnings[:room])

@@ -9,24 +9,23 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// Tolerance makes [Parse] accept documents that it would otherwise reject. It reports warnings instead of errors.
+// Tolerance turns a class of errors into warnings.
 type Tolerance uint8
 
 const (
-	// AllowEmpty accepts a document without routes.
+	// AllowEmpty accepts a config without routes.
 	AllowEmpty Tolerance = 1 + iota
-	// AcceptedBefore is the fallback for a config that may be in use and is refused without it. It accepts a config without
-	// routes or with an unusable source file, and reads wildcards in paths, methods and hosts literally, as 0.1.0 did.
-	// That changes the meaning of valid configs, so try without it first.
+	// AcceptedBefore is the fallback for a rejected config that may already be in use. As in 0.1.0, it
+	// accepts a config without routes or with an unusable source file, and reads wildcards in paths, methods
+	// and hosts literally. This changes the meaning of valid configs, so try without it first.
 	AcceptedBefore
 )
 
-// NamesOnly is for callers that only need the names of files. Missing access restrictions are then only warnings.
+// NamesOnly is for callers that need only file names. It makes unsupported access restrictions warnings.
 const NamesOnly Tolerance = 1 << 7
 
-// Restrictf reports a setting that restricts access and that nodes do not support. It is an error even for a document
-// that is already active, because a warning would leave the backends open. Messages never quote values, which may be
-// passwords.
+// Restrictf reports an unsupported access restriction. It is an error even in an active config, because a
+// warning would leave the backends open. The message must not quote values, which may be passwords.
 func (r *Reader) Restrictf(l Located, format string, args ...any) {
 	before := len(r.errors)
 	r.Problemf(r.Tolerates(NamesOnly), l, format, args...)
@@ -35,7 +34,7 @@ func (r *Reader) Restrictf(l Located, format string, args ...any) {
 	}
 }
 
-// Restricting calls read for a setting that restricts access. Its errors are then like those of restrictf.
+// Restricting calls read and treats its errors as [Reader.Restrictf] does.
 func (r *Reader) Restricting(read func()) {
 	kept, more := len(r.errors), r.errorsMore
 	read()
@@ -43,7 +42,7 @@ func (r *Reader) Restricting(read func()) {
 		r.errors[kept+i].Access = true
 	}
 	if r.Tolerates(NamesOnly) {
-		r.excuse(kept, more)
+		r.demote(kept, more)
 	}
 }
 
@@ -85,8 +84,8 @@ func (r *Reader) Release(v Value) {
 
 func (r *Reader) Tolerates(t Tolerance) bool { return slices.Contains(r.Tolerate, t) }
 
-// Refusef reports an error that is only a warning with [AcceptedBefore]. It is for settings that would remove routes or
-// leave a backend open. Any other suspected mistake in something that a release accepted is a warning.
+// Refusef reports an error that [AcceptedBefore] turns into a warning. Use it for settings that would drop
+// routes or leave a backend open. Other suspected mistakes that a release accepted must be warnings.
 func (r *Reader) Refusef(l Located, format string, args ...any) {
 	r.Problemf(r.Tolerates(AcceptedBefore), l, format, args...)
 }
@@ -95,7 +94,7 @@ func (r *Reader) Errorf(l Located, format string, args ...any) { r.Problemf(fals
 
 func (r *Reader) Warnf(l Located, format string, args ...any) { r.Problemf(true, l, format, args...) }
 
-// Problemf reports a warning or an error, or lets a suspicion about the same value stand for it.
+// Problemf reports a warning or an error. A suspicion about the same value replaces the message.
 func (r *Reader) Problemf(warning bool, l Located, format string, args ...any) {
 	at := l.Where()
 	if s := r.suspected[spotOf(at)]; s != nil {
@@ -110,11 +109,12 @@ func (r *Reader) Problemf(warning bool, l Located, format string, args ...any) {
 	})
 }
 
-// IgnoreIfInvalid calls read for a setting that 0.1.0 ignored and that does not restrict access. Its errors become warnings.
+// IgnoreIfInvalid calls read and turns its errors into warnings. It is for settings that 0.1.0 ignored and
+// that do not restrict access.
 func (r *Reader) IgnoreIfInvalid(v Value, read func()) {
 	kept, more := len(r.errors), r.errorsMore
 	if read(); r.ErrorCount() > kept+more {
-		r.excuse(kept, more)
+		r.demote(kept, more)
 		r.Warnf(v, "is not used until this is corrected")
 	}
 }

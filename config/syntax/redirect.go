@@ -9,11 +9,11 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// MaxRedirectBytes is the maximum length of the target of a redirect as written, in bytes.
+// MaxRedirectBytes limits the length of a redirect target as written.
 const MaxRedirectBytes = 4096
 
-// CheckRedirect rejects templates in which a client's path or query could become the scheme or the host of the target.
-// Otherwise the redirect would be open.
+// CheckRedirect prevents open redirects: it rejects templates in which the client's path or query could
+// become the target's scheme or host.
 func CheckRedirect(t model.Template) error {
 	if len(t) == 0 {
 		return errors.New("the value is missing: write the target of the redirect")
@@ -37,8 +37,8 @@ func CheckRedirect(t model.Template) error {
 	return errors.New("the target is not an absolute URL or path: begin with https://, http://, / or {path}")
 }
 
-// checkAuthority checks the template after "https://", up to the path. Groups are not allowed there, because their text
-// could end the host.
+// checkAuthority validates the part between "https://" and the path. It rejects groups, which could terminate
+// the host.
 func checkAuthority(t model.Template) error {
 	named := false
 	for _, part := range t {
@@ -73,5 +73,5 @@ func authorityEnds(named bool) error {
 	return nil
 }
 
-// NotInURL reports whether a character has to be percent-encoded in the target of a redirect.
+// NotInURL reports whether c must be percent-encoded in a redirect target.
 func NotInURL(c rune) bool { return c <= ' ' || c >= 0x7F || c == '\\' }

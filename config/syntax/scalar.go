@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// The tags that yaml.v3 assigns to nodes, whether written or inferred.
+// YAML tags, explicit or inferred.
 const (
 	nullTag      = "!!null"
 	BoolTag      = "!!bool"
@@ -29,12 +29,12 @@ const (
 
 func IsNull(node *yaml.Node) bool { return node.Kind == yaml.ScalarNode && node.Tag == nullTag }
 
-// isPlain reports whether a scalar is written without quotes.
+// isPlain reports whether a scalar is unquoted.
 func isPlain(node *yaml.Node) bool {
 	return node.Style&(yaml.DoubleQuotedStyle|yaml.SingleQuotedStyle|yaml.LiteralStyle|yaml.FoldedStyle) == 0
 }
 
-// describe names the value of a node, to begin a sentence.
+// describe returns a node's value as the subject of a message.
 func describe(node *yaml.Node) string {
 	switch {
 	case node.Kind == yaml.MappingNode:
@@ -48,8 +48,8 @@ func describe(node *yaml.Node) string {
 	}
 }
 
-// Text reads a string. It accepts numbers as written, because `server_name: 10` is unambiguous, and rejects true and
-// false, which are never host names. form is what to write instead.
+// Text reads a string. It accepts numbers, as in `server_name: 10`, but not booleans. form describes the
+// expected value.
 func (r *Reader) Text(v Value, form string) (string, bool) {
 	if r.RecordsShape(v, func() Shape { return TextShape }) {
 		return "", false
@@ -70,7 +70,7 @@ func (r *Reader) Text(v Value, form string) (string, bool) {
 	return "", false
 }
 
-// WrongValue reports a value of the wrong kind. advice is what to write instead.
+// WrongValue reports a value of the wrong type, followed by advice.
 func (r *Reader) WrongValue(v Value, advice string) {
 	r.Errorf(v, "%s", WrongValueMessage(v.Node, advice))
 }
@@ -82,8 +82,7 @@ func WrongValueMessage(node *yaml.Node, advice string) string {
 	return describe(node) + " is not valid here: " + advice
 }
 
-// Bool reads true or false. It also accepts yes, no, on and off without quotes, because PyServe reads YAML 1.1,
-// where they are booleans.
+// Bool reads a boolean. It accepts unquoted yes, no, on and off, because the Python server reads YAML 1.1.
 func (r *Reader) Bool(v Value) (bool, bool) {
 	if r.RecordsShape(v, func() Shape { return BooleanShape }) {
 		return false, false
@@ -109,14 +108,14 @@ func (r *Reader) Bool(v Value) (bool, bool) {
 	return false, false
 }
 
-// Uint32 reads a decimal whole number within bounds. It accepts quotes, because JSON and templates often produce
-// "8080". It rejects 010, which is eight in YAML 1.1 and ten in YAML 1.2.
+// Uint32 reads a decimal integer within bounds. It accepts quotes, which JSON and templates often produce,
+// and rejects 010, which is 8 in YAML 1.1 and 10 in YAML 1.2.
 func (r *Reader) Uint32(v Value, least, most uint32) (uint32, bool) {
 	n, ok := r.Uint64(v, uint64(least), uint64(most))
 	return uint32(n), ok
 }
 
-// Uint64 is integer for 64 bits.
+// Uint64 is the 64-bit form of [Reader.Uint32].
 func (r *Reader) Uint64(v Value, least, most uint64) (uint64, bool) {
 	if r.RecordsShape(v, func() Shape { return NumberShape(least, most) }) {
 		return 0, false
@@ -196,7 +195,7 @@ func (r *Reader) Choice(v Value, words []string) (string, bool) {
 	return "", false
 }
 
-// CountInto reads a number from 0 to most.
+// CountInto reads an integer from 0 to most into *into.
 func (r *Reader) CountInto(v Value, most uint32, into *uint32) {
 	if n, ok := r.Uint32(v, 0, most); ok {
 		*into = n

@@ -9,12 +9,12 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Shape is a JSON Schema, or a part of one.
+// Shape is a JSON Schema fragment.
 type Shape map[string]any
 
 var (
 	TextShape = Shape{"type": []string{"string", "number"}}
-	// Editors read YAML 1.2, where the other booleans of YAML 1.1 are text.
+	// Editors read YAML 1.2, where yes, no, on and off are strings.
 	BooleanShape = Shape{"type": []string{"boolean", "string"}, "pattern": "^([Yy]es|YES|[Nn]o|NO|[Oo]n|ON|[Oo]ff|OFF)$"}
 )
 
@@ -22,7 +22,7 @@ func NumberShape(least, most uint64) Shape {
 	return Shape{"type": []string{"integer", "string"}, "minimum": least, "maximum": most, "pattern": "^(0|[1-9][0-9]*)$"}
 }
 
-// durationShape returns the shape of a time with its unit. 0 is valid without a unit if least is 0.
+// durationShape returns a duration's shape. A bare 0 is valid if least is 0.
 func durationShape(least time.Duration) Shape {
 	s := Shape{"type": "string", "pattern": `^(0|\+?(` + timeNumber + ` *` + timeUnit + ` *)+)$`}
 	if least == 0 {
@@ -31,17 +31,16 @@ func durationShape(least time.Duration) Shape {
 	return s
 }
 
-// schemaRecorder collects the shapes that the functions of a reader accept.
+// schemaRecorder collects the shapes that value readers accept.
 type schemaRecorder struct {
-	accepted map[*yaml.Node]*acceptedShapes // by the nodes of the current probe
-	sections map[any]Shape                  // finished sections, by their declaration
+	accepted map[*yaml.Node]*acceptedShapes // by node of the current probe
+	sections map[any]Shape                  // by section
 }
 
-// acceptedShapes are the shapes that the parser accepts for one value.
+// acceptedShapes holds the shapes accepted for one value.
 type acceptedShapes struct {
 	shapes []Shape
-	// values and items are the shapes accepted for the values of a mapping without a section, and for the items of a
-	// list.
+	// values and items hold the shapes of a free-form mapping's values and of a list's items.
 	values, items *acceptedShapes
 }
 
@@ -75,7 +74,7 @@ func probes(depth int) []*yaml.Node {
 	return all
 }
 
-// record collects the shapes that are accepted for a node and its children.
+// record registers s and its children for a probe's nodes.
 func (s *acceptedShapes) record(r *Reader, node *yaml.Node) {
 	r.schema.accepted[node] = s
 	switch node.Kind {
@@ -92,8 +91,8 @@ func (s *acceptedShapes) record(r *Reader, node *yaml.Node) {
 	}
 }
 
-// RecordsShape reports whether a schema is being generated. It then records the shape that the caller accepts for v,
-// and the caller returns without reading v.
+// RecordsShape reports whether a schema is being generated. If so, it records the accepted shape for v, and
+// the caller must not read v.
 func (r *Reader) RecordsShape(v Value, accepted func() Shape) bool {
 	if r.schema == nil {
 		return false
@@ -115,7 +114,7 @@ func (s *acceptedShapes) empty() bool {
 	return s == nil || len(s.shapes) == 0 && s.values.empty() && s.items.empty()
 }
 
-// shape returns one shape for all recorded ones. Null is also accepted, as an empty mapping or list.
+// shape merges the recorded shapes. Null counts as an empty mapping or list.
 func (s *acceptedShapes) shape() Shape {
 	all := slices.Clone(s.shapes)
 	if !s.items.empty() {
@@ -133,7 +132,7 @@ func (s *acceptedShapes) shape() Shape {
 	return Shape{"anyOf": all}
 }
 
-// Shape returns the shape of a section, in which each key has its description from the reference.
+// Shape returns the section's shape, with each key's description.
 func (s *Section[D, T]) Shape(d D) Shape {
 	r := d.base()
 	if done, ok := r.schema.sections[s]; ok {
@@ -166,7 +165,7 @@ func (k *Key[D, T]) shape(d D) Shape {
 		described["description"] = k.Doc
 	}
 	if initial := any(nil); k.Default != "" && yaml.Unmarshal([]byte(k.Default), &initial) == nil {
-		_, isText := initial.(string) // the default of a number may be the name of another key
+		_, isText := initial.(string) // a number's default may name another key
 		if !isText || out["minimum"] == nil {
 			described["default"] = initial
 		}

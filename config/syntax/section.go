@@ -12,44 +12,41 @@ import (
 
 // Section declares the keys of a mapping, whose values a D reads into a T.
 type Section[D Decoder, T any] struct {
-	// Form is what to write if the value is not a mapping.
+	// Form describes the expected mapping in error messages.
 	Form string
 	Keys []Key[D, T]
-	// AnchorPrefix is the prefix of unknown keys that are ignored, because they only hold anchors. Empty: there are
-	// none.
+	// AnchorPrefix, if set, is the prefix of keys that only hold anchors and are ignored.
 	AnchorPrefix string
-	// Advise returns what to write instead of an unknown key that other programs have, or "".
+	// Advise suggests a replacement for an unknown key, or returns "". It may be nil.
 	Advise func(name string, v Value) string
 }
 
-// Key declares one key of a section, with its parser and its documentation.
+// Key declares a key's parser and documentation.
 type Key[D Decoder, T any] struct {
 	Name string
 	Use  Use
-	// Form is the type and unit, initial the default as written in a document, and about the meaning. The reference has
-	// a column for each.
+	// Form (type and unit), Default (in config syntax) and Doc are the columns of the reference.
 	Form, Default, Doc string
-	// Note is the message for a key that is not supported.
+	// Note is the message for an unsupported key.
 	Note string
-	// Read stores the value in a T, or reports a problem. Supported keys need it. For an unused key, it reports the
-	// problem instead of note.
+	// Read decodes the value into a T. Supported keys require it. For an unused key it replaces Note.
 	Read func(d D, v Value, into *T)
 }
 
-// Use is what the parser does with a key.
+// Use determines how the parser treats a key.
 type Use uint8
 
 const (
 	// Supported keys are read.
 	Supported Use = iota
-	// Unused keys of PyServe have no effect in the cluster. They yield a warning.
+	// Unused keys belong to the Python server and yield a warning.
 	Unused
-	// Misplaced keys are errors. The note says where the key belongs, or what to write instead.
+	// Misplaced keys are errors, explained by their Note.
 	Misplaced
 )
 
-// Read reads a mapping into a T. Null is an empty mapping, because it remains if all keys of a section are commented
-// out. For any other value, read reports a problem and returns false.
+// Read decodes a mapping into a T. Null counts as an empty mapping, since that remains when all keys are
+// commented out. For any other value it reports a problem and returns false.
 func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 	r := d.base()
 	if r.RecordsShape(v, func() Shape { return s.Shape(d) }) {
@@ -100,8 +97,8 @@ func (s *Section[D, T]) ReadValid(d D, v Value, into *T) bool {
 	return s.Read(d, v, into) && d.base().ErrorCount() == before
 }
 
-// index returns the position of a key of the mapping v, or -1. The key on may also be written as true: that is how programs with YAML 1.1,
-// such as Python's PyYAML, write it after reading it.
+// index returns the index of a key, or -1. It accepts true for the key on, because YAML 1.1 tools such as
+// PyYAML rewrite it that way.
 func (s *Section[D, T]) index(v Value, name string) int {
 	i := slices.IndexFunc(s.Keys, func(k Key[D, T]) bool { return k.Name == name })
 	if i < 0 && strings.EqualFold(name, "true") && !v.Has("on") {
@@ -110,7 +107,7 @@ func (s *Section[D, T]) index(v Value, name string) int {
 	return i
 }
 
-// unknown returns the message for a key that the section does not have.
+// unknown returns the message for an unknown key.
 func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 	if s.Advise != nil {
 		if advice := s.Advise(name, v); advice != "" {
@@ -150,8 +147,8 @@ func (s *Section[D, T]) Knows(name string) bool {
 	return false
 }
 
-// Resembles reports whether a mapping is empty or has a key of the section, or one that resembles it. It follows no
-// aliases, because the tree is not checked yet.
+// Resembles reports whether top is an empty mapping or has a key similar to one of the section's. It follows
+// no aliases, because the tree is still unchecked.
 func (s *Section[D, T]) Resembles(top *yaml.Node) bool {
 	if top.Kind != yaml.MappingNode || len(top.Content) == 0 {
 		return top.Kind == yaml.MappingNode

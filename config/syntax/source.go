@@ -9,17 +9,17 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// sourceFile is a YAML file that an extension names in its source key.
+// sourceFile is a YAML file included by an extension's source key.
 type sourceFile struct {
 	name string
-	at   Place // where the document names the file
+	at   Place // position of the source key
 }
 
 const (
-	// sourceLines is more than the number of lines of any document. Line n of source file i, which counts from 1, has
-	// the number i*sourceLines + n.
+	// sourceLines exceeds any config's line count. Line n of the ith source file (from 1) is numbered
+	// i*sourceLines + n.
 	sourceLines = 1 << 24
-	// maxSources keeps these line numbers within the int32 of a place.
+	// maxSources keeps those line numbers within an int32.
 	maxSources = 100
 )
 
@@ -38,7 +38,7 @@ func (r *Reader) Include(file Option[string], data []byte, isExtension func(*yam
 	case len(bytes.TrimSpace(data)) == 0:
 		r.Refusef(file.At, "%s is empty: write type and config in it", visible.Quote(file.Value))
 		return nil
-	case foreign: // may be a key file, so the message does not quote it
+	case foreign: // may be a key file, so do not quote it
 		r.Refusef(file.At, "%s does not contain an extension: write type and config in it", visible.Quote(file.Value))
 		return nil
 	case problems != nil:
@@ -63,7 +63,7 @@ func countFrom(node *yaml.Node, before int) {
 	}
 }
 
-// add reports a problem. Problems of a source file are reported at the line that names the file.
+// add reports a problem. A source file's problems appear at the line that includes it.
 func (r *Reader) add(warning bool, line, column int, text func() (path, message string)) {
 	if line < sourceLines {
 		r.report.add(warning, line, column, text)
@@ -79,7 +79,7 @@ func (r *Reader) add(warning bool, line, column int, text func() (path, message 
 	})
 }
 
-// LineOf names the line of a place: "line 5", or "line 5 of ./routing.yaml".
+// LineOf formats a position as "line 5" or "line 5 of ./routing.yaml".
 func (r *Reader) LineOf(at Place) string {
 	line := "line " + strconv.Itoa(int(at.Line)%sourceLines)
 	if at.Line < sourceLines {

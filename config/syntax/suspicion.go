@@ -2,8 +2,8 @@ package syntax
 
 import "fmt"
 
-// suspicion is a likely cause of all problems with one value, such as an unfilled placeholder. It is a warning if the
-// value is valid, and replaces the error otherwise.
+// suspicion is the likely cause of a value's problems, such as an unexpanded placeholder. It is a warning if
+// the value is valid, and otherwise replaces the error.
 type suspicion struct {
 	at      Place
 	message string
@@ -14,7 +14,8 @@ func (s *suspicion) report(r *Reader) {
 	r.add(!s.isError, int(s.at.Line), int(s.at.Column), func() (string, string) { return s.at.Step.String(), s.message })
 }
 
-// Suspectf records a suspicion about the value at l. The message points to at, which may be a position within the value.
+// Suspectf records a suspicion about the value at l. The message points to at, which may lie within the
+// value.
 func (r *Reader) Suspectf(l Located, at Place, format string, args ...any) {
 	if r.suspected[spotOf(l)] != nil {
 		return
@@ -26,7 +27,7 @@ func (r *Reader) Suspectf(l Located, at Place, format string, args ...any) {
 	r.suspected[spotOf(l)], r.suspicions = s, append(r.suspicions, s)
 }
 
-// ReportSuspicions warns about the suspicious values that turned out to be valid.
+// ReportSuspicions warns about suspicious values that proved valid.
 func (r *Reader) ReportSuspicions() {
 	for _, s := range r.suspicions {
 		if !s.isError {
@@ -35,13 +36,13 @@ func (r *Reader) ReportSuspicions() {
 	}
 }
 
-// Unmatchedf reports a path or condition that probably misses the intended requests. That is a warning, except in a
-// route with auth or ip: other routes would serve those requests without the restriction.
+// Unmatchedf reports a path or condition that probably misses the intended requests. It is a warning, but an
+// error in a route with auth or ip, because other routes would serve those requests unrestricted.
 func (r *Reader) Unmatchedf(l Located, format string, args ...any) {
 	r.Problemf(!r.Guarded || r.Tolerates(AcceptedBefore), l, format, args...)
 }
 
-// decidesAccess reports whether a value is part of an access restriction, or selects the requests that one applies to.
+// decidesAccess reports whether a value is part of an access restriction or selects the restricted requests.
 func (r *Reader) decidesAccess(v Value) bool {
 	for s := v.Step; s != nil; s = s.Parent {
 		switch s.Key {

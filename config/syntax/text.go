@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// ToUTF8 returns a document in UTF-8, as [Parse] reads it. It returns documents that Parse rejects unchanged.
+// ToUTF8 converts a UTF-16 config to UTF-8 and returns any other input unchanged.
 func ToUTF8(document []byte) []byte {
 	text, complete := yamltext.DecodeUTF16(document)
 	if !complete {
@@ -19,7 +19,7 @@ func ToUTF8(document []byte) []byte {
 	return text
 }
 
-// ParseText returns the YAML tree of a document, or the problems that prevent reading it.
+// ParseText returns a config's YAML tree or its syntax errors.
 func ParseText(document []byte) (*yaml.Node, Problems) {
 	root, found := yamltext.Parse(document)
 	if found == nil {
@@ -32,15 +32,15 @@ func ParseText(document []byte) (*yaml.Node, Problems) {
 	return nil, r.Problems()
 }
 
-// ownWord matches a line that begins a section of a document or of a source file, perhaps without its colon. Other files have
-// such words within a section, or before "=".
+// ownWord matches a line that starts a section of a config or source file, even without its colon. In other
+// formats these words are nested or precede "=".
 var ownWord = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extensions)["']?\s*(?::|$)|^[\s\-{"']*(?:reverse_proxy|regex_locations)\b`)
 
-// NotAConfig is the problem of a file that has nothing of a document. It does not quote the file, which may contain secrets.
+// NotAConfig is the problem for an unrelated file. It does not quote the file, which may contain secrets.
 var NotAConfig = Problem{Line: 1, Message: "this is not a PyServe configuration: write a server section"}
 
-// WithoutContent returns the problems of a text that is not valid YAML. Those that may quote it are replaced if the text
-// could be a file with secrets, named by mistake.
+// WithoutContent replaces syntax errors that quote text with [NotAConfig] if text may be a secret file passed
+// by mistake.
 func WithoutContent(text []byte, problems Problems) Problems {
 	quotes := func(p Problem) bool { return strings.Contains(p.Message, `"`) }
 	if readable, _ := yamltext.DecodeUTF16(text); !slices.ContainsFunc(problems, quotes) || ownWord.Match(readable) {

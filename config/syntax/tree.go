@@ -10,10 +10,9 @@ import (
 )
 
 const (
-	// maxNodes is the limit of YAML nodes in a document with all aliases expanded. The largest valid document has half
-	// as many.
+	// maxNodes limits the YAML nodes after alias expansion. The largest valid config has half as many.
 	maxNodes = 6_000_000
-	// maxDepth is the limit of nested mappings and lists. Valid documents need nine levels.
+	// maxDepth limits nesting. Valid configs need nine levels.
 	maxDepth = 64
 )
 
@@ -22,23 +21,22 @@ type extent struct {
 	nodes, depth int
 }
 
-// treeCheck checks a whole tree before its sections are read. Afterwards, following aliases terminates and visits at
-// most maxNodes nodes.
+// treeCheck validates a tree before it is decoded, so that following aliases terminates within maxNodes
+// nodes.
 type treeCheck struct {
 	r *Reader
-	// anchored holds the extents of complete anchored nodes. An alias to any other node refers to a node that contains
-	// it.
+	// anchored holds the extents of completed anchors. An alias of any other node is recursive.
 	anchored map[*yaml.Node]extent
 	// path leads to the current node.
 	path []step
-	// apart is set if the tree has aliases of nodes outside, which were checked before.
+	// apart is set if aliases may refer to already checked nodes outside the tree.
 	apart bool
 	// refused is set if following aliases might not terminate, or might visit too many nodes.
 	refused bool
 }
 
-// CheckTree reports duplicate keys, unknown tags and keys that are not text. It returns whether the tree is safe to
-// read.
+// CheckTree reports duplicate keys, unknown tags and non-string keys. It returns whether the tree is safe to
+// decode.
 func CheckTree(r *Reader, root *yaml.Node) bool {
 	c := treeCheck{r: r, anchored: make(map[*yaml.Node]extent)}
 	r.nodes += c.node(root, 1).nodes
@@ -63,7 +61,7 @@ func (c *treeCheck) errorf(node *yaml.Node, format string, args ...any) {
 	})
 }
 
-// stepTo returns the path step to a child of node. The keys of a mapping have no step of their own.
+// stepTo returns the path step to a child of node. Mapping keys have none.
 func stepTo(node *yaml.Node, child int) (step, bool) {
 	switch {
 	case node.Kind == yaml.SequenceNode:
@@ -74,7 +72,7 @@ func stepTo(node *yaml.Node, child int) (step, bool) {
 	return step{}, false
 }
 
-// node checks one node, which is depth levels below the top, and its children.
+// node checks a node at the given depth, and its children.
 func (c *treeCheck) node(node *yaml.Node, depth int) extent {
 	if node.Kind == yaml.AliasNode {
 		return c.alias(node, depth)
@@ -94,7 +92,7 @@ func (c *treeCheck) node(node *yaml.Node, depth int) extent {
 		c.path = path
 		if total.nodes += inner.nodes; total.nodes > maxNodes {
 			c.refuse(child, "more than 6,000,000 values with all aliases expanded: write fewer aliases")
-			total.nodes = maxNodes // prevents an overflow of the sum
+			total.nodes = maxNodes // prevent overflow
 		}
 		total.depth = max(total.depth, inner.depth)
 	}
@@ -123,7 +121,7 @@ func (c *treeCheck) alias(node *yaml.Node, depth int) extent {
 	return inner
 }
 
-// tag rejects explicit tags other than those of plain YAML.
+// tag rejects custom tags.
 func (c *treeCheck) tag(node *yaml.Node) {
 	if node.Style&yaml.TaggedStyle == 0 {
 		return
@@ -139,9 +137,9 @@ func (c *treeCheck) tag(node *yaml.Node) {
 	}
 }
 
-// keys rejects duplicate keys, keys that are not text, and "<<" without a mapping.
+// keys rejects duplicate keys, non-string keys and invalid merges.
 func (c *treeCheck) keys(mapping *yaml.Node) {
-	const few = 16 // for few keys, comparing them pairwise is faster than a map
+	const few = 16 // up to here, pairwise comparison beats a map
 	var seen map[string]*yaml.Node
 	if len(mapping.Content) > 2*few {
 		seen = make(map[string]*yaml.Node, len(mapping.Content)/2)
@@ -167,7 +165,7 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		switch {
 		case first != nil && name.Tag == mergeTag:
 			c.errorf(written, `duplicate "<<", first on line %d: write one with a list, such as <<: [*a, *b]`, first.Line)
-		case first != nil && oddKey(name.Value) != "": // reported, and the cause
+		case first != nil && oddKey(name.Value) != "": // the odd character is reported instead
 		case first != nil:
 			c.errorf(written, "duplicate key %s, first on line %d: keep one of them%s",
 				visible.Quote(name.Value), first.Line%sourceLines, c.orNewItem())
@@ -175,8 +173,8 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 	}
 }
 
-// orNewItem returns a hint to begin a new list item: two items without "- " between them become one mapping with
-// duplicate keys.
+// orNewItem returns a hint about a missing "- ", which merges two list items into one mapping with duplicate
+// keys.
 func (c *treeCheck) orNewItem() string {
 	last := len(c.path) - 1
 	if last < 0 || c.path[last].index == noIndex {
@@ -189,7 +187,7 @@ func (c *treeCheck) orNewItem() string {
 	return ", or begin a new " + item + ` with "- "`
 }
 
-// sameKey returns the key with this name in the content of a mapping, or nil.
+// sameKey finds a key by name in a mapping's content, or returns nil.
 func sameKey(content []*yaml.Node, name string) *yaml.Node {
 	for i := 0; i < len(content); i += 2 {
 		if Resolve(content[i]).Value == name {
@@ -199,7 +197,7 @@ func sameKey(content []*yaml.Node, name string) *yaml.Node {
 	return nil
 }
 
-// merge rejects "<<" with anything but a mapping or a list of mappings, which pairs could not read.
+// merge rejects a "<<" whose value is not a mapping or a list of mappings.
 func (c *treeCheck) merge(node *yaml.Node) {
 	sources := []*yaml.Node{node}
 	if Resolve(node).Kind == yaml.SequenceNode {

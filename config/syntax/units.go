@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// timeWords are the units that time.ParseDuration does not accept, in lower case.
+// timeWords lists the lowercase units that time.ParseDuration lacks.
 var timeWords = map[string]time.Duration{
 	"msec": time.Millisecond, "msecs": time.Millisecond, "millisecond": time.Millisecond, "milliseconds": time.Millisecond,
 	"sec": time.Second, "secs": time.Second, "second": time.Second, "seconds": time.Second,
@@ -28,7 +28,7 @@ const (
 
 var timePart = regexp.MustCompile(`^` + timeNumber + ` *(µs|[A-Za-z]+) *`)
 
-// parseTime reads "1m30s" and also "1 minute 30 seconds".
+// parseTime parses "1m30s" or "1 minute 30 seconds".
 func parseTime(text string) (time.Duration, bool) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, true
@@ -65,8 +65,7 @@ var (
 	dotted     = regexp.MustCompile(`\.[0-9]{3}$`)
 )
 
-// meantNumber returns the number that text stands for if it is not written in plain decimal, such as 8_080 or 1e3. It
-// rejects the ambiguous 010 and 10.000.
+// meantNumber guesses the value of a number such as 8_080 or 1e3. It rejects the ambiguous 010 and 10.000.
 func meantNumber(text string) (uint64, bool) {
 	if dotted.MatchString(text) {
 		return 0, false
@@ -79,13 +78,13 @@ func meantNumber(text string) (uint64, bool) {
 	if n, err := strconv.ParseUint(text, 0, 64); err == nil && (text[0] != '0' || len(text) > 1 && strings.IndexByte("xXoObB", text[1]) >= 0) {
 		return n, true
 	}
-	const exact = 1 << 53 // a float64 represents every whole number up to here
+	const exact = 1 << 53 // largest integer that a float64 represents exactly
 	f, err := strconv.ParseFloat(text, 64)
 	isFloat := err == nil && f >= 0 && f <= exact && f == math.Trunc(f) && strings.ContainsAny(text, "eE.")
 	return uint64(max(0, min(f, exact))), isFloat
 }
 
-// byteUnits are the prefixes of the powers of 1024.
+// byteUnits lists the prefixes of the powers of 1024.
 const byteUnits = "kmgt"
 
 var (
@@ -94,8 +93,7 @@ var (
 	ambiguousOne = regexp.MustCompile(`(?i)^([kmgt])b?$`)
 )
 
-// Bytes reads a number of bytes, with or without a unit. It rejects 10MB, which is 10^7 bytes in some programs and
-// 10*2^20 in others, and names both numbers.
+// Bytes reads a size with an optional unit. It rejects 10MB, which may mean 10^7 or 10*2^20 bytes.
 func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 	if r.RecordsShape(v, func() Shape {
 		return Shape{"anyOf": []Shape{NumberShape(least, most), {"type": "string", "pattern": `^[0-9]+ *([Bb]|[Bb]ytes?|[KMGTkmgt][Ii][Bb]?)$`}}}

@@ -11,14 +11,13 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// Value is a node of the document with its path. The node is never an alias.
+// Value is a YAML node and its key path. The node is never an alias.
 type Value struct {
 	Node *yaml.Node
 	Step *step
 }
 
-// step is the last part of a path, with a link to the part before. It is an index of a list, or a key if index is
-// noIndex.
+// step is an element of a key path: a list index, or a key if index is noIndex.
 type step struct {
 	Parent *step
 	Key    string
@@ -43,7 +42,7 @@ func (s *step) String() string {
 	return strings.Join(parts, "")
 }
 
-// plainKey returns a key as written in a path, with quotes if it would be ambiguous.
+// plainKey formats a key for a path, quoting it if necessary.
 func plainKey(key string) string {
 	odd := func(c rune) bool {
 		return c != '_' && c != '-' && (c < '0' || c > '9') && (c < 'a' || c > 'z') && (c < 'A' || c > 'Z')
@@ -91,7 +90,7 @@ func (v Value) Items() iter.Seq2[int, Value] {
 	}
 }
 
-// Resolve returns the node that an alias refers to, and any other node unchanged.
+// Resolve returns an alias's target, or any other node unchanged.
 func Resolve(node *yaml.Node) *yaml.Node {
 	if node.Kind == yaml.AliasNode {
 		return node.Alias
@@ -99,13 +98,13 @@ func Resolve(node *yaml.Node) *yaml.Node {
 	return node
 }
 
-// Place is a position in the document. It has no node, so that settings do not keep the tree in memory.
+// Place is a position in the config. It holds no node, so that it does not retain the tree.
 type Place struct {
 	Line, Column int32
 	Step         *step
 }
 
-// Located is a value, or the place of a value that was read.
+// Located is a Value or a Place.
 type Located interface{ Where() Place }
 
 func (v Value) Where() Place { return PlaceOf(v.Node, v.Step) }
@@ -118,8 +117,8 @@ func PlaceOf(node *yaml.Node, path *step) Place {
 
 func (p Place) IsSet() bool { return p.Line != 0 }
 
-// Pairs returns the keys and values of a mapping, including those of its merge keys ("<<"). The mapping's own keys come
-// first and take precedence. Earlier merges take precedence over later ones (https://yaml.org/type/merge.html).
+// Pairs yields a mapping's keys and values, including merged ones ("<<"). Explicit keys take precedence, then
+// earlier merges (https://yaml.org/type/merge.html).
 func Pairs(mapping *yaml.Node) iter.Seq2[*yaml.Node, *yaml.Node] {
 	return func(yield func(*yaml.Node, *yaml.Node) bool) {
 		var merges []*yaml.Node

@@ -17,7 +17,7 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// short truncates a very long number.
+// ShortWord truncates a word or number for a message.
 func ShortWord(text string) string {
 	if len(text) > 24 {
 		return text[:24] + "…"
@@ -37,10 +37,10 @@ func Duration(d time.Duration) string {
 	return s
 }
 
-// Nearest returns the candidate that is most similar to word, or "" if none is similar enough. At most a third of the
-// letters, and never more than three, may differ.
+// Nearest returns the candidate most similar to word, or "" if each differs in more than a third of the
+// letters or in more than three.
 func Nearest(word string, candidates []string) string {
-	const longest = 64 // no key is longer, and distance takes time in proportion to both lengths
+	const longest = 64 // no key is longer, and distance is quadratic
 	if len(word) > longest {
 		return ""
 	}
@@ -54,7 +54,7 @@ func Nearest(word string, candidates []string) string {
 	return best
 }
 
-// Fold removes differences in case and in the characters that join words.
+// Fold lowercases word and removes hyphens, underscores and spaces.
 func Fold(word string) string {
 	return strings.Map(func(c rune) rune {
 		if c == '-' || c == '_' || c == ' ' {
@@ -64,8 +64,7 @@ func Fold(word string) string {
 	}, strings.ToLower(word))
 }
 
-// distance returns the number of insertions, deletions, replacements and swaps of neighbours that turn a into b
-// (optimal string alignment).
+// distance returns the optimal string alignment distance between a and b.
 func distance(a, b string) int {
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range last {
@@ -96,11 +95,11 @@ func OneOf(words []string) string {
 	return strings.Join(words[:len(words)-1], ", ") + " or " + words[len(words)-1]
 }
 
-// credentials matches the user name and password in a URL. Messages never show them.
+// credentials matches the user name and password in a URL.
 var credentials = regexp.MustCompile(`://[^/\s@]*:[^/\s]*@`)
 
-// Quote returns text in quotes for a message: control characters escaped, credentials in URLs removed, and at most 80 bytes
-// long.
+// Quote quotes text for a message. It escapes control characters, redacts URL credentials and truncates at 80
+// bytes.
 func Quote(text string) string {
 	const longest = 80
 	if strings.Contains(text, "@") {

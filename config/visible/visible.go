@@ -1,7 +1,6 @@
-// Package visible escapes characters in texts from elsewhere that control a terminal or deceive the reader: control
-// characters, direction marks such as U+202E, invisible characters, and bytes that are not UTF-8.
-//
-// It does not escape for HTML or a shell.
+// Package visible formats text for messages. It escapes characters in untrusted text that could control a
+// terminal or deceive the reader: control characters, direction marks such as U+202E, invisible characters
+// and invalid UTF-8. It does not escape for HTML or a shell.
 package visible
 
 import (
@@ -12,10 +11,10 @@ import (
 	"unicode/utf8"
 )
 
-// Text returns the text with such characters in the form \x9b or \u202e. Line breaks and tabs stay.
+// Text escapes deceptive characters as \x9b or \u202e. It preserves line breaks and tabs.
 func Text(text string) string { return escape(text, escapeText) }
 
-// Short is Text for at most limit bytes, and an ellipsis if there were more.
+// Short is like Text, but truncates to limit bytes and adds an ellipsis.
 func Short(text string, limit int) string {
 	return cut(Text(cut(text, limit)), limit) // escapes are longer
 }
@@ -27,16 +26,16 @@ func cut(text string, limit int) string {
 	return strings.ToValidUTF8(text[:limit], "") + "…"
 }
 
-// JSON escapes such characters within the strings of a JSON text, whose meaning does not change.
+// JSON escapes deceptive characters in a JSON document without changing its meaning.
 func JSON(text string) string { return escape(text, escapeJSON) }
 
-// YAML escapes such characters in a YAML text in which they occur only within double quotes. Its meaning does not change.
+// YAML is like JSON, for a YAML document in which they occur only within double quotes.
 func YAML(text string) string { return escape(text, escapeYAML) }
 
-// Is reports whether Text returns the text unchanged.
+// Is reports whether text needs no escaping.
 func Is(text string) bool { return next(text, 0) == len(text) }
 
-// IsDeceptive reports whether a character is invisible or controls how the text around it is shown.
+// IsDeceptive reports whether c is invisible or affects how surrounding text is displayed.
 func IsDeceptive(c rune) bool {
 	if c < 0x7F {
 		return c < ' ' && c != '\n' && c != '\t'
@@ -66,7 +65,7 @@ func escape(text string, write func(c rune) string) string {
 	}
 }
 
-// next returns the index of the next character to escape, or the length of the text.
+// next returns the index of the next character to escape, or len(text).
 func next(text string, from int) int {
 	for at := from; at < len(text); {
 		if c := text[at]; c >= ' ' && c < 0x7F {
@@ -82,7 +81,7 @@ func next(text string, from int) int {
 	return len(text)
 }
 
-// joins reports whether a character is a joiner within a word or an emoji, as many scripts need them.
+// joins reports whether a character is a joiner within a word or emoji, which many scripts require.
 func joins(text string, at, size int) bool {
 	c, _ := utf8.DecodeRuneInString(text[at:])
 	return (c == 0x200C || c == 0x200D) && at > 0 && text[at-1] >= utf8.RuneSelf && at+size < len(text) && text[at+size] >= utf8.RuneSelf

@@ -9,8 +9,8 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// oddCharacters look like an ASCII character or are invisible, and YAML reads them as text. Word processors, chats and web
-// pages insert them. OddCharacter recognizes further spaces by their Unicode class.
+// oddCharacters are invisible or resemble ASCII, and come from word processors, chats and web pages.
+// OddCharacter recognizes additional spaces by their Unicode class.
 var oddCharacters = map[rune]struct{ name, plain string }{
 	0x00A0: {"no-break space", " "}, 0x202F: {"narrow no-break space", " "}, 0x3000: {"full-width space", " "},
 	0x2028: {"line separator", " "}, 0x2029: {"paragraph separator", " "},
@@ -28,8 +28,8 @@ var oddCharacters = map[rune]struct{ name, plain string }{
 	'•': {"bullet", "-"}, '·': {"middle dot", "-"}, '–': {"dash", "-"}, '—': {"dash", "-"}, '−': {"minus sign", "-"},
 }
 
-// OddCharacter reports whether c looks like an ASCII character or is invisible. name includes the code point. plain is what
-// to write instead; it is empty if the character must be deleted.
+// OddCharacter reports whether c is invisible or resembles an ASCII character. name includes the code point.
+// plain is the replacement, or "" to delete c.
 func OddCharacter(c rune) (name, plain string, odd bool) {
 	if c < 0x80 {
 		return "", "", false
@@ -53,7 +53,7 @@ func IsSmartQuote(c rune) bool {
 	return odd && (plain == `"` || plain == "'")
 }
 
-// IsInSmartQuotes reports whether text begins and ends with characters that look like quotation marks.
+// IsInSmartQuotes reports whether text is enclosed in smart quotes.
 func IsInSmartQuotes(text string) bool {
 	if text == "" || text[0] < utf8.RuneSelf {
 		return false
@@ -63,8 +63,8 @@ func IsInSmartQuotes(text string) bool {
 	return IsSmartQuote(first) && IsSmartQuote(last)
 }
 
-// LineSeparators reports characters at which yaml.v3 ends a line and editors do not. Comments would end there, and all
-// following lines would have other numbers.
+// LineSeparators reports characters that yaml.v3 treats as line breaks but editors do not. They end comments
+// early and shift line numbers.
 func LineSeparators(document []byte) []Problem {
 	text, complete := DecodeUTF16(document)
 	if !complete {
@@ -80,7 +80,7 @@ func LineSeparators(document []byte) []Problem {
 	return problems
 }
 
-// Unfilled returns the message for a placeholder of a template engine or a shell.
+// Unfilled returns the message for an unexpanded placeholder.
 func Unfilled(placeholder string) string {
 	return visible.Quote(placeholder) + " is an unfilled placeholder: fill it in first, for example with envsubst, or write the value"
 }

@@ -15,8 +15,7 @@ func isUTF32(document []byte) bool {
 	return bytes.HasPrefix(document, []byte("\xff\xfe\x00\x00")) || bytes.HasPrefix(document, []byte("\x00\x00\xfe\xff"))
 }
 
-// Readable returns the text that yaml.v3 can read, with the same line numbers as the document, or the problem that
-// makes the document unreadable.
+// Readable converts a config to text that yaml.v3 accepts, preserving line numbers.
 func Readable(document []byte) ([]byte, *Problem) {
 	if len(document) > MaxBytes {
 		return nil, &Problem{Line: 1, Message: fmt.Sprintf("the document has %d bytes: write at most %d MiB", len(document), MaxBytes>>20)}
@@ -44,8 +43,8 @@ var (
 	fence       = regexp.MustCompile("^ *(```+|~~~+)[ \t]*([A-Za-z][^`~]*)?\r?$")
 )
 
-// commentOutMarkers turns lines without configuration into comments: the %YAML directive, whose version 1.2 yaml.v3
-// rejects, and a Markdown fence around the document.
+// commentOutMarkers comments out a surrounding Markdown fence and the %YAML directive, since yaml.v3 rejects
+// version 1.2.
 func commentOutMarkers(text []byte) ([]byte, *Problem) {
 	text = UnixLines(text)
 	var comments []int
@@ -78,7 +77,7 @@ func commentOutMarkers(text []byte) ([]byte, *Problem) {
 	return text, nil
 }
 
-// fenceProblem reports a Markdown fence inside the document.
+// fenceProblem reports a Markdown fence inside the config.
 func fenceProblem(text []byte) *Problem {
 	for _, mark := range []string{"```", "~~~"} {
 		if at := bytes.Index(text, []byte("\n"+mark)); at >= 0 {
@@ -88,7 +87,7 @@ func fenceProblem(text []byte) *Problem {
 	return nil
 }
 
-// UnixLines replaces each carriage return that ends a line alone (classic Mac OS) with a line feed.
+// UnixLines replaces each bare carriage return (classic Mac OS) with a line feed.
 func UnixLines(text []byte) []byte {
 	own := false
 	for at := 0; ; at++ {
@@ -106,7 +105,7 @@ func UnixLines(text []byte) []byte {
 	}
 }
 
-// checkText rejects bytes that are not text, before yaml.v3 reports them less clearly.
+// checkText rejects non-text bytes with a clearer message than yaml.v3's.
 func checkText(document []byte) *Problem {
 	for at := 0; at < len(document); {
 		if c := document[at]; c >= ' ' && c < 0x7F || c == '\n' {
@@ -128,7 +127,7 @@ func checkText(document []byte) *Problem {
 	return nil
 }
 
-// windows1252Hint names the character that a byte is in Windows-1252, the usual non-UTF-8 encoding on Windows.
+// windows1252Hint names the character that c encodes in Windows-1252.
 func windows1252Hint(c byte) string {
 	const from80 = "€\x00‚ƒ„…†‡ˆ‰Š‹Œ\x00Ž\x00\x00‘’“”•–—˜™š›œ\x00žŸ"
 	meant := rune(c)
@@ -161,8 +160,8 @@ func problemAt(document []byte, at int, format string, args ...any) *Problem {
 	}
 }
 
-// DecodeUTF16 converts UTF-16 to UTF-8 and returns any other data unchanged. It recognizes UTF-16 by its byte order
-// mark or by the zero bytes of ASCII characters. complete is false if the data ends within a character.
+// DecodeUTF16 converts UTF-16 to UTF-8 and returns other data unchanged. It detects UTF-16 by a byte order
+// mark or by the zero bytes of ASCII characters. complete is false if the last character is truncated.
 func DecodeUTF16(data []byte) (text []byte, complete bool) {
 	var order binary.ByteOrder
 	switch {

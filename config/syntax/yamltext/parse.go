@@ -1,8 +1,6 @@
-// Package yamltext reads the text of a YAML document as editors, chats and template engines leave it: in UTF-16, with smart
-// quotes and invisible characters, with placeholders, or with merge conflicts. It returns the YAML tree, or problems that
-// name the cause and what to write instead.
-//
-// It knows nothing of the keys in the document; package config does.
+// Package yamltext parses YAML text and diagnoses damage from editors, chats and template engines: UTF-16,
+// smart quotes, invisible characters, placeholders and merge conflicts. It is independent of the config's
+// keys.
 package yamltext
 
 import (
@@ -15,20 +13,19 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// MaxBytes is the size limit of a document.
+// MaxBytes limits the size of a config.
 const MaxBytes = 10 << 20
 
-// Problem is something in a document that prevents reading it.
+// Problem is an encoding or syntax error.
 type Problem struct {
-	// Line and Column count from 1. Column is 0 if it is not known.
+	// Line and Column start at 1. Column is 0 if unknown.
 	Line, Column int
-	// Message names the cause and what to write instead.
+	// Message states the cause and the fix.
 	Message string
 }
 
-// Parse reads the YAML tree of a document. A document that cannot be read has no tree, only problems. Most syntax errors
-// yield one problem, because the text after a broken line cannot be judged reliably. Characters and placeholders of other
-// programs yield one problem each.
+// Parse returns either a YAML tree or problems. A syntax error yields one problem, because the text after it
+// is unreliable. Each stray character or placeholder yields a problem of its own.
 func Parse(document []byte) (*yaml.Node, []Problem) {
 	text, p := Readable(document)
 	if p != nil {
@@ -61,7 +58,7 @@ func Parse(document []byte) (*yaml.Node, []Problem) {
 	return root, nil
 }
 
-// hasMappingAsKey reports whether a tree has what YAML makes of an unquoted {{placeholder}}.
+// hasMappingAsKey detects an unquoted {{placeholder}}, which YAML parses as a mapping key.
 func hasMappingAsKey(node *yaml.Node) bool {
 	for i, child := range node.Content {
 		if node.Kind == yaml.MappingNode && i%2 == 0 && child.Kind == yaml.MappingNode || hasMappingAsKey(child) {
@@ -71,8 +68,8 @@ func hasMappingAsKey(node *yaml.Node) bool {
 	return false
 }
 
-// parse reads the repaired text, after the text itself failed with err. If the repaired text parses further, the replaced
-// characters caused the error, and their problems are returned. Otherwise it returns err unchanged.
+// parse parses the repaired text after the original failed with err. If parsing gets further, it returns the
+// repairs as the cause. Otherwise it returns err.
 func (r *repairer) parse(text []byte, err error) (*yaml.Node, *Problem, []Problem, error) {
 	if r.out.Len() == len(text) && bytes.Equal(r.out.Bytes(), text) {
 		return nil, nil, nil, err
@@ -88,8 +85,7 @@ func (r *repairer) parse(text []byte, err error) (*yaml.Node, *Problem, []Proble
 	return nil, nil, nil, err
 }
 
-// singleDocument returns the only YAML document in text that has content. It ignores empty documents, such as the one
-// that a final "---" begins.
+// singleDocument returns the only non-empty YAML document in text. A trailing "---" starts an empty one.
 func singleDocument(text []byte) (*yaml.Node, *Problem, error) {
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	var only *yaml.Node
@@ -111,12 +107,12 @@ func singleDocument(text []byte) (*yaml.Node, *Problem, error) {
 	}
 }
 
-// decodeYAML returns the next YAML document of a stream, or io.EOF. yaml.v3 panics on some malformed input; those
-// panics are returned as errors.
+// decodeYAML returns a stream's next document or io.EOF. It converts yaml.v3's panics on malformed input to
+// errors.
 func decodeYAML(decoder *yaml.Decoder) (root *yaml.Node, err error) {
 	defer func() {
-		if fault := recover(); fault != nil {
-			root, err = nil, fmt.Errorf("yaml: %v", fault)
+		if cause := recover(); cause != nil {
+			root, err = nil, fmt.Errorf("yaml: %v", cause)
 		}
 	}()
 	root = new(yaml.Node)

@@ -10,32 +10,32 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Pieces is a document with a long list that is parsed piece by piece: a YAML tree takes twenty times the memory of its text.
+// Pieces parses a long list incrementally, because a YAML tree takes twenty times the memory of its text.
 type Pieces struct {
-	// Root is the tree of the document, in which the list has only its first item.
+	// Root is the document's tree, with only the first list item.
 	Root *yaml.Node
-	// List is the list.
+	// List is the list's node in Root.
 	List *yaml.Node
 
-	// head is the text before the second item, if the items may have aliases of its anchors. It is then parsed again with each piece.
+	// head is the text before the second item if it defines anchors. It is parsed again with each piece.
 	head         []byte
 	outer, inner string
 
-	rest   []byte // the items that were not returned yet
-	before int    // number of lines before them
+	rest   []byte // remaining items
+	before int    // number of lines before rest
 	column int    // of each item, from 1
 	size   int
 }
 
-// maxHead is the maximum length of a text with anchors that is parsed again with each piece.
+// maxHead limits the length of Pieces.head.
 const maxHead = 16 << 10
 
-// ErrWhole means that only [Parse] can tell what the document means, or what is wrong with it.
+// ErrWhole means that the caller must fall back to [Parse].
 var ErrWhole = errors.New("the document has to be parsed as a whole")
 
-// ParseInPieces is [Parse] for a document whose mapping outer has the key inner with a long block list. [Pieces.Next]
-// returns its further items, in pieces of about size bytes. The result is nil if the list is shorter, or if its items could mean
-// something else than in the whole document. So there are no tags, and anchors only outside of these items.
+// ParseInPieces is like [Parse] for a document with a long block list at outer.inner. [Pieces.Next] returns
+// the items after the first in pieces of about size bytes. The result is nil if the list is short, or if tags
+// or anchors could change the items' meaning.
 func ParseInPieces(document []byte, size int, outer, inner string) *Pieces {
 	if len(document) <= size || LineSeparators(document) != nil {
 		return nil
@@ -48,7 +48,7 @@ func ParseInPieces(document []byte, size int, outer, inner string) *Pieces {
 	if !found || l.end-l.second <= size || mayDefineAnchor(text[l.second:l.end]) {
 		return nil
 	}
-	// If the text before the second item is complete by itself, no quote, bracket or text block continues after it.
+	// If the head parses by itself, no quote, bracket or block scalar continues past it.
 	head, tail := text[:l.second:l.second], text[l.end:]
 	root := parsePart(head)
 	anchored := hasAnchor(root)
@@ -91,7 +91,7 @@ func (p *Pieces) Next() ([]*yaml.Node, error) {
 	return items, nil
 }
 
-// parse returns the items in a text, or nil if only the whole document tells what they mean.
+// parse returns the items in text, or nil if they depend on the rest of the document.
 func (p *Pieces) parse(text []byte) []*yaml.Node {
 	list, known := parsePart(append(p.head[:len(p.head):len(p.head)], text...)), 0
 	if p.head != nil {
@@ -107,13 +107,13 @@ func (p *Pieces) parse(text []byte) []*yaml.Node {
 	return items
 }
 
-// listText is where a block list is in a text.
+// listText locates a block list in a text.
 type listText struct {
-	first, second, end int // where its first two items begin, and where it ends
+	first, second, end int // offsets of the first two items and of the end
 	column             int // of each item, from 1
 }
 
-// findList finds the items of a list by their indentation. They might still be part of a quoted text.
+// findList locates a list's items by indentation. They may still be inside a quoted string.
 func findList(text []byte, key string) (l listText, found bool) {
 	at := regexp.MustCompile(`(?m)^ +` + regexp.QuoteMeta(key) + `:[ \t]*(#.*)?\r?\n`).FindIndex(text)
 	if at == nil {
@@ -138,7 +138,7 @@ func findList(text []byte, key string) (l listText, found bool) {
 	return l, l.second > 0
 }
 
-// parsePart returns the tree of a part of a document, or nil if the part has errors, or a meaning that depends on other parts.
+// parsePart parses part of a document. It returns nil if the part is invalid or depends on other parts.
 func parsePart(text []byte) *yaml.Node {
 	root, p, err := singleDocument(text)
 	if p != nil || err != nil || !isSelfContained(root) {
@@ -159,8 +159,8 @@ func isSelfContained(node *yaml.Node) bool {
 	return true
 }
 
-// mayDefineAnchor reports whether a text has "&" where YAML allows an anchor. All text after it could have aliases of it, even if the text before
-// defines the same name.
+// mayDefineAnchor reports whether text has "&" in an anchor position. Such an anchor could shadow an earlier
+// one.
 func mayDefineAnchor(text []byte) bool {
 	for {
 		at := bytes.IndexByte(text, '&')
@@ -174,12 +174,13 @@ func mayDefineAnchor(text []byte) bool {
 	}
 }
 
-// hasAnchor reports whether a node, which may be nil, or a node below it has an anchor.
+// hasAnchor reports whether a subtree, which may be nil, defines an anchor.
 func hasAnchor(node *yaml.Node) bool {
 	return node != nil && (node.Anchor != "" || slices.ContainsFunc(node.Content, hasAnchor))
 }
 
-// isLate reports whether a missing value has the position of the text after it, as that of "? key" has. That text may be in another part.
+// isLate reports whether an omitted value, as in "? key", takes its position from the following text, which
+// may be in another piece.
 func isLate(key, value *yaml.Node) bool {
 	return value.Kind == yaml.ScalarNode && value.Value == "" && value.Line > key.Line
 }
@@ -199,7 +200,7 @@ func valueOf(node *yaml.Node, key string) *yaml.Node {
 
 func lines(text []byte) int { return bytes.Count(text, []byte("\n")) }
 
-// shift adds a number of lines to the positions after a line.
+// shift adds by to all line numbers greater than after.
 func shift(node *yaml.Node, after, by int) {
 	if node.Line > after {
 		node.Line += by

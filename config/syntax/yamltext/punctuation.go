@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// conflictProblem reports the conflict markers of git.
+// conflictProblem reports git conflict markers.
 func conflictProblem(text []byte) *Problem {
 	for _, mark := range []string{"<<<<<<< ", ">>>>>>> "} {
 		if at := bytes.Index(text, []byte(mark)); at >= 0 && (at == 0 || text[at-1] == '\n') {
@@ -25,10 +25,10 @@ var (
 	noColon           = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_-]*)( +[^ ]+)?$`)
 )
 
-// missingPunctuation reports a line without its ": " or "- ". yaml.v3 reads such a line as text that continues, and
-// reports an error for the next line with a colon.
+// missingPunctuation reports a line that lacks ": " or "- ". yaml.v3 parses it as a multi-line scalar and
+// blames the next line with a colon.
 func missingPunctuation(document []byte, line int, reason string) *Problem {
-	afterComment := strings.Contains(reason, "did not find expected key") // a comment ends the text
+	afterComment := strings.Contains(reason, "did not find expected key") // a comment ends the scalar
 	isNext := afterComment || strings.Contains(reason, "mapping values are not allowed")
 	if !isNext && !strings.Contains(reason, "could not find expected ':'") {
 		return nil

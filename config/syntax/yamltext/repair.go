@@ -11,13 +11,13 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// repairer replaces the characters and placeholders of other programs in a text that is not valid YAML. If the result
-// is valid, they caused the error. It understands just enough YAML to skip comments, quoted text and block scalars.
+// repairer replaces stray characters and placeholders in invalid YAML, to test whether they caused the error.
+// It understands just enough YAML to skip comments, quoted strings and block scalars.
 type repairer struct {
 	text []byte
 	at   int
 	out  bytes.Buffer
-	// problems has an entry for each replacement, except for JSON escapes, which are valid.
+	// problems lists the replacements, except valid JSON escapes.
 	problems []Problem
 	// template is set if a value begins with "{{", which YAML reads as a mapping.
 	template bool
@@ -31,7 +31,7 @@ type repairer struct {
 	ended   int // offset after the last token that is not a comment
 }
 
-// maxCounted is the number of problems whose column is counted.
+// maxCounted limits the problems for which a column is computed.
 const maxCounted = 100
 
 func repair(text []byte) *repairer {
@@ -58,7 +58,7 @@ func (r *repairer) keep(n int) {
 
 func (r *repairer) replace(n int, with, message string) {
 	column := 0
-	if len(r.problems) < maxCounted { // counting takes time in proportion to the line, and callers show few problems
+	if len(r.problems) < maxCounted { // counting is linear in the line length, and callers show few problems
 		column = utf8.RuneCount(r.text[r.began:r.at]) + 1
 	}
 	r.problems = append(r.problems, Problem{Line: r.line, Column: column, Message: message})
@@ -136,8 +136,7 @@ func (r *repairer) next() {
 	r.ended = r.at
 }
 
-// space copies a space, tab or line break. A tab on an otherwise blank line becomes a space: YAML allows it, yaml.v3
-// does not.
+// space copies whitespace. It replaces a tab on a blank line, which YAML allows but yaml.v3 rejects.
 func (r *repairer) space(c byte) {
 	rest := r.rest()
 	switch {
@@ -179,8 +178,7 @@ func (r *repairer) comment() bool {
 	return true
 }
 
-// missingComma inserts a comma before an item that begins a line within brackets, if the previous line ends without
-// one.
+// missingComma inserts a comma missing between two lines of a flow collection.
 func (r *repairer) missingComma() {
 	if r.ended == 0 || strings.IndexByte(",:[{", r.text[r.ended-1]) >= 0 {
 		return
@@ -251,7 +249,7 @@ func (r *repairer) odd() {
 	r.start = false
 }
 
-// placeholder replaces a placeholder of a template engine or a shell. It reports whether there was one.
+// placeholder replaces a template or shell placeholder and reports whether it found one.
 func (r *repairer) placeholder() bool {
 	rest := r.rest()
 	found := templateStart.Find(rest[:lineLength(rest)])
@@ -284,8 +282,7 @@ func (r *repairer) block() {
 	}
 }
 
-// quoted skips quoted text. In double quotes it replaces two JSON escapes that yaml.v3 rejects: "\/", and the surrogate
-// pair of a character above U+FFFF.
+// quoted skips a quoted string. It rewrites two JSON escapes that yaml.v3 rejects: "\/" and surrogate pairs.
 func (r *repairer) quoted(mark byte) {
 	r.keep(1)
 	for r.at < len(r.text) {

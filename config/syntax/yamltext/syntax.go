@@ -11,13 +11,12 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// syntaxError maps an error message of yaml.v3 to a message for users.
+// syntaxError maps a yaml.v3 error to a user-facing message.
 type syntaxError struct {
 	contains string
-	// fromParser errors name the line before the faulty one: yaml.v3 counts lines from 0 and corrects that only for
-	// errors of its scanner.
+	// fromParser errors are off by one line: yaml.v3 counts from 0 and corrects only scanner errors.
 	fromParser bool
-	// atBlockStart errors name the line where the enclosing block begins, which may be far above the faulty line.
+	// atBlockStart errors point to the start of the enclosing block, which may be far above the cause.
 	atBlockStart bool
 	message      string
 }
@@ -39,7 +38,7 @@ var syntaxErrors = []syntaxError{
 	{"exceeded max depth", false, false, "nested too deeply"},
 }
 
-// syntaxProblem translates an error of yaml.v3.
+// syntaxProblem translates a yaml.v3 error.
 func syntaxProblem(document []byte, err error) *Problem {
 	reason := strings.TrimPrefix(err.Error(), "yaml: ")
 	line := 1
@@ -75,14 +74,13 @@ func syntaxProblem(document []byte, err error) *Problem {
 	if tab := firstTabIndent(document); tab > 0 && tab <= line+1 {
 		return &Problem{Line: tab, Column: 1, Message: "this line is indented with a tab: write spaces"}
 	}
-	// An error at the end of the document is reported for the line after the last one.
+	// yaml.v3 reports an error at EOF on the line after the last.
 	last := bytes.Count(bytes.TrimRight(document, "\n"), []byte("\n")) + 1
 	return &Problem{Line: min(line, last), Message: message}
 }
 
-// firstFailingLine returns the line that causes an error which yaml.v3 reports for the start of the enclosing block. It
-// is the last line of the shortest beginning of the document that fails in the same way. yaml.v3 stops reading soon
-// after the faulty line, so the search starts there and goes back.
+// firstFailingLine locates an atBlockStart error by finding the shortest prefix of the document that fails
+// the same way. yaml.v3 stops soon after the offending line, so the search works backward from there.
 func firstFailingLine(document []byte, reason string) int {
 	complains := func(lines int) bool {
 		_, err := decodeYAML(yaml.NewDecoder(bytes.NewReader(document[:prefixLength(document, lines)])))
@@ -106,7 +104,7 @@ func firstFailingLine(document []byte, reason string) int {
 // valueInQuotes matches a quoted value that does not end on its line.
 var valueInQuotes = regexp.MustCompile(`(?:[:\-,][ \t]+|[\[{])("[^"\n]*|'[^'\n]*)\r?$`)
 
-// unclosedQuote returns the line of a quote that only ends at the next one, on the faulty line, or 0.
+// unclosedQuote returns the line of a quote that is closed only on the faulty line, or 0.
 func unclosedQuote(document []byte, faulty int) int {
 	open, quote, number := 0, byte(0), 0
 	for line := range bytes.Lines(document) {
@@ -137,7 +135,7 @@ func prefixLength(document []byte, lines int) int {
 	return at
 }
 
-// linesRead returns how many lines yaml.v3 reads before it stops at an error or at the end.
+// linesRead returns the number of lines that yaml.v3 consumes before an error or EOF.
 func linesRead(document []byte) int {
 	lines := &lineReader{rest: document}
 	decoder := yaml.NewDecoder(lines)
@@ -174,7 +172,7 @@ func lineContaining(document []byte, text string) int {
 	return bytes.Count(document[:at], []byte("\n")) + 1
 }
 
-// firstTabIndent returns the number of the first line with content that is indented with a tab, or 0.
+// firstTabIndent returns the number of the first non-blank line indented with a tab, or 0.
 func firstTabIndent(document []byte) int {
 	number := 0
 	for line := range bytes.Lines(document) {
