@@ -46,7 +46,7 @@ type faultyDisk struct {
 	how   way
 	dead  bool
 	done  func() // called after every step; may be nil
-	model *model // records every effect; may be nil
+	model *diskModel // records every effect; may be nil
 	// linkless file systems have no hard links.
 	linkless bool
 }
@@ -83,7 +83,7 @@ func (f *faultyDisk) do(what string, half, effect func() error) error {
 }
 
 func (f *faultyDisk) disk() fsOps {
-	then := func(err error, tell func(*model)) error {
+	then := func(err error, tell func(*diskModel)) error {
 		if err == nil && f.model != nil {
 			tell(f.model)
 		}
@@ -96,7 +96,7 @@ func (f *faultyDisk) disk() fsOps {
 				if err == nil {
 					made = &faultyFile{real, f}
 				}
-				return then(err, func(m *model) { m.create(real.Name()) })
+				return then(err, func(m *diskModel) { m.create(real.Name()) })
 			})
 			if err != nil {
 				return nil, err
@@ -108,22 +108,22 @@ func (f *faultyDisk) disk() fsOps {
 				if f.linkless {
 					return &os.LinkError{Op: "link", Old: from, New: to, Err: syscall.EPERM}
 				}
-				return then(quickDisk.link(from, to), func(m *model) { m.link(from, to) })
+				return then(quickDisk.link(from, to), func(m *diskModel) { m.link(from, to) })
 			})
 		},
 		rename: func(from, to string) error {
 			return f.do("rename "+filepath.Base(to), nil, func() error {
-				return then(quickDisk.rename(from, to), func(m *model) { m.link(from, to); m.remove(from) })
+				return then(quickDisk.rename(from, to), func(m *diskModel) { m.link(from, to); m.remove(from) })
 			})
 		},
 		remove: func(path string) error {
 			return f.do("remove", nil, func() error {
-				return then(quickDisk.remove(path), func(m *model) { m.remove(path) })
+				return then(quickDisk.remove(path), func(m *diskModel) { m.remove(path) })
 			})
 		},
 		sync: func(directory string) error {
 			return f.do("sync the directory", nil, func() error {
-				return then(quickDisk.sync(directory), (*model).sync)
+				return then(quickDisk.sync(directory), (*diskModel).sync)
 			})
 		},
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// model predicts the content of a directory after a power failure. Names are durable once the directory was synced,
+// diskModel predicts the content of a directory after a power failure. Names are durable once the directory was synced,
 // contents once the file was. Everything else may be lost or damaged.
-type model struct {
+type diskModel struct {
 	names   map[string]*inode // durable
 	pending []func(map[string]*inode)
 }
@@ -22,9 +22,9 @@ type model struct {
 type inode struct{ safe, written []byte }
 
 // modelOf returns the model of a directory whose content is durable.
-func modelOf(t *testing.T, path string) *model {
+func modelOf(t *testing.T, path string) *diskModel {
 	t.Helper()
-	m := &model{names: map[string]*inode{}}
+	m := &diskModel{names: map[string]*inode{}}
 	entries, err := os.ReadDir(path)
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func modelOf(t *testing.T, path string) *model {
 }
 
 // seen returns the directory as the process sees it.
-func (m *model) seen() map[string]*inode {
+func (m *diskModel) seen() map[string]*inode {
 	names := maps.Clone(m.names)
 	for _, change := range m.pending {
 		change(names)
@@ -48,32 +48,32 @@ func (m *model) seen() map[string]*inode {
 	return names
 }
 
-func (m *model) set(name string, to *inode) {
+func (m *diskModel) set(name string, to *inode) {
 	m.pending = append(m.pending, func(names map[string]*inode) { names[filepath.Base(name)] = to })
 }
 
-func (m *model) create(name string)   { m.set(name, &inode{}) }
-func (m *model) link(from, to string) { m.set(to, m.seen()[filepath.Base(from)]) }
+func (m *diskModel) create(name string)   { m.set(name, &inode{}) }
+func (m *diskModel) link(from, to string) { m.set(to, m.seen()[filepath.Base(from)]) }
 
-func (m *model) remove(name string) {
+func (m *diskModel) remove(name string) {
 	m.pending = append(m.pending, func(names map[string]*inode) { delete(names, filepath.Base(name)) })
 }
 
-func (m *model) write(name string, data []byte) {
+func (m *diskModel) write(name string, data []byte) {
 	file := m.seen()[filepath.Base(name)]
 	file.written = append(file.written, data...)
 }
 
-func (m *model) fsync(name string) {
+func (m *diskModel) fsync(name string) {
 	file := m.seen()[filepath.Base(name)]
 	file.safe = slices.Clone(file.written)
 }
 
-func (m *model) sync() { m.names, m.pending = m.seen(), nil }
+func (m *diskModel) sync() { m.names, m.pending = m.seen(), nil }
 
 // cuts returns every possible content of the directory after a power failure now: with any subset of the unsynced
 // changes, and with unsynced contents missing, cut in half, or zeroed.
-func (m *model) cuts() []map[string][]byte {
+func (m *diskModel) cuts() []map[string][]byte {
 	var out []map[string][]byte
 	known := map[string]bool{}
 	for chosen := range 1 << len(m.pending) {
