@@ -122,6 +122,7 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"outliers":        table(t, outlierSection),
 		"circuit_breaker": table(t, circuitBreakerSection),
 		"buffering":       table(t, bufferingSection),
+		"fault":           table(t, faultSection),
 		"mirror":          table(t, mirrorSection),
 		"rate_limit":      table(t, rateLimitSection),
 		"rewrite":         table(t, rewriteSection),

@@ -44,6 +44,7 @@ type policies struct {
 	compression     option[*resourcev1.Compression]
 	errorPages      option[*resourcev1.ErrorPages]
 	securityHeaders option[bool]
+	fault           option[*resourcev1.Fault]
 }
 
 // noPolicies are shared by all entries without options, which most of 100,000 routes are. [entry.ownPolicies] comes before each change.
@@ -224,6 +225,12 @@ var routeOptions = []routeOption{
 	{name: "security_headers", form: "true or false", initial: "false", about: "adds the usual security headers to responses without them: see [Responses](responses.md#security-headers)",
 		value:          func(p *policies) syntax.Setting { return &p.securityHeaders },
 		read:           func(r *reader, v value, e *entry) { e.securityHeaders.Take(v, r.Bool) },
+		withoutBackend: true},
+	{name: "fault", form: "section", about: "delays or aborts requests, to test clients; the default is no faults",
+		value: func(p *policies) syntax.Setting { return &p.fault },
+		read: func(r *reader, v value, e *entry) {
+			e.fault.TakeUnlessOff(r, v, nil, faultDecoder{r.Reader}.decode)
+		},
 		withoutBackend: true},
 }
 

@@ -43,6 +43,7 @@ var optionExamples = map[string]string{
 	"compression":       "true",
 	"error_pages":       "{502: error.html}",
 	"security_headers":  "true",
+	"fault":             "{delay: 200ms, abort: 503, percent: 10}",
 }
 
 func TestEveryRouteOptionIsParsedStoredAndDescribed(t *testing.T) {

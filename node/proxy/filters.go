@@ -6,6 +6,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/compression"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
+	"github.com/pyserve/pyserve/node/filter/fault"
 	"github.com/pyserve/pyserve/node/filter/ip"
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
@@ -32,6 +33,7 @@ var filterTable = []filterEntry{
 	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},
 	{"rate_limit", compileRateLimit},
 	{"auth", prebuilt(func(s *routeSpec) *auth.Policy { return s.route.access.Auth })},
+	{"fault", option((*resourcev1.Route).GetFault, fault.New)},
 	{"rewrite", prebuilt(func(s *routeSpec) *rewrite.Path { return s.route.rules.Path })},
 	{"mirror", prebuilt(func(s *routeSpec) *mirror.Target { return s.route.mirror })},
 	{"request_headers", prebuilt(func(s *routeSpec) *rewrite.RequestEdits { return s.route.rules.RequestHeaders })},

@@ -1155,7 +1155,9 @@ type Route struct {
 	// Add the common security headers that the backend omitted.
 	SecurityHeaders bool `protobuf:"varint,53,opt,name=security_headers,json=securityHeaders,proto3" json:"security_headers,omitempty"`
 	// Among matching routes, the highest priority wins. The other rules decide between equals.
-	Priority      int32 `protobuf:"zigzag32,54,opt,name=priority,proto3" json:"priority,omitempty"`
+	Priority int32 `protobuf:"zigzag32,54,opt,name=priority,proto3" json:"priority,omitempty"`
+	// Unset: no faults are injected.
+	Fault         *Fault `protobuf:"bytes,63,opt,name=fault,proto3" json:"fault,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1442,6 +1444,76 @@ func (x *Route) GetPriority() int32 {
 	return 0
 }
 
+func (x *Route) GetFault() *Fault {
+	if x != nil {
+		return x.Fault
+	}
+	return nil
+}
+
+// Fault delays or aborts a share of a route's requests. At least one of delay and abort is set.
+type Fault struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Delay *durationpb.Duration   `protobuf:"bytes,1,opt,name=delay,proto3" json:"delay,omitempty"`
+	// The response status, 400 to 599. 0: requests are not aborted.
+	Abort uint32 `protobuf:"varint,2,opt,name=abort,proto3" json:"abort,omitempty"`
+	// The share of affected requests, 1 to 100.
+	Percent       uint32 `protobuf:"varint,3,opt,name=percent,proto3" json:"percent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Fault) Reset() {
+	*x = Fault{}
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Fault) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Fault) ProtoMessage() {}
+
+func (x *Fault) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Fault.ProtoReflect.Descriptor instead.
+func (*Fault) Descriptor() ([]byte, []int) {
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Fault) GetDelay() *durationpb.Duration {
+	if x != nil {
+		return x.Delay
+	}
+	return nil
+}
+
+func (x *Fault) GetAbort() uint32 {
+	if x != nil {
+		return x.Abort
+	}
+	return 0
+}
+
+func (x *Fault) GetPercent() uint32 {
+	if x != nil {
+		return x.Percent
+	}
+	return 0
+}
+
 // Mirror is an extra backend that receives copies of requests. Its responses are discarded.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1456,7 +1528,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1468,7 +1540,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1481,7 +1553,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{7}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Mirror) GetHost() string {
@@ -1516,7 +1588,7 @@ type Buffering struct {
 
 func (x *Buffering) Reset() {
 	*x = Buffering{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1600,7 @@ func (x *Buffering) String() string {
 func (*Buffering) ProtoMessage() {}
 
 func (x *Buffering) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1613,7 @@ func (x *Buffering) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Buffering.ProtoReflect.Descriptor instead.
 func (*Buffering) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{8}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Buffering) GetMaxBytes() uint64 {
@@ -1567,7 +1639,7 @@ type Auth struct {
 
 func (x *Auth) Reset() {
 	*x = Auth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1579,7 +1651,7 @@ func (x *Auth) String() string {
 func (*Auth) ProtoMessage() {}
 
 func (x *Auth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1592,7 +1664,7 @@ func (x *Auth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Auth.ProtoReflect.Descriptor instead.
 func (*Auth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{9}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Auth) GetMethod() isAuth_Method {
@@ -1678,7 +1750,7 @@ type BasicAuth struct {
 
 func (x *BasicAuth) Reset() {
 	*x = BasicAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1762,7 @@ func (x *BasicAuth) String() string {
 func (*BasicAuth) ProtoMessage() {}
 
 func (x *BasicAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1775,7 @@ func (x *BasicAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BasicAuth.ProtoReflect.Descriptor instead.
 func (*BasicAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BasicAuth) GetUsersFile() string {
@@ -1734,7 +1806,7 @@ type ForwardAuth struct {
 
 func (x *ForwardAuth) Reset() {
 	*x = ForwardAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1746,7 +1818,7 @@ func (x *ForwardAuth) String() string {
 func (*ForwardAuth) ProtoMessage() {}
 
 func (x *ForwardAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1759,7 +1831,7 @@ func (x *ForwardAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAuth.ProtoReflect.Descriptor instead.
 func (*ForwardAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ForwardAuth) GetUrl() string {
@@ -1806,7 +1878,7 @@ type JwtAuth struct {
 
 func (x *JwtAuth) Reset() {
 	*x = JwtAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1818,7 +1890,7 @@ func (x *JwtAuth) String() string {
 func (*JwtAuth) ProtoMessage() {}
 
 func (x *JwtAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1831,7 +1903,7 @@ func (x *JwtAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JwtAuth.ProtoReflect.Descriptor instead.
 func (*JwtAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *JwtAuth) GetIssuer() string {
@@ -1903,7 +1975,7 @@ type ClaimMatch struct {
 
 func (x *ClaimMatch) Reset() {
 	*x = ClaimMatch{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +1987,7 @@ func (x *ClaimMatch) String() string {
 func (*ClaimMatch) ProtoMessage() {}
 
 func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2000,7 @@ func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimMatch.ProtoReflect.Descriptor instead.
 func (*ClaimMatch) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ClaimMatch) GetName() string {
@@ -1956,7 +2028,7 @@ type ClaimHeader struct {
 
 func (x *ClaimHeader) Reset() {
 	*x = ClaimHeader{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2040,7 @@ func (x *ClaimHeader) String() string {
 func (*ClaimHeader) ProtoMessage() {}
 
 func (x *ClaimHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2053,7 @@ func (x *ClaimHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimHeader.ProtoReflect.Descriptor instead.
 func (*ClaimHeader) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ClaimHeader) GetHeader() string {
@@ -2011,7 +2083,7 @@ type ApiKeyAuth struct {
 
 func (x *ApiKeyAuth) Reset() {
 	*x = ApiKeyAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2095,7 @@ func (x *ApiKeyAuth) String() string {
 func (*ApiKeyAuth) ProtoMessage() {}
 
 func (x *ApiKeyAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2108,7 @@ func (x *ApiKeyAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAuth.ProtoReflect.Descriptor instead.
 func (*ApiKeyAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ApiKeyAuth) GetHeader() string {
@@ -2076,7 +2148,7 @@ type AddressFilter struct {
 
 func (x *AddressFilter) Reset() {
 	*x = AddressFilter{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2088,7 +2160,7 @@ func (x *AddressFilter) String() string {
 func (*AddressFilter) ProtoMessage() {}
 
 func (x *AddressFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2101,7 +2173,7 @@ func (x *AddressFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFilter.ProtoReflect.Descriptor instead.
 func (*AddressFilter) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AddressFilter) GetAllow() []string {
@@ -2150,7 +2222,7 @@ type FieldMatch struct {
 
 func (x *FieldMatch) Reset() {
 	*x = FieldMatch{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2234,7 @@ func (x *FieldMatch) String() string {
 func (*FieldMatch) ProtoMessage() {}
 
 func (x *FieldMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2247,7 @@ func (x *FieldMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldMatch.ProtoReflect.Descriptor instead.
 func (*FieldMatch) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FieldMatch) GetName() string {
@@ -2262,7 +2334,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2274,7 +2346,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2287,7 +2359,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RateLimit) GetRequests() uint32 {
@@ -2344,7 +2416,7 @@ type Field struct {
 
 func (x *Field) Reset() {
 	*x = Field{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2428,7 @@ func (x *Field) String() string {
 func (*Field) ProtoMessage() {}
 
 func (x *Field) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2441,7 @@ func (x *Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Field.ProtoReflect.Descriptor instead.
 func (*Field) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Field) GetName() string {
@@ -2399,7 +2471,7 @@ type FieldEdits struct {
 
 func (x *FieldEdits) Reset() {
 	*x = FieldEdits{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2483,7 @@ func (x *FieldEdits) String() string {
 func (*FieldEdits) ProtoMessage() {}
 
 func (x *FieldEdits) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2496,7 @@ func (x *FieldEdits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldEdits.ProtoReflect.Descriptor instead.
 func (*FieldEdits) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FieldEdits) GetSet() []*Field {
@@ -2469,7 +2541,7 @@ type FieldReplacement struct {
 
 func (x *FieldReplacement) Reset() {
 	*x = FieldReplacement{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2553,7 @@ func (x *FieldReplacement) String() string {
 func (*FieldReplacement) ProtoMessage() {}
 
 func (x *FieldReplacement) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2566,7 @@ func (x *FieldReplacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldReplacement.ProtoReflect.Descriptor instead.
 func (*FieldReplacement) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FieldReplacement) GetName() string {
@@ -2536,7 +2608,7 @@ type Rewrite struct {
 
 func (x *Rewrite) Reset() {
 	*x = Rewrite{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2620,7 @@ func (x *Rewrite) String() string {
 func (*Rewrite) ProtoMessage() {}
 
 func (x *Rewrite) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2633,7 @@ func (x *Rewrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rewrite.ProtoReflect.Descriptor instead.
 func (*Rewrite) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Rewrite) GetRegex() string {
@@ -2605,7 +2677,7 @@ type QueryEdits struct {
 
 func (x *QueryEdits) Reset() {
 	*x = QueryEdits{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2689,7 @@ func (x *QueryEdits) String() string {
 func (*QueryEdits) ProtoMessage() {}
 
 func (x *QueryEdits) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2702,7 @@ func (x *QueryEdits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryEdits.ProtoReflect.Descriptor instead.
 func (*QueryEdits) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueryEdits) GetSet() []*Field {
@@ -2660,7 +2732,7 @@ type Redirect struct {
 
 func (x *Redirect) Reset() {
 	*x = Redirect{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +2744,7 @@ func (x *Redirect) String() string {
 func (*Redirect) ProtoMessage() {}
 
 func (x *Redirect) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +2757,7 @@ func (x *Redirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redirect.ProtoReflect.Descriptor instead.
 func (*Redirect) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Redirect) GetTo() string {
@@ -2714,7 +2786,7 @@ type Respond struct {
 
 func (x *Respond) Reset() {
 	*x = Respond{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2726,7 +2798,7 @@ func (x *Respond) String() string {
 func (*Respond) ProtoMessage() {}
 
 func (x *Respond) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2739,7 +2811,7 @@ func (x *Respond) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Respond.ProtoReflect.Descriptor instead.
 func (*Respond) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Respond) GetStatus() uint32 {
@@ -2782,7 +2854,7 @@ type Retries struct {
 
 func (x *Retries) Reset() {
 	*x = Retries{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2866,7 @@ func (x *Retries) String() string {
 func (*Retries) ProtoMessage() {}
 
 func (x *Retries) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2879,7 @@ func (x *Retries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retries.ProtoReflect.Descriptor instead.
 func (*Retries) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Retries) GetAttempts() uint32 {
@@ -2858,7 +2930,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +2942,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +2955,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Part) GetWeight() uint32 {
@@ -2915,7 +2987,7 @@ type Sticky struct {
 
 func (x *Sticky) Reset() {
 	*x = Sticky{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +2999,7 @@ func (x *Sticky) String() string {
 func (*Sticky) ProtoMessage() {}
 
 func (x *Sticky) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3012,7 @@ func (x *Sticky) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sticky.ProtoReflect.Descriptor instead.
 func (*Sticky) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Sticky) GetCookie() string {
@@ -2986,7 +3058,7 @@ type Timeouts struct {
 
 func (x *Timeouts) Reset() {
 	*x = Timeouts{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3070,7 @@ func (x *Timeouts) String() string {
 func (*Timeouts) ProtoMessage() {}
 
 func (x *Timeouts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3083,7 @@ func (x *Timeouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timeouts.ProtoReflect.Descriptor instead.
 func (*Timeouts) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Timeouts) GetConnect() *durationpb.Duration {
@@ -3079,7 +3151,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3091,7 +3163,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3104,7 +3176,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Pool) GetBackends() []*Backend {
@@ -3180,7 +3252,7 @@ type LoadBalancing struct {
 
 func (x *LoadBalancing) Reset() {
 	*x = LoadBalancing{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3264,7 @@ func (x *LoadBalancing) String() string {
 func (*LoadBalancing) ProtoMessage() {}
 
 func (x *LoadBalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3277,7 @@ func (x *LoadBalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadBalancing.ProtoReflect.Descriptor instead.
 func (*LoadBalancing) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LoadBalancing) GetPolicy() BalancingPolicy {
@@ -3263,7 +3335,7 @@ type OutlierDetection struct {
 
 func (x *OutlierDetection) Reset() {
 	*x = OutlierDetection{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3275,7 +3347,7 @@ func (x *OutlierDetection) String() string {
 func (*OutlierDetection) ProtoMessage() {}
 
 func (x *OutlierDetection) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3288,7 +3360,7 @@ func (x *OutlierDetection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutlierDetection.ProtoReflect.Descriptor instead.
 func (*OutlierDetection) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *OutlierDetection) GetConsecutiveFailures() uint32 {
@@ -3364,7 +3436,7 @@ type CircuitBreaker struct {
 
 func (x *CircuitBreaker) Reset() {
 	*x = CircuitBreaker{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3376,7 +3448,7 @@ func (x *CircuitBreaker) String() string {
 func (*CircuitBreaker) ProtoMessage() {}
 
 func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3389,7 +3461,7 @@ func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CircuitBreaker.ProtoReflect.Descriptor instead.
 func (*CircuitBreaker) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CircuitBreaker) GetMaxConnections() uint32 {
@@ -3441,7 +3513,7 @@ type Backend struct {
 
 func (x *Backend) Reset() {
 	*x = Backend{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3525,7 @@ func (x *Backend) String() string {
 func (*Backend) ProtoMessage() {}
 
 func (x *Backend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3538,7 @@ func (x *Backend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backend.ProtoReflect.Descriptor instead.
 func (*Backend) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Backend) GetHost() string {
@@ -3532,7 +3604,7 @@ type BackendTls struct {
 
 func (x *BackendTls) Reset() {
 	*x = BackendTls{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3616,7 @@ func (x *BackendTls) String() string {
 func (*BackendTls) ProtoMessage() {}
 
 func (x *BackendTls) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3629,7 @@ func (x *BackendTls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendTls.ProtoReflect.Descriptor instead.
 func (*BackendTls) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BackendTls) GetCaPem() []byte {
@@ -3625,7 +3697,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3637,7 +3709,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3650,7 +3722,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HealthCheck) GetType() HealthCheckType {
@@ -3720,7 +3792,7 @@ type StatusRange struct {
 
 func (x *StatusRange) Reset() {
 	*x = StatusRange{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3732,7 +3804,7 @@ func (x *StatusRange) String() string {
 func (*StatusRange) ProtoMessage() {}
 
 func (x *StatusRange) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3745,7 +3817,7 @@ func (x *StatusRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRange.ProtoReflect.Descriptor instead.
 func (*StatusRange) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StatusRange) GetFirst() uint32 {
@@ -3778,7 +3850,7 @@ type DnsRecords struct {
 
 func (x *DnsRecords) Reset() {
 	*x = DnsRecords{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +3862,7 @@ func (x *DnsRecords) String() string {
 func (*DnsRecords) ProtoMessage() {}
 
 func (x *DnsRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +3875,7 @@ func (x *DnsRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsRecords.ProtoReflect.Descriptor instead.
 func (*DnsRecords) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DnsRecords) GetNames() []string {
@@ -3851,7 +3923,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3863,7 +3935,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3876,7 +3948,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Rollout) GetStrategy() string {
@@ -3919,7 +3991,7 @@ type DnsProvider struct {
 
 func (x *DnsProvider) Reset() {
 	*x = DnsProvider{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3931,7 +4003,7 @@ func (x *DnsProvider) String() string {
 func (*DnsProvider) ProtoMessage() {}
 
 func (x *DnsProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3944,7 +4016,7 @@ func (x *DnsProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsProvider.ProtoReflect.Descriptor instead.
 func (*DnsProvider) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DnsProvider) GetHook() bool {
@@ -3979,7 +4051,7 @@ type DnsUpdate struct {
 
 func (x *DnsUpdate) Reset() {
 	*x = DnsUpdate{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3991,7 +4063,7 @@ func (x *DnsUpdate) String() string {
 func (*DnsUpdate) ProtoMessage() {}
 
 func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4004,7 +4076,7 @@ func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsUpdate.ProtoReflect.Descriptor instead.
 func (*DnsUpdate) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DnsUpdate) GetServer() string {
@@ -4100,7 +4172,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\akey_pem\x18\x02 \x01(\fR\x06keyPem\x12\x1e\n" +
 	"\n" +
 	"additional\x18\x03 \x01(\bR\n" +
-	"additional\"\x8a\r\n" +
+	"additional\"\xbc\r\n" +
 	"\x05Route\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x124\n" +
 	"\x05match\x18\x02 \x01(\x0e2\x1e.pyserve.resource.v1.PathMatchR\x05match\x12\x14\n" +
@@ -4141,7 +4213,12 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\verror_pages\x184 \x01(\v2\x1f.pyserve.resource.v1.ErrorPagesR\n" +
 	"errorPages\x12)\n" +
 	"\x10security_headers\x185 \x01(\bR\x0fsecurityHeaders\x12\x1a\n" +
-	"\bpriority\x186 \x01(\x11R\bpriority\"J\n" +
+	"\bpriority\x186 \x01(\x11R\bpriority\x120\n" +
+	"\x05fault\x18? \x01(\v2\x1a.pyserve.resource.v1.FaultR\x05fault\"h\n" +
+	"\x05Fault\x12/\n" +
+	"\x05delay\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x14\n" +
+	"\x05abort\x18\x02 \x01(\rR\x05abort\x12\x18\n" +
+	"\apercent\x18\x03 \x01(\rR\apercent\"J\n" +
 	"\x06Mirror\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
@@ -4400,7 +4477,7 @@ func file_pyserve_resource_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_resource_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(ClientAuthMode)(0),         // 0: pyserve.resource.v1.ClientAuthMode
 	(PathMatch)(0),              // 1: pyserve.resource.v1.PathMatch
@@ -4418,131 +4495,134 @@ var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(*ClientTimeouts)(nil),      // 13: pyserve.resource.v1.ClientTimeouts
 	(*Certificate)(nil),         // 14: pyserve.resource.v1.Certificate
 	(*Route)(nil),               // 15: pyserve.resource.v1.Route
-	(*Mirror)(nil),              // 16: pyserve.resource.v1.Mirror
-	(*Buffering)(nil),           // 17: pyserve.resource.v1.Buffering
-	(*Auth)(nil),                // 18: pyserve.resource.v1.Auth
-	(*BasicAuth)(nil),           // 19: pyserve.resource.v1.BasicAuth
-	(*ForwardAuth)(nil),         // 20: pyserve.resource.v1.ForwardAuth
-	(*JwtAuth)(nil),             // 21: pyserve.resource.v1.JwtAuth
-	(*ClaimMatch)(nil),          // 22: pyserve.resource.v1.ClaimMatch
-	(*ClaimHeader)(nil),         // 23: pyserve.resource.v1.ClaimHeader
-	(*ApiKeyAuth)(nil),          // 24: pyserve.resource.v1.ApiKeyAuth
-	(*AddressFilter)(nil),       // 25: pyserve.resource.v1.AddressFilter
-	(*FieldMatch)(nil),          // 26: pyserve.resource.v1.FieldMatch
-	(*RateLimit)(nil),           // 27: pyserve.resource.v1.RateLimit
-	(*Field)(nil),               // 28: pyserve.resource.v1.Field
-	(*FieldEdits)(nil),          // 29: pyserve.resource.v1.FieldEdits
-	(*FieldReplacement)(nil),    // 30: pyserve.resource.v1.FieldReplacement
-	(*Rewrite)(nil),             // 31: pyserve.resource.v1.Rewrite
-	(*QueryEdits)(nil),          // 32: pyserve.resource.v1.QueryEdits
-	(*Redirect)(nil),            // 33: pyserve.resource.v1.Redirect
-	(*Respond)(nil),             // 34: pyserve.resource.v1.Respond
-	(*Retries)(nil),             // 35: pyserve.resource.v1.Retries
-	(*Part)(nil),                // 36: pyserve.resource.v1.Part
-	(*Sticky)(nil),              // 37: pyserve.resource.v1.Sticky
-	(*Timeouts)(nil),            // 38: pyserve.resource.v1.Timeouts
-	(*Pool)(nil),                // 39: pyserve.resource.v1.Pool
-	(*LoadBalancing)(nil),       // 40: pyserve.resource.v1.LoadBalancing
-	(*OutlierDetection)(nil),    // 41: pyserve.resource.v1.OutlierDetection
-	(*CircuitBreaker)(nil),      // 42: pyserve.resource.v1.CircuitBreaker
-	(*Backend)(nil),             // 43: pyserve.resource.v1.Backend
-	(*BackendTls)(nil),          // 44: pyserve.resource.v1.BackendTls
-	(*HealthCheck)(nil),         // 45: pyserve.resource.v1.HealthCheck
-	(*StatusRange)(nil),         // 46: pyserve.resource.v1.StatusRange
-	(*DnsRecords)(nil),          // 47: pyserve.resource.v1.DnsRecords
-	(*Rollout)(nil),             // 48: pyserve.resource.v1.Rollout
-	(*DnsProvider)(nil),         // 49: pyserve.resource.v1.DnsProvider
-	(*DnsUpdate)(nil),           // 50: pyserve.resource.v1.DnsUpdate
-	(*durationpb.Duration)(nil), // 51: google.protobuf.Duration
-	(*ErrorPage)(nil),           // 52: pyserve.resource.v1.ErrorPage
-	(*Cors)(nil),                // 53: pyserve.resource.v1.Cors
-	(*Compression)(nil),         // 54: pyserve.resource.v1.Compression
-	(*ErrorPages)(nil),          // 55: pyserve.resource.v1.ErrorPages
+	(*Fault)(nil),               // 16: pyserve.resource.v1.Fault
+	(*Mirror)(nil),              // 17: pyserve.resource.v1.Mirror
+	(*Buffering)(nil),           // 18: pyserve.resource.v1.Buffering
+	(*Auth)(nil),                // 19: pyserve.resource.v1.Auth
+	(*BasicAuth)(nil),           // 20: pyserve.resource.v1.BasicAuth
+	(*ForwardAuth)(nil),         // 21: pyserve.resource.v1.ForwardAuth
+	(*JwtAuth)(nil),             // 22: pyserve.resource.v1.JwtAuth
+	(*ClaimMatch)(nil),          // 23: pyserve.resource.v1.ClaimMatch
+	(*ClaimHeader)(nil),         // 24: pyserve.resource.v1.ClaimHeader
+	(*ApiKeyAuth)(nil),          // 25: pyserve.resource.v1.ApiKeyAuth
+	(*AddressFilter)(nil),       // 26: pyserve.resource.v1.AddressFilter
+	(*FieldMatch)(nil),          // 27: pyserve.resource.v1.FieldMatch
+	(*RateLimit)(nil),           // 28: pyserve.resource.v1.RateLimit
+	(*Field)(nil),               // 29: pyserve.resource.v1.Field
+	(*FieldEdits)(nil),          // 30: pyserve.resource.v1.FieldEdits
+	(*FieldReplacement)(nil),    // 31: pyserve.resource.v1.FieldReplacement
+	(*Rewrite)(nil),             // 32: pyserve.resource.v1.Rewrite
+	(*QueryEdits)(nil),          // 33: pyserve.resource.v1.QueryEdits
+	(*Redirect)(nil),            // 34: pyserve.resource.v1.Redirect
+	(*Respond)(nil),             // 35: pyserve.resource.v1.Respond
+	(*Retries)(nil),             // 36: pyserve.resource.v1.Retries
+	(*Part)(nil),                // 37: pyserve.resource.v1.Part
+	(*Sticky)(nil),              // 38: pyserve.resource.v1.Sticky
+	(*Timeouts)(nil),            // 39: pyserve.resource.v1.Timeouts
+	(*Pool)(nil),                // 40: pyserve.resource.v1.Pool
+	(*LoadBalancing)(nil),       // 41: pyserve.resource.v1.LoadBalancing
+	(*OutlierDetection)(nil),    // 42: pyserve.resource.v1.OutlierDetection
+	(*CircuitBreaker)(nil),      // 43: pyserve.resource.v1.CircuitBreaker
+	(*Backend)(nil),             // 44: pyserve.resource.v1.Backend
+	(*BackendTls)(nil),          // 45: pyserve.resource.v1.BackendTls
+	(*HealthCheck)(nil),         // 46: pyserve.resource.v1.HealthCheck
+	(*StatusRange)(nil),         // 47: pyserve.resource.v1.StatusRange
+	(*DnsRecords)(nil),          // 48: pyserve.resource.v1.DnsRecords
+	(*Rollout)(nil),             // 49: pyserve.resource.v1.Rollout
+	(*DnsProvider)(nil),         // 50: pyserve.resource.v1.DnsProvider
+	(*DnsUpdate)(nil),           // 51: pyserve.resource.v1.DnsUpdate
+	(*durationpb.Duration)(nil), // 52: google.protobuf.Duration
+	(*ErrorPage)(nil),           // 53: pyserve.resource.v1.ErrorPage
+	(*Cors)(nil),                // 54: pyserve.resource.v1.Cors
+	(*Compression)(nil),         // 55: pyserve.resource.v1.Compression
+	(*ErrorPages)(nil),          // 56: pyserve.resource.v1.ErrorPages
 }
 var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	13, // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
 	11, // 1: pyserve.resource.v1.Listener.additional:type_name -> pyserve.resource.v1.AdditionalListener
-	51, // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
+	52, // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
 	12, // 3: pyserve.resource.v1.Listener.client_auth:type_name -> pyserve.resource.v1.ClientAuth
 	10, // 4: pyserve.resource.v1.Listener.tracing:type_name -> pyserve.resource.v1.Tracing
-	52, // 5: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
-	28, // 6: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
+	53, // 5: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
+	29, // 6: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
 	0,  // 7: pyserve.resource.v1.ClientAuth.mode:type_name -> pyserve.resource.v1.ClientAuthMode
-	51, // 8: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
-	51, // 9: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
-	51, // 10: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
-	51, // 11: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
+	52, // 8: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
+	52, // 9: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
+	52, // 10: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
+	52, // 11: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
 	1,  // 12: pyserve.resource.v1.Route.match:type_name -> pyserve.resource.v1.PathMatch
-	38, // 13: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
-	26, // 14: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
-	26, // 15: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
-	27, // 16: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
-	29, // 17: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
-	29, // 18: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
-	33, // 19: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
-	34, // 20: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
-	35, // 21: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
-	36, // 22: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
-	37, // 23: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
-	18, // 24: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
-	25, // 25: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
-	31, // 26: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
-	16, // 27: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
-	17, // 28: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
-	53, // 29: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
-	54, // 30: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
-	55, // 31: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
-	19, // 32: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
-	20, // 33: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
-	21, // 34: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
-	24, // 35: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
-	22, // 36: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	23, // 37: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	51, // 38: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
-	2,  // 39: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
-	3,  // 40: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
-	28, // 41: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
-	28, // 42: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
-	30, // 43: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
-	32, // 44: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
-	28, // 45: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
-	51, // 46: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
-	51, // 47: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
-	4,  // 48: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
-	51, // 49: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
-	51, // 50: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
-	51, // 51: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
-	51, // 52: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
-	51, // 53: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
-	51, // 54: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
-	43, // 55: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
-	45, // 56: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
-	44, // 57: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
-	40, // 58: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
-	51, // 59: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
-	41, // 60: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
-	42, // 61: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
-	5,  // 62: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
-	6,  // 63: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
-	7,  // 64: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
-	51, // 65: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
-	51, // 66: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
-	51, // 67: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
-	51, // 68: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
-	5,  // 69: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
-	8,  // 70: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
-	51, // 71: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	51, // 72: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	46, // 73: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
-	51, // 74: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
-	50, // 75: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	51, // 76: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
-	50, // 77: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	39, // 13: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
+	27, // 14: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
+	27, // 15: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
+	28, // 16: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
+	30, // 17: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
+	30, // 18: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
+	34, // 19: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
+	35, // 20: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
+	36, // 21: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
+	37, // 22: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
+	38, // 23: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
+	19, // 24: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
+	26, // 25: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
+	32, // 26: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
+	17, // 27: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
+	18, // 28: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
+	54, // 29: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
+	55, // 30: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
+	56, // 31: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
+	16, // 32: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
+	52, // 33: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
+	20, // 34: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
+	21, // 35: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
+	22, // 36: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
+	25, // 37: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
+	23, // 38: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	24, // 39: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	52, // 40: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
+	2,  // 41: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
+	3,  // 42: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
+	29, // 43: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
+	29, // 44: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
+	31, // 45: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
+	33, // 46: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
+	29, // 47: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
+	52, // 48: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
+	52, // 49: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
+	4,  // 50: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
+	52, // 51: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
+	52, // 52: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
+	52, // 53: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
+	52, // 54: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
+	52, // 55: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
+	52, // 56: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
+	44, // 57: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
+	46, // 58: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
+	45, // 59: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
+	41, // 60: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
+	52, // 61: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
+	42, // 62: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
+	43, // 63: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
+	5,  // 64: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
+	6,  // 65: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
+	7,  // 66: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
+	52, // 67: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
+	52, // 68: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
+	52, // 69: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
+	52, // 70: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
+	5,  // 71: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
+	8,  // 72: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
+	52, // 73: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	52, // 74: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	47, // 75: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
+	52, // 76: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
+	51, // 77: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	52, // 78: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
+	51, // 79: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	80, // [80:80] is the sub-list for method output_type
+	80, // [80:80] is the sub-list for method input_type
+	80, // [80:80] is the sub-list for extension type_name
+	80, // [80:80] is the sub-list for extension extendee
+	0,  // [0:80] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_resource_proto_init() }
@@ -4551,26 +4631,26 @@ func file_pyserve_resource_v1_resource_proto_init() {
 		return
 	}
 	file_pyserve_resource_v1_responses_proto_init()
-	file_pyserve_resource_v1_resource_proto_msgTypes[9].OneofWrappers = []any{
+	file_pyserve_resource_v1_resource_proto_msgTypes[10].OneofWrappers = []any{
 		(*Auth_Basic)(nil),
 		(*Auth_Forward)(nil),
 		(*Auth_Jwt)(nil),
 		(*Auth_ApiKey)(nil),
 	}
-	file_pyserve_resource_v1_resource_proto_msgTypes[17].OneofWrappers = []any{
+	file_pyserve_resource_v1_resource_proto_msgTypes[18].OneofWrappers = []any{
 		(*FieldMatch_Exact)(nil),
 		(*FieldMatch_Regex)(nil),
 		(*FieldMatch_Present)(nil),
 	}
-	file_pyserve_resource_v1_resource_proto_msgTypes[31].OneofWrappers = []any{}
-	file_pyserve_resource_v1_resource_proto_msgTypes[35].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[32].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_resource_v1_resource_proto_rawDesc), len(file_pyserve_resource_v1_resource_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
