@@ -10,15 +10,16 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Access has what decides which clients a route serves. Routes with equal settings can share it. The zero value serves all clients.
+// Access holds a route's access control. Routes with equal settings can share it. The zero value admits all clients.
 type Access struct {
 	Addresses *ip.Filter
 	Auth      *auth.Policy
 }
 
-// NewAccess returns what a route needs. policy and addresses return the parts of it, which may be shared; addresses gets the name of a resource of
-// kind file.
-func NewAccess(r *resourcev1.Route, policy func(*resourcev1.Auth) (*auth.Policy, error), addresses func(file string) (*ipset.Set, error)) (a Access, err error) {
+// NewAccess builds a route's access control. policy returns an auth policy, and addresses the list in a file
+// resource; both may return shared values.
+func NewAccess(r *resourcev1.Route, policy func(*resourcev1.Auth) (*auth.Policy, error),
+	addresses func(file string) (*ipset.Set, error)) (a Access, err error) {
 	if r.GetIp() != nil {
 		if a.Addresses, err = ip.New(r.GetIp(), addresses); err != nil {
 			return a, fmt.Errorf("ip: %w", err)
@@ -30,7 +31,7 @@ func NewAccess(r *resourcev1.Route, policy func(*resourcev1.Auth) (*auth.Policy,
 	return a, err
 }
 
-// check fails if a part is missing that the route's resource needs. Without it, the route would be open.
+// check fails if a part that the route requires is missing, which would leave the route open.
 func (a *Access) check(r *resourcev1.Route) error {
 	if (r.GetIp() != nil) != (a.Addresses != nil) || (r.GetAuth() != nil) != (a.Auth != nil) {
 		return errors.New("auth, ip: the route's restriction of access was not compiled")

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
-// TunnelOrigin is the request that opened a tunnel.
+// TunnelOrigin describes the request that opened a tunnel.
 type TunnelOrigin struct {
 	RequestID string        `json:"request_id"`
 	Client    netip.Addr    `json:"client"`
@@ -17,19 +17,19 @@ type TunnelOrigin struct {
 	Before    tunnel.Totals `json:"before"` // the traffic in earlier processes
 }
 
-// TunnelRecord describes a tunnel to the process that continues it. It is sent between versions of the program, so fields can be
-// added, but not changed.
+// TunnelRecord describes a tunnel to the process that takes it over. It crosses versions, so fields may be added but
+// not changed.
 type TunnelRecord struct {
 	Route     string        `json:"route"`
 	Key       string        `json:"key"`                // the route's config.MatchKey
-	Listener  string        `json:"listener,omitempty"` // empty: the main one, as in versions without others
+	Listener  string        `json:"listener,omitempty"` // empty for the main listener
 	Backend   string        `json:"backend"`            // host:port
 	WebSocket bool          `json:"websocket"`
 	State     tunnel.State  `json:"state"`
 	Origin    *TunnelOrigin `json:"origin,omitempty"`
 }
 
-// NewTunnelRecord describes a tunnel of this package.
+// NewTunnelRecord describes a tunnel that this package started.
 func NewTunnelRecord(s tunnel.Suspended) TunnelRecord {
 	owner := s.Owner.(TunnelOwner)
 	r := TunnelRecord{Route: owner.Route, Key: owner.Key, Listener: owner.Listener, WebSocket: s.WebSocket, State: s.State}
@@ -44,8 +44,8 @@ func NewTunnelRecord(s tunnel.Suspended) TunnelRecord {
 	return r
 }
 
-// Adopt continues a tunnel of another process. route is the one that matches the same requests, or nil. If it does not lead to the
-// tunnel's backend any more, the tunnel ends as after an apply. Adopt owns the connections.
+// Adopt takes over a tunnel from another process, and owns the connections. route is the route with the tunnel's key,
+// or nil. If it no longer leads to the tunnel's backend, the tunnel ends as it would after an apply.
 func (p *Proxy) Adopt(r TunnelRecord, route *Route, client, backend *net.TCPConn) error {
 	t := tunnel.Tunnel{
 		Client: client, Backend: backend, FromClient: r.State.ToBackend.Pending, FromBackend: r.State.ToClient.Pending,
@@ -57,7 +57,7 @@ func (p *Proxy) Adopt(r TunnelRecord, route *Route, client, backend *net.TCPConn
 	if at != nil {
 		owner.Backend, t.Backend = at, at.Adopt(backend)
 		if pool.HasCircuitBreaker() {
-			permit, _ = pool.AcquireFor(at) // a tunnel that is open stays open above the limit
+			permit, _ = pool.AcquireFor(at) // an open tunnel may exceed the limit
 		}
 	}
 	t.Owner, t.Ended = owner, releasing(permit, tunnelLog(p.Logger, r.Route, r.Origin))
@@ -68,7 +68,7 @@ func (p *Proxy) Adopt(r TunnelRecord, route *Route, client, backend *net.TCPConn
 	return nil
 }
 
-// plainBackend returns the backend without TLS at an address, and its pool. They are nil if a nil route or r has none.
+// plainBackend returns the route's non-TLS backend at address and its pool, or nil. r may be nil.
 func (r *Route) plainBackend(address string) (*upstream.Pool, *upstream.Backend) {
 	if r == nil {
 		return nil, nil

@@ -21,8 +21,8 @@ const maxInterims = 64
 
 var errTooManyInterims = errors.New("too many 1xx responses")
 
-// send makes attempts until one succeeds or must not be repeated. Afterwards x.Response has the head of the final response, and
-// x.attempt.conn is the connection with its body.
+// send makes attempts until one succeeds or must not be retried. On success, fw.response is the final head and
+// fw.attempt.conn carries its body.
 func (fw *forwarder) send() *Failure {
 	b := fw.loginBackend()
 	if b == nil {
@@ -31,7 +31,8 @@ func (fw *forwarder) send() *Failure {
 			return f
 		}
 	}
-	if p := fw.route.retries; p != nil { // rejected requests must not add to the budget: under overload, they are the most
+	// after selection: rejected requests, the majority under overload, must not add to the budget
+	if p := fw.route.retries; p != nil {
 		at := fw.result.begun
 		if fw.selection.Pool.HasCircuitBreaker() { // the request may have waited for a permit
 			at = time.Now()
@@ -68,7 +69,8 @@ func (fw *forwarder) logRetry(failed, next *upstream.Backend, f *Failure) {
 	if !fw.Logger.Enabled(context.Background(), slog.LevelDebug) {
 		return
 	}
-	about := []any{"route", fw.route.name, "request_id", string(fw.client.RequestID), "failed", failed.Address(), "backend", next.Address()}
+	about := []any{"route", fw.route.name, "request_id", string(fw.client.RequestID), "failed", failed.Address(),
+		"backend", next.Address()}
 	if f != nil {
 		about = append(about, "error", errorText(f.Err))
 	} else {
@@ -79,7 +81,7 @@ func (fw *forwarder) logRetry(failed, next *upstream.Backend, f *Failure) {
 
 // tryBackend makes an attempt: it sends the request to b and reads the head of the response.
 func (fw *forwarder) tryBackend(b *upstream.Backend) *Failure {
-	fw.reportEnd(nil) // a response that is dropped for this attempt
+	fw.reportEnd(nil) // of a response that this attempt replaces
 	fw.selection.Attempt(b)
 	fw.beginAttempt()
 	var begun time.Time
@@ -94,8 +96,7 @@ func (fw *forwarder) tryBackend(b *upstream.Backend) *Failure {
 	return f
 }
 
-// reportLatency reports to the pool how long the head of the response took. The time that the client took to send its body is not
-// the backend's latency.
+// reportLatency reports the time to the response head to the pool, unless it includes the client's upload.
 func (fw *forwarder) reportLatency(b *upstream.Backend, took time.Duration, f *Failure) {
 	switch {
 	case f == nil && !fw.upload.started:
@@ -108,16 +109,17 @@ func (fw *forwarder) reportLatency(b *upstream.Backend, took time.Duration, f *F
 	}
 }
 
-// sendOnce is tryBackend without the reports to the pool. It leaves the connection of a failed attempt as it is. An idle connection
-// that turns out to be closed is replaced once by a new one, if the request may be repeated: that the backend has closed it says
-// nothing about its health.
+// sendOnce is tryBackend without the reports to the pool. It does not close the connection of a failed attempt. If an
+// idle connection turns out to be closed and the request is safe to repeat, it is sent once more on a new connection,
+// and the backend is not blamed.
 func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 	fw.attempt.number++
 	fw.attempt.backend = b
 	if fw.ctx.Trace != nil {
 		fw.ctx.Trace.BeginAttempt()
 	}
-	if fw.Request.Framing == http1.Chunked && !fw.upload.to.leaving && b.Version() != upstream.HTTP11 && fw.protocol(b) != upstream.HTTP2 {
+	if fw.Request.Framing == http1.Chunked && !fw.upload.to.leaving && b.Version() != upstream.HTTP11 &&
+		fw.protocol(b) != upstream.HTTP2 {
 		if f := fw.replaceChunks(b); f != nil {
 			return f
 		}
@@ -161,13 +163,13 @@ func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 	}
 }
 
-// closedWhileIdle reports whether a failure looks like that of a connection which the backend closed while it was idle.
+// closedWhileIdle reports whether a failure suggests that the backend closed the connection while it was idle.
 func (fw *forwarder) closedWhileIdle(f *Failure) bool {
 	return f.Class == ClassUpstreamBefore && !f.responded && !f.timeout && !fw.upload.started && fw.attempt.interims == 0
 }
 
-// errStaleConn means that the backend has closed an idle connection or sent something on it, such as a 408. That would be read as
-// the response to this request. Nothing was sent.
+// errStaleConn means that the backend closed an idle connection, or sent data such as a 408 that would be mistaken
+// for this request's response. Nothing was sent.
 var errStaleConn = &Failure{Class: ClassUpstreamBefore, unsent: true}
 
 // connect takes an idle connection or opens one. sendRequest checks whether an idle connection is still usable.
@@ -213,7 +215,7 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	return fw.use(c)
 }
 
-// use makes c the connection of the attempt.
+// use makes c the attempt's connection.
 func (fw *forwarder) use(c *upstream.Conn) *Failure {
 	if s, ok := c.Conn.(*http2.Conn); ok {
 		s.ChargeTo(fw.Owner())
@@ -256,7 +258,8 @@ func (fw *forwarder) endBackend(fine bool) {
 	if fw.attempt.conn == nil {
 		return
 	}
-	fw.BackendConn.Store(nil) // before the timer is disarmed: the sweeper must not interrupt a connection that is back in the pool
+	// before the timer is disarmed: the sweeper must not interrupt a connection that is back in the pool
+	fw.BackendConn.Store(nil)
 	clear := fw.Arm(&fw.Timer, deadline.PhaseNone, 0)
 	if !fine || !clear || !fw.response.KeepAlive || !fw.in.Body.Done() || !fw.in.Empty() || !fw.upload.outcome.complete {
 		fw.closeBackend()
@@ -352,7 +355,8 @@ func (fw *forwarder) writeThenRead(out []byte, complete bool) *Failure {
 	return fw.readResponse()
 }
 
-// writeFailed reads the response after a failed write: the backend may have responded before it closed, with 413 for example.
+// writeFailed reads the response after a failed write: the backend may have responded before it closed, with 413 for
+// example.
 func (fw *forwarder) writeFailed(err error) *Failure {
 	if f := fw.upload.interruption(err); f != nil {
 		return f
@@ -361,7 +365,7 @@ func (fw *forwarder) writeFailed(err error) *Failure {
 	return fw.readResponse()
 }
 
-// appendBufferedBody appends the body bytes that are already read to the head. complete is whether that is the whole body.
+// appendBufferedBody appends the buffered body bytes to the head, and reports whether the body is complete.
 func (fw *forwarder) appendBufferedBody() (complete bool, f *Failure) {
 	if fw.upload.to.leaving {
 		return false, nil
@@ -428,7 +432,8 @@ func (fw *forwarder) decideReuse() {
 		}
 		fw.response.KeepAlive = fw.response.KeepAlive && more
 	}
-	if fw.Request.Has(http1.Authorization) || fw.response.Has(http1.WWWAuthenticate) || fw.response.Has(http1.ProxyAuthenticate) {
+	if fw.Request.Has(http1.Authorization) || fw.response.Has(http1.WWWAuthenticate) ||
+		fw.response.Has(http1.ProxyAuthenticate) {
 		fw.attempt.private = fw.attempt.private || isLogin(&fw.Request, &fw.response)
 		fw.login.reserve(&fw.attempt)
 	}
@@ -444,7 +449,7 @@ func (fw *forwarder) readFailed(err error, began bool) *Failure {
 	return fw.attemptFailure(fmt.Errorf("read the response: %w", err), began)
 }
 
-// forwardInterim forwards a 1xx response (RFC 9110 section 15.2). HTTP/1.0 clients get none.
+// forwardInterim forwards a 1xx response (RFC 9110 section 15.2), except to HTTP/1.0 clients.
 func (fw *forwarder) forwardInterim() *Failure {
 	if fw.attempt.interims++; fw.attempt.interims > maxInterims {
 		return fw.attemptFailure(errTooManyInterims, true)

@@ -13,19 +13,19 @@ import (
 )
 
 const (
-	// maxBuffered is the longest body that is buffered, whatever the route allows.
+	// maxBuffered caps a route's buffering limit, in bytes.
 	maxBuffered = 256 << 20
-	// memoryTimeout is how long a buffered body waits for memory, and memoryInterval how often it tries to claim it.
+	// A buffered body waits up to memoryTimeout for memory, and retries its claim every memoryInterval.
 	memoryTimeout, memoryInterval = 10 * time.Second, 50 * time.Millisecond
-	// heldPiece is how much of a buffered body is written at once.
+	// heldPiece is the write size for a buffered body.
 	heldPiece = 64 << 10
 )
 
-// errTooLong means that a body is longer than what is to be buffered. The caller decides about the response.
+// errTooLong means that a body exceeds the buffering limit. The caller chooses the response.
 var errTooLong = &Failure{Class: ClassClient, Err: errors.New("the body is too long to be buffered")}
 
-// bufferBody reads the whole body of the request, up to most bytes, before a backend is selected. Trailers are dropped.
-func (u *upload) bufferBody(most int64) *Failure {
+// bufferBody reads the whole request body, up to limit bytes, before a backend is selected. Trailers are dropped.
+func (u *upload) bufferBody(limit int64) *Failure {
 	switch {
 	case u.req.Request.Framing == http1.None:
 		return nil
@@ -35,7 +35,7 @@ func (u *upload) bufferBody(most int64) *Failure {
 	if f := u.sendContinue(); f != nil {
 		return f
 	}
-	f := u.readWholeBody(most)
+	f := u.readWholeBody(limit)
 	if f == errTooLong {
 		return u.req.bodyTooLong()
 	}
@@ -45,11 +45,11 @@ func (u *upload) bufferBody(most int64) *Failure {
 	return f
 }
 
-// readWholeBody reads the data of the whole body into upload.kept. The failure is errTooLong if there are more than most bytes.
-func (u *upload) readWholeBody(most int64) *Failure {
+// readWholeBody reads the unframed body into u.kept. It returns errTooLong after limit bytes.
+func (u *upload) readWholeBody(limit int64) *Failure {
 	u.req.downstream.Rewind(true)
 	u.source = u.newSource(deadline.Never)
-	u.started = true // a partial body cannot be read again from its beginning
+	u.started = true // a partly read body cannot be rewound
 	u.read.Store(false)
 	u.responded.Store(false)
 	u.kept.wire = u.kept.wire[:0]
@@ -62,7 +62,7 @@ func (u *upload) readWholeBody(most int64) *Failure {
 			u.outcome = uploadOutcome{client: &clientError{err}}
 			return u.abort(err)
 		}
-		if f := u.hold(data, most); f != nil {
+		if f := u.hold(data, limit); f != nil {
 			u.disarm()
 			return f
 		}
@@ -77,17 +77,17 @@ func (u *upload) readWholeBody(most int64) *Failure {
 }
 
 // hold appends data to the buffered body.
-func (u *upload) hold(data []byte, most int64) *Failure {
+func (u *upload) hold(data []byte, limit int64) *Failure {
 	wire := u.kept.wire
 	size := len(wire) + len(data)
-	if int64(size) > most {
+	if int64(size) > limit {
 		return errTooLong
 	}
 	if size > max(cap(wire), shortBody) {
-		next := max(size, min(2*max(cap(wire), shortBody), int(most)))
-		// The whole length is claimed early, so that partial bodies do not wait for each other, but not before the client
-		// has sent a part of it.
-		if n := u.req.Request.ContentLength; n > 0 && n <= most && 8*int64(size) >= n {
+		next := max(size, min(2*max(cap(wire), shortBody), int(limit)))
+		// Claim the whole length early, so that partial bodies do not wait for each other, but only once the client
+		// has sent an eighth of it.
+		if n := u.req.Request.ContentLength; n > 0 && n <= limit && 8*int64(size) >= n {
 			next = int(n)
 		}
 		if f := u.growBody(next); f != nil {
@@ -98,9 +98,10 @@ func (u *upload) hold(data []byte, most int64) *Failure {
 	return nil
 }
 
-// growBody enlarges the buffer of the body to size bytes. While it waits for memory nothing is read, so the client is slowed down.
+// growBody enlarges the body buffer to size bytes. Waiting for memory applies backpressure to the client.
 func (u *upload) growBody(size int) *Failure {
-	for due := u.req.clock.After(memoryTimeout); !u.req.claims.body.Grow(u.req.Owner(), budget.Bodies, size); time.Sleep(memoryInterval) {
+	for due := u.req.clock.After(memoryTimeout); !u.req.claims.body.Grow(u.req.Owner(), budget.Bodies,
+		size); time.Sleep(memoryInterval) {
 		if !u.disarm() || u.req.Interrupted() != deadline.CauseNone { // the wait is not the client's fault
 			return u.abort(context.Canceled)
 		}
@@ -112,7 +113,7 @@ func (u *upload) growBody(size int) *Failure {
 	return nil
 }
 
-// heldBody sends a buffered body.
+// heldBody replays a buffered body.
 type heldBody struct {
 	RequestBody
 	rest []byte

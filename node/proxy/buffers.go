@@ -2,16 +2,16 @@ package proxy
 
 import "github.com/pyserve/pyserve/node/wire/http1"
 
-// Sizes of buffers, in bytes.
+// Buffer sizes in bytes.
 const (
 	// ClientBufferSize holds a typical request head and the start of its body.
 	ClientBufferSize = 32 << 10
 	// backendBufferSize includes http1.Headroom.
 	backendBufferSize = 36 << 10
-	// HeadBufferSize is for the heads that we write. It grows as needed.
+	// HeadBufferSize is the initial size of a buffer for outgoing heads.
 	HeadBufferSize = 4 << 10
-	// Paths and hosts in normal form are used as they were sent; others are written to these buffers.
+	// These hold paths and hosts that need normalization.
 	pathBufferSize, hostBufferSize = 4 << 10, 256
-	// MaxPooledSize: larger buffers are not returned to the pool.
+	// MaxPooledSize is the size of the largest buffer that is returned to a pool.
 	MaxPooledSize = http1.MaxHead + ClientBufferSize
 )

@@ -31,7 +31,8 @@ type declines struct {
 // repeatDeclined handles a failure of sendOnce. It returns nil if the request is to be sent to the same backend again, and
 // otherwise the failure of the attempt.
 func (fw *forwarder) repeatDeclined(f *Failure) *Failure {
-	if !f.unsent || !errors.Is(f.Err, http2.ErrDeclined) || fw.route.retries.Forbids() || !fw.canRepeat(f) || !fw.prepareRetry(f) {
+	if !f.unsent || !errors.Is(f.Err, http2.ErrDeclined) || fw.route.retries.Forbids() || !fw.canRepeat(f) ||
+		!fw.prepareRetry(f) {
 		return f
 	}
 	d := &fw.attempt.declines

@@ -6,7 +6,7 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
-// Effect is what a new configuration does to a request of the sample.
+// Effect is the effect of a new config on a sampled request.
 type Effect uint8
 
 const (
@@ -18,7 +18,7 @@ const (
 	Retargeted
 	// Unrouted: it gets 404.
 	Unrouted
-	// Routed: a route serves it, which had none before.
+	// Routed: a route serves it, and none did before.
 	Routed
 	// Redirected: the client is redirected.
 	Redirected
@@ -26,18 +26,18 @@ const (
 	Responded
 	// Refused: it gets 401, because it has no credentials, or 400, because its path is ambiguous.
 	Refused
-	// Undecided: the result depends on something that the sample does not have.
+	// Undecided: the result depends on data that was not sampled.
 	Undecided
 )
 
-// Destination is what a table does with a request of the sample.
+// Destination is a table's decision for a sampled request.
 type Destination struct {
-	Route *Route // nil: none matches, or the listener redirects
-	// redirected is to https.
+	Route *Route // nil if none matches or the listener redirects
+	// redirected means to HTTPS.
 	redirected, ambiguous, unsure bool
 }
 
-// Destination returns what the table does with a request. Compare must have been called with the parameters in t.Asked.
+// Destination routes a sampled request. k.Compare must have been called with the parameters in t.Asked.
 func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
 	method := k.Announced
 	if len(method) == 0 {
@@ -48,7 +48,7 @@ func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
 	case err != nil || k.Unsure():
 		d.unsure = true
 	case t.redirectsToHTTPS(found) && !k.Encrypted:
-		d.redirected = t.isOurs(k.Host)
+		d.redirected = t.servesHost(k.Host)
 	case ok:
 		d.Route = found
 	}
@@ -59,12 +59,12 @@ func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
 	return d
 }
 
-// Comparison compares the destinations of requests before and after a change. It is for one goroutine.
+// Comparison compares the destinations of requests before and after a change. It is not safe for concurrent use.
 type Comparison struct {
-	effects map[[2]*Route]Effect // apart from access
+	effects map[[2]*Route]Effect // ignoring access control
 }
 
-// Effect returns what the change does to the request.
+// Effect returns the change's effect on the request.
 func (c *Comparison) Effect(k *recentrequests.Key, old, new Destination) Effect {
 	switch {
 	case old.unsure || new.unsure:
@@ -96,7 +96,7 @@ func (c *Comparison) Effect(k *recentrequests.Key, old, new Destination) Effect 
 	return effect
 }
 
-// admits returns Unchanged if the route accepts the request as the old one does. old may be nil.
+// admits returns Unchanged if the route's access control treats the request like old's. old may be nil.
 func (r *Route) admits(k *recentrequests.Key, old *Route) Effect {
 	if r.access == (Access{}) || old != nil && r.access.equal(&old.access) {
 		return Unchanged

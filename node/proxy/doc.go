@@ -1,16 +1,15 @@
-// Package proxy handles requests: from the head that a client has sent to the last byte of the response. It looks up the route, makes
-// attempts at backends, retries them, and hands upgraded connections to a tunnel.
+// Package proxy is the request engine. It looks up the route, runs its filters, takes the response from a source or a
+// backend, and hands upgraded connections to a tunnel.
 //
-// It does not own the client's connection and its protocol (http1conn, http2conn, http3conn), the choice of a backend (selection), backends and their
-// connections (upstream), time limits (deadline) or the bytes after an upgrade (tunnel). It does not switch generations: each request pins one
-// through Source and keeps it to its end.
+// Client protocols belong to the front ends in node/downstream, backends and their connections to node/upstream, and
+// route options to node/filter and node/source. Each request pins one generation through [Source] and keeps it to the
+// end.
 //
-// An [Exchange] is one request and its response. The client's side of it is a [Downstream]: an HTTP/1 connection, or a stream of HTTP/2 or HTTP/3. An exchange has
-// large buffers, so that its owner pools it; idle connections have none.
+// An [Exchange] is one request and its response, and [Downstream] is its client side. Exchanges have large buffers,
+// so front ends pool them and idle connections hold none. A request runs on one goroutine. A second one uploads a
+// body that did not arrive with the head, because a backend may respond before the body ends.
 //
-// A request has one goroutine. A second one, of its upload, exists only while a body is sent that did not come with the head, since a backend
-// may respond before the body ends.
-//
-// Order of calls: New once; for each generation NewRoute for every route, and a Table of them. For each request Attach, parse the head into Request,
-// and Handle, or Reject if the head is invalid; then Detach, or the next request of the connection.
+// Call New once, and NewRoute for each route of a generation's Table. For each request, call Attach, parse the head
+// into Request, and call Handle, or Reject if the head is invalid. Then call Detach, or continue with the
+// connection's next request.
 package proxy

@@ -14,19 +14,20 @@ import (
 
 // RequestBody is a request body as the client sends it.
 type RequestBody interface {
-	// Rewind restarts the body. Only Buffered and EndsWithin may have been called before. If unframed is set, later calls
-	// return the data without chunk framing.
+	// Rewind restarts the body. Only Buffered and EndsWithin may have been called before. If unframed is set, later
+	// calls return the data without chunk framing.
 	Rewind(unframed bool)
 	// Buffered returns the next bytes that are already read, framed for the backend, or nil. It does not block. done is
 	// set with the last bytes. wire is valid until the next call.
 	Buffered() (wire []byte, done bool, err error)
-	// ReadMore is like Buffered, but waits for the client if nothing is buffered. wire is empty if only framing arrived.
+	// ReadMore is like Buffered, but waits for the client if nothing is buffered. wire is empty if only framing
+	// arrived.
 	ReadMore() (wire []byte, done bool, err error)
 	// EndsWithin waits up to d for the end of the body, without consuming it. It reports whether the whole body arrived
 	// and has no trailers. It may give up after limit bytes.
 	EndsWithin(d time.Duration, limit int) bool
-	// Unbuffered returns the connection from which the rest of the body can be spliced, and the body's decoder, on which
-	// the caller calls Skip. Both are nil if bytes are buffered or the connection is not plain TCP.
+	// Unbuffered returns the connection from which the rest of the body can be spliced, and the body's decoder, on
+	// which the caller calls Skip. Both are nil if bytes are buffered or the connection is not plain TCP.
 	Unbuffered() (*socket.Conn, *http1.Body)
 }
 
@@ -47,8 +48,8 @@ type Downstream interface {
 	SendOwn(status int, header, body []byte) error
 	// StartTunnel sends the backend's 101 and hands both connections to a tunnel.
 	StartTunnel(*Response) *Failure
-	// ContinueUpload is called after SendResponse if the client is still sending its body. It reports whether the backend
-	// gets the rest, and the timeout for each read.
+	// ContinueUpload is called after SendResponse if the client is still sending its body. It reports whether the
+	// backend gets the rest, and the timeout for each read.
 	ContinueUpload() (timeout time.Duration, ok bool)
 	// FlushHeld is then called every RestInterval, and with last set when the backend stops reading. Some clients send
 	// nothing until they have the whole response.
@@ -63,7 +64,7 @@ type Connection struct {
 	Clock  *deadline.Sweeper // watches the connection or stream
 }
 
-// MaxBody returns how long the request's body may be, in bytes. 0: there is no limit.
+// MaxBody returns the maximum size of the request body in bytes, or 0 if there is no limit.
 func (x *Exchange) MaxBody() int64 {
 	if x.route == nil {
 		return 0
@@ -71,10 +72,11 @@ func (x *Exchange) MaxBody() int64 {
 	return x.route.maxBody
 }
 
-// BodyTimeout returns how long the bodies may make no progress. 0: there is no limit.
+// BodyTimeout returns the idle timeout for bodies, or 0 if there is none.
 func (x *Exchange) BodyTimeout() time.Duration { return x.route.timeouts.Idle }
 
-// BodyRead reports whether the whole body of the request was read from the client. It is not known if all that was read is still buffered.
+// BodyRead reports whether the whole request body was read from the client. known is false if the front end still
+// buffers everything that was read.
 func (x *Exchange) BodyRead() (all, known bool) {
 	switch {
 	case x.Request.Framing == http1.None, x.backend.upload.outcome.complete, x.backend.upload.kept.whole.Load():
@@ -85,12 +87,12 @@ func (x *Exchange) BodyRead() (all, known bool) {
 	return false, false
 }
 
-// ContinuesUpload reports whether the backend gets the rest of the request's body after this response.
+// ContinuesUpload reports whether the backend gets the rest of the request body after this response.
 func (x *Exchange) ContinuesUpload() bool {
 	return x.backend.upload.running && x.backend.response.Status < 400 && x.backend.waitForArrival()
 }
 
-// BeginResponse is called before the head of the final response is sent.
+// BeginResponse must be called before the final response head is sent.
 func (x *Exchange) BeginResponse(status int) {
 	x.result.status, x.result.headSent = status, true
 	if x.rejected() {
@@ -98,16 +100,16 @@ func (x *Exchange) BeginResponse(status int) {
 	}
 }
 
-// rejected reports whether an error response or a redirect has begun. Clients such as curl stop sending the request's body then.
+// rejected reports whether an error or redirect response has begun, upon which clients such as curl stop uploading.
 func (req *request) rejected() bool { return req.result.headSent && req.result.status >= 300 }
 
 // Responded reports whether the final response has begun.
 func (x *Exchange) Responded() bool { return x.result.headSent }
 
-// CountSent counts bytes of the response's body.
+// CountSent counts response body bytes.
 func (x *Exchange) CountSent(n int) { x.result.sent += int64(n) }
 
-// ArmBody starts the timeout for the next bytes of the response's body.
+// ArmBody starts the timeout for the next response body bytes.
 func (x *Exchange) ArmBody() *Failure {
 	if x.Arm(&x.Timer, deadline.PhaseBody, x.clock.After(x.route.timeouts.Idle)) {
 		return nil
@@ -115,7 +117,7 @@ func (x *Exchange) ArmBody() *Failure {
 	return x.ResponseFailure(context.Canceled)
 }
 
-// WriteFailure classifies an error of a write to the client.
+// WriteFailure classifies an error in writing to the client.
 func (x *Exchange) WriteFailure(err error) *Failure {
 	f := x.backend.upload.interruption(err)
 	if f == nil {
@@ -131,8 +133,8 @@ func (x *Exchange) WriteFailure(err error) *Failure {
 // failure to the client.
 func (x *Exchange) ResponseFailure(err error) *Failure { return x.backend.bodyFailure(err) }
 
-// HandOver starts a tunnel between client and the backend. read is what was already read from client. ended, if not nil,
-// is called with the reason when the tunnel ends or fails to start.
+// HandOver starts a tunnel between client and the backend. read is what was already read from client. ended, if not
+// nil, is called with the reason when the tunnel ends or fails to start.
 func (x *Exchange) HandOver(client net.Conn, read []byte, ended func(error)) *Failure {
 	return x.backend.startTunnel(client, read, ended)
 }

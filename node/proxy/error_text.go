@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// errorText describes an error for operators. Package net names its functions, as in "raw-read tcp A->B: i/o timeout"; this text names the peer and the cause.
-// It is empty for nil.
+// errorText formats an error for operators, or returns "" for nil. It replaces package net's "raw-read tcp A->B: i/o
+// timeout" with the peer and the cause.
 func errorText(err error) string {
 	if err == nil {
 		return ""
@@ -25,7 +25,8 @@ func errorText(err error) string {
 
 const timedOut = "timed out"
 
-var verbs = map[string]string{"read": "reading from", "raw-read": "reading from", "write": "writing to", "raw-write": "writing to"}
+var verbs = map[string]string{"read": "reading from", "raw-read": "reading from", "write": "writing to",
+	"raw-write": "writing to"}
 
 func socketCause(op *net.OpError) string {
 	switch {

@@ -17,43 +17,43 @@ import (
 
 // Explanation describes how the proxy would handle a request.
 type Explanation struct {
-	// Status is that of the proxy's own response, with its Sentence and, for operators, the error. 0: the request is forwarded.
+	// Status, Sentence and Err describe the proxy's response. Status is 0 if the request is forwarded.
 	Status   int
 	Sentence string
 	Err      error
-	// Host and Path are compared with the routes. They are empty if the request is rejected before.
+	// Host and Path are the values that routes match. They are empty if the request is rejected earlier.
 	Host, Path string
-	// Steps is the search for the route. Near is the route for the path in lower case, if no route matches the path as it is; nil:
-	// there is none.
+	// Steps traces the route lookup. If no route matches, Near is the route that the lower-case path would match, or
+	// nil.
 	Steps []route.Step[*Route]
 	Near  *Route
 	// Route is nil if no route matches, or if the proxy itself responds.
 	Route *Route
-	// Admission has the keys of the route's policies that can end a request, in the order in which they are applied. EndedBy is the one that
-	// refuses this request or responds to it; empty: none does.
+	// Admission lists the keys of the route's request filters in order. EndedBy is the key of the filter that ends
+	// this request, if any.
 	Admission []string
 	EndedBy   string
-	// Open has a sentence for each policy that could not be applied, and for other caveats.
+	// Open lists caveats, such as filters that could not be applied.
 	Open []string
-	// The request that the backend would get. If the Host depends on the backend, it is that of Backend.
+	// Method, Target and Authority describe the request that Backend would get.
 	Method, Target, Authority string
-	// StrangeHost is Authority if it differs from a WebSocket's Origin, although the client connects to its own site.
+	// StrangeHost is Authority if it differs from the Origin of a same-site WebSocket.
 	StrangeHost string
-	// Part is the number of the split's part that the next such request goes to. 0: none.
+	// Part is the number of the split part that would get the request, or 0.
 	Part int
-	// Fields are the header fields for the backend, "Name: value", in their order.
+	// Fields are the forwarded headers in order, as "Name: value".
 	Fields []string
-	// Own: the route has a response of its own, described by Status and Sentence.
+	// Own reports whether a source of the route responds.
 	Own bool
-	// Backend is the address of the backend that is selected next; with some policies, it is one of several. Stuck: a sticky cookie
-	// selects it.
+	// Backend is the address of the next backend to be selected; with some policies it is only one candidate. Stuck
+	// reports whether a sticky cookie selects it.
 	Backend string
 	Stuck   bool
 }
 
-// Explain describes how the proxy would handle a request, with the code and the table that serve requests, and sends nothing. source
-// is that of the client's listener. head is an HTTP/1.1 request head. secure is whether the client uses TLS. A panic becomes a
-// status of 500, as for a request.
+// Explain describes how the proxy would handle a request. It runs the code that serves requests, but sends nothing.
+// source belongs to the client's listener, head is an HTTP/1.1 request head, and secure reports whether the client
+// uses TLS. A panic becomes status 500.
 func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation) {
 	x := p.NewExchange()
 	client := &explained{x: x}
@@ -73,10 +73,10 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 		e.refused(f)
 		return e
 	}
-	if secure && table != nil && table.SubjectHeader != "" { // the field stands for a certificate with that subject
+	if secure && table != nil && table.SubjectHeader != "" { // the header simulates a client certificate
 		x.client.Subject = bytes.Clone(x.Request.EndToEnd(table.SubjectHeader))
 	}
-	if sent := x.Request.EndToEnd("x-forwarded-for"); sent != nil { // the field stands for a client with that address
+	if sent := x.Request.EndToEnd("x-forwarded-for"); sent != nil { // the header simulates the client's address
 		if address, err := netip.ParseAddr(string(sent)); err == nil {
 			x.client.Peer = address.Unmap()
 		}
@@ -98,21 +98,22 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	}
 	if f == nil && x.route != nil && !x.result.headSent {
 		if f = x.checkHead(); f == nil {
-			f = e.aim(x)
+			f = e.selectBackend(x)
 		}
 	}
 	e.refused(f)
 	if f != nil && x.isCall() {
-		e.Open = append(e.Open, fmt.Sprintf("the client of this call receives it as the gRPC status %d", grpcStatusOf(f.Status)))
+		e.Open = append(e.Open, fmt.Sprintf("the client of this call receives it as the gRPC status %d",
+			grpcStatusOf(f.Status)))
 	}
 	return e
 }
 
-// explained is the client's side of a request that is only explained.
+// explained is the Downstream of a request that is only explained.
 type explained struct {
-	Downstream // nil: its other methods are called only after a backend was selected
+	Downstream // nil: its other methods are not reached
 	x          *Exchange
-	fields     string // the header lines of the proxy's own response
+	fields     string // the header of a generated response
 }
 
 func (q *explained) Version() string { return "1.1" }
@@ -142,14 +143,14 @@ func parseExplained(r *http1.Request, head []byte) *Failure {
 	return nil
 }
 
-// refused adds a failure; nil: there is none.
+// refused records f, which may be nil.
 func (e *Explanation) refused(f *Failure) {
 	if f != nil {
 		e.Status, e.Sentence, e.Err = f.Status, f.Message, f.Err
 	}
 }
 
-// decided adds the route and how it was found.
+// decided records the route and how it was found.
 func (e *Explanation) decided(x *Exchange) {
 	if x.result.headSent {
 		e.Status, e.Sentence = x.result.status, "The proxy itself responds."
@@ -161,7 +162,8 @@ func (e *Explanation) decided(x *Exchange) {
 	host := route.CanonicalHost(nil, x.Request.Authority())
 	e.Host = string(host)
 	e.Steps = x.table.Routes.Trace(host, x.ctx.Target.Matched, x.compared())
-	if last := len(e.Steps) - 1; e.Route != nil && last >= 0 && e.Steps[last].Value != e.Route && cors.Announced(&x.Request) != nil {
+	if last := len(e.Steps) - 1; e.Route != nil && last >= 0 && e.Steps[last].Value != e.Route &&
+		cors.Announced(&x.Request) != nil {
 		e.Steps, e.Open = nil, append(e.Open, "a preflight does not show whether the request will meet the route's conditions")
 	}
 	if e.Route == nil {
@@ -208,8 +210,8 @@ func (e *Explanation) skips(x *Exchange, name string, step any) bool {
 	return reason != ""
 }
 
-// aim adds the backend and the head that it would get.
-func (e *Explanation) aim(x *Exchange) *Failure {
+// selectBackend records the backend and the head that it would get.
+func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	first, eligible, stuck := x.backend.selection.Preview(x.cookies)
 	if first == nil {
 		return unavailable(selection.ErrNoBackend)
@@ -219,7 +221,7 @@ func (e *Explanation) aim(x *Exchange) *Failure {
 	if err := x.backend.buildHead(first); err != nil {
 		return HeadFailure(err)
 	}
-	// Not the request parser: with the proxy's headers, a forwarded head may exceed its limits. Host is the first header.
+	// The request parser is no use here, because the proxy's headers may exceed its limits. Host is the first header.
 	lines := strings.Split(strings.TrimSuffix(string(x.backend.out), "\r\n\r\n"), "\r\n")
 	requestLine := strings.Split(lines[0], " ")
 	e.Method, e.Target, e.Fields = requestLine[0], requestLine[1], lines[1:]

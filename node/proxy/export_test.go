@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// What the tests in package forward_test need.
+// What the tests in package proxy_test need.
 const (
 	BackendBufferSize = backendBufferSize
 	FreeStreams       = freeStreams

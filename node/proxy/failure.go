@@ -32,7 +32,7 @@ const (
 	ClassOurs Class = "ours"
 )
 
-// Classes returns all classes, in the order in which a meter counts them.
+// Classes returns all classes, in the meter's order.
 func Classes() []string {
 	return []string{string(ClassClient), string(ClassUpstreamBefore), string(ClassUpstreamAfter), string(ClassOurs)}
 }
@@ -49,33 +49,33 @@ func (c Class) index() int {
 	return 3
 }
 
-// Failure is why a request failed. The client gets status and message, never err.
+// Failure describes a failed request. The client gets Status and Message, never Err.
 type Failure struct {
 	Class Class
-	// 0: no response is possible any more, and the connection closes
+	// Status is 0 if no response is possible and the connection must close.
 	Status  int
 	Message string
 	Err     error
 
-	// setting is the key of the configuration that would change the failure. Set it only where settingFor cannot tell it from the rest.
+	// setting is the config key that would change the outcome. It is needed only where settingFor cannot derive it.
 	setting string
 	// header has additional lines for the error response.
 	header []byte
 
-	// The retry policy depends on these.
-	unsent    bool // there was no connection to the backend, or refused
-	refused   bool // the backend has certainly not processed the request, and may accept it later
-	responded bool // the backend has sent some of a response
+	// These fields are inputs to the retry policy.
+	unsent    bool // the backend was not reached, or refused is set
+	refused   bool // the backend did not process the request, and may accept it later
+	responded bool // the backend sent part of a response
 	timeout   bool
 }
 
-func refused(status int, sentence string, err error) *Failure {
-	return &Failure{Class: ClassClient, Status: status, Message: sentence, Err: err}
+func refused(status int, message string, err error) *Failure {
+	return &Failure{Class: ClassClient, Status: status, Message: message, Err: err}
 }
 
 const tooLong = "The body of the request is too long."
 
-// bodyTooLong is the failure of a body whose announced length exceeds the limit.
+// bodyTooLong returns the failure for a body that exceeds the limit.
 func (req *request) bodyTooLong() *Failure {
 	req.Meter.Rejected(meter.Client, int(http1.BodyTooLong))
 	return refused(http.StatusRequestEntityTooLarge, tooLong, http1.BodyTooLong)
@@ -87,12 +87,12 @@ func internalError(err error) *Failure {
 
 var errPanic = errors.New("panic")
 
-// panicked returns an error with the cause of a panic and the stack. Call it from the deferred function that recovers.
+// panicked returns an error with a panic's cause and stack. Call it from the deferred function that recovers.
 func panicked(cause any) error { return fmt.Errorf("%w: %v\n%s", errPanic, cause, debug.Stack()) }
 
 var errClientGone = errors.New("the client has closed the connection")
 
-// interruption returns the failure that made the sweeper interrupt the request; nil: the sweeper did not.
+// interruption returns the failure for a request that the sweeper interrupted, or nil.
 func (u *upload) interruption(err error) *Failure {
 	switch u.req.Interrupted() {
 	case deadline.CauseClientGone:
@@ -111,7 +111,8 @@ func (u *upload) interruption(err error) *Failure {
 	return nil
 }
 
-// timeoutFailure is the failure of a body that made no progress: the client did not send it, or the backend did not read it.
+// timeoutFailure is the failure of a body that made no progress: the client did not send it, or the backend did not
+// read it.
 func (u *upload) timeoutFailure(err error) *Failure {
 	if u.running { // it was interrupted, and ends soon
 		u.wait()
@@ -135,7 +136,8 @@ func (fw *forwarder) attemptFailure(err error, responded bool) *Failure {
 		return f
 	}
 	if errors.Is(err, http2.ErrHeaderTooLarge) {
-		return refused(http.StatusRequestHeaderFieldsTooLarge, "The header of the request is larger than the backend accepts.", err)
+		return refused(http.StatusRequestHeaderFieldsTooLarge,
+			"The header of the request is larger than the backend accepts.", err)
 	}
 	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusBadGateway, Err: err, responded: responded}
 	f.refused = !responded && errors.Is(err, http2.ErrUnprocessed)
@@ -153,15 +155,17 @@ func (fw *forwarder) attemptFailure(err error, responded bool) *Failure {
 	return f
 }
 
-// dialFailure classifies an error of connecting to a backend.
+// dialFailure classifies an error in connecting to a backend.
 func (fw *forwarder) dialFailure(err error) *Failure {
 	if f := fw.upload.interruption(err); f != nil {
 		return f
 	}
 	if upstream.IsLocal(err) {
-		return &Failure{Class: ClassOurs, Status: http.StatusServiceUnavailable, Message: "This node cannot open another connection.", Err: err, unsent: true}
+		return &Failure{Class: ClassOurs, Status: http.StatusServiceUnavailable,
+			Message: "This node cannot open another connection.", Err: err, unsent: true}
 	}
-	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusBadGateway, Message: "The backend could not be reached.", Err: err, unsent: true}
+	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusBadGateway,
+		Message: "The backend could not be reached.", Err: err, unsent: true}
 	switch {
 	case isTimeout(err):
 		f.timeout, f.Status, f.Message = true, http.StatusGatewayTimeout, "The backend did not respond in time."
@@ -177,15 +181,15 @@ func isTimeout(err error) bool {
 		errors.As(err, &timeout) && timeout.Timeout()
 }
 
-// clientError is an error of reading a request's body from the client.
+// clientError is an error in reading the request body.
 type clientError struct{ err error }
 
 func (e *clientError) Error() string { return "read the request's body: " + e.err.Error() }
 
 func (e *clientError) Unwrap() error { return e.err }
 
-// failure returns the client's failure to send the body; nil: the client has sent it, is still sending it, or has stopped because of
-// an error response, or the backend failed.
+// failure returns the client's failure to send the body. It returns nil while the upload runs, after it succeeded or
+// failed at the backend, and if the client stopped because of an error response.
 func (u *upload) failure() *Failure {
 	if u.req.rejected() || u.running && !u.poll() {
 		return nil
@@ -197,7 +201,8 @@ func (u *upload) failure() *Failure {
 	case errors.Is(err, errPanic):
 		return internalError(err)
 	}
-	f := &Failure{Class: ClassClient, Status: http.StatusBadRequest, Message: "The body of the request could not be read.", Err: err}
+	f := &Failure{Class: ClassClient, Status: http.StatusBadRequest,
+		Message: "The body of the request could not be read.", Err: err}
 	var reason http1.Reason
 	switch {
 	case errors.As(err, &reason):
@@ -212,7 +217,7 @@ func (u *upload) failure() *Failure {
 	return f
 }
 
-// RejectReasons returns the reasons for which messages are rejected, in the order in which a meter counts them.
+// RejectReasons returns the reasons for rejecting a message, in the meter's order.
 func RejectReasons() []string {
 	reasons := make([]string, http1.NumReasons)
 	for i := range reasons {
@@ -221,7 +226,7 @@ func RejectReasons() []string {
 	return reasons
 }
 
-// HeadFailure is the failure of a head that cannot be written.
+// HeadFailure returns the failure for a head that cannot be written.
 func HeadFailure(err error) *Failure {
 	if errors.Is(err, filter.ErrTooLong) {
 		return refused(http.StatusRequestHeaderFieldsTooLarge, filter.TooLongMessage, err)

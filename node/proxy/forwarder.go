@@ -160,7 +160,8 @@ func (fw *forwarder) bodyFailure(err error) *Failure {
 		return internalError(err)
 	}
 	if f == nil {
-		f = &Failure{Class: ClassUpstreamAfter, Err: fmt.Errorf("read the response of %s: %w", fw.attempt.conn.Backend().Address(), err)}
+		f = &Failure{Class: ClassUpstreamAfter,
+			Err: fmt.Errorf("read the response of %s: %w", fw.attempt.conn.Backend().Address(), err)}
 	}
 	if f.Class == ClassUpstreamBefore && fw.result.headSent {
 		f.Class = ClassUpstreamAfter

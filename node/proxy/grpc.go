@@ -18,7 +18,7 @@ import (
 
 const grpcType = "application/grpc"
 
-// isGRPC reports whether a request is a gRPC call. gRPC-Web, whose type begins in the same way, is not.
+// isGRPC reports whether a request is a gRPC call. gRPC-Web, whose media type has the same prefix, does not count.
 func isGRPC(r *http1.Request) bool {
 	kind := r.Get(http1.ContentType)
 	if len(kind) < len(grpcType) || !http1.EqualFold(kind[:len(grpcType)], grpcType) {
@@ -28,15 +28,15 @@ func isGRPC(r *http1.Request) bool {
 	return len(rest) == 0 || bytes.IndexByte([]byte("+; "), rest[0]) >= 0
 }
 
-// namesMethod reports whether the rest of a gRPC call's path is only the method or empty. A route for a service must not remove the service's name: a
-// call has the path /SERVICE/METHOD.
+// namesMethod reports whether stripping a prefix would leave at most the method of a gRPC path, /SERVICE/METHOD. The
+// service name must not be stripped.
 func namesMethod(rest []byte) bool { return bytes.Count(rest, []byte("/")) < 2 }
 
 // isCall reports whether the backend gets a gRPC call.
 func (req *request) isCall() bool { return req.webCall != grpcweb.None || isGRPC(&req.Request) }
 
-// protocol returns how the request can be sent to the backend. gRPC servers speak nothing but HTTP/2. Upgrades, and logins that belong to a connection, exist
-// only in HTTP/1.1.
+// protocol returns the protocol for the backend. gRPC requires HTTP/2; upgrades and connection-based authentication
+// require HTTP/1.1.
 func (fw *forwarder) protocol(b *upstream.Backend) upstream.Protocol {
 	s := b.Spec()
 	switch {
@@ -66,8 +66,8 @@ func (req *request) grpcTimeout() time.Duration {
 
 var defaultResponseHeader = model.TimeoutsOf(nil).ResponseHeader
 
-// responseHeaderTimeout returns the timeout for the response header; 0 means no limit. gRPC servers send their header with
-// the first message, so for a call the default gives way to the client's deadline or to a longer idle timeout.
+// responseHeaderTimeout returns the timeout for the response header; 0 means no limit. gRPC servers send their header
+// with the first message, so for a call the default gives way to the client's deadline or to a longer idle timeout.
 func (req *request) responseHeaderTimeout() time.Duration {
 	t := &req.route.timeouts
 	switch {
@@ -79,8 +79,8 @@ func (req *request) responseHeaderTimeout() time.Duration {
 	return max(t.ResponseHeader, t.Idle)
 }
 
-// appendTimeLeft appends the timeout of a gRPC call without the time that has passed, as after an earlier attempt. It reports false for other fields, and if
-// the field can be forwarded as it is.
+// appendTimeLeft appends a call's timeout header, reduced by the elapsed time. It reports false for other headers,
+// and if the header can be forwarded unchanged.
 func (tr *translator) appendTimeLeft(out, name []byte) ([]byte, bool) {
 	p := cmp.Or(tr.webCall, grpcweb.Web) // gRPC and gRPC-Web use the same header
 	if !http1.EqualFold(name, grpcweb.TimeoutField(p)) || !tr.isCall() {
@@ -96,10 +96,10 @@ func (tr *translator) appendTimeLeft(out, name []byte) ([]byte, bool) {
 
 const grpcStatusField = "grpc-status"
 
-// Statuses of gRPC.
+// gRPC status codes.
 const statusDeadlineExceeded, statusResourceExhausted, statusUnavailable = 4, 8, 14
 
-// callExpired reports whether the time that the client gave a gRPC call is over.
+// callExpired reports whether the client's deadline for a call has passed.
 func (req *request) callExpired() bool {
 	d := req.grpcTimeout()
 	if d == 0 || req.route == nil {
@@ -134,7 +134,8 @@ func (req *request) lateMessage(status int) string {
 	return message + " (request " + string(req.client.RequestID) + ")"
 }
 
-// AppendLateStatus appends the trailers that end a gRPC call whose response has begun before it failed. It appends nothing for other requests.
+// AppendLateStatus appends the trailers that end a gRPC call which failed after its response began. It appends
+// nothing for other requests.
 func (x *Exchange) AppendLateStatus(out []byte) []byte {
 	if !isGRPC(&x.Request) {
 		return out
@@ -144,8 +145,8 @@ func (x *Exchange) AppendLateStatus(out []byte) []byte {
 	return append(append(append(out, "\r\nGrpc-Message: "...), x.lateMessage(status)...), "\r\n"...)
 }
 
-// grpcStatus returns the status of a gRPC call: that of the proxy's own response, or the backend's, which is in the trailers, or in the header of a
-// response without a message. -1: the request is no gRPC call, or its status is not there yet.
+// grpcStatus returns a call's status: the proxy's, or else the backend's from the trailers or a trailers-only
+// response. It returns -1 for other requests, and if the status has not arrived.
 func (fw *forwarder) grpcStatus() int {
 	switch {
 	case !fw.isCall():
@@ -166,7 +167,7 @@ func (fw *forwarder) grpcStatus() int {
 	}
 	status, err := strconv.Atoi(string(fields.Value(i)))
 	if err != nil || status < 0 || status >= len(model.GRPCStatuses) {
-		return 2 // UNKNOWN, as for clients
+		return 2 // UNKNOWN, as clients report it
 	}
 	return status
 }

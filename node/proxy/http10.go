@@ -15,16 +15,16 @@ import (
 )
 
 const (
-	// maxMeasured is the longest body, in bytes, that is buffered for a backend that needs its length.
+	// maxMeasured is the size limit, in bytes, of a body that is buffered for a backend that needs its length.
 	maxMeasured = 1 << 20
-	// lengthPatience is how long the proxy waits for the end of a body if it does not know whether the backend needs its length.
-	lengthPatience = 200 * time.Millisecond
+	// lengthTimeout is the time to wait for the end of a body while the backend's HTTP version is unknown.
+	lengthTimeout = 200 * time.Millisecond
 )
 
 var errNoLength = errors.New("the backend speaks HTTP/1.0, which has no chunks")
 
-// replaceChunks buffers a chunked body and replaces the chunks by a length. An HTTP/1.0 server ignores chunks, and runs the request
-// as if it had no body (RFC 9112 section 6.1). If b has not responded yet, a slow body is sent in chunks.
+// replaceChunks buffers a chunked body to send it with Content-Length. An HTTP/1.0 server ignores chunks, and runs
+// the request without its body (RFC 9112 section 6.1). If b's version is unknown, a slow body stays chunked.
 func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 	if !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 		return fw.attemptFailure(context.Canceled, false)
@@ -35,7 +35,7 @@ func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 	if fw.upload.kept.whole.Load() { // for a retry
 		return fw.upload.dechunkKept(b)
 	}
-	if b.Version() == upstream.HTTP10 || fw.downstream.EndsWithin(lengthPatience, maxMeasured) {
+	if b.Version() == upstream.HTTP10 || fw.downstream.EndsWithin(lengthTimeout, maxMeasured) {
 		switch f := fw.upload.readWholeBody(maxMeasured); f {
 		case nil:
 		case errTooLong:
@@ -49,7 +49,7 @@ func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 	return nil
 }
 
-// dechunkKept removes the chunks from the body in upload.kept, unless it has trailers that b may accept.
+// dechunkKept removes the chunk framing from u.kept, unless the body has trailers that b may accept.
 func (u *upload) dechunkKept(b *upstream.Backend) *Failure {
 	data, body := make([]byte, 0, len(u.kept.wire)), new(http1.Body)
 	body.Reset(&u.req.Request.Head)
@@ -67,7 +67,8 @@ func (u *upload) dechunkKept(b *upstream.Backend) *Failure {
 	return nil
 }
 
-// sendContinue sends the 100 response that the client waits for. An HTTP/1.0 server never sends it (RFC 9110 section 10.1.1).
+// sendContinue sends the 100 response that the client is waiting for, which an HTTP/1.0 server never does (RFC 9110
+// section 10.1.1).
 func (u *upload) sendContinue() *Failure {
 	if !u.req.Request.ExpectContinue {
 		return nil
@@ -82,12 +83,13 @@ func (u *upload) sendContinue() *Failure {
 	return nil
 }
 
-// checkVersion records the version of a response. An HTTP/1.0 server that got chunks has probably ignored them: its response must
-// not look like a success.
+// checkVersion records a response's HTTP version. An HTTP/1.0 server has probably ignored a chunked body, so its
+// response must not look like a success.
 func (fw *forwarder) checkVersion() *Failure {
 	b := fw.attempt.conn.Backend()
 	b.RecordVersion(fw.response.Minor)
-	if fw.response.Minor > 0 || fw.Request.Framing != http1.Chunked || fw.response.Status >= 400 || b.Version() == upstream.HTTP11 {
+	if fw.response.Minor > 0 || fw.Request.Framing != http1.Chunked || fw.response.Status >= 400 ||
+		b.Version() == upstream.HTTP11 {
 		return nil
 	}
 	f := refused(http.StatusLengthRequired, "The backend needs the length of the body, and may have run the request without it.", errNoLength)

@@ -7,16 +7,17 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// HTTPSRedirect is what a plain listener beside one with TLS does: it redirects requests to the same URL under https.
+// HTTPSRedirect makes a plain HTTP listener redirect requests to the same URL under https.
 type HTTPSRedirect struct {
-	// Port is that of the URL.
+	// Port is the port of the https URL.
 	Port int
-	// Covers reports whether a certificate is for a host, which has the form of [route.CanonicalHost]. It is called concurrently.
+	// Covers reports whether a certificate covers a host, given as by [route.CanonicalHost]. It is called
+	// concurrently.
 	Covers func(host []byte) bool
 }
 
-// redirectsToHTTPS reports whether the request is redirected although a route matches it. A request that came to a trusted proxy by https is
-// served, because a redirect would lead to that proxy again. found is the route, or nil. One that names the listener is served as well.
+// redirectsToHTTPS reports whether the request is redirected. found is its route, or nil. Routes that name the
+// listener are exempt, and so are requests that reached a trusted proxy over HTTPS, which would loop.
 func (x *Exchange) redirectsToHTTPS(found *Route) bool {
 	return x.table.redirectsToHTTPS(found) && !x.cameEncrypted()
 }
@@ -25,18 +26,17 @@ func (t *Table) redirectsToHTTPS(found *Route) bool {
 	return t.HTTPS != nil && (found == nil || found.listeners == nil)
 }
 
-// cameEncrypted reports whether a trusted proxy received the request by https.
+// cameEncrypted reports whether a trusted proxy received the request over HTTPS.
 func (req *request) cameEncrypted() bool {
 	return req.client.Trusted && req.client.HTTPS()
 }
 
-// isOurs reports whether a route or a certificate is for the host.
-func (t *Table) isOurs(host []byte) bool { return t.Routes.HasHost(host) || t.HTTPS.Covers(host) }
+// servesHost reports whether a route or a certificate covers the host.
+func (t *Table) servesHost(host []byte) bool { return t.Routes.HasHost(host) || t.HTTPS.Covers(host) }
 
-// redirectToHTTPS responds with the redirect. Other hosts than those of routes and certificates get 404, so that the proxy sends no client to
-// servers that are not its own.
+// redirectToHTTPS sends the redirect. Unknown hosts get 404, so that the proxy is not an open redirector.
 func (x *Exchange) redirectToHTTPS(host []byte) *Failure {
-	if !x.table.isOurs(host) {
+	if !x.table.servesHost(host) {
 		return refused(http.StatusNotFound, "No route or certificate is for this host.", nil)
 	}
 	r := x.ctx.Respond(http.StatusPermanentRedirect, nil)

@@ -9,11 +9,10 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// notKept is the keep-alive time of a route that does not reuse connections to backends.
+// notKept is the keep-alive time of a route that does not reuse backend connections.
 const notKept = time.Duration(-1)
 
-// newKeepAlive returns how long a connection to a backend of the route may be idle before it is reused. 0: the default of package
-// upstream.
+// newKeepAlive returns the idle timeout of a route's backend connections, or 0 for package upstream's default.
 func newKeepAlive(t *resourcev1.Timeouts) time.Duration {
 	d := t.GetKeepAlive()
 	switch {
@@ -25,11 +24,11 @@ func newKeepAlive(t *resourcev1.Timeouts) time.Duration {
 	return d.AsDuration()
 }
 
-// backendKeepAlive parses the backend's Keep-Alive field (RFC 2068 section 19.7.1): "timeout=5, max=100". idle is how long the
-// connection may be idle; 0: the backend does not say. more is whether it may be reused at all.
+// backendKeepAlive parses the backend's Keep-Alive header (RFC 2068 section 19.7.1), such as "timeout=5, max=100".
+// idle is the idle timeout, or 0 if there is none. more reports whether the connection may be reused.
 //
-// idle is up to a second shorter than the backend's timeout. A request that crosses the backend's FIN is lost, and a POST must not
-// be repeated.
+// idle is up to a second shorter than the backend's timeout, because a request that crosses the backend's FIN is
+// lost, and a POST must not be repeated.
 func (fw *forwarder) backendKeepAlive() (idle time.Duration, more bool) {
 	a := &fw.response
 	more = true

@@ -13,41 +13,42 @@ import (
 )
 
 const (
-	// loginTimeout is how long an HTTP/2 request waits for the connection that its client is logged in on. After it, the request
-	// uses another one: an event stream must not block the rest of a page.
+	// loginTimeout limits an HTTP/2 request's wait for its client's authenticated connection. It then uses another
+	// connection, so that an event stream does not block the rest of a page.
 	loginTimeout = 5 * time.Second
-	// maxLogins limits the idle connections to backends that one client's connection holds.
+	// maxLogins limits the idle backend connections that one client connection holds.
 	maxLogins = 8
 )
 
-// Logins are the connections to backends that belong to one client's connection. NTLM and Negotiate authenticate a connection, not
-// a request: on a shared connection, other clients would act in the user's name. They close with the client's connection.
+// Logins holds the backend connections that belong to one client connection, and close with it. NTLM and Negotiate
+// authenticate a connection, so on a shared one other clients would act in the user's name.
 type Logins struct {
-	some atomic.Bool // there is or was one; most clients never have any
+	some atomic.Bool // set with the first login; most clients have none
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu    sync.Mutex
-	list  []*login      // the most recently used one is last
-	freed chan struct{} // closed when a request releases a login; nil: no request waits
+	list  []*login      // least recently used first
+	freed chan struct{} // closed when a request releases a login; nil if no request waits
 }
 
 // requestLogin is a request's use of a login.
 type requestLogin struct {
 	tr   *translator
-	used *login         // nil: none
-	conn *upstream.Conn // of used, until the first attempt takes it
+	used *login         // nil if none
+	conn *upstream.Conn // used's connection, until the first attempt takes it
 }
 
 type login struct {
 	backend        *upstream.Backend
-	client         netip.Addr     // a trusted proxy sends requests of many clients over one connection
+	client         netip.Addr     // a trusted proxy multiplexes many clients over one connection
 	name, accepted string         // the upstream.Identity of conn
-	conn           *upstream.Conn // nil: in use by a request
+	conn           *upstream.Conn // nil while a request uses it
 	since          time.Time      // when the request began to use it
-	until          time.Time      // when the backend closes conn; zero: unknown
+	until          time.Time      // when the backend closes conn; zero if unknown
 }
 
-// take returns a login that fits, and its connection. Nil: there is none, or it is in use for too long.
+// take returns a matching login and its connection. It returns nil if there is none, or if it stays busy for too
+// long.
 func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *upstream.Conn) {
 	var timeout <-chan time.Time
 	for {
@@ -56,7 +57,7 @@ func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *up
 			return one, conn
 		}
 		if timeout == nil {
-			// Counted from the start of the other request, so that an event stream delays a page once and not each of its requests.
+			// Count from the start of the other request, so that an event stream delays a page only once.
 			timer := time.NewTimer(loginTimeout - time.Since(one.since))
 			defer timer.Stop()
 			timeout = timer.C
@@ -71,7 +72,8 @@ func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *up
 	}
 }
 
-// idle is take without the wait. If all that fit are in use, freed is not nil, and one is a copy of the one that was taken last.
+// idle is take without the wait. If all matching logins are busy, freed is not nil and one is a copy of the most
+// recently taken.
 func (l *Logins) idle(fits func(*login) bool) (one *login, conn *upstream.Conn, freed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -81,7 +83,7 @@ func (l *Logins) idle(fits func(*login) bool) (one *login, conn *upstream.Conn, 
 			continue
 		}
 		if conn := one.conn; conn != nil {
-			if !conn.Resume() { // its backend was removed or has other addresses: the client has to log in again
+			if !conn.Resume() { // the backend was removed or has moved: the client must log in again
 				l.list = slices.DeleteFunc(l.list, func(other *login) bool { return other == one })
 				continue
 			}
@@ -123,7 +125,7 @@ func (l *Logins) leave(one *login) {
 	l.drop(one)
 }
 
-// drop removes a login and wakes the waiting requests. mu is held.
+// drop removes a login and wakes the waiting requests. The caller holds mu.
 func (l *Logins) drop(one *login) {
 	l.list = slices.DeleteFunc(l.list, func(other *login) bool { return other == one })
 	if l.freed != nil {
@@ -132,7 +134,7 @@ func (l *Logins) drop(one *login) {
 	}
 }
 
-// Close is called after the client's connection and its requests have ended.
+// Close closes the backend connections. Call it after the client connection and its requests have ended.
 func (l *Logins) Close() {
 	if !l.some.Load() {
 		return
@@ -147,9 +149,11 @@ func (l *Logins) Close() {
 	l.list = nil
 }
 
-// loginBackend selects the backend that the client is logged in to, for the first attempt; nil: there is none on this route.
+// loginBackend selects the backend to which the client is logged in, for the first attempt. It returns nil if the
+// route has none.
 func (fw *forwarder) loginBackend() *upstream.Backend {
-	if !fw.logins.some.Load() || fw.Request.Has(http1.Authorization) && !bindsConnection(&fw.Request.Fields, http1.Authorization) {
+	if !fw.logins.some.Load() || fw.Request.Has(http1.Authorization) &&
+		!bindsConnection(&fw.Request.Fields, http1.Authorization) {
 		return nil // Basic and Bearer identify the client in each request
 	}
 	var gone <-chan struct{}
@@ -166,7 +170,8 @@ func (fw *forwarder) loginBackend() *upstream.Backend {
 	case pool == nil, !one.until.IsZero() && time.Now().After(one.until):
 		fw.login.release()
 		return nil
-	case !fw.selection.Choose(pool, one.backend, fw.cookies): // the backend is full: the request waits or uses another one, and the login stays
+	// the backend is full: the request waits or uses another one, and the login stays
+	case !fw.selection.Choose(pool, one.backend, fw.cookies):
 		if !conn.Hold() {
 			fw.login.release()
 			return nil
@@ -180,8 +185,7 @@ func (fw *forwarder) loginBackend() *upstream.Backend {
 	return one.backend
 }
 
-// fits reports whether the request can use the connection of a login: the client is the same, and the backend belongs to the route
-// under the same TLS name.
+// fits reports whether the request can use a login's connection: the client, the backend and the TLS name must match.
 func (l *requestLogin) fits(one *login) bool {
 	if one.client != l.tr.client.RealIP || l.tr.route.PoolOf(one.backend) == nil {
 		return false
@@ -210,8 +214,8 @@ func (l *requestLogin) reserve(a *attempt) {
 	all.list = append(all.list, &one)
 }
 
-// keep reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0: a login takes
-// several requests on one connection.
+// keep reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0: a login
+// takes several requests on one connection.
 func (l *requestLogin) keep(a *attempt) {
 	if !a.conn.Hold() {
 		return
@@ -238,14 +242,14 @@ func (l *requestLogin) release() {
 	l.used = nil
 }
 
-// isLogin reports whether the exchange is a step of a login that the backend ties to the connection.
+// isLogin reports whether the exchange is a step of connection-based authentication.
 func isLogin(r *http1.Request, a *http1.Response) bool {
 	return bindsConnection(&r.Fields, http1.Authorization) || bindsConnection(&a.Fields, http1.WWWAuthenticate) ||
 		bindsConnection(&a.Fields, http1.ProxyAuthenticate)
 }
 
-// bindsConnection reports whether a field names NTLM or Negotiate, which Microsoft's servers also call Nego2. It does not parse
-// quoted strings: at worst, a connection is not shared without need.
+// bindsConnection reports whether a header names NTLM or Negotiate, which Microsoft servers also call Nego2. It does
+// not parse quoted strings; at worst, a connection is needlessly private.
 func bindsConnection(f *http1.Fields, id http1.ID) bool {
 	for i := f.Find(id, 0); i >= 0; i = f.Find(id, i+1) {
 		for element, rest := http1.NextElement(f.Value(i)); element != nil; element, rest = http1.NextElement(rest) {

@@ -10,14 +10,15 @@ import (
 	"github.com/pyserve/pyserve/node/filter/cors"
 )
 
-// Maintenance closes a route for a while: clients get 503 with the time at which it ends.
+// Maintenance closes a route temporarily. Clients get a 503 that states the end time.
 type Maintenance struct {
 	Until time.Time
-	// Allow are the networks whose clients are served. IPv4 networks are not mapped into IPv6.
+	// Allow lists the networks whose clients are still served. IPv4 networks are not mapped into IPv6.
 	Allow []netip.Prefix
 }
 
-// SetMaintenance replaces the routes in maintenance, by name. It needs no apply, and holds for later generations too.
+// SetMaintenance replaces the set of routes in maintenance, keyed by name. It applies at once, and to later
+// generations.
 func (p *Proxy) SetMaintenance(routes map[string]Maintenance) {
 	if len(routes) == 0 {
 		p.maintenance.Store(nil)
@@ -26,7 +27,7 @@ func (p *Proxy) SetMaintenance(routes map[string]Maintenance) {
 	p.maintenance.Store(&routes)
 }
 
-// checkMaintenance refuses the request if its route is in maintenance.
+// checkMaintenance rejects the request if its route is in maintenance.
 func (x *Exchange) checkMaintenance() *Failure {
 	routes := x.maintenance.Load()
 	if routes == nil {
@@ -38,12 +39,14 @@ func (x *Exchange) checkMaintenance() *Failure {
 		return nil
 	}
 	now := time.Now()
-	if !now.Before(m.Until) || slices.ContainsFunc(m.Allow, func(n netip.Prefix) bool { return n.Contains(x.client.RealIP.Unmap()) }) {
+	if !now.Before(m.Until) || slices.ContainsFunc(m.Allow,
+		func(n netip.Prefix) bool { return n.Contains(x.client.RealIP.Unmap()) }) {
 		return nil
 	}
 	var header filter.Header
 	header.AddRetryAfter(m.Until.Sub(now))
-	f := refused(http.StatusServiceUnavailable, "This site is in maintenance until "+m.Until.UTC().Format("15:04 MST on 2 January 2006")+".", nil)
+	f := refused(http.StatusServiceUnavailable,
+		"This site is in maintenance until "+m.Until.UTC().Format("15:04 MST on 2 January 2006")+".", nil)
 	f.header = header.Buf
 	f.setting = "none: pyservectl maintenance end " + x.route.name + " opens the route"
 	return f

@@ -10,22 +10,22 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// A request claims its buffers from the node's budget only at the points through which the number of requests in
-// progress can grow: a new backend connection, a crowded HTTP/2 connection, and a long request or response body.
+// A request claims its buffers from the node's budget only where requests in progress can pile up: at a new backend
+// connection, a crowded HTTP/2 connection, a pause, and a long request or response body.
 const (
-	// requestMemory is the size of the buffers and stacks of a request.
+	// requestMemory is the size of a request's buffers and stacks.
 	requestMemory = 96 << 10
-	// clientStreamMemory and backendStreamMemory are claimed for a side that uses HTTP/2 or HTTP/3, until the response
-	// begins. Streams claim their buffers only once data has arrived, so a burst would otherwise be admitted too cheaply.
-	// gRPC calls are exempt: most are small, and a thousand of them may wait at once.
+	// clientStreamMemory and backendStreamMemory are claimed for a side that uses HTTP/2 or HTTP/3, until the
+	// response begins. Streams claim their buffers only once data has arrived, so a burst would otherwise be admitted
+	// too cheaply. gRPC calls are exempt: most are small, and a thousand of them may wait at once.
 	clientStreamMemory, backendStreamMemory = 128 << 10, 256 << 10
 	// shortBody is the longest request body that needs no claim.
 	shortBody = 16 << 10
-	// freeStreams is how many requests share a backend's HTTP/2 connection without a claim.
+	// freeStreams is the number of requests that share an HTTP/2 backend connection without a claim.
 	freeStreams = 16
 )
 
-// claims are the memory that a request holds. The upload's goroutine owns window while it runs.
+// claims holds a request's memory claims. The upload goroutine owns window while it runs.
 type claims struct{ request, kept, body, window budget.Claim }
 
 var errNoMemory = errors.New("the route or the client has used its share of the node's memory budget")
@@ -36,7 +36,8 @@ func (p *Proxy) Memory() *budget.Budget { return p.memory }
 // Owner implements [filter.Engine].
 func (req *request) Owner() budget.Owner { return req.memory.Owner(req.route.name, req.client.RealIP) }
 
-// claimRequest claims the request's buffers, or rejects it. toStream is whether the backend may use HTTP/2.
+// claimRequest claims the request's buffers, or rejects the request. toStream reports whether the backend may use
+// HTTP/2.
 func (req *request) claimRequest(toStream bool) *Failure {
 	size := requestMemory
 	if toStream && !req.isCall() {
@@ -62,7 +63,8 @@ func (req *request) claimUpload() *Failure {
 	return req.claimRequest(false)
 }
 
-// claimResponse adjusts the claim when the response begins. The backend has processed the request, so it is not rejected.
+// claimResponse adjusts the claim when the response begins. The backend has processed the request, so it is not
+// rejected.
 func (fw *forwarder) claimResponse() {
 	if fw.claims.request.Size() > 0 || fw.isLongResponse() {
 		fw.claims.request.Set(fw.Owner(), budget.Requests, requestMemory)
@@ -81,8 +83,8 @@ func (fw *forwarder) isLongResponse() bool {
 	return !fw.attempt.conn.IsStream() && !bytes.HasSuffix(fw.in.Unread(), []byte("0\r\n\r\n"))
 }
 
-// GrowWindow claims a flow control window of size bytes for the request's body, and reports whether it was granted.
-// The first initial bytes cannot be declined. It is for the reader of the body.
+// GrowWindow claims a flow control window of size bytes for the request body, and reports whether it was granted. The
+// first initial bytes are always granted. Only the body's reader may call it.
 func (req *request) GrowWindow(initial, size int) bool {
 	if req.claims.window.Size() < initial {
 		req.claims.window.Set(req.Owner(), budget.Windows, initial)

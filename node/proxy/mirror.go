@@ -11,7 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// sendCopy sends a copy of the request to the route's mirror. It is called after the response was sent, while the request is still in its buffers.
+// sendCopy sends a copy of the request to the route's mirror. It runs after the response, while the request is still
+// buffered.
 func (fw *forwarder) sendCopy() {
 	m := fw.route.mirror
 	b := m.Backend()
@@ -20,14 +21,15 @@ func (fw *forwarder) sendCopy() {
 		m.Drop()
 		return
 	}
-	c := mirror.Copy{Request: bytes.Clone(fw.out), Method: fw.Request.Method, HTTP2: fw.protocol(b) == upstream.HTTP2, Memory: memory}
+	c := mirror.Copy{Request: bytes.Clone(fw.out), Method: fw.Request.Method, HTTP2: fw.protocol(b) == upstream.HTTP2,
+		Memory: memory}
 	if call := fw.webCall; call != grpcweb.None {
 		c.Translate = func(conn net.Conn) net.Conn { return grpcweb.NewConn(conn, call) }
 	}
 	fw.mirrors.Send(m, c)
 }
 
-// appendCopy writes the copy to x.out. It returns false if the body is not available as a whole, or too long.
+// appendCopy writes the copy to fw.out. It reports false if the body is incomplete or too long.
 func (fw *forwarder) appendCopy(b *upstream.Backend) bool {
 	if fw.buildHead(b) != nil {
 		return false

@@ -10,20 +10,20 @@ import (
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
-// destination is where an upload writes. If a backend refuses the request while the client still sends its body, as with a gRPC stream, the upload goes on
-// at the connection of the next attempt. So the client need not end its body first, which it may do only after a response.
+// destination is where an upload writes. If a backend refuses a request while the client is still sending, the upload
+// continues on the next attempt's connection. A gRPC client may not end its stream until it gets a response.
 type destination struct {
-	leaving bool // the last attempt was refused, and the upload waits for the next one; only for the goroutine of the exchange
+	leaving bool // the upload waits for the next attempt; used only by the exchange's goroutine
 
 	mu     sync.Mutex // guards the fields below and upload.kept, and is held during each write
 	conn   *upstream.Conn
-	unsent error // the error of a write to conn
-	ended  bool  // the goroutine of the upload writes no more
+	unsent error // error in writing to conn
+	ended  bool  // the upload goroutine has stopped writing
 }
 
 var errNotKept = errors.New("the body was too long to be kept for another attempt")
 
-// write keeps a piece of the body, and sends it. After an error, the pieces are only kept.
+// write keeps a piece of the body and sends it. After a write error, it only keeps it.
 func (u *upload) write(wire []byte, done bool) error {
 	u.to.mu.Lock()
 	defer u.to.mu.Unlock()
@@ -37,7 +37,7 @@ func (u *upload) write(wire []byte, done bool) error {
 	return u.to.unsent
 }
 
-// end records that the upload writes no more, and returns its last connection.
+// end records that the upload has stopped writing, and returns its last connection.
 func (d *destination) end() *upstream.Conn {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -45,7 +45,7 @@ func (d *destination) end() *upstream.Conn {
 	return d.conn
 }
 
-// canLeave reports whether the upload can go on at another connection: all of the body until now is kept.
+// canLeave reports whether the upload can continue on another connection, which requires that all of it was kept.
 func (u *upload) canLeave() bool {
 	if !u.running {
 		return false
@@ -55,13 +55,13 @@ func (u *upload) canLeave() bool {
 	return u.kept.on && !u.to.ended
 }
 
-// canMove reports whether the upload can go on at the connection of the next attempt. f is the failure of the last one, or nil. Its backend has
-// refused the request, or could not be reached by an attempt for which the upload already waited.
+// canMove reports whether the upload can continue on the next attempt's connection. f is the last attempt's failure,
+// or nil. Its backend must have refused the request, or been unreachable while the upload was already waiting.
 func (u *upload) canMove(f *Failure) bool {
 	return f != nil && (f.refused || f.unsent && u.to.leaving) && u.canLeave()
 }
 
-// moveUpload continues the upload at the attempt's connection, which has got the request's head.
+// moveUpload continues the upload on the attempt's connection, after the request head.
 func (fw *forwarder) moveUpload() *Failure {
 	u := &fw.upload
 	u.to.leaving = false
@@ -86,7 +86,7 @@ func (fw *forwarder) moveUpload() *Failure {
 	return nil
 }
 
-// continueAt sends what is kept to another connection, and makes it the destination of the rest. It reports false if the upload has ended.
+// continueAt sends the kept bytes to conn, and makes it the destination. It reports false if the upload has ended.
 func (u *upload) continueAt(conn *upstream.Conn) bool {
 	u.to.mu.Lock()
 	defer u.to.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/outlier"
 )
 
-// observe reports the result of an attempt at b to its pool. An error that the client caused, or a lack of resources on this machine,
-// says nothing about the backend. The result of a response that began well is reported at its end, by concluded.
+// reportAttempt reports an attempt's outcome to b's pool. Client errors and local resource shortages do not count
+// against the backend. A response that began well is reported later, by reportEnd.
 func (fw *forwarder) reportAttempt(b *upstream.Backend, f *Failure) {
 	switch {
 	case f == nil || f.responded:
@@ -27,7 +27,7 @@ func (fw *forwarder) reportAttempt(b *upstream.Backend, f *Failure) {
 	}
 }
 
-// concluded reports the end of a response that began well. f is why it did not come to its end; nil: it did.
+// reportEnd reports the outcome of a response that began well. f is nil if the response was complete.
 func (fw *forwarder) reportEnd(f *Failure) {
 	b := fw.attempt.succeeding
 	if b == nil {
@@ -37,14 +37,14 @@ func (fw *forwarder) reportEnd(f *Failure) {
 	outcome := outlier.Success
 	switch {
 	case f == nil:
-		outcome = fw.outcome() // gRPC has its status at the end
+		outcome = fw.outcome() // a gRPC status comes at the end
 	case f.Class == ClassUpstreamAfter:
 		outcome = outlier.NoResponse
 	}
 	fw.selection.Pool.Observe(b, outcome)
 }
 
-// outcome returns what the response says about the backend.
+// outcome classifies the response for outlier detection.
 func (fw *forwarder) outcome() outlier.Outcome {
 	if status := fw.grpcStatus(); status >= 0 && FailedGRPC(status) {
 		return outlier.ErrorResponse
@@ -52,8 +52,8 @@ func (fw *forwarder) outcome() outlier.Outcome {
 	return outcomeOf(fw.response.Status)
 }
 
-// grpcFailures has a bit for each gRPC status that counts against the backend: those that correspond to a 5xx status, except UNIMPLEMENTED
-// (https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto).
+// grpcFailures has a bit for each gRPC status that counts against the backend: those that correspond to a 5xx status,
+// except UNIMPLEMENTED (https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto).
 const grpcFailures = 1<<2 | 1<<4 | 1<<13 | 1<<14 | 1<<15 // UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE, DATA_LOSS
 
 // FailedGRPC reports whether a gRPC status counts against the backend.
@@ -61,7 +61,8 @@ func FailedGRPC(status int) bool { return grpcFailures>>status&1 != 0 }
 
 // outcomeOf counts the 5xx statuses against the backend, except 501 and 505, which are about the request.
 func outcomeOf(status int) outlier.Outcome {
-	if status >= http.StatusInternalServerError && status != http.StatusNotImplemented && status != http.StatusHTTPVersionNotSupported {
+	if status >= http.StatusInternalServerError && status != http.StatusNotImplemented &&
+		status != http.StatusHTTPVersionNotSupported {
 		return outlier.ErrorResponse
 	}
 	return outlier.Success

@@ -8,12 +8,13 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// findByPath looks up the route of a request, as find does. The parameters of path segments do not count, so that /app;jsessionid=1 belongs to /app. Java
-// applications send such URLs to clients without cookies. matched is the path that was compared with the routes.
+// findByPath is like find, but ignores the parameters of path segments, so that /app;jsessionid=1 belongs to /app.
+// Java applications send such URLs to clients without cookies. matched is the path that matched.
 //
-// A backend that does not know parameters reads the path as it was sent. So the route of that reading remains if it has a restriction that the other route
-// does not have, or if its own path has a semicolon.
-func (t *Table) findByPath(host, path []byte, r route.Request, method []byte) (found *Route, matched []byte, ok bool, err error) {
+// Other backends read the path literally. So the literal path's route wins if it has a restriction that the other
+// route lacks, or if its own path contains a semicolon.
+func (t *Table) findByPath(host, path []byte, r route.Request, method []byte) (found *Route, matched []byte, ok bool,
+	err error) {
 	found, ok, err = t.find(host, path, r, method)
 	bare := withoutParameters(path)
 	if err != nil || bare == nil {
@@ -26,7 +27,7 @@ func (t *Table) findByPath(host, path []byte, r route.Request, method []byte) (f
 	return other, bare, true, nil
 }
 
-// restrictsLike reports whether the route has all restrictions of another one. A route that responds with 404 is like no route.
+// restrictsLike reports whether r has all of other's restrictions. A route that responds with 404 counts as no route.
 func (r *Route) restrictsLike(other *Route) bool {
 	if other.refuses() {
 		return r.refuses() || other.fixedStatus == http.StatusNotFound
@@ -41,8 +42,8 @@ func (r *Route) restrictsLike(other *Route) bool {
 	return needed.equal(&other.access)
 }
 
-// withoutParameters returns a path without the parameters of its segments (RFC 3986 section 3.3). It returns nil if there are none, and for a path such as
-// /a/..;/b, which servers resolve in different ways.
+// withoutParameters removes the segment parameters from a path (RFC 3986 section 3.3). It returns nil if there are
+// none, and for a path such as /a/..;/b, which servers resolve differently.
 func withoutParameters(path []byte) []byte {
 	if bytes.IndexByte(path, ';') < 0 {
 		return nil
@@ -58,8 +59,8 @@ func withoutParameters(path []byte) []byte {
 	return out
 }
 
-// movedParameters returns a path that begins with prefix, which a route removes, for one that does so only without parameters. Parameters at the end of the
-// path are kept for the backend: /app;jsessionid=1 becomes /app/;jsessionid=1. Those of the prefix's other segments are removed with it.
+// movedParameters removes the parameters from the segments of path that form prefix, so that the prefix can be
+// stripped. Parameters at the end of the path are kept for the backend: /app;jsessionid=1 becomes /app/;jsessionid=1.
 func movedParameters(path []byte, prefix string) []byte {
 	if bytes.HasPrefix(path, []byte(prefix)) && (len(path) == len(prefix) || path[len(prefix)] == '/') {
 		return path

@@ -20,7 +20,8 @@ func (t *Table) find(host, path []byte, r route.Request, method []byte) (*Route,
 	if err != nil {
 		return nil, false, err
 	}
-	candidates := slices.DeleteFunc(t.Routes.Candidates(host, path, actual, actual.Unknown), func(c *Route) bool { return c.cors == nil })
+	candidates := slices.DeleteFunc(t.Routes.Candidates(host, path, actual, actual.Unknown),
+		func(c *Route) bool { return c.cors == nil })
 	for _, c := range candidates {
 		if c.cors.Permits(actual) {
 			return c, true, nil

@@ -30,12 +30,12 @@ func TestCountLaps(t *testing.T) {
 	}
 }
 
-func TestIsOurs(t *testing.T) {
+func TestIsOwnVia(t *testing.T) {
 	for element, want := range map[string]bool{
 		"1.1 pyserve": true, "HTTP/1.1 pyserve": true, "1.1  pyserve": true, "1.1 pyserve (x)": true, "1.1 pyserve\t(x)": true,
 		"pyserve": false, "1.1 pyserver": false, "1.1 PyServe": false, "1.1 fred (pyserve)": false, "1.1": false, "": false, "1.1 ": false,
 	} {
-		if got := isOurs([]byte(element)); got != want {
+		if got := isOwnVia([]byte(element)); got != want {
 			t.Errorf("%q: %t", element, got)
 		}
 	}

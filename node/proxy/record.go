@@ -20,17 +20,20 @@ type recorder struct {
 	entry   accesslog.Entry // a field, because logging it would allocate
 }
 
-// protocols are the names of protocol versions in the access log.
+// protocols maps protocol versions to their names in the access log.
 var protocols = map[string]string{"1.0": "HTTP/1.0", "1.1": "HTTP/1.1", "2.0": "HTTP/2.0", "3.0": "HTTP/3.0"}
 
 // logAccess writes the request's line to the access log. grpcStatus is -1 if there is none.
 func (rec *recorder) logAccess(took time.Duration, grpcStatus int) {
 	r := &rec.Request
 	rec.entry = accesslog.Entry{
-		Time: rec.result.begun, Client: rec.client.RealIP, Method: r.MethodName(), Host: r.Authority(), Target: rec.loggable(r.RawTarget()),
-		Proto: protocols[rec.downstream.Version()], Status: rec.result.status, Received: rec.backend.upload.received, Sent: rec.result.sent,
+		Time: rec.result.begun, Client: rec.client.RealIP, Method: r.MethodName(), Host: r.Authority(),
+		Target: rec.loggable(r.RawTarget()),
+		Proto:  protocols[rec.downstream.Version()], Status: rec.result.status, Received: rec.backend.upload.received,
+		Sent: rec.result.sent,
 		Took: took, UpstreamTook: rec.result.upstreamTook, Route: rec.routeName(), RequestID: rec.client.RequestID,
-		UserAgent: r.Get(http1.UserAgent), Referer: rec.loggable(r.Get(http1.Referer)), User: rec.ctx.User, Class: string(rec.result.class), Retries: max(rec.backend.attempt.number-1, 0), Part: rec.backend.selection.Part(),
+		UserAgent: r.Get(http1.UserAgent), Referer: rec.loggable(r.Get(http1.Referer)), User: rec.ctx.User,
+		Class: string(rec.result.class), Retries: max(rec.backend.attempt.number-1, 0), Part: rec.backend.selection.Part(),
 	}
 	if rec.backend.attempt.backend != nil {
 		rec.entry.Backend = rec.backend.attempt.backend.Address()
@@ -45,7 +48,7 @@ func (rec *recorder) logAccess(took time.Duration, grpcStatus int) {
 		rec.entry.TraceID = rec.ctx.Trace.TraceID()
 	}
 	rec.accessLog.Log(&rec.entry)
-	rec.entry = accesslog.Entry{} // it refers to buffers of the request
+	rec.entry = accesslog.Entry{} // it refers to the request's buffers
 }
 
 // countFailure counts and logs a failed request.
@@ -65,7 +68,7 @@ func (rec *recorder) countFailure(f *Failure) {
 	}
 }
 
-// logFailure logs a failure. Above level debug, package failurelog limits how often.
+// logFailure logs a failure. Above debug level, package failurelog limits the rate.
 func (rec *recorder) logFailure(f *Failure, level slog.Level) {
 	if !rec.Logger.Enabled(context.Background(), level) {
 		return
@@ -73,12 +76,15 @@ func (rec *recorder) logFailure(f *Failure, level slog.Level) {
 	var withheld uint64
 	if level > slog.LevelDebug {
 		var ok bool
-		if withheld, ok = rec.failures.Admit(failurelog.Kind{Route: rec.routeName(), Class: string(f.Class)}, level, time.Now()); !ok {
+		if withheld, ok = rec.failures.Admit(failurelog.Kind{Route: rec.routeName(), Class: string(f.Class)}, level,
+			time.Now()); !ok {
 			return
 		}
 	}
-	about := []any{"class", string(f.Class), "status", rec.result.status, "route", rec.routeName(), "method", string(rec.Request.MethodName()),
-		"path", string(rec.ctx.Target.Path), "client", rec.client.RealIP, "request_id", string(rec.client.RequestID), "sentence", f.Message}
+	about := []any{"class", string(f.Class), "status", rec.result.status, "route", rec.routeName(), "method",
+		string(rec.Request.MethodName()),
+		"path", string(rec.ctx.Target.Path), "client", rec.client.RealIP, "request_id", string(rec.client.RequestID),
+		"sentence", f.Message}
 	if withheld > 0 {
 		about = append(about, "withheld", withheld)
 	}
@@ -107,7 +113,7 @@ func (req *request) counts() *meter.Route {
 	return req.route.counts
 }
 
-// statusToCount returns the status by which a response is counted: that of a gRPC call is nearly always 200, also if the call has failed.
+// statusToCount returns the status under which a response is counted. A failed gRPC call usually has HTTP status 200.
 func statusToCount(status, grpcStatus int) int {
 	if grpcStatus >= 0 && FailedGRPC(grpcStatus) {
 		return http.StatusInternalServerError

@@ -77,7 +77,7 @@ func (req *request) pause(d time.Duration, due int64) bool {
 // errLengthOverLimit is the result of checkHead for a Content-Length above the route's limit. It must not be modified.
 var errLengthOverLimit = refused(http.StatusRequestEntityTooLarge, tooLong, http1.BodyTooLong)
 
-// checkHead refuses an admitted request whose head shows that it cannot be forwarded. Explain calls it too, so it must not
+// checkHead rejects a request whose head shows that it cannot be forwarded. Explain calls it too, so it must not
 // count anything or read the body.
 func (req *request) checkHead() *Failure {
 	if limit := req.bodyLimit(); limit > 0 && req.Request.ContentLength > limit {

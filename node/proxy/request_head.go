@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxLaps is how often a request may pass through PyServe. A route that leads back to its own listener would otherwise repeat the
-// request until its head is too long, with a connection for each lap.
+// maxLaps limits how often a request may pass through PyServe. A route that leads back to its own listener would
+// otherwise loop until the head is too large, with a connection for each pass.
 const maxLaps = 16
 
 // translator converts the request head for a backend, and the backend's response header for the client.
@@ -22,7 +22,8 @@ type translator struct {
 	edited filter.Header // a field, because passing it to a filter would allocate
 }
 
-// appendRequestHead writes the head for b to x.out. Errors: something cannot be expressed in HTTP/1, or the head is too long.
+// appendRequestHead appends the request head for b. It fails if the head is too large or cannot be expressed in
+// HTTP/1.
 func (tr *translator) appendRequestHead(out []byte, b *upstream.Backend) ([]byte, error) {
 	r := &tr.Request
 	query, hasQuery := r.Query()
@@ -76,8 +77,8 @@ func (tr *translator) appendHost(out []byte, b *upstream.Backend) []byte {
 	return append(out, b.Authority()...)
 }
 
-// tlsIdentity returns the TLS server name for b: that of Host, since servers reject a request for another name with 421 (RFC 9110
-// section 15.5.20).
+// tlsIdentity returns the TLS server name for b. It follows Host, because servers reject a mismatch with 421 (RFC
+// 9110 section 15.5.20).
 func (tr *translator) tlsIdentity(b *upstream.Backend) upstream.Identity {
 	if !tr.route.preserveHost && tr.route.rules.Host == nil {
 		return upstream.Identity{}
@@ -100,7 +101,7 @@ func (tr *translator) tlsIdentity(b *upstream.Backend) upstream.Identity {
 	return upstream.Identity{Name: name, Accepted: accepted}
 }
 
-// appendFields copies the end-to-end fields, except those that are written anew.
+// appendFields copies the end-to-end headers, except those that the proxy replaces.
 func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 	r := &tr.Request
 	list := r.List()
@@ -122,7 +123,7 @@ func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 			}
 		case http1.Forwarded:
 			if !tr.client.SentForwarded() {
-				continue // servers that read it would prefer it to the fields below
+				continue // servers would prefer it to the X-Forwarded headers
 			}
 		case http1.Other:
 			if tr.ctx.Trace != nil && tr.replacesTrace(r.Name(i)) {
@@ -138,7 +139,7 @@ func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 				continue
 			}
 		case http1.Lookalike:
-			// Applications that get header fields as environment variables cannot tell X_Forwarded_For from ours.
+			// CGI applications cannot tell X_Forwarded_For from the proxy's header.
 			continue
 		case http1.MaxForwards:
 			if r.Method == http1.TRACE || r.Method == http1.OPTIONS {
@@ -155,7 +156,7 @@ func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 	return out
 }
 
-// appendLessForwards appends Max-Forwards, decremented. checkMaxForwards has checked it.
+// appendLessForwards appends the decremented Max-Forwards, which checkMaxForwards has validated.
 func appendLessForwards(out, value []byte) []byte {
 	n, err := strconv.ParseUint(string(value), 10, 31)
 	if err != nil || n == 0 {
@@ -165,7 +166,7 @@ func appendLessForwards(out, value []byte) []byte {
 	return append(strconv.AppendUint(out, n-1, 10), "\r\n"...)
 }
 
-// appendConnection appends the fields about the connection to the backend and the framing of the body.
+// appendConnection appends the hop-by-hop headers and the body framing.
 func appendConnection(r *http1.Request, upgrade bool, out []byte) []byte {
 	switch {
 	case r.Framing == http1.Chunked:
@@ -189,7 +190,7 @@ func appendConnection(r *http1.Request, upgrade bool, out []byte) []byte {
 	return out
 }
 
-// appendUpgrade appends the protocols that the client offers, see mayUpgradeTo.
+// appendUpgrade appends the offered protocols that mayUpgradeTo accepts.
 func appendUpgrade(r *http1.Request, out []byte) []byte {
 	separator := "Upgrade: "
 	for i := r.Find(http1.Upgrade, 0); i >= 0; i = r.Find(http1.Upgrade, i+1) {
@@ -221,7 +222,7 @@ func countLaps(r *http1.Request) int {
 	n := 0
 	for i := r.Find(http1.Via, 0); i >= 0; i = r.Find(http1.Via, i+1) {
 		for element, rest := http1.NextElement(r.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
-			if isOurs(element) {
+			if isOwnVia(element) {
 				n++
 			}
 		}
@@ -229,8 +230,8 @@ func countLaps(r *http1.Request) int {
 	return n
 }
 
-// isOurs parses an element of Via: protocol, name, comment.
-func isOurs(element []byte) bool {
+// isOwnVia reports whether a Via element (protocol, name, comment) names this proxy.
+func isOwnVia(element []byte) bool {
 	_, name, ok := bytes.Cut(element, []byte(" "))
 	name = bytes.TrimLeft(name, " \t")
 	if end := bytes.IndexAny(name, " \t"); end >= 0 {

@@ -165,7 +165,8 @@ func (x *Exchange) relay() *Failure {
 		x.record.logForeignOrigin(r.Status)
 	}
 	// The sticky cookie comes last, so that response_headers cannot edit it.
-	r.Header.Buf = x.backend.selection.AppendCookie(r.Header.Buf, r.Header.Buf, x.backend.attempt.backend, x.client.HTTPS(), x.cookies)
+	r.Header.Buf = x.backend.selection.AppendCookie(r.Header.Buf, r.Header.Buf, x.backend.attempt.backend,
+		x.client.HTTPS(), x.cookies)
 	if !r.Streamed { // a filter has replaced the body
 		x.backend.in.Discard()
 		if err := x.downstream.SendOwn(r.Status, r.Header.Buf, r.Body); err != nil {

@@ -40,23 +40,25 @@ func (tr *translator) appendResponseHeader(out []byte, a *http1.Response, b *ups
 				continue
 			}
 		case id == http1.Other && http1.EqualFold(a.Name(i), "alt-svc"):
-			continue // it names ports of the backend (RFC 7838)
+			continue // it names the backend's ports (RFC 7838)
 		}
 		out = a.AppendLine(out, i)
 	}
 	return out
 }
 
-// isOtherRoute reports whether a path of the request's host belongs to another route with a backend.
+// isOtherRoute reports whether a path on the request's host belongs to another route with backends.
 func (tr *translator) isOtherRoute(path []byte) bool {
-	return tr.table.Routes.Claims(tr.ctx.Target.Host, path, &tr.Request, func(r *Route) bool { return r != tr.route && r.fixedStatus == 0 })
+	return tr.table.Routes.Claims(tr.ctx.Target.Host, path, &tr.Request,
+		func(r *Route) bool { return r != tr.route && r.fixedStatus == 0 })
 }
 
-// publicURLs translates between the URLs of b and those of the client.
+// publicURLs returns the mapping between b's URLs and the client's.
 func (tr *translator) publicURLs(b *upstream.Backend) *publicurl.Mapping {
 	m := &publicurl.Mapping{
 		BackendAddress: []byte(b.Address()), BackendHost: tr.appendHost(nil, b), BackendScheme: "http",
-		PublicScheme: tr.client.Scheme, PublicHost: tr.client.Host, Prefix: string(tr.ctx.Target.Prefix), BackendPrefix: string(tr.ctx.Target.Mount),
+		PublicScheme: tr.client.Scheme, PublicHost: tr.client.Host, Prefix: string(tr.ctx.Target.Prefix),
+		BackendPrefix: string(tr.ctx.Target.Mount),
 	}
 	if path := tr.route.rules.Path; path.ChangesPath() {
 		m.Forward = func(public []byte) ([]byte, bool) { return path.Forwarded(&tr.ctx, public) }

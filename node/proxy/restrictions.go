@@ -11,13 +11,13 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// Restrictions is what the requests of all routes need to know about the access to each of them. The zero value is for routes that serve all clients.
+// Restrictions summarizes the access control of all routes. The zero value means that every route is public.
 type Restrictions struct {
 	restricted bool
-	parameters []string // of queries, that can have an API key
+	parameters []string // query parameters that may contain an API key
 }
 
-// Add adds those of a route.
+// Add adds a route's restrictions.
 func (s *Restrictions) Add(r *Route) {
 	if !r.restricts() {
 		return
@@ -28,19 +28,20 @@ func (s *Restrictions) Add(r *Route) {
 	}
 }
 
-// restricts reports whether the route does not serve all clients.
+// restricts reports whether the route rejects some clients.
 func (r *Route) restricts() bool { return r.access != (Access{}) || r.refuses() }
 
 // refuses reports whether the route protects its paths by responding to all requests with an error.
 func (r *Route) refuses() bool {
-	return r.fixedStatus == http.StatusUnauthorized || r.fixedStatus == http.StatusForbidden || r.fixedStatus == http.StatusNotFound
+	return r.fixedStatus == http.StatusUnauthorized || r.fixedStatus == http.StatusForbidden ||
+		r.fixedStatus == http.StatusNotFound
 }
 
-// loggable returns a request target or URL without API keys. The key can be that of another route: browsers send it in Referer, a client may have
-// misspelled the path, and a request that is redirected to HTTPS or rejected has no route.
+// loggable redacts API keys from a request target or URL. It covers the keys of all routes: browsers send them in
+// Referer, a path may be misspelled, and a redirected or rejected request has no route.
 func (rec *recorder) loggable(target []byte) []byte {
 	table := rec.table
-	if table == nil { // the request was rejected before it needed one
+	if table == nil { // the request was rejected before routing
 		var unpin func()
 		table, unpin = rec.tables.Pin()
 		defer unpin()
@@ -54,8 +55,8 @@ func (rec *recorder) loggable(target []byte) []byte {
 	return target
 }
 
-// checkSpelling refuses a path that the backend may read as one of another route with other restrictions. Otherwise //admin or /a%2F..%2Fadmin would get
-// from a public route to what /admin protects.
+// checkSpelling rejects a path that the backend may read as belonging to a route with different restrictions.
+// Otherwise //admin or /a%2F..%2Fadmin would reach the protected /admin through a public route.
 func (x *Exchange) checkSpelling(host, path []byte) *Failure {
 	other, err := x.table.otherReading(x.route, host, path, &x.Request, cors.Announced(&x.Request))
 	switch {
@@ -64,12 +65,14 @@ func (x *Exchange) checkSpelling(host, path []byte) *Failure {
 	case other == nil:
 		return nil
 	}
-	f := refused(http.StatusBadRequest, "The path of the request is ambiguous.", fmt.Errorf("%w %s, which has other restrictions", errAmbiguous, other.name))
+	f := refused(http.StatusBadRequest, "The path of the request is ambiguous.",
+		fmt.Errorf("%w %s, which has other restrictions", errAmbiguous, other.name))
 	f.setting = "auth and ip, which differ in the two routes"
 	return f
 }
 
-// otherReading returns the route with other restrictions that a backend may read the path as, or nil. method is the one that a preflight announces.
+// otherReading returns a route with different restrictions that matches another reading of the path, or nil. method
+// is the method that a preflight announces.
 func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, method []byte) (*Route, error) {
 	if !isAmbiguous(path) {
 		return nil, nil
@@ -82,7 +85,8 @@ func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, m
 		if err != nil {
 			return nil, err
 		}
-		if ok && other != found && other.restricts() && (other.refuses() != found.refuses() || !other.access.equal(&found.access)) {
+		if ok && other != found && other.restricts() &&
+			(other.refuses() != found.refuses() || !other.access.equal(&found.access)) {
 			return other, nil
 		}
 	}
@@ -97,9 +101,10 @@ func isAmbiguous(path []byte) bool {
 		bytes.Contains(path, []byte("%3B")) || bytes.IndexByte(path, ';') >= 0
 }
 
-// plainPath returns a path as the most lenient backends read it: with %2F, %5C and backslashes as slashes, without empty segments and parameters such as ";v=1" or "%3Bv=1",
-// and with dot segments resolved. Most backends remove empty segments before that, so that /a//../b is /b. countsEmpty is for those that do so later, as RFC 3986
-// section 5.2.4 describes it: /a/b.
+// plainPath returns a path as the most lenient backends read it: %2F and %5C are slashes, empty segments and
+// parameters such as ";v=1" or "%3Bv=1" are removed, and dot segments are resolved. Most backends remove empty
+// segments first, so that /a//../b is /b. With countsEmpty they are removed last, as in RFC 3986 section 5.2.4, which
+// gives /a/b.
 func plainPath(path []byte, countsEmpty bool) []byte {
 	path = bytes.ReplaceAll(bytes.ReplaceAll(path, []byte("%2F"), rootPath), []byte("%5C"), rootPath)
 	path = bytes.ReplaceAll(path, []byte("%3B"), []byte(";"))

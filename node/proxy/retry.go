@@ -23,8 +23,8 @@ func idempotent(m http1.Method) bool {
 	return false
 }
 
-// nextBackend selects the backend of another attempt; nil: there must be none, and the result of the last one stands. f is the
-// failure of that attempt. If it is nil, the response is in x.Response, and nothing of it was sent to the client.
+// nextBackend selects the backend for another attempt, or returns nil if the last attempt's result stands. f is that
+// attempt's failure. If f is nil, fw.response holds a response that the client has not seen.
 func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	if d := &fw.attempt.declines; d.failover {
 		d.failover = false
@@ -34,7 +34,8 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	if f == nil && p == nil || f != nil && !mayFailOver(f) || !p.Allows(fw.attemptResult(f)) || !fw.canRepeat(f) {
 		return nil
 	}
-	next := fw.selection.Retry(f == nil || !f.unsent || f.refused) // the same backend if there is no other: it may have restarted
+	// the same backend if there is no other: it may have restarted
+	next := fw.selection.Retry(f == nil || !f.unsent || f.refused)
 	if next == nil {
 		return nil
 	}
@@ -48,8 +49,8 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	return next
 }
 
-// mayFailOver reports whether another backend might succeed after f. Of the node's own shortages, only the lack of a local
-// address or port depends on the destination.
+// mayFailOver reports whether another backend might succeed after f. Of the node's own shortages, only the lack of a
+// local address or port depends on the destination.
 func mayFailOver(f *Failure) bool {
 	return f.Class == ClassUpstreamBefore || f.unsent && errors.Is(f.Err, syscall.EADDRNOTAVAIL)
 }
@@ -69,15 +70,17 @@ func (fw *forwarder) attemptResult(f *Failure) retry.Result {
 	return r
 }
 
-// endWithoutMessage reads the trailers of a gRPC response without a message if they have come with its header, as some servers send them.
+// endWithoutMessage reads the trailers of a gRPC response that has no message, if they arrived with its header.
 func (fw *forwarder) endWithoutMessage() {
-	if fw.route.retries != nil && isGRPC(&fw.Request) && fw.downstream.Version() >= "2" && bytes.HasPrefix(fw.in.Unread(), []byte("0\r\n")) {
-		fw.in.Take(false) // an error comes again with the next call
+	if fw.route.retries != nil && isGRPC(&fw.Request) && fw.downstream.Version() >= "2" &&
+		bytes.HasPrefix(fw.in.Unread(), []byte("0\r\n")) {
+		fw.in.Take(false) // the next call repeats any error
 	}
 }
 
-// canRepeat reports whether the request can be sent again: its time is not up, and its body is complete or can be kept until it is (see
-// prepareRetry). Without a retry policy, the body must have come with the head, unless the backend has not processed the request.
+// canRepeat reports whether the request can be sent again: its time is not up, and its body is complete or can be
+// kept until it is (see prepareRetry). Without a retry policy, the body must have come with the head, unless the
+// backend has not processed the request.
 func (fw *forwarder) canRepeat(f *Failure) bool {
 	cause := fw.Interrupted()
 	switch {
@@ -88,7 +91,8 @@ func (fw *forwarder) canRepeat(f *Failure) bool {
 	case fw.route.retries == nil:
 		return cause == deadline.CauseNone &&
 			(!fw.upload.started || fw.upload.kept.buffered() || f != nil && f.unsent && fw.upload.kept.whole.Load())
-	case cause != deadline.CauseNone && cause != deadline.CauseTimeout, fw.UploadTimer.Expired(), fw.clock.Now() >= fw.RequestEnd.Load():
+	case cause != deadline.CauseNone && cause != deadline.CauseTimeout, fw.UploadTimer.Expired(),
+		fw.clock.Now() >= fw.RequestEnd.Load():
 		return false
 	case !fw.upload.started, fw.upload.kept.buffered():
 		return true
@@ -98,10 +102,10 @@ func (fw *forwarder) canRepeat(f *Failure) bool {
 	return !fw.upload.kept.denied && fw.Request.ContentLength <= maxKept // -1 for chunks
 }
 
-// maxKept is how much of a request's body is kept for a retry, in bytes as sent.
+// maxKept is the size limit of a request body that is kept for a retry, in bytes as sent.
 const maxKept = 64 << 10
 
-// replayBody holds a request's body for a retry. The upload's goroutine owns it while it runs.
+// replayBody holds a request body for a retry. The upload goroutine owns it while it runs.
 type replayBody struct {
 	on     bool // the body is being kept
 	denied bool // there was no memory to keep it
@@ -133,14 +137,15 @@ func (k *replayBody) reset() {
 	k.whole.Store(false)
 }
 
-// keepForRetry starts to keep the body, which begins with wire, if the request may be retried or is copied to a mirror. Over HTTP/2, that is possible for all methods: the
-// backend may refuse a request without processing it.
+// keepForRetry starts keeping the body, which begins with wire, if the request may be retried or is mirrored. With
+// toStream, any method may be retried, because an HTTP/2 backend can refuse a request without processing it.
 func (u *upload) keepForRetry(wire []byte, toStream bool) {
 	if u.kept.whole.Load() {
 		return
 	}
 	if p := u.req.route.retries; !p.Forbids() && (p != nil && idempotent(u.req.Request.Method) || toStream) || u.req.mirrored {
-		if n := u.req.Request.ContentLength; (n < 0 || n > shortBody) && !u.req.claims.kept.Grow(u.req.Owner(), budget.Copies, maxKept) {
+		if n := u.req.Request.ContentLength; (n < 0 || n > shortBody) &&
+			!u.req.claims.kept.Grow(u.req.Owner(), budget.Copies, maxKept) {
 			u.kept.denied = true
 			return
 		}
@@ -151,10 +156,10 @@ func (u *upload) keepForRetry(wire []byte, toStream bool) {
 
 // prepareRetry ends the attempt, and waits until the whole body is kept. It reports false if that fails.
 //
-// It does not interrupt the upload, since the client sends its body only once. The wait has the timeout of an upload, and that of
-// the request.
+// It does not interrupt the upload, because the client sends its body only once. The upload and request timeouts
+// apply.
 func (fw *forwarder) prepareRetry(f *Failure) bool {
-	if fw.Interrupted() == deadline.CauseTimeout { // of the attempt, which is over
+	if fw.Interrupted() == deadline.CauseTimeout { // the attempt's timeout no longer matters
 		fw.Forgive()
 		fw.Timer.Set(deadline.PhaseResponse, deadline.Never)
 	}
@@ -166,7 +171,7 @@ func (fw *forwarder) prepareRetry(f *Failure) bool {
 		if !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 			return false
 		}
-		if fw.attempt.conn != nil { // nil: the upload waited for this attempt, which got no connection
+		if fw.attempt.conn != nil { // nil if the upload waited for an attempt that got no connection
 			fw.attempt.conn.Close()
 		}
 		fw.upload.wait()
@@ -181,8 +186,8 @@ func (fw *forwarder) prepareRetry(f *Failure) bool {
 	return true
 }
 
-// changeToHTTP1 prepares to repeat a request that the backend has refused over HTTP/2 because it serves it only over HTTP/1.1. There are no gRPC calls over
-// HTTP/1.1.
+// changeToHTTP1 prepares to repeat a request that the backend refused with HTTP_1_1_REQUIRED. gRPC calls cannot be
+// repeated that way.
 func (fw *forwarder) changeToHTTP1(f *Failure) bool {
 	if !f.refused || fw.isCall() || !fw.canRepeat(f) || fw.upload.started && !fw.prepareRetry(f) {
 		return false
@@ -198,7 +203,7 @@ func (fw *forwarder) discardResponse() {
 	fw.endBackend(true)
 }
 
-// within returns the deadline that is d from now, or that of the attempt if it is earlier. 0: only the latter.
+// within returns the earlier of the attempt's deadline and the time d from now. A d of 0 means no limit.
 func (fw *forwarder) within(d time.Duration) int64 {
 	return min(fw.clock.After(d), fw.attempt.end)
 }
@@ -208,7 +213,7 @@ func (fw *forwarder) beginAttempt() {
 	fw.attempt.end = fw.clock.After(fw.route.retries.Timeout())
 }
 
-// connectTimeout returns how long it may take to open a connection.
+// connectTimeout returns the timeout for opening a connection.
 func connectTimeout(r *Route) time.Duration {
 	if d := r.retries.Timeout(); d > 0 {
 		return min(d, r.timeouts.Connect)

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// findRoute finds the client's address and the route. It may respond to a request that is about the server itself.
+// findRoute identifies the client and looks up the route. It may respond to a request for the server itself.
 func (x *Exchange) findRoute() *Failure {
 	if x.table != nil && x.table.SubjectHeader != "" {
 		x.subjectHead = x.Request.Reserve(x.table.SubjectHeader, x.client.Subject, x.subjectHead)
@@ -27,7 +27,7 @@ func (x *Exchange) findRoute() *Failure {
 	return x.lookUp()
 }
 
-// readClient describes the client. Without a table no proxy is trusted.
+// readClient identifies the client. Without a table, no proxy is trusted.
 func (x *Exchange) readClient() {
 	var trusted []netip.Prefix
 	if x.table != nil {
@@ -112,15 +112,14 @@ func (x *Exchange) respondOptions() *Failure {
 	return x.respond(x.ctx.Respond(http.StatusOK, nil))
 }
 
-// respondToChallenge responds to an authority that is about to issue a certificate (RFC 8555 section 8.3).
+// respondToChallenge responds to an ACME HTTP-01 challenge (RFC 8555 section 8.3).
 func (x *Exchange) respondToChallenge(body []byte) *Failure {
 	r := x.ctx.Respond(http.StatusOK, body)
 	r.Header.AddContentType("application/octet-stream")
 	return x.respond(r)
 }
 
-// checkMaxForwards checks Max-Forwards, which only TRACE and OPTIONS have (RFC 9110 section 7.6.2). It is decremented when the head
-// is written.
+// checkMaxForwards validates Max-Forwards, which applies only to TRACE and OPTIONS (RFC 9110 section 7.6.2).
 func checkMaxForwards(r *http1.Request) *Failure {
 	if r.Method != http1.TRACE && r.Method != http1.OPTIONS || !r.Has(http1.MaxForwards) {
 		return nil
@@ -135,7 +134,7 @@ func checkMaxForwards(r *http1.Request) *Failure {
 	return nil
 }
 
-// checkConnection rejects a request that must not come over this connection, or with a body.
+// checkConnection rejects an https URL on a plain connection, and TRACE with a body.
 func (x *Exchange) checkConnection() *Failure {
 	r := &x.Request
 	switch {

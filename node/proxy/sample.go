@@ -5,7 +5,7 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
-// sampleRequest keeps the key of the request for `pyservectl plan`, if the sample chooses it.
+// sampleRequest records the request for `pyservectl plan`, if the sample picks it.
 func (rec *recorder) sampleRequest() {
 	mark := &rec.sampledUnrouted
 	if rec.route != nil {
@@ -16,7 +16,7 @@ func (rec *recorder) sampleRequest() {
 	}
 }
 
-// key returns what routes can ask about the request.
+// key returns the parts of the request that routes can match.
 func (rec *recorder) key() *recentrequests.Key {
 	r := &rec.Request
 	k := &recentrequests.Key{

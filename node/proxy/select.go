@@ -23,7 +23,7 @@ func (fw *forwarder) selectFirst() (*upstream.Backend, *Failure) {
 	return b, nil
 }
 
-// waitForPermit waits until a backend of the pool has room, the request's time is up, or the client goes away.
+// waitForPermit waits until a backend has capacity, the request times out, or the client disconnects.
 func (fw *forwarder) waitForPermit() (*upstream.Backend, *Failure) {
 	w, err := fw.selection.Queue()
 	if err != nil {
@@ -46,7 +46,7 @@ func (fw *forwarder) waitForPermit() (*upstream.Backend, *Failure) {
 	return nil, fw.dialFailure(err)
 }
 
-// unavailable is the failure of a request that no backend can take at the moment.
+// unavailable returns the failure for a request that no backend can take now.
 func unavailable(err error) *Failure {
 	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusServiceUnavailable, Err: err}
 	switch {
@@ -60,7 +60,7 @@ func unavailable(err error) *Failure {
 	return f
 }
 
-// releasing makes the end of a tunnel release the request's permit.
+// releasing wraps a tunnel's end callback so that it releases the request's permit.
 func releasing(permit upstream.Permit, ended func(tunnel.Summary)) func(tunnel.Summary) {
 	if permit.Backend() == nil {
 		return ended

@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/certificates"
 )
 
-// SubjectOf returns the subject of the certificate that the client has shown during the handshake, or nil. The handshake has verified it.
+// SubjectOf returns the subject of the client's verified certificate, or nil.
 func SubjectOf(nc net.Conn) []byte {
 	secured, ok := nc.(*tls.Conn)
 	if !ok {
@@ -16,7 +16,7 @@ func SubjectOf(nc net.Conn) []byte {
 	return SubjectIn(secured.ConnectionState())
 }
 
-// SubjectIn is SubjectOf for a connection of another kind.
+// SubjectIn is like SubjectOf, for a TLS connection state.
 func SubjectIn(state tls.ConnectionState) []byte {
 	if len(state.VerifiedChains) == 0 {
 		return nil

@@ -9,22 +9,23 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// The fields of a trace (https://www.w3.org/TR/trace-context/).
+// Trace context headers (https://www.w3.org/TR/trace-context/).
 const (
 	parentField = "traceparent"
 	stateField  = "tracestate"
 )
 
-// beginTrace begins the request's span. Call it after readClient, and only if the table has a policy.
+// beginTrace starts the request's span. It requires readClient to have run, and a tracing policy.
 func (rec *recorder) beginTrace() {
 	var parent []byte
-	if at := rec.Request.Lookup(parentField, 0); at >= 0 && rec.Request.Lookup(parentField, at+1) < 0 { // two would contradict each other
+	// two would contradict each other
+	if at := rec.Request.Lookup(parentField, 0); at >= 0 && rec.Request.Lookup(parentField, at+1) < 0 {
 		parent = rec.Request.Value(at)
 	}
 	rec.ctx.Trace = rec.table.Tracing.Begin(rec.result.begun, parent, rec.client.Trusted)
 }
 
-// replacesTrace reports whether a field of the client describes a span that is not the backend's parent.
+// replacesTrace reports whether the proxy's trace context replaces a client header.
 func (tr *translator) replacesTrace(name []byte) bool {
 	return http1.EqualFold(name, parentField) || !tr.ctx.Trace.Continues() && http1.EqualFold(name, stateField)
 }
@@ -56,9 +57,11 @@ func (rec *recorder) endTrace(f *Failure, grpcStatus int) {
 	}
 	r := &rec.Request
 	s := tracing.RequestSpan{
-		Method: r.MethodName(), Scheme: rec.client.Scheme, Host: http1.WithoutPort(rec.client.Host), Path: rec.ctx.Target.Path, UserAgent: r.Get(http1.UserAgent),
-		RequestID: rec.client.RequestID, Version: rec.downstream.Version(), Client: rec.client.RealIP.String(), Listener: model.ShownListener(rec.table.Listener),
-		Status: rec.result.status,
+		Method: r.MethodName(), Scheme: rec.client.Scheme, Host: http1.WithoutPort(rec.client.Host),
+		Path: rec.ctx.Target.Path, UserAgent: r.Get(http1.UserAgent),
+		RequestID: rec.client.RequestID, Version: rec.downstream.Version(), Client: rec.client.RealIP.String(),
+		Listener: model.ShownListener(rec.table.Listener),
+		Status:   rec.result.status,
 	}
 	if s.Path == nil {
 		s.Path = r.Path()
@@ -72,14 +75,15 @@ func (rec *recorder) endTrace(f *Failure, grpcStatus int) {
 	if trace.InAttempt() {
 		rec.backend.endAttemptSpan(rec.backend.attempt.backend, f, s.GRPCStatus)
 	}
-	if f == nil || f.Class != ClassClient || rec.result.status/100 != 4 { // a refused request is the client's error, not the server's
+	// a refused request is the client's error, not the server's
+	if f == nil || f.Class != ClassClient || rec.result.status/100 != 4 {
 		s.Failure, s.Message = describeFailure(f)
 	}
 	rec.ctx.Trace = nil
 	trace.End(&s)
 }
 
-// describeFailure returns the kind of a failure and its cause. They are empty for nil.
+// describeFailure returns a failure's kind and cause, which are empty for nil.
 func describeFailure(f *Failure) (kind, cause string) {
 	switch {
 	case f == nil:

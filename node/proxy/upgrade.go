@@ -12,16 +12,16 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
 )
 
-// mayUpgradeTo reports whether the backend is offered an upgrade to protocol. Requests in a tunnel of h2c would bypass the routes,
-// and an upgrade to TLS concerns the connection to the proxy (RFC 2817). A server may always decline (RFC 9110 section 7.8).
+// mayUpgradeTo reports whether the backend may be offered an upgrade to protocol. Requests in an h2c tunnel would
+// bypass the routes, and an upgrade to TLS concerns the connection to the proxy (RFC 2817). A server may always
+// decline an upgrade (RFC 9110 section 7.8).
 func mayUpgradeTo(protocol []byte) bool {
 	name, _, _ := bytes.Cut(protocol, []byte("/"))
 	return !bytes.EqualFold(name, []byte("h2c")) && !bytes.EqualFold(name, []byte("tls"))
 }
 
-// startTunnel releases both connections from the sweeper and starts a tunnel between them (RFC 9110 section 7.8). read is what was already read from
-// client. ended is called with the reason when the tunnel ends or could not start; it may be nil. The request's goroutine, buffers and generation
-// are released while the tunnel is open, so that the tunnel must not refer to the exchange.
+// startTunnel implements [Exchange.HandOver] (RFC 9110 section 7.8). The tunnel outlives the request's goroutine,
+// buffers and generation, so it must not refer to the exchange.
 func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)) *Failure {
 	backend := fw.attempt.conn
 	fw.BackendConn.Store(nil)
@@ -40,7 +40,8 @@ func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)
 	t := tunnel.Tunnel{
 		Client: client, Backend: backend, FromClient: bytes.Clone(read), FromBackend: bytes.Clone(fw.in.Unread()),
 		WebSocket: fw.response.WebSocket, Idle: tunnelIdle(fw.route.timeouts.WebSocketIdle),
-		Owner: TunnelOwner{Route: fw.route.name, Key: fw.route.key, Listener: fw.table.Listener, Backend: backend.Backend(), Origin: origin},
+		Owner: TunnelOwner{Route: fw.route.name, Key: fw.route.key, Listener: fw.table.Listener,
+			Backend: backend.Backend(), Origin: origin},
 		Ended: releasing(fw.selection.Permit(), reporting(log, ended)),
 	}
 	if err := fw.tunnels.Start(t); err != nil { // it has closed both connections
@@ -54,7 +55,7 @@ func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)
 	return nil
 }
 
-// reporting adds ended to what is called at the end of a tunnel. Both may be nil.
+// reporting combines two end callbacks, either of which may be nil.
 func reporting(log func(tunnel.Summary), ended func(error)) func(tunnel.Summary) {
 	if ended == nil {
 		return log
@@ -67,7 +68,7 @@ func reporting(log func(tunnel.Summary), ended func(error)) func(tunnel.Summary)
 	}
 }
 
-// tunnelIdle converts a timeout: for a tunnel, 0 means its default.
+// tunnelIdle converts an idle timeout for package tunnel, where 0 means the default.
 func tunnelIdle(d time.Duration) time.Duration {
 	if d <= 0 {
 		return -1
@@ -75,7 +76,7 @@ func tunnelIdle(d time.Duration) time.Duration {
 	return d
 }
 
-// finishUpload waits for the end of the request's body: the protocol changes only after it.
+// finishUpload waits for the end of the request body, which precedes the protocol switch.
 func (fw *forwarder) finishUpload() *Failure {
 	if fw.upload.running {
 		fw.upload.wait()
@@ -86,11 +87,11 @@ func (fw *forwarder) finishUpload() *Failure {
 	case fw.upload.outcome.client != nil:
 		return fw.upload.failure()
 	}
-	return fw.attemptFailure(errors.Join(errors.New("send the body before the change of protocol"), fw.upload.outcome.backend), true)
+	return fw.attemptFailure(errors.Join(errors.New("send the body before the change of protocol"),
+		fw.upload.outcome.backend), true)
 }
 
-// tunnelOrigin returns nil if the log level is too high for the end of the tunnel. It must not refer to the exchange, which would
-// live as long as the tunnel.
+// tunnelOrigin returns the details for the tunnel's log message, or nil if that is disabled.
 func (req *request) tunnelOrigin() *TunnelOrigin {
 	if !req.Logger.Enabled(context.Background(), slog.LevelDebug) {
 		return nil
@@ -98,7 +99,7 @@ func (req *request) tunnelOrigin() *TunnelOrigin {
 	return &TunnelOrigin{RequestID: string(req.client.RequestID), Client: req.client.RealIP, Began: req.result.begun}
 }
 
-// tunnelLog logs the end of a tunnel; nil: it is not logged.
+// tunnelLog returns a callback that logs the end of a tunnel, or nil if o is nil.
 func tunnelLog(logger *slog.Logger, route string, o *TunnelOrigin) func(tunnel.Summary) {
 	if o == nil {
 		return nil
@@ -107,7 +108,8 @@ func tunnelLog(logger *slog.Logger, route string, o *TunnelOrigin) func(tunnel.S
 		in, out := o.Before.ToBackend, o.Before.ToClient
 		logger.Debug("tunnel ended", "route", route, "request_id", o.RequestID, "client", o.Client, "age", time.Since(o.Began),
 			"from_client", in.Bytes+sum.ToBackend.Bytes, "from_backend", out.Bytes+sum.ToClient.Bytes,
-			"messages_from_client", in.Messages+sum.ToBackend.Messages, "messages_from_backend", out.Messages+sum.ToClient.Messages,
+			"messages_from_client", in.Messages+sum.ToBackend.Messages, "messages_from_backend",
+			out.Messages+sum.ToClient.Messages,
 			"error", sum.Err)
 	}
 }

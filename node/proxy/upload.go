@@ -13,21 +13,21 @@ import (
 var errUploadTimeout = errors.New("the request's body stood still for too long")
 
 const (
-	// arrivalTimeout is how long a response waits for the first bytes of its request's body, if it comes before them.
+	// arrivalTimeout limits an early response's wait for the first bytes of the request body.
 	arrivalTimeout = 200 * time.Millisecond
-	// RestInterval is how often a body that continues after the response is checked.
+	// RestInterval is the polling interval for an upload that continues after the response.
 	RestInterval = 200 * time.Millisecond
 )
 
-// uploadOutcome is the result of sending a request's body.
+// uploadOutcome is the result of sending a request body.
 type uploadOutcome struct {
 	complete bool  // the whole body was sent
-	client   error // the error of reading it from the client
-	backend  error // the error of writing it to the backend
+	client   error // error in reading from the client
+	backend  error // error in writing to the backend
 }
 
-// upload sends the part of a request's body that did not come with the head. It has a goroutine of its own, since the backend may respond
-// before the body ends.
+// upload owns the request body. It buffers the body, keeps it for retries, and sends the part that did not arrive
+// with the head. Sending has its own goroutine, because the backend may respond before the body ends.
 type upload struct {
 	req     *request // not for the goroutine, which uses source
 	source  uploadSource
@@ -38,26 +38,27 @@ type upload struct {
 	kept    replayBody
 	to      destination
 
-	received int64         // bytes of the body that were read, as sent to the backend
+	received int64         // body bytes read, with the backend's framing
 	read     atomic.Bool   // the goroutine has read all of the body, and may still write the last of it
 	arrived  atomic.Bool   // the client has sent some of the body
-	arrival  chan struct{} // receives when it does, unless that came with the head; capacity 1
+	arrival  chan struct{} // signals arrived, unless the bytes came with the head; capacity 1
 
-	rejected atomic.Bool // see Exchange.rejected
+	rejected atomic.Bool // see request.rejected
 
-	// responded is set by the end of the goroutine or by deliverRest, which reads from the backend then. Whichever is second finds it set.
+	// responded is set both when the goroutine ends and when deliverRest starts reading from the backend. The later
+	// of the two finds it set.
 	responded   atomic.Bool
 	restTimeout time.Duration // for each piece of the body after the response; set before responded
 }
 
-// uploadSource is the client's side of an upload, with its time limits.
+// uploadSource is the client side of an upload, with its timeouts.
 type uploadSource struct {
 	watch  *deadline.Watch
 	clock  *deadline.Sweeper
 	client RequestBody
 
 	timeout         time.Duration // for each piece of the body
-	responseTimeout time.Duration // for the head of the response after the whole body
+	responseTimeout time.Duration // for the response head, after the whole body
 	attemptEnd      int64         // deadline of the attempt
 }
 
@@ -115,8 +116,8 @@ func (u *upload) start(from uploadSource, to *upstream.Conn) {
 	go u.run(to)
 }
 
-// run is the goroutine. If the body cannot be read from the client, no useful response will come, and the exchange's wait is ended. If it
-// cannot be written to the backend, or the client stops because of an error response, a response may still come.
+// run is the upload goroutine. A read error ends the exchange's wait, since no useful response will come. After a
+// write error, or if the client stops because of an error response, a response may still come.
 func (u *upload) run(to *upstream.Conn) {
 	out := u.sendRecovered(to)
 	to = u.to.end()
@@ -147,14 +148,14 @@ func (u *upload) arm() bool {
 	}
 }
 
-// disarm ends the timeout. It reports false if it was reached.
+// disarm stops the timeout. It reports false if the timeout has expired.
 func (u *upload) disarm() bool {
 	w := u.source.watch
 	return w.Arm(&w.UploadTimer, deadline.PhaseNone, 0)
 }
 
-// waitForArrival reports whether the client is sending its body. Most clients send it right after the head, but a response may be
-// faster.
+// waitForArrival reports whether the client is sending its body. Most clients send it right after the head, but a
+// response may be faster.
 func (fw *forwarder) waitForArrival() bool {
 	if fw.upload.arrived.Load() || !fw.response.KeepAlive || fw.Request.ExpectContinue && fw.attempt.interims == 0 {
 		return fw.upload.arrived.Load()
@@ -172,8 +173,8 @@ func (fw *forwarder) waitForArrival() bool {
 	}
 }
 
-// deliverRest continues to send the body after the whole response, as long as the backend keeps its connection open: after a
-// success, the client relies on that. After an error response the rest is dropped.
+// deliverRest continues the upload after a complete response, while the backend keeps its connection open. After a
+// success, the client relies on that. After an error response, the rest is dropped.
 func (fw *forwarder) deliverRest() {
 	if fw.attempt.conn == nil || fw.response.Status >= 400 || !fw.in.Empty() {
 		return
@@ -187,7 +188,7 @@ func (fw *forwarder) deliverRest() {
 	if !fw.upload.responded.Swap(true) {
 		fw.UploadTimer.Change(deadline.PhaseUpload, deadline.PhaseUpload, fw.clock.After(timeout))
 		for len(fw.upload.done) == 0 && fw.Interrupted() == deadline.CauseNone {
-			fw.attempt.conn.SetReadDeadline(time.Now().Add(RestInterval)) // the error is that of a closed connection
+			fw.attempt.conn.SetReadDeadline(time.Now().Add(RestInterval)) // fails only on a closed connection
 			if _, err := fw.attempt.conn.Read(fw.out[:1]); !isTimeout(err) {
 				fw.downstream.FlushHeld(true)
 				return // the backend has closed the connection, or sent more than its response
@@ -198,7 +199,8 @@ func (fw *forwarder) deliverRest() {
 	fw.upload.wait()
 }
 
-// endsSoon reports whether the last of the body is written within RestInterval. Usually it was when the backend responded.
+// endsSoon reports whether the last write completes within RestInterval. Usually it has by the time the backend
+// responds.
 func (u *upload) endsSoon() bool {
 	if u.poll() {
 		return true
@@ -225,7 +227,7 @@ func (u *upload) sendRecovered(to *upstream.Conn) (out uploadOutcome) {
 	return u.send(to)
 }
 
-// startResponseTimeout starts the timeout for the response's head, unless that was read already.
+// startResponseTimeout starts the response header timeout, unless the head was already read.
 func (u *upload) startResponseTimeout() {
 	s, p := &u.source, deadline.PhaseAccepted
 	if s.attemptEnd != deadline.Never { // nothing may extend the deadline of an attempt
@@ -250,12 +252,12 @@ func (u *upload) send(to *upstream.Conn) uploadOutcome {
 		if len(wire) == 0 && !done {
 			continue
 		}
-		if !u.arm() { // the backend has as long to read the piece as the client had to send it
+		if !u.arm() { // the write gets a fresh timeout
 			return uploadOutcome{client: &clientError{errUploadTimeout}}
 		}
 		u.noteProgress(int64(len(wire)), done)
 		unsent := u.write(wire, done)
-		if unsent != nil && (done || !u.kept.on) { // a retry may need the rest, so that it is read all the same
+		if unsent != nil && (done || !u.kept.on) { // otherwise keep reading, since a retry may need the rest
 			u.disarm()
 			return uploadOutcome{backend: unsent}
 		}
@@ -275,8 +277,8 @@ func (u *upload) noteProgress(n int64, done bool) {
 	}
 }
 
-// end waits for the goroutine, and interrupts it if it is still sending. to is the backend's connection, which can then be reused only if
-// the whole body was sent; nil: it was closed.
+// end waits for the goroutine, and interrupts it if it is still sending. to is the backend connection, or nil if that
+// is closed. It can be reused only if the whole body was sent.
 func (u *upload) end(to *upstream.Conn) {
 	if !u.running || u.poll() {
 		return
@@ -287,7 +289,7 @@ func (u *upload) end(to *upstream.Conn) {
 	}
 	u.wait()
 	u.source.watch.ClientConn.SetReadDeadline(time.Time{})
-	u.outcome.client = nil // the error is that of our own interruption
+	u.outcome.client = nil // caused by the interruption above
 	if u.outcome.complete && to != nil {
 		to.SetWriteDeadline(time.Time{}) // the upload was complete at that moment, and the connection may be reused
 	}

@@ -10,16 +10,16 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxUnsizedCall is the longest message of a unary Connect call without a Content-Length, in bytes, if the route has no buffering. gRPC needs the
-// length before the message. By default, gRPC servers accept no longer ones.
+// maxUnsizedCall is the size limit, in bytes, of a unary Connect message without Content-Length on a route without
+// buffering. gRPC needs the length before the message. It matches the default limit of gRPC servers.
 const maxUnsizedCall = 4 << 20
 
-// checkWebCall rejects what a gRPC backend cannot get, on a route with grpc_web.
+// checkWebCall rejects requests that a grpc_web route cannot translate.
 func (req *request) checkWebCall() *Failure {
 	r := &req.Request
 	switch {
 	case grpcweb.IsGet(r):
-		req.webCall = grpcweb.Unary // for the form of the response
+		req.webCall = grpcweb.Unary // selects the format of the error
 		return refused(http.StatusMethodNotAllowed, "Calls with the method GET are not supported: use POST.", nil)
 	case r.Method == http1.OPTIONS && r.Lookup("access-control-request-method", 0) >= 0:
 		return refused(http.StatusForbidden, "Pages of other origins cannot call this service: the route has no cors.", nil)
@@ -38,8 +38,8 @@ func (req *request) holdWebMessage(size int) bool {
 	return size <= maxUnsizedCall && req.claims.kept.Grow(req.Owner(), budget.Copies, maxKept+2*size)
 }
 
-// abortWebCall ends a failed gRPC-Web or Connect stream with a status, which these protocols carry in the body. It reports
-// whether that is possible. The next reads from the backend then return the end of the response.
+// abortWebCall ends a failed gRPC-Web or Connect stream with a status, which these protocols carry in the body. It
+// reports whether that is possible. The next reads from the backend then return the end of the response.
 func (fw *forwarder) abortWebCall(f *Failure) bool {
 	cause := fw.Interrupted()
 	if fw.attempt.web == nil || cause == deadline.CauseClientGone || cause == deadline.CauseDrain {

@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// foreignHost returns the Host for b if it differs from a WebSocket's Origin, although the client connects to its own site. Servers
-// that compare the two (RFC 6455 section 10.2) respond with 403. Empty: Host and Origin match.
+// foreignHost returns the Host for b if it differs from the Origin of a same-site WebSocket, and otherwise "".
+// Servers that compare the two (RFC 6455 section 10.2) respond with 403.
 func (tr *translator) foreignHost(b *upstream.Backend) string {
 	if !tr.ctx.Target.Upgrade || !tr.Request.Has(http1.Origin) {
 		return ""
@@ -25,20 +25,23 @@ func (tr *translator) foreignHost(b *upstream.Backend) string {
 	return ""
 }
 
-// closedForOrigin reports whether the backend has closed the connection, probably because of a WebSocket's Origin: libwebsockets does so instead of
-// a response with 403.
+// closedForOrigin reports whether the backend probably closed the connection because of a WebSocket's Origin, as
+// libwebsockets does instead of sending 403.
 func (rec *recorder) closedForOrigin(f *Failure) bool {
-	return rec.ctx.Target.Upgrade && f.Class == ClassUpstreamBefore && !f.responded && !f.unsent && !f.timeout && rec.backend.attempt.backend != nil &&
+	return rec.ctx.Target.Upgrade && f.Class == ClassUpstreamBefore && !f.responded && !f.unsent && !f.timeout &&
+		rec.backend.attempt.backend != nil &&
 		rec.backend.translate.foreignHost(rec.backend.attempt.backend) != ""
 }
 
-// logForeignOrigin logs the probable reason for which a backend has rejected a WebSocket. status is that of the response to the client.
+// logForeignOrigin logs the probable reason why a backend rejected a WebSocket. status is the status sent to the
+// client.
 func (rec *recorder) logForeignOrigin(status int) {
 	sent := rec.backend.translate.foreignHost(rec.backend.attempt.backend)
 	if sent == "" || !rec.Logger.Enabled(context.Background(), slog.LevelWarn) {
 		return
 	}
-	if _, ok := rec.failures.Admit(failurelog.Kind{Route: rec.route.name, Class: "websocket_origin"}, slog.LevelWarn, time.Now()); !ok {
+	if _, ok := rec.failures.Admit(failurelog.Kind{Route: rec.route.name, Class: "websocket_origin"}, slog.LevelWarn,
+		time.Now()); !ok {
 		return
 	}
 	rec.Logger.Warn("backend refused a WebSocket, probably because its Origin is not the Host that the backend was sent: write preserve_host: true",

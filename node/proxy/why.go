@@ -14,18 +14,18 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxRecorded bounds each text that is kept of a failed request, in bytes.
+// maxRecorded limits each recorded text of a failed request, in bytes.
 const maxRecorded = 500
 
-// Failed returns the latest failed request with an ID; nil: it is not kept, or did not fail here.
+// Failed returns the latest failed request with this ID, or nil if this node has no record of it.
 func (p *Proxy) Failed(requestID string) *failurelog.Request { return p.recent.Find(requestID) }
 
-// LatestFailures returns the newest failed requests, at most n that clients caused to fail and n others.
+// LatestFailures returns the newest failed requests: at most n caused by clients, and n others.
 func (p *Proxy) LatestFailures(n int) (ofClients, others []*failurelog.Request) {
 	return p.recent.Latest(n)
 }
 
-// recordAttempt counts and keeps an attempt that failed, or whose response is not used, and ends its span.
+// recordAttempt counts and records a failed or discarded attempt, and ends its span.
 func (fw *forwarder) recordAttempt(b *upstream.Backend, f *Failure) {
 	one := failurelog.Attempt{Backend: b.Address(), Took: fw.attemptTook(time.Since(fw.result.begun))}
 	if f == nil {
@@ -43,7 +43,7 @@ func (fw *forwarder) recordAttempt(b *upstream.Backend, f *Failure) {
 	}
 }
 
-// countFailed counts an attempt that failed. Only a failure of the backend is an error of the backend.
+// countFailed counts a failed attempt. Only the backend's own failures count as its errors.
 func (fw *forwarder) countFailed(b *upstream.Backend, f *Failure, took time.Duration) {
 	switch f.Class {
 	case ClassClient:
@@ -54,7 +54,7 @@ func (fw *forwarder) countFailed(b *upstream.Backend, f *Failure, took time.Dura
 	}
 }
 
-// attemptTook returns the duration of the last attempt of a request that has taken the given time.
+// attemptTook returns the duration of the last attempt, given the request's duration.
 func (fw *forwarder) attemptTook(request time.Duration) time.Duration {
 	for _, earlier := range fw.result.attempts {
 		request -= earlier.Took
@@ -62,7 +62,7 @@ func (fw *forwarder) attemptTook(request time.Duration) time.Duration {
 	return request
 }
 
-// recordFailure keeps the request for `pyservectl why`. Call it before the error response, which has the request's ID.
+// recordFailure records the request for `pyservectl why`. Call it before the client can learn the request ID.
 func (rec *recorder) recordFailure(f *Failure) {
 	one := rec.newRecord()
 	one.Class, one.Sentence, one.Setting, one.Status = string(f.Class), f.Message, rec.settingFor(f), f.Status
@@ -72,18 +72,21 @@ func (rec *recorder) recordFailure(f *Failure) {
 	rec.recent.Add(one, f.Class == ClassClient)
 }
 
-// recordBackendError keeps a request to which the backend itself responded with an error.
+// recordBackendError records a request to which the backend responded with an error.
 func (rec *recorder) recordBackendError() {
 	one := rec.newRecord()
-	one.Sentence = fmt.Sprintf("The backend %s itself responded with %d.", rec.backend.attempt.backend.Address(), rec.result.status)
+	one.Sentence = fmt.Sprintf("The backend %s itself responded with %d.", rec.backend.attempt.backend.Address(),
+		rec.result.status)
 	rec.recent.Add(one, false)
 }
 
 func (rec *recorder) newRecord() *failurelog.Request {
 	r := &rec.Request
 	return &failurelog.Request{
-		ID: string(rec.client.RequestID), Begun: rec.result.begun, Took: time.Since(rec.result.begun), Route: rec.routeName(), Method: recorded(string(r.MethodName())),
-		Host: recorded(string(r.Authority())), Path: recorded(string(rec.ctx.Target.Path)), Client: rec.client.RealIP.String(), Status: rec.result.status, Attempts: rec.result.attempts,
+		ID: string(rec.client.RequestID), Begun: rec.result.begun, Took: time.Since(rec.result.begun),
+		Route: rec.routeName(), Method: recorded(string(r.MethodName())),
+		Host: recorded(string(r.Authority())), Path: recorded(string(rec.ctx.Target.Path)),
+		Client: rec.client.RealIP.String(), Status: rec.result.status, Attempts: rec.result.attempts,
 	}
 }
 
@@ -94,7 +97,7 @@ func recorded(text string) string {
 	return strings.ToValidUTF8(text, "\uFFFD")
 }
 
-// settingFor returns the key of the configuration that would change a failure; empty: there is none.
+// settingFor returns the config key that would change a failure, or "".
 func (rec *recorder) settingFor(f *Failure) string {
 	switch {
 	case f.setting != "":

@@ -28,7 +28,8 @@ type Exchange struct {
 
 // NewExchange returns an exchange that is not attached to a stream.
 func NewExchange(p *proxy.Proxy) Exchange {
-	return Exchange{Exchange: p.NewExchange(), buf: make([]byte, proxy.ClientBufferSize), lines: make([]byte, 0, proxy.HeadBufferSize)}
+	return Exchange{Exchange: p.NewExchange(), buf: make([]byte, proxy.ClientBufferSize),
+		lines: make([]byte, 0, proxy.HeadBufferSize)}
 }
 
 // Detach is like [proxy.Exchange.Detach].

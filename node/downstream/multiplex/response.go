@@ -19,7 +19,8 @@ func Fields(lines []byte) iter.Seq2[[]byte, []byte] {
 			var line []byte
 			line, rest, _ = bytes.Cut(rest, []byte("\r\n"))
 			name, value, ok := bytes.Cut(line, []byte(": "))
-			if ok && !http1.EqualFold(name, "upgrade") && !http1.EqualFold(name, "sec-websocket-accept") && !yield(name, value) {
+			if ok && !http1.EqualFold(name, "upgrade") && !http1.EqualFold(name, "sec-websocket-accept") &&
+				!yield(name, value) {
 				return
 			}
 		}

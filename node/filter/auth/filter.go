@@ -26,7 +26,8 @@ func (s *requestState) Reset() {
 // FilterRequest authenticates the client, and adds its identity to the request's headers.
 func (p *Policy) FilterRequest(c *filter.Context) *filter.Response {
 	s := filter.State[requestState](c)
-	s.request = Request{Request: c.Request, Client: c.Client, Path: c.Target.Routed, Via: "1.1 " + forwarded.Pseudonym, Trace: c.Trace}
+	s.request = Request{Request: c.Request, Client: c.Client, Path: c.Target.Routed, Via: "1.1 " + forwarded.Pseudonym,
+		Trace: c.Trace}
 	identity, refusal := p.Authenticate(&s.request)
 	if refusal != nil {
 		return refusal.respond(c)

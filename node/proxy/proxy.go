@@ -1,0 +1,176 @@
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"log/slog"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/downstream/challenge"
+	"github.com/pyserve/pyserve/node/filter/errorpage"
+	"github.com/pyserve/pyserve/node/filter/mirror"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/proxy/tunnel"
+	"github.com/pyserve/pyserve/node/telemetry/accesslog"
+	"github.com/pyserve/pyserve/node/telemetry/failurelog"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
+	"github.com/pyserve/pyserve/node/telemetry/tracing"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/selection"
+)
+
+// Table holds a listener's routes in one generation. It is immutable once requests use it.
+type Table struct {
+	// Listener is the name of the listener's resource.
+	Listener string
+	Routes   *route.Table[*Route]
+	// Trusted lists the networks of trusted proxies; see package forwarded. IPv4 networks are not mapped into IPv6.
+	Trusted []netip.Prefix
+	// HTTPS, if not nil, redirects requests to HTTPS.
+	HTTPS *HTTPSRedirect
+	// SubjectHeader, if set, names the header for the client certificate's subject. Clients cannot send it.
+	SubjectHeader string
+	// HSTS, if set, is the Strict-Transport-Security line for HTTPS responses that lack it.
+	HSTS string
+	// AltSvc, if set, is the Alt-Svc line that advertises HTTP/3.
+	AltSvc string
+	// AltSvcEnd, if not zero, is when AltSvc stops being sent.
+	AltSvcEnd time.Time
+	// Tracing, if not nil, decides which requests are traced.
+	Tracing *tracing.Policy
+	// ErrorPages, if not nil, apply to requests without a route.
+	ErrorPages *errorpage.Set
+	// Asked lists the headers and parameters whose values are sampled. If it is nil, requests are not sampled.
+	Asked *recentrequests.Asked
+	// Restrictions cover the routes of all listeners.
+	Restrictions Restrictions
+}
+
+// Source provides the table for each request of a listener.
+type Source interface {
+	// Pin returns the current table, which is nil before the first config, and a function to call when the request
+	// ends. It is called concurrently.
+	Pin() (table *Table, unpin func())
+}
+
+// Tunnels owns connections after an upgrade.
+type Tunnels interface {
+	// Start joins the two connections without blocking, or closes them on error. The tunnel's owner is a TunnelOwner.
+	Start(tunnel.Tunnel) error
+}
+
+// TunnelOwner identifies a tunnel's route and backend. The tunnel ends when no route with this key leads to the
+// backend.
+type TunnelOwner struct {
+	Route string // its name
+	Key   string // its config.MatchKey
+	// Listener is the name of the listener that accepted the client.
+	Listener string
+	Backend  *upstream.Backend
+	// Origin is nil unless the end of the tunnel is logged.
+	Origin *TunnelOrigin
+}
+
+// noRoute is the route label of requests without a route. No route can have that name.
+const noRoute = "none"
+
+// Options configures a Proxy.
+type Options struct {
+	// Tunnels owns upgraded connections. It is required.
+	Tunnels Tunnels
+	// Meter is required. The fields below are optional.
+	Meter *meter.Set
+	// Challenges answers ACME challenges before the route lookup.
+	Challenges *challenge.Set
+	AccessLog  *accesslog.Log
+	Logger     *slog.Logger
+	// Mirrors sends copies of requests to the routes' mirrors.
+	Mirrors *mirror.Sender
+	// Memory limits the memory of requests.
+	Memory *budget.Budget
+	// Sample records requests for `pyservectl plan`; see [Table].
+	Sample *recentrequests.Sample
+	// HeadTimeout limits the time to receive a request head. The default is 10 s.
+	HeadTimeout time.Duration
+	// IdleTimeout is the idle timeout of client connections. The default is 90 s.
+	IdleTimeout time.Duration
+}
+
+// Proxy serves the requests of all of a node's listeners. It is safe for concurrent use.
+type Proxy struct {
+	tunnels     Tunnels
+	Meter       *meter.Set
+	accessLog   *accesslog.Log
+	Logger      *slog.Logger
+	headTimeout atomic.Int64 // nanoseconds, as is idleTimeout
+	idleTimeout atomic.Int64
+	unrouted    *meter.Route
+	sample      *recentrequests.Sample
+	// sampledUnrouted is the mark of requests without a route.
+	sampledUnrouted recentrequests.Mark
+	failures        failurelog.Log
+	recent          failurelog.Recent
+	cookies         *selection.Cookies
+	challenges      *challenge.Set
+	maintenance     atomic.Pointer[map[string]Maintenance] // by route name; nil if empty
+	memory          *budget.Budget
+	mirrors         *mirror.Sender
+	filteredBodies  sync.Pool // of *filteredBody
+	shared          sync.Map  // see filter.Shared
+}
+
+const (
+	defaultHeadTimeout = 10 * time.Second
+	defaultIdleTimeout = 90 * time.Second
+)
+
+// New returns a Proxy, or an error that names a missing option.
+func New(o Options) (*Proxy, error) {
+	switch {
+	case o.Tunnels == nil:
+		return nil, errors.New("proxy: Options.Tunnels is missing")
+	case o.Meter == nil:
+		return nil, errors.New("proxy: Options.Meter is missing")
+	}
+	p := &Proxy{
+		tunnels: o.Tunnels, Meter: o.Meter, accessLog: o.AccessLog, Logger: o.Logger,
+		unrouted: o.Meter.Route(noRoute), cookies: selection.NewCookies(), challenges: o.Challenges,
+		mirrors: o.Mirrors, sample: o.Sample,
+		memory: o.Memory,
+	}
+	if p.challenges == nil {
+		p.challenges = &challenge.Set{}
+	}
+	if p.Logger == nil {
+		p.Logger = slog.New(slog.DiscardHandler)
+	}
+	p.failures.Logger = p.Logger
+	p.SetClientTimeouts(cmp.Or(o.HeadTimeout, defaultHeadTimeout), cmp.Or(o.IdleTimeout, defaultIdleTimeout))
+	return p, nil
+}
+
+// SetClientTimeouts replaces Options.HeadTimeout and Options.IdleTimeout; both must be positive. They apply to the
+// next request or idle period of an HTTP/1 connection, and to new HTTP/2 connections.
+func (p *Proxy) SetClientTimeouts(head, idle time.Duration) {
+	p.headTimeout.Store(int64(head))
+	p.idleTimeout.Store(int64(idle))
+}
+
+// ClientTimeouts returns the current values of Options.HeadTimeout and Options.IdleTimeout.
+func (p *Proxy) ClientTimeouts() (head, idle time.Duration) {
+	return time.Duration(p.headTimeout.Load()), time.Duration(p.idleTimeout.Load())
+}
+
+// SummarizeFailures periodically logs the number of suppressed failure messages, until done is closed.
+func (p *Proxy) SummarizeFailures(done <-chan struct{}) { p.failures.Run(done) }
+
+// SetStickySecrets derives the keys of sticky cookies; see [selection.Cookies.SetSecrets].
+func (p *Proxy) SetStickySecrets(shared [][]byte) error { return p.cookies.SetSecrets(shared) }
+
+// StickyCookies returns how many responses of sticky routes kept the client's cookie, and how many set one.
+func (p *Proxy) StickyCookies() (kept, sent uint64) { return p.cookies.Counts() }

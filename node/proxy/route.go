@@ -1,0 +1,139 @@
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"math"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/filter/cors"
+	"github.com/pyserve/pyserve/node/filter/errorpage"
+	"github.com/pyserve/pyserve/node/filter/mirror"
+	"github.com/pyserve/pyserve/node/filter/ratelimit"
+	"github.com/pyserve/pyserve/node/filter/rewrite"
+	"github.com/pyserve/pyserve/node/proxy/retry"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/selection"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Route is a compiled route, shared by its requests.
+type Route struct {
+	name string
+	key  string // config.MatchKey
+	selection.Policy
+	path         string
+	match        resourcev1.PathMatch
+	conditions   string
+	prefix       string
+	stripPath    bool
+	preserveHost bool
+	keepURLs     bool   // URLs in headers are not translated
+	hosts        string // separated by commas
+	listeners    []string
+	timeouts     model.Timeouts
+	retries      *retry.Policy
+
+	// The fields below are nil or 0 if the route does not use them.
+	filters chain
+	// fixedStatus is the status of a route that always responds or redirects. It is 0 for a route with backends.
+	fixedStatus int
+	redirects   bool
+	access      Access
+	rules       rewrite.Rules
+	maxBody     int64
+	keepAlive   time.Duration // idle timeout of backend connections; see newKeepAlive
+	grpcWeb     bool          // gRPC-Web and Connect calls are translated to gRPC
+	buffering   int64         // maximum size of a body that is read before a backend is selected
+	mirror      *mirror.Target
+
+	cors       *cors.Policy
+	errorPages *errorpage.Set
+
+	counted sync.Once
+	counts  *meter.Route
+	sampled recentrequests.Mark
+}
+
+// Resources are the parts of a route that the caller builds, because they are shared or need more than the route's
+// own resource. Each is nil if unused.
+type Resources struct {
+	Access
+	Mirror     *mirror.Target
+	ErrorPages *errorpage.Set
+}
+
+// NewRoute compiles a route, except for its match conditions. The caller closes the pool. For a route with a split,
+// pass the pool of any part and call Split next. Errors name the invalid config key.
+func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Resources) (*Route, error) {
+	if err := shared.check(r); err != nil {
+		return nil, err
+	}
+	if r.GetStripPath() && r.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX {
+		return nil, errors.New("strip_path: a regular expression cannot be stripped from a path")
+	}
+	prefix := cmp.Or(r.GetStripPrefix(), r.GetPath())
+	if !strings.HasPrefix(r.GetPath(), prefix) {
+		return nil, errors.New("strip_prefix: the path does not begin with it")
+	}
+	if len(prefix) > 0 && prefix[len(prefix)-1] == '/' {
+		prefix = prefix[:len(prefix)-1]
+	}
+	compiled := &Route{
+		name: name, key: model.MatchKey(r), Policy: selection.New(r.GetSticky(), pool),
+		path: r.GetPath(), match: r.GetMatch(), conditions: strings.Join(model.ConditionsOf(r).Shown(), " "),
+		hosts: strings.Join(r.GetHosts(), ","), listeners: r.GetListeners(),
+		prefix: prefix, stripPath: r.GetStripPath(), preserveHost: r.GetPreserveHost(), keepURLs: r.GetKeepBackendUrls(),
+		timeouts: model.TimeoutsOf(r), keepAlive: newKeepAlive(r.GetTimeouts()), retries: retry.New(r.GetRetries(), 0),
+		maxBody:     int64(min(r.GetMaxBodyBytes(), math.MaxInt64)),
+		buffering:   int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)),
+		fixedStatus: int(cmp.Or(r.GetRespond().GetStatus(), r.GetRedirect().GetStatus())), redirects: r.GetRedirect() != nil,
+		grpcWeb: r.GetGrpcWeb(), access: shared.Access, mirror: shared.Mirror, errorPages: shared.ErrorPages,
+	}
+	var err error
+	if compiled.rules, err = rewrite.New(r); err != nil {
+		return nil, err
+	}
+	if compiled.filters, err = compileChain(&routeSpec{name: name, resource: r, route: compiled}); err != nil {
+		return nil, err
+	}
+	compiled.cors = filterOf[*cors.Policy](&compiled.filters)
+	return compiled, nil
+}
+
+// Inherit takes over the state of before, the route's previous revision, which may be nil: its split, its retry
+// budget and the state of its filters. Call it before r serves a request.
+func (r *Route) Inherit(before *Route) {
+	if before == nil {
+		return
+	}
+	r.Policy.Inherit(&before.Policy)
+	r.retries.Inherit(before.retries)
+	r.filters.inherit(&before.filters)
+}
+
+// Mirror returns the route's mirror, or nil.
+func (r *Route) Mirror() *mirror.Target { return r.mirror }
+
+// RateLimit returns the route's rate limit, or nil.
+func (r *Route) RateLimit() *ratelimit.Filter { return filterOf[*ratelimit.Filter](&r.filters) }
+
+// Name returns the route's name.
+func (r *Route) Name() string { return r.name }
+
+// Key returns the key of what the route matches; see [model.MatchKey].
+func (r *Route) Key() string { return r.key }
+
+// Listeners returns the names of the listeners that serve the route, or nil for the default listeners.
+func (r *Route) Listeners() []string { return r.listeners }
+
+// Rule returns the route's path and match type.
+func (r *Route) Rule() (path string, match resourcev1.PathMatch) { return r.path, r.match }
+
+// Conditions returns the route's other conditions as they appear in its name, or "".
+func (r *Route) Conditions() string { return r.conditions }
