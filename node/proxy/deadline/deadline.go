@@ -1,10 +1,19 @@
-// Package deadline enforces the time limits of client connections and their requests, and notices clients that have gone.
+// Package deadline enforces timeouts on client connections and requests, and detects client disconnects.
 //
-// A [Watch] belongs to a connection or an HTTP/2 stream. Its goroutine arms a [Timer] for each phase of its work, which costs an atomic
-// swap. A [Sweeper], one goroutine for each listener, checks all timers 20 times a second and interrupts what has timed out. It also frees
-// the goroutines of idle connections.
+// Each connection or HTTP/2 stream has a [Watch]. Its goroutine arms a [Timer] for each phase of its work, at
+// the cost of one atomic swap rather than a runtime timer. One [Sweeper] goroutine per listener checks the
+// timers 20 times a second and interrupts blocked I/O; the Watch's owner decides what an interruption means.
+// Deadlines fire up to 0.1 s late, never early. Requests older than a second are checked four times a second.
+// Idle connections are checked once a second, and release their goroutine after a second or two.
 //
-// The package does not know what is read or written. The owner of the Watch decides what an interruption means.
+// The sweeper detects disconnects with POLLRDHUP, which sees a FIN behind unread data and below TLS. It polls
+// only requests that it sees for the second time, because immediate detection would take a second goroutine
+// per request. A client that half-closes counts as disconnected. Reset HTTP/2 streams are polled too, since
+// waiting on their context would allocate.
+//
+// A body is idle if no bytes move in either direction. The sweeper also consults TCP_INFO for this, but
+// cannot see data buffered in the client's kernel: a client that reads less than about a sixteenth of its
+// receive buffer per timeout looks idle.
 package deadline
 
 import (
@@ -17,62 +26,63 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Phase is what a connection waits for. It decides what an interruption has to wake.
+// Phase is what a connection is waiting for. It determines which I/O an interruption must unblock.
 type Phase int64
 
 const (
 	PhaseNone     Phase = iota // nothing that can block
 	PhaseIdle                  // the client's next request
-	PhaseAsleep                // the same, without a goroutine
-	PhaseHead                  // the rest of a request's head
-	PhaseResponse              // a connection to the backend, or the head of its response
-	PhaseBody                  // the response's body, from the backend or to the client
-	PhaseUpload                // the request's body, from the client or to the backend
-	PhaseAccepted              // PhaseResponse, while the kernel may still hold some of the request's body for the backend
+	PhaseAsleep                // like PhaseIdle, but without a goroutine
+	PhaseHead                  // the rest of the request head
+	PhaseResponse              // a backend connection or the response head
+	PhaseBody                  // the response body, from the backend or to the client
+	PhaseUpload                // the request body, from the client or to the backend
+	PhaseAccepted              // like PhaseResponse, but the kernel may still be sending the request body
 )
 
 const (
 	phaseBits = 3
 	phaseMask = 1<<phaseBits - 1
-	// Never is a deadline that is not reached: nine years after the sweeper started.
+	// Never is an unreachable deadline, nine years after the sweeper started.
 	Never = int64(1) << 58
-	// The values of Timer.due once the deadline was reached.
+	// Values of Timer.due after the deadline has passed.
 	expiring, expired = -2, -1
 )
 
-// Cause is why the sweeper interrupted a request.
+// Cause is the reason the sweeper interrupted a request.
 type Cause uint32
 
 const (
 	CauseNone       Cause = iota
 	CauseTimeout          // a phase timed out
 	CauseRequest          // the request as a whole timed out
-	CauseUpload           // the request's body made no progress
-	CauseClientGone       // the client has closed the connection or stream
-	CauseDrain            // the time of a drain is up
-	CauseSleep            // no failure: the connection is idle, and can wait without its goroutine
+	CauseUpload           // the request body stalled
+	CauseClientGone       // the client closed the connection or stream
+	CauseDrain            // the drain timed out
+	CauseSleep            // not a failure: the idle connection should release its goroutine
 )
 
-// Timer is the deadline of a phase: nanoseconds of the sweeper's clock, and the phase, in one word. The owner arms it, and the sweeper
-// expires it. Whichever changes the word first has won, so that a timeout and the event it waits for never both happen.
+// Timer packs a phase and its deadline, in nanoseconds on the sweeper's clock, into one word. The owner arms
+// it and the sweeper expires it. Whichever changes the word first wins, so a timeout and the awaited event
+// never both take effect.
 type Timer struct{ due atomic.Int64 }
 
 func word(p Phase, due int64) int64 { return due<<phaseBits | int64(p) }
 
-// Set starts a phase if there is none, or after the timer has expired.
+// Set starts a phase. The timer must be clear or expired.
 func (t *Timer) Set(p Phase, due int64) { t.due.Store(word(p, due)) }
 
-// Clear removes the deadline, even if it was reached.
+// Clear removes the deadline, even if it has expired.
 func (t *Timer) Clear() { t.due.Store(0) }
 
-// Change replaces the phase and its deadline if the phase is from.
+// Change replaces the phase and deadline if the current phase is from.
 func (t *Timer) Change(from, to Phase, due int64) {
 	if seen := t.due.Load(); seen >= 0 && Phase(seen&phaseMask) == from {
 		t.due.CompareAndSwap(seen, word(to, due))
 	}
 }
 
-// Expired reports whether the deadline was reached.
+// Expired reports whether the deadline has passed.
 func (t *Timer) Expired() bool { return t.due.Load() < 0 }
 
 // State returns the phase and its deadline.
@@ -81,44 +91,45 @@ func (t *Timer) State() (p Phase, due int64) {
 	return Phase(seen & phaseMask), seen >> phaseBits
 }
 
-// Interruptible is a connection or HTTP/2 stream. A deadline in the past ends its reads or writes.
+// Interruptible is a connection or HTTP/2 stream whose I/O can be unblocked by a deadline in the past.
 type Interruptible interface {
 	SetReadDeadline(time.Time) error
 	SetWriteDeadline(time.Time) error
 }
 
-// Ending is an HTTP/2 stream. Err returns nil, and Done is open, until the client has gone.
-type Ending interface {
+// Cancelable is an HTTP/2 stream. Err and Done behave as in a context that is canceled when the client
+// disconnects.
+type Cancelable interface {
 	Err() error
 	Done() <-chan struct{}
 }
 
-// Past is the deadline that interrupts reads and writes.
+// Past is a deadline that interrupts blocked reads and writes.
 var Past = time.Unix(1, 0)
 
-// StallTimeout is how long a client may leave its socket full, whatever the routes allow.
+// StallTimeout limits how long a client may leave its socket buffer full, regardless of route timeouts.
 const StallTimeout = time.Minute
 
-// Watch is what the sweeper knows about a connection or an HTTP/2 stream. The owner sets the fields of the first group before
-// Sweeper.Watch.
+// Watch is the sweeper's state for a connection or HTTP/2 stream. The owner sets the first group of fields
+// before calling [Sweeper.Watch].
 type Watch struct {
 	ClientConn  Interruptible
-	Socket      syscall.RawConn // of the client, to notice its end; nil: the sweeper does not check
-	Counters    syscall.RawConn // of the TCP connection that carries the client's bodies; nil: unknown
-	Sleeper     *socket.Conn    // an idle connection that can wait without its goroutine; nil: it cannot
-	Stream      Ending          // an HTTP/2 stream; nil: no stream
-	Carrier     *Carrier        // of an HTTP/2 stream; nil: no stream
+	Socket      syscall.RawConn // client socket to poll for a disconnect, or nil
+	Counters    syscall.RawConn // TCP socket that carries the client's bodies, or nil
+	Sleeper     *socket.Conn    // non-nil if the connection can idle without a goroutine
+	Stream      Cancelable      // non-nil for an HTTP/2 stream
+	Carrier     *Carrier        // non-nil for an HTTP/2 stream
 	Multiplexed bool            // an HTTP/2 connection, whose streams have their own watches
 
 	Timer, UploadTimer Timer
 	RequestEnd         atomic.Int64 // deadline of the whole request, or Never
 	BackendConn        atomic.Pointer[upstream.Conn]
 	Dialing            atomic.Pointer[context.CancelFunc]
-	Moved              atomic.Bool // a frame of a stream's body was read or written since the last check
+	Moved              atomic.Bool // a body frame of the stream was read or written since the last check
 
-	requests atomic.Uint32 // if it has not changed, the request takes long
+	requests atomic.Uint32 // unchanged between sweeps for a slow request
 	cause    atomic.Uint32
-	parked   atomic.Bool // in the lists of idle connections
+	parked   atomic.Bool // in the idle or asleep list
 
 	shard *shard
 
@@ -126,14 +137,15 @@ type Watch struct {
 	list, place int
 	lastRequest uint32
 	looks       int
-	frequent    bool  // it had a request before it would have slept
-	idleSince   int64 // by the sweeper's clock
+	frequent    bool  // the last request arrived before the connection was due to sleep
+	idleSince   int64 // on the sweeper's clock
 	movement    movement
 	waits       int64 // Timer at the last check
-	since       int64 // when that value was first seen; Never: the wait was reported
+	since       int64 // when that value was first seen; Never once the wait is reported
 }
 
-// Arm starts a phase of t. It reports false if the deadline before was reached; everything that waited was interrupted then.
+// Arm starts a phase of t. It reports false if the previous deadline expired, in which case all blocked I/O
+// has been interrupted.
 func (w *Watch) Arm(t *Timer, p Phase, due int64) bool {
 	if t.due.Swap(word(p, due)) >= 0 {
 		return true
@@ -143,13 +155,13 @@ func (w *Watch) Arm(t *Timer, p Phase, due int64) bool {
 	return false
 }
 
-// settle waits until the sweeper has finished an interruption.
+// settle waits for an interruption in progress to finish.
 func (w *Watch) settle() {
 	w.shard.mu.Lock()
 	defer w.shard.mu.Unlock()
 }
 
-// Interrupted returns why the sweeper interrupted the request; CauseNone: it did not.
+// Interrupted returns the reason the sweeper interrupted the request, or CauseNone.
 func (w *Watch) Interrupted() Cause {
 	if w.Timer.Expired() || w.UploadTimer.Expired() {
 		w.settle()
@@ -164,23 +176,23 @@ func (w *Watch) Begin() {
 	w.RequestEnd.Store(Never)
 }
 
-// Requests returns how often Begin was called.
+// Requests returns the number of calls to Begin.
 func (w *Watch) Requests() uint32 { return w.requests.Load() }
 
-// Forgive forgets an interruption. The timers stay as they are.
+// ClearCause clears the cause of an interruption but leaves the timers unchanged.
 func (w *Watch) Forgive() { w.cause.Store(uint32(CauseNone)) }
 
-// Cause returns why the sweeper interrupted the last request, without waiting for an interruption in progress.
+// Cause is like Interrupted but does not wait for an interruption in progress.
 func (w *Watch) Cause() Cause { return Cause(w.cause.Load()) }
 
-// Reset forgets an interruption and clears both timers.
+// Reset clears the cause and both timers.
 func (w *Watch) Reset() {
 	w.Timer.Clear()
 	w.UploadTimer.Clear()
 	w.Forgive()
 }
 
-// Unpark tells the sweeper that the connection is not idle any more.
+// Unpark notifies the sweeper that the connection is no longer idle.
 func (w *Watch) Unpark() {
 	if w.parked.Load() {
 		w.unpark()
@@ -197,7 +209,7 @@ func (w *Watch) unpark() {
 	}
 }
 
-// expire is the sweeper's counterpart of Arm. seen is the value that it found in t.
+// expire is the sweeper's counterpart to Arm. seen is the value it loaded from t.
 func (w *Watch) expire(t *Timer, seen int64, c Cause) {
 	if !t.due.CompareAndSwap(seen, expiring) {
 		return
@@ -207,7 +219,8 @@ func (w *Watch) expire(t *Timer, seen int64, c Cause) {
 	t.due.Store(expired)
 }
 
-// interrupt ends what waits in phase p. Errors mean that the connection is closed, which ends it as well.
+// interrupt unblocks the I/O of phase p. Errors are ignored: they mean that the connection is closed, which
+// has the same effect.
 func (w *Watch) interrupt(p Phase, c Cause) {
 	if p == PhaseAsleep {
 		w.Sleeper.CloseRead() // makes the connection readable

@@ -1,13 +1,13 @@
 package deadline
 
-// IdleConn is a connection that was idle when it was found.
+// IdleConn is a connection that was idle when IdleConns was called.
 type IdleConn struct {
-	Since int64 // by the sweeper's clock
+	Since int64 // on the sweeper's clock
 	watch *Watch
-	seen  int64 // the value of Timer then
+	seen  int64 // value of Timer at that time
 }
 
-// IdleConns returns the connections that have been idle since latest or longer.
+// IdleConns returns the connections that became idle no later than latest.
 func (s *Sweeper) IdleConns(latest int64) (conns []IdleConn) {
 	for i := range s.shards {
 		shard := &s.shards[i]
@@ -25,7 +25,8 @@ func (s *Sweeper) IdleConns(latest int64) (conns []IdleConn) {
 	return conns
 }
 
-// Close ends the connection. It reports false if that had a request meanwhile or was closed.
+// Close closes the connection. It reports false if the connection has since received a request or been
+// closed.
 func (c IdleConn) Close() bool {
 	c.watch.shard.mu.Lock()
 	defer c.watch.shard.mu.Unlock()
@@ -36,7 +37,8 @@ func (c IdleConn) Close() bool {
 	return true
 }
 
-// Each calls do for each watch, with the lock that guards it. Tests of connections use it, as LullAll and ExpireAll.
+// Each calls do for each watch, holding the watch's lock. Each, SleepAll and ExpireAll are for tests that
+// must trigger the sweeper at an exact moment.
 func (s *Sweeper) Each(do func(*Watch)) {
 	for i := range s.shards {
 		shard := &s.shards[i]
@@ -50,7 +52,7 @@ func (s *Sweeper) Each(do func(*Watch)) {
 	}
 }
 
-// LullAll asks the goroutines of all idle connections to end, as the sweeper does after a while.
+// SleepAll makes all idle connections release their goroutines now.
 func (s *Sweeper) LullAll() {
 	s.Each(func(w *Watch) {
 		if w.list == hot {
@@ -62,7 +64,7 @@ func (s *Sweeper) LullAll() {
 	})
 }
 
-// ExpireAll ends the phase of each watch, as if its deadline were reached.
+// ExpireAll expires the current phase of every watch.
 func (s *Sweeper) ExpireAll() {
 	s.Each(func(w *Watch) { w.expire(&w.Timer, w.Timer.due.Load(), CauseTimeout) })
 }

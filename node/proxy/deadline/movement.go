@@ -6,47 +6,47 @@ import (
 	"time"
 )
 
-// The deadline for a body starts anew with each read and write that completes. Bytes also move without one: a write blocks until megabytes
-// have left the kernel's buffer, a read until a whole TLS record has come. The sweeper therefore reads the kernel's counters before a
-// deadline is reached, and extends it while bytes move.
+// Each completed read or write restarts a body's deadline. But bytes also move during a blocked call: a write
+// blocks until megabytes have left the socket buffer, and a read until a whole TLS record has arrived. The
+// sweeper therefore samples the kernel's counters and extends the deadline while they advance.
 
-// movement is the progress of a watch's bodies. Guarded by shard.mu.
+// movement tracks the progress of a watch's bodies. It is guarded by shard.mu.
 type movement struct {
 	main, upload progress
 	lastLook     int64
-	compared     int64 // when the counters were read; 0: not since a read or write completed
+	compared     int64 // when the counters were sampled; reset by a completed read or write
 	client       Traffic
 	backend      Traffic
-	mark         uint64 // client.Sent once the client has all that a stream had sent
-	reads        uint32 // of the carrier
+	mark         uint64 // value of client.Sent once the stream's data is acknowledged
+	reads        uint32 // last value of Carrier.Reads
 }
 
-// progress is a deadline as the sweeper saw it last.
+// progress is a deadline as last seen by the sweeper.
 type progress struct {
 	due  int64
-	span int64 // the time that it grants, in nanoseconds, or one sweep more
+	span int64 // the timeout in nanoseconds, plus up to one sweep
 }
 
-// Traffic is what the kernel counts of a TCP connection, in bytes.
+// Traffic holds the kernel's byte counters for a TCP connection.
 type Traffic struct {
-	Sent     uint64 // and acknowledged
+	Sent     uint64 // acknowledged by the peer
 	Received uint64
-	Queued   uint64 // not sent or not acknowledged yet; 0 unless asked for
+	Queued   uint64 // unsent or unacknowledged; set only on request
 }
 
 // Carrier is a connection that carries the bodies of several streams.
 type Carrier struct {
-	Reads   atomic.Uint32 // completed
-	Writing atomic.Int64  // when the current Write began, in Unix nanoseconds; 0: there is none
+	Reads   atomic.Uint32 // number of completed reads
+	Writing atomic.Int64  // start of the current Write in Unix nanoseconds, or 0
 }
 
-// Blocked reports whether a write has taken longer than d.
+// Blocked reports whether the current write has been blocked for longer than d.
 func (c *Carrier) Blocked(d time.Duration) bool {
 	since := c.Writing.Load()
 	return since != 0 && time.Since(time.Unix(0, since)) > d
 }
 
-// renewed reports whether t was armed since the last check, and whether it is the deadline of a body at all.
+// renewed reports whether t was re-armed since the last check, and whether it holds a body deadline.
 func (p *progress) renewed(t *Timer, lastLook int64) (renewed, active bool) {
 	due := t.due.Load()
 	switch Phase(due & phaseMask) {
@@ -60,7 +60,7 @@ func (p *progress) renewed(t *Timer, lastLook int64) (renewed, active bool) {
 	return true, true
 }
 
-// extend grants the span again from now, unless the timer has changed.
+// extend restarts the timeout from now, unless the timer has changed.
 func (p *progress) extend(t *Timer, now int64) {
 	due := (now+p.span)<<phaseBits | p.due&phaseMask
 	if due > p.due && t.due.CompareAndSwap(p.due, due) {
@@ -95,10 +95,11 @@ func (s *Sweeper) followBodies(w *Watch) {
 	}
 }
 
-// samples is how often the counters are compared within the time that a deadline grants.
+// samples is the number of times the counters are sampled per timeout.
 const samples = 8
 
-// socketsMoved reports whether bytes have moved since the last call. The first call has nothing to compare with, and returns true.
+// socketsMoved reports whether bytes have moved since the last call. The first call has no baseline and
+// returns true.
 func (s *Sweeper) socketsMoved(w *Watch, response, request bool) bool {
 	m, now := &w.movement, s.now.Load()
 	wait, due := Never, Never
@@ -120,7 +121,7 @@ func (s *Sweeper) socketsMoved(w *Watch, response, request bool) bool {
 	}
 	first, client, backend := m.compared == 0, ReadTraffic(w.Counters, false), ReadTraffic(raw, false)
 	moved := first || backend != m.backend
-	if Phase(m.main.due&phaseMask) != PhaseAccepted { // the client's bytes say nothing about the backend's response
+	if Phase(m.main.due&phaseMask) != PhaseAccepted { // client traffic is irrelevant while waiting for the backend
 		moved = moved || w.clientMoved(client)
 	}
 	if first && w.Carrier != nil {
@@ -131,15 +132,15 @@ func (s *Sweeper) socketsMoved(w *Watch, response, request bool) bool {
 	return moved
 }
 
-// clientMoved compares the counters of the client's connection. If that carries several streams, bytes count only while some of this
-// stream's may be among them.
+// clientMoved reports whether the client connection's counters have advanced. On a multiplexed connection,
+// bytes count only while they may belong to this stream.
 func (w *Watch) clientMoved(client Traffic) bool {
 	m, carrier := &w.movement, w.Carrier
 	if carrier == nil {
 		return client != m.client
 	}
 	reads := carrier.Reads.Load()
-	partial := client.Received != m.client.Received && reads == m.reads // of a TLS record
+	partial := client.Received != m.client.Received && reads == m.reads // part of a TLS record arrived
 	m.reads = reads
 	return partial || client.Sent != m.client.Sent && (m.client.Sent < m.mark || carrier.Blocked(Interval))
 }

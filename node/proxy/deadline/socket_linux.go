@@ -6,12 +6,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReadTraffic reads the kernel's counters; zero if raw is nil or closed. queued costs another system call.
+// ReadTraffic returns the kernel's counters, or zero if raw is nil or closed. Setting queued costs an
+// additional system call.
 func ReadTraffic(raw syscall.RawConn, queued bool) (t Traffic) {
 	if raw == nil {
 		return t
 	}
-	raw.Control(func(fd uintptr) { // the error is that of a closed connection
+	raw.Control(func(fd uintptr) { // fails only if the connection is closed
 		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 			t.Sent, t.Received = info.Bytes_acked, info.Bytes_received
 		}
@@ -23,11 +24,12 @@ func ReadTraffic(raw syscall.RawConn, queued bool) (t Traffic) {
 	return t
 }
 
-// closeDetector asks the kernel whether the peer has closed a connection, even if there is unread data. It is for one goroutine.
+// closeDetector detects whether the peer has closed a connection, even if unread data remains. It is not safe
+// for concurrent use.
 type closeDetector struct {
 	fds    [1]unix.PollFd
 	closed bool
-	ask    func(uintptr) // poll, bound once to save an allocation for each check
+	ask    func(uintptr) // d.poll, bound once to avoid an allocation per check
 }
 
 func (d *closeDetector) check(raw syscall.RawConn) bool {
@@ -35,7 +37,7 @@ func (d *closeDetector) check(raw syscall.RawConn) bool {
 		d.ask = d.poll
 	}
 	if raw.Control(d.ask) != nil {
-		return true // closed on this side
+		return true // closed locally
 	}
 	return d.closed
 }

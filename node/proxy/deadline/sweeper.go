@@ -10,34 +10,35 @@ import (
 )
 
 const (
-	// Interval is the time between two sweeps: the precision of all deadlines, and how soon the end of a client is noticed.
+	// Interval is the time between sweeps. It sets the precision of deadlines and of disconnect detection.
 	Interval = 50 * time.Millisecond
-	// After slowAfter sweeps, a request is checked only every slowSweeps sweeps, and an idle connection every idleSweeps: a hundred
-	// thousand event streams must not keep a processor busy.
+	// After slowAfter sweeps, a request is checked only every slowSweeps sweeps, and idle connections every
+	// idleSweeps, so that 100,000 event streams do not saturate a CPU.
 	slowAfter  = 20
 	slowSweeps = 5
 	idleSweeps = 20
 	shardCount = 16
-	// A connection that is idle for more than sleepLooks checks, which is one to two seconds, gives up its goroutine. If a shard already has
-	// maxAwake idle connections with one, the next gives it up at once, unless its last pause was shorter. So a crowd of new connections
-	// does not need a stack each, and a client with a request every second keeps its goroutine.
+	// A connection releases its goroutine after sleepLooks idle checks (one to two seconds). Once a shard has
+	// maxAwake idle goroutines, further connections release theirs immediately, unless their last pause was
+	// short. A burst of new connections thus needs few stacks, while a client that sends a request every
+	// second keeps its goroutine.
 	sleepLooks = 2
 	maxAwake   = 64
 )
 
-// The lists of a shard.
+// Indexes into shard.lists.
 const (
 	hot = iota
 	slow
 	idle
 	asleep // or about to be
 	listCount
-	none = -1 // not watched any more
+	none = -1 // no longer watched
 )
 
-// shard holds a part of the watches. A connection with one request after the other stays in the hot list and never locks mu.
+// shard holds a subset of the watches. A busy connection remains in the hot list and never locks mu.
 type shard struct {
-	// mu guards lists, and the fields of the watches that say so. The sweeper holds it while it interrupts.
+	// mu guards lists and the Watch fields documented as such. The sweeper holds it during an interruption.
 	mu    sync.Mutex
 	lists [listCount][]*Watch
 	_     [64]byte
@@ -61,13 +62,13 @@ func (s *shard) move(w *Watch, list int) {
 	s.add(w, list)
 }
 
-// Sweeper checks the watches of a listener, and is their clock. Call Start, then Run in a goroutine.
+// Sweeper checks a listener's watches and serves as their clock. Call Start, then Run in a goroutine.
 type Sweeper struct {
 	base   time.Time
 	now    atomic.Int64           // since base, as of the last sweep
 	skip   atomic.Int64           // added to the clock by SkipTo
-	date   atomic.Pointer[[]byte] // the Date field for the current second
-	second int64                  // of date
+	date   atomic.Pointer[[]byte] // the Date header for the current second
+	second int64                  // Unix time of date
 	shards [shardCount]shard
 	rounds int
 
@@ -84,10 +85,10 @@ func (s *Sweeper) Start() {
 	s.tick(s.base)
 }
 
-// Catch sets the clock to the current time, after a pause without Run.
+// SyncClock updates the clock after a period in which Run was not running.
 func (s *Sweeper) Catch() { s.tick(time.Now()) }
 
-// Now returns the time of the last sweep: nanoseconds since Start.
+// Now returns the time of the last sweep, in nanoseconds since Start.
 func (s *Sweeper) Now() int64 { return s.now.Load() }
 
 // SkipTo moves the clock forward to at, as of the next sweep. Tests use it to expire timeouts without waiting.
@@ -95,11 +96,11 @@ func (s *Sweeper) SkipTo(at int64) {
 	s.skip.Store(max(s.skip.Load(), at-int64(time.Since(s.base))))
 }
 
-// Date returns the line of the Date field.
+// Date returns the Date header line.
 func (s *Sweeper) Date() []byte { return *s.date.Load() }
 
-// After returns the deadline that is d from now; Never for 0. The clock is as old as the last sweep, so the deadline comes up to two
-// sweeps late, and never early.
+// After returns the deadline d from now, or Never if d is not positive. The clock lags by up to one sweep, so
+// the deadline fires up to two sweeps late, but never early.
 func (s *Sweeper) After(d time.Duration) int64 {
 	if d <= 0 {
 		return Never
@@ -117,7 +118,7 @@ func (s *Sweeper) CutRequests() { s.cutRequests.Store(true) }
 func (s *Sweeper) CutAll()       { s.cutAll.Store(true) }
 func (s *Sweeper) Cutting() bool { return s.cutAll.Load() }
 
-// Watch begins to check w. number spreads the watches over shards.
+// Watch starts checking w. number selects the shard.
 func (s *Sweeper) Watch(w *Watch, number uint32) {
 	w.shard = &s.shards[number%shardCount]
 	w.RequestEnd.Store(Never)
@@ -127,7 +128,7 @@ func (s *Sweeper) Watch(w *Watch, number uint32) {
 	w.shard.add(w, hot)
 }
 
-// Forget ends the checks of w.
+// Forget stops checking w.
 func (s *Sweeper) Forget(w *Watch) {
 	w.shard.mu.Lock()
 	defer w.shard.mu.Unlock()
@@ -177,14 +178,14 @@ func (s *Sweeper) sweep() {
 		}
 		shard.mu.Unlock()
 	}
-	for _, w := range s.waiting { // without the lock: a pool may have to rebuild its tables
+	for _, w := range s.waiting { // outside the lock, since a pool may rebuild its tables
 		w.backend.NoResponse(w.waited, false)
 	}
 	clear(s.waiting)
 	s.waiting = s.waiting[:0]
 }
 
-// sweepList goes backwards, since a watch that leaves the list is replaced by the last one.
+// sweepList iterates backwards because a removed watch is replaced by the last element.
 func (s *Sweeper) sweepList(shard *shard, list int) {
 	for i := len(shard.lists[list]) - 1; i >= 0; i-- {
 		w := shard.lists[list][i]
@@ -194,7 +195,7 @@ func (s *Sweeper) sweepList(shard *shard, list int) {
 	}
 }
 
-// inspect interrupts w if one of its deadlines is reached or its client has gone.
+// inspect interrupts w if a deadline has passed or the client has disconnected.
 func (s *Sweeper) inspect(w *Watch) {
 	s.followBodies(w)
 	now := s.now.Load()
@@ -219,8 +220,8 @@ func (s *Sweeper) inspect(w *Watch) {
 	}
 }
 
-// clientGone reports whether the client has closed the connection or reset its stream. While a request's body is on its way, its reader
-// notices that, after what was sent before.
+// clientGone reports whether the client has closed the connection or reset its stream. During an upload this
+// is left to the body reader, which first consumes the data already sent.
 func (s *Sweeper) clientGone(w *Watch) bool {
 	if w.Stream != nil {
 		return w.Stream.Err() != nil
@@ -228,14 +229,14 @@ func (s *Sweeper) clientGone(w *Watch) bool {
 	return w.Socket != nil && Phase(w.UploadTimer.due.Load()&phaseMask) != PhaseUpload && s.closed.check(w.Socket)
 }
 
-// waitingRequest has had no response for upstream.LongWait. To eject the backend after the request's timeout would be too late: many more
-// requests would hang by then.
+// waitingRequest is a request that has waited upstream.LongWait for a response. It is reported early because
+// many more requests would be stuck if the backend were ejected only after the timeout.
 type waitingRequest struct {
 	backend *upstream.Backend
 	waited  time.Duration
 }
 
-// noteWait notes a request that has waited long for its response, once.
+// noteWait records, once, that w's request has been waiting too long for a response.
 func (s *Sweeper) noteWait(w *Watch) {
 	due, now := w.Timer.due.Load(), s.now.Load()
 	if due != w.waits || w.requests.Load() != w.lastRequest {
@@ -245,13 +246,13 @@ func (s *Sweeper) noteWait(w *Watch) {
 	if Phase(due&phaseMask) != PhaseResponse || Phase(w.UploadTimer.due.Load()&phaseMask) == PhaseUpload || now-w.since < int64(upstream.LongWait) {
 		return
 	}
-	if c := w.BackendConn.Load(); c != nil { // nil: still connecting
+	if c := w.BackendConn.Load(); c != nil { // nil while connecting
 		s.waiting = append(s.waiting, waitingRequest{c.Backend(), time.Duration(now - w.since)})
 		w.since = Never
 	}
 }
 
-// place decides how often w is checked.
+// place moves w to the list that determines how often it is checked.
 func (s *Sweeper) place(shard *shard, w *Watch) {
 	waits := Phase(w.Timer.due.Load()&phaseMask) == PhaseIdle
 	w.looks++
@@ -270,7 +271,8 @@ func (s *Sweeper) place(shard *shard, w *Watch) {
 	}
 }
 
-// park moves w to the idle connections. If a request comes at this moment, either its goroutine sees parked, or park sees the new phase.
+// park moves w to the idle list. If a request arrives concurrently, either its goroutine sees parked or park
+// sees the new phase.
 func (s *Sweeper) park(shard *shard, w *Watch) {
 	shard.move(w, idle)
 	w.idleSince = s.now.Load()
@@ -283,7 +285,7 @@ func (s *Sweeper) park(shard *shard, w *Watch) {
 	}
 }
 
-// sleep asks the goroutine of an idle connection to end. It does, unless a request comes at this moment.
+// sleep signals an idle connection's goroutine to exit, unless a request arrives concurrently.
 func (s *Sweeper) sleep(shard *shard, w *Watch) {
 	due := w.Timer.due.Load()
 	if w.Sleeper == nil || Phase(due&phaseMask) != PhaseIdle {

@@ -7,27 +7,28 @@ import (
 )
 
 const (
-	// budgetWindow is the period in which requests and retries are compared. It consists of two halves; the newer one is the
-	// current one.
+	// budgetWindow is the sliding window over which retries are compared with requests. It is tracked as two
+	// halves, the current and the previous.
 	budgetWindow = 10 * time.Second
-	// FreeRetries are allowed in each window regardless of the number of requests. A route with a request a minute would have no
-	// retries otherwise.
+	// FreeRetries is the number of retries allowed per window regardless of traffic, so that low-traffic
+	// routes can retry too.
 	FreeRetries = 10
-	// budgetCells spreads the counters, so that processors do not share a cache line.
+	// budgetCells shards the counters to avoid cache line contention.
 	budgetCells = 8
 )
 
-// budget limits the retries of a route on this node to a share of its requests. If every backend fails, the load on them grows by
-// that share, and not with the number of attempts. Its methods may be called concurrently. It outlives generations.
+// budget limits a route's retries on this node to a percentage of its requests. If every backend fails, load
+// grows by that percentage instead of multiplying by the number of attempts. A budget is safe for concurrent
+// use and outlives generations.
 type budget struct {
 	born  time.Time
 	half  time.Duration
 	cells [budgetCells]struct {
-		halves [2]atomic.Uint64 // 32 bits for the number of the half, 32 for the requests
+		halves [2]atomic.Uint64 // half number in the high 32 bits, request count in the low
 		_      [48]byte
 	}
 
-	// mu guards spent. Retries are rare, or most are denied.
+	// mu guards spent. A mutex suffices because retries are either rare or mostly denied.
 	mu    sync.Mutex
 	spent [2]struct{ half, retries uint32 }
 }
@@ -36,17 +37,17 @@ func newBudget(now time.Time, window time.Duration) *budget {
 	return &budget{born: now, half: window / 2}
 }
 
-// number returns the number of the half at a time, from 1. Unused counters have 0.
+// number returns the 1-based number of the half containing at. Zero marks an unused counter.
 func (b *budget) number(at time.Time) uint32 { return uint32(at.Sub(b.born)/b.half) + 1 }
 
-// addRequest counts a request that began recently.
+// addRequest counts a request. at must be recent.
 func (b *budget) addRequest(cell uint32, at time.Time) {
 	n := b.number(at)
 	place := &b.cells[cell%budgetCells].halves[n%2]
 	for {
 		seen := place.Load()
 		if uint32(seen>>32) == n {
-			place.Add(1) // if the half ends at this moment, the request counts for a later one
+			place.Add(1) // may count toward a later half if this one just ended
 			return
 		}
 		if place.CompareAndSwap(seen, uint64(n)<<32|1) {
@@ -55,7 +56,8 @@ func (b *budget) addRequest(cell uint32, at time.Time) {
 	}
 }
 
-// acquire takes a retry out of the budget, which is a percentage of the requests. It reports false if none is left.
+// acquire consumes one retry from a budget of the given percentage. It reports false if the budget is
+// exhausted.
 func (b *budget) acquire(percent uint32, at time.Time) bool {
 	n := b.number(at)
 	b.mu.Lock()
@@ -77,7 +79,7 @@ func (b *budget) acquire(percent uint32, at time.Time) bool {
 	return true
 }
 
-// requests returns the number of requests in a half and the one before.
+// requests returns the number of requests in halves n and n-1.
 func (b *budget) requests(n uint32) (sum uint64) {
 	for i := range b.cells {
 		for j := range b.cells[i].halves {

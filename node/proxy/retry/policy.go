@@ -1,9 +1,7 @@
-// Package retry decides whether a request gets another attempt after the result of the last one, and limits the retries of a route to a
-// share of its requests.
+// Package retry decides whether a request may be retried, and limits a route's retries to a percentage of its
+// requests. Selecting the next backend and buffering the request body are left to the caller.
 //
-// It does not select the backend of the next attempt (selection), nor keep the request's body for it (forward).
-//
-// Order of calls for a request: AddRequest; after each attempt Allows, and Acquire before the next attempt.
+// For each request, call AddRequest once, Allows after each attempt, and Acquire before each retry.
 package retry
 
 import (
@@ -12,18 +10,18 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Policy is a route's retry policy. Its requests share it. Nil is the default policy: one retry, if the backend has sent nothing of a
-// response. A nil Policy has no budget: AddRequest and Acquire must not be called.
+// Policy is a route's retry policy, shared by its requests. A nil Policy allows one retry if the backend has
+// not started to respond. It has no budget, so AddRequest and Acquire must not be called on it.
 type Policy struct {
 	attempts       int
 	connectFailure bool
-	statuses       [10]uint64 // a bit for each status below 640; those of gRPC are below 17
+	statuses       [10]uint64 // bit set of HTTP statuses; bits below 17 are gRPC statuses
 	timeout        time.Duration
 	percent        uint32
 	budget         *budget
 }
 
-// New returns the policy for r; nil for nil. Requests and retries are compared within window; 0: 10 s.
+// New returns the policy for r, or nil if r is nil. window is the budget's window; zero means 10 s.
 func New(r *resourcev1.Retries, window time.Duration) *Policy {
 	if r == nil {
 		return nil
@@ -43,17 +41,18 @@ func New(r *resourcev1.Retries, window time.Duration) *Policy {
 	return p
 }
 
-// Inherit continues the budget of before, the policy of the same route until now. Either may be nil. Call it before p has a request.
+// Inherit takes over the budget of before, the route's previous policy. Either may be nil. Call it before p
+// is used.
 func (p *Policy) Inherit(before *Policy) {
 	if p != nil && before != nil {
 		p.budget = before.budget
 	}
 }
 
-// Forbids reports whether no request may be sent twice, for whatever reason.
+// Forbids reports whether the policy forbids resending a request for any reason.
 func (p *Policy) Forbids() bool { return p != nil && p.attempts == 0 }
 
-// Timeout returns how long an attempt may take; 0: there is no such limit.
+// Timeout returns the per-attempt timeout, or zero if there is none.
 func (p *Policy) Timeout() time.Duration {
 	if p == nil {
 		return 0
@@ -61,35 +60,35 @@ func (p *Policy) Timeout() time.Duration {
 	return p.timeout
 }
 
-// AddRequest adds a request that began recently to the budget. cell spreads the counters over processors.
+// AddRequest counts a recent request toward the budget. cell selects a counter shard.
 func (p *Policy) AddRequest(cell uint32, at time.Time) { p.budget.addRequest(cell, at) }
 
-// Acquire takes a retry out of the budget. It reports false if none is left.
+// Acquire consumes one retry from the budget. It reports false if the budget is exhausted.
 func (p *Policy) Acquire() bool { return p.budget.acquire(p.percent, time.Now()) }
 
-// Result is the result of an attempt: a response of which the client has got nothing, or a failure of the backend.
+// Result is the outcome of an attempt: a backend failure, or a response that has not been forwarded yet.
 type Result struct {
-	Attempt    int  // its number, from 1
-	Status     int  // that the client would get, from the backend or from the proxy
-	GRPCStatus int  // of a gRPC response without a message; 0: none, or OK
-	Idempotent bool // the request may be repeated although its result is unknown
+	Attempt    int  // starting at 1
+	Status     int  // status the client would receive, from the backend or the proxy
+	GRPCStatus int  // status of a trailers-only gRPC response; 0 if absent or OK
+	Idempotent bool // the request is safe to repeat even if its outcome is unknown
 
 	// The fields below are false for a response.
 	Failed    bool
-	Unsent    bool // there was no connection to the backend
-	Responded bool // the backend has sent some of a response
+	Unsent    bool // the backend connection could not be established
+	Responded bool // the backend sent part of a response
 	TimedOut  bool
 }
 
-// Allows reports whether there may be another attempt after r. All gRPC calls are POST requests. A policy that names a gRPC status says that the calls of
-// the route can be repeated after it.
+// Allows reports whether another attempt may follow r. Although gRPC calls are POST requests, listing a gRPC
+// status in the policy declares them safe to retry on that status.
 func (p *Policy) Allows(r Result) bool {
 	named := p != nil && r.GRPCStatus > 0 && p.has(r.GRPCStatus)
 	switch {
 	case !r.Idempotent && !r.Unsent && !named:
 		return false
 	case p == nil:
-		// A timeout is not repeated: the backend has probably received the request, and a second one makes a slow backend slower.
+		// Don't retry timeouts: the backend probably received the request, and a retry would slow it further.
 		return r.Failed && r.Attempt == 1 && !r.Responded && (r.Unsent || !r.TimedOut)
 	case r.Attempt > p.attempts:
 		return false

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Asked returns the names of the header fields and query parameters in the conditions of the table's rules, sorted.
+// ConditionNames returns the sorted names of the headers and query parameters used in rule conditions.
 func (t *Table[T]) Asked() (headers, parameters []string) {
 	fields, keys := make(map[string]bool), make(map[string]bool)
 	add := func(c *conditions) {
@@ -38,8 +38,8 @@ func (t *Table[T]) Asked() (headers, parameters []string) {
 	return slices.Sorted(maps.Keys(fields)), slices.Sorted(maps.Keys(keys))
 }
 
-// HostPattern returns the host name or wildcard of the table's rules that fits a host best; empty: only rules for every host do. host has the form
-// of CanonicalHost.
+// HostPattern returns the table's host name or wildcard that best matches host, or "" if there is none. host
+// must be canonical; see [CanonicalHost].
 func (t *Table[T]) HostPattern(host []byte) string {
 	name, isWildcard := t.bestHost(host)
 	if isWildcard {
@@ -48,7 +48,7 @@ func (t *Table[T]) HostPattern(host []byte) string {
 	return string(name)
 }
 
-// bestHost returns the host of HostPattern, without the "*." of a wildcard, or nil.
+// bestHost is like HostPattern but omits the "*." prefix and returns nil if nothing matches.
 func (t *Table[T]) bestHost(host []byte) (name []byte, isWildcard bool) {
 	if _, ok := t.hosts[string(host)]; ok {
 		return host, false
@@ -61,7 +61,7 @@ func (t *Table[T]) bestHost(host []byte) (name []byte, isWildcard bool) {
 	return nil, false
 }
 
-// Parameters returns the parameters of a query: the name, decoded, and the parameter as it was sent.
+// Parameters yields each query parameter's decoded name and raw name=value pair.
 func Parameters(query []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(name, pair []byte) bool) {
 		for pair := range bytes.SplitSeq(query, []byte("&")) {

@@ -9,22 +9,22 @@ import (
 
 // Change replaces, adds or removes one rule of a table.
 type Change[T any] struct {
-	// Old is the rule as it was given to the table; its Value is ignored. Nil: the rule is new.
+	// Old is the rule as originally added, or nil for a new rule. Its Value is ignored.
 	Old *Rule[T]
-	// New replaces Old. Nil: Old is removed.
+	// New replaces Old. If nil, Old is removed.
 	New *Rule[T]
 }
 
-// Change returns a copy of t with the changes applied, which may be in any order. t stays as it is. The cost hardly depends on the size of
-// the table: only flat arrays are copied.
+// Change returns a copy of t with the changes applied; their order does not matter. It copies only flat
+// arrays, so it is cheap even for large tables.
 //
-// ok is false if the caller has to use Compile instead. That is so if regexes are added, removed or
-// reordered, if a changed rule has a priority, if most of the table is left over from removed rules, or if an Old is
-// not in the table. The error is a *RuleError as from Compile, with an Index in changes.
+// ok is false if the caller must use Compile instead: when regexes are added, removed or reordered, a changed
+// rule has a priority, removed rules make up most of the table, or an Old is not in the table. A non-nil
+// error is a *RuleError whose Index refers to changes.
 func (t *Table[T]) Change(changes []Change[T]) (next *Table[T], ok bool, err error) {
 	c := updater[T]{Table: *t}
 	c.values = slices.Clone(t.values)
-	// All removals come first: a new rule may have the place of an old one.
+	// Remove first, because a new rule may take an old rule's place.
 	for i := range changes {
 		if !c.removeOld(&changes[i]) {
 			return nil, false, nil
@@ -43,14 +43,14 @@ func (t *Table[T]) Change(changes []Change[T]) (next *Table[T], ok bool, err err
 	return &c.Table, true, nil
 }
 
-// updater is the new table while Change builds it.
+// updater is the table under construction in Change.
 type updater[T any] struct {
 	Table[T]
 	copied bool // copyShared was called
 	ruleSet
 }
 
-// copyShared copies what the old table shares with the new one. Call it before a change of anything but values.
+// copyShared clones the data shared with the old table. Call it before modifying anything but values.
 func (c *updater[T]) copyShared() {
 	if c.copied {
 		return
@@ -74,7 +74,8 @@ func isRegex[T any](r *Rule[T]) bool {
 
 func hasPriority[T any](r *Rule[T]) bool { return r != nil && r.Conditions.Priority != 0 }
 
-// removeOld removes the old rule, or replaces its value if nothing else changes. It returns false if Compile is needed.
+// removeOld removes the old rule, or just replaces its value if nothing else changes. It returns false if
+// Compile is needed.
 func (c *updater[T]) removeOld(change *Change[T]) bool {
 	moves := change.replacesRule()
 	if hasPriority(change.Old) || hasPriority(change.New) || moves && (isRegex(change.Old) || isRegex(change.New)) {
@@ -99,7 +100,7 @@ func (c *updater[T]) removeOld(change *Change[T]) bool {
 	return c.removeFromTrees(change.Old, number)
 }
 
-// numberOf returns the number of a rule, or -1 if the table does not have it.
+// numberOf returns the number of r, or -1 if it is not in the table.
 func (c *updater[T]) numberOf(r *Rule[T]) int32 {
 	host := ""
 	if len(r.Hosts) > 0 {

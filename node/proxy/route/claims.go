@@ -5,9 +5,9 @@ import "slices"
 // arbitraryPath is a path that only catch-all rules match.
 var arbitraryPath = []byte("/%00/%00")
 
-// Claims reports whether a rule that accept approves is for path, or for the directory with that name. A rule with
-// conditions counts even if r does not meet them. Catch-all rules, such as the prefix "/", claim no path. The arguments
-// are those of [Table.Lookup]. Unlike Lookup, Claims allocates.
+// Claims reports whether a rule approved by accept matches path, with or without a trailing slash.
+// Conditional rules count even if r does not satisfy them. Catch-all rules, such as the prefix "/", claim no
+// path. The other arguments are as for [Table.Lookup]. Claims allocates.
 func (t *Table[T]) Claims(host, path []byte, r Request, accept func(T) bool) bool {
 	rules := t.rulesFor(host, path, r)
 	if path[len(path)-1] != '/' {
@@ -19,7 +19,7 @@ func (t *Table[T]) Claims(host, path []byte, r Request, accept func(T) bool) boo
 	})
 }
 
-// rulesFor returns the rule for a request, after the rules that would have won if their conditions had matched.
+// rulesFor returns the matching rule, preceded by the rules that would have won had their conditions matched.
 func (t *Table[T]) rulesFor(host, path []byte, r Request) (rules []int32) {
 	l := lookup{request: r, budget: t.budget}
 	l.onMiss = func(rule int32, _ *conditions, _ int) { rules = append(rules, rule) }

@@ -12,15 +12,16 @@ import (
 // Request is the part of a request that conditions examine. *http1.Request implements it.
 type Request interface {
 	MethodName() []byte
-	// Lookup returns the index of the first header line from i on with that name, ignoring case, or a negative number.
+	// Lookup returns the index of the first header at or after i with the given case-insensitive name, or a
+	// negative number.
 	Lookup(name string, i int) int
 	// Value returns the value of header line i without surrounding whitespace.
 	Value(i int) []byte
-	// Query returns what follows the "?" of the target, and whether there is one.
+	// Query returns the raw query and whether the target contains a "?".
 	Query() (query []byte, present bool)
 }
 
-// conditions are compiled config.Conditions. Nil matches every request.
+// conditions is the compiled form of model.Conditions. A nil *conditions matches every request.
 type conditions struct {
 	text    string // identifies the conditions
 	count   int
@@ -29,7 +30,7 @@ type conditions struct {
 	query   []condition
 }
 
-// condition is about one header field or query parameter. Without expression and exact, it is about its presence.
+// condition tests one header or query parameter. If expression and exact are nil, it tests for presence.
 type condition struct {
 	name       string
 	expression *regexp.Regexp
@@ -74,7 +75,7 @@ func (c *expressions) fields(what string, from []*resourcev1.FieldMatch) ([]cond
 	return made, nil
 }
 
-// expressions compiles each regular expression once, however many rules have it.
+// expressions caches compiled regexes so that rules share them.
 type expressions map[string]*regexp.Regexp
 
 func (c *expressions) compile(text string) (*regexp.Regexp, error) {
@@ -92,7 +93,7 @@ func (c *expressions) compile(text string) (*regexp.Regexp, error) {
 	return e, nil
 }
 
-// compare sorts the rules of one path in the order in which they are tried: most conditions first, then by text.
+// compare orders the rules of one path by precedence: most conditions first, then by text.
 func (c *conditions) compare(other *conditions) int {
 	switch {
 	case c == nil && other == nil:
@@ -114,7 +115,7 @@ func (c *conditions) String() string {
 	return c.text
 }
 
-// The values of miss; those from 0 on are headers, then parameters.
+// Special miss values. Non-negative values index the headers, followed by the query parameters.
 const (
 	noMiss     = -2
 	missMethod = -1
@@ -164,7 +165,7 @@ func (c *conditions) reason(miss int) string {
 	return c.query[miss-len(c.headers)].reason("the query's ")
 }
 
-// reason does not quote the value, which may be a secret.
+// reason omits the value, which may be a secret.
 func (c *condition) reason(what string) string {
 	switch {
 	case c.exact != nil:
@@ -177,8 +178,9 @@ func (c *condition) reason(what string) string {
 	return what + c.name + " is present"
 }
 
-// matchesHeader compares the joined value of all lines of a field, so that the sender's line breaks do not matter: a comma joins them (RFC
-// 9110 section 5.3), and a semicolon for Cookie (RFC 9113 section 8.2.3).
+// matchesHeader tests the combined value of a repeated header, so that it does not matter how the sender
+// split it. Values are joined by commas (RFC 9110 section 5.3), or by semicolons for Cookie (RFC 9113 section
+// 8.2.3).
 func (c *condition) matchesHeader(l *lookup) bool {
 	i := l.request.Lookup(c.name, 0)
 	switch {
@@ -190,7 +192,7 @@ func (c *condition) matchesHeader(l *lookup) bool {
 	return (i >= 0) == c.present
 }
 
-// separator returns what joins the lines of the field.
+// separator returns the separator for repeated header values.
 func (c *condition) separator() string {
 	if c.name == "cookie" {
 		return "; "
@@ -198,7 +200,7 @@ func (c *condition) separator() string {
 	return ", "
 }
 
-// equalsHeader compares the lines of the field with the exact value, without joining them. The first line is at i.
+// equalsHeader compares the header starting at line i with c.exact, without allocating the combined value.
 func (c *condition) equalsHeader(r Request, i int) bool {
 	rest := *c.exact
 	for {
@@ -217,7 +219,7 @@ func (c *condition) equalsHeader(r Request, i int) bool {
 	}
 }
 
-// matchesParameter compares the first query parameter of that name.
+// matchesParameter tests the first query parameter named c.name.
 func (c *condition) matchesParameter(query []byte, l *lookup) bool {
 	if !l.spend(len(query)) {
 		return false

@@ -1,11 +1,14 @@
-// Package route decides which route a request takes. It is pure: a table is compiled from rules and then only read, so the same request
-// always has the same result.
+// Package route matches requests to routes. A [Table] is compiled from rules and is immutable afterwards. The
+// caller supplies each rule's Value; the package knows nothing about backends.
 //
-// It does not parse requests, know backend pools or forward anything. The caller defines what a rule leads to, as its Value.
+// Call [Compile] once per generation, or [Table.Change] for small updates. For each request, call
+// [NormalizePath] and [CanonicalHost], then [Table.Lookup]. Forward the normalized path: if the backend saw a
+// different path from the one matched, a client could reach paths that the route excludes.
 //
-// Order of calls: Compile once for each generation. For each request, call NormalizePath on the path of the target and CanonicalHost on
-// the host, then Lookup with both. Forward the normalized path, not the original one: the backend must see what was matched.
+// Hosts and paths are slices of the caller's buffers, so a lookup does not allocate. The results of
+// NormalizePath and CanonicalHost alias one of their arguments. They are valid until that argument is
+// overwritten, and must not be appended to.
 //
-// Host and path are slices of the caller's buffers, so that a request allocates nothing. The results of NormalizePath and CanonicalHost are
-// parts of one of their two arguments. They are valid until that argument is overwritten, and must not be appended to.
+// The cost of a lookup is the request's size times the number of regexes and conditions, so each lookup has a
+// budget; see [ErrTooLong]. Limiting only the config would require a limit too low for real configs.
 package route

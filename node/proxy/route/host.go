@@ -5,13 +5,14 @@ import (
 	"net/netip"
 )
 
-// CanonicalHost returns the host of a request in the form that tables use as keys. Letters are in lower case, the port and a trailing dot
-// are removed, and an IP address has its shortest form without brackets. Only ASCII letters are changed: host names have no others, and no
-// other letter may turn into an ASCII letter. The host is not validated. An invalid one is returned in lower case, and matches no rule
-// with a host.
+// CanonicalHost returns host in the form used for table keys: lowercased, without a port or trailing dot, and
+// with IP addresses in their shortest form without brackets. Only ASCII letters are lowercased, so that no
+// other letter folds to ASCII. The host is not validated; an invalid host is lowercased and matches no
+// host-specific rule.
 //
-// If host has this form already, the result is a part of host. Otherwise the result is written to dst[:0], which must not overlap host.
-// dst is reallocated if it is too short; len(host)+6 bytes are always enough. Nothing else is allocated, and host is not modified.
+// If host is already canonical, the result is a subslice of it. Otherwise the result is written to dst[:0],
+// which must not overlap host. CanonicalHost allocates only if dst is too short; len(host)+6 bytes always
+// suffice. host is not modified.
 func CanonicalHost(dst, host []byte) []byte {
 	if len(host) > 0 && host[0] == '[' {
 		inner, rest, closed := bytes.Cut(host[1:], []byte("]"))
@@ -23,7 +24,7 @@ func CanonicalHost(dst, host []byte) []byte {
 		return lower(dst, host)
 	}
 	name, port, _ := bytes.Cut(host, []byte(":"))
-	if bytes.IndexByte(port, ':') >= 0 { // an IPv6 address that came without its brackets, or nonsense
+	if bytes.IndexByte(port, ':') >= 0 { // an unbracketed IPv6 address, or garbage
 		if ip, ok := canonicalIP(dst, host); ok {
 			return ip
 		}
@@ -32,7 +33,7 @@ func CanonicalHost(dst, host []byte) []byte {
 	return lower(dst, bytes.TrimRight(name, "."))
 }
 
-// lower changes ASCII letters only.
+// lower lowercases ASCII letters only.
 func lower(dst, s []byte) []byte {
 	for i, c := range s {
 		if !capital(c) {
@@ -51,11 +52,11 @@ func lower(dst, s []byte) []byte {
 
 func capital(c byte) bool { return 'A' <= c && c <= 'Z' }
 
-// canonicalIP returns the shortest form of an IP address, and whether text is one. The address may have a zone, whose case is kept (RFC
-// 4007 section 11).
+// canonicalIP returns the shortest form of an IP address, and whether text is valid. The case of a zone is
+// preserved (RFC 4007 section 11).
 func canonicalIP(dst, text []byte) ([]byte, bool) {
 	if _, ok := parseIPv4(text); ok {
-		return text, true // it has no other form
+		return text, true // already canonical
 	}
 	digits, zone, zoned := bytes.Cut(text, []byte("%"))
 	address, ok := parseIPv6(digits)

@@ -2,8 +2,8 @@ package route
 
 import "bytes"
 
-// What is here takes what netip.ParseAddr takes. That wants a string, and keeps it in its errors, so that making one would
-// allocate for each request.
+// These parsers accept the same syntax as netip.ParseAddr. That function takes a string that escapes into its
+// errors, so calling it would allocate on every request.
 
 // parseIPv6 parses an address without a zone (RFC 4291 section 2.2).
 func parseIPv6(text []byte) (address [16]byte, ok bool) {
@@ -14,15 +14,15 @@ func parseIPv6(text []byte) (address [16]byte, ok bool) {
 	}
 	var end [16]byte
 	back, ok := parseGroups(end[:], tail, true)
-	if !ok || front+back > len(address)-2 { // "::" stands for a group at least
+	if !ok || front+back > len(address)-2 { // "::" stands for at least one group
 		return address, false
 	}
 	copy(address[len(address)-back:], end[:back])
 	return address, true
 }
 
-// parseGroups parses any number of groups into dst and returns the number of bytes. If last is set, these are the last groups of the
-// address, and may end in an IPv4 address.
+// parseGroups parses colon-separated groups into dst and returns the number of bytes written. If last is set,
+// the groups end the address and may finish with an IPv4 address.
 func parseGroups(dst, text []byte, last bool) (n int, ok bool) {
 	for more := len(text) > 0; more; {
 		var group []byte

@@ -6,29 +6,30 @@ import (
 	"regexp"
 )
 
-// baseBudget is how many bytes of a request a lookup may compare with expressions and conditions, counted for each comparison. It allows
-// an 8 KiB header, the most that servers accept, with a thousand conditions. Without a limit, a long request could keep a processor busy
-// by matching all expressions of a large document.
+// baseBudget limits the total bytes that one lookup may compare against regexes and conditions. It allows for
+// an 8 KiB header, a common server limit, and a thousand conditions. Without it, a long request could tie up
+// a CPU on a large config.
 const baseBudget = 8 << 20
 
-// regexBudget is added for every regex rule, so that the first KiB of a path can always be compared with all of them.
+// regexBudget is added per regex rule, so that the first KiB of a path can always be matched against every
+// regex.
 const regexBudget = 1 << 10
 
-// ErrTooLong is returned by Lookup for a request that exceeds the budget.
+// ErrTooLong is returned by Lookup if a request exceeds the comparison budget.
 var ErrTooLong = errors.New("the request is too long to compare it with all expressions and conditions")
 
-// lookup is the state of one Lookup. It stays on the caller's stack.
+// lookup holds the state of one Lookup call. It must not escape to the heap.
 type lookup struct {
 	request Request
 	onMiss  missFunc // may be nil
-	budget  int      // in bytes; once it is below 0, nothing matches any more and the result is void
+	budget  int      // in bytes; once negative, nothing matches and the result is invalid
 
-	// The field whose lines were joined last.
+	// The most recently joined header.
 	name  string
 	value []byte
 }
 
-// spend takes n bytes from the budget, and reports whether they may be compared.
+// spend deducts n bytes from the budget and reports whether it still holds.
 func (l *lookup) spend(n int) bool {
 	if l.budget >= 0 {
 		l.budget -= n
@@ -40,8 +41,8 @@ func (l *lookup) matches(e *regexp.Regexp, text []byte) bool {
 	return l.spend(len(text)) && e.Match(text)
 }
 
-// joined returns the value of a condition's field, whose first line is at i. It allocates if there are several lines, usually once for all
-// conditions.
+// joined returns the combined value of c's header, which starts at line i. It allocates if the header is
+// repeated, and caches the result for subsequent conditions.
 func (l *lookup) joined(c *condition, i int) []byte {
 	value, next := l.request.Value(i), l.request.Lookup(c.name, i+1)
 	switch {

@@ -9,22 +9,24 @@ import (
 // ErrAboveRoot is returned by NormalizePath for a path with too many ".." segments.
 var ErrAboveRoot = errors.New("the path climbs above the root")
 
-// NormalizePath returns raw, the path of a request target without its query, in the normal form that is both matched and forwarded (RFC
-// 3986 section 6.2.2):
+// NormalizePath normalizes raw, a request path without its query, for both matching and forwarding (RFC 3986
+// section 6.2.2):
 //
-//   - Percent-encoded unreserved characters are decoded. All other encodings stay, with capital digits. So %2F stays and is not a "/",
-//     and %00 stays.
-//   - Then the segments "." and ".." are resolved (section 5.2.4), encoded ones such as %2e included. Where that section drops a ".." at
-//     the root, the result is ErrAboveRoot, because no honest client sends one.
-//   - Bytes that are not allowed in a path, such as `|`, `\` and those above 0x7F, are percent-encoded.
-//   - Everything else stays, "//" and a trailing "/" included. An empty segment counts as a segment, so /a//../b becomes /a/b.
+//   - Percent-encoded unreserved characters are decoded. Other escapes, including %2F and %00, are preserved
+//     and uppercased.
+//   - Dot segments, including encoded ones, are then resolved (section 5.2.4). A ".." at the root yields
+//     ErrAboveRoot instead of being dropped, because legitimate clients never send one.
+//   - Bytes not allowed in a path, such as `|` and bytes above 0x7F, are percent-encoded.
+//   - Everything else is preserved, including "//" and a trailing "/". Empty segments count, so /a//../b
+//     becomes /a/b.
 //
-// An empty path becomes "/" (section 6.2.3). It is an error if the path does not begin with "/", or contains a malformed percent-encoding,
-// "?", "#", a space or a control character. Error texts name the problem but not the path, and may be shown to the client.
+// An empty path becomes "/" (section 6.2.3). It is an error if the path does not start with "/", or contains
+// a malformed escape, "?", "#", a space or a control character. Errors do not quote the path and may be shown
+// to the client.
 //
-// If raw is in normal form already, raw itself is returned. Otherwise the result is written to dst[:0], which must not overlap raw. dst is
-// reallocated if it is too short; 3*len(raw)+1 bytes are always enough. Only errors allocate anything else. raw is not modified. After an
-// error the content of dst is undefined.
+// If raw is already normalized, it is returned as is. Otherwise the result is written to dst[:0], which must
+// not overlap raw. NormalizePath allocates only for errors or if dst is too short; 3*len(raw)+1 bytes always
+// suffice. raw is not modified. After an error, the contents of dst are undefined.
 func NormalizePath(dst, raw []byte) (path []byte, err error) {
 	if len(raw) == 0 {
 		return append(dst[:0], '/'), nil
@@ -42,7 +44,7 @@ func NormalizePath(dst, raw []byte) (path []byte, err error) {
 	return raw, nil
 }
 
-// normalAt returns the length of the character at i if it is in normal form, or 0 if it has to be changed or is invalid.
+// normalAt returns the length of the character at i, or 0 if it is invalid or not normalized.
 func normalAt(raw []byte, i int) int {
 	switch c := raw[i]; {
 	case c == '%':
@@ -58,7 +60,7 @@ func normalAt(raw []byte, i int) int {
 	return 1
 }
 
-// dotSegment reports whether rest, which starts at a segment, begins with the segment "." or "..".
+// dotSegment reports whether the first segment of rest is "." or "..".
 func dotSegment(rest []byte) bool {
 	segment := rest[:min(3, len(rest))]
 	if end := bytes.IndexByte(segment, '/'); end >= 0 {
@@ -67,11 +69,11 @@ func dotSegment(rest []byte) bool {
 	return string(segment) == "." || string(segment) == ".."
 }
 
-// rewrite normalizes a path whose first good bytes are in normal form. It works in one pass: each segment is decoded into out, and removed
-// again if it is a dot segment.
+// rewrite normalizes a path whose first good bytes are already normalized. In a single pass, it decodes each
+// segment into out and removes it again if it is a dot segment.
 func rewrite(dst, raw []byte, good int) ([]byte, error) {
 	out := append(dst[:0], raw[:good]...)
-	segment := bytes.LastIndexByte(out, '/') + 1 // where the segment being written begins in out
+	segment := bytes.LastIndexByte(out, '/') + 1 // start of the current segment in out
 	var err error
 	for i := good; i < len(raw); {
 		if raw[i] != '/' {
@@ -86,7 +88,7 @@ func rewrite(dst, raw []byte, good int) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		// A dot segment takes the slash after it along.
+		// A dot segment also consumes the following slash.
 		if len(kept) == len(out) {
 			kept = append(kept, '/')
 		}
@@ -96,7 +98,8 @@ func rewrite(dst, raw []byte, good int) ([]byte, error) {
 	return resolve(out, segment)
 }
 
-// resolve removes the segment at start if it is a dot segment, and for ".." the segment before it. The result then ends in a slash.
+// resolve removes the segment at start if it is a dot segment, and for ".." the segment before it. The result
+// then ends in a slash.
 func resolve(out []byte, start int) ([]byte, error) {
 	switch string(out[start:]) {
 	case ".":
@@ -139,13 +142,13 @@ func appendEncoded(out []byte, c byte) []byte {
 	return append(out, '%', digits[c>>4], digits[c&15])
 }
 
-// The classes of bytes that paths know, as bits.
+// Byte class bits.
 const (
 	inPath       = 1 << iota // pchar without "%", and "/" (RFC 3986 section 3.3)
 	isUnreserved             // RFC 3986 section 2.3
 )
 
-// classes is a table because it is read for each byte of each request's path.
+// classes is a lookup table because it is consulted for every byte of every request path.
 var classes = func() (table [256]uint8) {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~"
 	for _, c := range []byte(letters) {

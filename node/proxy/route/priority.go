@@ -28,7 +28,8 @@ func byPriority[T any](rules []Rule[T]) (order []int32, prioritized bool) {
 	return order, prioritized
 }
 
-// levelFor returns the rules of a priority, which must not be higher than that of an earlier call unless it is 0.
+// levelFor returns the rules with the given priority. Nonzero priorities must be requested in non-increasing
+// order.
 func (c *hostRules) levelFor(priority int32) *hostRules {
 	if priority == 0 {
 		return c
@@ -57,8 +58,8 @@ func (c *hostRules) eachLevel(yield func(int32, *hostRules) bool) {
 	}
 }
 
-// findPrioritized is find for a table with priorities. It visits hosts in their usual order, so a later host wins
-// only with a higher priority.
+// findPrioritized is like find, for a table with priorities. It visits hosts in their usual order, so a later
+// host wins only with a higher priority.
 func (t *Table[T]) findPrioritized(host, path []byte, l *lookup) int32 {
 	best, bestPriority := int32(-1), int64(math.MinInt64)
 	// try reports whether lower priorities of the same host can still win.
@@ -90,7 +91,7 @@ func (t *Table[T]) findPrioritized(host, path []byte, l *lookup) int32 {
 	return best
 }
 
-// hostLevel is a level with its host: a name, "*." and a name, or "" for all hosts.
+// hostLevel is a level and its host: a name, a wildcard, or "" for all hosts.
 type hostLevel struct {
 	host string
 	level

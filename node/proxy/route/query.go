@@ -2,8 +2,9 @@ package route
 
 import "bytes"
 
-// parameter returns the first value of a query parameter, not decoded, and whether there is one. Parameters are separated by "&", and one
-// without "=" has an empty value (https://url.spec.whatwg.org/#urlencoded-parsing).
+// parameter returns the first raw value of a query parameter and whether it is present. Parameters are
+// separated by "&"; a parameter without "=" has an empty value
+// (https://url.spec.whatwg.org/#urlencoded-parsing).
 func parameter(query []byte, name string) (value []byte, there bool) {
 	for len(query) > 0 {
 		var pair []byte
@@ -16,8 +17,8 @@ func parameter(query []byte, name string) (value []byte, there bool) {
 	return nil, false
 }
 
-// decodedAt returns the character at i, decoded, and its length in text. "+" is a space. A "%" without two hexadecimal digits after it
-// stands for itself.
+// decodedAt returns the decoded character at i and its encoded length. "+" decodes to a space, and a "%" that
+// does not start a valid escape is literal.
 func decodedAt(text []byte, i int) (c byte, length int) {
 	switch {
 	case text[i] == '+':
@@ -28,7 +29,7 @@ func decodedAt(text []byte, i int) (c byte, length int) {
 	return text[i], 1
 }
 
-// decodesTo reports whether text, decoded, equals plain.
+// decodesTo reports whether text decodes to plain.
 func decodesTo(text []byte, plain string) bool {
 	i := 0
 	for k := range len(plain) {
@@ -44,7 +45,7 @@ func decodesTo(text []byte, plain string) bool {
 	return i == len(text)
 }
 
-// decoded returns text itself if it has no encodings, and otherwise allocates.
+// decoded returns text with its escapes decoded. It allocates only if there are any.
 func decoded(text []byte) []byte {
 	if !bytes.ContainsAny(text, "+%") {
 		return text
@@ -58,13 +59,14 @@ func decoded(text []byte) []byte {
 	return out
 }
 
-// Parameter returns the first value of a query parameter, decoded, and whether there is one.
+// Parameter returns the first decoded value of a query parameter and whether it is present.
 func Parameter(query []byte, name string) (value []byte, there bool) {
 	value, there = parameter(query, name)
 	return decoded(value), there
 }
 
-// HideParameter returns a URL or a request target with "***" in place of all values of a query parameter. It returns the text itself if there are none.
+// HideParameter replaces all values of a query parameter in a URL or request target with "***". It returns
+// target itself if the parameter is absent.
 func HideParameter(target []byte, name string) []byte {
 	path, query, _ := bytes.Cut(target, []byte("?"))
 	if _, there := parameter(query, name); !there {

@@ -6,8 +6,9 @@ import (
 	"slices"
 )
 
-// slot refers to the rules of one node for one kind of match. 0 is none. A positive slot is 1 + the number of a single rule without
-// conditions. A negative slot -n refers to groups[n-1], which has several rules or one with conditions.
+// slot refers to a node's rules for one match type. Zero means none. A positive slot is 1 + the number of a
+// single unconditional rule. A negative slot -n refers to groups[n-1], which holds conditional or multiple
+// rules.
 type slot = int32
 
 // candidate is a rule in a group.
@@ -16,10 +17,11 @@ type candidate struct {
 	conditions *conditions // may be nil
 }
 
-// missFunc is called for each rule whose host and path match, but not its conditions. miss is the first condition that failed.
+// missFunc is called for each rule that matches the host and path but fails a condition. miss identifies the
+// first failed condition.
 type missFunc func(rule int32, cond *conditions, miss int)
 
-// insert adds a rule to a slot. It returns false if a rule with the same conditions is there.
+// insert adds a rule to a slot. It returns false if the slot already has a rule with the same conditions.
 func (t *Table[T]) insert(at *slot, rule int32, cond *conditions) bool {
 	if *at == 0 && cond == nil {
 		*at = rule + 1
@@ -40,7 +42,8 @@ func (t *Table[T]) insert(at *slot, rule int32, cond *conditions) bool {
 	return true
 }
 
-// remove deletes a rule from a slot, and returns false if it is not there. The group that is left may have one rule or none.
+// remove deletes a rule from a slot and reports whether it was present. The remaining group may hold one rule
+// or none.
 func (t *Table[T]) remove(at *slot, rule int32) bool {
 	all := t.candidates(*at)
 	i := slices.IndexFunc(all, func(c candidate) bool { return c.rule == rule })
@@ -58,7 +61,7 @@ func (t *Table[T]) remove(at *slot, rule int32) bool {
 	return true
 }
 
-// candidates returns the rules of a slot in the order in which they are tried.
+// candidates returns a slot's rules in order of precedence.
 func (t *Table[T]) candidates(at slot) []candidate {
 	switch {
 	case at == 0:
@@ -69,7 +72,7 @@ func (t *Table[T]) candidates(at slot) []candidate {
 	return t.groups[-at-1]
 }
 
-// ruleWith returns the rule of a slot with exactly these conditions, or -1.
+// ruleWith returns the slot's rule with exactly the given conditions, or -1.
 func (t *Table[T]) ruleWith(at slot, text string) int32 {
 	for _, c := range t.candidates(at) {
 		if c.conditions.String() == text {
@@ -79,7 +82,7 @@ func (t *Table[T]) ruleWith(at slot, text string) int32 {
 	return -1
 }
 
-// matchSlot returns 1 + the number of the first rule of a slot that matches the request, or 0.
+// matchSlot returns 1 + the number of the slot's first matching rule, or 0.
 func (t *Table[T]) matchSlot(at slot, l *lookup) int32 {
 	if at >= 0 {
 		return at
@@ -96,8 +99,9 @@ func (t *Table[T]) matchSlot(at slot, l *lookup) int32 {
 	return 0
 }
 
-// matchUp returns 1 + the number of the best rule from a node upwards, or 0. found is the slot that the tree found at the node, and has
-// conditions. If none of its rules matches, the node's prefix rules are next, and then shorter prefixes.
+// matchUp returns 1 + the number of the best rule at or above a node, or 0. found is the conditional slot
+// that the tree returned for the node. If none of its rules match, matchUp tries the node's prefix rules and
+// then shorter prefixes.
 func (t *Table[T]) matchUp(found slot, number int32, l *lookup) int32 {
 	if found == t.paths.nodes[number].exact {
 		if rule := t.matchSlot(found, l); rule != 0 {
@@ -112,15 +116,16 @@ func (t *Table[T]) matchUp(found slot, number int32, l *lookup) int32 {
 	return 0
 }
 
-// regex is a rule with a regular expression.
+// regex is a regex rule.
 type regex struct {
-	expression *regexp.Regexp // shared by all rules that have it
+	expression *regexp.Regexp // shared between rules
 	order      uint32
 	rule       int32
 	conditions *conditions
 }
 
-// sortRegexes sorts in place, so that copies of c see it. Rules with the same expression stay together, at the lowest of their orders.
+// sortRegexes sorts in place, so copies of c see the result. Rules with the same regex are grouped at their
+// lowest order.
 func (c hostRules) sortRegexes() {
 	for _, l := range c.levels {
 		l.sortRegexes()

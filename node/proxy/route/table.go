@@ -12,24 +12,24 @@ import (
 
 // Rule maps requests to Value.
 type Rule[T any] struct {
-	// Path is a path in the form of NormalizePath for a prefix or exact match. A prefix has no trailing slash, except "/" itself. For a
-	// regex match it is an RE2 expression, which may match anywhere in the path unless it is anchored.
+	// Path is a normalized path for a prefix or exact match. A prefix other than "/" has no trailing slash.
+	// For a regex match, Path is an RE2 regex, which is not implicitly anchored.
 	Path  string
 	Match resourcev1.PathMatch
-	// Hosts are host names. "*.example.com" matches every name below example.com at any depth, but not example.com itself. Empty: every
-	// host.
+	// Hosts lists host names; an empty list matches every host. "*.example.com" matches subdomains at any
+	// depth, but not example.com itself.
 	Hosts []string
-	// Order sorts the regex rules of a host, lowest first. Rules with the same expression use the lowest of their orders. It has no effect
-	// on other rules.
+	// Order ranks a host's regex rules, lowest first. Rules with the same regex share their lowest order.
+	// Other rules ignore it.
 	Order uint32
-	// Conditions on the rest of the request, and the priority.
+	// Conditions holds additional request conditions and the priority.
 	Conditions model.Conditions
 	Value      T
 }
 
-// RuleError is the reason why Compile rejected a rule.
+// RuleError describes a rule that Compile rejected.
 type RuleError struct {
-	Index  int    // in the rules given to Compile
+	Index  int    // index into the rules passed to Compile
 	Field  string // "path", "match", "hosts", "headers" or "query"
 	Reason string
 }
@@ -38,41 +38,42 @@ func (e *RuleError) Error() string {
 	return fmt.Sprintf("route %d: %s: %s", e.Index, e.Field, e.Reason)
 }
 
-// Table finds the rule for a request. It is immutable and safe for concurrent use. The zero value has no rules.
+// Table finds the rule for a request. It is immutable and safe for concurrent use. The zero value has no
+// rules.
 //
-// The paths of a host form a tree with one level for each segment. A lookup descends only as long as some rule shares the segments, so
-// neither the number of rules nor a path of ten thousand slashes makes it slow.
+// Each host's paths form a tree with one level per segment. A lookup descends only while some rule shares the
+// segments, so neither many rules nor a path of ten thousand slashes slows it down.
 type Table[T any] struct {
 	values    []T     // by rule number
-	free      []int32 // numbers without a rule
+	free      []int32 // unused rule numbers
 	paths     tree
 	hosts     map[string]hostRules // by exact name
 	wildcards map[string]hostRules // by the part after "*."
 	anyHost   hostRules
 	groups    [][]candidate // the targets of negative slots; see slot
-	// Shortest and longest key of wildcards: other suffixes of a host need no lookup.
+	// Lengths of the shortest and longest key in wildcards. Other host suffixes need no lookup.
 	minWildcard, maxWildcard int
-	// How many rules Change has removed since Compile. Their nodes stay in paths.
+	// Number of rules removed by Change since Compile. Their nodes remain in paths.
 	removed int
-	// How many bytes one lookup may compare.
+	// Number of bytes that one lookup may compare.
 	budget int
 	// Whether any rule has a priority other than 0.
 	prioritized bool
 }
 
-// hostRules are the rules of one host name, one wildcard, or all hosts.
+// hostRules holds the rules for one host name, one wildcard, or all hosts.
 type hostRules struct {
-	root    int32 // in paths; 0: no tree
-	count   int32 // in the tree
+	root    int32 // root node in paths, or 0
+	count   int32 // number of rules in the tree
 	regexes []regex
-	levels  []level // the rules whose priority is not 0, highest first
+	levels  []level // rules with a nonzero priority, highest first
 }
 
 func (c hostRules) empty() bool { return c.count == 0 && len(c.regexes) == 0 && len(c.levels) == 0 }
 
-// Compile returns a table of rules, which may be in any order. The error is a *RuleError for the first invalid rule: a path that is not in
-// normal form and would never match, an invalid expression or host, or a rule with the same host, match, path and conditions as another.
-// step is called after each rule, and may be nil.
+// Compile builds a table from rules, which may be in any order. It returns a *RuleError for the first invalid
+// rule: a path that is not normalized and so could never match, an invalid regex or host, or a duplicate. If
+// step is non-nil, it is called after each rule.
 func Compile[T any](rules []Rule[T], step func()) (*Table[T], error) {
 	if step == nil {
 		step = func() {}
@@ -115,20 +116,20 @@ func (t *Table[T]) measureWildcards() {
 	}
 }
 
-// ruleKey identifies a regex rule. Duplicates of other rules are found in the tree.
+// ruleKey identifies a regex rule. The tree detects duplicates of other rules.
 type ruleKey struct{ host, path, conditions string }
 
-// ruleSet has the expressions and regex rules that were added so far.
+// ruleSet holds the regexes and regex rules added so far.
 type ruleSet struct {
 	expressions
-	numbers map[ruleKey]int32 // of the regex rules
+	numbers map[ruleKey]int32 // rule numbers
 }
 
 // add inserts a rule for each of its hosts.
 func (t *Table[T]) add(rule int32, r *Rule[T], e *ruleSet) *RuleError {
-	conditions, refused := e.conditions(r.Conditions)
-	if refused != nil {
-		return refused
+	conditions, invalid := e.conditions(r.Conditions)
+	if invalid != nil {
+		return invalid
 	}
 	enter := func(host string, c *hostRules) bool {
 		if !t.insert(t.slotFor(c, r), rule, conditions) {
@@ -162,7 +163,7 @@ func (t *Table[T]) add(rule int32, r *Rule[T], e *ruleSet) *RuleError {
 	return t.forEachHost(r, enter)
 }
 
-// everyHost stands for a rule without hosts.
+// everyHost is the host list of a rule without hosts.
 var everyHost = []string{""}
 
 // forEachHost calls enter with the rules of each host of r. enter returns false for a duplicate.
@@ -185,7 +186,7 @@ func (t *Table[T]) forEachHost(r *Rule[T], enter func(host string, c *hostRules)
 	return nil
 }
 
-// rulesOf returns the rules of a host; "" is for all hosts.
+// rulesOf returns the rules for host, or for all hosts if host is "".
 func (t *Table[T]) rulesOf(host string) hostRules {
 	if host == "" {
 		return t.anyHost
@@ -208,13 +209,13 @@ func (t *Table[T]) setRules(host string, c hostRules) {
 	classes[name] = c
 }
 
-// validHost reports whether key can be a host of a rule.
+// validHost reports whether key is a valid rule host.
 func validHost(key string) bool {
 	name := strings.TrimPrefix(key, "*.")
 	return name != "" && !strings.ContainsAny(name, "*/ ")
 }
 
-// mapFor returns the map that has the rules of a host, and the key.
+// mapFor returns the map and key that hold host's rules.
 func (t *Table[T]) mapFor(host string) (classes map[string]hostRules, name string) {
 	if end, wild := strings.CutPrefix(host, "*."); wild {
 		return t.wildcards, end
@@ -222,7 +223,7 @@ func (t *Table[T]) mapFor(host string) (classes map[string]hostRules, name strin
 	return t.hosts, host
 }
 
-// pathProblem returns why a rule's path could never match, or "".
+// pathProblem returns the reason a rule's path could never match, or "".
 func pathProblem(path string, prefix bool) string {
 	normal, err := NormalizePath(nil, []byte(path))
 	switch {
@@ -236,7 +237,7 @@ func pathProblem(path string, prefix bool) string {
 	return ""
 }
 
-// slotFor returns the slot for r in the tree of c. It adds missing nodes.
+// slotFor returns the slot for r in c's tree, adding nodes as needed.
 func (t *Table[T]) slotFor(c *hostRules, r *Rule[T]) *slot {
 	if c.root == 0 {
 		c.root = t.paths.newRoot()
@@ -259,17 +260,18 @@ func (r *Rule[T]) slotIn(n *node) *slot {
 	return &n.exact
 }
 
-// Lookup returns the value of the best rule for a request. host has the form of CanonicalHost and path that of NormalizePath. r may be nil
-// if no rule has conditions.
+// Lookup returns the value of the best rule for a request. host and path must come from CanonicalHost and
+// NormalizePath. r may be nil if no rule has conditions.
 //
-// Rules are ranked by these criteria, in this order:
+// Rules are ranked, in this order:
 //   - by priority, highest first;
 //   - by host: an exact name, then the longest wildcard, then rules for all hosts;
-//   - by path: an exact match, then the longest prefix, then regular expressions in their order;
-//   - by conditions: the most conditions, then the alphabetical order of their text.
+//   - by path: an exact match, then the longest prefix, then regexes in order;
+//   - by conditions: most conditions first, then alphabetically.
 //
-// The first rule whose host, path and conditions all match wins. Lookup keeps none of its arguments. It allocates only to join header
-// fields of several lines and to decode query parameters for regular expressions. The error is ErrTooLong.
+// The first rule whose host, path and conditions all match wins. Lookup does not retain its arguments. It
+// allocates only to join repeated headers and to decode query parameters for regexes. The only possible error
+// is ErrTooLong.
 func (t *Table[T]) Lookup(host, path []byte, r Request) (value T, ok bool, err error) {
 	l := lookup{request: r, budget: t.budget}
 	rule := t.find(host, path, &l)
@@ -282,7 +284,7 @@ func (t *Table[T]) Lookup(host, path []byte, r Request) (value T, ok bool, err e
 	return t.values[rule], true, nil
 }
 
-// HasHost reports whether a rule names the host, or has a wildcard for it. host has the form of CanonicalHost.
+// HasHost reports whether any rule matches the canonical host by name or wildcard.
 func (t *Table[T]) HasHost(host []byte) bool {
 	name, _ := t.bestHost(host)
 	return name != nil
@@ -338,7 +340,7 @@ func (t *Table[T]) nextWildcard(host []byte) []byte {
 	}
 }
 
-// findIn returns the number of the best rule of one host, or -1.
+// findIn returns the number of the best rule in c, or -1.
 func (t *Table[T]) findIn(c hostRules, path []byte, l *lookup) int32 {
 	if c.root != 0 {
 		rule, node := t.paths.find(c.root, path)

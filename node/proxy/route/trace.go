@@ -2,19 +2,19 @@ package route
 
 // Step is the result of a lookup for one host name, one wildcard, or the rules for all hosts.
 type Step[T any] struct {
-	// Host is a name, "*." and a name, or "" for the rules for all hosts.
+	// Host is a name, a wildcard, or "" for all hosts.
 	Host string
 	// Priority is the priority of the rules. A host has one step for each priority.
 	Priority int32
-	// Found means that a rule matches, and the lookup ends here.
+	// Found reports whether a rule matched, which ends the lookup.
 	Found bool
 	// Value is the value of the matching rule, if Found.
 	Value T
-	// Missed are the rules that would have won if their conditions had matched.
+	// Missed lists the rules that would have won had their conditions matched.
 	Missed []Miss[T]
 }
 
-// Miss is a rule whose host and path match, but not its conditions.
+// Miss is a rule that matches the host and path but fails a condition.
 type Miss[T any] struct {
 	Value T
 	// Reason describes the failed condition, such as "the method is not GET or POST".
@@ -24,8 +24,8 @@ type Miss[T any] struct {
 // maxMissed limits Step.Missed.
 const maxMissed = 10
 
-// Trace returns the steps of Lookup for the same arguments, to explain its result. It leaves out hosts without rules, so the result is
-// empty if no rule is for such a host.
+// Trace returns the steps that Lookup takes for the same arguments. Hosts without rules are omitted, so the
+// result is empty if no rule applies to the host.
 func (t *Table[T]) Trace(host, path []byte, r Request) []Step[T] {
 	var steps []Step[T]
 	l := lookup{request: r, budget: t.budget}

@@ -7,33 +7,33 @@ import (
 	"slices"
 )
 
-// tree stores paths by segment. Each host has its own root. One hash table for all hosts finds a node by its parent and segment.
-//
-// Refused: a map with that pair as its key. Its lookups take about half as long again, for 10,000 rules as for 100,000.
+// tree stores paths by segment, with one root per host. A single hash table finds a node by its parent and
+// segment. A Go map keyed by that pair was about 50% slower, at both 10,000 and 100,000 rules.
 type tree struct {
 	seed    maphash.Seed
-	nodes   []node   // 0 is "none"
-	text    []byte   // the segments of the nodes
-	buckets []bucket // at most half full; the length is a power of two, or 0 without nodes
+	nodes   []node   // index 0 is unused
+	text    []byte   // concatenated segments
+	buckets []bucket // at most half full; the length is zero or a power of two
 }
 
-// node is a path up to the segment text[begin:begin+length]. It has no pointers, so the garbage collector skips large trees.
+// node is a path ending in the segment text[begin:begin+length]. It contains no pointers, so the garbage
+// collector does not scan large trees.
 type node struct {
 	begin         int
 	length        int32
 	parent        int32
 	prefix, exact slot
-	// inner means that the node has children. Most nodes are leaves, which need no search in the hash table.
+	// inner is set if the node has children. Most nodes are leaves, which need no hash lookup.
 	inner bool
 }
 
-// bucket is an entry of the hash table. It is free if node is 0.
+// bucket is a hash table entry. It is free if node is 0.
 type bucket struct {
 	hash uint32
 	node int32
 }
 
-// newTree has capacity for rules that share all segments but the last.
+// newTree returns a tree sized for rules that differ only in their last segment.
 func newTree(rules int) tree {
 	t := tree{seed: maphash.MakeSeed(), nodes: make([]node, 1, rules+2)}
 	if rules > 0 {
@@ -42,18 +42,18 @@ func newTree(rules int) tree {
 	return t
 }
 
-// clone shares the text, which is only appended to; clipping makes the next append copy it.
+// clone copies t. The append-only text is shared, but clipped so that the next append copies it.
 func (t *tree) clone() tree {
 	return tree{seed: t.seed, nodes: slices.Clone(t.nodes), text: slices.Clip(t.text), buckets: slices.Clone(t.buckets)}
 }
 
-// newRoot adds the root of another host.
+// newRoot adds a root for a new host.
 func (t *tree) newRoot() int32 {
 	t.nodes = append(t.nodes, node{})
 	return int32(len(t.nodes) - 1)
 }
 
-// insert returns the node for path below root, and adds missing nodes. The empty path is the root itself.
+// insert returns the node for path below root, adding nodes as needed. The empty path is the root itself.
 func (t *tree) insert(root int32, path []byte) int32 {
 	at := root
 	for len(path) > 0 {
@@ -91,7 +91,7 @@ func (t *tree) grow() {
 	}
 }
 
-// put stores s in the first free bucket from its home on.
+// put stores s by linear probing.
 func (t *tree) put(s bucket) {
 	i := t.home(s.hash)
 	for t.buckets[i].node != 0 {
@@ -106,7 +106,7 @@ func (t *tree) child(parent int32, segment []byte) int32 {
 		return 0
 	}
 	hash := t.hash(parent, segment)
-	for i := t.home(hash); ; i = t.next(i) { // ends, because half of the slots are free
+	for i := t.home(hash); ; i = t.next(i) { // terminates because half the buckets are free
 		s := t.buckets[i]
 		if s.node == 0 || s.hash == hash && t.matches(s.node, parent, segment) {
 			return s.node
@@ -119,18 +119,19 @@ func (t *tree) matches(number, parent int32, segment []byte) bool {
 	return n.parent == parent && string(t.text[n.begin:n.begin+int(n.length)]) == string(segment)
 }
 
-// hash multiplies by 2^64 divided by the golden ratio, to spread neighboring parents. They often have children of the same names, which
-// would fill long runs of buckets.
+// hash multiplies by 2^64 divided by the golden ratio to spread adjacent parents. They often have identically
+// named children, which would otherwise cluster.
 func (t *tree) hash(parent int32, segment []byte) uint32 {
 	return uint32((maphash.Bytes(t.seed, segment) ^ uint64(parent)) * 0x9E3779B97F4A7C15 >> 32)
 }
 
-// home returns the bucket in which the search for a hash begins.
+// home returns the first bucket to probe for hash.
 func (t *tree) home(hash uint32) int { return int(hash) & (len(t.buckets) - 1) }
 
 func (t *tree) next(slot int) int { return (slot + 1) & (len(t.buckets) - 1) }
 
-// find returns the slot for the exact path, or else for its longest prefix, and the node that has it. Both are 0 if there is none.
+// find returns the slot and node for the exact path, or else for its longest prefix. The slot is 0 if there
+// is neither.
 func (t *tree) find(root int32, path []byte) (found slot, node int32) {
 	number, at := root, &t.nodes[root]
 	longest, in := at.prefix, root

@@ -13,20 +13,21 @@ func (s *Set) closeTunnel(l liveTunnel) {
 	l.abort(ErrEnded)
 }
 
-// Close ends all tunnels, spread over the time until the deadline of ctx, so that the clients do not all reconnect at once. It
-// returns the number of tunnels that it ended, after all have ended.
+// Close closes all tunnels gradually until ctx's deadline, so that clients do not all reconnect at once. It
+// waits for them to finish and returns the number it closed.
 //
-// WebSockets are closed gracefully, at equal intervals over the first tenth of the time. If there are more than 20 s, half of the
-// time beyond 20 s passes first, and the WebSockets are closed over the other half plus two seconds.
+// WebSockets are closed gracefully, evenly over the first tenth of the time. If more than 20 s remain, Close
+// first waits half of the excess, then closes them over the other half plus two seconds.
 //
-// Other tunnels cannot be closed gracefully. They may end by themselves during the first half of the time, and are aborted at
-// equal intervals during the second half.
+// Other tunnels cannot be closed gracefully. They have the first half of the time to finish, and are aborted
+// evenly over the second half.
 //
-// When ctx ends, the remaining tunnels are aborted. Without a deadline, Close waits until ctx is cancelled.
+// Remaining tunnels are aborted when ctx is done. Without a deadline, Close waits until ctx is canceled.
 func (s *Set) Close(ctx context.Context) int { return s.CloseAfter(ctx, nil) }
 
-// CloseAfter is Close for a proxy that still completes upgrades: until last is closed, new tunnels are accepted and closed
-// gracefully. Close would reject them. CloseAfter does not return before last is closed.
+// CloseAfter is like Close, for a proxy that is still completing upgrades. Until last is closed, new tunnels
+// are accepted and closed gracefully instead of being rejected. CloseAfter does not return before last is
+// closed.
 func (s *Set) CloseAfter(ctx context.Context, last <-chan struct{}) int {
 	if !s.startClose() {
 		<-s.empty
@@ -77,12 +78,13 @@ func (s *Set) stopAccepting() {
 	}
 }
 
-// webSocketDrainTime is the longest drain in which Close begins to close WebSockets immediately. Supervisors often kill a process
-// 10 s after SIGTERM, and clients should receive their Close frame and respond before that. In a longer drain, WebSockets get
-// additional time to end by themselves.
+// webSocketDrainTime is the longest drain in which Close starts closing WebSockets immediately. Supervisors
+// often kill a process 10 s after SIGTERM, and the closing handshake should complete by then. A longer drain
+// gives WebSockets time to finish on their own.
 const webSocketDrainTime = 20 * time.Second
 
-// closeByDeadline ends the tunnels gradually until deadline, WebSockets first. It returns early if none is left or ctx ends.
+// closeByDeadline closes tunnels gradually until deadline, WebSockets first. It returns early if none remain
+// or ctx is done.
 func (s *Set) closeByDeadline(ctx context.Context, deadline time.Time) int {
 	left := time.Until(deadline)
 	extra := max(0, left-webSocketDrainTime)
@@ -91,8 +93,8 @@ func (s *Set) closeByDeadline(ctx context.Context, deadline time.Time) int {
 	return ended + s.closeEvenly(ctx, time.Until(deadline)-half, half, false)
 }
 
-// closeEvenly waits for delay and then ends the tunnels, or only the WebSockets, at equal intervals over window. It returns how
-// many it ended.
+// closeEvenly waits for delay, then closes all tunnels, or only the WebSockets, evenly over window. It
+// returns the number closed.
 func (s *Set) closeEvenly(ctx context.Context, delay, window time.Duration, webSockets bool) (ended int) {
 	if webSockets && len(s.remaining(true)) == 0 {
 		return 0
@@ -121,7 +123,7 @@ func (s *Set) closeEvenly(ctx context.Context, delay, window time.Duration, webS
 	return ended
 }
 
-// wait waits until at fires, all tunnels have ended, or ctx ends. It reports whether at fired.
+// wait blocks until at fires, no tunnels remain, or ctx is done. It reports whether at fired.
 func (s *Set) wait(ctx context.Context, at <-chan time.Time) bool {
 	select {
 	case <-s.empty:
@@ -133,7 +135,7 @@ func (s *Set) wait(ctx context.Context, at <-chan time.Time) bool {
 	}
 }
 
-// remaining returns the tunnels, or only the WebSockets, that the Set has not decided to end yet.
+// remaining returns the tunnels, or only the WebSockets, that are not yet marked as ending.
 func (s *Set) remaining(webSockets bool) (all []liveTunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -145,7 +147,8 @@ func (s *Set) remaining(webSockets bool) (all []liveTunnel) {
 	return all
 }
 
-// closeSome ends those of the given tunnels that are live and not ending yet, and returns their number.
+// closeSome closes the given tunnels, skipping any that are finished or already ending, and returns the
+// number closed.
 func (s *Set) closeSome(all []liveTunnel) int {
 	s.mu.Lock()
 	chosen := make([]liveTunnel, 0, len(all))
@@ -162,7 +165,7 @@ func (s *Set) closeSome(all []liveTunnel) int {
 	return len(chosen)
 }
 
-// abortAll aborts all tunnels. It returns the number of those that were not being closed already.
+// abortAll aborts all tunnels and returns the number that were not already closing.
 func (s *Set) abortAll() int {
 	all, fresh := s.markAll()
 	for _, l := range all {
@@ -171,7 +174,7 @@ func (s *Set) abortAll() int {
 	return fresh
 }
 
-// markAll marks all tunnels as ending. fresh is the number of those that were not marked before.
+// markAll marks all tunnels as ending. fresh is the number newly marked.
 func (s *Set) markAll() (all []liveTunnel, fresh int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -16,40 +16,40 @@ const (
 	// Sizes of the pooled buffers. Most messages are short. Large transfers use large buffers to save system calls.
 	smallBufferSize = 4 << 10
 	largeBufferSize = 32 << 10
-	// minBufferSize is the size of the permanent buffer of a connection that cannot be polled, such as TLS: waiting for data
-	// requires a Read.
+	// minBufferSize is the size of the permanent buffer for connections that cannot be polled, such as TLS,
+	// where waiting for data requires a Read.
 	minBufferSize = 512
-	// tlsRecordSize is the maximum data of a TLS record, and so of a single Read (RFC 8446 section 5.1).
+	// tlsRecordSize is the maximum payload of a TLS record, and thus of one Read (RFC 8446 section 5.1).
 	tlsRecordSize = 16 << 10
 )
 
-// errCloseGracefully ends copyAll so that run continues with closeGracefully.
+// errCloseGracefully stops copyAll so that run proceeds to closeGracefully.
 var errCloseGracefully = errors.New("tunnel: close gracefully")
 
-// copier forwards one direction. Its goroutine alone reads from src and writes to dst, including Close frames. So the state of
-// the frames needs no lock.
+// copier forwards one direction. Only its goroutine reads src and writes dst, including Close frames, so the
+// frame state needs no lock.
 type copier struct {
 	tunnel      *goroutineTunnel
 	opposite    *copier
 	src, dst    net.Conn
-	initialData []byte             // data from src that was read before the tunnel started
-	raw         syscall.RawConn    // for polling src; nil: not possible
-	readFunc    func(uintptr) bool // the method value tryRead, created once
-	copyFunc    func(uintptr) bool // the method value copyReady, created once
-	buf         *[]byte            // from a pool; nil: none
+	initialData []byte             // read from src before the tunnel started
+	raw         syscall.RawConn    // nil if src cannot be polled
+	readFunc    func(uintptr) bool // c.tryRead, bound once
+	copyFunc    func(uintptr) bool // c.copyReady, bound once
+	buf         *[]byte            // pooled; nil while idle
 	minBuf      []byte             // used if raw is nil
-	belowTLS    *socket.Conn       // the socket of src if src uses TLS; nil: it does not, or the socket is not known
+	belowTLS    *socket.Conn       // underlying socket if src is a TLS connection and it is known
 	readN       int                // result of tryRead
-	callbackErr error              // error of tryRead or copyReady
+	callbackErr error              // error from tryRead or copyReady
 	largeReads  bool               // the last read was large, so the next one uses a large buffer
 	frames      frameTracker
 	toClient    bool
 
 	// Written by the copier's goroutine, and read by others at any time.
 	bytes, messages   atomic.Uint64
-	closeForwarded    atomic.Bool // the Close frame of src was forwarded
-	endedWithoutClose atomic.Bool // dst will receive no Close frame from the proxy, because this direction has ended
-	awaitingClose     atomic.Bool // a Close frame was sent to dst; waiting for that of src
+	closeForwarded    atomic.Bool // src's Close frame was forwarded
+	endedWithoutClose atomic.Bool // this direction finished, so the proxy will send dst no Close frame
+	awaitingClose     atomic.Bool // a Close frame was sent to dst; waiting for src's
 }
 
 func (c *copier) run() {
@@ -69,11 +69,11 @@ func (c *copier) run() {
 	c.tunnel.copierEnded()
 }
 
-// closeWrite forwards the end of src to dst.
+// closeWrite propagates src's EOF to dst.
 func (c *copier) closeWrite() {
 	half, ok := c.dst.(interface{ CloseWrite() error })
 	if !ok {
-		// Without half-close, only closing the connection tells the peer that no more data follows.
+		// Without half-close, the only way to signal EOF is to close the connection.
 		c.tunnel.close(nil)
 		return
 	}
@@ -82,7 +82,7 @@ func (c *copier) closeWrite() {
 	}
 }
 
-// copyAll forwards data until src ends, which returns io.EOF, or an error occurs.
+// copyAll forwards data until an error occurs. It returns io.EOF at the end of src.
 func (c *copier) copyAll() error {
 	if len(c.initialData) > 0 {
 		if err := c.write(c.initialData); err != nil {
@@ -120,7 +120,7 @@ func (c *copier) write(b []byte) error {
 	return nil
 }
 
-// publishCounts makes the state of the frames visible to other goroutines.
+// publishCounts makes the frame state visible to other goroutines.
 func (c *copier) publishCounts() {
 	if c.frames.messages != c.messages.Load() {
 		c.messages.Store(c.frames.messages)
@@ -159,8 +159,8 @@ func (c *copier) read() ([]byte, error) {
 	return nil, c.readFailure(err)
 }
 
-// readReceived reads what TLS has received together with the last record. One write then forwards many short messages, such as those of MQTT, which
-// clients often send in a record each.
+// readReceived reads any further TLS records that are already buffered, so that one write forwards many short
+// messages. MQTT clients, for example, often send one record per message.
 func (c *copier) readReceived(into []byte) (n int) {
 	c.belowTLS.PauseReads(true)
 	defer c.belowTLS.PauseReads(false)
@@ -168,7 +168,7 @@ func (c *copier) readReceived(into []byte) (n int) {
 		m, err := c.src.Read(into[n:])
 		n += m
 		if err != nil {
-			break // either there is no more, or the next Read returns the error again
+			break // no more data, or the next Read repeats the error
 		}
 	}
 	return n

@@ -8,10 +8,9 @@ import (
 )
 
 const (
-	// frameTimeout limits the wait for the end of the current frame when a WebSocket is closed. A Close frame cannot be sent
-	// before that.
+	// frameTimeout limits the wait for a frame boundary, where a Close frame can be sent.
 	frameTimeout = 2 * time.Second
-	// closeTimeout limits the wait for the Close frames of the peers after that.
+	// closeTimeout limits the subsequent wait for the peers' Close frames.
 	closeTimeout = 3 * time.Second
 	// goingAway is the close status "going away" (RFC 6455 section 7.4.1).
 	goingAway = 1001
@@ -20,17 +19,17 @@ const (
 // pastDeadline is a deadline that interrupts a blocked read.
 var pastDeadline = time.Unix(1, 0)
 
-// closeDeadlines are the deadlines of a graceful close: for the current frame, and for the Close frames of the peers.
+// closeDeadlines holds the deadlines of a graceful close, for the current frame and for the peers' Close
+// frames.
 type closeDeadlines struct {
 	frame, response time.Time
 }
 
-// closeGracefully forwards the rest of the current frame and sends a Close frame to dst. It then discards data from src until src
-// responds with a Close frame of its own (RFC 6455 section 7.1.2): no data may follow a Close frame, so this data cannot be
-// forwarded.
+// closeGracefully forwards the rest of the current frame and sends a Close frame to dst. Since no data may
+// follow a Close frame, it then discards input until src replies with its own (RFC 6455 section 7.1.2).
 //
-// If one of the peers has already sent a Close frame, the peers finish the close themselves. An error ends only this direction,
-// because the other one still has to send its Close frame. The deadlines apply to it as well.
+// If a peer has already sent a Close frame, the peers complete the handshake themselves. An error stops only
+// this direction, because the other must still send its Close frame, under the same deadlines.
 func (c *copier) closeGracefully() {
 	if !c.tunnel.webSocket {
 		return
@@ -45,7 +44,7 @@ func (c *copier) closeGracefully() {
 	case ok:
 		c.awaitClose(rest)
 	case !c.frames.closed():
-		// dst has received no Close frame, so it will not respond with one.
+		// dst received no Close frame, so it will not reply.
 		c.endedWithoutClose.Store(true)
 		if c.opposite.awaitingClose.Load() {
 			c.dst.SetReadDeadline(pastDeadline) // fails only if dst is closed, which also interrupts the read
@@ -53,8 +52,9 @@ func (c *copier) closeGracefully() {
 	}
 }
 
-// finishFrame forwards frames until a Close frame can be sent. rest is data that was read beyond that. ok is false if no Close
-// frame can be sent. If the opposite peer has sent a Close frame, finishFrame continues until src has responded to it.
+// finishFrame forwards data up to the next frame boundary and returns any data read beyond it. ok is false if
+// no Close frame can be sent. If the opposite peer has sent a Close frame, finishFrame continues until src
+// replies.
 func (c *copier) finishFrame() (rest []byte, ok bool) {
 	at := c.tunnel.closing.Load()
 	for {
@@ -94,11 +94,11 @@ func (c *copier) finishFrame() (rest []byte, ok bool) {
 	}
 }
 
-// awaitClose discards data until the Close frame of src. rest is data that was already read.
+// awaitClose discards data until src's Close frame. rest is data already read.
 func (c *copier) awaitClose(rest []byte) {
 	c.frames.scan(rest)
-	// Set awaitingClose before reading endedWithoutClose. The opposite copier does the reverse, so at least one of them notices
-	// the other.
+	// Set awaitingClose before reading endedWithoutClose. The opposite copier does the reverse, so at least
+	// one of them notices the other.
 	c.awaitingClose.Store(true)
 	if c.src.SetReadDeadline(c.tunnel.closing.Load().response) != nil || c.opposite.endedWithoutClose.Load() {
 		return
@@ -126,7 +126,7 @@ func closeFrame(toClient bool) []byte {
 	}
 }
 
-// closeGracefully makes both copiers call their closeGracefully, and returns immediately.
+// closeGracefully signals both copiers to close gracefully. It does not wait.
 func (g *goroutineTunnel) closeGracefully() {
 	if g.ended.Load() {
 		return // mu may be held for seconds while a TLS connection closes
@@ -143,7 +143,8 @@ func (g *goroutineTunnel) closeGracefully() {
 		SetReadDeadline(time.Time) error
 		SetWriteDeadline(time.Time) error
 	}{g.toBackend.src, g.toClient.src} {
-		// The read deadline interrupts a waiting copier. The write deadline limits a write to a peer that does not read.
+		// The read deadline interrupts a waiting copier. The write deadline limits a write to a peer that
+		// does not read.
 		err := c.SetWriteDeadline(at.response)
 		if err == nil {
 			err = c.SetReadDeadline(pastDeadline)

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// tcpConn returns the TCP connection of c, or nil if data on the socket differs from the data of c, as with TLS.
+// tcpConn returns c's TCP connection, or nil if c transforms the data, as TLS does.
 func tcpConn(c net.Conn) syscall.Conn {
 	switch c := c.(type) {
 	case *net.TCPConn:
@@ -17,7 +17,7 @@ func tcpConn(c net.Conn) syscall.Conn {
 	case *socket.Conn:
 		return c
 	case interface{ Plain() *socket.Conn }:
-		// A backend connection that is counted by package upstream.
+		// A backend connection tracked by package upstream.
 		if plain := c.Plain(); plain != nil {
 			return plain
 		}
@@ -25,7 +25,7 @@ func tcpConn(c net.Conn) syscall.Conn {
 	return nil
 }
 
-// rawConn returns the socket of src for polling, or nil if that is not possible.
+// rawConn returns src's socket, or nil if it cannot be polled.
 func rawConn(src net.Conn) syscall.RawConn {
 	tcp := tcpConn(src)
 	if tcp == nil {
@@ -63,7 +63,7 @@ func (c *copier) tryRead(fd uintptr) bool {
 	return true
 }
 
-// copyRaw is copyAll for connections that can be polled.
+// copyRaw implements copyAll for pollable connections.
 func (c *copier) copyRaw() error {
 	if err := c.raw.Read(c.copyFunc); err != nil {
 		return c.readFailure(err)
@@ -73,12 +73,11 @@ func (c *copier) copyRaw() error {
 
 // copyReady forwards the available data. It returns false to be called again when more arrives.
 //
-// When the tunnel is being closed gracefully, it always returns false. goroutineTunnel.closeGracefully sets closing first and
-// then a read deadline in the past, which ends the wait. That deadline must have taken effect before copier.closeGracefully sets
-// its own deadlines.
+// During a graceful close it always returns false. goroutineTunnel.closeGracefully sets closing and then a
+// past read deadline, which must take effect before copier.closeGracefully sets its own deadlines.
 //
-// copyReady reads until no data is left. A short read is usually the last one, but a reset may follow it, and both cause only one
-// wake-up. TCP_INQ would save the additional read, but does not report the reset.
+// copyReady reads until EAGAIN because a reset may follow a short read within the same wakeup. TCP_INQ would
+// save the extra read, but does not report the reset.
 func (c *copier) copyReady(fd uintptr) bool {
 	for {
 		if c.tunnel.closing.Load() != nil {
@@ -90,7 +89,7 @@ func (c *copier) copyReady(fd uintptr) bool {
 	}
 }
 
-// copyOnce forwards the data of one read and reports whether there may be more.
+// copyOnce reads and forwards once, and reports whether there may be more data.
 func (c *copier) copyOnce(fd uintptr) (more bool) {
 	c.getBuffer()
 	defer c.putBuffer()

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// rawConn returns nil: this system does not support polling.
+// rawConn returns nil because polling is not supported on this platform.
 func rawConn(net.Conn) syscall.RawConn { return nil }
 
 func (c *copier) waitRead() (int, error) { return c.src.Read(c.minBuf) }

@@ -27,8 +27,8 @@ func (e *epollTunnel) startClosing() {
 	}
 }
 
-// finishFrame forwards frames until a Close frame can be sent. If the opposite peer has sent a Close frame, finishFrame continues
-// until the source has responded to it.
+// finishFrame forwards data up to the next frame boundary and sends a Close frame. If the opposite peer has
+// sent a Close frame, it continues until the source replies.
 func (e *epollTunnel) finishFrame(d direction, b []byte) (rest []byte) {
 	h, o := &e.halves[d], &e.halves[d.opposite()]
 	for {
@@ -77,7 +77,7 @@ func (e *epollTunnel) sendClose(d direction, b []byte) (rest []byte) {
 	return nil
 }
 
-// checkTimeouts is called at each tick. now is the reactor's clock.
+// checkTimeouts is called on each tick. now is on the reactor's clock.
 func (e *epollTunnel) checkTimeouts(now time.Duration) {
 	switch {
 	case e.closing:
@@ -90,8 +90,8 @@ func (e *epollTunnel) checkTimeouts(now time.Duration) {
 	}
 }
 
-// closeIfReset ends the tunnel if a side was reset while its data is pending, and the destination has accepted none of it since
-// the last tick. The source is not read meanwhile, so no read reports the reset.
+// closeIfReset closes the tunnel if a side was reset while its pending data has been stalled for a tick. The
+// source is not read while data is pending, so no read would report the reset.
 func (e *epollTunnel) closeIfReset() bool {
 	for d := range e.halves {
 		h, d := &e.halves[d], direction(d)
@@ -118,7 +118,7 @@ func (e *epollTunnel) checkCloseTimeouts(since time.Duration) {
 	}
 }
 
-// close ends the tunnel. err becomes its result if it is the first cause.
+// close closes the tunnel. The first call's err becomes its result.
 func (e *epollTunnel) close(err error) {
 	if e.ended {
 		return
@@ -127,7 +127,7 @@ func (e *epollTunnel) close(err error) {
 	e.finish(err)
 }
 
-// finish ends a tunnel whose sockets are closed.
+// finish marks the tunnel as ended. Its sockets must already be closed.
 func (e *epollTunnel) finish(err error) {
 	e.ended, e.err = true, err
 	for d := range e.halves {
@@ -141,7 +141,7 @@ func (e *epollTunnel) finish(err error) {
 	e.reactor.ended = append(e.reactor.ended, e)
 }
 
-// cleanUp is called once, without the lock. It uses a goroutine if there is an Ended callback, which may block.
+// cleanUp is called once, without the lock. The Ended callback may block, so it runs in a new goroutine.
 func (e *epollTunnel) cleanUp() {
 	if e.onEnded != nil {
 		go e.report()

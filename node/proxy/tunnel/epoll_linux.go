@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// direction is an index of epollTunnel.halves.
+// direction is an index into epollTunnel.halves.
 type direction uint8
 
 const (
@@ -21,23 +21,23 @@ const (
 	toClient
 )
 
-// from and to return the names of the sides between which the direction transfers data.
+// from and to return the names of the source and destination.
 func (d direction) from() string { return [...]string{"client", "backend"}[d] }
 func (d direction) to() string   { return d.opposite().from() }
 
 func (d direction) opposite() direction { return d ^ 1 }
 
-// epollTunnel is a tunnel between two plain TCP sockets, served by a reactor. It has no goroutine and no timer, and holds a
-// buffer only while a side accepts no data. The reactor's mu guards all fields except the traffic counters. Callers of all
-// methods hold it, unless stated otherwise.
+// epollTunnel is a tunnel between two plain TCP sockets, served by a reactor. It has no goroutine or timer,
+// and holds a buffer only under backpressure. The reactor's mu guards all fields except the traffic counters,
+// and must be held when calling its methods unless noted otherwise.
 //
-// An epollTunnel behaves like a goroutineTunnel, but reacts to events instead of blocking. copier.closeGracefully explains the
-// graceful close.
+// An epollTunnel is the event-driven equivalent of a goroutineTunnel. See copier.closeGracefully for the
+// closing handshake.
 type epollTunnel struct {
 	tunnelInfo
 	set             *Set
 	reactor         *reactor
-	backendSlot     io.Closer // keeps the backend's connection counted; nil: not counted
+	backendSlot     io.Closer // if non-nil, keeps the backend connection counted
 	halves          [2]half   // by direction
 	err             error     // set with ended
 	idle            time.Duration
@@ -48,23 +48,23 @@ type epollTunnel struct {
 	closing         bool
 	ended           bool
 	suspended       bool
-	deferred        func() // how the Set ended the tunnel while it was suspended; nil: it did not
+	deferred        func() // close requested while suspended, or nil
 }
 
-// half is one direction. fd is the socket that it reads from; it writes to the fd of the opposite half.
+// half is one direction. It reads from fd and writes to the opposite half's fd.
 type half struct {
 	bytes, messages          atomic.Uint64 // may be read without the lock
 	frames                   frameTracker
-	pending                  *[]byte // data that the destination has not accepted yet; nil: none. Nothing is read while there is any
+	pending                  *[]byte // unwritten data, or nil; reading pauses until it is flushed
 	pendingStart, pendingEnd uint32  // bounds of the data in pending
 	fd                       int32
 	step                     step
 	readable                 bool // fd may have data
-	readToEnd                bool // read until EAGAIN, because an end, error or urgent data may follow a short read
+	readToEnd                bool // read until EAGAIN: EOF, an error or urgent data may follow a short read
 	queued                   bool // in the reactor's queue for another read
-	hasError                 bool // the kernel has reported an error; data from before can still be read
-	closeForwarded           bool // the Close frame of the source was forwarded
-	endedWithoutClose        bool // the destination will receive no Close frame from the proxy, because this direction has ended
+	hasError                 bool // the kernel reported an error; earlier data is still readable
+	closeForwarded           bool // the source's Close frame was forwarded
+	endedWithoutClose        bool // this direction finished, so the proxy will send no Close frame
 }
 
 // step is the state of a half.
@@ -73,8 +73,8 @@ type step uint8
 const (
 	stepCopy        step = iota // forwards data
 	stepFinishFrame             // forwards the rest of the current frame before the proxy's Close frame
-	stepSendClose               // sends the Close frame, whose rest is in pending
-	stepAwaitClose              // discards data until the Close frame of the source
+	stepSendClose               // sends the rest of the Close frame from pending
+	stepAwaitClose              // discards data until the source's Close frame
 	stepDone
 )
 
@@ -95,8 +95,8 @@ func (e *epollTunnel) abort(err error) {
 	e.unlessSuspended(func() { e.close(err) })
 }
 
-// closeGracefully must be called without the lock. It need not wake the reactor: if this leads to more data to read, then because
-// a side accepts data again, which causes an event.
+// closeGracefully must be called without the lock. It need not wake the reactor: reading can only resume when
+// a side becomes writable, which raises an event.
 func (e *epollTunnel) closeGracefully() {
 	e.reactor.mu.Lock()
 	defer e.reactor.unlock()
@@ -112,7 +112,7 @@ func (e *epollTunnel) unlessSuspended(end func()) {
 	end()
 }
 
-// event returns the identifier under which the source socket of d is registered with the kernel.
+// event returns the epoll identifier of d's source socket.
 func (e *epollTunnel) event(d direction) event {
 	return event{int32(e.slot)<<1 | int32(d), e.reactor.slots[e.slot].generation}
 }
@@ -130,14 +130,13 @@ func (e *epollTunnel) handleEvent(d direction, events uint32) {
 	switch {
 	case e.ended:
 	case h.step == stepDone && events&unix.EPOLLERR != 0:
-		e.handleWriteError(d) // reads do not report the error any more, and the next write may be an hour away
+		e.handleWriteError(d) // reads no longer report it, and the next write may be an hour away
 	case h.readable && !h.queued: // queued halves wait for their turn
 		e.advance(d)
 	}
 }
 
-// handleWriteError ends the tunnel after an error of a socket that has already ended its own direction and no longer accepts
-// data.
+// handleWriteError closes the tunnel after an error on a socket that has already sent EOF.
 func (e *epollTunnel) handleWriteError(d direction) {
 	if e.closing {
 		return // the close timeouts apply
@@ -147,7 +146,7 @@ func (e *epollTunnel) handleWriteError(d direction) {
 	}
 }
 
-// socketError returns and clears the pending error of the source socket of d; 0: none.
+// socketError returns and clears the pending error on d's source socket, if any.
 func (e *epollTunnel) socketError(d direction) syscall.Errno {
 	n, err := unix.GetsockoptInt(int(e.halves[d].fd), unix.SOL_SOCKET, unix.SO_ERROR)
 	if err != nil {
@@ -183,14 +182,15 @@ func (e *epollTunnel) advance(d direction) {
 	}
 }
 
-// receive processes new data and keeps what the destination does not accept.
+// receive processes new data and buffers whatever cannot be written.
 func (e *epollTunnel) receive(d direction, b []byte) {
 	if rest := e.process(d, b); len(rest) > 0 {
 		e.keepPending(d, rest)
 	}
 }
 
-// keepPending stores b until the destination accepts it. Nothing more is read meanwhile, which limits the memory for a slow peer.
+// keepPending buffers b until the destination is writable. Reading pauses meanwhile, which bounds the memory
+// used for a slow peer.
 func (e *epollTunnel) keepPending(d direction, b []byte) {
 	h, set := &e.halves[d], e.set
 	switch {
@@ -214,7 +214,7 @@ func (e *epollTunnel) putBuffer(held *[]byte) {
 	}
 }
 
-// flushPending processes the pending data again and reports whether none is left.
+// flushPending retries the pending data and reports whether all of it was written.
 func (e *epollTunnel) flushPending(d direction) bool {
 	h := &e.halves[d]
 	held := h.pending
@@ -222,13 +222,13 @@ func (e *epollTunnel) flushPending(d direction) bool {
 	rest := e.process(d, (*held)[h.pendingStart:h.pendingEnd])
 	if len(rest) == 0 {
 		e.putBuffer(held)
-		return h.pending == nil // a Close frame of the proxy may be pending now
+		return h.pending == nil // the proxy's Close frame may now be pending
 	}
 	h.pending, h.pendingStart = held, h.pendingEnd-uint32(len(rest))
 	return false
 }
 
-// process handles b according to the step, and returns what the destination does not accept now.
+// process handles b according to the current step and returns the unwritten remainder.
 func (e *epollTunnel) process(d direction, b []byte) (rest []byte) {
 	h := &e.halves[d]
 	switch h.step {
@@ -271,8 +271,8 @@ func (h *half) trackFrames(b []byte) {
 	h.closeForwarded = h.frames.closed()
 }
 
-// write writes as much of b as the destination accepts. It must try until EAGAIN, because the kernel reports new buffer space
-// only after that.
+// write writes as much of b as possible. It must continue until EAGAIN, because edge-triggered epoll reports
+// writability only after that.
 func (e *epollTunnel) write(d direction, b []byte) (n int, errno syscall.Errno) {
 	fd := uintptr(e.halves[d.opposite()].fd)
 	for n < len(b) {
@@ -292,7 +292,7 @@ func (e *epollTunnel) writeFailure(d direction, errno syscall.Errno) error {
 	return fmt.Errorf("write to the %s: %w", d.to(), os.NewSyscallError("write", errno))
 }
 
-// handleEOF forwards the end of the source.
+// handleEOF propagates the source's EOF.
 func (e *epollTunnel) handleEOF(d direction) {
 	h := &e.halves[d]
 	if h.step != stepCopy {
@@ -307,9 +307,9 @@ func (e *epollTunnel) handleEOF(d direction) {
 	e.endDirection(d)
 }
 
-// failDirection ends the tunnel after an error. During a graceful close, it ends only this direction, because the other one still
-// has to send its Close frame. A side that received no Close frame will not respond with one, so the opposite direction does not
-// wait for it.
+// failDirection closes the tunnel after an error. During a graceful close it stops only this direction,
+// because the other must still send its Close frame. A side that received no Close frame will not reply, so
+// the opposite direction stops waiting for it.
 func (e *epollTunnel) failDirection(d direction, err error) {
 	if !e.closing {
 		e.close(err)
@@ -325,7 +325,7 @@ func (e *epollTunnel) failDirection(d direction, err error) {
 	e.endDirection(d)
 }
 
-// endDirection ends one direction, and the tunnel if the other one has ended as well.
+// endDirection stops one direction, and closes the tunnel if both have stopped.
 func (e *epollTunnel) endDirection(d direction) {
 	e.halves[d].step = stepDone
 	switch {

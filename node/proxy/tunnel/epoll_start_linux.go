@@ -13,7 +13,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// startOnReactor starts t as an epollTunnel. If that is not possible, it returns false and leaves the connections unchanged.
+// startOnReactor starts t as an epollTunnel. If that is not possible, it returns false and leaves the
+// connections unchanged.
 func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
 	client, backend := kernelSocket(t.Client), kernelSocket(t.Backend)
 	if client == nil || backend == nil {
@@ -36,7 +37,7 @@ func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
 	}
 	s.starts.RLock()
 	if successor := s.successor; successor != nil {
-		s.starts.RUnlock() // it may take seconds
+		s.starts.RUnlock() // successor may block for seconds
 		if passOn(successor, e, t) {
 			return true, nil
 		}
@@ -61,8 +62,8 @@ func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
 	return true, nil
 }
 
-// kernelSocket returns the TCP connection of c, or nil if c cannot become part of an epollTunnel: its data is not that of the
-// socket, or package upstream counts it and does not support replacing the connection while the count continues (Detach).
+// kernelSocket returns c's TCP connection, or nil if c cannot be used in an epollTunnel because it transforms
+// the data or is a counted backend connection without a Detach method.
 func kernelSocket(c net.Conn) syscall.Conn {
 	if _, isCounted := c.(interface{ Plain() *socket.Conn }); isCounted {
 		if _, canDetach := c.(interface{ Detach() io.Closer }); !canDetach {
@@ -72,8 +73,8 @@ func kernelSocket(c net.Conn) syscall.Conn {
 	return tcpConn(c)
 }
 
-// duplicateSockets duplicates the descriptors of both sockets, so that the connections of package net can be closed. This frees
-// their memory, and Go's poller no longer wakes up for each message in addition to the reactor.
+// duplicateSockets duplicates both descriptors so that the net.Conns can be closed. That frees their memory
+// and stops Go's poller from also waking up for each message.
 func (e *epollTunnel) duplicateSockets(client, backend syscall.Conn) bool {
 	var err error
 	if e.halves[toBackend].fd, err = duplicateSocket(client); err != nil {
@@ -106,8 +107,8 @@ func duplicateSocket(tcp syscall.Conn) (int32, error) {
 	return int32(dup), os.NewSyscallError("fcntl", err)
 }
 
-// detach closes c. The connection remains open through the duplicate. If c is a counted backend connection, it remains counted
-// until the returned slot is closed.
+// detach closes c. The connection remains open through the duplicate. If c is a counted backend connection,
+// it remains counted until the returned slot is closed.
 func detach(c net.Conn) (backendSlot io.Closer) {
 	if c, ok := c.(interface{ Detach() io.Closer }); ok {
 		return c.Detach()
@@ -116,7 +117,7 @@ func detach(c net.Conn) (backendSlot io.Closer) {
 	return nil
 }
 
-// start forwards the data that was already read, and ends the tunnel if it must not be retained.
+// start forwards any data already read, and closes the tunnel unless it is retained.
 func (e *epollTunnel) start(t Tunnel, retained bool) {
 	for d, early := range [...][]byte{t.FromClient, t.FromBackend} {
 		if !e.ended && len(early) > 0 {

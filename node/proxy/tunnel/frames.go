@@ -17,23 +17,23 @@ const (
 type stage uint8
 
 const (
-	stageFirstByte      stage = iota // the first byte of the header, so the position is between frames
+	stageFirstByte      stage = iota // the first header byte; a frame boundary
 	stageLength                      // the second byte
 	stageExtendedLength              // the 2 or 8 bytes of an extended length
 	stagePayload                     // the masking key and the payload
 	stageClosed                      // nothing: a Close frame has passed
-	stageInvalid                     // the data does not consist of valid frames for this direction
+	stageInvalid                     // nothing: the stream is malformed
 )
 
-// frameTracker tracks the frame boundaries in one direction of a WebSocket. The result does not depend on how the data is split.
-// It stores no data and skips payloads, so its cost depends on the number of frames, not bytes. The zero value is at the start of
-// a stream from a server.
+// frameTracker tracks frame boundaries in one direction of a WebSocket, however the data is split. It buffers
+// nothing and skips payloads, so its cost is per frame, not per byte. The zero value is at the start of a
+// server's stream.
 //
-// It accepts the bits that extensions may use (RSV1 to RSV3), but no undefined opcodes.
+// It accepts the extension bits RSV1 to RSV3, but not reserved opcodes.
 type frameTracker struct {
 	messages uint64 // data frames with the FIN bit
 	left     uint64 // remaining bytes of the extended length or the payload
-	length   uint64 // the part of the extended length that was read
+	length   uint64 // extended length read so far
 	first    byte   // the first byte of the header
 	stage    stage
 	masked   bool // frames come from a client, which must mask them; a server must not (section 5.1)
@@ -42,7 +42,8 @@ type frameTracker struct {
 // atBoundary reports whether a frame can be inserted here.
 func (f *frameTracker) atBoundary() bool { return f.stage == stageFirstByte }
 
-// done reports whether no frame can be inserted any more: a Close frame has passed, or the data is invalid.
+// done reports whether frames can no longer be inserted, because a Close frame has passed or the stream is
+// malformed.
 func (f *frameTracker) done() bool { return f.stage >= stageClosed }
 
 func (f *frameTracker) closed() bool { return f.stage == stageClosed }
@@ -53,8 +54,8 @@ func (f *frameTracker) scan(p []byte) {
 	}
 }
 
-// next processes p up to the end of the current frame, or all of p if the frame does not end in it. It returns the number of
-// processed bytes. After done, it processes everything.
+// next consumes p up to the end of the current frame and returns the number of bytes consumed. Once done, it
+// consumes all of p.
 func (f *frameTracker) next(p []byte) int {
 	for i := 0; i < len(p); {
 		switch f.stage {
@@ -113,8 +114,8 @@ func (f *frameTracker) parseLength(b byte) {
 	}
 }
 
-// startPayload begins a payload of the given length. It reports whether the frame has already ended, because the payload is
-// empty.
+// startPayload starts a payload of the given length. It reports whether the payload is empty, which completes
+// the frame.
 func (f *frameTracker) startPayload(length uint64) bool {
 	if length>>63 != 0 {
 		f.stage = stageInvalid // section 5.2: the most significant bit must be 0

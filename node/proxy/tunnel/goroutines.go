@@ -15,11 +15,11 @@ type goroutineTunnel struct {
 	set        *Set
 	toBackend  copier
 	toClient   copier
-	running    atomic.Int32                   // copiers that have not ended
+	running    atomic.Int32                   // number of running copiers
 	lastActive atomic.Int64                   // time of the last transfer, in Unix nanoseconds
 	closing    atomic.Pointer[closeDeadlines] // nil until closeGracefully
 
-	// mu guards the end of the tunnel. It is held until both connections are closed.
+	// mu serializes closing. It is held until both connections are closed.
 	mu    sync.Mutex
 	ended atomic.Bool // written with mu held
 	err   error
@@ -63,8 +63,8 @@ func (g *goroutineTunnel) totals() Totals {
 
 func (g *goroutineTunnel) markActive() { g.lastActive.Store(time.Now().UnixNano()) }
 
-// closeWhenIdle ends the tunnel after d without a transfer. It uses a single timer that compares times when it fires. Moving a
-// deadline at each read would be more expensive than storing the time.
+// closeWhenIdle closes the tunnel after d of inactivity. A single timer checks lastActive when it fires,
+// which is cheaper than resetting a deadline on every read.
 func (g *goroutineTunnel) closeWhenIdle(d time.Duration) {
 	g.markActive()
 	g.mu.Lock()
@@ -86,17 +86,17 @@ func (g *goroutineTunnel) closeWhenIdle(d time.Duration) {
 	})
 }
 
-// abort is close without waiting.
+// abort closes the tunnel asynchronously.
 func (g *goroutineTunnel) abort(err error) { g.set.aborts.Go(func() { g.close(err) }) }
 
-// close closes both connections and waits for that. err becomes the result of the tunnel if it is the first cause.
+// close closes both connections synchronously. The first call's err becomes the tunnel's result.
 func (g *goroutineTunnel) close(err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.closeLocked(err)
 }
 
-// closeLocked is close for callers that hold mu.
+// closeLocked is like close, but the caller holds mu.
 func (g *goroutineTunnel) closeLocked(err error) {
 	if g.ended.Load() {
 		return
@@ -106,15 +106,15 @@ func (g *goroutineTunnel) closeLocked(err error) {
 	if g.timer != nil {
 		g.timer.Stop()
 	}
-	// Closing a TLS connection sends a close_notify, which blocks for up to five seconds if the peer does not read. So both
-	// connections are closed concurrently.
+	// Closing a TLS connection sends a close_notify, which blocks for up to five seconds if the peer does not
+	// read. So both connections are closed concurrently.
 	var both sync.WaitGroup
 	both.Go(func() { g.toBackend.src.Close() })
 	g.toClient.src.Close()
 	both.Wait()
 }
 
-// copierEnded is called at the end of each copier. The last call ends the tunnel.
+// copierEnded is called when a copier exits. The last call closes the tunnel.
 func (g *goroutineTunnel) copierEnded() {
 	if g.running.Add(-1) > 0 {
 		return
@@ -125,7 +125,7 @@ func (g *goroutineTunnel) copierEnded() {
 	}
 	g.close(cause)
 	if g.onEnded != nil {
-		g.onEnded(Summary{Totals: g.totals(), Err: g.err}) // err was written before close returned, and does not change afterwards
+		g.onEnded(Summary{Totals: g.totals(), Err: g.err}) // err is immutable once close returns
 	}
 	g.set.remove(g)
 }

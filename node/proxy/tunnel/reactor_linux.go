@@ -13,37 +13,39 @@ import (
 )
 
 const (
-	// maxReactors limits the reactors on machines with many cores. Each transfers several hundred thousand messages per second.
+	// maxReactors limits the reactors on machines with many cores. Each transfers several hundred thousand
+	// messages per second.
 	maxReactors = 8
-	// maxEvents is the number of events that a round takes from the kernel, and the number of queued reads. maxRounds is the
-	// number of rounds before other goroutines run.
+	// maxEvents limits both the events and the queued reads per round. The reactor yields to other goroutines
+	// after maxRounds rounds.
 	maxEvents, maxRounds = 64, 8
-	// tickInterval is how often timeouts are checked. Activity is recorded per tick, so a timeout can be up to two ticks late.
+	// tickInterval is the interval between timeout checks. Activity is recorded per tick, so a timeout can be
+	// up to two ticks late.
 	tickInterval = 500 * time.Millisecond
-	// checkBatch is how many tunnels are checked for timeouts before data is transferred again.
+	// checkBatch is the number of tunnels checked for timeouts between rounds.
 	checkBatch = 4096
 
-	// watchedEvents are registered once (edge-triggered), and not changed while the tunnel lives.
+	// watchedEvents are registered once, edge-triggered, for the life of the tunnel.
 	watchedEvents = unix.EPOLLIN | unix.EPOLLOUT | unix.EPOLLPRI | unix.EPOLLRDHUP | unix.EPOLLET
-	// readEvents mean that a read makes sense, at least to find the end. endEvents mean that something may follow the data: an
-	// end, an error, or urgent data, at which a read stops. Without them, a short read is the last one.
+	// readEvents indicate that a read will not block. endEvents indicate that EOF, an error or urgent data
+	// may follow the data; without them, a short read means that the socket is drained.
 	readEvents  = unix.EPOLLIN | endEvents
 	endEvents   = unix.EPOLLPRI | unix.EPOLLRDHUP | unix.EPOLLHUP | unix.EPOLLERR
 	writeEvents = unix.EPOLLOUT | unix.EPOLLHUP | unix.EPOLLERR
 )
 
-// reactors are the reactors of a Set. They are created on demand, and tunnels are assigned to them in turn.
+// reactors holds a Set's reactors. They are created on demand and assigned tunnels round-robin.
 type reactors struct {
 	// mu guards the fields below.
 	mu    sync.Mutex
 	all   []*reactor
-	limit int // 0: none, all tunnels use goroutines
+	limit int // if zero, all tunnels use goroutines
 	next  int
 }
 
 func (rs *reactors) enable() { rs.limit = min(runtime.GOMAXPROCS(0), maxReactors) }
 
-// forNewTunnel returns a reactor, or nil if there is none: the process is out of file descriptors, or stop was called.
+// forNewTunnel returns a reactor, or nil if file descriptors are exhausted or stop was called.
 func (rs *reactors) forNewTunnel() *reactor {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -73,15 +75,15 @@ func (rs *reactors) stop() {
 	rs.all = nil
 }
 
-// reactor transfers the data of many tunnels with one goroutine, one epoll descriptor and one buffer. See [socket.Poller] for how
-// it waits.
+// reactor serves many tunnels with one goroutine, one epoll descriptor and one buffer. See [socket.Poller]
+// for how it waits.
 type reactor struct {
 	poll  *socket.Poller
 	began time.Time
 	done  chan struct{}
 
-	// mu guards the fields below, the tunnels, their descriptors and their registration with the kernel. It is held for one
-	// round, which does not block. Lock order: reactor.mu before Set.mu.
+	// mu guards the fields below, the tunnels, their descriptors and their registration with the kernel. It
+	// is held for one round, which does not block. Lock order: reactor.mu before Set.mu.
 	mu      sync.Mutex
 	slots   []slot
 	free    []uint32
@@ -93,14 +95,14 @@ type reactor struct {
 	events  [maxEvents]unix.EpollEvent
 }
 
-// slot maps an event to its tunnel. Events contain the slot number and its generation. An event of an earlier tunnel in the same
-// slot has another generation.
+// slot maps events to a tunnel. Events carry the slot's number and generation, so stale events for a previous
+// occupant can be ignored.
 type slot struct {
-	tunnel     *epollTunnel // nil: free
+	tunnel     *epollTunnel // nil if free
 	generation uint32
 }
 
-// event identifies a socket of a tunnel.
+// event identifies one of a tunnel's sockets.
 type event struct {
 	side       int32 // slot*2 + direction
 	generation uint32
@@ -164,8 +166,8 @@ func (r *reactor) onWakeup(uintptr) bool {
 	return true
 }
 
-// round processes some events and queued reads, and reports whether there may be more. Its length is limited, so that new events
-// and other users of the lock do not wait long, however many tunnels are busy.
+// round processes a batch of events and queued reads, and reports whether there may be more. The batch is
+// bounded so that busy tunnels cannot starve new events or other users of the lock.
 func (r *reactor) round() bool {
 	r.mu.Lock()
 	n := r.poll.Poll(r.events[:])
@@ -206,7 +208,7 @@ func (r *reactor) unlock() {
 	}
 }
 
-// checkTimeouts checks all tunnels. now is the time since the reactor began.
+// checkTimeouts checks all tunnels. now is the time since the reactor started.
 func (r *reactor) checkTimeouts(now time.Duration) {
 	for from, more := 0, true; more; from += checkBatch {
 		r.mu.Lock()
@@ -224,7 +226,7 @@ func (r *reactor) checkTimeouts(now time.Duration) {
 	}
 }
 
-// lookup returns the tunnel of an event, or nil if it has ended, usually earlier in the same round.
+// lookup returns the tunnel for e, or nil if it has closed, usually earlier in the same round.
 func (r *reactor) lookup(e event) (*epollTunnel, direction) {
 	s := &r.slots[e.side>>1]
 	if s.generation != e.generation {
@@ -253,8 +255,9 @@ func (r *reactor) register(t *epollTunnel) error {
 	return nil
 }
 
-// unregister undoes a partial register; end is the first direction that was not registered. It removes the sockets from epoll
-// explicitly: closing the duplicates does not, because the original connections remain open.
+// unregister undoes a partial register; end is the first direction that was not registered. It removes the
+// sockets from epoll explicitly: closing the duplicates does not, because the original connections remain
+// open.
 func (r *reactor) unregister(t *epollTunnel, end direction) {
 	for d := range end {
 		r.poll.Remove(int(t.halves[d].fd)) // cannot fail for a registered socket
@@ -262,8 +265,8 @@ func (r *reactor) unregister(t *epollTunnel, end direction) {
 	r.remove(t)
 }
 
-// remove closes the descriptors, which also unregisters them, and frees the slot. If another process is being started at this
-// moment, it briefly holds copies of the descriptors, and events can still arrive. Their generation is outdated then.
+// remove closes the descriptors, which also unregisters them, and frees the slot. A child process being
+// forked may briefly hold copies of them, so events can still arrive, but with a stale generation.
 func (r *reactor) remove(t *epollTunnel) {
 	t.closeSockets()
 	r.freeSlot(t)

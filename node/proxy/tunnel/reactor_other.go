@@ -2,7 +2,7 @@
 
 package tunnel
 
-// reactors are not supported on this system.
+// reactors is a no-op on this platform.
 type reactors struct{}
 
 func (*reactors) enable() {}

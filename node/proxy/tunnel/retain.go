@@ -2,9 +2,10 @@ package tunnel
 
 import "time"
 
-// Retain ends the tunnels for whose owner keep returns false, spread over Options.Spread. Later tunnels of such owners end
-// immediately. The next call of Retain replaces keep: tunnels that have not ended yet continue if the new keep returns true. keep
-// is called with a lock held, so it must return quickly and must not call the Set. Retain does not wait. A Drain continues.
+// Retain closes, gradually over Options.Spread, the tunnels whose owner keep rejects. New tunnels with such
+// an owner are closed immediately. A later call replaces keep and spares any remaining tunnels that the new
+// keep accepts. keep is called with a lock held, so it must be fast and must not call the Set. Retain does
+// not wait and does not affect a Drain.
 func (s *Set) Retain(keep func(owner any) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -24,15 +25,16 @@ func (s *Set) Retain(keep func(owner any) bool) {
 	}
 }
 
-// Drain ends all tunnels at equal intervals over the given time. Drain is for a node that continues to run; Close is for one that
-// stops. Drain does not wait. A second call sets a new time for the remaining tunnels. Undrain cancels the Drain.
+// Drain closes all tunnels evenly over the given duration, without waiting. It is for a node that keeps
+// running; a stopping node uses Close. A second call reschedules the remaining tunnels.
 //
-// Tunnels that start meanwhile end in the last tenth of the time, and each second for settleSeconds after it: a load balancer notices the
-// drain only after a while. Those that start later continue: their clients probably have no other node, and many reconnect without a pause.
+// Because load balancers notice a drain late, tunnels opened during it are closed in the last tenth of the
+// duration, and then once a second for settleSeconds. Tunnels opened after that remain open: their clients
+// probably have no other node, and many reconnect without backoff.
 //
-// capacity returns how many tunnels the other nodes can accept at the moment; nil means any number. Drain ends no more tunnels
-// than that within five seconds. The others wait for more capacity, or until the last tenth of the time, when the remaining
-// tunnels end regardless of capacity. capacity is called repeatedly from another goroutine, and must return quickly.
+// If capacity is non-nil, it returns the number of tunnels that the other nodes can currently accept. Drain
+// closes at most that many per five seconds, except in the last tenth of the duration, when it ignores
+// capacity. capacity is called repeatedly from another goroutine and must be fast.
 func (s *Set) Drain(over time.Duration, capacity func() int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -48,17 +50,18 @@ func (s *Set) Drain(over time.Duration, capacity func() int) {
 	s.sweeps.Go(func() { s.closeLate(over, drain) })
 }
 
-// Undrain cancels a Drain; the remaining tunnels continue.
+// Undrain cancels a Drain, leaving the remaining tunnels open.
 func (s *Set) Undrain() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cancelDrain()
 }
 
-// settleSeconds is how long after a Drain tunnels end that have started meanwhile. Control waits a little longer for the end of the last one.
+// settleSeconds is the period after a drain during which new tunnels are still closed. The control node waits
+// slightly longer for the last tunnel.
 const settleSeconds = 4
 
-// closeLate ends the tunnels that start during a Drain.
+// closeLate closes tunnels opened during a Drain.
 func (s *Set) closeLate(over time.Duration, drain chan struct{}) {
 	window := over / 10
 	timer := time.NewTimer(over - window)
@@ -79,7 +82,7 @@ func (s *Set) closeLate(over time.Duration, drain chan struct{}) {
 	}
 }
 
-// queueLate is queueForDrain for a Drain that may have been cancelled.
+// queueLate is like queueForDrain, but returns nil if the Drain was canceled.
 func (s *Set) queueLate(drain chan struct{}) []liveTunnel {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,7 +92,7 @@ func (s *Set) queueLate(drain chan struct{}) []liveTunnel {
 	return s.queueForDrain()
 }
 
-// queueForDrain returns the tunnels that the active Drain has to end and does not know yet. The caller holds mu.
+// queueForDrain marks and returns the tunnels not yet scheduled by the active Drain. The caller holds mu.
 func (s *Set) queueForDrain() (added []liveTunnel) {
 	for l := range s.live {
 		if info := l.info(); !info.ending && !info.draining {
@@ -100,7 +103,7 @@ func (s *Set) queueForDrain() (added []liveTunnel) {
 	return added
 }
 
-// cancelDrain is Undrain with mu held.
+// cancelDrain is like Undrain, but the caller holds mu.
 func (s *Set) cancelDrain() {
 	if s.stopDrain == nil {
 		return
@@ -112,8 +115,8 @@ func (s *Set) cancelDrain() {
 	}
 }
 
-// closeGradually ends the tunnels over the given time. drain is the stopDrain of a Drain; nil: the tunnels end because Retain rejects their
-// owners. It returns early if drain is closed or Close begins, which then ends the rest.
+// closeGradually closes the queued tunnels over the given duration. drain is the Drain's stopDrain channel,
+// or nil when called for Retain. It returns early if drain is closed or Close takes over.
 func (s *Set) closeGradually(queue []liveTunnel, over time.Duration, limiter capacityLimiter, drain chan struct{}) {
 	steps := stepCount(len(queue), over)
 	ticker := time.NewTicker(max(over/time.Duration(steps), time.Microsecond))
@@ -141,18 +144,18 @@ func (s *Set) closeGradually(queue []liveTunnel, over time.Duration, limiter cap
 	}
 }
 
-// capacityDelay is the maximum time until the reported capacity includes a client that was disconnected: it must reconnect, and
-// its new node must report the change.
+// capacityDelay is the maximum time for a disconnected client to reconnect and show up in its new node's
+// reported capacity.
 const capacityDelay = 5 * time.Second
 
-// capacityLimiter limits how many tunnels end within capacityDelay.
+// capacityLimiter limits the number of tunnels closed per capacityDelay.
 type capacityLimiter struct {
-	available func() int // capacity of the other nodes; nil: unlimited
+	available func() int // capacity of the other nodes; nil means unlimited
 	since     time.Time
-	taken     int // tunnels ended since then
+	taken     int // tunnels closed since then
 }
 
-// take returns how many of n tunnels may end now.
+// take returns how many of n tunnels may be closed now.
 func (p *capacityLimiter) take(n int, now time.Time) int {
 	if p.available == nil {
 		return n
@@ -165,7 +168,8 @@ func (p *capacityLimiter) take(n int, now time.Time) int {
 	return n
 }
 
-// claim reports whether closeGradually must end l, whose turn it is: its owner may be back, and the Drain cancelled.
+// claim reports whether closeGradually should still close l. Its owner may have been restored, or the Drain
+// canceled.
 func (s *Set) claim(l liveTunnel, drain chan struct{}) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -182,7 +186,8 @@ func (s *Set) claim(l liveTunnel, drain chan struct{}) bool {
 	return true
 }
 
-// stepCount returns in how many steps n tunnels end. Steps are at least one millisecond apart, so a step may end several.
+// stepCount returns the number of steps in which to close n tunnels. Steps are at least a millisecond apart,
+// so one step may close several.
 func stepCount(n int, window time.Duration) int {
 	return min(n, max(1, int(window/time.Millisecond)))
 }

@@ -2,10 +2,10 @@ package tunnel
 
 import "time"
 
-// State is what another process must know to continue a tunnel. It is sent between versions of the program, so fields can be
-// added, but not changed.
+// State is the state another process needs to resume a tunnel. It is exchanged between versions, so fields
+// may be added but not changed.
 type State struct {
-	Idle      time.Duration  `json:"idle"`  // the idle timeout; negative: none
+	Idle      time.Duration  `json:"idle"`  // idle timeout; negative disables it
 	Quiet     time.Duration  `json:"quiet"` // the time since the last transfer
 	ToBackend DirectionState `json:"to_backend"`
 	ToClient  DirectionState `json:"to_client"`
@@ -13,8 +13,8 @@ type State struct {
 
 // DirectionState is the part of State for one direction.
 type DirectionState struct {
-	Pending []byte     `json:"pending,omitempty"` // was read and not yet written
-	Ended   bool       `json:"ended,omitempty"`   // the source has ended, and the destination knows
+	Pending []byte     `json:"pending,omitempty"` // read but not yet written
+	Ended   bool       `json:"ended,omitempty"`   // the source's EOF was forwarded
 	Frame   FrameState `json:"frame"`
 }
 
@@ -34,14 +34,14 @@ func (f *frameTracker) restore(s FrameState) {
 	f.stage, f.first, f.left, f.length = stage(s.Stage), s.First, s.Left, s.Length
 }
 
-// Suspended is a tunnel that transfers nothing, so that another process can continue it. Neither side notices: the kernel keeps
-// the connections open and stores what arrives.
+// Suspended is a tunnel paused for handover to another process. Neither peer notices, because the kernel
+// keeps the connections open and buffers incoming data.
 type Suspended struct {
 	Owner     any
 	WebSocket bool
 	Totals    Totals
 	State     State
-	// Client and Backend are the descriptors of the sockets. They are valid until Resume or Release.
+	// Client and Backend are the socket descriptors. They are valid until Resume or Release.
 	Client, Backend int
 
 	live interface {
@@ -53,11 +53,13 @@ type Suspended struct {
 // Resume continues the tunnel in this process.
 func (s Suspended) Resume() { s.live.resume() }
 
-// Release ends the tunnel in this process with ErrPassedOn, after another process has received it. Its connections stay open.
+// Release finishes the tunnel with ErrPassedOn once another process has received it. The connections remain
+// open.
 func (s Suspended) Release() { s.live.release() }
 
-// PassOn offers all later tunnels to another process before they start. successor must send the descriptors before it returns, and
-// returns false if the tunnel has to start here. Tunnels with TLS always start here. Nil: no more tunnels are passed on.
+// PassOn offers all new tunnels to another process before they start. successor must send the descriptors
+// before returning, or return false to start the tunnel here. TLS tunnels always start here. A nil successor
+// stops the handover.
 func (s *Set) PassOn(successor func(Suspended) bool) {
 	s.starts.Lock()
 	defer s.starts.Unlock()

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// Suspend iterates over the tunnels between plain TCP connections. It stops the transfer of each one when its turn comes, at any
-// position of its data. The caller must then call Resume or Release. Tunnels that are being closed are left out. If the Set decides
-// to end a suspended tunnel, it ends after Resume.
+// Suspend iterates over the plain TCP tunnels, pausing each as it is yielded, possibly mid-frame. The caller
+// must then call Resume or Release. Closing tunnels are skipped. If the Set closes a suspended tunnel, the
+// close takes effect after Resume.
 func (s *Set) Suspend() iter.Seq[Suspended] {
 	return func(yield func(Suspended) bool) {
 		s.mu.Lock()
@@ -24,7 +24,7 @@ func (s *Set) Suspend() iter.Seq[Suspended] {
 	}
 }
 
-// suspend must be called without the lock, as all methods of this file except record and restore.
+// suspend, like all methods in this file except record and restore, must be called without the lock.
 func (e *epollTunnel) suspend() bool {
 	r := e.reactor
 	r.mu.Lock()
@@ -40,7 +40,7 @@ func (e *epollTunnel) suspend() bool {
 	return true
 }
 
-// record describes a tunnel that transfers nothing.
+// record returns a snapshot of a paused tunnel.
 func (e *epollTunnel) record() Suspended {
 	quiet := time.Since(e.reactor.began) - e.lastActive
 	if e.activeSinceTick {
@@ -61,7 +61,7 @@ func (h *half) state() DirectionState {
 	return s
 }
 
-// restore is called before the tunnel starts. The pending data is that of Tunnel.
+// restore applies s before the tunnel starts. Pending data is passed separately, in Tunnel.
 func (e *epollTunnel) restore(s *State) {
 	e.lastActive -= s.Quiet
 	for d, from := range [...]DirectionState{s.ToBackend, s.ToClient} {
@@ -99,7 +99,7 @@ func (e *epollTunnel) release() {
 	e.finish(ErrPassedOn)
 }
 
-// passOn passes a tunnel that has not started to the successor. e owns duplicates of the sockets.
+// passOn hands an unstarted tunnel to the successor. e owns duplicates of the sockets.
 func passOn(successor func(Suspended) bool, e *epollTunnel, t Tunnel) bool {
 	record := e.record()
 	record.live = nil

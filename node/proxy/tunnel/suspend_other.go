@@ -4,5 +4,5 @@ package tunnel
 
 import "iter"
 
-// Suspend returns none: only tunnels of a reactor can be suspended.
+// Suspend yields nothing, because only reactor tunnels can be suspended.
 func (s *Set) Suspend() iter.Seq[Suspended] { return func(func(Suspended) bool) {} }

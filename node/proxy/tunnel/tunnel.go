@@ -1,23 +1,20 @@
-// Package tunnel forwards data between two connections after an HTTP upgrade, until both have ended. It owns the connections from
-// then on.
-//
-// The package knows nothing about HTTP or backends. It parses only the headers of WebSocket frames, to count messages and to find
-// a position where it can insert a Close frame.
+// Package tunnel forwards data between two connections after an HTTP upgrade. It knows nothing about HTTP or
+// backends, and parses only WebSocket frame headers, to count messages and to find a boundary for a Close
+// frame.
 //
 // There are two implementations:
-//   - On Linux, a tunnel between two plain TCP connections is an epollTunnel. A reactor serves many of them with one
-//     goroutine, so an idle tunnel takes a few hundred bytes.
-//   - All other tunnels are a goroutineTunnel, with a goroutine for each direction.
+//   - On Linux, a tunnel between plain TCP connections is an epollTunnel. A reactor serves many with one
+//     goroutine, so an idle tunnel costs a few hundred bytes. These tunnels can be handed to another process;
+//     see [Set.Suspend].
+//   - Any other tunnel is a goroutineTunnel, with one goroutine per direction.
 //
-// Idle tunnels hold no buffer, except 512 bytes for each direction that cannot be polled, such as TLS.
+// Idle tunnels hold no buffer, except 512 bytes per direction that cannot be polled, such as TLS.
 //
-// When the proxy ends a WebSocket, it closes it gracefully: it sends a Close frame with status 1001 to both sides after the
-// current frame, and waits a few seconds for their responses. It closes other tunnels immediately.
+// The proxy closes WebSockets gracefully: after the current frame, it sends both sides a Close frame with
+// status 1001 and waits a few seconds for their replies. Other tunnels are closed immediately.
 //
-// Another process can continue the tunnels between plain TCP connections: see Suspend.
-//
-// Order of calls: NewSet; Start for each tunnel, concurrently; Retain when the owners of tunnels change; Close once, which ends
-// all tunnels and waits for them.
+// Call [NewSet], then [Set.Start] for each tunnel, [Set.Retain] whenever the owners change, and finally
+// [Set.Close].
 package tunnel
 
 import (
@@ -31,53 +28,53 @@ import (
 // ErrClosed is returned by Start after the set was closed.
 var ErrClosed = errors.New("tunnel: set is closed")
 
-// ErrIdle is the result of a tunnel that transferred no data for the idle timeout.
+// ErrIdle is the result of a tunnel that reached its idle timeout.
 var ErrIdle = errors.New("tunnel: idle for too long")
 
-// ErrPassedOn is the result of a tunnel that another process continues.
+// ErrPassedOn is the result of a tunnel handed over to another process.
 var ErrPassedOn = errors.New("tunnel: continues in another process")
 
-// ErrEnded is the result of a tunnel that the proxy has ended, by Close, Retain or Drain.
+// ErrEnded is the result of a tunnel closed by Close, Retain or Drain.
 var ErrEnded = errors.New("tunnel: ended by the proxy")
 
 const (
 	// defaultIdle is the default of timeouts.websocket_idle.
 	defaultIdle = time.Hour
-	// defaultSpread prevents all clients of a removed route from reconnecting at once. It is short enough for an operator who
-	// waits until a backend has no more tunnels.
+	// defaultSpread keeps the clients of a removed route from reconnecting all at once, yet is short enough
+	// for an operator waiting for a backend's tunnels to close.
 	defaultSpread = 10 * time.Second
 )
 
 // Options configures a Set. The zero value is valid.
 type Options struct {
-	// Idle is the idle timeout: a tunnel ends if no data was transferred in either direction for this long. 0: one hour.
+	// Idle is the timeout for inactivity in both directions. Zero means one hour.
 	Idle time.Duration
-	// Spread is the time over which Retain ends tunnels. The first ends immediately, the others at equal intervals. 0: 10 s.
+	// Spread is the duration over which Retain closes tunnels, starting immediately. Zero means 10 s.
 	Spread time.Duration
 }
 
 // Tunnel describes a tunnel for Start.
 type Tunnel struct {
-	// Client and Backend are required. The Set owns them from Start on.
+	// Client and Backend are required. Start takes ownership of them.
 	Client, Backend net.Conn
-	// FromClient and FromBackend are data that was already read from the connections and must be forwarded first.
+	// FromClient and FromBackend hold data already read from the connections, to be forwarded first.
 	FromClient, FromBackend []byte
-	// WebSocket reports that both directions consist of WebSocket frames (RFC 6455), from the first byte on.
+	// WebSocket indicates that both directions carry only WebSocket frames (RFC 6455).
 	WebSocket bool
-	// Idle is the idle timeout. 0: Options.Idle. Negative: none.
+	// Idle is the idle timeout. Zero means Options.Idle, and a negative value disables it.
 	Idle time.Duration
-	// Owner decides how long the tunnel lives: see Retain. Nil is a valid owner.
+	// Owner determines the tunnel's lifetime; see Retain. It may be nil.
 	Owner any
-	// State continues a tunnel of another process. Nil: the tunnel is new.
+	// State, if non-nil, resumes a tunnel from another process.
 	State *State
-	// Ended is called once when the tunnel has ended, on a goroutine of the Set. Close waits for it. Nil: no call.
+	// Ended, if non-nil, is called once on a Set goroutine when the tunnel finishes. Close waits for it.
 	Ended func(Summary)
 }
 
-// Traffic is the data that was forwarded in one direction, without Close frames of the proxy.
+// Traffic counts the data forwarded in one direction, excluding the proxy's own Close frames.
 type Traffic struct {
 	Bytes uint64 `json:"bytes"`
-	// Messages is the number of WebSocket messages: data frames with the FIN bit. 0 for other protocols.
+	// Messages counts WebSocket data frames with the FIN bit. It is zero for other protocols.
 	Messages uint64 `json:"messages"`
 }
 
@@ -98,58 +95,59 @@ func (t *Totals) Add(other Totals) {
 	t.ToClient.add(other.ToClient)
 }
 
-// Summary describes a tunnel that has ended.
+// Summary describes a finished tunnel.
 type Summary struct {
 	Totals
-	// Err is nil if both sides ended normally. Otherwise it is the first cause: ErrIdle, ErrEnded or the error of a connection.
+	// Err is nil if both sides closed normally. Otherwise it is the first cause: ErrIdle, ErrEnded or a
+	// connection error.
 	Err error
 }
 
-// tunnelInfo is the part of a live tunnel that the Set needs, common to both implementations.
+// tunnelInfo is the per-tunnel state common to both implementations.
 type tunnelInfo struct {
 	owner     any
 	onEnded   func(Summary)
 	webSocket bool
 
 	// Guarded by the set's mu.
-	ending   bool // the Set has decided to end the tunnel
-	unowned  bool // Retain will end the tunnel later
-	draining bool // the active Drain will
+	ending   bool // the Set is closing the tunnel
+	unowned  bool // scheduled for closing by Retain
+	draining bool // scheduled for closing by the active Drain
 }
 
-// liveTunnel is a tunnel that has not ended: a goroutineTunnel or an epollTunnel.
+// liveTunnel is an open goroutineTunnel or epollTunnel.
 type liveTunnel interface {
 	info() *tunnelInfo
 	totals() Totals
-	// closeGracefully starts to send Close frames and wait for the responses, which takes up to frameTimeout plus closeTimeout.
-	// It returns immediately.
+	// closeGracefully starts the closing handshake, which takes up to frameTimeout plus closeTimeout. It does
+	// not wait.
 	closeGracefully()
-	// abort closes both connections immediately. It does not wait for that.
+	// abort closes both connections without a handshake. It does not wait.
 	abort(err error)
 }
 
-// Set manages the live tunnels. Its methods may be called concurrently.
+// Set manages open tunnels. It is safe for concurrent use.
 type Set struct {
 	idle, spread               time.Duration
 	smallBuffers, largeBuffers sync.Pool      // of *[]byte
 	aborts                     sync.WaitGroup // one goroutine per abort, because closing a TLS connection can block for seconds
-	sweeps                     sync.WaitGroup // goroutines of Retain and Drain
-	sealing                    sync.WaitGroup // goroutine of CloseAfter
+	sweeps                     sync.WaitGroup // Retain and Drain goroutines
+	sealing                    sync.WaitGroup // CloseAfter goroutine
 	closeStarted               chan struct{}  // closed when closed is set
 	reactors                   reactors
 
-	// starts guards successor. It is held for reading while a tunnel starts here, so that Suspend finds all that have started before
-	// PassOn. Lock order: starts, reactor.mu.
+	// starts guards successor. It is read-locked while a tunnel starts, so that Suspend finds every tunnel
+	// started before PassOn. Lock order: starts, reactor.mu.
 	starts    sync.RWMutex
-	successor func(Suspended) bool // from PassOn; nil: new tunnels stay here
+	successor func(Suspended) bool // set by PassOn, or nil
 
 	// mu guards the fields below. Lock order: reactor.mu, Set.mu, goroutineTunnel.mu.
 	mu          sync.Mutex
 	live        map[liveTunnel]struct{}
-	endedTotals Totals         // totals of the tunnels that have ended
-	keep        func(any) bool // from Retain; nil: keep all tunnels
-	stopDrain   chan struct{}  // stops a Drain when closed; nil: none was begun, or Undrain was called
-	closed      bool           // Close was called; new tunnels are ended immediately
+	endedTotals Totals         // totals of finished tunnels
+	keep        func(any) bool // set by Retain; nil keeps all tunnels
+	stopDrain   chan struct{}  // closed to cancel the active Drain; nil if there is none
+	closed      bool           // Close was called; new tunnels are closed immediately
 	sealed      bool           // new tunnels are rejected
 	empty       chan struct{}  // closed when sealed is set and live is empty
 }
@@ -179,7 +177,7 @@ func (s *Set) Len() int {
 	return len(s.live)
 }
 
-// Totals returns the traffic of all tunnels, including those that have ended. It never decreases.
+// Totals returns the traffic of all tunnels, including finished ones. It never decreases.
 func (s *Set) Totals() Totals {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -190,12 +188,13 @@ func (s *Set) Totals() Totals {
 	return sum
 }
 
-// Start begins to forward data between the connections and returns. When one side ends its direction, the tunnel ends it on the
-// other side as well (TCP FIN or TLS close_notify), and the other direction continues. If a connection does not support
-// half-close, the whole tunnel ends. An error on either side ends the tunnel immediately.
+// Start starts forwarding between the connections and returns. EOF from one side is propagated as a
+// half-close (TCP FIN or TLS close_notify) while the other direction continues. If a connection does not
+// support half-close, or on any error, the whole tunnel is closed.
 //
-// The connections must have no deadlines, and the caller must not use them afterwards. Plain TCP connections are closed and
-// replaced by duplicates of their sockets. The error is ErrClosed; the connections are closed then, and Ended is not called.
+// The connections must have no deadlines, and the caller must not use them afterwards. Plain TCP connections
+// are closed and replaced by duplicates of their sockets. The only possible error is ErrClosed, in which case
+// the connections are closed and Ended is not called.
 func (s *Set) Start(t Tunnel) error {
 	if started, err := s.startOnReactor(t); started {
 		return err
@@ -217,8 +216,8 @@ func (s *Set) Start(t Tunnel) error {
 	return nil
 }
 
-// add registers a tunnel. retained is false if the tunnel must end immediately, because its owner was removed while the upgrade
-// was in progress, or because the Set is closing.
+// add registers a tunnel. retained is false if it must be closed immediately, because its owner was removed
+// during the upgrade or the Set is closing.
 func (s *Set) add(l liveTunnel) (retained bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -231,7 +230,7 @@ func (s *Set) add(l liveTunnel) (retained bool, err error) {
 	return !info.ending, nil
 }
 
-// remove is called once for each tunnel, after it has ended completely.
+// remove is called once per tunnel, after it has finished.
 func (s *Set) remove(l liveTunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
