@@ -35,7 +35,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 			table = c.buildTable(s.routes, rules, kept)
 			c.g.tables[s.routes] = table
 			if table != nil { // nil: it was refused
-				headers, parameters := table.Asked()
+				headers, parameters := table.ConditionNames()
 				asked[s.routes] = &recentrequests.Asked{Headers: headers, Parameters: parameters}
 			}
 		}

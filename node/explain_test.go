@@ -86,9 +86,9 @@ func TestExplainNamesConditionsThatDoNotHold(t *testing.T) {
 		{"GET /api", "/api [GET]", `/api is the longest prefix of the path among the routes for every host, and its conditions hold (GET); ` +
 			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the method is not POST`},
 		{"POST /api", "/api", `/api is the longest prefix of the path among the routes for every host; ` +
-			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the header x-version has another value; ` +
+			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the header x-version has a different value; ` +
 			`/api [GET] has precedence, but the method is not GET`},
-		{"GET /shop", "", "no route matches /shop: /shop [?beta=present] matches the path, but the query's beta is missing"},
+		{"GET /shop", "", "no route matches /shop: /shop [?beta=present] matches the path, but the query parameter beta is missing"},
 	} {
 		a := n.Explain(&fleetv1.NodeCommand{Head: []byte(tt.head + " HTTP/1.1\r\nHost: shop.example.com\r\n\r\n")})
 		if a.GetRoute() != tt.route || a.GetReason() != tt.reason {

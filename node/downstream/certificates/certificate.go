@@ -12,17 +12,19 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// Certificate is a parsed certificate with its private key. It is safe for concurrent use, and generations share it.
+// Certificate is a parsed certificate and its private key. It is safe for concurrent use and shared between
+// generations.
 type Certificate struct {
 	pair  tls.Certificate
-	names []string // see config.CertificateNames
+	names []string // see model.CertificateNames
 	// identity is the hash of the chain.
 	identity [sha256.Size]byte
-	// served is the configuration that the last handshake used.
+	// served caches the TLS config of the last handshake.
 	served atomic.Pointer[served]
 }
 
-// Parse reads a chain, the leaf first, and its key, both in PEM. The error is that of [tls.X509KeyPair] without its prefix.
+// Parse parses a PEM chain, leaf first, and its PEM key. Errors come from [tls.X509KeyPair], without the
+// "tls: " prefix.
 func Parse(chain, key []byte) (*Certificate, error) {
 	pair, err := tls.X509KeyPair(chain, key)
 	if err != nil {
@@ -31,16 +33,16 @@ func Parse(chain, key []byte) (*Certificate, error) {
 	c := &Certificate{pair: pair, names: model.CertificateNames(pair.Leaf)}
 	hash := sha256.New()
 	for _, der := range pair.Certificate {
-		hash.Write(der) // DER contains its length
+		hash.Write(der) // DER is self-delimiting
 	}
 	hash.Sum(c.identity[:0])
 	return c, nil
 }
 
-// Leaf returns the certificate itself. Do not change it.
+// Leaf returns the leaf certificate. The caller must not modify it.
 func (c *Certificate) Leaf() *x509.Certificate { return c.pair.Leaf }
 
-// isValidAt reports whether clients accept the certificate's dates.
+// isValidAt reports whether now is within the certificate's validity period.
 func (c *Certificate) isValidAt(now time.Time) bool {
 	return !now.Before(c.pair.Leaf.NotBefore) && !now.After(c.pair.Leaf.NotAfter)
 }

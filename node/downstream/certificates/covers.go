@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Covers reports whether a certificate is for the host: a name in lower case, or an IP address. Only the default certificate counts for
-// addresses, since clients send none during the handshake.
+// Covers reports whether any certificate matches host, a lowercase name or an IP address. Only the default
+// certificate can match an address, since SNI carries no addresses.
 func (s *Selector) Covers(host string) bool {
 	for range s.files.find(host) {
 		return true

@@ -11,11 +11,11 @@ import (
 // Index finds certificates by host name, in constant time. It is immutable. A nil Index is empty.
 type Index struct {
 	exact map[string][]*Certificate
-	// below has the certificates for "*.example.com" under "example.com".
+	// below holds wildcard certificates, keyed by the name without "*.".
 	below map[string][]*Certificate
 }
 
-// NewIndex returns the index of the certificates.
+// NewIndex returns an index of the given certificates.
 func NewIndex(certificates []*Certificate) *Index {
 	x := &Index{exact: make(map[string][]*Certificate), below: make(map[string][]*Certificate)}
 	for _, c := range certificates {
@@ -35,11 +35,11 @@ func NewIndex(certificates []*Certificate) *Index {
 	return x
 }
 
-// compare puts the certificate that clients should get first. Every node has the same order.
+// compare orders certificates by preference, identically on every node.
 func compare(a, b *Certificate) int { return model.CompareCertificates(a.pair.Leaf, b.pair.Leaf) }
 
-// find yields the certificates for a host name in lower case, best first: those with the name itself, then those with a wildcard.
-// A wildcard stands for one label (RFC 9525 section 6.3).
+// find yields the certificates for a lowercase host name, best first: exact matches, then wildcards. A
+// wildcard matches one label (RFC 9525 section 6.3).
 func (x *Index) find(host string) iter.Seq[*Certificate] {
 	return func(yield func(*Certificate) bool) {
 		if x == nil || host == "" {

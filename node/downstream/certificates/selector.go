@@ -11,34 +11,37 @@ import (
 	"time"
 )
 
-// Settings are the TLS settings of a listener. The zero value is TLS 1.2 and up without client certificates.
+// Settings holds a listener's TLS settings. The zero value means TLS 1.2 or later, without client
+// certificates.
 type Settings struct {
-	// MinVersion is a version of package tls. 0: TLS 1.2.
+	// MinVersion is a tls.VersionTLS constant. Zero means TLS 1.2.
 	MinVersion uint16
-	// ClientAuth is whether clients show a certificate, and ClientCAs who may have signed it.
+	// ClientAuth and ClientCAs are as in [tls.Config].
 	ClientAuth tls.ClientAuthType
 	ClientCAs  *x509.CertPool
-	// ClientAuthID differs between settings with another ClientAuth or other ClientCAs. Sessions of one are not resumed with the other.
+	// ClientAuthID identifies the combination of ClientAuth and ClientCAs. Sessions are not resumed across
+	// different IDs.
 	ClientAuthID [sha256.Size]byte
 }
 
-// isEqual reports whether both yield the same configuration.
+// isEqual reports whether s and other yield the same TLS config.
 func (s Settings) isEqual(other Settings) bool {
 	return s.MinVersion == other.MinVersion && s.ClientAuthID == other.ClientAuthID
 }
 
-// Selector selects the certificates of listeners with the same settings, in one generation.
+// Selector selects certificates for one generation's listeners that share the same settings.
 type Selector struct {
 	store *Store
 	files *Index
-	// fallbacks are the default certificate and those that can replace it for clients that do not support its kind of key.
+	// fallbacks holds the default certificate, followed by alternatives for clients that do not support its
+	// key type.
 	fallbacks []*Certificate
 	settings  Settings
 	config    *tls.Config
 	http3     *tls.Config
 }
 
-// served is the configuration for handshakes with one certificate. It is valid for one day.
+// served is the TLS config for one certificate. It is valid for one day.
 type served struct {
 	settings Settings
 	secrets  *[][]byte
@@ -46,8 +49,8 @@ type served struct {
 	config   *tls.Config
 }
 
-// Selector returns a selector for the certificates in files. fallback is for clients that send no name, or an unknown one; nil: one of the
-// issued certificates.
+// Selector returns a selector for the certificates in files. fallback serves clients with a missing or
+// unknown server name; if nil, an issued certificate is used.
 func (s *Store) Selector(files *Index, fallback *Certificate, settings Settings) *Selector {
 	if settings.MinVersion == 0 {
 		settings.MinVersion = tls.VersionTLS12
@@ -66,11 +69,11 @@ func (s *Store) Selector(files *Index, fallback *Certificate, settings Settings)
 
 var errNoCertificate = errors.New("there is no certificate yet")
 
-// Config returns the configuration with which connections start. The certificate is selected during the handshake, and with it another
-// configuration with the same client authentication.
+// Config returns the initial TLS config for connections. During the handshake it is replaced by the selected
+// certificate's config, which has the same client authentication.
 func (s *Selector) Config() *tls.Config { return s.config }
 
-// HTTP3Config is Config for QUIC connections that speak HTTP/3.
+// HTTP3Config is like Config, for HTTP/3.
 func (s *Selector) HTTP3Config() *tls.Config { return s.http3 }
 
 func (s *Selector) http3ConfigFor(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -96,12 +99,13 @@ func (s *Selector) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	return withALPNFallback(s.serve(c, now), hello.SupportedProtos), nil
 }
 
-// find returns the certificate for a client, or nil if there is none at all. Certificates from files come before issued ones. One that is
-// expired, or not valid yet, is used only if no other has the name.
+// find returns the best certificate for a client, or nil if there are none. Certificates from files take
+// precedence over issued ones. A certificate outside its validity period is used only if no other matches the
+// name.
 func (s *Selector) find(hello *tls.ClientHelloInfo, now time.Time) *Certificate {
 	host, issued := strings.ToLower(hello.ServerName), s.store.issued.Load()
 	unnamed := *hello
-	unnamed.ServerName = "" // the names are compared already
+	unnamed.ServerName = "" // names are matched by the index
 	best := choice{hello: &unnamed, now: now}
 	for _, candidates := range []iter.Seq[*Certificate]{s.files.find(host), issued.index.find(host)} {
 		if best.from(candidates) {
@@ -122,8 +126,8 @@ type choice struct {
 	isSupported bool
 }
 
-// from takes the first certificate that the client supports and accepts, and returns true. If there is none, it takes one that comes
-// closest, unless an earlier one does: the client then reports the reason.
+// from selects the first supported, valid candidate and returns true. Otherwise it keeps the closest match so
+// far, so that the client can report what is wrong with it.
 func (b *choice) from(candidates iter.Seq[*Certificate]) bool {
 	for c := range candidates {
 		isSupported := b.hello.SupportsCertificate(&c.pair) == nil
@@ -138,7 +142,7 @@ func (b *choice) from(candidates iter.Seq[*Certificate]) bool {
 	return false
 }
 
-// serve returns the configuration for a certificate. Handshakes with the same settings share it until the keys of tickets change.
+// serve returns the TLS config for a certificate. It is cached until the settings or ticket keys change.
 func (s *Selector) serve(c *Certificate, now time.Time) *tls.Config {
 	today, secrets := now.Unix()/int64(day/time.Second), s.store.tickets.secrets.Load()
 	if last := c.served.Load(); last != nil && last.day == today && last.secrets == secrets && last.settings.isEqual(s.settings) {
@@ -153,9 +157,9 @@ func (s *Selector) serve(c *Certificate, now time.Time) *tls.Config {
 	return config
 }
 
-// withALPNFallback returns c, or a copy without ALPN if the client offers only protocols that c does not support. RFC 7301
-// section 3.2 requires the handshake to fail then, but some old clients offer "http/0.9", "h2c" or "spdy/3.1" and still speak
-// HTTP/1.
+// withALPNFallback returns c, or a copy without ALPN if the client offers only protocols that c does not
+// support. RFC 7301 section 3.2 requires the handshake to fail then, but some old clients offer "http/0.9",
+// "h2c" or "spdy/3.1" and still speak HTTP/1.
 func withALPNFallback(c *tls.Config, offered []string) *tls.Config {
 	known := func(protocol string) bool { return slices.Contains(c.NextProtos, protocol) }
 	if len(offered) == 0 || slices.ContainsFunc(offered, known) {

@@ -1,11 +1,9 @@
-// Package certificates selects the certificate of each TLS handshake by the host name that the client sends (SNI), and lets clients
-// resume their sessions at every node.
+// Package certificates selects the certificate for each TLS handshake by SNI, and lets clients resume
+// sessions on any node. It does not obtain certificates: they arrive in the bundle or are issued by the
+// control node.
 //
-// It opens no connections (package listener does), and obtains no certificates: those from files come with the bundle, and control issues
-// others.
-//
-// Order of calls: NewStore; then, for each generation, Parse the new certificates, NewIndex and Store.Selector. Selector.Config returns the
-// configuration for connections.
+// Call [NewStore] once. For each generation, call [Parse] on new certificates, then [NewIndex] and
+// [Store.Selector]. [Selector.Config] returns the TLS config for connections.
 package certificates
 
 import (
@@ -21,9 +19,10 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/challenge"
 )
 
-// Store has what outlives generations: the issued certificates and the keys of session tickets. It is safe for concurrent use.
+// Store holds the state that outlives generations: issued certificates and session ticket keys. It is safe
+// for concurrent use.
 type Store struct {
-	// Challenges take the handshakes of authorities.
+	// Challenges answers ACME validation requests.
 	Challenges challenge.Set
 
 	tickets *tickets
@@ -31,11 +30,12 @@ type Store struct {
 	mu      sync.Mutex // serializes SetIssued
 }
 
-// issued are the certificates that control has issued.
+// issued holds the certificates issued by the control node.
 type issued struct {
 	index *Index
 	pairs []issuedPair
-	// fallback is the certificate with the lowest name, so that all nodes use the same one. Nil: there is none.
+	// fallback is the certificate whose name sorts first, so that all nodes choose alike. It is nil if there
+	// are none.
 	fallback *Certificate
 }
 
@@ -44,29 +44,30 @@ type issuedPair struct {
 	certificate *Certificate
 }
 
-// Pair is a certificate chain, the leaf first, and its private key, both in PEM.
+// Pair is a PEM certificate chain, leaf first, and its PEM private key.
 type Pair struct{ Chain, Key []byte }
 
-// NewStore returns a store without issued certificates, whose session tickets only this process accepts.
+// NewStore returns an empty store. Until SetSecrets, its session tickets are valid only in this process.
 func NewStore() *Store {
 	s := &Store{tickets: newTickets()}
 	s.issued.Store(&issued{})
 	return s
 }
 
-// SetSecrets sets the secrets that all nodes share. New session tickets use the first one; those of all are accepted. Without secrets the
-// current ones stay.
+// SetSecrets sets the cluster-wide ticket secrets. New tickets use the first, and all are accepted. An empty
+// list is ignored.
 func (s *Store) SetSecrets(shared [][]byte) {
 	if len(shared) > 0 {
 		s.tickets.set(shared)
 	}
 }
 
-// QUICKeys returns the keys for stateless resets and address tokens of QUIC, which all nodes with the same secrets have.
+// QUICKeys returns the keys for QUIC stateless resets and address tokens. They are the same on all nodes that
+// share the secrets.
 func (s *Store) QUICKeys() (reset, token [sha256.Size]byte) { return s.tickets.quicKeys() }
 
-// SetIssued replaces all issued certificates. It parses only new ones. The next handshakes use them, without an apply. The error names
-// the certificates that cannot be read; the others are used.
+// SetIssued replaces the issued certificates, effective from the next handshake. Only new certificates are
+// parsed. Invalid ones are skipped and reported in the error.
 func (s *Store) SetIssued(pairs []Pair) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,8 +1,6 @@
-// Package challenge responds to the challenges by which a certificate authority checks that the nodes serve a name: http-01 (RFC 8555) and
-// tls-alpn-01 (RFC 8737).
-//
-// It opens no connections: package proxy passes it the paths of requests, and package certificates the handshakes. Control opens and
-// closes the challenges.
+// Package challenge answers ACME http-01 (RFC 8555) and tls-alpn-01 (RFC 8737) challenges. The control node
+// supplies the pending challenges, package proxy passes in request paths, and package certificates passes in
+// handshakes.
 package challenge
 
 import (
@@ -23,50 +21,51 @@ import (
 	"time"
 )
 
-// The types of challenges that nodes respond to.
+// Supported challenge types.
 const (
 	HTTP01    = "http-01"
 	TLSALPN01 = "tls-alpn-01"
 )
 
-// Protocol is the only protocol that an authority offers for tls-alpn-01. Such a connection ends with the handshake.
+// Protocol is the only ALPN protocol offered in a tls-alpn-01 validation. The connection is closed after the
+// handshake.
 const Protocol = "acme-tls/1"
 
 // path precedes the token of an http-01 challenge.
 const path = "/.well-known/acme-challenge/"
 
-// Challenge is an open challenge.
+// Challenge is a pending ACME challenge.
 type Challenge struct {
 	Host             string
 	Type             string
-	Token            string // of http-01
+	Token            string // http-01 only
 	KeyAuthorization string
 }
 
-// Set has the open challenges of a node. The zero value is empty. It is safe for concurrent use.
+// Set holds a node's pending challenges. The zero value is empty. It is safe for concurrent use.
 type Set struct {
-	open atomic.Pointer[open] // nil: there are none, so that requests and handshakes only load it
+	open atomic.Pointer[open] // nil if empty, so the common case is a single load
 }
 
-// open is immutable.
+// open is an immutable snapshot of the pending challenges.
 type open struct {
 	responses map[string][]byte // key authorizations by token
 	handshake map[string]certificate
 }
 
-// certificate is the response to a handshake for one host.
+// certificate is the tls-alpn-01 response for one host.
 type certificate struct {
 	keyAuthorization string
 	config           *tls.Config
 }
 
-// Replace replaces all challenges. The error names those that are invalid; the others are used.
+// Replace replaces all challenges. Invalid ones are skipped and reported in the error.
 func (s *Set) Replace(all []Challenge) error {
 	next, before := open{map[string][]byte{}, map[string]certificate{}}, s.open.Load()
 	var problems []error
 	for _, c := range all {
 		if err := next.add(c, before); err != nil {
-			problems = append(problems, fmt.Errorf("the challenge for %.80q: %w", c.Host, err))
+			problems = append(problems, fmt.Errorf("challenge for %.80q: %w", c.Host, err))
 		}
 	}
 	if len(next.responses)+len(next.handshake) == 0 {
@@ -80,14 +79,14 @@ func (s *Set) Replace(all []Challenge) error {
 func (o *open) add(c Challenge, before *open) error {
 	switch {
 	case c.KeyAuthorization == "":
-		return errors.New("it has no key authorization")
+		return errors.New("missing key authorization")
 	case c.Type == HTTP01 && c.Token == "":
-		return errors.New("it has no token")
+		return errors.New("missing token")
 	case c.Type == HTTP01:
 		o.responses[c.Token] = []byte(c.KeyAuthorization)
 		return nil
 	case c.Type != TLSALPN01:
-		return fmt.Errorf("this version does not know its type %.80q", c.Type)
+		return fmt.Errorf("unsupported type %.80q", c.Type)
 	}
 	host := strings.ToLower(c.Host)
 	if before != nil && before.handshake[host].keyAuthorization == c.KeyAuthorization {
@@ -101,7 +100,8 @@ func (o *open) add(c Challenge, before *open) error {
 	return err
 }
 
-// Response returns the body for a request, or nil if its path belongs to no open http-01 challenge. Do not modify it.
+// Response returns the response body for a request path, or nil if it matches no pending http-01 challenge.
+// The caller must not modify it.
 func (s *Set) Response(requested []byte) []byte {
 	o := s.open.Load()
 	if o == nil {
@@ -114,7 +114,7 @@ func (s *Set) Response(requested []byte) []byte {
 	return o.responses[string(token)]
 }
 
-// Config returns the configuration for the handshake of a tls-alpn-01 challenge, or nil if it is another one.
+// Config returns the TLS config for a tls-alpn-01 handshake, or nil for any other handshake.
 func (s *Set) Config(hello *tls.ClientHelloInfo) *tls.Config {
 	o := s.open.Load()
 	if o == nil || len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != Protocol {
@@ -123,16 +123,16 @@ func (s *Set) Config(hello *tls.ClientHelloInfo) *tls.Config {
 	return o.handshake[strings.ToLower(hello.ServerName)].config
 }
 
-// identifier marks the extension with the key authorization (RFC 8737 section 6.1).
+// identifier is the OID of the acmeIdentifier extension (RFC 8737 section 6.1).
 var identifier = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 31}
 
-// The dates of the certificate have no meaning. They are constant, because the clock of the node may be wrong.
+// The validity period is irrelevant. It is fixed because the node's clock may be wrong.
 var (
 	notBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 	notAfter  = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 )
 
-// newConfig returns a configuration with the self-signed certificate for a host (RFC 8737 section 3).
+// newConfig returns a TLS config with the self-signed validation certificate for host (RFC 8737 section 3).
 func newConfig(host, keyAuthorization string) (*tls.Config, error) {
 	digest := sha256.Sum256([]byte(keyAuthorization))
 	value, err := asn1.Marshal(digest[:])

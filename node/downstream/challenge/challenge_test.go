@@ -22,7 +22,7 @@ func TestOnlyKnownTokensHaveAResponse(t *testing.T) {
 		{Type: HTTP01, Host: "c.example.com", KeyAuthorization: "c"},
 		{Type: HTTP01, Host: "d.example.com", Token: "d"},
 	})
-	if err == nil || strings.Count(err.Error(), "\n") != 2 || !strings.Contains(err.Error(), `"b.example.com": this version does not know its type "dns-01"`) {
+	if err == nil || strings.Count(err.Error(), "\n") != 2 || !strings.Contains(err.Error(), `"b.example.com": unsupported type "dns-01"`) {
 		t.Errorf("the invalid ones are reported as %v", err)
 	}
 	for requested, want := range map[string]string{

@@ -1,7 +1,5 @@
-// Package connserver serves HTTP on the connections of one listener. It counts them, hands each to the package of its protocol (http1conn, http2conn
-// or http3conn), and ends them: those that are idle when there are too many, and all of them in a drain.
+// Package connserver serves HTTP on one listener's connections. It counts them, dispatches them to http1conn,
+// http2conn or http3conn, closes idle ones at the connection limit, and drains them.
 //
-// It does not own listening sockets (listener) or requests (forward).
-//
-// Order of calls: New for each listener, Serve, ServeHTTP2 or ServeHTTP3 for every connection, and Drain.
+// Call [New] per listener, then Serve, ServeHTTP2 or ServeHTTP3 per connection, and finally Drain.
 package connserver

@@ -2,11 +2,13 @@ package connserver
 
 import "time"
 
-// unwantedLifetime is how long an HTTP/2 or HTTP/3 connection is used that began while connections must end, as during a drain. If it ended with its
-// first response, a browser that has no other server would lose requests: it repeats a request on another connection only a few times.
+// unwantedLifetime is the grace period for an HTTP/2 or HTTP/3 connection opened while connections are being
+// shed, as in a drain. Closing it after its first response would lose requests from browsers with no other
+// server, which retry only a few times.
 const unwantedLifetime = 10 * time.Second
 
-// afterLifetime returns stale for a connection that begins now. It returns false for unwantedLifetime if stale returns true already.
+// afterLifetime wraps stale for a new connection. If stale is already true, the result reports false for
+// unwantedLifetime.
 func (f *Server) afterLifetime(stale func() bool) func() bool {
 	if stale == nil || !stale() {
 		return stale

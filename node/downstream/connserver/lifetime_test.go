@@ -19,7 +19,7 @@ func TestConnectionThatBeginsDuringADrainEndsAfterAWhile(t *testing.T) {
 			t.Error("want an end of the connection from before the drain, and only of that")
 		}
 		<-time.After(2 * unwantedLifetime)
-		f.Catch()
+		f.SyncClock()
 		if !during() {
 			t.Error("the connection does not end")
 		}

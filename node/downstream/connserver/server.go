@@ -21,7 +21,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Server serves HTTP on the connections of one listener. Its methods may be called concurrently.
+// Server serves HTTP on one listener's connections. It is safe for concurrent use.
 type Server struct {
 	deadline.Sweeper
 	proxy *proxy.Proxy
@@ -29,18 +29,18 @@ type Server struct {
 	http2 *http2conn.Server
 	http3 *http3conn.Server
 
-	leaving atomic.Bool   // responses say that the connection closes
-	last    chan struct{} // receives when open has become 0; capacity 1
+	leaving atomic.Bool   // keep-alives are disabled
+	last    chan struct{} // signaled when open drops to 0; capacity 1
 
 	// mu guards the fields below. The sweeper does not lock it.
 	mu       sync.Mutex
-	open     int           // connections
-	sweeping chan struct{} // closed to stop the sweeper; nil: it does not run
+	open     int           // number of connections
+	sweeping chan struct{} // closed to stop the sweeper; nil while it is stopped
 	swept    sync.WaitGroup
 }
 
-// New returns a server for the listener whose table source provides. It has no goroutine until it has a connection; then it must be ended by
-// DisableKeepAlives or Drain.
+// New returns a server that takes its routing table from source. The first connection starts background
+// goroutines, which DisableKeepAlives or Drain must stop.
 func New(p *proxy.Proxy, source proxy.Source) *Server {
 	f := &Server{proxy: p, last: make(chan struct{}, 1)}
 	f.Start()
@@ -55,22 +55,23 @@ func New(p *proxy.Proxy, source proxy.Source) *Server {
 	return f
 }
 
-// Serve serves HTTP/1 on nc; see [http1conn.Server.Serve]. client is the address that a proxy in front has announced; if it is invalid, that of nc counts.
+// Serve serves HTTP/1 on nc; see [http1conn.Server.Serve]. client is the address from the PROXY protocol
+// header; if invalid, nc's remote address is used.
 func (f *Server) Serve(nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) (wake func() (sleeps bool)) {
 	f.enter()
 	return f.http1.Serve(nc, tcp, clientOf(client, nc), stale)
 }
 
-// ServeHTTP2 serves HTTP/2 on conn until it ends, and closes it. It uses the caller's goroutine and others. stale is called before each
-// response, concurrently; if it returns true, the connection ends after the streams in progress, but not within its first unwantedLifetime if it
-// began so. Nil: never. client is as with Serve.
+// ServeHTTP2 serves HTTP/2 on conn, blocking until it is closed. If stale is non-nil, it is called, possibly
+// concurrently, before each response. When it returns true, the connection closes after its active streams,
+// subject to unwantedLifetime. client is as for Serve.
 func (f *Server) ServeHTTP2(conn *tls.Conn, client netip.Addr, stale func() bool) {
 	f.enter()
 	defer f.exit()
 	f.http2.ServeTLS(conn, clientOf(client, conn), f.afterLifetime(stale))
 }
 
-// ServeHTTP3 does the same for HTTP/3. client is the address of the client.
+// ServeHTTP3 is like ServeHTTP2, for HTTP/3. client must be valid.
 func (f *Server) ServeHTTP3(conn *quic.Conn, client netip.Addr, stale func() bool) {
 	f.enter()
 	defer f.exit()
@@ -85,9 +86,9 @@ func (f *Server) enter() {
 	if f.sweeping == nil {
 		done := make(chan struct{})
 		f.sweeping = done
-		f.Catch() // the clock stood still until now
+		f.SyncClock() // the clock was stopped
 		f.swept.Go(func() { f.Run(done) })
-		f.swept.Go(func() { f.proxy.SummarizeFailures(done) }) // not by the sweeper, since a log may block
+		f.swept.Go(func() { f.proxy.SummarizeFailures(done) }) // separate because logging may block
 	}
 }
 
@@ -105,7 +106,7 @@ func (f *Server) exit() {
 	}
 }
 
-// rest stops the sweeper after the last connection of a server that is draining. mu is held.
+// rest stops the sweeper once a draining server has no connections. The caller holds mu.
 func (f *Server) rest() {
 	if f.open == 0 && f.leaving.Load() && f.sweeping != nil {
 		close(f.sweeping)
@@ -114,8 +115,8 @@ func (f *Server) rest() {
 	}
 }
 
-// DisableKeepAlives makes every response from now on close its connection; HTTP/2 and HTTP/3 clients get GOAWAY. It does not
-// wait.
+// DisableKeepAlives makes every subsequent response close its connection; HTTP/2 and HTTP/3 clients are sent
+// GOAWAY. It does not wait.
 func (f *Server) DisableKeepAlives() {
 	if f.leaving.Swap(true) {
 		return
@@ -126,20 +127,21 @@ func (f *Server) DisableKeepAlives() {
 	f.rest()
 }
 
-// GoAway asks the clients of HTTP/2 and HTTP/3 connections to send no more requests on them. Requests in progress are served. Later
+// GoAway sends GOAWAY on the current HTTP/2 and HTTP/3 connections. In-flight requests complete, and later
 // connections are not affected.
 func (f *Server) GoAway() {
 	f.http2.Leave()
 	f.http3.Leave()
 }
 
-// lastRequests is how long a drain waits for requests on idle connections. Closing those at once would lose requests that are on
-// their way, which clients must not repeat unless they are idempotent (RFC 9112 section 9.3.1).
+// lastRequests is a drain's grace period for idle connections. Closing them immediately would lose requests
+// in transit, which clients may retry only if idempotent (RFC 9112 section 9.3.1).
 const lastRequests = time.Second
 
-// Drain waits for the requests in progress, closes idle connections after a second, and closes all others when ctx ends. It returns
-// when all connections have ended. The error is that of ctx if a request was interrupted. Tunnels are not affected. Connections
-// that Serve gets later are drained likewise, and Drain may be called again for them.
+// Drain waits for in-flight requests, closes idle connections after a second, and closes the rest when ctx is
+// done. It returns once all connections are closed, with ctx's error if any were interrupted. Tunnels are not
+// affected. Connections passed to Serve later are drained too, and Drain may be called again to wait for
+// them.
 func (f *Server) Drain(ctx context.Context) error {
 	f.DisableKeepAlives()
 	timer := time.NewTimer(lastRequests)
@@ -150,7 +152,7 @@ func (f *Server) Drain(ctx context.Context) error {
 		case <-f.last:
 		case <-timer.C:
 			f.EndIdle()
-			f.GoAway() // also the connections that had not begun the first time
+			f.GoAway() // for connections that missed the first GoAway
 		case <-over:
 			over, cut = nil, true
 			f.CutAll()
@@ -170,7 +172,7 @@ func (f *Server) connections() int {
 	return f.open
 }
 
-// clientOf returns the address that a proxy has announced, or that of the connection.
+// clientOf returns announced if it is valid, or else nc's remote address.
 func clientOf(announced netip.Addr, nc net.Conn) netip.Addr {
 	if announced.IsValid() {
 		return announced
@@ -178,7 +180,7 @@ func clientOf(announced netip.Addr, nc net.Conn) netip.Addr {
 	return addressOf(nc)
 }
 
-// addressOf returns the remote address of a connection; invalid if it is not an IP connection, as in a test.
+// addressOf returns nc's remote address, which is invalid for a non-IP connection, as in tests.
 func addressOf(nc net.Conn) netip.Addr {
 	if tcp, ok := nc.RemoteAddr().(*net.TCPAddr); ok {
 		return tcp.AddrPort().Addr().Unmap().WithZone("")

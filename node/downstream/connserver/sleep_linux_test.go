@@ -54,7 +54,7 @@ func used(t *testing.T, p *Proxy) *Wire {
 func lulled(t *testing.T, p *Proxy, n int) {
 	t.Helper()
 	testenv.Eventually(t, "the connections are asleep", func() bool {
-		p.Server.LullAll()
+		p.Server.SleepAll()
 		return inPhase(p, deadline.PhaseAsleep) == n
 	})
 }
@@ -156,7 +156,7 @@ func TestTLSConnectionsDoNotSleep(t *testing.T) {
 	w.Say(Ask("/"))
 	w.Want("GET", 200, "GET /")
 	testenv.Eventually(t, "the connection is idle", func() bool {
-		p.Server.LullAll()
+		p.Server.SleepAll()
 		return inPhase(p, deadline.PhaseIdle) == 1
 	})
 	w.Say(Ask("/"))
@@ -176,7 +176,7 @@ func TestRequestDuringTransitionToSleep(t *testing.T) {
 			case <-over:
 				return
 			case <-tick.C:
-				p.Server.LullAll()
+				p.Server.SleepAll()
 			}
 		}
 	})

@@ -8,16 +8,15 @@ import (
 )
 
 const (
-	// Delays after a failed accept.
+	// Backoff bounds for failed accepts.
 	minAcceptDelay = 5 * time.Millisecond
 	maxAcceptDelay = time.Second
 	// logInterval is the minimum time between two log messages of the same kind.
 	logInterval = 10 * time.Second
 )
 
-// accept runs in the only accepting goroutine. In measurements with two cores, a second one did not increase the rate of new
-// connections. It would also need a socket of its own with SO_REUSEPORT, which lets other processes of the same user take over
-// the port.
+// accept is the only accepting goroutine. On two cores, a second one did not raise the connection rate. It
+// would also need its own SO_REUSEPORT socket, which lets the same user's other processes hijack the port.
 func (l *Listener) accept() {
 	if l.hold != nil {
 		select {
@@ -49,9 +48,8 @@ func (l *Listener) accept() {
 	}
 }
 
-// backOff waits after a failed accept. The process may be out of file descriptors or memory, or the client has already
-// disconnected. None of these is a reason to stop, but retrying immediately would fail again. backOff returns false when the
-// listener drains.
+// backOff waits after a failed accept. Running out of descriptors or memory is no reason to stop, but an
+// immediate retry would fail again. backOff returns false once the listener is draining.
 func (l *Listener) backOff(err error, pause time.Duration, failed *logLimiter) bool {
 	if errors.Is(err, net.ErrClosed) {
 		return false // closed by Drain
@@ -72,7 +70,7 @@ func (l *Listener) backOff(err error, pause time.Duration, failed *logLimiter) b
 	}
 }
 
-// logLimiter limits log messages about events that can occur thousands of times per second.
+// logLimiter rate-limits log messages about events that can occur thousands of times per second.
 type logLimiter struct {
 	every time.Duration
 	next  time.Time

@@ -4,5 +4,5 @@ package listener
 
 import "github.com/pyserve/pyserve/node/wire/socket"
 
-// acknowledge does nothing: only Linux has TCP_QUICKACK.
+// acknowledge is a no-op because TCP_QUICKACK is Linux-only.
 func acknowledge(*socket.Conn) {}

@@ -10,8 +10,8 @@ import (
 // ServerID identifies a node to load balancers that route QUIC packets by connection ID.
 type ServerID [8]byte
 
-// ServerIDOf returns the ID of a node: the first eight bytes of the SHA-256 of its name. Operators configure load balancers with it. Without a
-// name it is random.
+// ServerIDOf returns a node's ID: the first eight bytes of the SHA-256 of its name, or random bytes if the
+// name is empty. Operators configure load balancers with it.
 func ServerIDOf(node string) (id ServerID) {
 	if node == "" {
 		rand.Read(id[:]) // never fails
@@ -22,8 +22,9 @@ func ServerIDOf(node string) (id ServerID) {
 	return id
 }
 
-// connectionIDs generates connection IDs in the plaintext form of draft-ietf-quic-load-balancers: a byte whose first three bits are 0, the
-// server's ID and a nonce. The nonce begins with two bytes of the process, which tell its connections from those of a process that it replaces.
+// connectionIDs generates connection IDs in the plaintext format of draft-ietf-quic-load-balancers: a byte
+// whose top three bits are 0, the server ID and a nonce. The nonce starts with a two-byte process tag, which
+// distinguishes the old and new processes during a handover.
 type connectionIDs struct {
 	server  ServerID
 	process [2]byte
@@ -32,7 +33,7 @@ type connectionIDs struct {
 const (
 	processStart = 1 + len(ServerID{})
 	randomStart  = processStart + 2
-	connectionID = randomStart + 6 // the length of all IDs
+	connectionID = randomStart + 6 // total length
 )
 
 func newConnectionIDs(server ServerID) *connectionIDs {
@@ -54,9 +55,10 @@ func (g *connectionIDs) GenerateConnectionID() (quic.ConnectionID, error) {
 	return quic.ConnectionIDFromBytes(id[:]), nil
 }
 
-// isForeign reports whether a packet is for a connection of another process of this node. The first packets of a client have an ID of its own.
+// isForeign reports whether a packet belongs to another process of this node. A client's first packets carry
+// a client-chosen ID and are not foreign.
 func (g *connectionIDs) isForeign(packet []byte) bool {
-	const longHeader = 0x80 // RFC 8999 section 5.1: a version and the length of the ID stand before it
+	const longHeader = 0x80 // RFC 8999 section 5.1: the version and ID length precede the ID
 	id := packet
 	if len(packet) > 0 && packet[0]&longHeader != 0 {
 		if len(packet) < 6 || int(packet[5]) != connectionID {

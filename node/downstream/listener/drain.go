@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// drainRetryInterval is how often Drain calls the ConnServer again while connections remain.
+// drainRetryInterval is the interval between ConnServer.Drain calls while connections remain.
 const drainRetryInterval = time.Second
 
-// Drain stops accepting connections and lets the ConnServer end the open ones. When ctx ends, it closes the rest. It returns once
-// the goroutines of all connections have ended; connections that were handed over are not included. Handshakes in progress may
-// complete within their timeout, and their connections are then served. The error is that of ctx if a connection was interrupted.
+// Drain stops accepting connections and lets the ConnServer drain the open ones, closing any that remain when
+// ctx is done. Handshakes in progress may complete within their timeout and are then served. Drain waits for
+// all connections except upgraded ones, and returns ctx's error if any were interrupted.
 func (l *Listener) Drain(ctx context.Context) error {
 	l.drainOnce.Do(func() {
 		close(l.draining)
@@ -35,8 +35,8 @@ func (l *Listener) Drain(ctx context.Context) error {
 	return nil
 }
 
-// drainServer calls ConnServer.Drain repeatedly. A single call would miss connections that reach the ConnServer later: those in a
-// TLS handshake, and those whose goroutine has not run yet.
+// drainServer calls ConnServer.Drain repeatedly. A single call would miss connections that reach the
+// ConnServer later: those in a TLS handshake, and those whose goroutine has not run yet.
 func (l *Listener) drainServer(ctx context.Context, ended <-chan struct{}) error {
 	ticker := time.NewTicker(drainRetryInterval)
 	defer ticker.Stop()

@@ -13,14 +13,15 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// serveTLS runs the handshake and serves the protocol that ALPN has selected. For HTTP/2, it returns the function that does so.
+// serveTLS runs the handshake and serves the negotiated protocol. For HTTP/2, it instead returns a function
+// that serves the connection.
 func (l *Listener) serveTLS(tcp *socket.Conn, client netip.Addr, config *tls.Config) (serveHTTP2 func() (idle bool)) {
 	conn := l.handshake(tcp, config)
 	mustClose := authOf(config).mustClose(l.tls, func() bool { return l.closeAfterNext() || l.limit.isWaiting() })
 	switch {
 	case conn == nil:
 	case conn.ConnectionState().NegotiatedProtocol == challenge.Protocol:
-		conn.Close() // the authority only wanted the certificate
+		conn.Close() // ACME validation needs only the handshake
 	case conn.ConnectionState().NegotiatedProtocol == "h2":
 		return func() bool {
 			l.server.ServeHTTP2(conn, client, mustClose)
@@ -34,30 +35,33 @@ func (l *Listener) serveTLS(tcp *socket.Conn, client netip.Addr, config *tls.Con
 	return nil
 }
 
-// clientAuth is what a handshake demanded of the client. It keeps nothing else of the configuration, which may have thousands of certificates.
+// clientAuth records a handshake's client authentication settings. It avoids retaining the whole config,
+// which may reference thousands of certificates.
 type clientAuth struct {
-	kind        tls.ClientAuthType
-	authorities *x509.CertPool
+	kind tls.ClientAuthType
+	cas  *x509.CertPool
 }
 
 func authOf(config *tls.Config) clientAuth { return clientAuth{config.ClientAuth, config.ClientCAs} }
 
-// mustClose returns the function for ConnServer: it returns true if TLS was turned off, new handshakes demand something else, or other does.
+// mustClose returns the mustClose function for ConnServer. It reports true if TLS was disabled, client
+// authentication changed, or other returns true.
 func (a clientAuth) mustClose(latest func() *tls.Config, other func() bool) func() bool {
 	return func() bool {
 		config := latest()
-		return config == nil || config.ClientAuth != a.kind || config.ClientCAs != a.authorities && !config.ClientCAs.Equal(a.authorities) || other()
+		return config == nil || config.ClientAuth != a.kind ||
+			config.ClientCAs != a.cas && !config.ClientCAs.Equal(a.cas) || other()
 	}
 }
 
-// handshake returns nil after a failed handshake, with the connection closed. It sets a deadline on the socket, because a context
-// would need another goroutine.
+// handshake runs the TLS handshake. On failure it closes the connection and returns nil. It uses a socket
+// deadline because a context would need another goroutine.
 func (l *Listener) handshake(tcp *socket.Conn, config *tls.Config) *tls.Conn {
 	if !l.pendingHandshakes.add(tcp) {
 		tcp.Close()
 		return nil
 	}
-	defer l.pendingHandshakes.drainOnce(tcp)
+	defer l.pendingHandshakes.remove(tcp)
 	conn := tls.Server(tcp, config)
 	err := tcp.SetDeadline(time.Now().Add(l.handshakeTimeout))
 	if err == nil {
@@ -74,8 +78,8 @@ func (l *Listener) handshake(tcp *socket.Conn, config *tls.Config) *tls.Conn {
 	return conn
 }
 
-// handshakeFailed closes the connection. It logs most causes at debug level only: they are clients and port scanners, and operators
-// cannot fix them.
+// handshakeFailed closes the connection. Most failures come from clients and port scanners and are beyond the
+// operator's control, so they are logged at debug level.
 func (l *Listener) handshakeFailed(tcp *socket.Conn, err error) {
 	defer tcp.Close()
 	l.logger.Debug("TLS handshake failed", "client", tcp.RemoteAddr(), "error", err)
@@ -86,9 +90,10 @@ func (l *Listener) handshakeFailed(tcp *socket.Conn, err error) {
 	switch header := string(first.RecordHeader[:]); {
 	case looksLikeHTTP(first.RecordHeader):
 		respondPlainHTTP(tcp)
-	case header == "PROXY", header == "\r\n\r\n\x00": // versions 1 and 2 of the protocol
+	case header == "PROXY", header == "\r\n\r\n\x00": // PROXY protocol v1 and v2
 		if times, due := l.headerLog.allow(time.Now()); due {
-			l.logger.Warn("closed a connection with an unexpected PROXY protocol header: set proxy_protocol, and list the proxy in trusted_proxies",
+			l.logger.Warn("closed a connection with an unexpected PROXY protocol header: "+
+				"set proxy_protocol, and list the proxy in trusted_proxies",
 				"listen", l.Address(), "proxy", remoteAddr(tcp), "times", times)
 		}
 	}
@@ -105,20 +110,20 @@ func looksLikeHTTP(header [5]byte) bool {
 const plainHTTPResponse = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: 48\r\n" +
 	"Connection: close\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 
-// respondPlainHTTP sends an error response to plain HTTP on a TLS port. Closing a socket with unread data makes the kernel send a
-// RST, which can destroy the response (RFC 9112 section 9.6). So it first reads what the client still sends, up to 64 KiB. The
-// deadline of the handshake still applies.
+// respondPlainHTTP answers plain HTTP on a TLS port with an error. Closing a socket with unread data sends a
+// RST, which can discard the response (RFC 9112 section 9.6), so it first drains up to 64 KiB. The handshake
+// deadline still applies.
 func respondPlainHTTP(tcp *socket.Conn) {
 	if _, err := io.WriteString(tcp, plainHTTPResponse); err != nil {
 		return
 	}
 	if tcp.CloseWrite() == nil {
-		io.CopyN(io.Discard, tcp, 64<<10) // ends with the limit, the client's close, or the deadline
+		io.CopyN(io.Discard, tcp, 64<<10) // stops at the limit, EOF or the deadline
 	}
 }
 
-// pendingHandshakes are the connections that the ConnServer does not have yet and that are in a TLS handshake or a PROXY protocol
-// header. Drain uses it to close them.
+// pendingHandshakes tracks connections in a TLS handshake or PROXY protocol header, which the ConnServer does
+// not know about yet, so that Drain can close them.
 type pendingHandshakes struct {
 	mu     sync.Mutex // guards the fields below
 	conns  map[*socket.Conn]struct{}
@@ -139,13 +144,13 @@ func (h *pendingHandshakes) add(c *socket.Conn) bool {
 	return true
 }
 
-func (h *pendingHandshakes) drainOnce(c *socket.Conn) {
+func (h *pendingHandshakes) remove(c *socket.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.conns, c)
 }
 
-// closeAll closes all connections, makes add fail from now on, and returns the number of closed connections.
+// closeAll closes all connections and returns their number. Subsequent calls to add fail.
 func (h *pendingHandshakes) closeAll() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// searchTime limits the search for the process that holds a port: a machine may have very many. Longer in a test.
+// searchTime limits the search for a port's owner on machines with many processes. Tests increase it.
 var searchTime = 200 * time.Millisecond
 
-// processAt returns the process that listens on a TCP port. The id is 0 if it is not found: the kernel shows only processes of the same
-// user, except to root. This process has no name.
+// processAt returns the process listening on a TCP port. pid is 0 if none is found; only root can see other
+// users' processes. name is empty for the current process.
 func processAt(port uint16) (name string, pid int) {
 	sockets := make(map[string]bool)
 	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
@@ -22,7 +22,7 @@ func processAt(port uint16) (name string, pid int) {
 	if len(sockets) == 0 {
 		return "", 0
 	}
-	if holdsSocket("/proc/self", sockets) { // without a limit, since it is one process
+	if holdsSocket("/proc/self", sockets) { // not subject to searchTime
 		return "", os.Getpid()
 	}
 	end := time.Now().Add(searchTime)
@@ -34,14 +34,14 @@ func processAt(port uint16) (name string, pid int) {
 		if !holdsSocket(process, sockets) {
 			continue
 		}
-		command, _ := os.ReadFile(process + "/comm") // empty if the process has just ended
+		command, _ := os.ReadFile(process + "/comm") // empty if the process just exited
 		fmt.Sscan(filepath.Base(process), &pid)
 		return strings.TrimSpace(string(command)), pid
 	}
 	return "", 0
 }
 
-// addListening adds the sockets that listen on a port, in the form that /proc/PID/fd has.
+// addListening adds the sockets listening on port, named as in /proc/PID/fd.
 func addListening(sockets map[string]bool, table string, port uint16) {
 	f, err := os.Open(table)
 	if err != nil {
@@ -56,7 +56,7 @@ func addListening(sockets map[string]bool, table string, port uint16) {
 		switch {
 		case len(fields) < 10 || fields[0] == "sl":
 		case fields[3] != listening:
-			return // connections follow, of which there may be very many
+			return // listening sockets come first; skip the many connections
 		case strings.HasSuffix(fields[1], suffix):
 			sockets["socket:["+fields[9]+"]"] = true
 		}
@@ -66,7 +66,7 @@ func addListening(sockets map[string]bool, table string, port uint16) {
 func holdsSocket(process string, sockets map[string]bool) bool {
 	directory, err := os.Open(process + "/fd")
 	if err != nil {
-		return false // of another user
+		return false // another user's process
 	}
 	defer directory.Close()
 	names, _ := directory.Readdirnames(-1)

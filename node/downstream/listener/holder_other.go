@@ -2,5 +2,5 @@
 
 package listener
 
-// processAt returns 0: the system does not say which process listens on a port.
+// processAt returns 0 because the lookup is not supported on this platform.
 func processAt(uint16) (name string, pid int) { return "", 0 }

@@ -16,43 +16,44 @@ import (
 	"github.com/quic-go/quic-go"
 )
 
-// HTTP3Server speaks HTTP/3 on QUIC connections. Its other methods are those of ConnServer.
+// HTTP3Server is a ConnServer that also serves HTTP/3.
 type HTTP3Server interface {
 	ConnServer
-	// ServeHTTP3 serves a connection until it ends, in the caller's goroutine. mustClose is as for ConnServer.Serve.
+	// ServeHTTP3 serves a connection, blocking until it is closed. mustClose is as for ConnServer.Serve.
 	ServeHTTP3(conn *quic.Conn, client netip.Addr, mustClose func() bool)
 }
 
-// HTTP3Options configures an HTTP3. The first seven are required.
+// HTTP3Options configures an HTTP3. The fields from Server to ServerID are required.
 type HTTP3Options struct {
 	Server HTTP3Server
-	// TLS returns the configuration for a new connection, as Options.TLS, with "h3" in NextProtos. Nil: the connection is refused.
+	// TLS is like Options.TLS, with "h3" in NextProtos. If it returns nil, the connection is rejected.
 	TLS func() *tls.Config
 	// Config returns the QUIC settings for a new connection.
 	Config func() *quic.Config
 	// CloseAfterResponse is as in Options.
 	CloseAfterResponse func() bool
-	// Keys returns the keys that all nodes of the cluster share. It is called by Start.
+	// Keys returns the cluster-wide keys. It is called by Start.
 	Keys func() QUICKeys
-	// ServerID is in all connection IDs.
+	// ServerID is embedded in every connection ID.
 	ServerID ServerID
-	// Nil: nothing is logged.
+	// Logger is optional.
 	Logger *slog.Logger
-	// Limit is shared with the other listeners of the process. Nil: the HTTP3 has one of its own.
+	// Limit is shared with the process's other listeners. If nil, a private limit is used.
 	Limit *Limit
-	// Inherited is the socket of a process that this one replaces. Nil: there is none.
+	// Inherited, if non-nil, is the socket inherited from the previous process.
 	Inherited *InheritedUDP
-	// Replaces is an earlier HTTP3 on the same address. If its socket is still open, because its connections have not ended, it is used again. Nil:
-	// there is none.
+	// Replaces, if non-nil, is an earlier HTTP3 on the same address. Its socket is reused if it is still
+	// draining.
 	Replaces *HTTP3
-	// SharePortWith is an HTTP3 of this process that may hold the same port on another address, as in Options. Nil: there is none.
+	// SharePortWith, if non-nil, is an HTTP3 in this process that may hold the same port on another address;
+	// see Options.SharePortWith.
 	SharePortWith *HTTP3
 }
 
-// InheritedUDP is a UDP socket that two processes share while one replaces the other.
+// InheritedUDP is a UDP socket shared by two processes during a handover.
 type InheritedUDP struct {
 	Socket *net.UDPConn
-	// Relay takes the packets for connections of the old process.
+	// Relay carries packets for the old process's connections.
 	Relay net.Conn
 	// Hold is closed when the new process may read the socket.
 	Hold <-chan struct{}
@@ -64,26 +65,26 @@ func (u *InheritedUDP) Close() {
 	u.Relay.Close()
 }
 
-// QUICKeys are secrets that all nodes share, so that a packet can arrive at any of them.
+// QUICKeys holds secrets shared by all nodes, so that any node can handle a packet.
 type QUICKeys struct {
-	// Reset derives the tokens with which a node ends connections that it does not know (RFC 9000 section 10.3).
+	// Reset derives stateless reset tokens (RFC 9000 section 10.3).
 	Reset quic.StatelessResetKey
-	// Token encrypts the tokens that prove a client's address (RFC 9000 section 8.1).
+	// Token encrypts address validation tokens (RFC 9000 section 8.1).
 	Token quic.TokenGeneratorKey
 }
 
-// HTTP3 accepts HTTP/3 connections on the UDP port of a Listener.
+// HTTP3 accepts HTTP/3 connections on a Listener's UDP port.
 //
-// Order of calls: BindHTTP3; then either Close, or Start, StopAccepting and Drain.
+// After BindHTTP3, call either Close, or Start, StopAccepting and Drain.
 type HTTP3 struct {
 	HTTP3Options
 	socket    *quicSocket
 	conns     sync.WaitGroup
 	openConns atomic.Int64
-	last      atomic.Int64 // when a client last opened or closed a connection, in Unix nanoseconds; 0: never
+	last      atomic.Int64 // last connection open or close in Unix nanoseconds, or 0
 }
 
-// BindHTTP3 opens the UDP socket for the address of a Listener. The error wraps that of the system.
+// BindHTTP3 opens the UDP socket for a Listener's address. Its error wraps the system error.
 func BindHTTP3(ctx context.Context, at *net.TCPAddr, o HTTP3Options) (*HTTP3, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -100,11 +101,11 @@ func BindHTTP3(ctx context.Context, at *net.TCPAddr, o HTTP3Options) (*HTTP3, er
 			return nil, fmt.Errorf("cannot listen on UDP %s: %w", at, err)
 		}
 	}
-	h.Replaces, h.SharePortWith = nil, nil // they may be garbage from now on
+	h.Replaces, h.SharePortWith = nil, nil // allow garbage collection
 	return h, nil
 }
 
-// IsClosed reports whether the UDP socket is closed, so that another one can have its address.
+// IsClosed reports whether the UDP socket is closed, freeing its address.
 func (h *HTTP3) IsClosed() bool {
 	h.socket.life.Lock()
 	defer h.socket.life.Unlock()
@@ -119,17 +120,18 @@ func (h *HTTP3) Start() error {
 	if err := h.socket.serve(h); err != nil {
 		return err
 	}
-	h.Limit.add(h.Server) // until Drain, which is not called after an error
+	h.Limit.add(h.Server) // removed by Drain, which is not called after an error
 	return nil
 }
 
 // Close closes a listener that was not started.
 func (h *HTTP3) Close() error { return h.socket.release() }
 
-// StopAccepting refuses new connections from now on. Their clients use TCP.
+// StopAccepting rejects new connections, whose clients fall back to TCP.
 func (h *HTTP3) StopAccepting() { h.socket.stop(h) }
 
-// Drain ends the connections, as Listener.Drain, and closes the socket. After ReadFrom, it first completes the handshakes in progress.
+// Drain is like [Listener.Drain], and also closes the socket. After ReadFrom, it first waits for handshakes
+// in progress.
 func (h *HTTP3) Drain(ctx context.Context) error {
 	h.socket.awaitHandshakes(ctx)
 	h.StopAccepting()
@@ -145,7 +147,7 @@ func (h *HTTP3) Drain(ctx context.Context) error {
 		select {
 		case <-ended:
 			open = false
-		case <-ticker.C: // for a connection that has reached the server only now
+		case <-ticker.C: // for connections that reached the server late
 			err = errors.Join(err, h.Server.Drain(ctx))
 		}
 	}
@@ -156,14 +158,14 @@ func (h *HTTP3) Drain(ctx context.Context) error {
 	return errors.Join(err, h.socket.release())
 }
 
-// Socket returns the UDP socket, so that another process can read it too. The caller must not close it.
+// Socket returns the UDP socket, for sharing with another process. The caller must not close it.
 func (h *HTTP3) Socket() *net.UDPConn { return h.socket.packets.UDPConn }
 
-// ReadFrom is called when another process reads the socket. The packets for connections of this process then come from relay, which the HTTP3 owns.
-// Nil undoes it.
+// ReadFrom switches to reading packets from relay while another process reads the socket. It takes ownership
+// of relay. A nil relay switches back to the socket.
 func (h *HTTP3) ReadFrom(relay net.Conn) { h.socket.packets.readFrom(relay) }
 
-// GoAway asks the clients to move to other connections.
+// GoAway asks clients to move to new connections.
 func (h *HTTP3) GoAway() { h.Server.GoAway() }
 
 // Connections returns the number of open connections.
@@ -177,7 +179,7 @@ func (h *HTTP3) LastClient() time.Time {
 	return time.Time{}
 }
 
-// accept serves a connection. auth is what its handshake demanded. The caller has called conns.Add.
+// accept serves a connection whose handshake used auth. The caller has called conns.Add.
 func (h *HTTP3) accept(conn *quic.Conn, auth clientAuth) {
 	h.last.Store(time.Now().UnixNano())
 	h.openConns.Add(1)
@@ -185,7 +187,8 @@ func (h *HTTP3) accept(conn *quic.Conn, auth clientAuth) {
 		defer h.ended()
 		defer h.recoverPanic(conn)
 		client := conn.RemoteAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
-		h.Server.ServeHTTP3(conn, client, auth.mustClose(h.TLS, func() bool { return h.CloseAfterResponse() || h.Limit.isWaiting() }))
+		mustClose := auth.mustClose(h.TLS, func() bool { return h.CloseAfterResponse() || h.Limit.isWaiting() })
+		h.Server.ServeHTTP3(conn, client, mustClose)
 	}()
 }
 
@@ -195,10 +198,11 @@ func (h *HTTP3) ended() {
 	h.conns.Done()
 }
 
-// recoverPanic limits a panic to its connection. It must be deferred directly.
+// recoverPanic confines a panic to its connection. It must be deferred directly.
 func (h *HTTP3) recoverPanic(conn *quic.Conn) {
 	if cause := recover(); cause != nil {
-		h.Logger.Error("panic while serving a connection", "client", conn.RemoteAddr(), "panic", cause, "stack", string(debug.Stack()))
+		h.Logger.Error("panic while serving a connection", "client", conn.RemoteAddr(),
+			"panic", cause, "stack", string(debug.Stack()))
 		conn.CloseWithError(codeInternalError, "")
 	}
 }

@@ -11,59 +11,59 @@ import (
 )
 
 const (
-	// maxIdleWorkers limits the goroutines that wait for a connection. Further ones end.
+	// maxIdleWorkers limits the goroutines waiting for a connection. Excess workers exit.
 	maxIdleWorkers = 64
-	// maxSilence is how long a worker waits for the first bytes of its connection, or up to twice as long. Then it serves the connection, whose
-	// timeouts begin.
+	// maxSilence limits a worker's wait for a connection's first bytes; the actual wait is up to twice as
+	// long. The worker then serves the connection anyway, which starts its timeouts.
 	maxSilence = 100 * time.Millisecond
 )
 
-// idleWorkers are the workers that wait for a connection. The one that became idle last gets the next connection, because its stack is
-// still in the processor's cache. It continues once the connection has data.
+// idleWorkers is a LIFO pool of workers waiting for a connection. The most recently idle worker is reused
+// first because its stack is still in the CPU cache. It wakes once the connection has data.
 type idleWorkers struct {
-	timeout time.Duration // after which unused workers end
+	timeout time.Duration // idle time after which a worker exits
 
 	// mu guards the fields below. Each seat is in one of the lists.
 	mu      sync.Mutex
-	waiting []*seat     // for a connection
-	left    []*seat     // whose workers have a connection, or must end, but do not run yet
+	waiting []*seat     // waiting for a connection
+	left    []*seat     // assigned a connection or told to exit, but not yet running
 	free    []*seat     // without a worker
-	unused  int         // the first ones of waiting, which got no connection since the last call of endUnused
-	timer   *time.Timer // of endUnused; nil: there are no seats
-	silence *time.Timer // of endSilence; nil: left was empty
+	unused  int         // length of the prefix of waiting that is unused since the last endUnused
+	timer   *time.Timer // runs endUnused; nil if there are no seats
+	silence *time.Timer // runs endSilence; nil if left was empty
 	closed  bool
 }
 
-// seat is the place of a worker that waits, first for a connection and then for its data.
+// seat is where a worker waits, first for a connection and then for its data.
 type seat struct {
-	poll  *socket.Poller // has the connection
+	poll  *socket.Poller // polls conn
 	taken func(uintptr) bool
 
 	// Guarded by idleWorkers.mu.
-	conn  acceptedConn // its tcp is nil if the worker must end
-	fd    int          // of conn in poll; -1: none
-	left  bool         // see the list
-	woken bool         // by a deadline
-	old   bool         // was in left at the last call of endSilence
+	conn  acceptedConn // conn.tcp is nil if the worker must exit
+	fd    int          // conn's descriptor in poll, or -1
+	left  bool         // in idleWorkers.left
+	woken bool         // wake was called
+	old   bool         // was already in left at the last endSilence
 }
 
-// wake ends the wait without an event.
+// wake interrupts the worker's wait.
 func (s *seat) wake() {
 	s.woken = true
 	s.poll.SetDeadline(time.Unix(1, 0)) // fails only after Close
 }
 
-// wait waits for the next connection. It returns false if the worker must end.
+// wait waits for the next connection. It returns false if the worker must exit.
 func (w *idleWorkers) wait() (next acceptedConn, ok bool) {
 	s := w.sit()
 	if s == nil {
 		return next, false
 	}
-	s.poll.Wait(s.taken) // the error is that of wake
+	s.poll.Wait(s.taken) // fails only when interrupted by wake
 	return w.leave(s)
 }
 
-// sit makes a worker idle. It returns nil if the worker must end.
+// sit seats an idle worker. It returns nil if the worker must exit.
 func (w *idleWorkers) sit() *seat {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -92,7 +92,7 @@ func (w *idleWorkers) sit() *seat {
 	return s
 }
 
-// leave frees the seat of a worker, and returns the worker's connection. It returns false if the worker must end.
+// leave frees a worker's seat and returns its connection. It returns false if the worker must exit.
 func (w *idleWorkers) leave(s *seat) (next acceptedConn, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -103,7 +103,7 @@ func (w *idleWorkers) leave(s *seat) (next acceptedConn, ok bool) {
 		s.poll.Remove(s.fd) // cannot fail for a registered descriptor
 	}
 	if s.woken {
-		s.poll.SetDeadline(time.Time{}) // as in wake
+		s.poll.SetDeadline(time.Time{}) // fails only after Close
 	}
 	s.conn, s.fd, s.left, s.woken, s.old = acceptedConn{}, -1, false, false, false
 	if w.closed || next.tcp == nil {
@@ -114,7 +114,7 @@ func (w *idleWorkers) leave(s *seat) (next acceptedConn, ok bool) {
 	return next, next.tcp != nil
 }
 
-// pass passes a connection to an idle worker. It returns false if there is none.
+// pass hands a connection to an idle worker. It returns false if there is none.
 func (w *idleWorkers) pass(a acceptedConn) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -138,7 +138,7 @@ func (w *idleWorkers) pass(a acceptedConn) bool {
 	return true
 }
 
-// endSilence wakes the workers whose connections had no data since the last call.
+// endSilence wakes workers whose connections have been silent since the last call.
 func (w *idleWorkers) endSilence() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -155,7 +155,7 @@ func (w *idleWorkers) endSilence() {
 	}
 }
 
-// endUnused ends the workers that had no connection since the last call, and frees the seats without a worker.
+// endUnused stops workers that have been idle since the last call, and closes the free seats.
 func (w *idleWorkers) endUnused() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -169,7 +169,7 @@ func (w *idleWorkers) endUnused() {
 	}
 }
 
-// end ends the first n workers. mu is held.
+// end stops the first n waiting workers. The caller holds mu.
 func (w *idleWorkers) end(n int) {
 	for _, s := range w.waiting[:n] {
 		s.left = true
@@ -180,7 +180,7 @@ func (w *idleWorkers) end(n int) {
 	w.unused = 0
 }
 
-// closeFree closes the free seats. mu is held.
+// closeFree closes the free seats. The caller holds mu.
 func (w *idleWorkers) closeFree() {
 	for _, s := range w.free {
 		s.poll.Close()
@@ -188,7 +188,7 @@ func (w *idleWorkers) closeFree() {
 	w.free = nil
 }
 
-// close ends all idle workers, and wakes those with a silent connection. No worker becomes idle any more.
+// close stops all idle workers and wakes those with a silent connection. Busy workers exit when they finish.
 func (w *idleWorkers) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -4,7 +4,7 @@ package listener
 
 import "time"
 
-// idleWorkers is not supported on this system: every connection gets a new goroutine.
+// idleWorkers is a no-op on this platform, so every connection gets a new goroutine.
 type idleWorkers struct{ timeout time.Duration }
 
 func (*idleWorkers) pass(acceptedConn) bool          { return false }

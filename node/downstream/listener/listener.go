@@ -1,12 +1,12 @@
-// Package listener accepts client connections: it owns the listening sockets, TLS handshakes, PROXY protocol headers, the
-// connection limit and draining. A ConnServer speaks HTTP on the connections.
+// Package listener accepts client connections. It handles listening sockets, TLS handshakes, PROXY protocol
+// headers, the connection limit and draining, and leaves HTTP to a [ConnServer].
 //
-// Each connection has one goroutine, which also runs the TLS handshake. An idle connection can be parked: it releases its
-// goroutine and gets another one when data arrives. The Listener waits for the end of all connections, except those that the
-// ConnServer has handed over after an upgrade.
+// Each connection has one goroutine, which also runs the TLS handshake. An idle connection can be parked,
+// releasing its goroutine until data arrives. The Listener tracks connections until they are closed or
+// upgraded.
 //
-// Order of calls: Bind; then either Close, if the socket is not needed after all, or Start and Drain. Between Bind and Start, the
-// kernel queues connections.
+// After [Bind], call either Start and Drain, or Close if the socket is not needed. The kernel queues
+// connections until Start.
 package listener
 
 import (
@@ -27,65 +27,67 @@ import (
 
 const defaultHandshakeTimeout = 10 * time.Second
 
-// ConnServer speaks HTTP on connections. Each Listener has its own, because DisableKeepAlives and Drain apply to all connections
-// of a ConnServer.
+// ConnServer serves HTTP on connections. Each Listener needs its own, because DisableKeepAlives and Drain
+// affect all of a ConnServer's connections.
 type ConnServer interface {
-	// Serve speaks HTTP/1 on conn until the connection ends or is handed over after an upgrade. It closes conn itself. tcp is the
-	// connection below TLS, or conn if there is no TLS. client is the address that a trusted proxy announced
-	// (Options.TrustedProxies); it is invalid if the connection's own address applies. Serve runs in the connection's goroutine,
-	// and may be called after DisableKeepAlives.
+	// Serve serves HTTP/1 on conn until it is closed or upgraded, and is responsible for closing it. tcp is
+	// the underlying connection, or conn itself without TLS. client is the address from a trusted proxy's
+	// PROXY protocol header, and is invalid if there was none. Serve runs on the connection's goroutine and
+	// may be called after DisableKeepAlives.
 	//
-	// Serve calls mustClose before each response. If it returns true, the connection must be closed after the response: TLS was
-	// turned on or off, clients should move elsewhere, or other connections wait for capacity.
+	// Serve calls mustClose before each response, and closes the connection after the response if it returns
+	// true: when TLS was enabled or disabled, clients should move elsewhere, or other connections are waiting
+	// for capacity.
 	//
-	// Serve returns a non-nil resume to park an idle connection. The Listener calls resume when tcp has data or has ended,
-	// including by CloseRead, or immediately if the system does not support parking. resume continues like Serve, and reports
-	// whether the connection can be parked again. The socket must stay open while the connection is parked.
+	// To park an idle connection, Serve returns a non-nil resume and leaves the socket open. The Listener
+	// calls resume when tcp becomes readable, including through CloseRead, or immediately if parking is
+	// unsupported. resume continues serving and reports whether to park again.
 	Serve(conn net.Conn, tcp *socket.Conn, client netip.Addr, mustClose func() bool) (resume func() (idle bool))
-	// ServeHTTP2 does the same for HTTP/2 after the TLS handshake has negotiated it. These connections are not parked.
+	// ServeHTTP2 is like Serve, for a connection that negotiated HTTP/2. It never parks.
 	ServeHTTP2(conn *tls.Conn, client netip.Addr, mustClose func() bool)
-	// GoAway asks the clients of the current HTTP/2 connections to send no more requests on them. It does not wait.
+	// GoAway sends GOAWAY on the current HTTP/2 connections. It does not wait.
 	GoAway()
-	// CloseIdle closes up to n connections that have been idle for a moment, longest idle first, HTTP/2 ones with
-	// GOAWAY. It returns their number without waiting for them to end.
+	// CloseIdle closes up to n idle connections, longest idle first, using GOAWAY for HTTP/2. It returns the
+	// number closed, without waiting.
 	CloseIdle(n int) int
-	// DisableKeepAlives makes every further response announce the end of its connection (HTTP/2: GOAWAY), including on new
-	// connections. It does not wait.
+	// DisableKeepAlives makes every subsequent response close its connection, including on new connections.
+	// It does not wait.
 	DisableKeepAlives()
-	// Drain calls DisableKeepAlives and waits until all connections have ended. It closes idle ones after one second. When ctx
-	// ends, it closes the remaining connections, and all later ones immediately. It returns the error of ctx if it interrupted
-	// any. Drain is called again if connections arrived while it returned.
+	// Drain calls DisableKeepAlives and waits for all connections to close, closing idle ones after one
+	// second. Once ctx is done, it closes all remaining and future connections, and returns ctx's error if it
+	// interrupted any. It is called again if connections arrive as it returns.
 	Drain(ctx context.Context) error
 }
 
 // Options configures a Listener.
 type Options struct {
-	// ConnServer speaks HTTP on the connections. Required.
+	// ConnServer is required.
 	ConnServer ConnServer
-	// TLS returns the configuration for a new connection; nil means plain HTTP. A nil function means the same for all
-	// connections. The configuration should offer "h2" and "http/1.1" in NextProtos. The accepting goroutine and those of the
-	// connections call it. ClientAuth and ClientCAs must be those of all handshakes: if they change, connections close after their next
-	// response, so that no client avoids the new ones.
+	// TLS returns the TLS config for a new connection, or nil for plain HTTP. If TLS is nil, all connections
+	// are plain. It is called concurrently. The config should offer "h2" and "http/1.1" in NextProtos, and
+	// its ClientAuth and ClientCAs must match what handshakes enforce. If they change, existing connections
+	// close after their next response, so that no client bypasses the new settings.
 	TLS func() *tls.Config
-	// CloseAfterResponse is called before each response. If it returns true, the connection closes after the response, so that a
-	// load balancer can send the client elsewhere. It is called concurrently. Nil: never.
+	// CloseAfterResponse, if non-nil, is called concurrently before each response. If it returns true, the
+	// connection closes afterwards, so that a load balancer can send the client elsewhere.
 	CloseAfterResponse func() bool
-	// TrustedProxies must send a PROXY protocol header before anything else, including TLS. Other clients are served without one.
-	// Nil: there are none.
+	// TrustedProxies, if non-nil, must send a PROXY protocol header first, even before TLS. Other clients are
+	// served without one.
 	TrustedProxies *TrustedProxies
-	// Nil: nothing is logged.
+	// Logger is optional.
 	Logger *slog.Logger
-	// HandshakeTimeout limits the TLS handshake, and separately the PROXY protocol header. 0: 10 s.
+	// HandshakeTimeout limits the TLS handshake and, separately, the PROXY protocol header. Zero means 10 s.
 	HandshakeTimeout time.Duration
-	// Limit is shared with the other listeners of the process. Nil: the listener has one of its own.
+	// Limit is shared with the process's other listeners. If nil, a private limit is used.
 	Limit *Limit
-	// Socket is bound already, and was passed on by another process. Bind owns it, and uses it instead of a new one. Nil: there is none.
+	// Socket, if non-nil, is a bound socket inherited from another process. Bind takes ownership of it
+	// instead of opening a new one.
 	Socket *net.TCPListener
-	// Hold delays the first accept until it is closed. Nil: no delay.
+	// Hold, if non-nil, delays the first accept until it is closed.
 	Hold <-chan struct{}
-	// SharePortWith is a socket of this process that may hold the same port on another address, such as "127.0.0.1:80" while
-	// this listener binds "0.0.0.0:80". The kernel would report a conflict. The socket should be closed once the new listener is
-	// in use. Nil: none.
+	// SharePortWith, if non-nil, is a socket in this process that may hold the same port on another address,
+	// such as "127.0.0.1:80" when binding "0.0.0.0:80", which would otherwise conflict. Close it once the new
+	// listener is in use.
 	SharePortWith *net.TCPListener
 }
 
@@ -121,41 +123,42 @@ func (o Options) withDefaults() Options {
 // Listener accepts connections on one address.
 type Listener struct {
 	socket           *socket.Listener
-	acceptTCP        func() (*socket.Conn, error) // Accept of socket; replaced in tests
+	acceptTCP        func() (*socket.Conn, error) // socket.Accept; replaced in tests
 	server           ConnServer
 	tls              func() *tls.Config
 	logger           *slog.Logger
 	handshakeTimeout time.Duration
 
-	// mustClosePlain is for ConnServer. It is created once to avoid an allocation per connection.
+	// mustClosePlain is the mustClose function for plain connections, created once to avoid an allocation per
+	// connection.
 	mustClosePlain func() bool
 	closeAfterNext func() bool // Options.CloseAfterResponse
 
 	accepts           sync.WaitGroup
-	conns             sync.WaitGroup // open connections, without those handed over
-	openConns         atomic.Int64   // the number of these
+	conns             sync.WaitGroup // open connections, excluding upgraded ones
+	openConns         atomic.Int64   // count of conns
 	pendingHandshakes pendingHandshakes
-	proxies           *TrustedProxies // nil: none
+	proxies           *TrustedProxies // may be nil
 	hold              <-chan struct{}
 
 	limit        *Limit
-	limitLog     logLimiter // used by the accepting goroutine only, as is nextIdleScan
-	nextIdleScan time.Time  // earliest time to look for idle connections again
+	limitLog     logLimiter // owned by the accepting goroutine, like nextIdleScan
+	nextIdleScan time.Time  // earliest time of the next scan for idle connections
 
 	headerLog sharedLogLimiter
 	parked    parkedConns
 
-	workers     sync.WaitGroup // busy and idle ones
+	workers     sync.WaitGroup // busy and idle workers
 	idleWorkers idleWorkers
 
-	lastClient atomic.Int64 // Unix nanoseconds; 0: none yet
+	lastClient atomic.Int64 // Unix nanoseconds, or 0
 
 	drainOnce sync.Once
-	draining  chan struct{} // closed when Drain begins
+	draining  chan struct{} // closed when Drain starts
 }
 
-// Bind opens the socket for address (host:port). Connections are not accepted before Start. The error wraps that of the system;
-// see Reason.
+// Bind opens a socket on address (host:port). Connections are not accepted until Start. The error wraps the
+// system error; see [Reason].
 func Bind(ctx context.Context, address string, o Options) (*Listener, error) {
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("cannot listen on %s: %w", address, err)
@@ -200,7 +203,7 @@ func newListener(socket *socket.Listener, o Options) *Listener {
 	return l
 }
 
-// bind listens on address. If a listener of this process is in the way, it shares the port with it.
+// bind listens on address, sharing the port with other if they conflict.
 func bind(ctx context.Context, address string, other *net.TCPListener) (*net.TCPListener, error) {
 	socket, err := listen(ctx, net.ListenConfig{}, address)
 	if other == nil || !errors.Is(err, syscall.EADDRINUSE) || !samePort(address, other.Addr().String()) {
@@ -212,12 +215,13 @@ func bind(ctx context.Context, address string, other *net.TCPListener) (*net.TCP
 	return nil, err
 }
 
-// listen opens a socket. Accepted connections have TCP_NODELAY and Go's default keepalive: after 15 s, every 15 s, nine times.
+// listen opens a socket. Accepted connections have TCP_NODELAY and Go's default keepalive: after 15 s, every
+// 15 s, nine times.
 func listen(ctx context.Context, lc net.ListenConfig, address string) (*net.TCPListener, error) {
 	if keepAliveInherited {
 		lc.KeepAlive = -1
 	}
-	// Go enables multipath TCP by default. Clients of proxies do not use it, and it makes each accept 2 % slower.
+	// Go enables Multipath TCP by default. Proxy clients do not use it, and it makes accept 2% slower.
 	lc.SetMultipathTCP(false)
 	socket, err := lc.Listen(ctx, network(address), address)
 	if err != nil {
@@ -256,11 +260,11 @@ func samePort(a, b string) bool {
 // Address returns the bound host:port.
 func (l *Listener) Address() string { return l.socket.TCP().Addr().String() }
 
-// Socket returns the socket, so that another process can accept connections from it too. The caller must not close it.
+// Socket returns the listening socket, for sharing with another process. The caller must not close it.
 func (l *Listener) Socket() *net.TCPListener { return l.socket.TCP() }
 
-// Connections returns the number of open connections, including those in a TLS handshake, but without those that were handed
-// over.
+// Connections returns the number of open connections, including those in a TLS handshake but excluding
+// upgraded ones.
 func (l *Listener) Connections() int { return int(l.openConns.Load()) }
 
 // LastClient returns when a client last opened or closed a connection, or the zero Time.
@@ -271,11 +275,11 @@ func (l *Listener) LastClient() time.Time {
 	return time.Time{}
 }
 
-// GoAway asks clients to move to other connections: HTTP/2 clients immediately. For HTTP/1 clients, Options.CloseAfterResponse
-// must return true from now on. GoAway does not wait, and new connections are still accepted.
+// GoAway asks HTTP/2 clients to move to new connections. To move HTTP/1 clients, make
+// Options.CloseAfterResponse return true. GoAway does not wait, and new connections are still accepted.
 func (l *Listener) GoAway() { l.server.GoAway() }
 
-// Start accepts connections until Drain, after Options.Hold.
+// Start accepts connections in the background, from when Options.Hold is closed until Drain.
 func (l *Listener) Start() {
 	l.limit.add(l.server)
 	l.accepts.Go(l.accept)

@@ -9,30 +9,32 @@ import (
 )
 
 const (
-	// capacityCheckInterval is how often a connection that waits at the limit checks for capacity. Nothing signals the end of
-	// upgraded connections, nor connections that become idle.
+	// capacityCheckInterval is the polling interval for a connection waiting at the limit. There is no signal
+	// when an upgraded connection closes or a connection becomes idle.
 	capacityCheckInterval = 50 * time.Millisecond
-	// maxQueuedSilence is how long a client that has sent nothing may delay others at the limit. A first request comes with the end of TCP's handshake.
+	// maxQueuedSilence limits how long a silent client may delay others at the limit. The first request
+	// normally arrives right after the TCP handshake.
 	maxQueuedSilence = 100 * time.Millisecond
 	// atLimitDuration is how long Reached returns true after a connection had to wait.
 	atLimitDuration = 10 * time.Second
 )
 
-// DefaultMaxConnections returns the default limit of connections for a limit of open files. Each client connection may need
-// a second file for its backend connection. A quarter of the files, at most 1,024, is reserved for everything else: control,
-// gossip, the admin address, health checks, log files, idle workers, and pipes for large bodies.
+// DefaultMaxConnections returns the default connection limit for a file descriptor limit. Each client
+// connection may need a second descriptor for its backend. A quarter of the descriptors, at most 1,024, is
+// reserved for the control stream, gossip, the admin server, health checks, log files, idle workers and
+// splice pipes.
 func DefaultMaxConnections(descriptors int) int {
 	return max(1, (descriptors-min(descriptors/4, 1024))/2)
 }
 
-// Limit is the limit of open connections that the listeners of a process share.
+// Limit is a connection limit shared by a process's listeners.
 type Limit struct {
 	max         int
 	upgraded    func() int
-	open        atomic.Int64  // connections of all listeners, without those handed over
-	waiting     atomic.Int32  // listeners with an accepted connection that waits for capacity
-	ended       chan struct{} // signals the end of a connection while one waits; capacity 1
-	lastAtLimit atomic.Int64  // when a connection last had to wait, in Unix nanoseconds; 0: never
+	open        atomic.Int64  // connections on all listeners, excluding upgraded ones
+	waiting     atomic.Int32  // listeners with an accepted connection waiting for capacity
+	ended       chan struct{} // signaled when a connection closes while another waits; capacity 1
+	lastAtLimit atomic.Int64  // when a connection last had to wait, in Unix nanoseconds, or 0
 	nextAdmit   atomic.Int64  // earliest time for admit to close idle connections again, in Unix nanoseconds
 
 	// mu guards the field below.
@@ -40,9 +42,10 @@ type Limit struct {
 	servers map[ConnServer]struct{}
 }
 
-// NewLimit returns a limit of connections. At the limit, idle connections are closed for new ones. If none is idle, new connections wait. 0:
-// DefaultMaxConnections of the process's limit of open files (RLIMIT_NOFILE). upgraded returns the number of open connections that
-// ConnServers have handed over after an upgrade. They count, too. It is called for each connection. Nil: 0.
+// NewLimit returns a connection limit. At the limit, idle connections are closed to make room; if there are
+// none, new connections wait. If connections is 0, the limit is derived from RLIMIT_NOFILE. upgraded, if
+// non-nil, returns the number of open upgraded connections, which count toward the limit. It is called for
+// each new connection.
 func NewLimit(connections int, upgraded func() int) *Limit {
 	if connections == 0 {
 		connections = DefaultMaxConnections(MaxOpenFiles())
@@ -65,7 +68,7 @@ func (l *Limit) remove(s ConnServer) {
 	delete(l.servers, s)
 }
 
-// closeIdle closes up to n idle connections of all listeners, and returns their number.
+// closeIdle closes up to n idle connections across all listeners and returns the number closed.
 func (l *Limit) closeIdle(n int) (closed int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,7 +80,7 @@ func (l *Limit) closeIdle(n int) (closed int) {
 	return closed
 }
 
-// leave counts the end of a connection.
+// leave records that a connection has closed.
 func (l *Limit) leave() {
 	l.open.Add(-1)
 	if l.isWaiting() {
@@ -104,24 +107,28 @@ func (l *Limit) Reached() bool {
 	return last != 0 && time.Since(time.Unix(0, last)) < atLimitDuration
 }
 
-// admit reports whether there is capacity for another connection. If not, it closes idle ones for the next. It does that once in an interval,
-// however many clients come: each call checks all connections, and a client may have a false address.
+// admit reports whether there is capacity for another connection. If not, it closes idle connections for the
+// next client, at most once per interval: the scan visits every connection, and the client's address may be
+// spoofed.
 func (l *Limit) admit() bool {
 	if l.Free() > 0 {
 		return true
 	}
 	now := time.Now()
 	l.lastAtLimit.Store(now.UnixNano())
-	if next := l.nextAdmit.Load(); now.UnixNano() >= next && l.nextAdmit.CompareAndSwap(next, now.Add(capacityCheckInterval).UnixNano()) {
+	next := l.nextAdmit.Load()
+	if now.UnixNano() >= next && l.nextAdmit.CompareAndSwap(next, now.Add(capacityCheckInterval).UnixNano()) {
 		l.closeIdle(l.idleBatch())
 	}
 	return false
 }
 
-// waitForCapacity waits until an accepted connection can be served within the limit. Meanwhile, the longest idle connections are
-// closed, and every response ends its connection, so that clients take turns. Further connections wait in the kernel's queue.
-// Drain ends the wait, and the connection is then served. waitForCapacity reports false if the client sends nothing and delays others: it would be the next
-// idle connection to close, and the wait for that would add up with hundreds of such clients.
+// waitForCapacity waits until an accepted connection fits within the limit, or until Drain, after which it is
+// served anyway. Meanwhile, the longest-idle connections are closed and every response closes its connection,
+// so that clients take turns. Later connections wait in the kernel's accept queue.
+//
+// It reports false for a silent client that delays others. That client would be the next idle connection to
+// close, and waiting out hundreds of them would add up.
 func (l *Listener) waitForCapacity(tcp *socket.Conn) bool {
 	if l.limit.Free() > 0 {
 		return true
@@ -138,12 +145,13 @@ func (l *Listener) waitForCapacity(tcp *socket.Conn) bool {
 		l.limit.lastAtLimit.Store(now.UnixNano())
 		closed := 0
 		if now.After(l.nextIdleScan) {
-			if closed = l.limit.closeIdle(l.limit.idleBatch()); closed == 0 { // each call checks all connections
+			if closed = l.limit.closeIdle(l.limit.idleBatch()); closed == 0 { // scans every connection
 				l.nextIdleScan = now.Add(capacityCheckInterval)
 			}
 		}
 		if times, due := l.limitLog.allow(now); due {
-			l.logger.Warn("client connection limit reached: closing idle connections for new ones; raise the limit of open files (ulimit -n, LimitNOFILE) to allow more",
+			l.logger.Warn("client connection limit reached: closing idle connections for new ones; "+
+				"raise the limit of open files (ulimit -n, LimitNOFILE) to allow more",
 				"listen", l.Address(), "limit", l.limit.max, "idle_closed", closed, "times", times)
 		}
 		select {
@@ -156,5 +164,5 @@ func (l *Listener) waitForCapacity(tcp *socket.Conn) bool {
 	return true
 }
 
-// idleBatch returns how many idle connections are closed at once, because finding the oldest requires checking all.
+// idleBatch returns the number of idle connections to close at once, to amortize the scan for the oldest.
 func (l *Limit) idleBatch() int { return max(1, l.max/100) }

@@ -4,5 +4,5 @@ package listener
 
 import "math"
 
-// MaxOpenFiles returns a very large number, because this system has no limit that can be queried.
+// MaxOpenFiles returns a very large number, because the limit cannot be queried on this platform.
 func MaxOpenFiles() int { return math.MaxInt32 }

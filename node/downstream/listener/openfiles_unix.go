@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxOpenFiles returns the process's limit of open files (RLIMIT_NOFILE).
+// MaxOpenFiles returns the process's file descriptor limit (RLIMIT_NOFILE).
 func MaxOpenFiles() int {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {

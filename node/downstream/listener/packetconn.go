@@ -14,20 +14,20 @@ import (
 	"golang.org/x/net/ipv4"
 )
 
-// packetConn is a UDP socket that two processes share while one replaces the other. The new process reads the socket and passes packets of
-// the old one's connections on to it, through a relay. Both write to the socket.
+// packetConn is a UDP socket that two processes can share during a handover. The new process reads it and
+// relays packets for the old process's connections. Both write to it directly.
 type packetConn struct {
 	*net.UDPConn
 	batch *ipv4.PacketConn
 	ids   *connectionIDs
-	// hold delays the first read until it is closed. Nil: no delay.
+	// hold, if non-nil, delays the first read until it is closed.
 	hold <-chan struct{}
-	// before passes packets on to the process that this one replaces. Nil: there is none.
+	// before, if non-nil, relays packets to the previous process.
 	before *relay
-	// source has the packets instead of the socket, once another process reads that. Nil: none does.
+	// source, if non-nil, supplies packets while another process reads the socket.
 	source atomic.Pointer[relaySource]
 
-	closing   chan struct{} // closed when reads must end
+	closing   chan struct{} // closed to interrupt reads
 	closeOnce sync.Once
 }
 
@@ -46,7 +46,8 @@ func (c *packetConn) ReadBatch(packets []ipv4.Message, flags int) (n int, err er
 	if source := c.source.Load(); source == nil {
 		n, err = c.batch.ReadBatch(packets, flags)
 	} else if n, err = source.read(packets); err != nil {
-		// The other process has ended. quic-go would close all connections, but this process may be told to read the socket again.
+		// The other process exited. An error would make quic-go close all connections, but this process may
+		// yet resume reading the socket.
 		select {
 		case <-source.undone:
 		case <-c.closing:
@@ -54,7 +55,7 @@ func (c *packetConn) ReadBatch(packets []ipv4.Message, flags int) (n int, err er
 		err = os.ErrDeadlineExceeded // which quic-go ignores
 	}
 	if err != nil {
-		for i := range packets { // quic-go reads them next, although there are none
+		for i := range packets { // quic-go inspects them despite the error
 			packets[i].N, packets[i].NN = 0, 0
 		}
 		return 0, err
@@ -69,7 +70,7 @@ func (c *packetConn) ReadBatch(packets []ipv4.Message, flags int) (n int, err er
 	return n, nil
 }
 
-// SetReadDeadline is called when the transport is closed, to end the current read.
+// SetReadDeadline is called by the closing transport to interrupt the current read.
 func (c *packetConn) SetReadDeadline(t time.Time) error {
 	if !t.IsZero() {
 		c.closeOnce.Do(func() { close(c.closing) })
@@ -80,8 +81,8 @@ func (c *packetConn) SetReadDeadline(t time.Time) error {
 	return c.UDPConn.SetReadDeadline(t)
 }
 
-// readFrom takes packets from another process from now on; nil: from the socket again. The current read ends with a timeout, which quic-go
-// ignores.
+// readFrom switches reads to conn, or back to the socket if conn is nil. The current read fails with a
+// timeout, which quic-go ignores.
 func (c *packetConn) readFrom(conn net.Conn) {
 	if conn == nil {
 		if source := c.source.Swap(nil); source != nil {
@@ -95,7 +96,7 @@ func (c *packetConn) readFrom(conn net.Conn) {
 	c.UDPConn.SetReadDeadline(time.Unix(1, 0))
 }
 
-// Close closes the socket, and the connections to other processes.
+// Close closes the socket and any relay connections.
 func (c *packetConn) Close() error {
 	if c.before != nil {
 		c.before.close()
@@ -108,15 +109,16 @@ func (c *packetConn) Close() error {
 
 const (
 	relayBuffer = 64 << 10
-	// relayQueue is how many packets wait for the old process. Later ones are dropped, as a full socket does.
+	// relayQueue limits the packets queued for the old process. Excess packets are dropped, as by a full
+	// socket buffer.
 	relayQueue = 1024
 )
 
-// relay passes packets on to the process that this one replaces.
+// relay forwards packets to the previous process.
 type relay struct {
 	conn   net.Conn
 	queue  chan []byte
-	ended  chan struct{} // closed when the old process has ended
+	ended  chan struct{} // closed when the old process exits
 	stop   chan struct{}
 	runner sync.WaitGroup
 }
@@ -147,10 +149,12 @@ func (r *relay) close() {
 	r.runner.Wait()
 }
 
-// A relayed packet is a record: the sizes of the packet and of its control messages, the client's address and port, and both texts.
+// A relay record consists of the packet size, the control message size, the client's address and port, the
+// control messages and the packet.
 const relayHeader = 2 + 1 + 16 + 2
 
-// pass returns false if the old process has ended. Then this one tells the client, with a stateless reset, that its connection is lost.
+// pass queues a packet for the old process. It returns false if that process has exited, in which case this
+// one answers with a stateless reset.
 func (r *relay) pass(p *ipv4.Message) bool {
 	select {
 	case <-r.ended:
@@ -172,14 +176,14 @@ func (r *relay) pass(p *ipv4.Message) bool {
 	return true
 }
 
-// relaySource reads the packets that another process passes on.
+// relaySource reads packets relayed by another process.
 type relaySource struct {
 	conn   net.Conn
 	in     *bufio.Reader
 	undone chan struct{} // closed when this process reads the socket again
 }
 
-// read reads one packet. After an error, the relay cannot be used any more.
+// read reads one packet. After an error, the relay is unusable.
 func (s *relaySource) read(packets []ipv4.Message) (int, error) {
 	var header [relayHeader]byte
 	if _, err := io.ReadFull(s.in, header[:]); err != nil {

@@ -9,15 +9,15 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// parkedConns are idle connections without a goroutine. A single goroutine waits for all of them; it starts with the first.
+// parkedConns holds idle connections without a goroutine. A single, lazily started goroutine polls them all.
 type parkedConns struct {
 	resume func(acceptedConn) // passes a connection to a worker
 
-	// mu guards the fields below, and that poll contains exactly the connections in byFD.
+	// mu guards the fields below, and keeps poll in sync with byFD.
 	mu     sync.Mutex
 	poll   *socket.Poller // nil until the first connection is parked
 	closed bool           // after stop, no connection can be parked
-	done   chan struct{}  // closed when the goroutine has ended
+	done   chan struct{}  // closed when the goroutine exits
 	byFD   []acceptedConn // by file descriptor, which stays valid because parked connections are not closed
 
 	// Used by the goroutine only.
@@ -48,7 +48,7 @@ func (s *parkedConns) add(a acceptedConn) bool {
 	return true
 }
 
-// start starts the goroutine if necessary, and reports whether it runs. The caller holds mu.
+// start starts the goroutine if necessary and reports whether it is running. The caller holds mu.
 func (s *parkedConns) start() bool {
 	if s.closed || s.poll != nil {
 		return !s.closed
@@ -70,8 +70,8 @@ func (s *parkedConns) run() {
 	}
 }
 
-// resumeReady resumes the connections that have data or have ended. It returns true if there may be more of them, and false to
-// wait for the next event.
+// resumeReady resumes the readable connections. It returns true if there may be more, and false to wait for
+// the next event.
 func (s *parkedConns) resumeReady(uintptr) bool {
 	more := s.takeReady()
 	for i, a := range s.ready {
@@ -82,7 +82,7 @@ func (s *parkedConns) resumeReady(uintptr) bool {
 	return more
 }
 
-// takeReady moves these connections to ready and reports whether there may be more.
+// takeReady moves readable connections to ready and reports whether there may be more.
 func (s *parkedConns) takeReady() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,7 +95,7 @@ func (s *parkedConns) takeReady() bool {
 	return n == len(s.events)
 }
 
-// stop ends the goroutine and waits for it. All connections must have ended.
+// stop stops the goroutine and waits for it. All connections must be closed.
 func (s *parkedConns) stop() {
 	s.mu.Lock()
 	s.closed = true

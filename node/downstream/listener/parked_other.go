@@ -2,7 +2,7 @@
 
 package listener
 
-// parkedConns is not supported on this system: every connection keeps its goroutine.
+// parkedConns is a no-op on this platform, so every connection keeps its goroutine.
 type parkedConns struct{ resume func(acceptedConn) }
 
 func (*parkedConns) add(acceptedConn) bool { return false }

@@ -17,8 +17,8 @@ import (
 
 // TrustedProxies are the proxies whose connections must begin with a PROXY protocol header.
 type TrustedProxies struct {
-	// Networks returns the addresses of the proxies, in IPv4 form where possible. If it returns none, no connection begins with a
-	// header. It is called concurrently, for each connection. Required.
+	// Networks returns the proxies' networks, in IPv4 form where possible. If there are none, no header is
+	// expected. It is called concurrently, for each connection. Required.
 	Networks func() []netip.Prefix
 	// Headers counts the headers. Several listeners can share it. Required.
 	Headers *HeaderCounter
@@ -29,13 +29,13 @@ type HeaderCounter struct {
 	read, refused atomic.Uint64
 }
 
-// Counts returns the number of headers that were read, and of connections that were closed because the header was missing or
-// malformed.
+// Counts returns the number of headers read, and the number of connections closed for a missing or malformed
+// header.
 func (c *HeaderCounter) Counts() (read, refused uint64) { return c.read.Load(), c.refused.Load() }
 
-// clientAddr returns the client's address from the PROXY protocol header, or an invalid address if the connection's own address
-// applies. ok is false if the connection must not be served: a trusted proxy that sends no valid header could be forwarding any
-// client.
+// clientAddr returns the client address from the PROXY protocol header, or an invalid address if the
+// connection's own applies. ok is false if a trusted proxy sent no valid header; it could be forwarding any
+// client, so it must not be served.
 func (l *Listener) clientAddr(tcp *socket.Conn) (client netip.Addr, ok bool) {
 	if l.proxies == nil {
 		return netip.Addr{}, true
@@ -56,7 +56,7 @@ func (l *Listener) clientAddr(tcp *socket.Conn) (client netip.Addr, ok bool) {
 	defer tcp.Close() // after counting, so that tests can rely on the count
 	switch {
 	case errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
-		return netip.Addr{}, false // a health check of the proxy, which only connects
+		return netip.Addr{}, false // the proxy's connect-only health check
 	case errors.Is(err, net.ErrClosed):
 		return netip.Addr{}, false // closed by Drain
 	}
@@ -73,7 +73,7 @@ func (l *Listener) readHeader(tcp *socket.Conn) (proxyproto.Header, error) {
 	if !l.pendingHandshakes.add(tcp) {
 		return proxyproto.Header{}, net.ErrClosed
 	}
-	defer l.pendingHandshakes.drainOnce(tcp)
+	defer l.pendingHandshakes.remove(tcp)
 	if err := tcp.SetReadDeadline(time.Now().Add(l.handshakeTimeout)); err != nil {
 		return proxyproto.Header{}, err
 	}

@@ -15,12 +15,13 @@ import (
 )
 
 const (
-	// maxUnproven is how many handshakes may be in progress with clients whose addresses are not proven. Above it, clients first have to
-	// return a token (RFC 9000 section 8.1.2), which costs them a round trip, and an attacker with false addresses every connection.
+	// maxUnproven limits concurrent handshakes from unvalidated addresses. Above it, clients must answer a
+	// Retry (RFC 9000 section 8.1.2), which costs a round trip but defeats address spoofing.
 	maxUnproven = 200
-	// wantedBuffer is the size that quic-go wants for the kernel's buffers for packets, in bytes.
+	// wantedBuffer is the UDP socket buffer size that quic-go requests, in bytes.
 	wantedBuffer = 7 << 20
-	// handshakePoll and maxHandshakeWait are for awaitHandshakes. The latter is quic-go's handshake timeout.
+	// handshakePoll and maxHandshakeWait are used by awaitHandshakes. The latter is quic-go's handshake
+	// timeout.
 	handshakePoll, maxHandshakeWait = 250 * time.Millisecond, 10 * time.Second
 )
 
@@ -35,29 +36,30 @@ var (
 	errNoRoom   = errors.New("no capacity for more connections")
 )
 
-// quicSocket is a UDP socket with its QUIC connections. Several HTTP3 can share it, of which the latest accepts connections.
+// quicSocket is a UDP socket and its QUIC connections. Several HTTP3 values can share it; the latest accepts
+// new connections.
 type quicSocket struct {
 	packets    *packetConn
 	transport  *quic.Transport
-	unproven   atomic.Int64 // handshakes in progress with clients whose addresses are not proven
+	unproven   atomic.Int64 // handshakes in progress from unvalidated addresses
 	handshakes atomic.Int64 // all handshakes in progress
 	accepting  sync.WaitGroup
 
-	// life guards the fields below. It is held while the socket closes. That waits for the functions which quic-go calls for new clients, so
-	// they must not lock it.
+	// life guards the fields below. It is held while closing the socket, which waits for quic-go's callbacks,
+	// so they must not lock it.
 	life     sync.Mutex
-	users    int            // HTTP3 that are not closed or drained
-	listener *quic.Listener // nil: not started
+	users    int            // HTTP3 values not yet closed or drained
+	listener *quic.Listener // nil until started
 
-	// mu guards current, the HTTP3 that accepts connections; nil: none does. Lock order: life, mu.
+	// mu guards current, the HTTP3 accepting connections, if any. Lock order: life, mu.
 	mu      sync.Mutex
 	current *HTTP3
 }
 
-// handshake is the state of a connection before it is accepted. It is in the connection's context.
+// handshake is a connection's state before it is accepted. It is stored in the connection's context.
 type handshake struct {
 	auth    clientAuth // set during the handshake
-	counted bool       // in unproven
+	counted bool       // counted in unproven
 	ended   sync.Once
 }
 
@@ -89,10 +91,11 @@ func bindQUIC(ctx context.Context, at *net.TCPAddr, o *HTTP3Options) (*quicSocke
 	return s, nil
 }
 
-// warnOfSmallBuffers is called after quic-go has set the buffers as large as it can.
+// warnOfSmallBuffers must be called after quic-go has tried to enlarge the buffers.
 func (s *quicSocket) warnOfSmallBuffers(logger *slog.Logger) {
 	if size := receiveBuffer(s.packets.UDPConn); size > 0 && size < wantedBuffer {
-		logger.Warn("the kernel limits the buffers for UDP, so HTTP/3 may lose packets when many arrive: set net.core.rmem_max and net.core.wmem_max to 7500000 with sysctl",
+		logger.Warn("the kernel limits the buffers for UDP, so HTTP/3 may lose packets when many arrive: "+
+			"set net.core.rmem_max and net.core.wmem_max to 7500000 with sysctl",
 			"listen", s.packets.LocalAddr(), "bytes", size)
 	}
 }
@@ -158,7 +161,7 @@ func (s *quicSocket) serve(h *HTTP3) error {
 	return nil
 }
 
-// stop refuses new connections, if h has accepted them.
+// stop rejects new connections if h is the current acceptor.
 func (s *quicSocket) stop(h *HTTP3) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -167,14 +170,15 @@ func (s *quicSocket) stop(h *HTTP3) {
 	}
 }
 
-// server returns what accepts connections, or nil.
+// server returns the current acceptor, or nil.
 func (s *quicSocket) server() *HTTP3 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.current
 }
 
-// begin is called for the first packet of each connection. An error refuses the connection, and the client uses TCP, where it can wait.
+// begin is called for each connection's first packet. An error rejects the connection, and the client falls
+// back to TCP, where it can queue.
 func (s *quicSocket) begin(ctx context.Context, client *quic.ClientInfo) (context.Context, error) {
 	h := s.server()
 	switch {
@@ -183,7 +187,7 @@ func (s *quicSocket) begin(ctx context.Context, client *quic.ClientInfo) (contex
 	case !h.Limit.admit():
 		return nil, errNoRoom
 	}
-	h.Limit.open.Add(1) // from now on, or clients that never complete a handshake would need memory without a limit
+	h.Limit.open.Add(1) // count it now, so that incomplete handshakes cannot exhaust memory
 	context.AfterFunc(ctx, h.Limit.leave)
 	begun := &handshake{counted: !client.AddrVerified}
 	if begun.counted {
@@ -194,7 +198,7 @@ func (s *quicSocket) begin(ctx context.Context, client *quic.ClientInfo) (contex
 	return context.WithValue(ctx, handshakeKey{}, begun), nil
 }
 
-// end counts the end of a handshake, once.
+// end records the end of a handshake. It is idempotent.
 func (s *quicSocket) end(of *handshake) {
 	of.ended.Do(func() {
 		s.handshakes.Add(-1)
@@ -204,8 +208,9 @@ func (s *quicSocket) end(of *handshake) {
 	})
 }
 
-// awaitHandshakes waits for the handshakes that began here before another process took over the socket. Their clients cannot move to that
-// process. It returns after two checks in a row have found none, because packets that were read may not have begun theirs yet.
+// awaitHandshakes waits for handshakes that started here before another process took over the socket, since
+// they cannot move. It requires two consecutive checks to find none, because packets already read may still
+// start one.
 func (s *quicSocket) awaitHandshakes(ctx context.Context) {
 	if s.packets.source.Load() == nil {
 		return

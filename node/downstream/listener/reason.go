@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// Reason describes an error of Bind for address, such as "address already in use by nginx (process 812)", and what to do about it.
+// Reason describes a Bind error for the operator, such as "address already in use by nginx (process 812)".
 func Reason(address string, err error) string {
 	var errno syscall.Errno
 	var lookup *net.DNSError
@@ -25,8 +25,8 @@ func Reason(address string, err error) string {
 	return err.Error()
 }
 
-// Hint returns what can be added to an error about listening on address: the process that uses the port, or how to get the right to
-// listen there. It begins with a separator, and is empty if there is nothing to add.
+// Hint returns a suffix for a listen error that names the process using the port or explains how to get
+// permission to bind it. The result starts with a separator, or is empty.
 func Hint(address string, err error) string {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
@@ -37,7 +37,7 @@ func Hint(address string, err error) string {
 	return ""
 }
 
-// holder returns " by NAME (process ID)" for the process that listens on address, or "" if the system does not say.
+// holder returns " by NAME (process ID)" for the process listening on address, or "" if it is unknown.
 func holder(address string) string {
 	_, text, _ := net.SplitHostPort(address)
 	port, err := strconv.ParseUint(text, 10, 16)
@@ -63,6 +63,7 @@ func privilegeAdvice(address string) string {
 	if err != nil {
 		program = "pyserve"
 	}
-	return fmt.Sprintf(": ports below 1024 need a privilege; run setcap cap_net_bind_service=+ep %s, or sysctl net.ipv4.ip_unprivileged_port_start=%s, or in a container map the port to a higher one",
+	return fmt.Sprintf(": ports below 1024 need a privilege; run setcap cap_net_bind_service=+ep %s, "+
+		"or sysctl net.ipv4.ip_unprivileged_port_start=%s, or in a container map the port to a higher one",
 		program, port)
 }

@@ -11,14 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bindReusePort listens on address although old holds the same port on another address. The kernel allows this if SO_REUSEPORT is
-// set on both sockets. It is set only while the new socket is bound, because it also lets other processes of the same user take
-// over the port.
+// bindReusePort listens on address while old holds the same port on another address. This requires
+// SO_REUSEPORT on both sockets. The option is set only during the bind, because it also lets the same user's
+// other processes hijack the port.
 func bindReusePort(ctx context.Context, address string, old *net.TCPListener) (*net.TCPListener, error) {
 	if err := reusePort(old, true); err != nil {
 		return nil, err
 	}
-	defer reusePort(old, false) // an error does not matter, because old is closed soon
+	defer reusePort(old, false) // errors are harmless, since old is about to be closed
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error { return setReusePort(c, true) }}
 	socket, err := listen(ctx, lc, address)
 	if err != nil {
@@ -31,7 +31,8 @@ func bindReusePort(ctx context.Context, address string, old *net.TCPListener) (*
 	return socket, nil
 }
 
-// bindReusePortUDP is bindReusePort for UDP. Until old is closed, the socket with the more specific address gets the packets.
+// bindReusePortUDP is like bindReusePort, for UDP. Until old is closed, the socket with the more specific
+// address receives the packets.
 func bindReusePortUDP(ctx context.Context, network, address string, old *net.UDPConn) (net.PacketConn, error) {
 	if err := reusePort(old, true); err != nil {
 		return nil, err

@@ -8,10 +8,11 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// delaysOthers reports whether a client has sent nothing for maxQueuedSilence after it connected, while others wait behind it in the kernel's queue.
+// delaysOthers reports whether a client has been silent for maxQueuedSilence since connecting while others
+// wait in the accept queue.
 func (l *Listener) delaysOthers(tcp *socket.Conn) bool {
 	var silence time.Duration
-	_ = tcp.ReadFunc(func(fd uintptr) (done bool) { // the error is that of a closed connection
+	_ = tcp.ReadFunc(func(fd uintptr) (done bool) { // fails only if the connection is closed
 		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
 		if err == nil && info.Bytes_received == 0 {
 			silence = time.Duration(info.Last_data_recv) * time.Millisecond // since the handshake, if there was no data
@@ -21,13 +22,13 @@ func (l *Listener) delaysOthers(tcp *socket.Conn) bool {
 	return silence >= maxQueuedSilence && l.hasQueue()
 }
 
-// hasQueue reports whether a client waits for Accept.
+// hasQueue reports whether the accept queue is non-empty.
 func (l *Listener) hasQueue() (waiting bool) {
 	raw, err := l.Socket().SyscallConn()
 	if err != nil {
 		return false
 	}
-	_ = raw.Control(func(fd uintptr) { // the error is that of a closed socket
+	_ = raw.Control(func(fd uintptr) { // fails only if the socket is closed
 		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
 		waiting = err == nil && n > 0
 	})

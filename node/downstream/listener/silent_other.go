@@ -4,5 +4,6 @@ package listener
 
 import "github.com/pyserve/pyserve/node/wire/socket"
 
-// delaysOthers returns false: not every system says when a client connected, so all clients wait for their turn.
+// delaysOthers returns false because the connection time is not portably available, so silent clients keep
+// their turn.
 func (l *Listener) delaysOthers(*socket.Conn) bool { return false }

@@ -10,23 +10,23 @@ import (
 
 type acceptedConn struct {
 	tcp    *socket.Conn
-	config *tls.Config        // nil: no TLS
-	resume func() (idle bool) // from ConnServer.Serve; nil: the connection was never parked
-	http2  bool               // resume serves HTTP/2, and was not called yet
+	config *tls.Config        // nil for plain HTTP
+	resume func() (idle bool) // from ConnServer.Serve; nil if never parked
+	http2  bool               // resume will serve HTTP/2 and has not been called yet
 }
 
-// workerIdleTimeout is how long a worker waits for a connection before it ends, or up to twice as long.
+// workerIdleTimeout is the idle time after which a worker exits. The actual wait is up to twice as long.
 const workerIdleTimeout = 5 * time.Second
 
-// dispatch passes a connection to an idle worker or starts a new one. A new goroutine would have to grow its stack, by copying it
-// three times, during the first request.
+// dispatch hands a connection to an idle worker or starts a new one. Reuse matters because a new goroutine
+// copies its stack three times during its first request.
 func (l *Listener) dispatch(a acceptedConn) {
 	if !l.idleWorkers.pass(a) {
 		l.workers.Go(func() { l.runWorker(a) })
 	}
 }
 
-// runWorker serves a, and then further connections.
+// runWorker serves a, then more connections until the worker must exit.
 func (l *Listener) runWorker(a acceptedConn) {
 	for serving := true; serving; a, serving = l.idleWorkers.wait() {
 		l.serve(a)
@@ -40,7 +40,7 @@ func (l *Listener) serve(a acceptedConn) {
 			return
 		}
 		if l.parked.add(a) {
-			return // another goroutine may already serve the connection
+			return // another goroutine may already be serving it
 		}
 	}
 	l.lastClient.Store(time.Now().UnixNano())
@@ -49,14 +49,15 @@ func (l *Listener) serve(a acceptedConn) {
 	l.conns.Done()
 }
 
-// serveHTTP2 continues in a new goroutine. That of the worker has a stack of 8 KB after the handshake, which an idle connection would keep.
+// serveHTTP2 continues on a new goroutine, because the handshake grew the worker's stack to 8 KB and an idle
+// connection would keep it.
 func (l *Listener) serveHTTP2(a acceptedConn) {
 	a.http2 = false
 	l.workers.Go(func() { l.serve(a) })
 }
 
-// serveUntilIdle reports whether the connection is idle and can be parked, or begins with HTTP/2. The stack frame of this function remains while an
-// unparked connection is idle, so it contains no variables that only the handshake needs.
+// serveUntilIdle reports whether the connection can be parked or is switching to HTTP/2. Its stack frame
+// stays live while an unparked connection is idle, so it avoids handshake-only variables.
 func (l *Listener) serveUntilIdle(a *acceptedConn) (idle bool) {
 	defer l.recoverPanic(a.tcp)
 	if a.resume != nil {
@@ -75,10 +76,11 @@ func (l *Listener) serveUntilIdle(a *acceptedConn) (idle bool) {
 	return a.resume != nil
 }
 
-// recoverPanic limits a panic to its connection. It must be deferred directly.
+// recoverPanic confines a panic to its connection. It must be deferred directly.
 func (l *Listener) recoverPanic(tcp *socket.Conn) {
 	if cause := recover(); cause != nil {
-		l.logger.Error("panic while serving a connection", "client", tcp.RemoteAddr(), "panic", cause, "stack", string(debug.Stack()))
+		l.logger.Error("panic while serving a connection", "client", tcp.RemoteAddr(),
+			"panic", cause, "stack", string(debug.Stack()))
 		tcp.Close() // may be closed already
 	}
 }

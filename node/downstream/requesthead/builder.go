@@ -7,22 +7,23 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// ErrMalformed is the error of a request that must end its stream (RFC 9113 section 8.1.1, RFC 9114 section 4.1.2). Other errors are an
-// [http1.Reason], and the client gets a response.
+// ErrMalformed means that the request's stream must be reset (RFC 9113 section 8.1.1, RFC 9114 section
+// 4.1.2). All other errors are an [http1.Reason] and get an error response.
 var ErrMalformed = errors.New("malformed request")
 
 const (
-	// MaxSize is the maximum size of a header section as HTTP/2 and HTTP/3 count it, which is more than its bytes in HTTP/1.1.
+	// MaxSize is the maximum header section size, including the per-header overhead of HTTP/2 and HTTP/3.
 	MaxSize = http1.MaxHead
-	// fieldOverhead is what each field counts in addition to its text (RFC 9113 section 6.5.2, RFC 9114 section 4.2.2).
+	// fieldOverhead is added to the size of each header (RFC 9113 section 6.5.2, RFC 9114 section 4.2.2).
 	fieldOverhead = 32
-	// ownLines is the number of lines that do not count as the client's: Host, Cookie, Trailer, Transfer-Encoding.
+	// ownLines is the number of lines reserved for generated headers: Host, Cookie, Trailer and
+	// Transfer-Encoding.
 	ownLines = 4
-	// keptAccept is how much of Accept is kept for the error response to a header section that is too long.
+	// keptAccept limits how much of Accept is kept for the error response to an oversized header section.
 	keptAccept = 1 << 10
 )
 
-// The pseudo-header fields of requests.
+// Request pseudo-headers.
 const (
 	method = iota
 	scheme
@@ -34,29 +35,30 @@ const (
 
 var pseudoNames = [pseudoCount]string{":method", ":scheme", ":authority", ":path", ":protocol"}
 
-// Builder collects the fields of a request. The zero value is ready.
+// Builder collects a request's headers. The zero value is ready to use.
 type Builder struct {
 	malformed bool
-	refused   http1.Reason // 0: none
-	full      bool         // the section is too long, and its lines are not kept
+	rejected  http1.Reason // zero unless rejected
+	full      bool         // the section is too large, so its lines are discarded
 
 	size, count int
-	regular     bool // a regular field has come
+	regular     bool // a regular header has been seen
 	given       [pseudoCount]bool
 	pseudo      [pseudoCount][]byte
 
 	hosts, lengths           int
 	host, length             []byte
 	expects                  bool
-	accept, cookie, announce []byte // lists with the values of several fields
+	accept, cookie, announce []byte // combined values of repeated headers
 	lines                    []byte
 }
 
-// Reset forgets the request. The memory is used again.
+// Reset clears the request but keeps the buffers.
 func (b *Builder) Reset() {
 	kept := *b
 	*b = Builder{
-		host: kept.host[:0], length: kept.length[:0], accept: kept.accept[:0], cookie: kept.cookie[:0], announce: kept.announce[:0], lines: kept.lines[:0],
+		host: kept.host[:0], length: kept.length[:0], accept: kept.accept[:0],
+		cookie: kept.cookie[:0], announce: kept.announce[:0], lines: kept.lines[:0],
 	}
 	for i := range kept.pseudo {
 		b.pseudo[i] = kept.pseudo[i][:0]
@@ -66,23 +68,23 @@ func (b *Builder) Reset() {
 // Memory returns the size of the builder's buffers, in bytes.
 func (b *Builder) Memory() int { return cap(b.lines) + cap(b.cookie) + cap(b.pseudo[path]) }
 
-// refuse marks the request as rejected. The first reason counts.
-func (b *Builder) refuse(why error) {
-	if reason, ok := why.(http1.Reason); ok && b.refused == 0 {
-		b.refused = reason
+// reject marks the request as rejected. The first reason wins.
+func (b *Builder) reject(why error) {
+	if reason, ok := why.(http1.Reason); ok && b.rejected == 0 {
+		b.rejected = reason
 	}
 }
 
-// TooLong rejects a request whose fields were not read, because they are too long.
+// TooLong rejects a request whose headers were too large to read.
 func (b *Builder) TooLong() { b.overflow(http1.HeadTooLong) }
 
-// overflow is refuse, and keeps no more lines.
+// overflow rejects the request and discards its lines.
 func (b *Builder) overflow(why http1.Reason) {
-	b.refuse(why)
+	b.reject(why)
 	b.full, b.lines, b.cookie, b.announce = true, b.lines[:0], b.cookie[:0], b.announce[:0]
 }
 
-// Add adds a field.
+// Add adds a header.
 func Add[T http1.Text](b *Builder, name, value T) {
 	if b.size += len(name) + len(value) + fieldOverhead; b.size > MaxSize && !b.full {
 		b.overflow(http1.HeadTooLong)
@@ -99,7 +101,8 @@ func Add[T http1.Text](b *Builder, name, value T) {
 	}
 }
 
-// isFieldName reports whether HTTP/2 and HTTP/3 allow a name. Upper case is invalid (RFC 9113 section 8.2.1, RFC 9114 section 4.2).
+// isFieldName reports whether name is valid in HTTP/2 and HTTP/3, which forbid uppercase (RFC 9113 section
+// 8.2.1, RFC 9114 section 4.2).
 func isFieldName[T http1.Text](name T) bool {
 	for i := range len(name) {
 		if 'A' <= name[i] && name[i] <= 'Z' {
@@ -109,7 +112,7 @@ func isFieldName[T http1.Text](name T) bool {
 	return http1.CheckName(name) == nil
 }
 
-// hasControls reports whether a value has characters that make the request malformed (RFC 9110 section 5.5).
+// hasControls reports whether value contains forbidden control characters (RFC 9110 section 5.5).
 func hasControls[T http1.Text](value T) bool {
 	for i := range len(value) {
 		if c := value[i]; c < ' ' && c != '\t' || c == 0x7F {
@@ -119,7 +122,7 @@ func hasControls[T http1.Text](value T) bool {
 	return false
 }
 
-// addPseudo checks a pseudo-header field (RFC 9113 section 8.3). Its value is checked later, in the request line.
+// addPseudo adds a pseudo-header (RFC 9113 section 8.3). Its value is validated later, with the request line.
 func addPseudo[T http1.Text](b *Builder, name, value T) {
 	i := slices.IndexFunc(pseudoNames[:], func(known string) bool { return string(name) == known })
 	if i < 0 || b.regular || b.given[i] || hasControls(value) {
@@ -129,21 +132,21 @@ func addPseudo[T http1.Text](b *Builder, name, value T) {
 	b.given[i] = true
 	switch {
 	case i == path && len(value) > http1.MaxTarget:
-		b.refuse(http1.TargetTooLong)
+		b.reject(http1.TargetTooLong)
 		b.pseudo[i] = append(b.pseudo[i], '/')
 	case !b.full:
 		b.pseudo[i] = append(b.pseudo[i], value...)
 	}
 }
 
-// addField handles the fields that HTTP/1.1 expresses differently.
+// addField adds a regular header, translating those that HTTP/1.1 expresses differently.
 func addField[T http1.Text](b *Builder, name, value T) {
 	switch string(name) {
 	case "connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade":
-		b.malformed = true // fields of the connection (RFC 9113 section 8.2.2)
+		b.malformed = true // connection-specific (RFC 9113 section 8.2.2)
 		return
 	case "te":
-		b.malformed = string(value) != "trailers" // the same
+		b.malformed = string(value) != "trailers" // likewise
 	case "host":
 		if b.hosts++; !b.full {
 			b.host = append(b.host[:0], value...)
@@ -151,7 +154,7 @@ func addField[T http1.Text](b *Builder, name, value T) {
 		return
 	case "content-length":
 		if b.lengths++; b.lengths > 1 && string(value) != string(b.length) {
-			b.refuse(http1.DifferingContentLengths)
+			b.reject(http1.DifferingContentLengths)
 		}
 		b.length = append(b.length[:0], value[:min(len(value), maxDigits)]...)
 		return
@@ -177,7 +180,7 @@ func addField[T http1.Text](b *Builder, name, value T) {
 	addLine(b, name, value)
 }
 
-// gather adds an element to a list that becomes one line.
+// gather appends value to a list that becomes a single line.
 func gather[T http1.Text](b *Builder, list []byte, value T, separator string) []byte {
 	if http1.CheckValue(value) != nil {
 		invalid(b, value)
@@ -194,12 +197,13 @@ func appendElement[T http1.Text](list []byte, value T, separator string) []byte 
 	return append(list, value...)
 }
 
-// invalid handles a value that HTTP/1.1 does not accept. Whitespace around it gets a response.
+// invalid handles a value that HTTP/1.1 rejects. Control characters make the request malformed, while
+// surrounding whitespace gets an error response.
 func invalid[T http1.Text](b *Builder, value T) {
 	if hasControls(value) {
 		b.malformed = true
 	} else {
-		b.refuse(http1.ControlInValue)
+		b.reject(http1.ControlInValue)
 	}
 }
 
@@ -220,7 +224,7 @@ func addLine[T http1.Text](b *Builder, name, value T) {
 	}
 }
 
-// capitalize writes a name as HTTP/1 servers usually expect it.
+// capitalize converts name to the canonical case that HTTP/1 servers expect.
 func capitalize(name []byte) {
 	first := true
 	for i, c := range name {

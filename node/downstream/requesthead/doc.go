@@ -1,8 +1,7 @@
-// Package requesthead converts the fields of an HTTP/2 or HTTP/3 request into a head of HTTP/1.1. The parser of HTTP/1.1 then decides for all
-// protocols what is rejected, and no field can become two lines on the way to a backend (RFC 9113 section 10.3, RFC 9114 section 10.3).
+// Package requesthead converts decoded HTTP/2 and HTTP/3 request headers into an HTTP/1.1 head. The HTTP/1.1
+// parser then validates requests for all protocols, so a header cannot be split into two lines on the way to
+// a backend (RFC 9113 section 10.3, RFC 9114 section 10.3).
 //
-// The package does not decode compressed fields, and does not parse the head that it returns.
-//
-// Order of calls: Add for each field in the order in which they came, then Builder.Finish; Builder.Reset before the next request. Trailers have
-// the same order.
+// Call [Add] for each header in order, then [Builder.Finish], and [Builder.Reset] before the next request.
+// [Trailers] works the same way.
 package requesthead

@@ -7,13 +7,13 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Unknown is the length of a body whose end has not come yet.
+// Unknown is the length of a body that has not been fully received.
 const Unknown = -1
 
-// maxDigits is more than any valid length has.
+// maxDigits exceeds the number of digits in any valid length.
 const maxDigits = 40
 
-// Length returns the length of the body that the client has declared, or Unknown.
+// Length returns the declared Content-Length, or Unknown.
 func (b *Builder) Length() int64 {
 	if b.lengths == 0 {
 		return Unknown
@@ -36,11 +36,12 @@ func (b *Builder) Protocol() []byte {
 	return nil
 }
 
-// ExpectsContinue reports whether the client sends its body only after a 100 response.
+// ExpectsContinue reports whether the client waits for a 100 response before sending its body.
 func (b *Builder) ExpectsContinue() bool { return b.expects }
 
-// Finish appends the head without the empty line at its end. body is the length of the body if all of it has come, or Unknown. The error is
-// ErrMalformed, or an [http1.Reason]. In that case the head is only for the error response.
+// Finish appends the head, without the final empty line. body is the length of the fully received body, or
+// Unknown. The error is ErrMalformed or an [http1.Reason]; with a Reason, the head is usable only for the
+// error response.
 func (b *Builder) Finish(dst []byte, body int64) ([]byte, error) {
 	if b.malformed || !b.isWellFormed() {
 		return dst, ErrMalformed
@@ -48,7 +49,7 @@ func (b *Builder) Finish(dst []byte, body int64) ([]byte, error) {
 	b.checkLength(body)
 	dst = b.appendRequestLine(dst)
 	if len(b.pseudo[authority]) == 0 {
-		b.refuse(http1.MissingHost) // http and https URLs have an authority
+		b.reject(http1.MissingHost) // http and https URLs require an authority
 	}
 	dst = b.append(dst, "Host", b.pseudo[authority])
 	dst = append(dst, b.lines...)
@@ -59,8 +60,8 @@ func (b *Builder) Finish(dst []byte, body int64) ([]byte, error) {
 		dst = b.append(dst, "Cookie", b.cookie)
 	}
 	dst = b.appendFraming(dst, body)
-	if b.refused != 0 {
-		return dst, b.refused
+	if b.rejected != 0 {
+		return dst, b.rejected
 	}
 	return dst, nil
 }
@@ -73,7 +74,7 @@ func (b *Builder) isWellFormed() bool {
 	}
 	switch {
 	case b.full:
-		return true // the missing field was too long to be kept
+		return true // a missing pseudo-header may have been discarded
 	case b.hosts > 1, b.hosts == 1 && !isSameHost(p[authority], b.host, p[scheme]):
 		return false
 	case string(p[method]) == "CONNECT" && !b.given[protocol]:
@@ -103,18 +104,19 @@ func (b *Builder) checkLength(body int64) {
 	}
 	switch n := b.Length(); {
 	case n == Unknown:
-		b.refuse(http1.BadContentLength)
+		b.reject(http1.BadContentLength)
 	case body != Unknown && body != n:
-		b.refuse(http1.Truncated)
+		b.reject(http1.Truncated)
 	}
 }
 
-// appendRequestLine appends a line that can be parsed, also for an invalid method or target. An extended CONNECT is a GET.
+// appendRequestLine appends a parsable request line, even for an invalid method or target. An extended
+// CONNECT becomes a GET.
 func (b *Builder) appendRequestLine(dst []byte) []byte {
 	verb, target := b.pseudo[method], b.pseudo[path]
 	switch {
 	case b.given[protocol] && string(verb) != "CONNECT":
-		b.refuse(http1.BadMethod) // RFC 8441 section 4
+		b.reject(http1.BadMethod) // RFC 8441 section 4
 	case b.given[protocol]:
 		verb = []byte("GET")
 	case string(verb) == "CONNECT":
@@ -122,22 +124,22 @@ func (b *Builder) appendRequestLine(dst []byte) []byte {
 	}
 	out, err := http1.AppendRequestLine(dst, verb, target, "", false)
 	if err != nil {
-		b.refuse(err)
+		b.reject(err)
 		out, _ = http1.AppendRequestLine(dst, "GET", "/", "", false) // never fails
 	}
 	return out
 }
 
-// append appends a line. If its value is invalid, it refuses the request.
+// append appends a header line, or rejects the request if the value is invalid.
 func (b *Builder) append(dst []byte, name string, value []byte) []byte {
 	out, err := http1.AppendField(dst, name, value)
 	if err != nil {
-		b.refuse(err)
+		b.reject(err)
 	}
 	return out
 }
 
-// appendFraming appends how the body is sent to the backend.
+// appendFraming appends the headers that frame the body for the backend.
 func (b *Builder) appendFraming(dst []byte, body int64) []byte {
 	if body == Unknown {
 		body = b.Length()
@@ -155,8 +157,8 @@ func (b *Builder) appendFraming(dst []byte, body int64) []byte {
 	return dst
 }
 
-// HasContent reports whether requests of the method usually have a body. They get a length of 0 (RFC 9110 section 8.6): some servers respond
-// 411 otherwise.
+// HasContent reports whether requests with this method usually have a body. If empty, they are sent with
+// Content-Length: 0 (RFC 9110 section 8.6), since some servers otherwise respond 411.
 func HasContent(method []byte) bool {
 	return string(method) == "POST" || string(method) == "PUT" || string(method) == "PATCH"
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Trailers collects the trailers of a request. The zero value is ready.
+// Trailers collects a request's trailers. The zero value is ready to use.
 type Trailers struct {
 	section   []byte
 	count     int
@@ -25,7 +25,7 @@ func AddTrailer[T http1.Text](t *Trailers, name, value T) {
 	t.section = out
 }
 
-// Reset forgets the trailers.
+// Reset clears the trailers.
 func (t *Trailers) Reset() { *t = Trailers{section: t.section[:0]} }
 
 // Count returns the number of trailers.
@@ -39,7 +39,8 @@ func (t *Trailers) Err() error {
 	return nil
 }
 
-// Finish appends the last chunk of the request's body, with the trailers that may be forwarded. The error is ErrMalformed, or an [http1.Reason].
+// Finish appends the body's last chunk and the forwardable trailers. The error is ErrMalformed or an
+// [http1.Reason].
 func (t *Trailers) Finish(dst []byte, request *http1.Head) ([]byte, error) {
 	if t.malformed {
 		return dst, ErrMalformed

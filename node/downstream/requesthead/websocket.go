@@ -13,14 +13,15 @@ import (
 // ErrProtocol means that a CONNECT is for a protocol other than WebSocket.
 var ErrProtocol = errors.New("a protocol other than websocket")
 
-// Handshake is that of a WebSocket which a client opens by CONNECT and :protocol (RFC 8441, RFC 9220). The backend gets an HTTP/1.1 GET with Upgrade
-// and a new key. The zero value is none.
+// Handshake translates an extended CONNECT WebSocket handshake (RFC 8441, RFC 9220) into an HTTP/1.1 upgrade
+// with a new key. The zero value means no handshake.
 type Handshake struct{ key string }
 
-// Begun reports whether Append has begun a handshake.
+// Begun reports whether Append has started a handshake.
 func (h *Handshake) Begun() bool { return h.key != "" }
 
-// Append appends the fields that HTTP/1.1 needs in addition to the client's (RFC 6455 section 4.1). It fails with [ErrProtocol].
+// Append appends the additional headers that HTTP/1.1 requires (RFC 6455 section 4.1). The only possible
+// error is [ErrProtocol].
 func (h *Handshake) Append(out, protocol []byte) ([]byte, error) {
 	if string(protocol) != "websocket" {
 		return out, fmt.Errorf("%w: %q", ErrProtocol, protocol)

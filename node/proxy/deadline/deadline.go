@@ -179,7 +179,7 @@ func (w *Watch) Begin() {
 // Requests returns the number of calls to Begin.
 func (w *Watch) Requests() uint32 { return w.requests.Load() }
 
-// ClearCause clears the cause of an interruption but leaves the timers unchanged.
+// Forgive clears the cause of an interruption but leaves the timers unchanged.
 func (w *Watch) Forgive() { w.cause.Store(uint32(CauseNone)) }
 
 // Cause is like Interrupted but does not wait for an interruption in progress.

@@ -53,7 +53,7 @@ func (s *Sweeper) Each(do func(*Watch)) {
 }
 
 // SleepAll makes all idle connections release their goroutines now.
-func (s *Sweeper) LullAll() {
+func (s *Sweeper) SleepAll() {
 	s.Each(func(w *Watch) {
 		if w.list == hot {
 			s.park(w.shard, w)

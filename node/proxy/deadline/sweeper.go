@@ -86,7 +86,7 @@ func (s *Sweeper) Start() {
 }
 
 // SyncClock updates the clock after a period in which Run was not running.
-func (s *Sweeper) Catch() { s.tick(time.Now()) }
+func (s *Sweeper) SyncClock() { s.tick(time.Now()) }
 
 // Now returns the time of the last sweep, in nanoseconds since Start.
 func (s *Sweeper) Now() int64 { return s.now.Load() }

@@ -162,14 +162,14 @@ func (c *conditions) reason(miss int) string {
 	case miss < len(c.headers):
 		return c.headers[miss].reason("the header ")
 	}
-	return c.query[miss-len(c.headers)].reason("the query's ")
+	return c.query[miss-len(c.headers)].reason("the query parameter ")
 }
 
 // reason omits the value, which may be a secret.
 func (c *condition) reason(what string) string {
 	switch {
 	case c.exact != nil:
-		return what + c.name + " has another value"
+		return what + c.name + " has a different value"
 	case c.expression != nil:
 		return what + c.name + " does not match"
 	case c.present:

@@ -285,7 +285,7 @@ func TestTraceReportsFailedConditions(t *testing.T) {
 		got = append(got, m.Value+": "+m.Reason)
 	}
 	want := []string{
-		`exact /a [x-a="1"]: the header x-a has another value`, "prefix /a [?q=present]: the query's q is missing", "prefix /a [GET,HEAD]: the method is not GET or HEAD",
+		`exact /a [x-a="1"]: the header x-a has a different value`, "prefix /a [?q=present]: the query parameter q is missing", "prefix /a [GET,HEAD]: the method is not GET or HEAD",
 	}
 	if !slices.Equal(got, want) || !steps[0].Found || steps[0].Value != "prefix /" {
 		t.Errorf("%q, then %q", got, steps[0].Value)

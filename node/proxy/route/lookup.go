@@ -16,7 +16,7 @@ const baseBudget = 8 << 20
 const regexBudget = 1 << 10
 
 // ErrTooLong is returned by Lookup if a request exceeds the comparison budget.
-var ErrTooLong = errors.New("the request is too long to compare it with all expressions and conditions")
+var ErrTooLong = errors.New("request too large to match against all regexes and conditions")
 
 // lookup holds the state of one Lookup call. It must not escape to the heap.
 type lookup struct {

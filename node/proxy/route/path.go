@@ -118,7 +118,7 @@ func appendNormal(out, rest []byte) ([]byte, int, error) {
 	c := rest[0]
 	if c == '%' {
 		if len(rest) < 3 || !isHex(rest[1]) || !isHex(rest[2]) {
-			return nil, 0, errors.New("the path holds a % without two hexadecimal digits after it")
+			return nil, 0, errors.New("the path contains an invalid percent-encoding")
 		}
 		decoded := unhex(rest[1])<<4 | unhex(rest[2])
 		if unreserved(decoded) {
@@ -130,9 +130,9 @@ func appendNormal(out, rest []byte) ([]byte, int, error) {
 	case pathByte(c):
 		return append(out, c), 1, nil
 	case c <= ' ' || c == 0x7F:
-		return nil, 0, fmt.Errorf("the path holds the character 0x%02X, which must be percent-encoded", c)
+		return nil, 0, fmt.Errorf("the path contains the character 0x%02X, which must be percent-encoded", c)
 	case c == '?' || c == '#':
-		return nil, 0, fmt.Errorf("the path holds a %q, which must be percent-encoded", c)
+		return nil, 0, fmt.Errorf("the path contains a %q, which must be percent-encoded", c)
 	}
 	return appendEncoded(out, c), 1, nil
 }

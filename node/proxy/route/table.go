@@ -175,7 +175,7 @@ func (t *Table[T]) forEachHost(r *Rule[T], enter func(host string, c *hostRules)
 	for _, host := range hosts {
 		key := string(CanonicalHost(nil, []byte(host)))
 		if host != "" && !validHost(key) {
-			return &RuleError{Field: "hosts", Reason: fmt.Sprintf("%q is not a host name, nor *. and a host name", host)}
+			return &RuleError{Field: "hosts", Reason: fmt.Sprintf("%q is not a valid host name or wildcard", host)}
 		}
 		c := t.rulesOf(key)
 		if !enter(key, c.levelFor(r.Conditions.Priority)) {
@@ -230,7 +230,7 @@ func pathProblem(path string, prefix bool) string {
 	case err != nil:
 		return err.Error()
 	case string(normal) != path:
-		return fmt.Sprintf("%q is not in normal form, which is %q", path, normal)
+		return fmt.Sprintf("%q is not normalized; use %q", path, normal)
 	case prefix && path != "/" && strings.HasSuffix(path, "/"):
 		return fmt.Sprintf("the prefix %q ends in a slash", path)
 	}

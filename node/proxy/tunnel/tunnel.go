@@ -29,13 +29,13 @@ import (
 var ErrClosed = errors.New("tunnel: set is closed")
 
 // ErrIdle is the result of a tunnel that reached its idle timeout.
-var ErrIdle = errors.New("tunnel: idle for too long")
+var ErrIdle = errors.New("tunnel: idle timeout")
 
 // ErrPassedOn is the result of a tunnel handed over to another process.
-var ErrPassedOn = errors.New("tunnel: continues in another process")
+var ErrPassedOn = errors.New("tunnel: handed over to another process")
 
 // ErrEnded is the result of a tunnel closed by Close, Retain or Drain.
-var ErrEnded = errors.New("tunnel: ended by the proxy")
+var ErrEnded = errors.New("tunnel: closed by the proxy")
 
 const (
 	// defaultIdle is the default of timeouts.websocket_idle.

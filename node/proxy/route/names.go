@@ -8,7 +8,7 @@ import (
 )
 
 // ConditionNames returns the sorted names of the headers and query parameters used in rule conditions.
-func (t *Table[T]) Asked() (headers, parameters []string) {
+func (t *Table[T]) ConditionNames() (headers, parameters []string) {
 	fields, keys := make(map[string]bool), make(map[string]bool)
 	add := func(c *conditions) {
 		if c == nil {
