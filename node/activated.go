@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// activatedSocket returns a duplicate of the socket of Options.Activated for address, or nil. It can be used again and again: a later configuration may
-// return to the address, and the socket still holds the port.
+// activatedSocket returns a duplicate of the activated socket for address, or nil. The original stays open,
+// because a later config may return to the address.
 func (n *Node) activatedSocket(address string) (*net.TCPListener, error) {
 	socket := n.activatedFor(address)
 	if socket == nil {
@@ -29,7 +29,7 @@ func (n *Node) activatedSocket(address string) (*net.TCPListener, error) {
 	return duplicate.(*net.TCPListener), nil
 }
 
-// activatedFor returns the socket of Options.Activated for address, or nil.
+// activatedFor returns the activated socket for address, or nil.
 func (n *Node) activatedFor(address string) *net.TCPListener {
 	for _, socket := range n.activated {
 		if isAddressOf(address, socket) {
@@ -39,7 +39,7 @@ func (n *Node) activatedFor(address string) *net.TCPListener {
 	return nil
 }
 
-// activatedHint is added to an error about listening on an address. It is empty if no socket of Options.Activated is the reason.
+// activatedHint returns a suffix for a listen error if an activated socket holds the port, or "".
 func (n *Node) activatedHint(address string, err error) string {
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		return ""
@@ -53,21 +53,22 @@ func (n *Node) activatedHint(address string, err error) string {
 	return ""
 }
 
-// warnOfUnusedSockets reports sockets of Options.Activated that the configuration does not use, or uses no longer. The kernel accepts connections for
-// them all the same.
+// warnOfUnusedSockets warns about activated sockets that have become unused, since the kernel still queues
+// connections on them.
 func (n *Node) warnOfUnusedSockets(g, old *Generation) {
 	uses := func(g *Generation, socket *net.TCPListener) bool {
 		return slices.ContainsFunc(g.services, func(s *service) bool { return n.activatedFor(s.port.address) == socket })
 	}
 	for _, socket := range n.activated {
 		if !uses(g, socket) && (old == nil || uses(old, socket)) {
-			n.logger.Warn("clients wait in vain at a port of the systemd socket unit, because the configuration has no listener for it", "address", socket.Addr())
+			n.logger.Warn("no listener is configured for a port of the systemd socket unit; its clients will hang",
+				"address", socket.Addr())
 		}
 	}
 }
 
-// isAddressOf reports whether a socket listens on a host:port of the configuration. "0.0.0.0", "::" and no host are the same here, since systemd opens
-// both families for a port alone.
+// isAddressOf reports whether socket listens on a configured host:port. "0.0.0.0", "::" and an empty host are
+// equivalent, since systemd binds both families when given only a port.
 func isAddressOf(address string, socket *net.TCPListener) bool {
 	host, port, err := net.SplitHostPort(address)
 	bound := socket.Addr().(*net.TCPAddr).AddrPort()
@@ -81,7 +82,8 @@ func isAddressOf(address string, socket *net.TCPListener) bool {
 	return err == nil && ip == bound.Addr().Unmap()
 }
 
-// closeActivated ends the use of the sockets, which stay open for the next process.
+// closeActivated closes this process's descriptors. The supervisor keeps the sockets open for the next
+// process.
 func (n *Node) closeActivated() {
 	for _, socket := range n.activated {
 		socket.Close()

@@ -5,7 +5,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Execute runs a command from control and returns its result.
+// Execute runs a command from the control node and returns its result.
 func (n *Node) Execute(command *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	switch {
 	case command.GetDrain() != nil:
@@ -23,7 +23,8 @@ func (n *Node) Execute(command *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		}
 		return &fleetv1.NodeResult{Id: command.GetId(), Replay: replay}
 	case command.GetFailedRequest() != "":
-		return &fleetv1.NodeResult{Id: command.GetId(), Failure: &fleetv1.FailureRecord{Request: n.FailedRequest(command.GetFailedRequest())}}
+		record := &fleetv1.FailureRecord{Request: n.FailedRequest(command.GetFailedRequest())}
+		return &fleetv1.NodeResult{Id: command.GetId(), Failure: record}
 	case command.GetLatestFailures() != 0:
 		return &fleetv1.NodeResult{Id: command.GetId(), Failure: n.latestFailures(int(command.GetLatestFailures()))}
 	case command.GetBackend() != "":

@@ -27,22 +27,22 @@ const (
 	flagListen        = "--listen"
 )
 
-// compiler builds a generation from a bundle and collects all reasons why that is not possible.
+// compiler builds a generation from a bundle, collecting all errors.
 type compiler struct {
 	*Node
-	previous *Generation // the live one, or nil
+	previous *Generation // the live generation, or nil
 	g        *Generation
-	// listeners are the resources of g.services, in the same order.
+	// listeners holds the resources of g.services, in the same order.
 	listeners []*resourcev1.Listener
-	// namesListeners is whether any route is for some listeners only.
+	// namesListeners is set if any route is restricted to specific listeners.
 	namesListeners bool
 	refusals       Refusals
 	scratch        scratch
 	pace           bundle.Pace
-	texts          map[string]errorpage.Text // of the bundle, as far as they were needed
+	texts          map[string]errorpage.Text // lazily parsed text resources
 }
 
-// compile must be called with mu held. The error is Refusals; everything that was built is then released.
+// compile builds a generation. On failure it releases everything and returns Refusals. The caller holds mu.
 func (n *Node) compile(release *fleetv1.Release, b *bundle.Bundle) (*Generation, error) {
 	g := &Generation{node: n, release: release, bundle: b}
 	g.unpinFunc = g.unpin
@@ -57,7 +57,7 @@ func (n *Node) compile(release *fleetv1.Release, b *bundle.Bundle) (*Generation,
 	return g, nil
 }
 
-// build turns a panic into a refusal, so that an internal error does not affect the live generation.
+// build converts a panic into a refusal, so that a bug cannot affect the live generation.
 func (c *compiler) build() {
 	defer func() {
 		if p := recover(); p != nil {
@@ -78,6 +78,6 @@ func (c *compiler) build() {
 	c.buildServices()
 	c.buildRoutes(c.buildPools())
 	if len(c.refusals) == 0 {
-		c.bindPorts() // last, because it is visible outside of the process
+		c.bindPorts() // last, because it has external effects
 	}
 }

@@ -12,18 +12,18 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// accessCache has the policies and lists of addresses that routes use. Routes with equal settings share them, and so do generations: a list can have
-// megabytes, and a policy knows the credentials that it has checked. The caches do not keep them alive.
+// accessCache shares auth policies and address lists between routes and generations: a list can be megabytes,
+// and a policy caches verified credentials. Entries are held weakly.
 type accessCache struct {
-	policies map[string]weak.Pointer[auth.Policy] // by their encoded settings
-	lists    map[string]weak.Pointer[ipset.Set]   // by the names of their files
+	policies map[string]weak.Pointer[auth.Policy] // by encoded settings
+	lists    map[string]weak.Pointer[ipset.Set]   // by file name
 }
 
 func newAccessCache() accessCache {
 	return accessCache{make(map[string]weak.Pointer[auth.Policy]), make(map[string]weak.Pointer[ipset.Set])}
 }
 
-// tidy removes the entries that no route uses any more.
+// tidy removes entries that no route uses.
 func (c *accessCache) tidy() {
 	removeUnused(c.policies)
 	removeUnused(c.lists)
@@ -37,7 +37,7 @@ func removeUnused[V any](cache map[string]weak.Pointer[V]) {
 	}
 }
 
-// cached returns the value of a key. It calls create if no route uses one.
+// cached returns the value for key, calling create on a miss.
 func cached[V any](cache map[string]weak.Pointer[V], key string, create func() (*V, error)) (*V, error) {
 	if v := cache[key].Value(); v != nil {
 		return v, nil
@@ -49,18 +49,18 @@ func cached[V any](cache map[string]weak.Pointer[V], key string, create func() (
 	return v, err
 }
 
-// policy returns the auth option of a route.
+// policy returns the compiled policy for a route's auth settings.
 func (c *compiler) policy(settings *resourcev1.Auth) (*auth.Policy, error) {
 	key, err := proto.MarshalOptions{Deterministic: true}.Marshal(settings)
 	if err != nil {
 		return nil, err
 	}
 	return cached(c.accessCache.policies, string(key), func() (*auth.Policy, error) {
-		return c.auth.New(proto.CloneOf(settings), c.file) // a copy, because the message of a route is used for the next one
+		return c.auth.New(proto.CloneOf(settings), c.file) // cloned because the route message is reused
 	})
 }
 
-// file returns the content of a resource of kind file.
+// file returns the contents of a file resource.
 func (c *compiler) file(name string) ([]byte, error) {
 	section := c.g.section(model.KindFile)
 	at, ok := section.Find(name)
@@ -70,7 +70,7 @@ func (c *compiler) file(name string) ([]byte, error) {
 	return section.At(at).Body, nil
 }
 
-// addressList returns the addresses in a resource of kind file.
+// addressList returns the addresses in a file resource.
 func (c *compiler) addressList(name string) (*ipset.Set, error) {
 	return cached(c.accessCache.lists, name, func() (*ipset.Set, error) {
 		text, err := c.file(name)

@@ -10,7 +10,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// readCertificates parses the certificates that the live generation does not have.
+// readCertificates parses new certificates and reuses unchanged ones.
 func (c *compiler) readCertificates() {
 	section, before := c.g.section(model.KindCertificate), c.previous.section(model.KindCertificate)
 	c.g.certificates = make([]*certificates.Certificate, section.Len())
@@ -35,7 +35,7 @@ func (c *compiler) readCertificates() {
 	c.warnOfExpired()
 }
 
-// parseCertificate returns nil if it refuses the certificate.
+// parseCertificate records a refusal and returns nil if the certificate is invalid.
 func (c *compiler) parseCertificate(resource bundle.Resource) *certificates.Certificate {
 	certificate := &resourcev1.Certificate{}
 	if err := resource.Decode(certificate); err != nil {

@@ -18,7 +18,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// bindTimeout limits the lookup of the host name to listen on.
+// bindTimeout limits the DNS lookup of the listen host.
 const bindTimeout = 5 * time.Second
 
 // readListeners reads the main listener first, and then the others.
@@ -59,7 +59,7 @@ func (c *compiler) addListener(name string, l *resourcev1.Listener) {
 	})
 }
 
-// trustedProxies returns the networks of the main listener. They apply to all.
+// trustedProxies returns the main listener's trusted networks, which apply to all listeners.
 func (c *compiler) trustedProxies() (trusted []netip.Prefix) {
 	for _, text := range c.listeners[0].GetTrustedProxies() {
 		network, err := netip.ParsePrefix(text)
@@ -75,7 +75,7 @@ func (c *compiler) trustedProxies() (trusted []netip.Prefix) {
 	return trusted
 }
 
-// buildServices completes what the listeners serve, except for the routing tables.
+// buildServices fills in each service, except for its routing table.
 func (c *compiler) buildServices() {
 	trusted, pages := c.trustedProxies(), c.pagesWithoutRoute()
 	for i, s := range c.g.services {
@@ -90,7 +90,8 @@ func (c *compiler) buildServices() {
 	}
 }
 
-// pagesWithoutRoute returns the main listener's pages for requests that no route matches; nil: there are none. They apply to all listeners.
+// pagesWithoutRoute returns the error pages for unmatched requests, or nil. The main listener's pages apply
+// to all listeners.
 func (c *compiler) pagesWithoutRoute() *errorpage.Set {
 	resources := c.listeners[0].GetErrorPages()
 	if len(resources) == 0 {
@@ -103,7 +104,7 @@ func (c *compiler) pagesWithoutRoute() *errorpage.Set {
 	return pages
 }
 
-// bindPorts binds the addresses of all listeners. It keeps the live ports, with all connections.
+// bindPorts binds all listener addresses, reusing live ports and their connections.
 func (c *compiler) bindPorts() {
 	for i, s := range c.g.services {
 		address := c.addressOf(s.name, c.listeners[i])
@@ -134,7 +135,7 @@ func (c *compiler) httpsRedirect(l *resourcev1.Listener) *proxy.HTTPSRedirect {
 	return &proxy.HTTPSRedirect{Port: port, Covers: func(host []byte) bool { return main.tls != nil && main.tls.Covers(string(host)) }}
 }
 
-// addressOf returns the host:port of a listener: that of Options, or of the resource.
+// addressOf returns a listener's host:port. Options override the resource.
 func (c *compiler) addressOf(name string, l *resourcev1.Listener) string {
 	if address := c.flagAddress(name); address != "" {
 		return address
@@ -142,7 +143,7 @@ func (c *compiler) addressOf(name string, l *resourcev1.Listener) string {
 	return net.JoinHostPort(l.GetHost(), strconv.FormatUint(uint64(l.GetPort()), 10))
 }
 
-// flagAddress returns the address that Options have for a listener, or "".
+// flagAddress returns a listener's address from Options, or "".
 func (n *Node) flagAddress(name string) string {
 	address := n.listenAt[name]
 	switch {
@@ -174,15 +175,16 @@ func (c *compiler) bind(s *service, address string) {
 		Logger:         c.logger, SharePortWith: c.replacedSocket(address),
 	})
 	if err != nil {
-		c.refusals.addf(c.bindField(s.name, err), "cannot listen on %s: %s%s", address, listener.Reason(address, err), c.activatedHint(address, err))
+		c.refusals.addf(c.bindField(s.name, err), "cannot listen on %s: %s%s",
+			address, listener.Reason(address, err), c.activatedHint(address, err))
 		return
 	}
 	p.Listener = bound
 	s.port, s.bound = p, true
 }
 
-// replacedSocket returns a socket with the port of address that the next generation may not need, or nil. One of Options.Activated stays: the address
-// would be free only until the next start.
+// replacedSocket returns a socket on address's port that the next generation may drop, or nil. Activated
+// sockets never qualify, since the conflict would return on the next start.
 func (c *compiler) replacedSocket(address string) *net.TCPListener {
 	_, wanted, _ := net.SplitHostPort(address)
 	for _, in := range c.inherited {
@@ -194,7 +196,8 @@ func (c *compiler) replacedSocket(address string) *net.TCPListener {
 		return nil
 	}
 	for _, s := range c.previous.services {
-		if _, number, _ := net.SplitHostPort(s.port.Address()); number == wanted && !c.g.usesPort(s.port) && c.activatedFor(s.port.address) == nil {
+		if _, number, _ := net.SplitHostPort(s.port.Address()); number == wanted &&
+			!c.g.usesPort(s.port) && c.activatedFor(s.port.address) == nil {
 			return s.port.Socket()
 		}
 	}

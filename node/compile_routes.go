@@ -18,12 +18,12 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// pool is a pool with the backends that it has acquired. Generations share it while its resource is unchanged.
+// pool is an upstream pool and its acquired backends. Generations share it while its resource is unchanged.
 type pool struct {
 	*upstream.Pool
 	backends []*upstream.Backend
 	uses     atomic.Int32                 // number of generations that use the pool
-	outliers *resourcev1.OutlierDetection // nil: no outlier detection
+	outliers *resourcev1.OutlierDetection // nil if disabled
 	options  upstream.PoolOptions
 }
 
@@ -53,15 +53,15 @@ func (g *Generation) backends() iter.Seq[*upstream.Backend] {
 	}
 }
 
-// scratch has the messages that resources are decoded into, one after the other. New messages for each resource would create
-// garbage of the size of the bundle, and its collection would slow down requests.
+// scratch holds reusable messages for decoding resources. Allocating one per resource would create as much
+// garbage as the bundle's size, and collecting it would slow requests.
 type scratch struct {
 	pool    resourcev1.Pool
 	route   resourcev1.Route
 	members []upstream.Member
 }
 
-// removedPools are the pools of the live generation that the next one does not use.
+// removedPools is the set of live pools that the next generation does not use.
 type removedPools map[*upstream.Pool]struct{}
 
 // buildPools reuses the pools of the live generation whose resources are unchanged, and builds the others.
@@ -77,7 +77,7 @@ func (c *compiler) buildPools() removedPools {
 			continue
 		}
 		shared := c.previous.pools[at]
-		shared.uses.Add(1) // it is still in use by the live generation, because mu is held
+		shared.uses.Add(1) // mu keeps the live generation's use from being released
 		c.g.addOutlierPool(section.At(i).Name, shared)
 		c.g.pools, kept[at] = append(c.g.pools, shared), true
 	}
@@ -90,7 +90,7 @@ func (c *compiler) buildPools() removedPools {
 	return removed
 }
 
-// addPool builds a pool. If it refuses a part of the resource, the pool has fewer backends or none.
+// addPool builds a pool. Invalid backends are reported and left out.
 func (c *compiler) addPool(resource bundle.Resource) {
 	p := &pool{}
 	p.uses.Store(1)
@@ -117,7 +117,7 @@ func (g *Generation) addOutlierPool(name string, p *pool) {
 	g.outlierPools[name] = p
 }
 
-// members reads the settings of a pool and acquires its backends. The result is valid until the next call.
+// members decodes a pool's settings and acquires its backends. The result is valid until the next call.
 func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Member, error) {
 	p := &c.scratch.pool
 	if err := resource.Decode(p); err != nil { // Decode resets p first
@@ -137,7 +137,10 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 	members := c.scratch.members[:0]
 	to.backends = make([]*upstream.Backend, 0, len(p.GetBackends()))
 	for _, b := range p.GetBackends() {
-		spec := upstream.Spec{Host: b.GetHost(), Port: b.GetPort(), Socket: b.GetSocket(), Check: p.GetHealthCheck(), HTTP2: cmp.Or(b.GetHttp2(), p.GetHttp2())}
+		spec := upstream.Spec{
+			Host: b.GetHost(), Port: b.GetPort(), Socket: b.GetSocket(),
+			Check: p.GetHealthCheck(), HTTP2: cmp.Or(b.GetHttp2(), p.GetHttp2()),
+		}
 		if b.GetTls() {
 			if spec.TLS = p.GetTls(); spec.TLS == nil {
 				spec.TLS = &resourcev1.BackendTls{}
@@ -160,8 +163,8 @@ type (
 	change = route.Change[*proxy.Route]
 )
 
-// buildRoutes reuses the routes of the live generation whose resources and pools are unchanged, and builds the others. Then it builds
-// the routing table: from the live one if few routes are new.
+// buildRoutes reuses live routes whose resources and pools are unchanged, builds the others, and then builds
+// the routing tables.
 func (c *compiler) buildRoutes(removed removedPools) {
 	section, old := c.g.section(model.KindRoute), c.previous.section(model.KindRoute)
 	c.g.routes = make([]*proxy.Route, section.Len())
@@ -210,7 +213,8 @@ func (removed removedPools) usedBy(r *proxy.Route) bool {
 	return false
 }
 
-// buildRoute builds a route and its rule for the table. It returns false if it refuses the resource.
+// buildRoute builds a route and its table rule. It records a refusal and returns false if the resource is
+// invalid.
 func (c *compiler) buildRoute(resource bundle.Resource) (built rule, ok bool) {
 	r := &c.scratch.route
 	if err := resource.Decode(r); err != nil {
@@ -257,7 +261,7 @@ func (c *compiler) newRoute(name string, r *resourcev1.Route, pool *upstream.Poo
 	return compiled, err
 }
 
-// text returns a text of the bundle, parsed once for all routes; nil: there is none.
+// text returns a text resource, parsed once for all routes, or nil if it is missing.
 func (c *compiler) text(name string) errorpage.Text {
 	if text := c.texts[name]; text != nil {
 		return text
@@ -274,7 +278,7 @@ func (c *compiler) text(name string) errorpage.Text {
 	return c.texts[name]
 }
 
-// poolsOf returns the pools of a route: one for each part of its split, or a single one.
+// poolsOf returns a route's pool, or one pool per part if it has a split.
 func (c *compiler) poolsOf(route string, r *resourcev1.Route) ([]*upstream.Pool, bool) {
 	names := make([]string, 0, 1)
 	for _, p := range r.GetSplit() {
@@ -296,10 +300,13 @@ func (c *compiler) poolsOf(route string, r *resourcev1.Route) ([]*upstream.Pool,
 }
 
 func ruleOf(r *resourcev1.Route, value *proxy.Route) rule {
-	return rule{Path: r.GetPath(), Match: r.GetMatch(), Hosts: r.GetHosts(), Order: r.GetOrder(), Conditions: model.ConditionsOf(r), Value: value}
+	return rule{
+		Path: r.GetPath(), Match: r.GetMatch(), Hosts: r.GetHosts(), Order: r.GetOrder(),
+		Conditions: model.ConditionsOf(r), Value: value,
+	}
 }
 
-// decodeRule reads the rule of an unchanged or removed route from its resource.
+// decodeRule decodes the rule of an unchanged or removed route.
 func (c *compiler) decodeRule(resource bundle.Resource, value *proxy.Route) (rule, error) {
 	r := &c.scratch.route
 	if err := resource.Decode(r); err != nil {

@@ -9,10 +9,10 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
-// buildTables gives each listener the routing table for its routes. rules has those of new and changed routes, in the order of the bundle.
-// kept marks the live routes that are unchanged.
+// buildTables builds each listener's routing table. rules holds the rules of new and changed routes, in
+// bundle order. kept marks the unchanged live routes.
 func (c *compiler) buildTables(rules []rule, kept []bool) {
-	named := make(map[string]bool) // the listeners that routes name
+	named := make(map[string]bool) // listeners referenced by routes
 	var restrictions proxy.Restrictions
 	for _, r := range c.g.routes {
 		c.pace.Step()
@@ -34,7 +34,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 		if !done {
 			table = c.buildTable(s.routes, rules, kept)
 			c.g.tables[s.routes] = table
-			if table != nil { // nil: it was refused
+			if table != nil { // nil after a refusal
 				headers, parameters := table.ConditionNames()
 				asked[s.routes] = &recentrequests.Asked{Headers: headers, Parameters: parameters}
 			}
@@ -47,7 +47,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 	}
 }
 
-// buildTable builds a table from the live one if few routes are new, and otherwise from all routes.
+// buildTable updates the live table if few routes are new, and otherwise compiles from scratch.
 func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Table[*proxy.Route] {
 	if c.previous != nil && c.previous.tables[of] != nil && len(c.refusals) == 0 && len(rules) <= len(c.g.routes)/4 {
 		if table, ok := c.changeTable(of, rules, kept); ok {
@@ -57,8 +57,8 @@ func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Tab
 	return c.compileTable(of, rules)
 }
 
-// changeTable builds a table from the live one: it adds the rules of new and changed routes, and removes the rules of live routes that
-// are not in kept. It returns false if compileTable has to build it.
+// changeTable derives a table from the live one by adding the new rules and removing those not marked in
+// kept. It returns false if compileTable is needed.
 func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route.Table[*proxy.Route], ok bool) {
 	live, old := c.previous.tables[of], c.previous.section(model.KindRoute)
 	changes := make([]change, 0, len(rules))
@@ -96,7 +96,8 @@ func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route
 	return table, ok
 }
 
-// compileTable builds a table from all its routes. changed has the rules of new and changed routes, in the order of the bundle.
+// compileTable builds a table from scratch. changed holds the rules of new and changed routes, in bundle
+// order.
 func (c *compiler) compileTable(of routeSet, changed []rule) *route.Table[*proxy.Route] {
 	rules := changed
 	if len(changed) < len(c.g.routes) || c.namesListeners || !of.others {
@@ -107,13 +108,13 @@ func (c *compiler) compileTable(of routeSet, changed []rule) *route.Table[*proxy
 	return table
 }
 
-// rulesOf returns the rules of a table's routes, changed and unchanged ones.
+// rulesOf returns all of a table's rules, changed or not.
 func (c *compiler) rulesOf(table routeSet, changed []rule) []rule {
 	section := c.g.section(model.KindRoute)
 	rules := make([]rule, 0, section.Len())
 	for i, value := range c.g.routes {
 		c.pace.Step()
-		if value == nil { // refused
+		if value == nil { // invalid route
 			continue
 		}
 		isChanged := len(changed) > 0 && changed[0].Value == value

@@ -13,9 +13,10 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// secure adds the header fields about TLS to the table of a listener, and returns what selects its certificates. Nil: plain HTTP.
+// secure sets a table's TLS-related headers and returns the listener's certificate selector, or nil for plain
+// HTTP.
 func (c *compiler) secure(l *resourcev1.Listener, table *proxy.Table) *certificates.Selector {
-	table.SubjectHeader = c.listeners[0].GetClientAuth().GetSubjectHeader() // no listener may let clients send it
+	table.SubjectHeader = c.listeners[0].GetClientAuth().GetSubjectHeader() // stripped on every listener
 	if age := l.GetHsts().AsDuration(); age > 0 {
 		table.HSTS = fmt.Sprintf("Strict-Transport-Security: max-age=%d\r\n", int64(age/time.Second))
 	}
@@ -41,7 +42,7 @@ func (c *compiler) tlsSettings(l *resourcev1.Listener) (s certificates.Settings)
 	case "1.3":
 		s.MinVersion = tls.VersionTLS13
 	default:
-		c.refusals.addf("ssl.min_version", "this version of the node does not know TLS %.16q", l.GetMinVersion())
+		c.refusals.addf("ssl.min_version", "TLS version %.16q is not supported by this node", l.GetMinVersion())
 	}
 	auth := l.GetClientAuth()
 	switch auth.GetMode() {
@@ -54,7 +55,7 @@ func (c *compiler) tlsSettings(l *resourcev1.Listener) (s certificates.Settings)
 	}
 	s.ClientCAs = x509.NewCertPool()
 	if !s.ClientCAs.AppendCertsFromPEM(auth.GetCaPem()) {
-		c.refusals.addf("ssl.client_auth.ca_file", "it contains no certificate that can be read")
+		c.refusals.addf("ssl.client_auth.ca_file", "no valid certificate found")
 	}
 	s.ClientAuthID = sha256.Sum256(fmt.Appendf(nil, "%d\n%s", auth.GetMode(), auth.GetCaPem()))
 	return s

@@ -15,14 +15,14 @@ import (
 
 const fieldTracing = "server.tracing"
 
-// tracer is the resource of server.tracing as compiled.
+// tracer is the compiled form of server.tracing.
 type tracer struct {
 	resource  *resourcev1.Tracing
 	policy    *tracing.Policy
 	collector *tracing.Collector
 }
 
-// readTracing compiles the main listener's tracing. It applies to all listeners.
+// readTracing compiles the main listener's tracing settings, which apply to all listeners.
 func (c *compiler) readTracing() {
 	resource := c.listeners[0].GetTracing()
 	if resource == nil {
@@ -46,22 +46,23 @@ func otlpCollector(r *resourcev1.Tracing) (*tracing.Collector, error) {
 		c.Headers[f.GetName()] = f.GetValue()
 	}
 	if len(r.GetCaPem()) > 0 {
-		authorities := x509.NewCertPool()
-		if !authorities.AppendCertsFromPEM(r.GetCaPem()) {
-			return nil, errors.New("ca_file: no certificate can be read")
+		roots := x509.NewCertPool()
+		if !roots.AppendCertsFromPEM(r.GetCaPem()) {
+			return nil, errors.New("ca_file: no valid certificate found")
 		}
-		c.TLS = &tls.Config{RootCAs: authorities}
+		c.TLS = &tls.Config{RootCAs: roots}
 	}
 	return c, nil
 }
 
-// Tracing reports whether the configuration has requests traced.
+// Tracing reports whether tracing is enabled.
 func (n *Node) Tracing() bool {
 	live := n.live.Load()
 	return live != nil && live.tracer != nil
 }
 
-// applyTracing makes the exporter use the generation's collector. An unchanged one keeps its connection.
+// applyTracing points the exporter at the generation's collector. An unchanged collector keeps its
+// connection.
 func (n *Node) applyTracing(g, old *Generation) {
 	if g.tracer != nil && (old == nil || old.tracer == nil || !proto.Equal(old.tracer.resource, g.tracer.resource)) {
 		n.traces.SetCollector(g.tracer.collector)

@@ -10,25 +10,24 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ErrStopping is returned after Stop was called, which cannot be undone.
+// ErrStopping is returned once Stop has been called.
 var ErrStopping = errors.New("the node is stopping")
 
 const (
-	// quietPeriod replaces the shutdown delay of a node that has been draining for as long as that delay: it may close its port when no
-	// client has opened or closed a connection for this long.
+	// quietPeriod replaces the shutdown delay for a node that has already been draining that long. Its ports
+	// may close once no connection has opened or closed for this period.
 	quietPeriod = time.Second
-	// pollInterval is the time between two checks of that condition.
+	// pollInterval is the interval between checks of that condition.
 	pollInterval = 50 * time.Millisecond
 )
 
-// Drain moves clients to other nodes while this node keeps running. Ready returns false from now on. Every response asks the client
-// to close its connection; HTTP/2 clients get a GOAWAY frame. Tunnels are closed at equal intervals over the given time, WebSockets
-// with a Close frame. Tunnels for which the other nodes have no capacity (Options.PeerCapacity) stay open until there is some, or
-// until the last tenth of the time.
+// Drain moves clients to other nodes while this node keeps running. Ready becomes false, every response
+// closes its connection, and HTTP/2 clients are sent GOAWAY. Tunnels are closed evenly over the given
+// duration, paced by Options.PeerCapacity; see [tunnel.Set.Drain].
 //
-// New connections are still served, because some clients do not know about the drain yet, and others have no other node. Their tunnels
-// end when the time is nearly over; those that start some seconds after it stay until Stop. Generations can still be applied. Drain
-// does not wait. A second call sets a new time for the remaining tunnels. The error is ErrStopping.
+// New connections are still served, because some clients have not noticed the drain and others have no other
+// node. Generations can still be applied. Drain does not wait, and a second call reschedules the remaining
+// tunnels. The only possible error is ErrStopping.
 func (n *Node) Drain(over time.Duration) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -45,7 +44,7 @@ func (n *Node) Drain(over time.Duration) error {
 	return nil
 }
 
-// Undrain cancels a Drain. Tunnels that are still open continue. The error is ErrStopping.
+// Undrain cancels a Drain, leaving the remaining tunnels open. The only possible error is ErrStopping.
 func (n *Node) Undrain() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -61,14 +60,14 @@ func (n *Node) Undrain() error {
 	return nil
 }
 
-// Load returns the requests and tunnels in progress, for which a drain waits.
+// Load returns the number of in-flight requests and open tunnels.
 func (n *Node) Load() *fleetv1.Load {
 	load := &fleetv1.Load{Requests: n.meter.RequestsInFlight(), Tunnels: uint64(n.tunnels.Len())}
 	load.NoRoom = load.Tunnels > 0 && n.draining.Load() && n.peerCapacity != nil && n.peerCapacity() <= 0
 	return load
 }
 
-// loggedPeerCapacity returns Options.PeerCapacity, with one warning for each drain that has to wait for capacity.
+// loggedPeerCapacity wraps Options.PeerCapacity to warn once per drain when capacity runs out.
 func (n *Node) loggedPeerCapacity() func() int {
 	if n.peerCapacity == nil {
 		return nil
@@ -78,7 +77,8 @@ func (n *Node) loggedPeerCapacity() func() int {
 		capacity := n.peerCapacity()
 		if capacity <= 0 {
 			warn.Do(func() {
-				n.logger.Warn("the other nodes have no capacity for more tunnels; keeping tunnels open until they have, or until the drain ends",
+				n.logger.Warn("the other nodes have no capacity for more tunnels; "+
+					"keeping them open until there is capacity or the drain ends",
 					"tunnels", n.tunnels.Len())
 			})
 		}
@@ -86,8 +86,8 @@ func (n *Node) loggedPeerCapacity() func() int {
 	}
 }
 
-// Capacity returns how many more tunnels the node can accept. File descriptors limit it; each tunnel takes two. 0 if the node serves
-// nothing.
+// Capacity returns the number of additional tunnels the node can accept, at two file descriptors each. It is
+// 0 if the node is not serving.
 func (n *Node) Capacity() int {
 	if n.live.Load() == nil {
 		return 0
@@ -95,7 +95,8 @@ func (n *Node) Capacity() int {
 	return n.limit.Free()
 }
 
-// AtConnectionLimit returns the limit of client connections if it made a client wait in the last ten seconds, and otherwise 0.
+// AtConnectionLimit returns the connection limit if a client had to wait in the last ten seconds, and 0
+// otherwise.
 func (n *Node) AtConnectionLimit() (limit int) {
 	if n.live.Load() != nil && n.limit.Reached() {
 		return n.limit.Max()
@@ -115,21 +116,21 @@ func (n *Node) goAway() {
 	}
 }
 
-// MaxStopTime returns the longest time that Stop takes, as set by server.timeouts of the live generation.
+// MaxStopTime returns the maximum duration of Stop under the live generation's server.timeouts.
 func (n *Node) MaxStopTime() time.Duration {
 	t := n.live.Load().clientTimeouts()
 	return t.ShutdownDelay + t.Drain
 }
 
-// Stop drains the node and releases everything:
+// Stop drains the node and releases its resources:
 //
-//  1. Ready returns false, and clients are asked to move to other nodes. The port stays open for
-//     server.timeouts.shutdown_delay, but at most for a quarter of ctx's time. See awaitShutdownDelay.
-//  2. The port is closed. Requests and tunnels may continue for server.timeouts.drain, or until ctx ends. Meanwhile WebSockets are
-//     closed gradually, with a Close frame to both sides.
+//  1. Ready becomes false and clients are asked to move. Ports stay open for server.timeouts.shutdown_delay.
+//  2. Ports are closed. Requests and tunnels get server.timeouts.drain, while WebSockets are closed
+//     gradually.
 //  3. The remaining connections are closed.
 //
-// The error means that requests were interrupted. Later calls wait for the first one and return nil.
+// Step 1 takes at most a quarter of ctx's time, and step 2 ends when ctx is done. Stop returns an error if
+// requests were interrupted. Later calls wait for the first and return nil.
 func (n *Node) Stop(ctx context.Context) error {
 	if !n.beginStop() {
 		<-n.stopped
@@ -147,11 +148,11 @@ func (n *Node) Stop(ctx context.Context) error {
 
 // portDrain is the drain of all listeners, including removed ones.
 type portDrain struct {
-	done chan struct{} // closed when all connections have ended
+	done chan struct{} // closed when all connections are closed
 	err  error         // set before done is closed
 }
 
-// startPortDrain closes the ports. Connections that remain when ctx ends are closed. live may be nil.
+// startPortDrain closes the ports. Connections that remain when ctx is done are closed. live may be nil.
 func (n *Node) startPortDrain(ctx context.Context, live *Generation) *portDrain {
 	d := &portDrain{done: make(chan struct{})}
 	go func() {
@@ -185,7 +186,7 @@ func (n *Node) finishStop(ctx context.Context, live *Generation, ports *portDrai
 	return ports.err
 }
 
-// beginStop returns false if Stop was called before. Afterwards no generation can be prepared or applied.
+// beginStop returns false if Stop was already called. Afterwards, no generation can be prepared or applied.
 func (n *Node) beginStop() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -200,9 +201,9 @@ func (n *Node) beginStop() bool {
 	return true
 }
 
-// awaitShutdownDelay waits for the shutdown delay, in which load balancers notice that the node is not ready. It returns earlier if the
-// node has had no client at all: then no load balancer uses it. If the node has been draining for as long as the delay, load balancers
-// have noticed, and a quietPeriod without an opened or closed connection is enough.
+// awaitShutdownDelay gives load balancers time to notice that the node is not ready. It returns early if the
+// node never had a client. If the node has already been draining for the whole delay, a quietPeriod is
+// enough.
 func (n *Node) awaitShutdownDelay(ctx context.Context, g *Generation) {
 	delay := g.clientTimeouts().ShutdownDelay
 	end := time.Now().Add(delay)
@@ -222,7 +223,7 @@ func (n *Node) awaitShutdownDelay(ctx context.Context, g *Generation) {
 	}
 }
 
-// expectsClients reports whether further clients may come to a stopping node.
+// expectsClients reports whether a stopping node may still receive clients.
 func (n *Node) expectsClients(g *Generation, now time.Time, delay time.Duration) bool {
 	last := g.lastClient()
 	if n.draining.Load() && now.Sub(n.drainingSince) >= delay {
@@ -231,8 +232,8 @@ func (n *Node) expectsClients(g *Generation, now time.Time, delay time.Duration)
 	return !last.IsZero() || n.hasClients(g)
 }
 
-// hasClients reports whether clients are connected. If the node was already draining, idle connections do not count: their clients were
-// asked not to use them again.
+// hasClients reports whether clients are connected. Idle connections do not count during a drain, since their
+// clients were told not to reuse them.
 func (n *Node) hasClients(g *Generation) bool {
 	if n.draining.Load() {
 		return n.meter.RequestsInFlight() > 0 || n.tunnels.Len() > 0
@@ -253,7 +254,7 @@ func (g *Generation) lastClient() (last time.Time) {
 	return last
 }
 
-// drainPorts drains all listeners at the same time.
+// drainPorts drains all listeners concurrently.
 func (g *Generation) drainPorts(ctx context.Context) error {
 	failures := make([]error, 2*len(g.services))
 	var draining sync.WaitGroup

@@ -17,11 +17,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxEvidence limits the backends in a result, and the routes of each backend.
+// maxEvidence limits the backends per result and the routes per backend.
 const maxEvidence = 100
 
-// Evidence returns the reasons for the state of the live backends with an address, a host:port. Backends that share the address but
-// differ in their health check or TLS settings have separate entries.
+// Evidence explains the health state of the live backends at a host:port. Backends with the same address but
+// different health checks or TLS settings have separate entries.
 func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	out := &fleetv1.Verdicts{}
 	live := n.live.Load()
@@ -45,7 +45,9 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	for _, b := range backends[:min(len(backends), maxEvidence)] {
 		e := evidenceMessage(n.prober.Evidence(b), now)
 		if d := b.Drained(); d != nil {
-			e.Status = &fleetv1.BackendStatus{State: fleetv1.BackendState_BACKEND_STATE_DRAINING, Reason: text(d.Reason), Since: timestamppb.New(d.Since)}
+			e.Status = &fleetv1.BackendStatus{
+				State: fleetv1.BackendState_BACKEND_STATE_DRAINING, Reason: text(d.Reason), Since: timestamppb.New(d.Since),
+			}
 			e.DecidedBy = "operator"
 		}
 		e.Status.Address, e.Check = b.Address(), text(describeCheck(b))
@@ -83,7 +85,8 @@ func verdictStatus(v upstream.Verdict) *fleetv1.BackendStatus {
 	return s
 }
 
-// describeCheck describes how a backend is probed, and whether it uses TLS. This distinguishes the backends of one address.
+// describeCheck describes a backend's health check and use of TLS, to distinguish backends with the same
+// address.
 func describeCheck(b *upstream.Backend) string {
 	c := b.Spec().Check
 	over := ""

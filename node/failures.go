@@ -8,10 +8,10 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// maxLatestFailures bounds a list of failed requests. Each has a few texts of at most 500 bytes.
+// maxLatestFailures limits a list of failed requests. Each holds a few strings of at most 500 bytes.
 const maxLatestFailures = 100
 
-// FailedRequest returns what happened to a request that failed here; nil: it is not known, or not any longer.
+// FailedRequest returns the record of a request that failed on this node, or nil if it is unknown or expired.
 func (n *Node) FailedRequest(id string) *fleetv1.FailedRequest {
 	if r := n.proxy.Failed(id); r != nil {
 		return failedRequest(r)
@@ -19,7 +19,7 @@ func (n *Node) FailedRequest(id string) *fleetv1.FailedRequest {
 	return nil
 }
 
-// latestFailures returns the newest requests that failed here, at most limit of each kind.
+// latestFailures returns this node's most recent failed requests, up to limit of each kind.
 func (n *Node) latestFailures(limit int) *fleetv1.FailureRecord {
 	ofClients, others := n.proxy.LatestFailures(min(limit, maxLatestFailures))
 	m := &fleetv1.FailureRecord{}
@@ -34,11 +34,14 @@ func (n *Node) latestFailures(limit int) *fleetv1.FailureRecord {
 
 func failedRequest(r *failurelog.Request) *fleetv1.FailedRequest {
 	m := &fleetv1.FailedRequest{
-		RequestId: text(r.ID), Begun: timestamppb.New(r.Begun), Took: durationpb.New(r.Took), Route: r.Route, Method: r.Method, Host: r.Host, Path: r.Path,
+		RequestId: text(r.ID), Begun: timestamppb.New(r.Begun), Took: durationpb.New(r.Took),
+		Route: r.Route, Method: r.Method, Host: r.Host, Path: r.Path,
 		Client: r.Client, Status: uint32(r.Status), Class: r.Class, Sentence: r.Sentence, Error: r.Error, Setting: r.Setting,
 	}
 	for _, a := range r.Attempts {
-		m.Attempts = append(m.Attempts, &fleetv1.FailedAttempt{Backend: a.Backend, Took: durationpb.New(a.Took), Status: uint32(a.Status), Error: a.Error})
+		m.Attempts = append(m.Attempts, &fleetv1.FailedAttempt{
+			Backend: a.Backend, Took: durationpb.New(a.Took), Status: uint32(a.Status), Error: a.Error,
+		})
 	}
 	return m
 }

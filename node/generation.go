@@ -20,38 +20,40 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Generation is a compiled bundle. Apply makes it live. It is immutable, except for its references.
+// Generation is a compiled bundle, made live by Apply. It is immutable except for its reference count.
 type Generation struct {
 	node    *Node
 	release *fleetv1.Release
 	bundle  *bundle.Bundle
-	// services are the listeners, the main one first.
+	// services holds the listeners, main listener first.
 	services []*service
-	// tables are the routing tables of the listeners.
+	// tables holds the listeners' routing tables.
 	tables map[routeSet]*route.Table[*proxy.Route]
-	// pools and routes are in the order of the bundle. Unchanged ones are shared with the previous generation.
+	// pools and routes are in bundle order. Unchanged entries are shared with the previous generation.
 	pools  []*pool
 	routes []*proxy.Route
-	// rateLimited, withBreaker and mirrored are the routes that have a rate limit, a circuit breaker or a mirror.
+	// Routes with a rate limit, a circuit breaker and a mirror, respectively.
 	rateLimited, withBreaker, mirrored []*proxy.Route
-	// outlierPools are the pools with outlier detection, by name. Nil: there are none.
+	// outlierPools holds the pools with outlier detection, by name. It may be nil.
 	outlierPools map[string]*pool
-	// certificates are in the order of the bundle, and byName is their index. Unchanged ones are shared with the previous generation.
+	// certificates is in bundle order and indexed by byName. Unchanged entries are shared with the previous
+	// generation.
 	certificates []*certificates.Certificate
 	byName       *certificates.Index
 	timeouts     model.ClientTimeouts
-	tracer       *tracer // nil: requests are not traced
+	tracer       *tracer // nil if tracing is disabled
 
-	// refs counts one pin of the node, held until the generation is replaced or discarded, and one for each request in progress.
+	// refs counts one pin per in-flight request, plus one held by the node until the generation is replaced
+	// or discarded.
 	refs      atomic.Int64
-	unpinFunc func() // the method value unpin, allocated once
+	unpinFunc func() // g.unpin, bound once
 
-	// byKey is built by routeFor when it first needs it.
+	// byKey is built lazily by routeFor.
 	byKeyOnce sync.Once
 	byKey     map[string][]*proxy.Route
 }
 
-// clientTimeouts returns the defaults for a nil generation.
+// clientTimeouts returns the client timeouts, or the defaults if g is nil.
 func (g *Generation) clientTimeouts() model.ClientTimeouts {
 	if g == nil {
 		return model.ClientTimeoutsOf(nil)
@@ -59,7 +61,7 @@ func (g *Generation) clientTimeouts() model.ClientTimeouts {
 	return g.timeouts
 }
 
-// main returns the main listener. It is nil for a nil generation.
+// main returns the main listener, or nil if g is nil.
 func (g *Generation) main() *service {
 	if g == nil {
 		return nil
@@ -77,7 +79,7 @@ func (g *Generation) service(name string) *service {
 	return nil
 }
 
-// portAt returns the port of a listener with this address as configured, or nil.
+// portAt returns the port with the given configured address, or nil.
 func (g *Generation) portAt(address, name string) *port {
 	if g == nil {
 		return nil
@@ -90,7 +92,7 @@ func (g *Generation) portAt(address, name string) *port {
 	return nil
 }
 
-// samePort reports whether two listeners have the same port. Those with port 0 have ports of their own, which the system has chosen.
+// samePort reports whether two listeners share a port. Each listener on port 0 gets its own ephemeral port.
 func samePort(address, name, otherAddress, otherName string) bool {
 	return address == otherAddress && (name == otherName || !strings.HasSuffix(address, ":0"))
 }
@@ -100,7 +102,7 @@ func (g *Generation) usesPort(p *port) bool {
 	return slices.ContainsFunc(g.services, func(s *service) bool { return s.port == p })
 }
 
-// pin prevents the release of the backends until unpin. It returns false if they have already been released.
+// pin keeps the backends alive until unpin. It returns false if they were already released.
 func (g *Generation) pin() bool {
 	for {
 		refs := g.refs.Load()
@@ -113,8 +115,8 @@ func (g *Generation) pin() bool {
 	}
 }
 
-// unpin undoes one pin. The last one releases the backends, in a goroutine: this waits for health probes, and must not delay a
-// request.
+// unpin releases a pin. The last one releases the backends in a new goroutine, because that waits for health
+// probes and must not delay a request.
 func (g *Generation) unpin() {
 	if g.refs.Add(-1) > 0 {
 		return
@@ -154,7 +156,7 @@ func (g *Generation) releasePools() {
 	}
 }
 
-// section returns the resources of a kind. It is empty for a nil generation.
+// section returns the resources of a kind. It is empty if g is nil.
 func (g *Generation) section(kind model.Kind) bundle.Section {
 	if g == nil {
 		return bundle.Section{}
@@ -162,14 +164,14 @@ func (g *Generation) section(kind model.Kind) bundle.Section {
 	return g.bundle.Section(kind)
 }
 
-// decode reads a resource. It returns false if there is no such resource or it is malformed.
+// decode decodes a resource. It returns false if the resource is missing or malformed.
 func (g *Generation) decode(kind model.Kind, name string, into proto.Message) bool {
 	section := g.section(kind)
 	at, ok := section.Find(name)
 	return ok && section.At(at).Decode(into) == nil
 }
 
-// route returns the route with a name, or nil.
+// route returns the named route, or nil.
 func (g *Generation) route(name string) *proxy.Route {
 	if at, ok := g.section(model.KindRoute).Find(name); ok {
 		return g.routes[at]
@@ -177,7 +179,7 @@ func (g *Generation) route(name string) *proxy.Route {
 	return nil
 }
 
-// pool returns the pool with a name, or nil.
+// pool returns the named pool, or nil.
 func (g *Generation) pool(name string) *pool {
 	if at, ok := g.section(model.KindPool).Find(name); ok {
 		return g.pools[at]
@@ -185,17 +187,17 @@ func (g *Generation) pool(name string) *pool {
 	return nil
 }
 
-// forgetRoutes removes the metrics of g's routes that the live generation does not have.
+// forgetRoutes deletes the metrics of g's routes that are not in the live generation.
 func (n *Node) forgetRoutes(g *Generation) {
-	n.mu.Lock() // an apply may be adding one of them again
+	n.mu.Lock() // an apply may be re-adding one
 	defer n.mu.Unlock()
 	for name := range g.section(model.KindRoute).Without(n.live.Load().section(model.KindRoute)) {
 		n.meter.Forget(name)
 	}
 }
 
-// routeFor returns the route that matches the same requests at the same listener as the tunnel's route did, even if it has another name or
-// further listeners, or nil.
+// routeFor returns the route that matches the same requests on the same listener as the tunnel's original
+// route, even if it was renamed or gained listeners. It returns nil if there is none.
 func (g *Generation) routeFor(owner proxy.TunnelOwner) *proxy.Route {
 	client := g.service(cmp.Or(owner.Listener, model.ListenerName))
 	if client == nil {
@@ -218,16 +220,17 @@ func (g *Generation) routeFor(owner proxy.TunnelOwner) *proxy.Route {
 	return nil
 }
 
-// keepsTunnel reports whether a tunnel may continue. owner is its proxy.TunnelOwner. The generation must have a route for the same
-// hosts, path and conditions, with a backend that has the same address and TLS settings; its weight may be 0. Other changes do
-// not affect an open tunnel: paths and Host matter only for the request that opened it, and health checks only for the selection.
+// keepsTunnel reports whether a tunnel, given its proxy.TunnelOwner, may stay open. That requires a route
+// with the same hosts, path and conditions, and a backend with the same address and TLS settings, even at
+// weight 0. Other changes are irrelevant: path and Host rewrites apply only to the handshake, and health
+// checks only to selection.
 func (g *Generation) keepsTunnel(owner any) bool {
 	t, ok := owner.(proxy.TunnelOwner)
 	if !ok {
 		return true // not opened by this package's proxy
 	}
 	if t.Backend == nil {
-		return false // from another process, and this one has never had its backend
+		return false // adopted, with a backend unknown to this process
 	}
 	r := g.routeFor(t)
 	if r == nil {

@@ -18,10 +18,10 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// altSvcAge is how long clients remember that a listener speaks HTTP/3. Every response renews it.
+// altSvcAge is the max age of the Alt-Svc advertisement. Every response renews it.
 const altSvcAge = time.Hour
 
-// bindHTTP3 opens the UDP port of a listener, or keeps the live one, and announces it to clients.
+// bindHTTP3 opens a listener's UDP port, or reuses the live one, and advertises it.
 func (c *compiler) bindHTTP3(s *service, l *resourcev1.Listener) {
 	before := c.previous.onPort(s.port)
 	if !l.GetHttp3() {
@@ -54,20 +54,21 @@ func (c *compiler) bindHTTP3(s *service, l *resourcev1.Listener) {
 	s.http3, s.http3Bound = bound, true
 }
 
-// withdrawHTTP3 makes responses say that there is no HTTP/3 any more, for as long as clients remember it (RFC 7838 section 3). before is the service that
-// had the port until now, or nil.
+// withdrawHTTP3 sends "Alt-Svc: clear" for as long as clients may cache an earlier advertisement (RFC 7838
+// section 3). before is the port's previous service, or nil.
 func (s *service) withdrawHTTP3(before *service) {
 	s.table.AltSvc = ""
 	switch {
 	case before == nil || s.tls == nil:
 	case before.http3 != nil:
 		s.table.AltSvc, s.table.AltSvcEnd = "Alt-Svc: clear\r\n", time.Now().Add(altSvcAge)
-	default: // it may still withdraw an earlier one
+	default: // continue any withdrawal in progress
 		s.table.AltSvc, s.table.AltSvcEnd = before.table.AltSvc, before.table.AltSvcEnd
 	}
 }
 
-// openHTTP3 returns what has the UDP port of an address, and what has its number on another address. It may be draining. Nil: there is none.
+// openHTTP3 returns the open, possibly draining, HTTP/3 listeners on the same address and on the same port of
+// another address. Either may be nil.
 func (n *Node) openHTTP3(at *net.TCPAddr) (same, other *listener.HTTP3) {
 	n.http3 = slices.DeleteFunc(n.http3, (*listener.HTTP3).IsClosed)
 	for _, h := range n.http3 {
@@ -117,8 +118,8 @@ func (n *Node) quicKeys() listener.QUICKeys {
 	return listener.QUICKeys{Reset: reset, Token: token}
 }
 
-// startHTTP3 accepts HTTP/3 connections for the new listeners of a generation, before it is live and other goroutines read it. A listener whose start fails
-// has no HTTP/3 until retryHTTP3 succeeds.
+// startHTTP3 starts a generation's new HTTP/3 listeners. It must run before the generation is visible to
+// other goroutines. A listener that fails to start has no HTTP/3 until retryHTTP3 succeeds.
 func (n *Node) startHTTP3(g *Generation) {
 	var failure *http3Failure
 	for _, s := range g.services {
@@ -126,27 +127,28 @@ func (n *Node) startHTTP3(g *Generation) {
 			continue
 		}
 		if err := s.http3.Start(); err != nil {
-			text := fmt.Sprintf("no HTTP/3 at %s, which is tried again every %v: %v", s.http3.Address(), cleanInterval, err)
+			text := fmt.Sprintf("no HTTP/3 at %s, retrying every %v: %v", s.http3.Address(), cleanInterval, err)
 			if before := n.http3Failure.Load(); before == nil || before.text != text {
 				n.logger.Error("cannot accept HTTP/3 connections; trying again", "listen", s.http3.Address(), "error", err)
 			}
 			failure = &http3Failure{text, s.http3.Address()}
 			s.http3.StopAccepting()
-			s.http3.Close() // its error says no more than that of Start
+			s.http3.Close() // the error adds nothing to Start's
 			s.http3 = nil
 			s.withdrawHTTP3(n.live.Load().onPort(s.port))
 			continue
 		}
 		n.http3 = append(n.http3, s.http3)
-		n.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", model.ShownListener(s.name), "quic_server_id", fmt.Sprintf("%x", n.serverID))
+		n.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", model.ShownListener(s.name),
+			"quic_server_id", fmt.Sprintf("%x", n.serverID))
 	}
 	n.http3Failure.Store(failure)
 }
 
-// http3Failure says why a live listener has no HTTP/3.
+// http3Failure records why HTTP/3 failed to start on a live listener.
 type http3Failure struct{ text, address string }
 
-// HTTP3Failure returns why a live listener has no HTTP/3 although it should, or "".
+// HTTP3Failure returns the reason HTTP/3 failed to start on a live listener, or "".
 func (n *Node) HTTP3Failure() string {
 	if failure := n.http3Failure.Load(); failure != nil {
 		return failure.text
@@ -154,13 +156,14 @@ func (n *Node) HTTP3Failure() string {
 	return ""
 }
 
-// retryHTTP3 applies the live configuration once more if HTTP/3 could not start. That opens the missing sockets and keeps everything else.
+// retryHTTP3 reapplies the live config if HTTP/3 failed to start. This opens the missing sockets and changes
+// nothing else.
 func (n *Node) retryHTTP3() {
 	failure := n.http3Failure.Load()
 	if failure == nil {
 		return
 	}
-	// A large configuration takes seconds to compile, so the port has to be free first.
+	// A large config takes seconds to compile, so first check that the port is free.
 	free, err := net.ListenPacket("udp", failure.address)
 	if err != nil {
 		n.logger.Debug("cannot open the port for HTTP/3", "error", err)
@@ -181,8 +184,8 @@ func (n *Node) retryHTTP3() {
 	n.serve(g)
 }
 
-// endHTTP3 lets the HTTP/3 connections of a listener end in the background, if the live generation g does not have them. Their requests are
-// served as before. It must be called with mu held, so that Stop does not miss it, and before the old generation is unpinned.
+// endHTTP3 drains old's HTTP/3 connections in the background, unless g has taken them over. It must be called
+// before the old generation is unpinned, and with mu held so that Stop does not miss it.
 func (n *Node) endHTTP3(old *service, g *Generation) {
 	now := g.onPort(old.port)
 	if old.http3 == nil || now != nil && now.http3 == old.http3 {

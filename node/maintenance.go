@@ -7,7 +7,8 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 )
 
-// SetMaintenance replaces the routes in maintenance, by name. The caller must not modify the map afterwards.
+// SetMaintenance replaces the set of routes in maintenance mode, keyed by name. The caller must not modify
+// the map afterwards.
 func (n *Node) SetMaintenance(routes map[string]proxy.Maintenance) {
 	n.proxy.SetMaintenance(routes)
 	n.maintenance.Store(&routes)

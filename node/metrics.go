@@ -17,11 +17,11 @@ type metric struct {
 	kind   prometheus.ValueType
 	labels []string
 	help   string
-	// values calls add for each series. It must not keep s.
+	// values calls add for each series. It must not retain s.
 	values func(s *snapshot, add addSeries)
 }
 
-// addSeries adds a series with its value and the values of all labels, in the order of metric.labels.
+// addSeries adds a series. Label values are in the order of metric.labels.
 type addSeries func(value float64, labels ...string)
 
 const (
@@ -29,30 +29,32 @@ const (
 	counter = prometheus.CounterValue
 )
 
-// metrics has every metric of this package; a new one needs nothing but its entry. Package meter has those that are updated by
-// each request.
+// metrics declares all of this package's metrics; adding one takes only an entry here. Per-request metrics
+// are in package meter.
 var metrics = []metric{
-	{"revision", gauge, nil, "Revision of the configuration that the node serves, or 0 if it serves none.",
+	{"revision", gauge, nil, "Revision of the live configuration, or 0 if there is none.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.Applied().GetRevision())) }},
 
 	{"certificate_expiry_timestamp_seconds", gauge, []string{"name", "source"},
-		"When the certificate for a host name expires, in seconds since 1970. source: file or acme. Only the 100 that expire first have a series.", certificateExpiries},
+		"Certificate expiry as a Unix timestamp, for the 100 that expire first. source: file or acme.", certificateExpiries},
 
-	{"client_connections_limit", gauge, nil, "Client connections that can be open at the same time, tunnels included. The limit of open files determines it.",
+	{"client_connections_limit", gauge, nil,
+		"Maximum concurrent client connections, including tunnels. Derived from the open file limit.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.limit.Max())) }},
 	{"client_connections_free", gauge, nil, "Client connections that can still be opened before the limit is reached.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.limit.Free())) }},
 
-	{"memory_budget_bytes", gauge, nil, "Memory that traffic may use: --max-memory, or its default.",
+	{"memory_budget_bytes", gauge, nil, "Memory budget for traffic, set by --max-memory.",
 		func(s *snapshot, add addSeries) {
 			if b := s.node.proxy.Memory(); b != nil {
 				add(float64(b.Limit()))
 			}
 		}},
-	{"memory_used_bytes", gauge, []string{"use"}, "Memory that traffic has claimed from the budget.",
+	{"memory_used_bytes", gauge, []string{"use"}, "Memory claimed from the budget.",
 		forUses(func(used int64, _ uint64) float64 { return float64(used) })},
 	{"memory_denied_total", counter, []string{"use"},
-		"Claims that the memory budget denied. windows: a transfer was slowed down. encoders: a response was sent uncompressed. " +
+		"Claims denied by the memory budget. windows: a transfer was slowed down. " +
+			"encoders: a response was sent uncompressed. " +
 			"copies: a request was not mirrored or not kept for a retry. bodies: a buffered body had to wait. requests: a request got 503.",
 		forUses(func(_ int64, denied uint64) float64 { return float64(denied) })},
 
@@ -63,7 +65,7 @@ var metrics = []metric{
 			add(float64(s.tunnels.ToBackend.Bytes), "to_backend")
 			add(float64(s.tunnels.ToClient.Bytes), "to_client")
 		}},
-	{"websocket_messages_total", counter, []string{"direction"}, "WebSocket messages forwarded, without control frames.",
+	{"websocket_messages_total", counter, []string{"direction"}, "WebSocket messages forwarded, excluding control frames.",
 		func(s *snapshot, add addSeries) {
 			add(float64(s.tunnels.ToBackend.Messages), "to_backend")
 			add(float64(s.tunnels.ToClient.Messages), "to_client")
@@ -75,27 +77,29 @@ var metrics = []metric{
 				add(float64(l.Written()))
 			}
 		}},
-	{"access_log_dropped_total", counter, nil, "Requests missing from the access log because its queue was full or a write failed.",
+	{"access_log_dropped_total", counter, nil,
+		"Requests missing from the access log because its queue was full or a write failed.",
 		func(s *snapshot, add addSeries) {
 			if l := s.node.accessLog; l != nil {
 				add(float64(l.Dropped()))
 			}
 		}},
 
-	{"trace_spans_exported_total", counter, nil, "Spans that the collector of server.tracing has accepted.",
+	{"trace_spans_exported_total", counter, nil, "Spans accepted by the tracing collector.",
 		func(s *snapshot, add addSeries) {
 			if exported, _ := s.node.traces.Counts(); s.traced {
 				add(float64(exported))
 			}
 		}},
-	{"trace_spans_dropped_total", counter, nil, "Spans that were lost because the collector of server.tracing was unreachable, too slow, or refused them.",
+	{"trace_spans_dropped_total", counter, nil,
+		"Spans lost because the tracing collector was unreachable, too slow, or rejected them.",
 		func(s *snapshot, add addSeries) {
 			if _, dropped := s.node.traces.Counts(); s.traced {
 				add(float64(dropped))
 			}
 		}},
 
-	{"listener_connections", gauge, []string{"listener"}, "Open client connections of each listener, without tunnels.",
+	{"listener_connections", gauge, []string{"listener"}, "Open client connections per listener, excluding tunnels.",
 		func(s *snapshot, add addSeries) {
 			if live := s.node.live.Load(); live != nil {
 				for _, l := range live.services {
@@ -104,7 +108,8 @@ var metrics = []metric{
 			}
 		}},
 	{"proxy_protocol_connections_total", counter, []string{"header"},
-		"Connections that must begin with a PROXY protocol header. refused: closed because the header was missing or malformed.",
+		"Connections that must begin with a PROXY protocol header. " +
+			"refused: closed because the header was missing or malformed.",
 		func(s *snapshot, add addSeries) {
 			read, refused := s.node.proxyHeaders.Counts()
 			add(float64(read), "read")
@@ -129,9 +134,11 @@ var metrics = []metric{
 			}
 		}},
 
-	{"backend_up", gauge, []string{"route", "backend"}, "1 if the backend is healthy or its health is unknown. 0 if it is unhealthy, ejected or draining.", backendUp},
+	{"backend_up", gauge, []string{"route", "backend"},
+		"1 if the backend is healthy or its health is unknown. 0 if it is unhealthy, ejected or draining.", backendUp},
 	{"route_fails_open", gauge, []string{"route"},
-		"1 if a pool of the route has too few healthy backends, so that it also uses the unhealthy ones. Routes with a single backend have no series.",
+		"1 if one of the route's pools has too few healthy backends and also uses unhealthy ones. " +
+			"Absent for single-backend routes.",
 		func(s *snapshot, add addSeries) {
 			for _, r := range s.routes {
 				if open, possible := failsOpen(r); possible {
@@ -148,7 +155,7 @@ var metrics = []metric{
 		}},
 	{"backend_connections_opened_total", counter, []string{"backend"}, "Connections opened to the backend.",
 		forBackends(func(c upstream.Counters) uint64 { return c.Opened })},
-	{"backend_connections_reused_total", counter, []string{"backend"}, "Requests sent over an idle connection that was reused.",
+	{"backend_connections_reused_total", counter, []string{"backend"}, "Requests sent on a reused connection.",
 		forBackends(func(c upstream.Counters) uint64 { return c.Reused })},
 	{"backend_connect_failures_total", counter, []string{"backend"}, "Failed attempts to connect to the backend.",
 		forBackends(func(c upstream.Counters) uint64 { return c.ConnectFailures })},
@@ -164,17 +171,17 @@ var metrics = []metric{
 	{"health_votes_received_total", counter, nil, "Probe results received from other nodes.",
 		func(s *snapshot, add addSeries) { add(float64(s.health.Received)) }},
 	{"health_votes_refused_total", counter, nil,
-		"Probe results from other nodes that were rejected: malformed, sent in the name of another node, or too many.",
+		"Probe results from other nodes rejected as malformed, spoofed or excessive.",
 		func(s *snapshot, add addSeries) { add(float64(s.health.Refused)) }},
 	{"health_decisions_total", counter, []string{"by"},
-		"Changes of a backend between healthy and unhealthy, by what decided them. own_connections: the backend was avoided because requests could not connect.",
+		"Backend health transitions, by cause. own_connections: the backend was avoided because requests could not connect.",
 		func(s *snapshot, add addSeries) {
 			add(float64(s.health.Majority), "majority")
 			add(float64(s.health.OwnProbes), "own_probes")
 			add(float64(s.health.ConnectFailures), "own_connections")
 		}},
 	{"outlier_ejections_total", counter, []string{"by"},
-		"Backends ejected by outlier detection, by what caused it. too_many: the backend was not ejected because too many others were.",
+		"Backends ejected by outlier detection, by cause. too_many: the backend was not ejected because too many others were.",
 		func(s *snapshot, add addSeries) {
 			add(float64(s.ejections.Own), "own_requests")
 			add(float64(s.ejections.Remote), "other_nodes")
@@ -183,12 +190,13 @@ var metrics = []metric{
 
 	{"rate_limited_requests_total", counter, []string{"route"}, "Requests rejected by the route's rate limit.",
 		forLimits(func(l limitUsage) float64 { return float64(l.Limited) })},
-	{"rate_limit_keys", gauge, []string{"route"}, "Keys, mostly clients, that the rate limit tracks.",
+	{"rate_limit_keys", gauge, []string{"route"}, "Keys, usually clients, tracked by the rate limit.",
 		forLimits(func(l limitUsage) float64 { return float64(l.Keys) })},
-	{"rate_limit_keys_forgotten_total", counter, []string{"route"}, "Keys that the rate limit dropped for lack of space.",
+	{"rate_limit_keys_forgotten_total", counter, []string{"route"}, "Keys evicted from the rate limit for lack of space.",
 		forLimits(func(l limitUsage) float64 { return float64(l.Evicted) })},
 	{"rate_limit_shared_requests_total", counter, []string{"route", "by"},
-		"Requests that this node allowed under a rate limit shared by all nodes. owner: by quota of the key's owner. share: by this node's share of the rate.",
+		"Requests this node allowed under a cluster-wide rate limit. owner: using quota from the key's owner. " +
+			"share: using this node's share of the rate.",
 		func(s *snapshot, add addSeries) {
 			for _, l := range s.limits {
 				if l.shared {
@@ -197,7 +205,8 @@ var metrics = []metric{
 				}
 			}
 		}},
-	{"rate_limit_lent_requests_total", counter, []string{"route"}, "Requests that all nodes allowed by quota of this node.",
+	{"rate_limit_lent_requests_total", counter, []string{"route"},
+		"Requests allowed across the cluster using this node's quota.",
 		func(s *snapshot, add addSeries) {
 			for _, l := range s.limits {
 				if l.shared {
@@ -205,7 +214,7 @@ var metrics = []metric{
 				}
 			}
 		}},
-	{"rate_limit_owners_away", gauge, nil, "Other nodes that do not respond to requests for rate limit quota.",
+	{"rate_limit_owners_away", gauge, nil, "Nodes that are not responding to rate limit quota requests.",
 		func(s *snapshot, add addSeries) {
 			if s.serving {
 				add(float64(s.node.quotas.owners.Unreachable()))
@@ -213,7 +222,8 @@ var metrics = []metric{
 		}},
 
 	{"mirrored_requests_total", counter, []string{"route", "result"},
-		"Copies of requests for the route's mirror. sent: the mirror has responded. dropped: the copy was not sent, because of its length, a slow mirror or the memory budget. failed: there was no response.",
+		"Mirrored requests. sent: the mirror responded. " +
+			"dropped: not sent because of its size, a slow mirror or the memory budget. failed: no response.",
 		func(s *snapshot, add addSeries) {
 			for _, r := range s.mirrored {
 				c := r.Mirror().Counts()
@@ -224,7 +234,8 @@ var metrics = []metric{
 		}},
 
 	{"circuit_breaker_requests", gauge, []string{"route", "state"},
-		"Requests and upgraded connections of routes with a circuit breaker. running: in progress. pending: waiting for a permit.",
+		"Requests and upgraded connections of routes with a circuit breaker. running: in progress. " +
+			"pending: waiting for a permit.",
 		func(s *snapshot, add addSeries) {
 			for _, b := range s.breakers {
 				add(float64(b.Requests), b.route, "running")
@@ -232,7 +243,7 @@ var metrics = []metric{
 			}
 		}},
 	{"circuit_breaker_rejected_total", counter, []string{"route", "reason"},
-		"Requests rejected with 503 by a circuit breaker. full: at once. timeout: after waiting for a permit.",
+		"Requests rejected with 503 by a circuit breaker. full: immediately. timeout: after waiting for a permit.",
 		func(s *snapshot, add addSeries) {
 			for _, b := range s.breakers {
 				add(float64(b.Refused), b.route, "full")
@@ -241,7 +252,7 @@ var metrics = []metric{
 		}},
 }
 
-// forUses returns the function that adds one value for each use of the memory budget.
+// forUses returns a values function with one series per memory budget use.
 func forUses(value func(used int64, denied uint64) float64) func(*snapshot, addSeries) {
 	return func(s *snapshot, add addSeries) {
 		if b := s.node.proxy.Memory(); b != nil {
@@ -253,7 +264,7 @@ func forUses(value func(used int64, denied uint64) float64) func(*snapshot, addS
 	}
 }
 
-// forBackends returns the function that adds one value for each backend.
+// forBackends returns a values function with one series per backend.
 func forBackends(value func(upstream.Counters) uint64) func(*snapshot, addSeries) {
 	return func(s *snapshot, add addSeries) {
 		for address, c := range s.backends {
@@ -262,7 +273,7 @@ func forBackends(value func(upstream.Counters) uint64) func(*snapshot, addSeries
 	}
 }
 
-// forLimits returns the function that adds one value for each route with a rate limit.
+// forLimits returns a values function with one series per rate-limited route.
 func forLimits(value func(limitUsage) float64) func(*snapshot, addSeries) {
 	return func(s *snapshot, add addSeries) {
 		for _, l := range s.limits {

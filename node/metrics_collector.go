@@ -15,10 +15,10 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// snapshot has the values that several metrics share, read once for each scrape.
+// snapshot holds values shared by several metrics, read once per scrape.
 type snapshot struct {
 	node      *Node
-	serving   bool // whether there is a live generation; otherwise the slices and the map are empty
+	serving   bool // if false, the slices and the map are empty
 	traced    bool
 	routes    []*proxy.Route
 	mirrored  []*proxy.Route
@@ -33,14 +33,14 @@ type snapshot struct {
 type limitUsage struct {
 	route string
 	ratelimit.Usage
-	shared bool // by all nodes; otherwise passed and used are zero
+	shared bool // cluster-wide; otherwise passed and used are zero
 	passed ratelimit.Passed
 	used   uint64
 }
 
 type breakerUsage struct {
 	route              string
-	upstream.Occupancy // of all pools of the route
+	upstream.Occupancy // summed over the route's pools
 }
 
 func (n *Node) snapshot() *snapshot {
@@ -66,7 +66,7 @@ func (n *Node) snapshot() *snapshot {
 	return s
 }
 
-// occupancy returns the sum over the circuit breakers of a route's pools.
+// occupancy sums the circuit breaker occupancy of a route's pools.
 func occupancy(r *proxy.Route) (sum upstream.Occupancy) {
 	for _, p := range r.EachPool {
 		if !p.HasCircuitBreaker() {
@@ -81,7 +81,7 @@ func occupancy(r *proxy.Route) (sum upstream.Occupancy) {
 	return sum
 }
 
-// countersByAddress sums up the backends that share an address but differ in their health check or TLS settings.
+// countersByAddress returns backend counters, summed over backends that share an address.
 func (g *Generation) countersByAddress() map[string]upstream.Counters {
 	seen := make(map[*upstream.Backend]bool)
 	sums := make(map[string]upstream.Counters)
@@ -102,7 +102,8 @@ func (g *Generation) countersByAddress() map[string]upstream.Counters {
 	return sums
 }
 
-// backendUp adds one series for each address of a route. If several of the route's backends share the address, one that is up is enough.
+// backendUp adds one series per route and address. An address is up if any of the route's backends at that
+// address is.
 func backendUp(s *snapshot, add addSeries) {
 	type key struct{ route, address string }
 	up := make(map[key]bool)
@@ -115,7 +116,8 @@ func backendUp(s *snapshot, add addSeries) {
 	}
 }
 
-// failsOpen reports whether a pool of the route fails open, and whether one can: that takes two backends.
+// failsOpen reports whether any of the route's pools is failing open, and whether any can, which requires two
+// backends.
 func failsOpen(r *proxy.Route) (open, possible bool) {
 	for _, p := range r.EachPool {
 		open = open || p.FailsOpen()
@@ -124,10 +126,10 @@ func failsOpen(r *proxy.Route) (open, possible bool) {
 	return open, possible
 }
 
-// collector reads the metrics at each scrape, so that routes and backends that are no longer served leave no series behind.
+// collector reads the metrics at scrape time, so removed routes and backends leave no stale series.
 type collector struct {
 	node  *Node
-	descs []*prometheus.Desc // of metrics, in the same order
+	descs []*prometheus.Desc // parallel to metrics
 }
 
 func newCollector(n *Node) *collector {
@@ -155,7 +157,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// registerMetrics does nothing without a registerer.
+// registerMetrics is a no-op without a registerer.
 func (n *Node) registerMetrics() error {
 	if n.registerer == nil {
 		return nil

@@ -1,9 +1,9 @@
-// Package node is the data plane: it serves one generation of the configuration and replaces it without interrupting requests.
-// It assembles listener, forwarding, backends and health checks. It does not fetch bundles (package agent does), and knows
-// neither control nor the network between the nodes.
+// Package node is the data plane. It serves one generation of the config and replaces it without interrupting
+// requests, tying together listeners, the proxy, backends and health checks. Package agent supplies the
+// bundles; this package does not talk to the control plane or to other nodes.
 //
-// Order of calls: New; then, for each bundle, Prepare and either Apply or Discard; at the end Stop. Only Apply replaces the live
-// generation. All other methods may be called at any time.
+// Call [New], then [Node.Prepare] followed by [Node.Apply] or [Node.Discard] for each bundle, and finally
+// [Node.Stop]. Other methods may be called at any time.
 package node
 
 import (
@@ -37,48 +37,53 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ErrPrepared is returned by Prepare if the last prepared generation was neither applied nor discarded.
+// ErrPrepared is returned by Prepare if the previous generation was neither applied nor discarded.
 var ErrPrepared = errors.New("node: another generation is already prepared")
 
-// Options of a Node. The zero value works.
+// Options configures a Node. The zero value is valid.
 type Options struct {
-	// Name of the node in logs, and among the nodes that share health checks and rate limits. Empty: the node shares nothing.
+	// Name identifies the node in logs and to its peers. If empty, health checks and rate limits are not
+	// shared.
 	Name string
-	// Listen is the host:port of the main listener. Empty: that of its resource.
+	// Listen optionally overrides the main listener's host:port.
 	Listen string
-	// ListenAt is the host:port of further listeners, by name.
+	// ListenAt overrides the host:port of additional listeners, by name.
 	ListenAt map[string]string
-	// OwnPort returns the host:port of any other further listener, for several nodes on one machine. Nil: that of its resource.
+	// OwnPort optionally returns the host:port of additional listeners not in ListenAt, so that several nodes
+	// can share a machine.
 	OwnPort func(listener string) string
-	// Memory is the budget for traffic. Nil: there is no limit.
+	// Memory is the memory budget for traffic. Nil means no limit.
 	Memory *budget.Budget
-	// Logger may be nil: nothing is logged.
+	// Logger is optional.
 	Logger *slog.Logger
-	// Registerer has the node's metrics until Stop returns. Nil: there are none.
+	// Registerer, if non-nil, holds the node's metrics until Stop returns.
 	Registerer prometheus.Registerer
-	// AccessLog records every request. The caller closes it after Stop. Nil: requests are not logged.
+	// AccessLog, if non-nil, records every request. The caller closes it after Stop.
 	AccessLog *accesslog.Log
-	// TunnelRemovalTime is the time over which tunnels are closed after an apply has removed their route or backend. 0: 10 s.
+	// TunnelRemovalTime is the duration over which tunnels are closed after their route or backend is
+	// removed. Zero means 10 s.
 	TunnelRemovalTime time.Duration
-	// PublishVotes sends the results of health probes to all other nodes, which pass message to their ReceiveVotes. It returns the
-	// message with this node's signature, for Votes, or "" if no other node may pass it on. It must not block or call the Node.
-	// Nil: results are not shared.
+	// PublishVotes, if non-nil, broadcasts health probe results to the other nodes' ReceiveVotes. It returns
+	// the signed message for Votes, or "" if other nodes must not relay it. It must not block or call the
+	// Node.
 	PublishVotes func(message []byte) (signed string)
-	// PeerCapacity returns how many more tunnels the other nodes can accept together. Drain closes no more than that at a time.
-	// It must return quickly. Nil: any number.
+	// PeerCapacity optionally returns the number of additional tunnels that the other nodes can accept, which
+	// paces Drain. It must be fast.
 	PeerCapacity func() int
-	// Inherited are the sockets for clients of a process that this one replaces.
+	// Inherited holds the listening sockets inherited from the previous process.
 	Inherited []ListenSocket
-	// InheritedHTTP3 are its UDP sockets.
+	// InheritedHTTP3 holds the inherited UDP sockets.
 	InheritedHTTP3 []InheritedHTTP3
-	// Activated are sockets that a supervisor has opened, and keeps open while the node restarts, so that clients wait instead of being refused.
-	// Listeners with their addresses use them. The node closes its descriptors.
+	// Activated holds sockets opened by a supervisor, which keeps them open across restarts so that clients
+	// queue instead of being refused. Listeners with matching addresses use them. The node closes its
+	// descriptors.
 	Activated []*net.TCPListener
-	// RequestQuota requests quota for shared rate limits from the nodes named by SetMembers. Nil: this is the only node.
+	// RequestQuota requests shared rate limit quota from the nodes passed to SetMembers. If nil, this is the
+	// only node.
 	RequestQuota RequestQuota
 }
 
-// Node is a data plane. Its methods may be called concurrently.
+// Node is a data plane. It is safe for concurrent use.
 type Node struct {
 	listen       string
 	listenAt     map[string]string
@@ -100,42 +105,43 @@ type Node struct {
 	accessCache  accessCache // guarded by mu
 
 	proxyHeaders listener.HeaderCounter
-	limit        *listener.Limit // of client connections
+	limit        *listener.Limit // client connection limit
 	serverID     listener.ServerID
-	http3        []*listener.HTTP3 // whose sockets are open, also those that are draining; guarded by mu
+	http3        []*listener.HTTP3 // open sockets, including draining ones; guarded by mu
 	http3Failure atomic.Pointer[http3Failure]
 
-	inherited      []ListenSocket   // not used yet; guarded by mu
-	inheritedHTTP3 []InheritedHTTP3 // the same
+	inherited      []ListenSocket   // not yet claimed; guarded by mu
+	inheritedHTTP3 []InheritedHTTP3 // likewise
 	activated      []*net.TCPListener
 	replaced       atomic.Bool // see Replace
 
 	maintenance atomic.Pointer[map[string]proxy.Maintenance] // by route name
 
 	registerer prometheus.Registerer
-	collector  *collector // nil: not registered
+	collector  *collector // nil if not registered
 	accessLog  *accesslog.Log
 
-	live          atomic.Pointer[Generation] // nil: nothing is served
+	live          atomic.Pointer[Generation] // nil if not serving
 	stopping      atomic.Bool                // set by Stop
 	draining      atomic.Bool                // set by Drain, cleared by Undrain
 	drainingSince time.Time                  // guarded by mu; constant once stopping
 	changed       chan struct{}              // capacity 1
 
 	generations  sync.WaitGroup // generations whose backends are not released yet
-	oldListeners sync.WaitGroup // listeners that are draining because an apply has replaced them
+	oldListeners sync.WaitGroup // replaced listeners that are still draining
 	background   sync.WaitGroup // goroutines for outliers, rate limits and quotas
 
-	// lifetime ends when Stop has run out of time or has finished. Then background goroutines stop, and connections of old
-	// listeners are closed.
+	// lifetime is canceled when Stop finishes or times out. This stops the background goroutines and closes
+	// the connections of replaced listeners.
 	lifetime    context.Context
 	endLifetime context.CancelFunc
 
 	created time.Time
 	stopped chan struct{} // closed when Stop has finished
 
-	// mu guards prepared. It serializes Prepare, Apply, Discard, Drain, Undrain and the start of Stop. Requests and status
-	// methods do not take it. The locks of listener, upstream and tunnel are taken while mu is held, never the other way round.
+	// mu guards prepared, and serializes Prepare, Apply, Discard, Drain, Undrain and the start of Stop.
+	// Requests and status methods do not take it. Lock order: mu, then the locks in listener, upstream and
+	// tunnel.
 	mu       sync.Mutex
 	prepared *Generation
 }
@@ -154,7 +160,8 @@ func New(o Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{
-		listen: o.Listen, listenAt: o.ListenAt, ownPort: o.OwnPort, logger: logger, registerer: o.Registerer, meter: counts, accessLog: o.AccessLog, peerCapacity: o.PeerCapacity,
+		listen: o.Listen, listenAt: o.ListenAt, ownPort: o.OwnPort, logger: logger, registerer: o.Registerer,
+		meter: counts, accessLog: o.AccessLog, peerCapacity: o.PeerCapacity,
 		inherited: o.Inherited, inheritedHTTP3: o.InheritedHTTP3, activated: o.Activated,
 		serverID:     listener.ServerIDOf(o.Name),
 		certificates: certificates.NewStore(), auth: auth.NewSet(logger), accessCache: newAccessCache(),
@@ -191,7 +198,7 @@ func New(o Options) (*Node, error) {
 	return n, nil
 }
 
-// close releases what New has created.
+// close releases the resources created by New.
 func (n *Node) close() {
 	n.endLifetime()
 	n.background.Wait()
@@ -200,7 +207,7 @@ func (n *Node) close() {
 	n.traces.Close()
 	n.registry.Close()
 	n.auth.Close()
-	splice.CloseIdle() // the pipes belong to the process; another node in it opens new ones
+	splice.CloseIdle() // process-wide; other nodes in the process reopen pipes as needed
 	n.meter.Unregister()
 	if n.collector != nil {
 		n.registerer.Unregister(n.collector)
@@ -209,9 +216,10 @@ func (n *Node) close() {
 	n.closeActivated()
 }
 
-// Prepare builds a generation from a bundle without touching the live one: routes, certificate, pools, and a bound listener if the
-// address is new. Unchanged parts of the live generation are reused. The caller passes the result to Apply or Discard. release
-// identifies the bundle in status and logs. The error is Refusals, ErrPrepared or ErrStopping.
+// Prepare builds a generation from a bundle without affecting the live one. It compiles routes, certificates
+// and pools, reusing unchanged ones, and binds new addresses. The caller must pass the result to Apply or
+// Discard. release identifies the bundle in status reports and logs. The error is Refusals, ErrPrepared or
+// ErrStopping.
 func (n *Node) Prepare(release *fleetv1.Release, b *bundle.Bundle) (*Generation, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -229,7 +237,7 @@ func (n *Node) Prepare(release *fleetv1.Release, b *bundle.Bundle) (*Generation,
 	return g, nil
 }
 
-// Discard releases a prepared generation. It ignores nil, and a generation that is no longer prepared.
+// Discard releases a prepared generation. It is a no-op if g is nil or no longer prepared.
 func (n *Node) Discard(g *Generation) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -238,9 +246,9 @@ func (n *Node) Discard(g *Generation) {
 	}
 }
 
-// SetSharedSecrets sets the secrets that all nodes of the cluster share, so that each node accepts the sticky cookies and resumes the TLS
-// sessions of the others. New cookies and sessions use the first secret; those of all are accepted. Until the first call, they are valid
-// only for this process.
+// SetSharedSecrets sets the cluster-wide secrets, which make sticky cookies and TLS sessions valid on every
+// node. New cookies and sessions use the first secret, and all are accepted. Until the first call, they are
+// valid only in this process.
 func (n *Node) SetSharedSecrets(shared [][]byte) {
 	n.certificates.SetSecrets(shared)
 	if err := n.proxy.SetStickySecrets(shared); err != nil {
@@ -248,19 +256,19 @@ func (n *Node) SetSharedSecrets(shared [][]byte) {
 	}
 }
 
-// SetIssuedCertificates replaces the certificates that control has issued. It needs no apply: the next TLS handshakes use them. The error
-// names those that cannot be read; the others are used.
+// SetIssuedCertificates replaces the certificates issued by the control node, effective from the next
+// handshake. Invalid ones are skipped and reported in the error.
 func (n *Node) SetIssuedCertificates(issued []certificates.Pair) error {
 	return n.certificates.SetIssued(issued)
 }
 
-// SetChallenges replaces the open challenges. Requests and handshakes of an authority get their response on every listener, before any route
-// and without an apply. The error names invalid ones; the others are used.
+// SetChallenges replaces the pending ACME challenges, effective immediately. They are answered on every
+// listener, before routing. Invalid ones are skipped and reported in the error.
 func (n *Node) SetChallenges(open []challenge.Challenge) error {
 	return n.certificates.Challenges.Replace(open)
 }
 
-// SetDrained replaces the backends that are out of rotation without a change of the configuration, by address.
+// SetDrained replaces the set of backends that an operator has drained, keyed by address.
 func (n *Node) SetDrained(backends map[string]upstream.Drain) { n.registry.SetDrained(backends) }
 
 // discardPrepared must be called with mu held, and only if a generation is prepared.
@@ -270,9 +278,9 @@ func (n *Node) discardPrepared() {
 	g.discard()
 }
 
-// Apply makes a prepared generation the live one. Requests in progress finish on the generation that they began with; its backends
-// are released after the last one. A tunnel continues if the new generation still has its route and backend; other tunnels
-// are closed over Options.TunnelRemovalTime. Apply ignores a generation that is no longer prepared, because Stop may have
+// Apply makes a prepared generation live. In-flight requests finish on their original generation, whose
+// backends are then released. Tunnels whose route or backend is gone are closed over
+// Options.TunnelRemovalTime. Apply ignores a generation that is no longer prepared, because Stop may have
 // discarded it.
 func (n *Node) Apply(g *Generation) {
 	n.mu.Lock()
@@ -285,7 +293,7 @@ func (n *Node) Apply(g *Generation) {
 	n.serve(g)
 }
 
-// serve is Apply with mu held.
+// serve implements Apply. The caller holds mu.
 func (n *Node) serve(g *Generation) {
 	n.startHTTP3(g)
 	n.proxy.SetClientTimeouts(g.timeouts.RequestHeader, g.timeouts.KeepAlive)
@@ -296,7 +304,7 @@ func (n *Node) serve(g *Generation) {
 	n.warnOfUnusedAddresses(g, old)
 	n.warnOfUnusedSockets(g, old)
 	n.registry.StartServing()
-	n.closeInherited() // their addresses have changed
+	n.closeInherited() // any that remain are no longer configured
 	for _, s := range g.services {
 		s.port.serving.Store(s)
 		if s.bound {
@@ -318,17 +326,19 @@ func (n *Node) serve(g *Generation) {
 	n.signal()
 }
 
-// warnOfUnusedAddresses reports listeners of Options.ListenAt that the configuration does not have, or has no longer.
+// warnOfUnusedAddresses warns about Options.ListenAt entries that name no configured listener.
 func (n *Node) warnOfUnusedAddresses(g, old *Generation) {
 	for name, address := range n.listenAt {
 		if g.service(name) == nil && (old == nil || old.service(name) != nil) {
-			n.logger.Warn("--listen has an address for a listener that the configuration does not have", "listener", name, "address", address)
+			n.logger.Warn("--listen has an address for a listener that the configuration does not have",
+				"listener", name, "address", address)
 		}
 	}
 }
 
-// drainOldPort drains the port of a removed or moved listener in the background, without a timeout. Its clients are served as before, so
-// that the generation stays pinned. It must be called with mu held, so that Stop does not miss it, and before the generation is unpinned.
+// drainOldPort drains a removed or moved listener's port in the background, without a timeout. It pins the
+// generation so that existing clients are served as before. It must be called before the generation is
+// unpinned, and with mu held so that Stop does not miss it.
 func (n *Node) drainOldPort(s *service) {
 	s.generation.pin()
 	n.oldListeners.Go(func() {

@@ -13,27 +13,27 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// outliers manages the outlier detection of all pools that have it. Detectors belong to a pool's name and outlive generations.
-// One goroutine ends ejections and applies those of other nodes.
+// outliers manages outlier detection for all pools. Detectors are keyed by pool name and outlive generations.
+// One goroutine expires ejections and applies other nodes' ejections.
 type outliers struct {
 	prober  *health.Prober
 	logger  *slog.Logger
 	changed func()
-	wake    chan struct{} // holds one signal
+	wake    chan struct{} // capacity 1
 
-	// mu guards detectors. The locks of the prober, the pools and the detectors are taken under it.
+	// mu guards detectors. Lock order: mu, then the prober, pool and detector locks.
 	mu        sync.Mutex
 	detectors map[string]*detectedPool
-	gone      outlier.Totals // of removed detectors
+	gone      outlier.Totals // totals of removed detectors
 
-	// remoteMu guards remote and ejectedFrom, the names of pools with a new ejection. It is taken under the prober's lock, so
-	// nothing is called under it.
+	// remoteMu guards remote and ejectedFrom, the names of pools with a new ejection. It is acquired under
+	// the prober's lock, so nothing may be called while holding it.
 	remoteMu    sync.Mutex
 	remote      map[poolBackend]struct{}
 	ejectedFrom map[string]struct{}
 }
 
-// detectedPool is the live pool of a name, with its detector.
+// detectedPool is a live pool and its detector.
 type detectedPool struct {
 	detector *outlier.Detector
 	pool     *upstream.Pool
@@ -41,8 +41,8 @@ type detectedPool struct {
 	backends map[outlier.ID]*upstream.Backend
 }
 
-// poolBackend is a backend in a pool. Ejections of other nodes apply to one pool only, because a backend may serve one route well
-// and another badly.
+// poolBackend identifies a backend within a pool. Remote ejections are per pool, because a backend may be
+// healthy for one route and failing for another.
 type poolBackend struct {
 	pool    string
 	backend outlier.ID
@@ -85,7 +85,7 @@ func (o *outliers) serve(g *Generation) {
 	o.signal()
 }
 
-// detect gives a pool the detector of the previous pool of this name, or a new one. The caller holds mu.
+// detect attaches the previous pool's detector to p, or creates one. The caller holds mu.
 func (o *outliers) detect(name string, old *detectedPool, p *pool) {
 	next := &detectedPool{pool: p.Pool, policy: p.outliers, backends: make(map[outlier.ID]*upstream.Backend)}
 	ids := make([]outlier.ID, 0, len(p.Members()))
@@ -107,12 +107,12 @@ func (o *outliers) detect(name string, old *detectedPool, p *pool) {
 		if old == nil || old.backends[id] == nil {
 			a := poolBackend{name, id}
 			o.prober.WatchEjections(a.key(), func() { o.remoteChanged(a) })
-			o.remoteChanged(a) // for earlier ejections
+			o.remoteChanged(a) // pick up existing ejections
 		}
 	}
 }
 
-// unwatch stops watching the ejections of backends that next does not have. The caller holds mu.
+// unwatch stops watching ejections of backends that are not in next. The caller holds mu.
 func (o *outliers) unwatch(name string, old, next *detectedPool) {
 	for id := range old.backends {
 		if next == nil || next.backends[id] == nil {
@@ -131,9 +131,9 @@ func policyOf(p *resourcev1.OutlierDetection) outlier.Policy {
 
 // ejected is called on the goroutine of the request that caused the ejection.
 func (o *outliers) ejected(name string, g *detectedPool, b *upstream.Backend) {
-	e, stands := g.pool.Ejection(b)
-	if !stands {
-		return // it has already ended
+	e, ejected := g.pool.Ejection(b)
+	if !ejected {
+		return // already expired
 	}
 	o.logger.Info("backend is ejected", "pool", name, "backend", b.Address(), "reason", e.Reason, "until", e.Until)
 	if e.Publishable && b.Spec().Socket == "" {
@@ -162,7 +162,7 @@ func (o *outliers) remoteChanged(a poolBackend) {
 	o.signal()
 }
 
-// run is the goroutine. It ends when stop is closed.
+// run calls update as needed until stop is closed.
 func (o *outliers) run(stop <-chan struct{}) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -181,7 +181,7 @@ func (o *outliers) run(stop <-chan struct{}) {
 	}
 }
 
-// update applies new ejections and ends old ones. It returns when the next ejection ends; zero: there is none.
+// update applies new ejections and expires old ones. It returns the next expiry, or the zero Time.
 func (o *outliers) update() (next time.Time) {
 	o.remoteMu.Lock()
 	remote, ejectedFrom := o.remote, o.ejectedFrom
@@ -211,7 +211,7 @@ func (o *outliers) update() (next time.Time) {
 	return next
 }
 
-// applyRemote applies the ejections of one backend by other nodes. The caller holds mu.
+// applyRemote applies other nodes' ejections of one backend. The caller holds mu.
 func (o *outliers) applyRemote(a poolBackend) {
 	g := o.detectors[a.pool]
 	if g == nil || g.backends[a.backend] == nil {
@@ -223,8 +223,8 @@ func (o *outliers) applyRemote(a poolBackend) {
 		return
 	}
 	g.pool.Refresh()
-	o.logger.Info("backend is ejected", "pool", a.pool, "backend", g.backends[a.backend].Address(), "reason", "other nodes have ejected it",
-		"nodes", nodes, "until", until)
+	o.logger.Info("backend is ejected", "pool", a.pool, "backend", g.backends[a.backend].Address(),
+		"reason", "other nodes have ejected it", "nodes", nodes, "until", until)
 	o.changed()
 }
 
@@ -232,7 +232,7 @@ func sum(a, b outlier.Totals) outlier.Totals {
 	return outlier.Totals{Own: a.Own + b.Own, Remote: a.Remote + b.Remote, Capped: a.Capped + b.Capped}
 }
 
-// totals returns the sums of all detectors since the node was created.
+// totals returns the totals of all detectors, including removed ones.
 func (o *outliers) totals() outlier.Totals {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -14,39 +14,40 @@ import (
 )
 
 const (
-	// maxRequests limits the keys in one call. The others follow in the next sync.
+	// maxRequests limits the keys per call. The rest are deferred to the next sync.
 	maxRequests = 4096
-	// quotaTimeout limits the response time of an owner. No client request waits for it.
+	// quotaTimeout limits a call to an owner. Client requests never wait for it.
 	quotaTimeout = 3 * ratelimit.SyncInterval
-	// probeInterval is how many syncs pass between two test calls to unreachable owners.
+	// probeInterval is the number of syncs between probes of unreachable owners.
 	probeInterval = 10
 )
 
-// RequestQuota sends a request to the owner of its keys, whose Node.AllocateQuota handles it.
+// RequestQuota sends a quota request to the keys' owner, which handles it in [Node.AllocateQuota].
 type RequestQuota func(ctx context.Context, owner string, m *peerv1.LendRequest) (*peerv1.LendResponse, error)
 
-// quotaSync exchanges quota with the other nodes, for the rate limits that all nodes share. It requests quota for this node, and allocates
-// that of the keys that this node owns.
+// quotaSync exchanges quota for cluster-wide rate limits. It requests quota for this node and allocates quota
+// for the keys that this node owns.
 type quotaSync struct {
 	self    string
-	request RequestQuota // nil: a single node
+	request RequestQuota // nil for a single node
 	seed    maphash.Seed
 	owners  *ratelimit.Owners
 	wake    chan struct{} // capacity 1
 	calls   sync.WaitGroup
 
 	mu      sync.Mutex                   // guards the fields below
-	limits  map[uint64]*ratelimit.Shared // of the live generation, by their ids; never changed, but replaced
-	pending map[string]bool              // owners with a pending call; there is at most one for each
+	limits  map[uint64]*ratelimit.Shared // the live generation's limits by ID; replaced, never modified
+	pending map[string]bool              // owners with a call in flight, at most one each
 }
 
 func newQuotaSync(self string, call RequestQuota) *quotaSync {
 	return &quotaSync{
-		self: self, request: call, seed: maphash.MakeSeed(), owners: ratelimit.NewOwners(self), wake: make(chan struct{}, 1), pending: make(map[string]bool),
+		self: self, request: call, seed: maphash.MakeSeed(), owners: ratelimit.NewOwners(self),
+		wake: make(chan struct{}, 1), pending: make(map[string]bool),
 	}
 }
 
-// setMembers replaces the members of the cluster.
+// setMembers replaces the cluster membership.
 func (q *quotaSync) setMembers(names []string) {
 	if q.request == nil || !q.owners.SetMembers(names) {
 		return
@@ -63,7 +64,7 @@ func (q *quotaSync) updateNodeCount() {
 	}
 }
 
-// setGeneration replaces the limits by those of a new generation.
+// setGeneration switches to a new generation's limits.
 func (q *quotaSync) setGeneration(g *Generation) {
 	limits := make(map[uint64]*ratelimit.Shared)
 	for _, r := range g.rateLimited {
@@ -87,7 +88,7 @@ func (q *quotaSync) current() map[uint64]*ratelimit.Shared {
 	return q.limits
 }
 
-// run syncs once in a SyncInterval until ctx ends. It sleeps while there are no shared limits.
+// run syncs every SyncInterval until ctx is done. It sleeps while there are no shared limits.
 func (q *quotaSync) run(ctx context.Context) {
 	defer q.calls.Wait()
 	ticker := time.NewTicker(ratelimit.SyncInterval)
@@ -109,7 +110,7 @@ func (q *quotaSync) run(ctx context.Context) {
 	}
 }
 
-// sync requests quota for all keys in use. With all, it also tests whether unreachable owners are back.
+// sync requests quota for all active keys. If all is set, it also probes unreachable owners.
 func (q *quotaSync) sync(ctx context.Context, limits map[uint64]*ratelimit.Shared, all bool) {
 	now := ratelimit.Clock(time.Now())
 	batches := make(map[string]*quotaBatch)
@@ -139,7 +140,7 @@ func (q *quotaSync) sync(ctx context.Context, limits map[uint64]*ratelimit.Share
 	}
 }
 
-// finish passes the outcome of a request to its limit.
+// finish reports a request's outcome to its limit.
 func finish(s *ratelimit.Shared, a ratelimit.QuotaRequest, g ratelimit.Grant, granted bool, now time.Duration) {
 	if granted {
 		s.Granted(a, g, now)
@@ -148,10 +149,10 @@ func finish(s *ratelimit.Shared, a ratelimit.QuotaRequest, g ratelimit.Grant, gr
 	}
 }
 
-// nodeID returns the number of a node for ratelimit.Allocator.
+// nodeID returns a node's ID for ratelimit.Allocator.
 func (q *quotaSync) nodeID(name string) uint64 { return maphash.String(q.seed, name) }
 
-// send sends a batch to an owner in a goroutine. If the last call to the owner is still pending, it defers the batch.
+// send sends a batch to an owner in the background, or defers it if the previous call is still in flight.
 func (q *quotaSync) send(ctx context.Context, owner string, b *quotaBatch) {
 	q.mu.Lock()
 	busy := q.pending[owner]
@@ -173,10 +174,10 @@ func (q *quotaSync) send(ctx context.Context, owner string, b *quotaBatch) {
 	})
 }
 
-// quotaBatch has all requests for one owner.
+// quotaBatch holds all requests for one owner.
 type quotaBatch struct {
 	limits   []*ratelimit.Shared
-	requests [][]ratelimit.QuotaRequest // of each
+	requests [][]ratelimit.QuotaRequest // parallel to limits
 	n        int
 }
 
@@ -209,12 +210,13 @@ func (b *quotaBatch) message() *peerv1.LendRequest {
 	}
 	b.each(func(_ *ratelimit.Shared, a ratelimit.QuotaRequest, i, _ int) {
 		of := m.Limits[i]
-		of.Keys, of.Wants, of.Used, of.Levels = append(of.Keys, a.Key), append(of.Wants, a.Want), append(of.Used, a.Used), append(of.Levels, uint64(a.ResetAfter))
+		of.Keys, of.Wants = append(of.Keys, a.Key), append(of.Wants, a.Want)
+		of.Used, of.Levels = append(of.Used, a.Used), append(of.Levels, uint64(a.ResetAfter))
 	})
 	return m
 }
 
-// finish passes an owner's response to the limits. Nil means that there is none.
+// finish passes an owner's response to the limits. m is nil if the call failed.
 func (b *quotaBatch) finish(m *peerv1.LendResponse, now time.Duration) {
 	b.each(func(s *ratelimit.Shared, a ratelimit.QuotaRequest, i, j int) {
 		g, granted := b.grant(m, i, j)
@@ -236,10 +238,10 @@ func (b *quotaBatch) grant(m *peerv1.LendResponse, i, j int) (g ratelimit.Grant,
 
 func nanoseconds(n uint64) time.Duration { return time.Duration(min(n, math.MaxInt64)) }
 
-// ErrQuotaRequest is returned for an invalid request of another node.
+// ErrQuotaRequest is returned for an invalid quota request.
 var ErrQuotaRequest = errors.New("invalid request for quota")
 
-// AllocateQuota handles another node's request for quota. The error is ErrQuotaRequest.
+// AllocateQuota handles another node's quota request. The only possible error is ErrQuotaRequest.
 func (n *Node) AllocateQuota(from string, m *peerv1.LendRequest) (*peerv1.LendResponse, error) {
 	return n.quotas.allocate(from, m)
 }
@@ -254,16 +256,21 @@ func (q *quotaSync) allocate(from string, m *peerv1.LendRequest) (*peerv1.LendRe
 		out.Limits = append(out.Limits, grants)
 		s := limits[requests.GetLimit()]
 		if s == nil {
-			continue // one of the two nodes has an older configuration
+			continue // one of the two nodes has a stale config
 		}
 		for i, key := range requests.GetKeys() {
 			var g ratelimit.Grant
 			granted := q.owners.Owns(key)
 			if granted {
-				a := ratelimit.QuotaRequest{Key: key, Want: requests.GetWants()[i], Used: requests.GetUsed()[i], ResetAfter: nanoseconds(requests.GetLevels()[i])}
+				a := ratelimit.QuotaRequest{
+					Key: key, Want: requests.GetWants()[i], Used: requests.GetUsed()[i],
+					ResetAfter: nanoseconds(requests.GetLevels()[i]),
+				}
 				g, granted = s.Allocate(requester, a, now)
 			}
-			grants.Lent, grants.Allowed, grants.Levels = append(grants.Lent, granted), append(grants.Allowed, g.Allowed), append(grants.Levels, uint64(g.ResetAfter))
+			grants.Lent = append(grants.Lent, granted)
+			grants.Allowed = append(grants.Allowed, g.Allowed)
+			grants.Levels = append(grants.Levels, uint64(g.ResetAfter))
 		}
 	}
 	return out, nil
@@ -274,7 +281,8 @@ func checkQuotaRequest(m *peerv1.LendRequest) error {
 	for _, a := range m.GetLimits() {
 		n := len(a.GetKeys())
 		if n == 0 || len(a.GetWants()) != n || len(a.GetUsed()) != n || len(a.GetLevels()) != n {
-			return fmt.Errorf("%w: limit %x has %d keys, but %d, %d and %d values", ErrQuotaRequest, a.GetLimit(), n, len(a.GetWants()), len(a.GetUsed()), len(a.GetLevels()))
+			return fmt.Errorf("%w: limit %x has %d keys, but %d, %d and %d values",
+				ErrQuotaRequest, a.GetLimit(), n, len(a.GetWants()), len(a.GetUsed()), len(a.GetLevels()))
 		}
 		if total += n; total > maxRequests {
 			return fmt.Errorf("%w: more than %d keys", ErrQuotaRequest, maxRequests)

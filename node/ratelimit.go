@@ -6,10 +6,10 @@ import (
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 )
 
-// cleanInterval is the time between two removals.
+// cleanInterval is the interval between cleanups.
 const cleanInterval = 10 * time.Second
 
-// clean frees the memory of idle rate limits and old samples, and tries again to start HTTP/3, until the node's lifetime ends.
+// clean periodically frees idle rate limit state and old samples, and retries HTTP/3, until the node stops.
 func (n *Node) clean() {
 	tick := time.NewTicker(cleanInterval)
 	defer tick.Stop()

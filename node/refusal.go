@@ -8,9 +8,9 @@ import (
 
 // Refusal is one reason why a node cannot serve a bundle.
 type Refusal struct {
-	// Field is the key in the document, or the flag, that has to change: "server.port", "ssl.key_file", "--listen". Empty: none.
+	// Field is the config key or flag to fix, such as "server.port" or "--listen". It may be empty.
 	Field string
-	// Reason is text for the operator.
+	// Reason is a message for the operator.
 	Reason string
 }
 
@@ -22,7 +22,7 @@ func (r Refusal) String() string {
 	return r.Field + ": " + r.Reason
 }
 
-// Refusals has all reasons why a node cannot serve a bundle. As an error, it is never empty.
+// Refusals lists the reasons a node cannot serve a bundle. It is never empty when used as an error.
 type Refusals []Refusal
 
 func (r Refusals) Error() string {
@@ -33,7 +33,7 @@ func (r Refusals) Error() string {
 	return strings.Join(all, "; ")
 }
 
-// maxRefusals limits the number of reasons: 100,000 routes may have the same mistake.
+// maxRefusals limits the list, since 100,000 routes may share one mistake.
 const maxRefusals = 50
 
 func (r *Refusals) addf(field, format string, args ...any) {

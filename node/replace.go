@@ -12,15 +12,15 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// verdictPoll is how often AwaitVerdicts looks.
+// verdictPoll is the polling interval of AwaitVerdicts.
 const verdictPoll = 20 * time.Millisecond
 
-// ListenSocket is a socket for clients that two processes share while one replaces the other.
+// ListenSocket is a listening socket shared by two processes during a handover.
 type ListenSocket struct {
 	Socket *net.TCPListener
-	// Listener is the name of the listener's resource.
+	// Listener is the listener's resource name.
 	Listener string
-	// Address is the host:port of the configuration or of --listen.
+	// Address is the host:port from the config or --listen.
 	Address string
 	// Hold is closed when the new process may accept connections.
 	Hold <-chan struct{}
@@ -45,14 +45,14 @@ func (n *Node) HTTP3Sockets() (all []HTTP3Socket) {
 	return all
 }
 
-// InheritedHTTP3 is the UDP socket of a listener of a process that this one replaces.
+// InheritedHTTP3 is a listener's UDP socket inherited from the previous process.
 type InheritedHTTP3 struct {
 	// Listener and Address are as in ListenSocket.
 	Listener, Address string
 	listener.InheritedUDP
 }
 
-// takeInheritedUDP is takeInherited for the UDP socket of a listener.
+// takeInheritedUDP is like takeInherited, for a listener's UDP socket.
 func (n *Node) takeInheritedUDP(name, address string) *listener.InheritedUDP {
 	i := slices.IndexFunc(n.inheritedHTTP3, func(in InheritedHTTP3) bool { return samePort(address, name, in.Address, in.Listener) })
 	if i < 0 {
@@ -74,7 +74,7 @@ func (n *Node) takeInherited(name, address string) (*net.TCPListener, <-chan str
 	return in.Socket, in.Hold
 }
 
-// closeInherited closes the sockets that are not used. Otherwise the kernel would keep accepting connections for them.
+// closeInherited closes unclaimed sockets, on which the kernel would otherwise keep queuing connections.
 func (n *Node) closeInherited() {
 	for _, in := range n.inherited {
 		in.Socket.Close()
@@ -85,7 +85,7 @@ func (n *Node) closeInherited() {
 	n.inherited, n.inheritedHTTP3 = nil, nil
 }
 
-// ListenSockets returns the sockets for clients, that of the main listener first.
+// ListenSockets returns the listening sockets, main listener first.
 func (n *Node) ListenSockets() (all []ListenSocket) {
 	if live := n.live.Load(); live != nil {
 		for _, s := range live.services {
@@ -102,7 +102,7 @@ func (n *Node) Preparing() bool {
 	return n.prepared != nil
 }
 
-// AwaitVerdicts waits until each backend has a result of its health check, or for the limit.
+// AwaitVerdicts waits up to limit for every backend's first health check result.
 func (n *Node) AwaitVerdicts(limit time.Duration) {
 	for end := time.Now().Add(limit); n.hasUnknownBackend() && time.Now().Before(end); {
 		time.Sleep(verdictPoll)
@@ -118,18 +118,20 @@ func (n *Node) hasUnknownBackend() bool {
 	return false
 }
 
-// SuspendTunnels suspends the tunnels that another process can continue, one after the other, see [tunnel.Set.Suspend].
+// SuspendTunnels iterates over the tunnels that can be handed over, suspending each; see
+// [tunnel.Set.Suspend].
 func (n *Node) SuspendTunnels() iter.Seq[tunnel.Suspended] { return n.tunnels.Suspend() }
 
-// Replace is called when another process accepts connections from the node's socket too. New tunnels are offered to that process, see
-// [tunnel.Set.PassOn]. Stop then closes the port without the shutdown delay, since clients need no other node. Nil undoes it.
+// Replace is called once a successor process is also accepting on the node's sockets. New tunnels are offered
+// to it; see [tunnel.Set.PassOn]. Stop then skips the shutdown delay, since clients need not move. A nil
+// successor undoes Replace.
 func (n *Node) Replace(successor func(tunnel.Suspended) bool) {
 	n.replaced.Store(successor != nil)
 	n.tunnels.PassOn(successor)
 	n.traces.Flush()
 }
 
-// Adopt continues a tunnel of another process, see [proxy.Proxy.Adopt].
+// Adopt resumes a tunnel from another process; see [proxy.Proxy.Adopt].
 func (n *Node) Adopt(r proxy.TunnelRecord, client, backend *net.TCPConn) error {
 	var route *proxy.Route
 	if live := n.live.Load(); live != nil {

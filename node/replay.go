@@ -20,13 +20,14 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxMoved is how many kinds of moved requests are reported. The others are added up.
+// maxMoved limits the groups of moved requests in a report. The rest are summed.
 const maxMoved = 1000
 
-// errNotPrepared means that the generation to compare with is gone, because another apply has begun.
+// errNotPrepared means that another apply has superseded the generation to compare with.
 var errNotPrepared = errors.New("the node has not prepared that revision")
 
-// Replay compares where the requests of the sample go now with where the prepared release would send them. The error is errNotPrepared.
+// Replay compares how the live and prepared releases route the sampled requests. The only possible error is
+// errNotPrepared.
 func (n *Node) Replay(release *fleetv1.Release) (*fleetv1.Replay, error) {
 	n.mu.Lock()
 	next, live := n.prepared, n.live.Load()
@@ -48,10 +49,10 @@ func (n *Node) Replay(release *fleetv1.Release) (*fleetv1.Replay, error) {
 	return r.counts, nil
 }
 
-// samples reports whether requests of the generation are sampled.
+// samples reports whether request sampling is enabled.
 func (g *Generation) samples() bool { return g.main().table.Asked != nil }
 
-// tidySample removes old keys from the sample, and all of them if the configuration has switched it off.
+// tidySample removes old keys from the sample, or all keys if sampling is disabled.
 func (n *Node) tidySample(now time.Time) {
 	if g := n.live.Load(); g != nil && !g.samples() {
 		n.recent.Clear()
@@ -60,14 +61,14 @@ func (n *Node) tidySample(now time.Time) {
 	n.recent.Tidy(now)
 }
 
-// replay is the state of one Replay.
+// replay holds the state of one Replay call.
 type replay struct {
 	live, next *Generation
 	comparison proxy.Comparison
 	key        recentrequests.Key
 	moved      []movedRequest
-	paths      []pathshape.Path // of the requests in moved, in their order
-	others     []pathshape.Path // of the other requests
+	paths      []pathshape.Path // parallel to moved
+	others     []pathshape.Path // paths of the other requests
 	counts     *fleetv1.Replay
 }
 
@@ -88,7 +89,7 @@ var replayEffects = map[proxy.Effect]fleetv1.ReplayEffect{
 	proxy.Refused:    fleetv1.ReplayEffect_REPLAY_EFFECT_REFUSED,
 }
 
-// add compares one request. It leaves out a request whose listener is gone.
+// add compares one request, skipping it if its listener no longer exists.
 func (r *replay) add(weight uint64, encoded []byte) {
 	k := &r.key
 	k.Read(encoded)
@@ -117,14 +118,14 @@ func (r *replay) add(weight uint64, encoded []byte) {
 	}
 }
 
-// destination returns where a listener sends a request.
+// destination returns where s routes a request.
 func (s *service) destination(k *recentrequests.Key) proxy.Destination {
 	k.Compare(s.asked.Parameters)
 	return s.table.Destination(k)
 }
 
-// successor returns the listener that clients of an older generation's listener reach: the one with its port. A port of the same number on
-// another address counts, since nodes do not know which addresses their clients use. Nil: there is none.
+// successor returns the listener that takes over the port of an older generation's listener, or nil. The same
+// port number on another address counts, since nodes do not know which address their clients use.
 func (g *Generation) successor(of *service) *service {
 	if s := g.onPort(of.port); s != nil {
 		return s
@@ -136,12 +137,13 @@ func (g *Generation) successor(of *service) *service {
 	return g.services[at]
 }
 
-// number returns the TCP port that is bound.
+// number returns the bound TCP port.
 func (p *port) number() int { return p.Socket().Addr().(*net.TCPAddr).Port }
 
 func (r *replay) move(weight uint64, old, new proxy.Destination, effect fleetv1.ReplayEffect, before, after *service) {
 	k := &r.key
-	one := movedRequest{method: shownMethod(k.Method), host: cmp.Or(after.table.Routes.HostPattern(k.Host), before.table.Routes.HostPattern(k.Host)), effect: effect, weight: weight}
+	host := cmp.Or(after.table.Routes.HostPattern(k.Host), before.table.Routes.HostPattern(k.Host))
+	one := movedRequest{method: shownMethod(k.Method), host: host, effect: effect, weight: weight}
 	known := 0
 	for _, side := range []struct {
 		route *proxy.Route
@@ -156,7 +158,7 @@ func (r *replay) move(weight uint64, old, new proxy.Destination, effect fleetv1.
 	r.paths = append(r.paths, pathshape.Path{Path: k.Path, Known: known})
 }
 
-// knownPart returns the length of the beginning of a path that the route's rule has.
+// knownPart returns the length of the path prefix that is literal in the route's rule.
 func knownPart(route *proxy.Route, path []byte) int {
 	rule, match := route.Rule()
 	if match == resourcev1.PathMatch_PATH_MATCH_REGEX || !bytes.HasPrefix(path, []byte(rule)) {
@@ -165,7 +167,7 @@ func knownPart(route *proxy.Route, path []byte) int {
 	return len(rule)
 }
 
-// methods are those that are shown. Clients can send any others.
+// methods lists the methods shown in reports. Clients can send arbitrary others.
 const methods = " GET HEAD POST PUT PATCH DELETE OPTIONS TRACE "
 
 func shownMethod(method []byte) string {
@@ -175,7 +177,7 @@ func shownMethod(method []byte) string {
 	return "*"
 }
 
-// sum adds up the moved requests of the same kind.
+// sum aggregates the moved requests into groups.
 func (r *replay) sum() {
 	type kind struct {
 		movedRequest
@@ -188,7 +190,9 @@ func (r *replay) sum() {
 		one.weight = 0
 		at := kind{one, text(shapes[i])}
 		if sums[at] == nil {
-			sums[at] = &fleetv1.MovedRequests{Method: one.method, Host: text(one.host), Path: at.shape, From: one.from, To: one.to, Effect: one.effect}
+			sums[at] = &fleetv1.MovedRequests{
+				Method: one.method, Host: text(one.host), Path: at.shape, From: one.from, To: one.to, Effect: one.effect,
+			}
 		}
 		sums[at].Count++
 		sums[at].Weight += weight

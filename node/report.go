@@ -16,7 +16,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Applied returns the release that the node serves, or nil. The caller must not change it.
+// Applied returns the live release, or nil. The caller must not modify it.
 func (n *Node) Applied() *fleetv1.Release {
 	if g := n.live.Load(); g != nil {
 		return g.release
@@ -24,7 +24,7 @@ func (n *Node) Applied() *fleetv1.Release {
 	return nil
 }
 
-// ListenAddress returns the bound host:port of the main listener, or "" if the node serves nothing.
+// ListenAddress returns the main listener's bound host:port, or "" if the node is not serving.
 func (n *Node) ListenAddress() string {
 	if g := n.live.Load(); g != nil {
 		return g.main().port.Address()
@@ -51,11 +51,11 @@ func (n *Node) Ready() bool { return n.live.Load() != nil && !n.Draining() }
 // Draining reports whether clients should move to other nodes, after Drain or Stop.
 func (n *Node) Draining() bool { return n.stopping.Load() || n.draining.Load() }
 
-// Stopping reports whether Stop was called. Such a node takes no more generations.
+// Stopping reports whether Stop was called, after which no generations are accepted.
 func (n *Node) Stopping() bool { return n.stopping.Load() }
 
-// Changed receives a value after the live generation, the state of a backend or Draining has changed. The channel holds one value,
-// which may stand for several changes.
+// Changed returns a channel that is signaled when the live generation, a backend's state or Draining changes.
+// Signals are coalesced.
 func (n *Node) Changed() <-chan struct{} { return n.changed }
 
 func (n *Node) signal() {
@@ -65,7 +65,7 @@ func (n *Node) signal() {
 	}
 }
 
-// verdictChanged does not log the new verdict: package health has done that.
+// verdictChanged does not log, because package health already has.
 func (n *Node) verdictChanged(*upstream.Backend) { n.signal() }
 
 // BackendStatus is the state of a backend in a route.
@@ -74,11 +74,12 @@ type BackendStatus struct {
 	State          fleetv1.BackendState
 	Reason         string
 	Since          time.Time
-	// FailOpen means that the backend is unhealthy but gets requests, because too few backends of its pool are healthy.
+	// FailOpen is set if the backend is unhealthy but receives requests because its pool has too few healthy
+	// backends.
 	FailOpen bool
 }
 
-// Message returns the status as reported to control.
+// Message returns the status as reported to the control node.
 func (s BackendStatus) Message() *fleetv1.BackendStatus {
 	m := &fleetv1.BackendStatus{Route: s.Route, Address: s.Address, State: s.State, Reason: s.Reason, FailOpen: s.FailOpen}
 	if !s.Since.IsZero() {
@@ -87,9 +88,9 @@ func (s BackendStatus) Message() *fleetv1.BackendStatus {
 	return m
 }
 
-// EachBackend yields the status of every backend of every live route, sorted by route and address. It allocates no list, because it
-// runs after every apply and every change of health, and there may be hundreds of thousands of backends. For the same reason it pauses
-// now and then.
+// EachBackend yields the status of every backend of every live route, sorted by route and address. It runs
+// after every apply and health change, possibly on hundreds of thousands of backends, so it builds no list
+// and pauses periodically.
 func (n *Node) EachBackend() iter.Seq[BackendStatus] {
 	return func(yield func(BackendStatus) bool) {
 		g := n.live.Load()
@@ -115,7 +116,8 @@ func (n *Node) Backends() []*fleetv1.BackendStatus {
 	return all
 }
 
-// eachStatus yields the statuses of one route. It returns false if yield did. A backend that is listed twice in a pool has one status.
+// eachStatus yields one route's statuses and returns false if yield did. A backend listed twice in a pool is
+// yielded once.
 func eachStatus(r *proxy.Route, yield func(BackendStatus) bool) bool {
 	var split []BackendStatus
 	for part, p := range r.EachPool {
@@ -144,7 +146,7 @@ func eachStatus(r *proxy.Route, yield func(BackendStatus) bool) bool {
 func statusOf(r *proxy.Route, p *upstream.Pool, m upstream.Member) BackendStatus {
 	v := m.Backend.Verdict()
 	s := BackendStatus{Route: r.Name(), Address: m.Backend.Address(), State: stateOf(v.State), Reason: v.Reason, Since: v.Since}
-	if e, stands := p.Ejection(m.Backend); stands && v.State != upstream.Unhealthy {
+	if e, ejected := p.Ejection(m.Backend); ejected && v.State != upstream.Unhealthy {
 		s.State, s.Reason, s.Since = fleetv1.BackendState_BACKEND_STATE_EJECTED, e.Reason, e.Since
 	}
 	s.FailOpen = v.State == upstream.Unhealthy && m.Weight > 0 && m.Backend.Drained() == nil && p.FailsOpen()

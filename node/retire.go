@@ -8,14 +8,15 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 )
 
-// maxCloseInterval is the longest pause between two tunnels that Retire closes.
+// maxCloseInterval is the maximum interval between tunnel closes in Retire.
 const maxCloseInterval = 100 * time.Millisecond
 
-// Retire is Stop for a node that another process has replaced. It closes the ports at once, and requests may continue for
-// server.timeouts.drain. Tunnels, which are those that could not move, stay until they end or keep has passed. The rest
-// are then closed at equal intervals, within server.timeouts.drain. If ctx ends earlier, they are closed as by Stop.
+// Retire is like Stop, for a node that another process has replaced. It closes the ports immediately and
+// gives requests server.timeouts.drain to finish. Tunnels that could not be handed over stay open for up to
+// keep, and are then closed evenly within server.timeouts.drain. If ctx is done earlier, they are closed as
+// in Stop.
 //
-// The error means that requests were interrupted.
+// Retire returns an error if requests were interrupted.
 func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 	if !n.beginStop() {
 		<-n.stopped
@@ -24,9 +25,10 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 	defer close(n.stopped)
 	live := n.live.Load()
 	drain := live.clientTimeouts().Drain
-	// The ports drain without a deadline, because HTTP/2 and HTTP/3 connections must outlive the tunnels in their streams.
+	// The ports drain without a deadline, because HTTP/2 and HTTP/3 connections must outlive the tunnels in
+	// their streams.
 	ports := n.startPortDrain(n.lifetime, live)
-	idle := make(chan struct{}) // closed when no request is left that could be upgraded to a tunnel
+	idle := make(chan struct{}) // closed when no request remains that could become a tunnel
 	var interrupted error
 	n.background.Go(func() {
 		defer close(idle)
@@ -40,7 +42,7 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 			}
 			live.cutRequests()
 		}
-		n.prober.Close() // no backend is selected any more
+		n.prober.Close() // no more backends will be selected
 	})
 	if kept := n.tunnels.Len(); kept > 0 {
 		n.logger.Info("keeping the tunnels that cannot move until they end", "tunnels", kept, "handover_timeout", keep)
@@ -59,7 +61,7 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 	return errors.Join(interrupted, err)
 }
 
-// awaitTunnels waits until idle is closed and no tunnel is left, limit has passed, or ctx ends.
+// awaitTunnels waits until idle is closed and no tunnels remain, limit passes, or ctx is done.
 func (n *Node) awaitTunnels(ctx context.Context, limit time.Duration, idle <-chan struct{}) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -77,7 +79,7 @@ func (n *Node) awaitTunnels(ctx context.Context, limit time.Duration, idle <-cha
 	}
 }
 
-// cutRequests interrupts the requests of all listeners. Tunnels continue.
+// cutRequests interrupts the requests on all listeners. Tunnels are not affected.
 func (g *Generation) cutRequests() {
 	for _, s := range g.services {
 		s.port.server.CutRequests()

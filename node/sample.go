@@ -18,7 +18,7 @@ import (
 // maxSampledRoutes limits the size of a sample.
 const maxSampledRoutes = 1000
 
-// Sample returns the node's counters since its start: for all requests, and for the given number of busiest routes.
+// Sample returns the node's cumulative counters, in total and for the given number of busiest routes.
 func (n *Node) Sample(routes int) *fleetv1.Sample { return n.sample(routes, meter.Busiest) }
 
 func (n *Node) sample(routes int, by meter.Selection) *fleetv1.Sample {
@@ -38,8 +38,8 @@ func (n *Node) sample(routes int, by meter.Selection) *fleetv1.Sample {
 	return m
 }
 
-// busiestBackends returns the backends with the most attempts, and the number of all that had any. Those that share an address but differ in their
-// health check or TLS settings are one.
+// busiestBackends returns the backends with the most attempts, and the number of backends with any. Backends
+// that share an address are combined.
 func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts, used *uint32) {
 	seen, sums := make(map[*upstream.Backend]bool), make(map[string]*meter.Counts)
 	for b := range g.backends() {
@@ -71,12 +71,13 @@ func counts(c *meter.Counts) *fleetv1.Counts {
 		}
 	}
 	return &fleetv1.Counts{
-		Requests: c.Requests, Errors: c.Errors, Refused: c.ClientErrors, Received: c.Received, Sent: c.Sent, Buckets: slices.Clone(c.Buckets[:]),
+		Requests: c.Requests, Errors: c.Errors, Refused: c.ClientErrors, Received: c.Received, Sent: c.Sent,
+		Buckets:  slices.Clone(c.Buckets[:]),
 		Failures: &failures, WithoutResponse: c.Failures[notReached] + c.Failures[internal],
 	}
 }
 
-// The indexes of failure classes in counters.
+// Indexes of failure classes in meter.Counts.Failures.
 var (
 	notReached = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamBefore))
 	brokenOff  = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamAfter))

@@ -11,7 +11,8 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// Certificates returns the certificates that the node serves, with [model.CertificateFromFile] or [model.CertificateFromACME].
+// Certificates yields each served certificate and its source, [model.CertificateFromFile] or
+// [model.CertificateFromACME].
 func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 	return func(yield func(*x509.Certificate, string) bool) {
 		if live := n.live.Load(); live != nil {
@@ -29,10 +30,10 @@ func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 	}
 }
 
-// maxExpiries limits the series about certificates. Those that expire first matter.
+// maxExpiries limits the expiry series to the certificates that expire first.
 const maxExpiries = 100
 
-// certificateExpiries adds when certificates expire, by their first name. Of several with the same name, the first to expire counts.
+// certificateExpiries adds the earliest expiry for each certificate's first name.
 func certificateExpiries(s *snapshot, add addSeries) {
 	type series struct{ name, source string }
 	ends := make(map[series]int64)

@@ -13,35 +13,37 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
-// port is a bound address with its connections. Generations share it as long as they have a listener with the same address.
+// port is a bound address and its connections. Generations share it while they have a listener on that
+// address.
 type port struct {
 	*listener.Listener
 	server  *connserver.Server
 	address string // as configured
-	// serving is what clients of the port get: one atomic store changes routes, certificate and everything else. Nil: nothing.
+	// serving is the active service, or nil. One atomic store switches routes, certificates and all other
+	// settings.
 	serving atomic.Pointer[service]
 }
 
-// service is a listener resource as one generation serves it. It is immutable once the generation is live.
+// service is a listener as configured in one generation. It is immutable once the generation is live.
 type service struct {
 	generation *Generation
-	name       string // of the resource
-	number     uint32 // the port in the resource
+	name       string // resource name
+	number     uint32 // configured port
 	table      *proxy.Table
 	routes     routeSet
-	asked      *recentrequests.Asked  // what the routes compare
-	tls        *certificates.Selector // nil: plain HTTP
-	// proxyProtocol has the networks whose connections begin with a PROXY protocol header.
+	asked      *recentrequests.Asked  // headers and parameters used by route conditions
+	tls        *certificates.Selector // nil for plain HTTP
+	// proxyProtocol lists the networks that must send a PROXY protocol header.
 	proxyProtocol []netip.Prefix
 
 	port  *port
-	bound bool // whether the port was bound for this generation
-	// http3 accepts connections on the UDP port. Nil: HTTP/3 is off.
+	bound bool // port was bound for this generation
+	// http3 accepts connections on the UDP port. It is nil if HTTP/3 is disabled.
 	http3      *listener.HTTP3
-	http3Bound bool // as bound
+	http3Bound bool // http3 was bound for this generation
 }
 
-// connections returns the number of open connections, of all protocols.
+// connections returns the number of open connections across all protocols.
 func (s *service) connections() int {
 	if s.http3 == nil {
 		return s.port.Connections()
@@ -49,7 +51,8 @@ func (s *service) connections() int {
 	return s.port.Connections() + s.http3.Connections()
 }
 
-// Pin implements [proxy.Source]. The port of a removed listener keeps a pin until it is drained, so its last service stays valid.
+// Pin implements [proxy.Source]. A removed listener's port holds a pin until it is drained, so its last
+// service remains valid.
 func (p *port) Pin() (table *proxy.Table, unpin func()) {
 	for {
 		s := p.serving.Load()
@@ -63,7 +66,7 @@ func (p *port) Pin() (table *proxy.Table, unpin func()) {
 	}
 }
 
-// tls is called for each connection, so that an apply replaces routes and certificate at the same moment.
+// tls is called per connection, so that an apply switches routes and certificates together.
 func (p *port) tls() *tls.Config {
 	if s := p.serving.Load(); s != nil && s.tls != nil {
 		return s.tls.Config()
@@ -71,7 +74,7 @@ func (p *port) tls() *tls.Config {
 	return nil
 }
 
-// http3TLS is tls for HTTP/3.
+// http3TLS is like tls, for HTTP/3.
 func (p *port) http3TLS() *tls.Config {
 	if s := p.serving.Load(); s != nil && s.tls != nil {
 		return s.tls.HTTP3Config()
@@ -89,8 +92,8 @@ func (p *port) proxyProtocolNetworks() []netip.Prefix {
 
 // routeSet identifies the routes that a listener serves. Listeners with the same set share a routing table.
 type routeSet struct {
-	listener string // its name, if a route names it; otherwise empty
-	others   bool   // also the routes that name no listener
+	listener string // the listener's name if any route references it
+	others   bool   // includes routes that name no listener
 }
 
 // has reports whether the set contains a route that names these listeners.

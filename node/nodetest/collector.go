@@ -20,16 +20,16 @@ import (
 // Collector is an OpenTelemetry collector. It accepts OTLP over HTTP and over gRPC at the same address.
 type Collector struct {
 	URL string
-	// Exports has each message, and Headers the header of its request.
+	// Exports receives each message, and Headers its request headers.
 	Exports chan *collectorv1.ExportTraceServiceRequest
 	Headers chan http.Header
 
 	mu      sync.Mutex
-	refuse  int // the status of all responses; 0: spans are accepted
+	refuse  int // if nonzero, the status of every response
 	partial int64
 }
 
-// NewCollector starts a collector for the time of the test.
+// NewCollector starts a collector that runs until the test ends.
 func NewCollector(t testing.TB) *Collector {
 	t.Helper()
 	c := &Collector{Exports: make(chan *collectorv1.ExportTraceServiceRequest, 1000), Headers: make(chan http.Header, 1000)}
@@ -100,7 +100,7 @@ func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Write(response)
 }
 
-// Spans waits for a number of spans and returns them by name, and those with the same name in the order in which they ended.
+// Spans waits for count spans and returns them by name, in the order they ended.
 func (c *Collector) Spans(t testing.TB, count int) map[string][]*tracev1.Span {
 	t.Helper()
 	spans := make(map[string][]*tracev1.Span)
@@ -124,7 +124,7 @@ func (c *Collector) Spans(t testing.TB, count int) map[string][]*tracev1.Span {
 	return spans
 }
 
-// Attribute returns an attribute as a text or a number; nil: there is none.
+// Attribute returns an attribute as a string or int64, or nil if it is missing.
 func Attribute(attributes []*commonv1.KeyValue, key string) any {
 	for _, a := range attributes {
 		if a.Key != key {

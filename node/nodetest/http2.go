@@ -6,20 +6,20 @@ import (
 	"net"
 )
 
-// RespondOverHTTP2 serves HTTP/2 with prior knowledge until the connection ends. It responds to every request with status 200 and the body "ok". It
-// allocates nothing after its beginning, and checks nothing.
+// RespondOverHTTP2 serves HTTP/2 with prior knowledge until conn is closed, answering every request with 200
+// and "ok". It validates nothing and does not allocate after setup.
 func RespondOverHTTP2(conn net.Conn) {
 	response := []byte{
 		0, 0, 5, 1, 4, 0, 0, 0, 0, 0x88, 0x0f, 0x0d, 1, '2', // HEADERS: :status 200, content-length 2
 		0, 0, 2, 0, 1, 0, 0, 0, 0, 'o', 'k', // DATA with END_STREAM
 	}
-	const data, head = 14, 9 // the position of DATA, and the size of a frame's header
+	const data, head = 14, 9 // offset of the DATA frame, and frame header size
 	buf, have := make([]byte, 64<<10), 0
 	if _, err := io.ReadFull(conn, buf[:len("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")]); err != nil {
 		return
 	}
 	conn.Write([]byte{
-		0, 0, 0, 4, 0, 0, 0, 0, 0, // SETTINGS; an error comes again below
+		0, 0, 0, 4, 0, 0, 0, 0, 0, // SETTINGS; a write error resurfaces below
 		0, 0, 4, 8, 0, 0, 0, 0, 0, 0x7f, 0, 0, 0, // WINDOW_UPDATE, for the bodies of all requests
 	})
 	for {

@@ -30,7 +30,7 @@ func (j *Journal) String() string {
 	return j.text.String()
 }
 
-// Has reports whether the log contains a text.
+// Has reports whether the log contains text.
 func (j *Journal) Has(text string) bool { return strings.Contains(j.String(), text) }
 
 // Lines returns the lines that contain words.
@@ -44,7 +44,7 @@ func (j *Journal) Lines(words string) []string {
 	return found
 }
 
-// Withheld returns the number of failures that have no line of their own: the sum of the withheld attributes.
+// Withheld returns the number of suppressed failure logs, summed from the withheld attributes.
 func (j *Journal) Withheld(t testing.TB) (sum int) {
 	t.Helper()
 	for _, line := range j.Lines("withheld=") {

@@ -1,5 +1,5 @@
-// Package nodetest has helpers for tests of the node packages: backends and clients that exchange raw bytes, and resources without a document.
-// Everything listens on the loopback interface only. Certificates come from package certtest.
+// Package nodetest provides helpers for testing the node packages: raw backends and clients, and a builder
+// for resources. Everything listens on loopback only.
 package nodetest
 
 import (
@@ -18,8 +18,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// patience limits every wait in a test with real sockets.
-const patience = time.Minute
+// ioTimeout limits every wait on a real socket.
+const ioTimeout = time.Minute
 
 // RawBackend is a TCP server that calls a test's function for each connection, in its own goroutine.
 type RawBackend struct {
@@ -30,7 +30,8 @@ type RawBackend struct {
 	conns map[net.Conn]struct{}
 }
 
-// NewRawBackend starts a server that runs until Close or the end of the test. It closes each connection when serve returns.
+// NewRawBackend starts a server that runs until Close or the end of the test. It closes each connection when
+// serve returns.
 func NewRawBackend(t testing.TB, serve func(net.Conn)) *RawBackend {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -74,7 +75,7 @@ func (b *RawBackend) forget(c net.Conn) {
 // Port returns the port that the server listens on.
 func (b *RawBackend) Port() uint32 { return uint32(b.listener.Addr().(*net.TCPAddr).Port) }
 
-// Close acts like the end of a process: it closes the port and all connections.
+// Close simulates a process exit by closing the port and all connections.
 func (b *RawBackend) Close() {
 	b.listener.Close()
 	b.mu.Lock()
@@ -107,7 +108,7 @@ type Recorder struct {
 	heads chan string
 }
 
-// NewRecorder returns a Recorder. response has head and body. Requests must not have a body.
+// NewRecorder returns a Recorder that sends the raw response. Requests must not have a body.
 func NewRecorder(t testing.TB, response string) *Recorder {
 	t.Helper()
 	heads := make(chan string, 1024)
@@ -128,22 +129,22 @@ func NewRecorder(t testing.TB, response string) *Recorder {
 	return r
 }
 
-// Head returns the next recorded head. It waits for the request.
+// Head waits for and returns the next recorded head.
 func (r *Recorder) Head(t testing.TB) string {
 	t.Helper()
 	select {
 	case head := <-r.heads:
 		return head
-	case <-time.After(patience):
+	case <-time.After(ioTimeout):
 		t.Fatal("the backend was sent nothing")
 		return ""
 	}
 }
 
-// Requests returns how many heads Head has not returned yet.
+// Requests returns the number of recorded heads not yet returned by Head.
 func (r *Recorder) Requests() int { return len(r.heads) }
 
-// Exchange sends raw on a new connection and returns everything until the server closes the connection, which the request should ask for.
+// Exchange sends raw on a new connection and reads until EOF. The request should include "Connection: close".
 func Exchange(t testing.TB, address, raw string) string {
 	t.Helper()
 	c := Dial(t, address)
@@ -161,18 +162,18 @@ func Exchange(t testing.TB, address, raw string) string {
 // Dial opens a connection with a deadline, and closes it at the end of the test.
 func Dial(t testing.TB, address string) net.Conn {
 	t.Helper()
-	c, err := net.DialTimeout("tcp", address, patience)
+	c, err := net.DialTimeout("tcp", address, ioTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(ioTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
 	return c
 }
 
-// Build creates resources without a document.
+// Build creates resources without a config file.
 type Build struct{ model.Resources }
 
 // NewBuild returns resources with a listener on a free loopback port.
@@ -185,7 +186,8 @@ func NewBuild() *Build {
 	}}
 }
 
-// Route adds a prefix route that strips its path. Its pool has the same name, and backends on loopback ports without health checks.
+// Route adds a prefix route that strips its path. Its pool has the same name, and backends on loopback ports
+// without health checks.
 func (b *Build) Route(path string, ports ...uint32) *Build {
 	pool := &resourcev1.Pool{HealthCheck: &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}}
 	for _, port := range ports {
@@ -196,7 +198,7 @@ func (b *Build) Route(path string, ports ...uint32) *Build {
 	return b
 }
 
-// Listen adds a further listener on a free loopback port. all is whether it serves the routes that name no listener.
+// Listen adds a listener on a free loopback port. If all is set, it also serves routes that name no listener.
 func (b *Build) Listen(name string, all bool) *Build {
 	if b.FurtherListeners == nil {
 		b.FurtherListeners = make(map[string]*resourcev1.Listener)

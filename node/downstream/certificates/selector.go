@@ -67,7 +67,7 @@ func (s *Store) Selector(files *Index, fallback *Certificate, settings Settings)
 	return made
 }
 
-var errNoCertificate = errors.New("there is no certificate yet")
+var errNoCertificate = errors.New("no certificate available yet")
 
 // Config returns the initial TLS config for connections. During the handshake it is replaced by the selected
 // certificate's config, which has the same client authentication.

@@ -8,12 +8,13 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/multiplex"
 )
 
-// minIdle is how long a connection must have been idle before it is closed to make room: the next request of a busy client may be
-// on its way. At the limit, a new client waits this long for each time that clients without requests fill all places before it.
+// minIdle is the minimum idle time before a connection is closed to make room, since a busy client's next
+// request may be in flight. At the limit, a new client waits this long for each full set of silent clients
+// ahead of it.
 const minIdle = 100 * time.Millisecond
 
-// CloseIdle closes up to n connections that have been idle for at least minIdle, the longest idle first. HTTP/2 and
-// HTTP/3 clients get GOAWAY. It returns how many, and does not wait for their end.
+// CloseIdle closes up to n connections that have been idle for at least minIdle, longest idle first. HTTP/2
+// and HTTP/3 clients are sent GOAWAY. It returns the number closed, without waiting.
 func (f *Server) CloseIdle(n int) int {
 	latest := f.Now() - int64(minIdle)
 	idle := append(f.http2.IdleConns(latest), f.http3.IdleConns(latest)...)

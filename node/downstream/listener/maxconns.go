@@ -151,7 +151,7 @@ func (l *Listener) waitForCapacity(tcp *socket.Conn) bool {
 		}
 		if times, due := l.limitLog.allow(now); due {
 			l.logger.Warn("client connection limit reached: closing idle connections for new ones; "+
-				"raise the limit of open files (ulimit -n, LimitNOFILE) to allow more",
+				"raise the open file limit (ulimit -n, LimitNOFILE) to allow more",
 				"listen", l.Address(), "limit", l.limit.max, "idle_closed", closed, "times", times)
 		}
 		select {

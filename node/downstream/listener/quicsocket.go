@@ -32,7 +32,7 @@ const (
 )
 
 var (
-	errNoServer = errors.New("HTTP/3 is switched off")
+	errNoServer = errors.New("HTTP/3 is disabled")
 	errNoRoom   = errors.New("no capacity for more connections")
 )
 
@@ -94,7 +94,7 @@ func bindQUIC(ctx context.Context, at *net.TCPAddr, o *HTTP3Options) (*quicSocke
 // warnOfSmallBuffers must be called after quic-go has tried to enlarge the buffers.
 func (s *quicSocket) warnOfSmallBuffers(logger *slog.Logger) {
 	if size := receiveBuffer(s.packets.UDPConn); size > 0 && size < wantedBuffer {
-		logger.Warn("the kernel limits the buffers for UDP, so HTTP/3 may lose packets when many arrive: "+
+		logger.Warn("UDP socket buffers are too small, so HTTP/3 may drop packets under load: "+
 			"set net.core.rmem_max and net.core.wmem_max to 7500000 with sysctl",
 			"listen", s.packets.LocalAddr(), "bytes", size)
 	}

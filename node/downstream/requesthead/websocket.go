@@ -11,7 +11,7 @@ import (
 )
 
 // ErrProtocol means that a CONNECT is for a protocol other than WebSocket.
-var ErrProtocol = errors.New("a protocol other than websocket")
+var ErrProtocol = errors.New("unsupported CONNECT protocol")
 
 // Handshake translates an extended CONNECT WebSocket handshake (RFC 8441, RFC 9220) into an HTTP/1.1 upgrade
 // with a new key. The zero value means no handshake.

@@ -1,7 +1,5 @@
-// Package certtest creates certificate authorities and certificates for tests that use TLS. It is not for production: it neither
-// stores keys nor revokes certificates.
-//
-// Order of calls: New, then Issue for each server and client.
+// Package certtest creates CAs and certificates for tests. Call [New], then [Authority.Issue] for each server
+// and client.
 package certtest
 
 import (
@@ -20,12 +18,12 @@ import (
 	"time"
 )
 
-// lifetime is long enough that nothing warns of the end of a certificate.
+// lifetime is long enough to avoid expiry warnings.
 const lifetime = 90 * 24 * time.Hour
 
 // Authority is a certificate authority.
 type Authority struct {
-	// PEM is the authority's own certificate.
+	// PEM is the CA certificate.
 	PEM  []byte
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -37,7 +35,7 @@ type Pair struct {
 	TLS              tls.Certificate
 }
 
-// New creates an authority. New and Issue end the test if they fail.
+// New creates a CA. New and Issue fail the test on error.
 func New(t testing.TB) *Authority {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -64,20 +62,21 @@ func New(t testing.TB) *Authority {
 	return &Authority{PEM: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), cert: cert, key: key}
 }
 
-// Pool returns a pool that contains only this authority.
+// Pool returns a pool containing only this CA.
 func (a *Authority) Pool() *x509.CertPool {
 	pool := x509.NewCertPool()
 	pool.AddCert(a.cert)
 	return pool
 }
 
-// Issue signs a certificate for the given IP addresses and host names. It is valid for 90 days, for servers and clients.
+// Issue signs a certificate for the given IP addresses and host names. It is valid for 90 days, for servers
+// and clients.
 func (a *Authority) Issue(t testing.TB, names ...string) Pair {
 	t.Helper()
 	return a.IssueUntil(t, time.Now().Add(lifetime), names...)
 }
 
-// IssueUntil is Issue with an explicit expiry, which may be up to one day in the past.
+// IssueUntil is like Issue with an explicit expiry, which may be up to one day in the past.
 func (a *Authority) IssueUntil(t testing.TB, end time.Time, names ...string) Pair {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -87,7 +86,7 @@ func (a *Authority) IssueUntil(t testing.TB, end time.Time, names ...string) Pai
 	return a.issue(t, key, end, names)
 }
 
-// IssueRSA is Issue with an RSA key.
+// IssueRSA is like Issue with an RSA key.
 func (a *Authority) IssueRSA(t testing.TB, names ...string) Pair {
 	t.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)

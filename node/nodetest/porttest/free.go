@@ -11,16 +11,16 @@ import (
 	"testing"
 )
 
-// The ports are below the range from which kernels take client ports, so no outgoing connection can occupy one before
-// its server listens on it.
+// These ports are below the ephemeral range, so no outgoing connection can take one before its server
+// listens.
 const (
 	firstPort, lastPort = 12_000, 32_000
 	blockSize           = 100
 	maxBlocks           = 40 // per process; after that, its ports are reused
 )
 
-// reserved has the blocks of ports that belong to this process. It listens on the first port of each block until it
-// exits, which keeps the tests of other packages out of the block.
+// reserved holds this process's port blocks. Listening on each block's first port keeps other test processes
+// out of it.
 var reserved struct {
 	mu     sync.Mutex // guards the fields below
 	blocks []net.Listener
@@ -53,7 +53,7 @@ func take() (int, error) {
 	return 0, errors.New("no port is free")
 }
 
-// Free returns a port that is free for TCP and UDP, and that no other test gets.
+// Free returns a port that is free for TCP and UDP and reserved for the caller.
 func Free(t testing.TB) int {
 	t.Helper()
 	port, err := take()

@@ -1,5 +1,5 @@
-// Package porttest has ports of 127.0.0.1 for tests: ports that refuse connections, and ports that a test listens on later. The port of a
-// closed listener is neither for long: the kernel gives it to the next listener or client, which may be one of a test that runs beside.
+// Package porttest provides loopback ports for tests: ports that refuse connections, and ports to listen on
+// later. A closed listener's port is safe for neither, because the kernel may give it to a concurrent test.
 package porttest
 
 import (
@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Closed returns an address that refuses connections until the end of the test. It is the client's address of an open connection, so that no
-// other process can listen there.
+// Closed returns an address that refuses connections until the test ends. It is the local address of an open
+// client connection, so no other process can listen on it.
 func Closed(t testing.TB) *net.TCPAddr {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -25,7 +25,7 @@ func Answering(t testing.TB, answer string) *nodetest.RawBackend {
 	return nodetest.NewRawBackend(t, Once(answer))
 }
 
-// Zeros is a body of left bytes that is never in memory as a whole.
+// Zeros is a streaming body of Left bytes.
 type Zeros struct{ Left int64 }
 
 func (z *Zeros) Read(p []byte) (int, error) {
@@ -39,7 +39,8 @@ func (z *Zeros) Read(p []byte) (int, error) {
 
 const EmptyAnswer = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
-// Witness is a backend that records the complete requests it receives. It parses them with net/http, independently of the proxy.
+// Witness is a backend that records the complete requests it receives. It parses them with net/http,
+// independently of the proxy.
 type Witness struct {
 	port  uint32
 	http2 resourcev1.Http2
@@ -48,14 +49,14 @@ type Witness struct {
 
 func (w *Witness) Port() uint32 { return w.port }
 
-// Site is Whole for this backend, over the version of HTTP that it speaks.
+// Site returns a site for "/" that forwards to w over its HTTP version.
 func (w *Witness) Site() Site {
 	s := Whole(w.port)
 	s.Backends[0].HTTP2 = w.http2
 	return s
 }
 
-// Witnesses returns a witness for each version of HTTP.
+// Witnesses returns a witness for each HTTP version.
 func Witnesses(t testing.TB) map[string]*Witness {
 	return map[string]*Witness{"HTTP/1.1": NewWitness(t), "HTTP/2": newHTTP2Witness(t)}
 }
@@ -131,8 +132,8 @@ func Wait(t testing.TB, what string, happened <-chan struct{}) {
 	}
 }
 
-// NewPipedFront returns a Server that uses pipes instead of sockets, as synctest requires. Each backend connection runs
-// backend; the only route has the timeouts limits.
+// NewPipedFront returns a Server that uses pipes instead of sockets, as synctest requires. backend serves
+// each backend connection, and limits sets the only route's timeouts.
 func NewPipedFront(t *testing.T, backend Step, limits *resourcev1.Timeouts) *connserver.Server {
 	return NewDialingFront(t, func() net.Conn {
 		ours, theirs := net.Pipe()
@@ -146,7 +147,7 @@ func NewDialingFront(t *testing.T, dial func() net.Conn, site Site) *connserver.
 	return NewBudgetedFront(t, nil, dial, site)
 }
 
-// NewBudgetedFront is NewDialingFront with a memory budget.
+// NewBudgetedFront is like NewDialingFront with a memory budget.
 func NewBudgetedFront(t *testing.T, memory *budget.Budget, dial func() net.Conn, site Site) *connserver.Server {
 	table, _ := newTable(t, Settings{Dial: func(context.Context, string, string) (net.Conn, error) { return dial(), nil }}, []Site{site})
 	metrics, err := meter.NewSet(meter.Options{Classes: proxy.Classes(), RejectReasons: proxy.RejectReasons()})

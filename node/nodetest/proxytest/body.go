@@ -11,7 +11,7 @@ import (
 type Pieces struct {
 	Random  *rand.Rand
 	Chunked bool
-	Odd     bool // chunk sizes have unusual but valid forms: extensions, leading zeros, capitals
+	Odd     bool // use unusual but valid chunk sizes: extensions, leading zeros, uppercase
 }
 
 func (p Pieces) Write(w io.Writer, body []byte) error {

@@ -1,3 +1,3 @@
-// Package proxytest runs the request path of a node in tests: a proxy that listens on a port, with routes and backends, and clients that
-// send and check single bytes and frames. Tests import it with a dot, since it is their own harness, which several packages share.
+// Package proxytest runs a node's request path in tests. It provides a listening proxy with routes and
+// backends, and clients that work at the byte and frame level. Tests dot-import it as their shared harness.
 package proxytest

@@ -15,7 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Framed is a client connection for tests that write each frame themselves.
+// Framed is an HTTP/2 client connection for tests that write raw frames.
 type Framed struct {
 	*http2.Framer
 	t      testing.TB
@@ -60,7 +60,7 @@ func (c *Framed) Sent(err error) {
 	}
 }
 
-// Fields encodes pairs of name and value with HPACK.
+// Fields encodes name-value pairs with HPACK.
 func (c *Framed) Fields(pairs ...string) []byte {
 	c.Block.Reset()
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -87,7 +87,7 @@ const (
 	FirstWindow    = 64 << 10
 )
 
-// Ordinary returns the pseudo-header fields of a request, followed by more.
+// Ordinary returns a request's pseudo-headers, followed by more.
 func Ordinary(method, path string, more ...string) []string {
 	return append([]string{":method", method, ":scheme", "http", ":authority", "x", ":path", path}, more...)
 }
@@ -100,7 +100,7 @@ type Outcome struct {
 	Trailer map[string][]string
 	Interim []string
 	Ended   bool           // by END_STREAM
-	Reset   *http2.ErrCode // of the stream
+	Reset   *http2.ErrCode // stream reset code
 	GoAway  *http2.ErrCode
 	Leaving bool // GOAWAY with NO_ERROR was received
 	Closed  bool
@@ -118,7 +118,8 @@ func (o Outcome) String() string {
 	return o.Status
 }
 
-// Refused reports whether the client got a 4xx response, or no response and an HTTP/2 error or the end of the connection.
+// Refused reports whether the client got a 4xx response, or no response and an HTTP/2 error or the end of the
+// connection.
 func (o Outcome) Refused() bool {
 	return strings.HasPrefix(o.Status, "4") || o.Status == "" && (o.Reset != nil || o.GoAway != nil || o.Closed)
 }
@@ -198,7 +199,7 @@ func Served(t testing.TB, p *Proxy) {
 	}
 }
 
-// OpenLong sends a request without a body, in as many HEADERS and CONTINUATION frames as its fields need.
+// OpenLong sends a bodyless request, using CONTINUATION frames as needed.
 func (c *Framed) OpenLong(stream uint32, pairs ...string) {
 	block := c.Fields(pairs...)
 	part := block[:min(len(block), MaxFrame)]

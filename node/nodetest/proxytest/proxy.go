@@ -43,14 +43,14 @@ type Site struct {
 	Route    *resourcev1.Route
 	Backends []upstream.Spec
 	Picks    upstream.PoolOptions
-	// Files are the resources of kind file that the route names.
+	// Files holds the file resources referenced by the route.
 	Files map[string]string
 	// ErrorPages and MirrorPort are the route's custom error pages and the port of its mirror, if set.
 	ErrorPages *errorpage.Set
 	MirrorPort uint32
 }
 
-// access returns what the site needs to admit clients.
+// access returns the site's access control settings.
 func (s *Site) access(t testing.TB) proxy.Access {
 	t.Helper()
 	if s.Route.GetAuth() == nil && s.Route.GetIp() == nil {
@@ -170,7 +170,7 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 	return p
 }
 
-// accept replaces package listener.
+// accept stands in for package listener.
 func (p *Proxy) accept(l net.Listener, s Settings, serving *sync.WaitGroup) {
 	for {
 		nc, err := l.Accept()
@@ -318,7 +318,7 @@ func Lines(head string) []string {
 	return strings.Split(strings.TrimSuffix(head, "\r\n\r\n"), "\r\n")
 }
 
-// Fields returns the values of a field in a raw head.
+// Fields returns a header's values in a raw head.
 func Fields(head, name string) []string {
 	var out []string
 	for _, line := range Lines(head) {

@@ -14,7 +14,7 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// Echo is a WebSocket server that sends every message back. Its response head has the request's path and X-Forwarded-For.
+// Echo is a WebSocket echo server. Its response headers echo the request's path and X-Forwarded-For.
 func Echo(w http.ResponseWriter, r *http.Request) {
 	upgrader := websocket.Upgrader{Subprotocols: []string{"chat.v2"}, CheckOrigin: func(*http.Request) bool { return true }, EnableCompression: true}
 	c, err := upgrader.Upgrade(w, r, http.Header{"X-Path": {r.URL.Path}, "X-From": r.Header["X-Forwarded-For"]})
@@ -79,7 +79,7 @@ func Talk(t testing.TB, c *websocket.Conn) {
 	}
 }
 
-// WebSocketConnect returns the fields that open a WebSocket (RFC 8441 section 5.1), followed by more.
+// WebSocketConnect returns the headers that open a WebSocket (RFC 8441 section 5.1), followed by more.
 func WebSocketConnect(path string, more ...string) []string {
 	return append([]string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "https", ":authority", "x", ":path", path,
 		"sec-websocket-version", "13"}, more...)
@@ -104,7 +104,7 @@ func Upgrades(then Step) Step {
 	}
 }
 
-// Echoes sends back what it reads, and "bye" at the end of the input.
+// Echoes echoes its input and sends "bye" at EOF.
 func Echoes(w *Wire) {
 	io.Copy(w, w.In)
 	io.WriteString(w, "bye")

@@ -107,7 +107,7 @@ func (w *Wire) Want(method string, status int, body string) *http.Response {
 	return res
 }
 
-// Ended checks that the connection ends without further data. A reset is accepted.
+// Ended checks that the connection is closed or reset without further data.
 func (w *Wire) Ended() {
 	w.t.Helper()
 	rest, err := io.ReadAll(w.In)
@@ -149,8 +149,9 @@ func Mirror(t testing.TB) *nodetest.RawBackend {
 // Step serves one connection of a scripted backend.
 type Step func(*Wire)
 
-// Scripted starts a backend that serves its first connection with the first step, and so on. The last step also serves all later
-// connections. The returned function counts connections. Steps run on the backend's goroutine and must not end the test.
+// Scripted starts a backend that serves its first connection with the first step, and so on. The last step
+// also serves all later connections. The returned function counts connections. Steps run on the backend's
+// goroutine and must not end the test.
 func Scripted(t testing.TB, conns ...Step) (*nodetest.RawBackend, func() int) {
 	t.Helper()
 	turn := make(chan int, 1)
@@ -245,7 +246,7 @@ func BreakOff(w *Wire, reset bool) {
 	w.Close()
 }
 
-// InvalidResponses are responses that break the rules. Each name has the RFC and section that the response violates, or a CVE.
+// InvalidResponses holds malformed responses, each named after the violated RFC section or a CVE.
 var InvalidResponses = map[string]string{
 	"empty":                                         "",
 	"incomplete status line":                        "HTTP/1.1 20",
