@@ -29,7 +29,7 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		if s.tls != nil && !q.GetTls() && s.hasPort(q.GetPort()) {
 			return &fleetv1.NodeResult{
 				Id: q.GetId(), Listener: model.ShownListener(s.name), Status: http.StatusBadRequest, Revision: n.Applied().GetRevision(),
-				Reason: "the proxy responds itself with 400: the listener on this port expects TLS, so the URL must begin with https://",
+				Reason: "the proxy responds directly with 400: the listener on this port expects TLS, so the URL must begin with https://",
 			}
 		}
 		client, listener = s.port, model.ShownListener(s.name)
@@ -141,7 +141,7 @@ func ownResponse(e proxy.Explanation) string {
 	if e.EndedBy != "" {
 		by = "its policy " + e.EndedBy + " decides: "
 	}
-	return fmt.Sprintf("%sthe proxy responds itself with %d: %s", by, e.Status, sentence)
+	return fmt.Sprintf("%sthe proxy responds directly with %d: %s", by, e.Status, sentence)
 }
 
 // matchReason describes why the route matches the request.
@@ -152,7 +152,7 @@ func matchReason(e proxy.Explanation) string {
 	case resourcev1.PathMatch_PATH_MATCH_EXACT:
 		why = fmt.Sprintf("the path is exactly %s", path)
 	case resourcev1.PathMatch_PATH_MATCH_REGEX:
-		why = fmt.Sprintf("no exact path or prefix matches, and %s is the first expression that does,", path)
+		why = fmt.Sprintf("no exact path or prefix matches, and %s is the first regex that does,", path)
 	default:
 		why = fmt.Sprintf("%s is the longest prefix of the path", path)
 	}
@@ -167,7 +167,7 @@ func matchReason(e proxy.Explanation) string {
 	}
 	conditions := strings.TrimSuffix(e.Route.Conditions(), fmt.Sprint("priority ", e.Steps[last].Priority))
 	if conditions = strings.TrimSpace(conditions); conditions != "" {
-		why += ", and its conditions hold (" + conditions + ")"
+		why += ", and its conditions match (" + conditions + ")"
 	}
 	if without := withoutPath(e.Steps[:last]); len(without) > 0 && !prioritized {
 		why += "; no route for " + hosts(without, " or ") + " matches the path"

@@ -37,7 +37,7 @@ func TestExplainNamesRouteBackendsAndReason(t *testing.T) {
 		{"x", "/else", "/", "/else", "127.0.0.1:3001", "/ is the longest prefix"},
 		{"A.example.com", "/exact", "a.example.com /exact", "/exact", "A.example.com", "the path is exactly /exact among the routes for a.example.com"},
 		{"a.example.com", "/api", "/api", "/", "127.0.0.1:3001", "every host; no route for a.example.com matches the path"},
-		{"b.example.com", "/v1", "~ ^/v[0-9]", "/v1", "127.0.0.1:3001", "no exact path or prefix matches, and ^/v[0-9] is the first expression that does, among the routes for b.example.com"},
+		{"b.example.com", "/v1", "~ ^/v[0-9]", "/v1", "127.0.0.1:3001", "no exact path or prefix matches, and ^/v[0-9] is the first regex that does, among the routes for b.example.com"},
 	} {
 		a := explain(n, tt.host, tt.target)
 		f := a.GetForward()
@@ -83,7 +83,7 @@ func TestExplainNamesConditionsThatDoNotHold(t *testing.T) {
 	b.Routes["/shop [?beta=present]"].Hosts = []string{"shop.example.com"}
 	apply(t, n, 1, b)
 	for _, tt := range []struct{ head, route, reason string }{
-		{"GET /api", "/api [GET]", `/api is the longest prefix of the path among the routes for every host, and its conditions hold (GET); ` +
+		{"GET /api", "/api [GET]", `/api is the longest prefix of the path among the routes for every host, and its conditions match (GET); ` +
 			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the method is not POST`},
 		{"POST /api", "/api", `/api is the longest prefix of the path among the routes for every host; ` +
 			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the header x-version has a different value; ` +
@@ -109,15 +109,15 @@ func TestExplainDescribesTheProxysOwnResponse(t *testing.T) {
 	apply(t, n, 1, b)
 	testenv.Eventually(t, "the pool has no healthy backend", func() bool { return explain(n, "x", "/y").GetStatus() == 503 })
 	a := explain(n, "x", "/y")
-	if a.GetStatus() != 503 || a.GetForward().GetPath() != "/y" || !strings.HasSuffix(a.GetReason(), "; the proxy responds itself with 503: No backend is healthy for this request") {
+	if a.GetStatus() != 503 || a.GetForward().GetPath() != "/y" || !strings.HasSuffix(a.GetReason(), "; the proxy responds directly with 503: No backend is healthy for this request") {
 		t.Errorf("got %v", a)
 	}
 	if at := "127.0.0.1:" + strconv.Itoa(int(port)); a.GetBackends()[0].GetAddress() != at || a.GetBackends()[0].GetReason() != "connection refused" {
 		t.Errorf("the backends are %v", a.GetBackends())
 	}
 	for target, reason := range map[string]string{
-		"/../x": "the proxy responds itself with 400: The path of the request is not valid: the path climbs above the root",
-		"/a b":  "the proxy responds itself with 400: The request is invalid: ",
+		"/../x": "the proxy responds directly with 400: The path of the request is not valid: the path climbs above the root",
+		"/a b":  "the proxy responds directly with 400: The request is invalid: ",
 	} {
 		if a := explain(n, "x", target); a.GetStatus() != 400 || !strings.HasPrefix(a.GetReason(), reason) || strings.Contains(a.GetReason(), "http1") {
 			t.Errorf("%s: %v", target, a)

@@ -56,7 +56,7 @@ func TestPlainListenerRedirectsToHTTPS(t *testing.T) {
 		listener, reason string
 	}{
 		{0, false, "main", "the longest prefix"}, {443, true, "main", "the longest prefix"},
-		{80, false, "http", "the proxy responds itself with 308: The listener redirects to https://shop.example.com/a"},
+		{80, false, "http", "the proxy responds directly with 308: The listener redirects to https://shop.example.com/a"},
 	} {
 		result := n.Explain(&fleetv1.NodeCommand{Head: []byte("GET /a HTTP/1.1\r\nHost: shop.example.com\r\n\r\n"), Port: tt.port, Tls: tt.tls})
 		if result.GetListener() != tt.listener || !strings.Contains(result.GetReason(), tt.reason) {

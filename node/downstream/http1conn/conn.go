@@ -18,13 +18,13 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// conn is a client's HTTP/1 connection. It has one exchange at a time.
+// conn is an HTTP/1 client connection. It runs one exchange at a time.
 type conn struct {
 	deadline.Watch
 	server   *Server
 	nc       net.Conn
-	tcp      *socket.Conn // nc; nil over TLS
-	socket   *socket.Conn // nc, or the connection below TLS; nil if it is not TCP
+	tcp      *socket.Conn // same as nc; nil with TLS
+	socket   *socket.Conn // the underlying TCP connection, or nil
 	stale    func() bool
 	number   uint32
 	tunneled bool // a tunnel owns the connection
@@ -32,25 +32,26 @@ type conn struct {
 
 	common proxy.Connection
 	x      *proxy.Exchange // nil while the connection is idle
-	in     *input          // of x
+	in     *input          // x's buffers
 	logins proxy.Logins
 
 	wait       *socket.Conn       // tcp, if it can wait for data without a buffer
-	ready      func(uintptr) bool // takeReady, bound once to save an allocation for each wait
+	ready      func(uintptr) bool // c.takeReady, bound once to avoid an allocation per wait
 	got        int
 	failed     error
-	idleBuffer []byte // if wait is nil
-	idle       int64  // when its idle time ends
+	idleBuffer []byte // used if wait is nil
+	idle       int64  // idle deadline
 
-	closing bool // the response said that the connection closes
-	broken  bool // the connection must end with a TCP reset
-	unread  bool // some of the client's data was not read
-	// delivers is that the backend gets the rest of the request's body after the response. It does not if none of the body had come
-	// by then: the client may be a proxy that does not know of the body, and sends another client's request next.
+	closing bool // the connection closes after the response
+	broken  bool // close with a TCP reset
+	unread  bool // unread client data remains
+	// delivers is set if the rest of the request body is forwarded after the response. It is false if no body
+	// had arrived by then: the client may be a proxy that is unaware of the body and sends another client's
+	// request next.
 	delivers bool
 }
 
-// idleBufferSize is the size of the buffer of an idle connection that cannot wait without one.
+// idleBufferSize is the buffer size for idle connections that cannot be polled.
 const idleBufferSize = 512
 
 func newConn(s *Server, nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) *conn {
@@ -58,7 +59,7 @@ func newConn(s *Server, nc net.Conn, tcp *socket.Conn, client netip.Addr, stale 
 	c.common = proxy.Connection{Client: forwarded.Client{Peer: client}, Logins: &c.logins, Source: s.Source, Clock: s.Sweeper}
 	c.ClientConn = nc
 	if tcp != nil {
-		c.Socket, _ = tcp.SyscallConn() // the error is that of a closed connection, which the first read reports
+		c.Socket, _ = tcp.SyscallConn() // if closed, the first read reports it
 		c.Counters = c.Socket
 	}
 	if plain, ok := nc.(*socket.Conn); ok {
@@ -83,10 +84,11 @@ func (c *conn) continueHTTP2() {
 	}
 }
 
-// serve handles the connection until it ends, or is idle and needs no goroutine (sleeps). Call it again when there is data.
+// serve handles the connection until it closes or releases its goroutine. If sleeps is true, call serve again
+// when data arrives.
 func (c *conn) serve() (sleeps bool) {
 	defer func() {
-		if !sleeps { // also after a panic, or a drain would never end
+		if !sleeps { // even after a panic, or a drain would hang
 			c.end()
 			c.server.Proxy.Meter.AddConnections(c.number, -1)
 			c.server.Ended()
@@ -112,12 +114,12 @@ func (c *conn) end() {
 		if c.broken {
 			c.reset()
 		}
-		c.nc.Close() // the error is that of a closed connection
+		c.nc.Close() // fails only if already closed
 	}
 }
 
-// waitForRequest waits for the client's next request. An idle connection holds no exchange, and after a while no goroutine either;
-// its timeout continues.
+// waitForRequest waits for the next request. An idle connection holds no exchange and eventually releases its
+// goroutine, but its timeout keeps running.
 func (c *conn) waitForRequest() bool {
 	if !c.asleep && !c.beginIdle() {
 		return false
@@ -132,16 +134,16 @@ func (c *conn) waitForRequest() bool {
 	return c.endIdle()
 }
 
-// beginIdle starts the timeout for the next request.
+// beginIdle starts the idle timeout.
 func (c *conn) beginIdle() bool {
 	c.idle = c.server.After(c.server.idleTimeout())
 	return c.Arm(&c.Timer, deadline.PhaseIdle, c.idle)
 }
 
-// endIdle ends that timeout. It returns false if it was reached before the request came.
+// endIdle stops the idle timeout. It returns false if the timeout already expired.
 func (c *conn) endIdle() bool {
 	if head := c.server.After(c.server.headTimeout()); !c.Arm(&c.Timer, deadline.PhaseHead, head) {
-		if !c.sleepRequested() { // the request came at that moment
+		if !c.sleepRequested() { // the request may have raced with a sleep request
 			return false
 		}
 		c.Timer.Set(deadline.PhaseHead, head)
@@ -150,7 +152,8 @@ func (c *conn) endIdle() bool {
 	return true
 }
 
-// sleepRequested reports whether the sweeper ended the wait only to free the goroutine, and resets the interruption.
+// sleepRequested reports whether the sweeper interrupted the wait only to release the goroutine, and if so
+// clears the interruption.
 func (c *conn) sleepRequested() bool {
 	if c.Interrupted() != deadline.CauseSleep {
 		return false
@@ -212,8 +215,8 @@ func (c *conn) handleRequests() bool {
 	}
 }
 
-// handleRequest serves the request whose head is the first n bytes of the buffer, and removes it from there. It reports whether the connection
-// stays open.
+// handleRequest serves and consumes the request whose head is the first n buffered bytes. It reports whether
+// the connection stays open.
 func (c *conn) handleRequest(n int) bool {
 	c.in.headEnd, c.in.next, c.in.end, c.in.dechunk = n, n, n, false
 	c.awaitShortBody()
@@ -224,20 +227,21 @@ func (c *conn) handleRequest(n int) bool {
 		c.unread = c.in.next < c.in.filled || !c.bodyConsumed()
 		return false
 	}
-	if !c.bodyConsumed() { // only the end of the connection tells the client
+	if !c.bodyConsumed() { // only closing the connection tells the client to stop
 		c.unread = true
 		return false
 	}
-	if c.Cause() != deadline.CauseNone { // the interruption was that of the backend, or is over
+	if c.Cause() != deadline.CauseNone { // the interruption concerned the backend, or is stale
 		c.nc.SetDeadline(time.Time{})
 		c.Reset()
 	}
-	rest := max(c.in.next, c.in.end) // the copy for a mirror may have read the body again, and only a part of it
+	rest := max(c.in.next, c.in.end) // mirroring may have re-read only part of the body
 	c.in.filled = copy(c.in.buf, c.in.buf[rest:c.in.filled])
 	return true
 }
 
-// readHead reads the head of a request whose first bytes are in the buffer. It responds to an invalid one.
+// readHead reads a request head whose first bytes are buffered. If the head is invalid, it sends an error
+// response.
 func (c *conn) readHead() (int, bool) {
 	x := c.x
 	x.Request.Reset()
@@ -263,19 +267,19 @@ func (c *conn) readHead() (int, bool) {
 	}
 }
 
-// reject handles data that is not a valid head.
+// reject handles input that is not a valid request head.
 func (c *conn) reject(err error) {
 	var reason http1.Reason
 	errors.As(err, &reason)
-	first := c.Requests() == 0 // later, the preface could be a part of a request's body
+	first := c.Requests() == 0 // later, the preface could be part of a request body
 	if first && reason == http1.HTTP2Preface {
 		c.continueHTTP2()
 		return
 	}
 	c.server.Proxy.Meter.Rejected(meter.Client, int(reason))
 	if first && reason == http1.UnknownProtocol && !c.common.Client.Secure {
-		// A client of another protocol cannot read a response. For HTTP/2, an invalid preface is a connection error (RFC 9113
-		// section 3.4).
+		// A non-HTTP client cannot read a response. For HTTP/2, an invalid preface is a connection error (RFC
+		// 9113 section 3.4).
 		c.server.Proxy.Logger.Debug("connection closed", "client", c.common.Client.Peer, "error", err)
 		return
 	}
@@ -285,17 +289,18 @@ func (c *conn) reject(err error) {
 // respondRejected responds to a request that could not be parsed.
 func (c *conn) respondRejected(status int, sentence string, err error) {
 	c.unread = true
-	c.Timer.Clear() // the time for the head may be up; the response has its own
+	c.Timer.Clear() // the header timeout may have expired; the response has its own
 	if c.Arm(&c.Timer, deadline.PhaseBody, c.server.After(writeTimeout)) {
 		c.x.Reject(status, sentence, err, c.in.buf[:c.in.filled])
 	}
 }
 
-// finish reads what the client still sends for a while. Closing a connection with unread data would destroy a response that the
-// client has not read yet (RFC 9112 section 9.6).
+// finish releases the exchange, after briefly draining any unread input. Closing with unread data could
+// discard the response before the client reads it (RFC 9112 section 9.6).
 func (c *conn) finish() {
 	x := c.x
-	if !c.tunneled && !c.broken && c.unread && x.Responded() && c.Interrupted() != deadline.CauseDrain && c.Interrupted() != deadline.CauseClientGone {
+	if !c.tunneled && !c.broken && c.unread && x.Responded() &&
+		c.Interrupted() != deadline.CauseDrain && c.Interrupted() != deadline.CauseClientGone {
 		c.linger()
 	}
 	c.releaseExchange()
@@ -303,7 +308,7 @@ func (c *conn) finish() {
 
 const (
 	lingerTimeout = 5 * time.Second
-	// writeTimeout is for the proxy's own responses, for a 101 and for each other 1xx.
+	// writeTimeout applies to the proxy's own responses and to each 1xx response.
 	writeTimeout = 10 * time.Second
 )
 
@@ -355,7 +360,7 @@ func (c *conn) EndsWithin(d time.Duration, most int) bool {
 	for {
 		wire, done, err := c.Buffered()
 		switch {
-		case err != nil, c.in.filled-c.in.headEnd > most+most/8: // the framing of the chunks included
+		case err != nil, c.in.filled-c.in.headEnd > most+most/8: // allow for chunk framing
 			return false
 		case done:
 			return c.in.body.Trailer().Len() == 0
@@ -388,7 +393,7 @@ func (c *conn) ReadMore() (wire []byte, done bool, err error) {
 	return nil, false, err
 }
 
-// bodyConsumed reports whether the whole body of the request was read, or is in the buffer.
+// bodyConsumed reports whether the whole request body has been read or buffered.
 func (c *conn) bodyConsumed() bool {
 	if all, known := c.x.BodyRead(); known {
 		return all
@@ -405,14 +410,14 @@ func (c *conn) bodyConsumed() bool {
 	}
 }
 
-// mustClose reports whether the connection ends with this response.
+// mustClose reports whether the connection must close after this response.
 func (c *conn) mustClose() bool {
 	x := c.x
 	return !x.Request.KeepAlive || c.server.Leaving.Load() || c.stale != nil && c.stale() || !c.bodyConsumed()
 }
 
-// SendInterim has a deadline of its own: the phase is the wait for the backend, and its end does not interrupt writes to the
-// client. If this resets a deadline that the sweeper has just set, the next phase finds its time expired.
+// SendInterim sets its own deadline, because the current phase's timeout does not interrupt client writes. If
+// this overwrites a deadline just set by the sweeper, the next phase notices the expiry.
 func (c *conn) SendInterim(status int, reason, header []byte) error {
 	out, err := http1.AppendStatusLine(c.in.out[:0], status, reason)
 	if err != nil {
@@ -430,7 +435,8 @@ func (c *conn) SendInterim(status int, reason, header []byte) error {
 
 func (c *conn) SendOwn(status int, fields, body []byte) error {
 	x := c.x
-	c.closing = c.mustClose() || status == http.StatusBadRequest || status == http.StatusRequestTimeout || status == http.StatusNotImplemented
+	c.closing = c.mustClose() || status == http.StatusBadRequest ||
+		status == http.StatusRequestTimeout || status == http.StatusNotImplemented
 	out, err := http1.AppendStatusLine(c.in.out[:0], status, http.StatusText(status))
 	if err != nil {
 		return err
@@ -449,7 +455,7 @@ func (c *conn) SendOwn(status int, fields, body []byte) error {
 		x.CountSent(len(body))
 	}
 	c.in.out = out
-	if !c.Arm(&c.Timer, deadline.PhaseBody, c.server.After(writeTimeout)) { // the time of the backend was up, not that of the client
+	if !c.Arm(&c.Timer, deadline.PhaseBody, c.server.After(writeTimeout)) { // the backend timed out, not the client
 		c.Timer.Set(deadline.PhaseBody, c.server.After(writeTimeout))
 	}
 	if _, err := c.nc.Write(out); err != nil {

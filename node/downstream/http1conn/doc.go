@@ -1,10 +1,9 @@
-// Package http1conn serves HTTP/1.1 on client connections: it reads the head of a request, has package proxy handle it, and sends the response in
-// the framing that the client understands. A connection is the [forward.Downstream] of its requests.
+// Package http1conn serves HTTP/1.1 on client connections. It reads each request head, passes the request to
+// package proxy, and frames the response for the client. A connection is the [proxy.Downstream] of its
+// requests. The wire format is in package http1.
 //
-// It does not own the wire format (http1), connections to backends or the choice of a response (forward).
+// A connection uses one goroutine and serves one request at a time. Exchanges and buffers are pooled; an idle
+// connection holds none, and eventually releases its goroutine too.
 //
-// A connection has one goroutine and one request at a time. Its exchange and its buffers are pooled; an idle connection has none, and after a while
-// no goroutine either.
-//
-// Order of calls: New for each listener, Serve for every connection, and again the function that it returns.
+// Call [New] per listener and [Server.Serve] per connection.
 package http1conn

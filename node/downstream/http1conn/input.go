@@ -5,26 +5,26 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// input is what an HTTP/1 connection has only while it has a request: the exchange, and what was read of the request. It is pooled.
-// The parsed head points into buf, so that a larger buffer leaves the old one to it.
+// input is the pooled state that a connection holds only during a request: the exchange and its buffers. The
+// parsed head points into buf, and keeps pointing to the old array when buf grows.
 type input struct {
 	x       *proxy.Exchange
 	buf     []byte
-	filled  int // bytes of buf
+	filled  int // valid bytes in buf
 	headEnd int
-	next    int // where the unread rest of the body begins
-	end     int // of the body, once it was read to there; rewind keeps it
+	next    int // start of the unread body
+	end     int // end of the body, once reached; preserved by rewind
 	body    http1.Body
-	dechunk bool   // the body is returned without its chunk framing
-	scratch []byte // a chunk with trailers
-	out     []byte // the head that is written to the client
+	dechunk bool   // strip chunk framing from the body
+	scratch []byte // last chunk and trailers
+	out     []byte // response head
 }
 
 func newInput(p *proxy.Proxy) *input {
 	return &input{x: p.NewExchange(), buf: make([]byte, proxy.ClientBufferSize), out: make([]byte, 0, proxy.HeadBufferSize)}
 }
 
-// rewind continues at the beginning of the body.
+// rewind returns to the start of the body.
 func (in *input) rewind(h *http1.Head, maxBody int64) {
 	in.next = in.headEnd
 	in.body.Reset(h)
@@ -33,8 +33,8 @@ func (in *input) rewind(h *http1.Head, maxBody int64) {
 	}
 }
 
-// buffered returns the next body bytes that are already read, or nil. It does not block. done is true with the last of them. The bytes are
-// valid until the next call.
+// buffered returns the next buffered body bytes, or nil, without blocking. done is true at the end of the
+// body. The bytes are valid until the next call.
 func (in *input) buffered() (wire []byte, done bool, err error) {
 	for n := -1; n != 0 && len(wire) == 0 && !in.body.Done(); {
 		if in.dechunk {
@@ -51,14 +51,14 @@ func (in *input) buffered() (wire []byte, done bool, err error) {
 		in.end = in.next
 	}
 	if done && !in.dechunk && in.body.Trailer().Len() > 0 {
-		// NextRaw returns no bytes with the end of a body that has trailers.
+		// NextRaw omits the last chunk if there are trailers.
 		in.scratch = http1.AppendTrailers(in.scratch[:0], in.body.Trailer())
 		wire = in.scratch
 	}
 	return wire, done, nil
 }
 
-// compact moves the unread rest of the body to the end of the head, with room for at least one trailer section behind it.
+// compact moves the unread body to just after the head, leaving room for at least one trailer section.
 func (in *input) compact() {
 	rest := in.buf[in.next:in.filled]
 	if len(in.buf)-in.headEnd < len(rest)+http1.MaxTrailer {
@@ -67,17 +67,17 @@ func (in *input) compact() {
 	in.next, in.end, in.filled = in.headEnd, in.headEnd, in.headEnd+copy(in.buf[in.headEnd:], rest)
 }
 
-// growTo replaces buf by one of size bytes that begins with the head.
+// growTo reallocates buf with the given size, keeping only the head.
 func (in *input) growTo(size int) {
 	larger := make([]byte, size)
 	copy(larger, in.buf[:in.headEnd])
 	in.buf = larger
 }
 
-// double replaces a full buf by one of twice the size.
+// double doubles the size of buf.
 func (in *input) double() { in.reserve(2 * len(in.buf)) }
 
-// reserve replaces buf by one of size bytes.
+// reserve reallocates buf with the given size, keeping its contents.
 func (in *input) reserve(size int) {
 	larger := make([]byte, size)
 	copy(larger, in.buf[:in.filled])

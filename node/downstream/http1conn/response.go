@@ -9,17 +9,17 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// delivery is the framing of a body for an HTTP/1 client.
+// delivery is the framing of a response body.
 type delivery uint8
 
 const (
 	deliverNothing delivery = iota
-	deliverData             // as it is: with a length, or until the connection closes
-	deliverRaw              // with the backend's chunks
-	deliverChunks           // with our chunks
+	deliverData             // unframed: delimited by Content-Length or EOF
+	deliverRaw              // the backend's chunks
+	deliverChunks           // chunks added by the proxy
 )
 
-// deliveryOf selects the framing. endless is whether only the end of the connection ends the body.
+// deliveryOf selects the framing. endless reports whether the body is delimited by EOF.
 func deliveryOf(r *http1.Request, a *proxy.Response) (how delivery, endless bool) {
 	switch a.Framing {
 	case http1.Length:
@@ -30,7 +30,7 @@ func deliveryOf(r *http1.Request, a *proxy.Response) (how delivery, endless bool
 		}
 		return deliverData, true
 	case http1.UntilClose:
-		// Chunks let the client tell a complete body from a broken one.
+		// Chunking lets the client detect a truncated body.
 		if r.Minor > 0 {
 			return deliverChunks, false
 		}
@@ -52,7 +52,7 @@ func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 		return f
 	}
 	whole := false
-	defer func() { // also after a panic: the client would take a partial body for a complete one
+	defer func() { // even after a panic, so a partial body never looks complete
 		c.broken = endless && !whole && x.Responded()
 	}()
 	f := c.sendFirst(a, how)
@@ -66,7 +66,7 @@ func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 	return f
 }
 
-// appendHead writes the head of the final response to c.in.out. chunked is whether the body has chunks.
+// appendHead writes the final response head to c.in.out.
 func (c *conn) appendHead(a *proxy.Response, chunked bool) *proxy.Failure {
 	x := c.x
 	out, err := http1.AppendStatusLine(c.in.out[:0], a.Status, a.Reason)
@@ -85,8 +85,8 @@ func (c *conn) appendHead(a *proxy.Response, chunked bool) *proxy.Failure {
 	return nil
 }
 
-// appendResponseOptions appends Connection. A 426 lists Upgrade in it, and an HTTP/1.0 client needs to know that the connection
-// stays open.
+// appendResponseOptions appends the Connection header. A 426 must list Upgrade in it, and HTTP/1.0 clients
+// need an explicit keep-alive.
 func appendResponseOptions(r *http1.Request, a *proxy.Response, out []byte, closing bool) []byte {
 	option := ""
 	switch {
@@ -109,13 +109,14 @@ func appendResponseOptions(r *http1.Request, a *proxy.Response, out []byte, clos
 	return append(out, "\r\n"...)
 }
 
-// ContinueUpload closes the client's connection for writing if the response said that it closes: some clients wait for that end.
+// ContinueUpload half-closes the connection after a "Connection: close" response, because some clients wait
+// for EOF.
 func (c *conn) ContinueUpload() (timeout time.Duration, ok bool) {
 	if !c.delivers {
 		return 0, false
 	}
 	if half, ok := c.nc.(interface{ CloseWrite() error }); ok && c.closing {
-		half.CloseWrite() // the error means that the client has gone, which ends the body
+		half.CloseWrite() // fails if the client is gone, which also ends the body
 	}
 	return cmp.Or(c.x.BodyTimeout(), deadline.StallTimeout), true
 }
@@ -159,8 +160,8 @@ func (c *conn) sendFirst(a *proxy.Response, how delivery) *proxy.Failure {
 	return c.write(out)
 }
 
-// sendMore sends a piece of the body, or reads more. It sends every piece at once, so that event streams and long polls need no
-// special case.
+// sendMore sends part of the body or reads more. Data is sent immediately, so event streams and long polls
+// need no special handling.
 func (c *conn) sendMore(a *proxy.Response, how delivery) *proxy.Failure {
 	x, in := c.x, a.Body.Buffer()
 	wire, n, err := in.Take(how == deliverRaw)
@@ -185,7 +186,7 @@ func (c *conn) sendMore(a *proxy.Response, how delivery) *proxy.Failure {
 	return a.Body.Fill()
 }
 
-// sendEnd sends the last chunk and the trailers, unless the body's own chunks included the end.
+// sendEnd sends the last chunk and trailers, unless they were already forwarded.
 func (c *conn) sendEnd(a *proxy.Response, how delivery) *proxy.Failure {
 	if how == deliverChunks || how == deliverRaw && a.Body.Trailer().Len() > 0 {
 		c.in.out = http1.AppendTrailers(c.in.out[:0], a.Body.Trailer())
@@ -194,8 +195,8 @@ func (c *conn) sendEnd(a *proxy.Response, how delivery) *proxy.Failure {
 	return nil
 }
 
-// reset closes the connection with a TCP reset, and over TLS without close_notify, so that the client notices the broken response.
-// Errors mean that the connection is closed.
+// reset closes the connection with a TCP reset and no TLS close_notify, so that the client notices the
+// truncated response. Errors are ignored because they mean it is already closed.
 func (c *conn) reset() {
 	if c.socket != nil {
 		c.socket.SetLinger(0)

@@ -13,25 +13,25 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Options of a Server. All are required.
+// Options configures a Server. All fields are required.
 type Options struct {
 	Proxy *proxy.Proxy
-	// Provides the table for each request.
+	// Source provides the table for each request.
 	Source proxy.Source
-	// Watches the connections.
+	// Sweeper enforces the connections' timeouts.
 	*deadline.Sweeper
-	// If it is set, responses say that the connection closes.
+	// Leaving disables keep-alives while it is set.
 	Leaving *atomic.Bool
-	// Called when a connection has ended, or when a tunnel owns it.
+	// Ended is called when a connection is closed or handed to a tunnel.
 	Ended func()
-	// Serves a client that speaks HTTP/2 without TLS, until the connection ends. r has what it sends.
+	// ServeHTTP2 serves a cleartext HTTP/2 client until it disconnects. r yields the client's bytes.
 	ServeHTTP2 func(nc net.Conn, r io.Reader, client netip.Addr, stale func() bool)
 }
 
-// Server serves the HTTP/1 connections of a listener. Its methods may be called concurrently.
+// Server serves a listener's HTTP/1 connections. It is safe for concurrent use.
 type Server struct {
 	Options
-	inputs  sync.Pool // of input
+	inputs  sync.Pool // of *input
 	numbers atomic.Uint32
 }
 
@@ -39,12 +39,12 @@ func New(o Options) *Server {
 	return &Server{Options: o, inputs: sync.Pool{New: func() any { return newInput(o.Proxy) }}}
 }
 
-// Serve serves HTTP/1 on nc, in the caller's goroutine, until the connection ends or a tunnel owns it. tcp is the connection below
-// TLS, or nc itself; nil if nc is not TCP. client is the client's address. stale is called before each response; if it returns true, the response
-// closes the connection. Nil: never.
+// Serve serves HTTP/1 on nc until it is closed or handed to a tunnel. tcp is the underlying TCP connection,
+// if any, and client is the client's address. If stale is non-nil, it is called before each response, and a
+// true result closes the connection afterwards.
 //
-// Serve also returns when an idle connection needs no goroutine. wake is not nil then: call it when there is data to read, or
-// earlier. It continues to serve the connection, and returns true if it has to be called again.
+// Serve also returns, with a non-nil wake, when an idle connection releases its goroutine. Call wake when
+// data arrives, or earlier. It resumes serving and returns true if it must be called again.
 func (s *Server) Serve(nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) (wake func() (sleeps bool)) {
 	c := newConn(s, nc, tcp, client, stale)
 	s.Watch(&c.Watch, c.number)

@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// maxShortBody is the longest body, in bytes, that is read before the request is handled.
+	// maxShortBody is the size limit, in bytes, for a body that is read before the request is handled.
 	maxShortBody = 64 << 10
-	// shortHead is the room for the head in a buffer that has to grow for the body.
+	// shortHead is the space reserved for the head when the buffer grows for a body.
 	shortHead = 8 << 10
-	// shortBodyWait is how long a request waits for the rest of a short body. The sweeper ends the wait up to two intervals later.
+	// shortBodyWait limits the wait for the rest of a short body. The sweeper may add up to two intervals.
 	shortBodyWait = 10 * time.Millisecond
 )
 
-// awaitShortBody reads the rest of a short body, which usually follows right behind the head. The request then goes to the backend in one
-// write, without a second goroutine for its body. If the client pauses, the request is handled with what has come: the backend may have
-// to respond first.
+// awaitShortBody reads the rest of a short body, which usually follows the head closely. The request can then
+// be forwarded in one write, without an upload goroutine. If the client pauses, the request proceeds with a
+// partial body, since the client may be waiting for the backend.
 func (c *conn) awaitShortBody() {
 	r := &c.x.Request
 	if r.Framing != http1.Length || r.ContentLength > maxShortBody || r.ExpectContinue {

@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/splice"
 )
 
-// splice forwards a large body or chunk without copying it through user space, if both sides are plain TCP. moved is whether it
-// forwarded anything; there may be more to come.
+// splice forwards a large body or chunk without copying through user space, if both sides are plain TCP.
+// moved reports whether anything was forwarded; more may remain.
 func (c *conn) splice(a *proxy.Response, how delivery) (moved bool, f *proxy.Failure) {
 	body := &a.Body.Buffer().Body
 	if how != deliverData && how != deliverRaw {
@@ -30,7 +30,7 @@ func (c *conn) splice(a *proxy.Response, how delivery) (moved bool, f *proxy.Fai
 	return moved, nil
 }
 
-// spliceMore forwards a piece. more is false if splice is not available, or if the body has ended with its connection.
+// spliceMore forwards one piece. more is false if splice is unavailable or the body ended at EOF.
 func (c *conn) spliceMore(m *splice.Mover, from proxy.Body) (more bool, f *proxy.Failure) {
 	x, body := c.x, &from.Buffer().Body
 	if f := x.ArmBody(); f != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// waitable returns c if it can be waited for without a buffer.
+// waitable returns c if it can be polled without a buffer.
 func waitable(c *socket.Conn) *socket.Conn { return c }
 
 // waitReady waits until takeReady returns true.
@@ -19,8 +19,8 @@ func (c *conn) waitReady() error {
 	return c.wait.WaitFunc(c.ready)
 }
 
-// takeReady reads without blocking. It returns false if there is no data; it is called again when there is. The connection holds an
-// exchange from the first byte on.
+// takeReady reads without blocking. If there is no data, it returns false to be called again later. The
+// connection acquires an exchange with the first byte.
 func (c *conn) takeReady(fd uintptr) bool {
 	if c.x == nil {
 		c.acquireExchange()
@@ -37,7 +37,7 @@ func (c *conn) takeReady(fd uintptr) bool {
 	return errno != 0 || n == 0 || more || !c.serveInWait()
 }
 
-// readOnce reads into the buffer. more is whether the wait has to end.
+// readOnce reads into the buffer. more reports whether the caller must leave the poller callback.
 func (c *conn) readOnce(fd uintptr) (n int, more bool, errno syscall.Errno) {
 	if c.Requests() > 0 {
 		return socket.ReadMore(fd, c.in.buf)
@@ -46,26 +46,27 @@ func (c *conn) readOnce(fd uintptr) (n int, more bool, errno syscall.Errno) {
 	return n, true, errno
 }
 
-// serveInWait serves a request without ending the wait that has read it, and reports whether the wait goes on, for the next request. Every wait
-// begins with a read that nearly always finds nothing, because package net forgets then what it knew of the socket. A wait that goes on
-// needs no such read. But until it ends, nothing else can read from the connection or close it. So a request is only served here if all of it was
-// read, and nothing more.
+// serveInWait serves a request inside the poller callback, and reports whether to keep waiting there for the
+// next one. Package net resets the socket's readiness state on each new wait, which forces a nearly always
+// futile read; staying in the callback avoids it. But nothing else can read or close the connection
+// meanwhile, so this applies only if the buffer holds exactly one complete request.
 func (c *conn) serveInWait() (goesOn bool) {
 	n, whole := c.parseWhole()
 	if !whole {
-		return false // the caller of the wait serves it
+		return false // served after the wait returns
 	}
 	c.in.filled = c.got
 	if c.endIdle() && c.handleRequest(n) && c.beginIdle() {
 		c.releaseExchange()
 		return true
 	}
-	c.got = 0 // the connection ends
+	c.got = 0 // close the connection
 	return false
 }
 
-// parseWhole parses the head of the request that was read. whole is whether the buffer has the request, without an upgrade, and nothing else. Its stack
-// frame would be too much for the stack of 4 KB that serves a request.
+// parseWhole parses the buffered request head. whole reports whether the buffer holds exactly one complete,
+// non-upgrade request. It is not inlined because its frame would overflow the 4 KB stack that serves a
+// request.
 //
 //go:noinline
 func (c *conn) parseWhole() (head int, whole bool) {

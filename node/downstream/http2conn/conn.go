@@ -17,7 +17,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// conn is a client's HTTP/2 connection.
+// conn is an HTTP/2 client connection.
 type conn struct {
 	*http2.Server
 	socket socket
@@ -26,8 +26,8 @@ type conn struct {
 	stale  func() bool
 
 	streams atomic.Int32 // requests in progress
-	since   atomic.Int64 // idle since, by the sweeper's clock; valid if there are no streams
-	leaving atomic.Bool  // CloseIdle was successful
+	since   atomic.Int64 // start of the idle period on the sweeper's clock; valid if streams is 0
+	leaving atomic.Bool  // CloseIdle succeeded
 }
 
 func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func() bool) *conn {
@@ -35,11 +35,12 @@ func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func(
 	_, secure := nc.(*tls.Conn)
 	c := &conn{server: h, stale: stale, socket: socket{Conn: nc, in: r, sweeper: h.Sweeper}}
 	c.common = proxy.Connection{
-		Client: forwarded.Client{Peer: client, Secure: secure, Subject: proxy.SubjectOf(nc)}, Logins: new(proxy.Logins), Source: h.Source, Clock: h.Sweeper,
+		Client: forwarded.Client{Peer: client, Secure: secure, Subject: proxy.SubjectOf(nc)},
+		Logins: new(proxy.Logins), Source: h.Source, Clock: h.Sweeper,
 	}
 	c.socket.ClientConn, c.socket.Multiplexed = nc, true
 	if tcp, ok := c.socket.below().(syscall.Conn); ok {
-		c.socket.Counters, _ = tcp.SyscallConn() // the error is that of a closed connection
+		c.socket.Counters, _ = tcp.SyscallConn() // fails only if the connection is closed
 	}
 	c.Server = http2.NewServer(&c.socket, &h.memory, &h.workers, idle)
 	c.Owner = h.Proxy.Memory().Owner("", client)
@@ -47,31 +48,31 @@ func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func(
 	return c
 }
 
-// serve serves the connection until it ends, and closes it.
+// serve serves the connection and then closes it.
 func (c *conn) serve() {
 	number := c.server.Numbers.Add(1)
 	c.server.Watch(&c.socket.Watch, number)
 	c.Serve(c.serveStream)
 	c.socket.awaitDelivery()
 	c.server.Forget(&c.socket.Watch)
-	c.socket.Close() // the error is that of a closed connection
+	c.socket.Close() // fails only if already closed
 	c.common.Logins.Close()
 }
 
-// close ends the stream of a request.
+// close closes a request's stream.
 func (c *conn) close(s *http2.Stream) {
 	s.Close()
 	c.since.Store(c.server.Now())
 	c.streams.Add(-1)
 }
 
-// IdleSince returns since when the connection has had no request. It reports false if there are requests, or if the client got GOAWAY.
+// IdleSince returns when the connection became idle. ok is false if it has requests or was sent GOAWAY.
 func (c *conn) IdleSince() (since int64, ok bool) {
 	since = c.since.Load()
 	return since, c.streams.Load() == 0 && !c.leaving.Load()
 }
 
-// CloseIdle ends an idle connection. It reports whether the connection was idle and this was the first call.
+// CloseIdle closes the connection if it is idle and not already closing, and reports whether it did.
 func (c *conn) CloseIdle() bool {
 	if c.streams.Load() > 0 || c.leaving.Swap(true) {
 		return false
@@ -80,14 +81,14 @@ func (c *conn) CloseIdle() bool {
 	return true
 }
 
-// Cut closes what is below TLS: the end of TLS itself would wait for a client that does not read.
+// Cut closes the underlying connection, because a TLS close would block on a client that is not reading.
 func (c *conn) Cut() { c.socket.below().Close() }
 
-// socket is the client's connection as package http2 uses it. The sweeper ends writes of which no byte leaves for deadline.StallTimeout, and follows the
-// bodies of the streams by what is counted here.
+// socket wraps the client connection for package http2. The sweeper interrupts writes that stall for
+// deadline.StallTimeout, and uses the carrier's counters to track the streams' progress.
 type socket struct {
 	net.Conn
-	in io.Reader // what the client sends
+	in io.Reader // the client's bytes
 	deadline.Watch
 	sweeper *deadline.Sweeper
 	carrier deadline.Carrier
@@ -108,7 +109,7 @@ func (s *socket) Write(p []byte) (int, error) {
 	return s.Conn.Write(p)
 }
 
-// below returns the connection below TLS, or the connection itself.
+// below returns the underlying connection, without TLS.
 func (s *socket) below() net.Conn {
 	if secured, ok := s.Conn.(*tls.Conn); ok {
 		return secured.NetConn()
@@ -116,11 +117,11 @@ func (s *socket) below() net.Conn {
 	return s.Conn
 }
 
-// awaitDelivery waits while a slow client reads what the kernel has for it. If the connection were closed earlier, the client's next WINDOW_UPDATE would
-// cause a TCP reset, which destroys the rest.
+// awaitDelivery waits while a slow client drains the kernel's send buffer. If the connection closed earlier,
+// the client's next WINDOW_UPDATE would trigger a TCP reset and discard the rest.
 func (s *socket) awaitDelivery() {
 	var ignored [512]byte
-	most := 1 << 20 // bytes; more than the window updates for everything that is left
+	most := 1 << 20 // bytes; ample for the remaining window updates
 	nc, moved := s.below(), time.Now()
 	for seen := deadline.ReadTraffic(s.Counters, true); seen.Queued > 0 && time.Since(moved) < deadline.StallTimeout; {
 		if nc.SetReadDeadline(time.Now().Add(deadline.Interval)) != nil {

@@ -1,5 +1,7 @@
-// Package http2conn serves HTTP/2 on client connections. Package http2 speaks the protocol; a stream here is one request, and the
-// [forward.Downstream] of its exchange. A request is parsed and a response read as in HTTP/1.1, so that the rules are the same for all clients.
+// Package http2conn serves HTTP/2 on client connections, on top of package http2. Each stream is one request
+// and the [proxy.Downstream] of its exchange. Messages are converted to and from HTTP/1.1, so the same rules
+// apply to all clients.
 //
-// Order of calls: NewServer for each listener, Serve or ServeTLS for every connection; Leave and Cut at any time.
+// Call [NewServer] per listener, then Serve or ServeTLS per connection. Leave and Cut may be called at any
+// time.
 package http2conn

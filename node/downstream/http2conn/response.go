@@ -12,14 +12,15 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// The response's way to an HTTP/2 client. Some clients (curl 7.88) lose a response whose stream closes while they still send, and some read no window
-// updates once they have the whole response. So the end of an early response waits for the end of the request, and a short one is sent as a whole then.
+// Some clients (curl 7.88) lose a response if its stream closes while they are still sending, and some stop
+// reading window updates once they have the whole response. So an early response ends only after the request
+// does, and a short one is held back entirely until then.
 
 const (
-	// maxHeld is the maximum size of such a short response, in bytes.
+	// maxHeld is the maximum size of a held response, in bytes.
 	maxHeld = 4 << 10
-	// endTimeout is how long the end of a response waits, and maxRest how many bytes of the request are read and dropped meanwhile. That is more than the
-	// client may send before it reads the response: its window has up to 4 MiB.
+	// endTimeout limits how long the end of a response is delayed, and maxRest the request bytes discarded
+	// meanwhile. maxRest exceeds the 4 MiB window that a client may fill before it reads the response.
 	endTimeout = time.Second
 	maxRest    = 16 << 20
 )
@@ -52,7 +53,7 @@ func (s *stream) SendInterim(status int, _, header []byte) error {
 	return err
 }
 
-// leave sends GOAWAY with this response if the connection is to end.
+// leave sends GOAWAY with this response if the connection should close.
 func (s *stream) leave() {
 	if s.conn.server.Leaving.Load() || s.conn.stale != nil && s.conn.stale() {
 		s.conn.GoAway()
@@ -89,7 +90,7 @@ func (s *stream) armSend() *proxy.Failure {
 	return nil
 }
 
-// send sends a piece of the body, the first time with the head.
+// send sends part of the body, preceded by the headers on the first call.
 func (s *stream) send(data []byte, last bool, trailer []byte) error {
 	ends := last && len(trailer) == 0
 	s.open = ends && !s.client.Ended()
@@ -121,7 +122,7 @@ func (s *stream) sendNow(data []byte, end bool, trailer []byte) error {
 	return nil
 }
 
-// sendHeld sends a short response, without its end.
+// sendHeld sends a held response without ending the stream.
 func (s *stream) sendHeld() error {
 	if !s.open || s.begun {
 		return nil
@@ -129,8 +130,8 @@ func (s *stream) sendHeld() error {
 	return s.sendNow(s.held, false, nil)
 }
 
-// ContinueUpload gives the client little time for each piece: some clients send nothing more until the response ends. A client that may send trailers, as
-// with gRPC, sends until then.
+// ContinueUpload allows only a short wait per read, because some clients stop sending until the response
+// ends. It declines for clients that may stream until then, as in gRPC.
 func (s *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	r := &s.x.Request
 	if s.length < 0 && (r.Has(http1.Trailer) || r.Has(http1.TE)) || r.ExpectContinue && s.read == 0 {
@@ -144,14 +145,14 @@ func (s *stream) FlushHeld(over bool) {
 	reads := s.reads.Load()
 	if over || reads == s.nudged && reads%2 == 1 {
 		s.client.SetSendDeadline(time.Now().Add(multiplex.WriteTimeout))
-		if s.sendHeld() != nil { // the client has gone, or accepts no data
+		if s.sendHeld() != nil { // the client is gone or not reading
 			s.open = false
 		}
 	}
 	s.nudged = reads
 }
 
-// finish ends a response whose request has not ended. idle is whether the client has made no progress before.
+// finish ends a response whose request is still open. idle reports whether the upload had already stalled.
 func (s *stream) finish(idle bool) {
 	if !s.open {
 		return
@@ -159,31 +160,32 @@ func (s *stream) finish(idle bool) {
 	s.RequestEnd.Store(deadline.Never)
 	s.client.SetSendDeadline(time.Time{}) // the request may have timed out
 	s.armOwn()
-	patience := s.endPatience(idle)
-	if patience > 0 {
+	timeout := s.endDelay(idle)
+	if timeout > 0 {
 		if s.sendHeld() != nil {
 			return
 		}
-		s.dropRest(patience)
+		s.dropRest(timeout)
 	}
 	if s.begun {
 		s.held = s.held[:0]
 	}
-	s.sendNow(s.held, true, nil) // the error means that the client has gone
+	s.sendNow(s.held, true, nil) // fails only if the client is gone
 }
 
-// endCall ends a gRPC call that has failed after its response had begun. Clients report a reset as an internal error.
+// endCall ends a gRPC call that failed mid-response with a status trailer, because clients report a reset as
+// an internal error.
 func (s *stream) endCall() {
 	if trailer := s.x.LateStatus(); len(trailer) > 0 {
 		s.client.SetSendDeadline(time.Time{}) // the request may have timed out
 		s.encode(0, trailer)
-		s.client.Respond(s.section, true) // the error means that the client has gone
+		s.client.Respond(s.section, true) // fails only if the client is gone
 	}
 }
 
-// dropRest reads the rest of the request for a while.
-func (s *stream) dropRest(patience time.Duration) {
-	s.client.SetReceiveDeadline(time.Now().Add(patience))
+// dropRest discards the rest of the request, for up to timeout.
+func (s *stream) dropRest(timeout time.Duration) {
+	s.client.SetReceiveDeadline(time.Now().Add(timeout))
 	for n := 0; n < maxRest; {
 		more, err := s.client.Receive(s.x.Room(), true)
 		if n += more; err != nil {
@@ -192,8 +194,8 @@ func (s *stream) dropRest(patience time.Duration) {
 	}
 }
 
-// endPatience returns how long the end of the response waits for that of the request.
-func (s *stream) endPatience(idle bool) time.Duration {
+// endDelay returns how long the end of the response waits for the end of the request.
+func (s *stream) endDelay(idle bool) time.Duration {
 	r := &s.x.Request
 	switch {
 	case idle, r.ExpectContinue && s.read == 0, r.Has(http1.TE):
@@ -201,12 +203,12 @@ func (s *stream) endPatience(idle bool) time.Duration {
 	case s.builder.Length() > 0:
 		return endTimeout
 	}
-	return endTimeout / 5 // it may be a stream that ends when the response does
+	return endTimeout / 5 // the client may stream until the response ends
 }
 
-// armOwn starts the timeout for the client to accept what does not come from the backend.
+// armOwn starts the write timeout for data generated by the proxy.
 func (s *stream) armOwn() {
-	if !s.Arm(&s.Timer, deadline.PhaseBody, s.conn.server.After(multiplex.WriteTimeout)) { // the time of the backend was up, not that of the client
+	if !s.Arm(&s.Timer, deadline.PhaseBody, s.conn.server.After(multiplex.WriteTimeout)) { // the backend timed out, not the client
 		s.Timer.Set(deadline.PhaseBody, s.conn.server.After(multiplex.WriteTimeout))
 		s.client.SetSendDeadline(time.Time{})
 	}

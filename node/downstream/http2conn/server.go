@@ -22,7 +22,8 @@ type Server struct {
 	workers http2.Workers
 }
 
-// NewServer returns a server whose connections s watches. While leaving is set, responses end their connection.
+// NewServer returns a server whose timeouts are enforced by s. While leaving is set, each response closes its
+// connection.
 func NewServer(p *proxy.Proxy, source proxy.Source, s *deadline.Sweeper, leaving *atomic.Bool) *Server {
 	h := &Server{Server: multiplex.Server{Sweeper: s, Proxy: p, Source: source, Leaving: leaving}}
 	h.streams.New = func() any { return &stream{x: multiplex.NewExchange(p)} }
@@ -30,8 +31,8 @@ func NewServer(p *proxy.Proxy, source proxy.Source, s *deadline.Sweeper, leaving
 	return h
 }
 
-// ServeTLS serves a connection until it ends, and closes it. stale, if not nil, is called concurrently before each
-// response; if it returns true, the connection ends after the streams in progress.
+// ServeTLS serves a connection and then closes it. If stale is non-nil, it is called concurrently before each
+// response, and a true result closes the connection after its active streams.
 func (h *Server) ServeTLS(nc *tls.Conn, client netip.Addr, stale func() bool) {
 	number := h.Numbers.Add(1)
 	h.Proxy.Meter.AddConnections(number, 1)

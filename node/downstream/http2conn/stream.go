@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// bodyPatience is how long the head of a request waits for the end of a short body.
-	bodyPatience = time.Millisecond
+	// shortBodyWait limits the wait for the end of a short body before the request is forwarded.
+	shortBodyWait = time.Millisecond
 )
 
 // stream is one HTTP/2 request. It is the downstream of its exchange. Streams are pooled with their buffers.
@@ -28,25 +28,25 @@ type stream struct {
 	x      multiplex.Exchange
 
 	builder requesthead.Builder
-	section []byte // the encoded response header
+	section []byte // encoded response headers
 	request
 }
 
-// request is the state of a stream that does not outlive its request.
+// request is the per-request state of a stream.
 type request struct {
-	length   int64 // of the body; -1: unknown
-	read     int64 // bytes of it
+	length   int64 // body length, or -1 if unknown
+	read     int64 // body bytes read
 	reads    atomic.Int64
-	nudged   int64 // reads at the last FlushHeld
-	unframed bool  // the body is returned without chunk framing
-	first    int   // bytes of the piece that Buffered has returned; -1: none
-	again    bool  // Buffered returns it once more
+	nudged   int64 // value of reads at the last FlushHeld
+	unframed bool  // return the body without chunk framing
+	first    int   // size of the piece returned by Buffered, or -1
+	again    bool  // Buffered must return that piece again
 
 	tunneled bool // a tunnel owns the client's stream
 
-	begun bool   // the head of the response was sent
-	held  []byte // the body of a short response that was not sent
-	open  bool   // the end of the response was not sent
+	begun bool   // the response headers were sent
+	held  []byte // body of a held response
+	open  bool   // END_STREAM is still to be sent
 }
 
 // serveStream serves one request.
@@ -72,11 +72,12 @@ func (c *conn) serveStream(client *http2.Stream) {
 	}
 }
 
-// end closes the client's stream, which resets it if the response is not complete. It must be deferred directly.
+// end closes the stream, resetting it if the response is incomplete. It must be deferred directly.
 func (s *stream) end() {
 	cause := recover()
 	if cause != nil {
-		s.x.Logger.Error("panic while serving a request", "client", s.conn.common.Client.Peer, "panic", cause, "stack", string(debug.Stack()))
+		s.x.Logger.Error("panic while serving a request", "client", s.conn.common.Client.Peer,
+			"panic", cause, "stack", string(debug.Stack()))
 	}
 	s.conn.server.Forget(&s.Watch)
 	if !s.tunneled {
@@ -89,7 +90,7 @@ func (s *stream) end() {
 	}
 }
 
-// handle returns the failure, whose status is 0 if the client got no response.
+// handle serves the request and returns any failure. Its status is 0 if no response was sent.
 func (s *stream) handle() *proxy.Failure {
 	b := &s.builder
 	b.Reset()
@@ -110,7 +111,8 @@ func (s *stream) handle() *proxy.Failure {
 	return f
 }
 
-// measure returns the length of the body if all of it has come, as is usual for a short one: many backends do not accept chunks. It sets s.length.
+// measure sets s.length, and returns the body's length if it has fully arrived, as short bodies usually have.
+// Many backends reject chunked requests.
 func (s *stream) measure(bodiless bool) int64 {
 	if bodiless {
 		s.length = 0
@@ -118,7 +120,7 @@ func (s *stream) measure(bodiless bool) int64 {
 	}
 	b := &s.builder
 	if s.length = b.Length(); s.length == requesthead.Unknown && b.Protocol() == nil && !b.ExpectsContinue() {
-		if n, whole := s.client.AwaitBody(bodyPatience); whole {
+		if n, whole := s.client.AwaitBody(shortBodyWait); whole {
 			s.length = int64(n)
 			return s.length
 		}
@@ -142,7 +144,7 @@ func (s *stream) Rewind(unframed bool) { s.unframed, s.again = unframed, s.first
 
 func (s *stream) Unbuffered() (*tcpsocket.Conn, *http1.Body) { return nil, nil }
 
-// Buffered returns one piece, which stays in the buffer for another attempt.
+// Buffered returns the first piece of the body, which remains buffered for retries.
 func (s *stream) Buffered() (wire []byte, done bool, err error) {
 	switch {
 	case s.again:
@@ -164,7 +166,7 @@ func (s *stream) ReadMore() (wire []byte, done bool, err error) {
 	if s.again {
 		return s.Buffered()
 	}
-	s.reads.Add(1) // odd while one waits
+	s.reads.Add(1) // odd while a read is blocked
 	n, err := s.receive(true)
 	s.reads.Add(1)
 	if err != nil && err != io.EOF {

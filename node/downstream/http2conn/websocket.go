@@ -28,7 +28,7 @@ func (s *stream) StartTunnel(r *proxy.Response) *proxy.Failure {
 	return s.x.HandOver(joined, nil, joined.end)
 }
 
-// streamConn is a stream as a net.Conn, for a tunnel.
+// streamConn adapts a stream to net.Conn for a tunnel.
 type streamConn struct {
 	*http2.Stream
 	conn   *conn
@@ -56,17 +56,17 @@ func (c *streamConn) orClosed(err error) error {
 	return err
 }
 
-// Close interrupts reads and writes. The stream itself ends when the tunnel has.
+// Close interrupts reads and writes. The stream itself is closed when the tunnel finishes.
 func (c *streamConn) Close() error {
 	c.closed.Store(true)
 	return c.SetDeadline(deadline.Past)
 }
 
-// end ends the stream. err is why the tunnel has ended. What was written is sent, unless a write has failed.
+// end closes the stream after the tunnel finished with err. Written data is flushed unless a write failed.
 func (c *streamConn) end(err error) {
 	if (err == nil || errors.Is(err, tunnel.ErrEnded)) && !c.broken.Load() {
 		c.SetSendDeadline(time.Time{})
-		c.Send(nil, true) // the error means that the client has gone
+		c.Send(nil, true) // fails only if the client is gone
 	}
 	c.conn.close(c.Stream)
 }

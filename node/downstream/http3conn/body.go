@@ -17,16 +17,17 @@ import (
 )
 
 const (
-	// maxEarly is how much of a body is read before the request is handled, in bytes. A short body then has a length, since some backends accept
-	// no chunks, and is sent with the head.
+	// maxEarly limits the body bytes read before the request is handled. A short body can then be sent with
+	// the head and a Content-Length, since some backends reject chunked requests.
 	maxEarly = 16 << 10
-	// earlyTime is how long the end of a short body may take to come.
+	// earlyTime limits the wait for the end of a short body.
 	earlyTime = time.Millisecond
-	// endTime is the same for a request that usually has no body: only the end of the stream shows that it has none.
+	// endTime replaces earlyTime for methods that usually have no body, since only the end of the stream
+	// confirms that.
 	endTime = 100 * time.Millisecond
 )
 
-// readHead reads the fields of the request.
+// readHead reads the request headers.
 func (t *stream) readHead() error {
 	f := &t.r.frames
 	for {
@@ -47,7 +48,7 @@ func (t *stream) readHead() error {
 		}
 	}
 	if f.left > maxFieldSection {
-		t.r.head.TooLong() // nothing is lost with the rest: there is no dynamic table
+		t.r.head.TooLong() // safe to skip, since there is no dynamic table
 		return nil
 	}
 	if err := t.readSection(); err != nil {
@@ -57,7 +58,8 @@ func (t *stream) readHead() error {
 	return nil
 }
 
-// beginUnknown checks the type of a frame that is neither DATA nor HEADERS. Those of unknown types are skipped.
+// beginUnknown validates the type of a frame other than DATA or HEADERS. Unknown types are allowed and
+// skipped.
 func (t *stream) beginUnknown() error {
 	switch k := t.r.frames.kind; {
 	case k == frameCancelPush, k == frameSettings, k == framePushPromise, k == frameGoAway, k == frameMaxPushID, isReserved(k):
@@ -94,7 +96,7 @@ func (t *stream) readSection() error {
 	}
 }
 
-// readData reads from the body. io.EOF means that the whole request has come.
+// readData reads from the body. It returns io.EOF at the end of the request.
 func (t *stream) readData(p []byte) (int, error) {
 	n, err := t.readFrames(p)
 	var reset *quic.StreamError
@@ -133,7 +135,7 @@ func (t *stream) readFrames(p []byte) (int, error) {
 	return 0, io.EOF
 }
 
-// nextFrame begins the next frame of the body, or notices its end.
+// nextFrame advances to the body's next frame, or detects its end.
 func (t *stream) nextFrame() error {
 	f := &t.r.frames
 	err := f.next()
@@ -164,7 +166,7 @@ func (t *stream) nextFrame() error {
 	return nil
 }
 
-// readBeginning reads the body if it is short and has come with the head.
+// readBeginning reads a short body that arrives with the headers.
 func (t *stream) readBeginning() error {
 	head := &t.r.head
 	if head.ExpectsContinue() || head.Protocol() != nil || t.declared > maxEarly || t.r.frames.left > 0 {
@@ -177,11 +179,11 @@ func (t *stream) readBeginning() error {
 	return t.readEarly(wait, maxEarly)
 }
 
-// readEarly reads the body for up to d, and up to most bytes of it.
+// readEarly reads up to most bytes of the body, for up to d.
 func (t *stream) readEarly(d time.Duration, most int) error {
 	in := t.in
 	t.quic.SetReadDeadline(time.Now().Add(d))
-	defer t.quic.SetReadDeadline(time.Time{}) // if the sweeper has just set one, the next phase finds its time expired
+	defer t.quic.SetReadDeadline(time.Time{}) // if this overwrites the sweeper's, the next phase notices the expiry
 	for !t.ended && len(in.early) < most {
 		begin := len(in.early)
 		in.early = slices.Grow(in.early, 1<<10)
@@ -204,7 +206,7 @@ func (t *stream) EndsWithin(d time.Duration, most int) bool {
 
 func (t *stream) Rewind(unframed bool) { t.in.unframed, t.in.given = unframed, false }
 
-// Unbuffered returns nothing: a body needs frames and encryption.
+// Unbuffered returns nil because a framed, encrypted body cannot be spliced.
 func (t *stream) Unbuffered() (*socket.Conn, *http1.Body) { return nil, nil }
 
 func (t *stream) Buffered() (wire []byte, done bool, err error) {
@@ -226,10 +228,10 @@ func (t *stream) Buffered() (wire []byte, done bool, err error) {
 	return in.last, t.ended, errors.Join(err, t.x.CheckSize(t.received))
 }
 
-// isRaw reports whether the backend gets the body without chunks.
+// isRaw reports whether the body is forwarded without chunking.
 func (t *stream) isRaw() bool { return t.length != requesthead.Unknown || t.in.unframed }
 
-// isWhole reports whether the backend has no more data to expect.
+// isWhole reports whether the whole body has been received.
 func (t *stream) isWhole() bool { return t.ended || t.received == t.length }
 
 // ReadMore reads the body, and adds chunk framing if its length is unknown.
@@ -262,7 +264,8 @@ func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 	return wire, t.ended, err
 }
 
-// awaitEnd reads the end of the stream after the whole body, if it has come too. Otherwise the stream would be cancelled after the response.
+// awaitEnd briefly waits for the end of the stream after a complete body, so that the stream need not be
+// canceled after the response.
 func (t *stream) awaitEnd() {
 	t.quic.SetReadDeadline(time.Now().Add(earlyTime))
 	defer t.quic.SetReadDeadline(time.Time{}) // as in readEarly

@@ -23,7 +23,7 @@ const (
 	codeDecoderStreamError   = 0x202
 )
 
-// connError ends the connection with a code that the client gets.
+// connError is a connection error. Its code and reason are sent to the client.
 type connError struct {
 	code   quic.ApplicationErrorCode
 	reason string

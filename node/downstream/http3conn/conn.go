@@ -11,47 +11,48 @@ import (
 )
 
 const (
-	// lastRequests is how long requests are served after the first GOAWAY: the client may have sent them before it arrived.
+	// lastRequests is the grace period after the first GOAWAY, for requests already in transit.
 	lastRequests = time.Second
-	// deliveryTime is how long a connection stays open after its last response, unless the client closes it. quic-go does not report when the
-	// client has everything.
+	// deliveryTime is how long a connection lingers after its last response, because quic-go does not report
+	// delivery.
 	deliveryTime = 3 * time.Second
-	// goAwayTime is how long the last GOAWAY has to arrive before the connection is closed.
+	// goAwayTime is the time allowed for the final GOAWAY to arrive before the connection is closed.
 	goAwayTime = 250 * time.Millisecond
-	// lastStream is the highest stream that a client can open. GOAWAY with it announces that another one follows (RFC 9114 section 5.2).
+	// lastStream is the highest client stream ID. A GOAWAY with this ID announces a graceful shutdown (RFC
+	// 9114 section 5.2).
 	lastStream quic.StreamID = 1<<62 - 4
 )
 
-// conn is a client's connection.
+// conn is an HTTP/3 client connection.
 type conn struct {
 	server *Server
 	quic   *quic.Conn
 	common proxy.Connection
 	stale  func() bool
-	// running are the goroutines of the connection.
+	// running tracks the connection's goroutines.
 	running sync.WaitGroup
 
 	// mu guards the fields below.
 	mu       sync.Mutex
-	control  *quic.SendStream // nil: not open yet
+	control  *quic.SendStream // nil until opened
 	opened   [streamDecoder + 1]bool
 	flood    flood
 	requests int           // in progress
-	idleAt   time.Time     // since when there has been no request
-	next     quic.StreamID // above the highest stream that is served
-	leaving  bool          // the client was asked to open no more streams
-	refusing bool          // later streams are rejected
-	end      *time.Timer   // of the next step after leaving; nil: none
+	idleAt   time.Time     // start of the idle period
+	next     quic.StreamID // first stream ID above those served
+	leaving  bool          // GOAWAY was sent
+	refusing bool          // new streams are rejected
+	end      *time.Timer   // timer for the next shutdown step, or nil
 }
 
-// serve serves requests until the connection ends.
+// serve serves requests until the connection closes.
 func (c *conn) serve() {
 	c.fail(c.openControl())
 	c.running.Go(c.acceptUni)
 	for {
 		stream, err := c.quic.AcceptStream(c.quic.Context())
 		if err != nil {
-			break // the connection has ended
+			break // the connection is closed
 		}
 		if !c.enter(stream.StreamID()) {
 			reject(stream)
@@ -70,13 +71,14 @@ func (c *conn) serve() {
 	}
 }
 
-// reject tells the client that a request was not processed and can be repeated on another connection (RFC 9114 section 4.1.1).
+// reject resets a request as unprocessed, so the client can retry it on another connection (RFC 9114 section
+// 4.1.1).
 func reject(stream *quic.Stream) {
 	stream.CancelRead(codeRequestRejected)
 	stream.CancelWrite(codeRequestRejected)
 }
 
-// fail ends the connection if err is a connError.
+// fail closes the connection if err is a connError.
 func (c *conn) fail(err error) {
 	if e, ok := errors.AsType[*connError](err); ok {
 		c.server.Proxy.Logger.Debug("closing an HTTP/3 connection", "client", c.common.Client.Peer, "reason", e.reason)
@@ -84,7 +86,7 @@ func (c *conn) fail(err error) {
 	}
 }
 
-// enter counts a request. It returns false if the client was asked to use another connection before.
+// enter counts a request. It returns false after the final GOAWAY.
 func (c *conn) enter(id quic.StreamID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,14 +98,14 @@ func (c *conn) enter(id quic.StreamID) bool {
 	return true
 }
 
-// enterTunnel counts a tunnel beside the request that has opened it.
+// enterTunnel counts a tunnel, in addition to the request that opened it.
 func (c *conn) enterTunnel() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.requests++
 }
 
-// leave ends a request or a tunnel.
+// leave records the end of a request or tunnel.
 func (c *conn) leave() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -114,7 +116,7 @@ func (c *conn) leave() {
 	}
 }
 
-// after calls step later, instead of an earlier one. The caller holds mu.
+// after schedules step, replacing any pending one. The caller holds mu.
 func (c *conn) after(d time.Duration, step func()) {
 	if c.end != nil {
 		c.end.Stop()
@@ -122,7 +124,8 @@ func (c *conn) after(d time.Duration, step func()) {
 	c.end = time.AfterFunc(d, step)
 }
 
-// GoAway asks the client to use another connection. Requests in progress are served, and those that come within lastRequests.
+// GoAway starts a graceful shutdown. In-flight requests are served, as are those arriving within
+// lastRequests.
 func (c *conn) GoAway() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,7 +137,7 @@ func (c *conn) GoAway() {
 	c.after(lastRequests, c.refuse)
 }
 
-// refuse rejects later requests, and closes the connection when there is none.
+// refuse sends the final GOAWAY, rejects new requests, and closes the connection once it is idle.
 func (c *conn) refuse() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -148,7 +151,7 @@ func (c *conn) refuse() {
 	}
 }
 
-// close closes the connection, unless a request has come.
+// close closes the connection if it is still idle.
 func (c *conn) close() {
 	c.mu.Lock()
 	busy := c.requests > 0

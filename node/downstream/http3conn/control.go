@@ -9,8 +9,8 @@ import (
 	"github.com/quic-go/quic-go/quicvarint"
 )
 
-// Types of unidirectional streams (RFC 9114 section 6.2, RFC 9204 section 4.2). A connection has one of each but push streams, which clients
-// must not open.
+// Unidirectional stream types (RFC 9114 section 6.2, RFC 9204 section 4.2). A client may open one of each,
+// except push streams.
 const (
 	streamControl = 0x00
 	streamPush    = 0x01
@@ -24,16 +24,18 @@ const (
 	settingEnableConnectProtocol = 0x08
 )
 
-// maxControlFrame is the largest frame that is read on a control stream, in bytes. Unknown frames are skipped whatever their size.
+// maxControlFrame limits known frames on the control stream, in bytes. Unknown frames of any size are
+// skipped.
 const maxControlFrame = 1 << 10
 
-// openControl opens our control stream and sends the settings. The capacity of the dynamic table stays 0, the default.
+// openControl opens the server's control stream and sends SETTINGS. The dynamic table capacity keeps its
+// default of 0.
 func (c *conn) openControl() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	control, err := c.quic.OpenUniStream()
 	if err != nil {
-		return &connError{codeStreamCreationError, "the client allows no control stream"}
+		return &connError{codeStreamCreationError, "cannot open control stream"}
 	}
 	c.control = control
 	settings := quicvarint.Append(nil, settingMaxFieldSectionSize)
@@ -47,8 +49,9 @@ func (c *conn) openControl() error {
 	return err
 }
 
-// sendGoAway asks the client to open no streams from this one on (RFC 9114 section 5.2). The caller holds mu. The write does not wait: the
-// stream buffers it. Its error is that of a closed connection. openControl sends a GOAWAY that comes too early.
+// sendGoAway sends GOAWAY with the given stream ID (RFC 9114 section 5.2). The write is buffered and fails
+// only on a closed connection. If the control stream is not open yet, openControl sends the frame. The caller
+// holds mu.
 func (c *conn) sendGoAway(from quic.StreamID) {
 	if c.control == nil {
 		return
@@ -57,7 +60,7 @@ func (c *conn) sendGoAway(from quic.StreamID) {
 	c.control.Write(append(appendFrameHeader(nil, frameGoAway, len(id)), id...))
 }
 
-// acceptUni serves the client's unidirectional streams until the connection ends.
+// acceptUni serves the client's unidirectional streams until the connection closes.
 func (c *conn) acceptUni() {
 	for {
 		stream, err := c.quic.AcceptUniStream(c.quic.Context())
@@ -77,13 +80,13 @@ func (c *conn) readUni(stream *quic.ReceiveStream) error {
 	switch kind {
 	case streamControl, streamEncoder, streamDecoder:
 	case streamPush:
-		return &connError{codeStreamCreationError, "a client cannot push"}
+		return &connError{codeStreamCreationError, "push stream from client"}
 	default:
 		stream.CancelRead(codeStreamCreationError)
 		return c.countIdle()
 	}
 	if c.hasStream(kind) {
-		return &connError{codeStreamCreationError, "a second control or compression stream"}
+		return &connError{codeStreamCreationError, "duplicate control or QPACK stream"}
 	}
 	switch kind {
 	case streamControl:
@@ -95,12 +98,12 @@ func (c *conn) readUni(stream *quic.ReceiveStream) error {
 	}
 	var reset *quic.StreamError
 	if err == io.EOF || errors.As(err, &reset) {
-		return &connError{codeClosedCriticalStream, "a control or compression stream has ended"}
+		return &connError{codeClosedCriticalStream, "control or QPACK stream closed"}
 	}
 	return err
 }
 
-// hasStream reports whether the client has opened a stream of this kind before.
+// hasStream records a stream of this kind and reports whether it is a duplicate.
 func (c *conn) hasStream(kind uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,14 +112,14 @@ func (c *conn) hasStream(kind uint64) bool {
 	return had
 }
 
-// countIdle counts something that carries no request.
+// countIdle counts a non-request frame or stream toward the flood limit.
 func (c *conn) countIdle() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.flood.add()
 }
 
-// readControl reads the client's control stream. Nothing that it can contain changes what the server does.
+// readControl validates the client's control stream. None of its frames affect the server.
 func (c *conn) readControl(f *frames) error {
 	push := uint64(0) // the client's MAX_PUSH_ID
 	for first := true; ; first = false {
@@ -127,11 +130,11 @@ func (c *conn) readControl(f *frames) error {
 			if first {
 				return &connError{codeMissingSettings, "the control stream does not begin with SETTINGS"}
 			}
-			return &connError{codeFrameUnexpected, "a second SETTINGS frame"}
+			return &connError{codeFrameUnexpected, "duplicate SETTINGS frame"}
 		}
 		switch f.kind {
 		case frameData, frameHeaders, framePushPromise:
-			return &connError{codeFrameUnexpected, "a request on the control stream"}
+			return &connError{codeFrameUnexpected, "request frame on control stream"}
 		case frameCancelPush:
 			return &connError{codeIDError, "CANCEL_PUSH without a push"}
 		case frameSettings, frameGoAway, frameMaxPushID:
@@ -144,7 +147,7 @@ func (c *conn) readControl(f *frames) error {
 			}
 		default:
 			if isReserved(f.kind) {
-				return &connError{codeFrameUnexpected, "a frame of HTTP/2"}
+				return &connError{codeFrameUnexpected, "frame type reserved from HTTP/2"}
 			}
 			if err := f.skip(); err != nil {
 				return err
@@ -158,14 +161,15 @@ func (c *conn) readControl(f *frames) error {
 
 func readControlFrame(f *frames) ([]byte, error) {
 	if f.left > maxControlFrame {
-		return nil, &connError{codeExcessiveLoad, "a frame on the control stream is too long"}
+		return nil, &connError{codeExcessiveLoad, "control frame too large"}
 	}
 	payload := make([]byte, f.left)
 	_, err := io.ReadFull(f, payload)
 	return payload, err
 }
 
-// checkControlFrame checks a frame whose content has no effect. push is the last MAX_PUSH_ID, which must not decrease.
+// checkControlFrame validates a frame that is otherwise ignored. push is the last MAX_PUSH_ID, which must not
+// decrease.
 func checkControlFrame(kind uint64, payload []byte, push *uint64) error {
 	if kind == frameSettings {
 		return checkSettings(payload)
@@ -182,23 +186,24 @@ func checkControlFrame(kind uint64, payload []byte, push *uint64) error {
 	return nil
 }
 
-// checkSettings rejects repeated settings and those of HTTP/2 (RFC 9114 section 7.2.4.1).
+// checkSettings rejects duplicate and HTTP/2-only settings (RFC 9114 section 7.2.4.1).
 func checkSettings(payload []byte) error {
 	seen := make(map[uint64]bool)
 	for len(payload) > 0 {
-		id, value, n := parseFrameHeader(payload) // both are two integers
+		id, value, n := parseFrameHeader(payload) // a setting is also two varints
 		switch {
 		case n == 0:
-			return &connError{codeFrameError, "a partial setting"}
+			return &connError{codeFrameError, "truncated setting"}
 		case seen[id], id >= 0x02 && id <= 0x05, id == settingEnableConnectProtocol && value > 1:
-			return &connError{codeSettingsError, "an invalid setting"}
+			return &connError{codeSettingsError, "invalid setting"}
 		}
 		seen[id], payload = true, payload[n:]
 	}
 	return nil
 }
 
-// readEncoder reads the client's encoder stream. Without a dynamic table, it can only set the capacity 0 (RFC 9204 section 4.3.1).
+// readEncoder reads the client's encoder stream. Without a dynamic table, the only valid instruction sets the
+// capacity to 0 (RFC 9204 section 4.3.1).
 func (c *conn) readEncoder(in *bufio.Reader) error {
 	const setCapacity0 = 0x20
 	for {
@@ -207,7 +212,7 @@ func (c *conn) readEncoder(in *bufio.Reader) error {
 			return err
 		}
 		if instruction != setCapacity0 {
-			return &connError{codeEncoderStreamError, "an instruction for a dynamic table"}
+			return &connError{codeEncoderStreamError, "unexpected dynamic table instruction"}
 		}
 		if err := c.countIdle(); err != nil {
 			return err
@@ -215,7 +220,8 @@ func (c *conn) readEncoder(in *bufio.Reader) error {
 	}
 }
 
-// readDecoder reads the client's decoder stream. Without a dynamic table, it can only cancel streams (RFC 9204 section 4.4.2).
+// readDecoder reads the client's decoder stream. Without a dynamic table, the only valid instruction is
+// Stream Cancellation (RFC 9204 section 4.4.2).
 func (c *conn) readDecoder(in *bufio.Reader) error {
 	for {
 		instruction, err := in.ReadByte()
@@ -223,16 +229,16 @@ func (c *conn) readDecoder(in *bufio.Reader) error {
 			return err
 		}
 		if instruction&0xC0 != 0x40 {
-			return &connError{codeDecoderStreamError, "an acknowledgement of a dynamic table"}
+			return &connError{codeDecoderStreamError, "unexpected dynamic table acknowledgment"}
 		}
-		more := instruction&0x3F == 0x3F // the stream's number continues (RFC 7541 section 5.1)
+		more := instruction&0x3F == 0x3F // the stream ID continues (RFC 7541 section 5.1)
 		for length := 0; more; length++ {
 			b, err := in.ReadByte()
 			if err != nil {
 				return err
 			}
 			if length > 9 {
-				return &connError{codeDecoderStreamError, "an endless number"}
+				return &connError{codeDecoderStreamError, "integer overflow"}
 			}
 			more = b&0x80 != 0
 		}

@@ -2,10 +2,10 @@ package http3conn
 
 import "time"
 
-// maxIdleFrames is how many frames and streams that carry no request a client may send in a minute.
+// maxIdleFrames limits the non-request frames and streams that a client may send per minute.
 const maxIdleFrames = 10_000
 
-// flood counts them. Browsers send a PRIORITY_UPDATE frame for each request.
+// flood enforces maxIdleFrames. Browsers send one PRIORITY_UPDATE frame per request.
 type flood struct {
 	count int
 	since time.Time

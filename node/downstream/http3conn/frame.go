@@ -18,7 +18,7 @@ const (
 	frameMaxPushID   = 0x0d
 )
 
-// isReserved reports whether a type belongs to HTTP/2 and must not be sent (section 7.2.8).
+// isReserved reports whether kind is an HTTP/2 frame type that is forbidden in HTTP/3 (section 7.2.8).
 func isReserved(kind uint64) bool {
 	return kind == 0x02 || kind == 0x06 || kind == 0x08 || kind == 0x09
 }
@@ -26,22 +26,23 @@ func isReserved(kind uint64) bool {
 // maxFrameHeader is the largest frame header, in bytes.
 const maxFrameHeader = 16
 
-// appendFrameHeader appends the type and the length of a frame.
+// appendFrameHeader appends a frame's type and length.
 func appendFrameHeader(dst []byte, kind uint64, size int) []byte {
 	return quicvarint.Append(quicvarint.Append(dst, kind), uint64(size))
 }
 
-// errPartialFrame is the error of a stream that ends within a frame.
-var errPartialFrame = &connError{codeFrameError, "a stream has ended within a frame"}
+// errPartialFrame is returned if a stream ends mid-frame.
+var errPartialFrame = &connError{codeFrameError, "truncated frame"}
 
-// frames reads the frames of a stream. After an error that is only a timeout, reading can continue.
+// frames reads a stream's frames. Reading can resume after a timeout.
 type frames struct {
 	in   *bufio.Reader
-	kind uint64 // of the current frame
-	left uint64 // bytes of the current frame that were not read yet
+	kind uint64 // type of the current frame
+	left uint64 // unread bytes of the current frame
 }
 
-// next begins the next frame. The current one must be read. The error is io.EOF if the stream has ended.
+// next advances to the next frame. The current one must be fully read. It returns io.EOF at the end of the
+// stream.
 func (f *frames) next() error {
 	for want := 2; ; {
 		head, readErr := f.in.Peek(want)
@@ -60,7 +61,7 @@ func (f *frames) next() error {
 	}
 }
 
-// parseFrameHeader returns a frame header and its length; 0: it is incomplete.
+// parseFrameHeader parses a frame header. n is its length, or 0 if it is incomplete.
 func parseFrameHeader(b []byte) (kind, size uint64, n int) {
 	kind, first, err := quicvarint.Parse(b)
 	if err != nil {
@@ -73,7 +74,7 @@ func parseFrameHeader(b []byte) (kind, size uint64, n int) {
 	return kind, size, first + second
 }
 
-// Read reads from the current frame. It returns 0 and no error at its end.
+// Read reads from the current frame. It returns 0, nil at the end of the frame.
 func (f *frames) Read(p []byte) (int, error) {
 	if uint64(len(p)) > f.left {
 		p = p[:f.left]
@@ -92,7 +93,7 @@ func (f *frames) Read(p []byte) (int, error) {
 	return 0, err
 }
 
-// skip drops the rest of the current frame.
+// skip discards the rest of the current frame.
 func (f *frames) skip() error {
 	for f.left > 0 {
 		n, err := f.in.Discard(int(min(f.left, 1<<20)))

@@ -8,20 +8,21 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 )
 
-// readerSize is the size of the buffer for frames. It holds a usual header section. Bodies are read past it.
+// readerSize is the size of the frame buffer, which fits a typical header section. Large body reads bypass
+// it.
 const readerSize = 4 << 10
 
-// reader has what is needed to read a header section. It is pooled.
+// reader holds the pooled state for reading a header section.
 type reader struct {
 	frames  frames
-	section []byte // the encoded fields of the current HEADERS frame
+	section []byte // payload of the current HEADERS frame
 	head    requesthead.Builder
 	trailer requesthead.Trailers
 }
 
 func newReader() *reader { return &reader{frames: frames{in: bufio.NewReaderSize(nil, readerSize)}} }
 
-// release returns the reader to the pool, unless its buffers have grown too large.
+// releaseReader returns r to the pool, unless its buffers have grown too large.
 func (s *Server) releaseReader(r *reader) {
 	r.frames.in.Reset(nil)
 	r.frames.kind, r.frames.left, r.section = 0, 0, r.section[:0]
@@ -32,14 +33,14 @@ func (s *Server) releaseReader(r *reader) {
 	}
 }
 
-// input has what a request needs once its head has come. It is pooled.
+// input holds the pooled state that a request needs once its headers have arrived.
 type input struct {
 	x        multiplex.Exchange
-	early    []byte // the beginning of the body, which was read before the request was handled
-	given    bool   // the exchange has early
-	unframed bool   // the body is returned without chunk framing
+	early    []byte // start of the body, read before the request was handled
+	given    bool   // early was passed to the exchange
+	unframed bool   // return the body without chunk framing
 	last     []byte // early, framed as a chunk
-	wire     []byte // frames for the client
+	wire     []byte // outgoing frames
 }
 
 // releaseInput returns an input to the pool, unless its buffers have grown too large.

@@ -1,19 +1,19 @@
 package http3conn
 
-// Fields are encoded without a dynamic table and without Huffman codes (RFC 9204), so that streams encode them at the same time and without
-// garbage. Header sections of requests are decoded by package qpack.
+// Headers are encoded without a dynamic table or Huffman coding (RFC 9204), so streams can encode
+// concurrently and without allocating. Request headers are decoded by package qpack.
 
-// sectionPrefix begins each header section: it refers to no dynamic table (section 4.5.1).
+// sectionPrefix starts each header section and declares no dynamic table references (section 4.5.1).
 var sectionPrefix = []byte{0, 0}
 
-// staticStatuses has the index of each status in the static table (appendix A).
+// staticStatuses maps statuses to static table indexes (appendix A).
 var staticStatuses = map[int]uint64{
 	103: 24, 200: 25, 304: 26, 404: 27, 503: 28, 100: 63, 204: 64, 206: 65, 302: 66, 400: 67, 403: 68, 421: 69, 425: 70, 500: 71,
 }
 
 const indexStatus = 24
 
-// staticNames has an index for each name of response fields in the static table.
+// staticNames maps response header names to static table indexes.
 var staticNames = map[string]uint64{
 	"age": 2, "content-disposition": 3, "content-length": 4, "date": 6, "etag": 7, "last-modified": 10, "link": 11, "location": 12,
 	"set-cookie": 14, "accept-ranges": 32, "access-control-allow-headers": 33, "access-control-allow-origin": 35, "cache-control": 36,
@@ -22,7 +22,7 @@ var staticNames = map[string]uint64{
 	"alt-svc": 83, "content-security-policy": 85, "server": 92, "timing-allow-origin": 93, "x-frame-options": 97,
 }
 
-// appendStatus appends the :status field.
+// appendStatus appends the :status pseudo-header.
 func appendStatus(dst []byte, status int) []byte {
 	if i, ok := staticStatuses[status]; ok {
 		return appendInteger(dst, 0xC0, 6, i)
@@ -31,7 +31,7 @@ func appendStatus(dst []byte, status int) []byte {
 	return appendText(appendInteger(dst, 0x50, 4, indexStatus), digits[:])
 }
 
-// appendField appends a field. Its name may have any case.
+// appendField appends a header, lowercasing its name.
 func appendField(dst, name, value []byte) []byte {
 	var lower [64]byte
 	if len(name) <= len(lower) {
@@ -60,7 +60,8 @@ func appendText(dst, text []byte) []byte {
 	return append(appendInteger(dst, 0, 7, uint64(len(text))), text...)
 }
 
-// appendInteger appends an integer that begins in the last bits of the first byte, after the others of high (RFC 7541 section 5.1).
+// appendInteger appends n as a prefixed integer, using the low bits of a first byte whose other bits are high
+// (RFC 7541 section 5.1).
 func appendInteger(dst []byte, high byte, bits int, n uint64) []byte {
 	most := uint64(1)<<bits - 1
 	if n < most {

@@ -10,14 +10,14 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// slowRate is the lowest rate, in bytes per second, at which a client can read a response that its buffers hold. QUIC clients report what
-// they have read in steps of half a buffer, which is 3 MiB for Chrome, and nothing shows that they read in between.
+// slowRate is the minimum assumed rate, in bytes per second, at which a client reads buffered data. QUIC
+// clients report progress only every half buffer, 3 MiB for Chrome, and look stalled in between.
 const slowRate = 16 << 10
 
-// maxBuffered is how much of a response the buffers of a client may hold, in bytes.
+// maxBuffered is the assumed maximum size of a client's buffers, in bytes.
 const maxBuffered = 8 << 20
 
-// appendHeaders appends a HEADERS frame with a status and header lines, in the form of HTTP/1.1. Status 0: trailers, which have none.
+// appendHeaders appends a HEADERS frame for a status and HTTP/1.1 header lines. Status 0 means trailers.
 func appendHeaders(dst []byte, status int, lines []byte) []byte {
 	begin := len(dst)
 	dst = append(dst, make([]byte, maxFrameHeader)...)
@@ -51,7 +51,7 @@ func (t *stream) SendInterim(status int, _, header []byte) error {
 
 func (t *stream) SendResponse(r *proxy.Response) *proxy.Failure {
 	head := appendHeaders(t.in.wire[:0], r.Status, t.x.Header(r, t.server.Sweeper))
-	t.sayClosing()
+	t.leave()
 	f := t.x.SendBody(r, func(data []byte, _ bool) (f *proxy.Failure) {
 		if len(head)+len(data) > 0 {
 			f = t.send(head, data, r.Body)
@@ -68,20 +68,20 @@ func (t *stream) SendResponse(r *proxy.Response) *proxy.Failure {
 	return nil
 }
 
-// sayClosing asks the client to use another connection, if this one is to end.
-func (t *stream) sayClosing() {
+// leave sends GOAWAY if the connection should close.
+func (t *stream) leave() {
 	if t.server.Leaving.Load() || t.conn.stale != nil && t.conn.stale() {
 		t.conn.GoAway()
 	}
 }
 
-// send writes what is in head, and a DATA frame.
+// send writes head, followed by a DATA frame.
 func (t *stream) send(head, data []byte, body proxy.Body) *proxy.Failure {
 	x := t.x
 	if f := x.ArmBody(); f != nil {
 		return f
 	}
-	idle := cmp.Or(x.BodyTimeout(), deadline.StallTimeout) // a client that does not read must not keep the backend for ever
+	idle := cmp.Or(x.BodyTimeout(), deadline.StallTimeout) // a stalled client must not hold the backend forever
 	buffered := time.Duration(min(t.sent, maxBuffered)) * time.Second / slowRate
 	t.Timer.Change(deadline.PhaseBody, deadline.PhaseBody, t.server.After(idle+buffered))
 	if len(data) > 0 {
@@ -105,7 +105,8 @@ func (t *stream) send(head, data []byte, body proxy.Body) *proxy.Failure {
 	return nil
 }
 
-// endCall ends a gRPC call that has failed after its response had begun, and reports whether it did. Clients report a reset as an internal error.
+// endCall ends a gRPC call that failed mid-response with a status trailer, and reports whether it did.
+// Clients would report a reset as an internal error.
 func (t *stream) endCall() bool {
 	if !t.whole {
 		return false
@@ -120,9 +121,9 @@ func (t *stream) endCall() bool {
 }
 
 func (t *stream) SendOwn(status int, fields, body []byte) error {
-	t.sayClosing()
+	t.leave()
 	out := appendHeaders(t.in.wire[:0], status, t.x.Dated(fields, t.server.Sweeper))
-	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(multiplex.WriteTimeout)) { // the time of the backend was up, not that of the client
+	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(multiplex.WriteTimeout)) { // the backend timed out, not the client
 		t.Timer.Set(deadline.PhaseBody, t.server.After(multiplex.WriteTimeout))
 	}
 	t.x.BeginResponse(status)
@@ -135,7 +136,7 @@ func (t *stream) SendOwn(status int, fields, body []byte) error {
 	return err
 }
 
-// ContinueUpload completes the response first: some clients wait for its end.
+// ContinueUpload completes the response first, because some clients wait for it.
 func (t *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	t.complete()
 	if t.length < 0 && t.sendsLong || !t.x.ContinuesUpload() {

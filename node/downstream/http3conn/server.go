@@ -15,17 +15,17 @@ import (
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 )
 
-// Limits of a connection.
+// Per-connection limits.
 const (
-	// maxRequests is how many requests a client may have in progress on one connection. One that the client has cancelled counts until its
-	// goroutine has ended.
+	// maxRequests limits concurrent requests. A canceled request counts until its goroutine exits.
 	maxRequests = 100
-	// maxUniStreams is how many unidirectional streams a client may have open. HTTP/3 needs three; the others are of unknown types.
+	// maxUniStreams limits open unidirectional streams. HTTP/3 needs three; the rest allow for unknown types.
 	maxUniStreams = 8
-	// maxFieldSection is the maximum size of a header section, as HTTP/3 counts it.
+	// maxFieldSection is the maximum header section size, including per-header overhead.
 	maxFieldSection = requesthead.MaxSize
-	// The windows for request bodies, in bytes. That of a stream grows while the backend is faster than the client. That of the connection is
-	// the memory that a client can use, and more than several stalled uploads need, so that they do not delay others.
+	// Receive windows, in bytes. A stream's window grows while the backend outpaces the client. The
+	// connection window bounds a client's memory use, and is large enough that a few stalled uploads do not
+	// block the others.
 	firstWindow, maxWindow, connectionWindow = 256 << 10, 4 << 20, 32 << 20
 )
 
@@ -36,7 +36,8 @@ type Server struct {
 	inputs  sync.Pool // of *input
 }
 
-// NewServer returns a server. The sweeper watches its requests. If leaving is set, responses end their connection.
+// NewServer returns a server whose timeouts are enforced by s. While leaving is set, each response closes its
+// connection.
 func NewServer(p *proxy.Proxy, source proxy.Source, s *deadline.Sweeper, leaving *atomic.Bool) *Server {
 	return &Server{
 		Server:  multiplex.Server{Sweeper: s, Proxy: p, Source: source, Leaving: leaving},
@@ -45,11 +46,11 @@ func NewServer(p *proxy.Proxy, source proxy.Source, s *deadline.Sweeper, leaving
 	}
 }
 
-// leastIdle is the shortest time without a packet after which a connection ends. While clients wait for a response, they send one only now and
-// then, Chrome every 15 seconds.
+// leastIdle is the minimum QUIC idle timeout. Clients awaiting a response send packets only occasionally,
+// Chrome every 15 seconds.
 const leastIdle = 30 * time.Second
 
-// Config returns the settings for new connections. Those from which no packet comes for the idle time end, but not before leastIdle.
+// Config returns the QUIC config for new connections, with an idle timeout of at least leastIdle.
 func Config(idle time.Duration) *quic.Config {
 	return &quic.Config{
 		MaxIdleTimeout:     max(idle, leastIdle),
@@ -59,8 +60,8 @@ func Config(idle time.Duration) *quic.Config {
 	}
 }
 
-// Serve serves a connection until it ends. client is its address. stale is called before each response, concurrently; if it returns true, the
-// connection ends after the requests in progress. Nil: never.
+// Serve serves a connection from client until it closes. If stale is non-nil, it is called concurrently
+// before each response, and a true result closes the connection after its in-flight requests.
 func (s *Server) Serve(q *quic.Conn, client netip.Addr, stale func() bool) {
 	number := s.Numbers.Add(1)
 	s.Proxy.Meter.AddConnections(number, 1)

@@ -26,27 +26,27 @@ type stream struct {
 	quic   *quic.Stream
 	life   lifetime
 	r      *reader
-	in     *input // nil until the head has come
+	in     *input // nil until the headers arrive
 	x      *multiplex.Exchange
 
-	declared int64 // length of the body as the client has declared it, or requesthead.Unknown
-	length   int64 // length of the body for the backend; requesthead.Unknown: it gets chunks
-	received int64 // bytes of the body
-	trailed  bool  // the trailers have come
-	ended    bool  // the whole request has come
-	// sendsLong is whether the client may send until the response ends, as with gRPC.
+	declared int64 // the client's Content-Length, or requesthead.Unknown
+	length   int64 // length sent to the backend; requesthead.Unknown if chunked
+	received int64 // body bytes received
+	trailed  bool  // trailers were received
+	ended    bool  // the whole request was received
+	// sendsLong is set if the client may stream until the response ends, as in gRPC.
 	sendsLong bool
 
 	tunneled bool  // a tunnel owns the stream
-	sent     int64 // bytes of the response's body
-	whole    bool  // the response has begun, and no frame of it is incomplete
-	delivers bool  // the backend gets the rest of the request's body after the response
+	sent     int64 // response body bytes sent
+	whole    bool  // the response has started and is at a frame boundary
+	delivers bool  // the rest of the request body is forwarded after the response
 }
 
-// lifetime is the context of a stream. It ends when the client cancels the request or the connection ends, and not when the response is
-// complete: the client may still be sending.
+// lifetime is a stream's context. It is done when the client cancels or the connection closes, but not when
+// the response completes, since the client may still be sending.
 type lifetime struct {
-	context.Context // of the stream
+	context.Context // the stream's context
 	connection      context.Context
 	complete        atomic.Bool
 }
@@ -58,7 +58,7 @@ func (l *lifetime) Err() error {
 	return l.Context.Err()
 }
 
-// serveStream serves one request. It returns a connError if the connection must end.
+// serveStream serves one request. It returns a connError if the connection must close.
 func (s *Server) serveStream(c *conn, q *quic.Stream) error {
 	t := &stream{server: s, conn: c, quic: q, r: s.readers.Get().(*reader), declared: requesthead.Unknown, length: requesthead.Unknown}
 	t.r.frames.in.Reset(q)
@@ -94,23 +94,25 @@ func (s *Server) serveStream(c *conn, q *quic.Stream) error {
 	return err
 }
 
-// end releases what the stream has used. After a panic it resets the stream, so that other requests are not affected. It must be deferred directly.
+// end releases the stream's resources. After a panic it resets the stream, leaving other requests unaffected.
+// It must be deferred directly.
 func (t *stream) end() {
 	cause := recover()
 	t.server.Forget(&t.Watch)
 	if cause != nil {
-		t.server.Proxy.Logger.Error("panic while serving a request", "client", t.conn.common.Client.Peer, "panic", cause, "stack", string(debug.Stack()))
+		t.server.Proxy.Logger.Error("panic while serving a request", "client", t.conn.common.Client.Peer,
+			"panic", cause, "stack", string(debug.Stack()))
 	}
 	switch {
-	case t.tunneled: // the tunnel continues to read
-	case cause != nil: // the upload may still read
+	case t.tunneled: // the tunnel is still reading
+	case cause != nil: // the upload may still be reading
 		t.abort(codeInternalError)
 	default:
 		t.server.releaseReader(t.r)
 	}
 }
 
-// codeOf returns the code with which a stream ends after an error.
+// codeOf returns the stream reset code for err.
 func codeOf(err error) quic.StreamErrorCode {
 	switch {
 	case errors.Is(err, io.EOF):
@@ -121,13 +123,13 @@ func codeOf(err error) quic.StreamErrorCode {
 	return codeRequestCancelled
 }
 
-// abort ends both directions of the stream.
+// abort resets both directions of the stream.
 func (t *stream) abort(code quic.StreamErrorCode) {
 	t.quic.CancelRead(code)
 	t.quic.CancelWrite(code)
 }
 
-// finish ends the stream after the request was handled. err is why it could not be handled.
+// finish closes the stream. A non-nil err means that the request could not be handled.
 func (t *stream) finish(failure *proxy.Failure, err error) {
 	switch {
 	case err != nil:
@@ -140,20 +142,20 @@ func (t *stream) finish(failure *proxy.Failure, err error) {
 	t.complete()
 	switch {
 	case t.ended:
-	case t.delivers: // and the backend did not take it
+	case t.delivers: // the backend did not accept the rest
 		t.quic.CancelRead(codeInternalError)
 	default:
 		t.quic.CancelRead(codeNoError) // RFC 9114 section 4.1
 	}
 }
 
-// complete ends the response. It can be called twice.
+// complete ends the response. It is idempotent.
 func (t *stream) complete() {
 	t.life.complete.Store(true)
-	t.quic.Close() // the error is that of a cancelled stream
+	t.quic.Close() // fails only if the stream was canceled
 }
 
-// respondTimeout responds to a request whose head has not come in time.
+// respondTimeout responds to a request whose headers timed out.
 func (t *stream) respondTimeout(err error) *proxy.Failure {
 	t.quic.SetReadDeadline(time.Time{})
 	t.Reset()
@@ -161,7 +163,8 @@ func (t *stream) respondTimeout(err error) *proxy.Failure {
 	return t.x.Reject(http.StatusRequestTimeout, "The request head timed out.", err, nil)
 }
 
-// handle handles the request. It returns the failure, or an error if the stream must be reset without a response.
+// handle serves the request. It returns any failure, or an error if the stream must be reset without a
+// response.
 func (t *stream) handle() (*proxy.Failure, error) {
 	err := t.readBeginning()
 	if !t.Arm(&t.Timer, deadline.PhaseNone, 0) {

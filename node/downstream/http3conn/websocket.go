@@ -14,7 +14,7 @@ import (
 // StartTunnel responds with 200 and makes the stream one side of a tunnel.
 func (t *stream) StartTunnel(r *proxy.Response) *proxy.Failure {
 	if f := t.x.AcceptWebSocket(r, t.server.Sweeper, func() error {
-		t.sayClosing()
+		t.leave()
 		_, err := t.quic.Write(appendHeaders(t.in.wire[:0], http.StatusOK, t.x.Header(r, t.server.Sweeper)))
 		return err
 	}); f != nil {
@@ -26,14 +26,14 @@ func (t *stream) StartTunnel(r *proxy.Response) *proxy.Failure {
 	return t.x.HandOver(client, nil, client.ended)
 }
 
-// tunnelConn is a stream as a net.Conn. Its data is in DATA frames (RFC 9114 section 4.4).
+// tunnelConn adapts a stream to net.Conn, carrying data in DATA frames (RFC 9114 section 4.4).
 type tunnelConn struct {
 	conn   *conn
 	quic   *quic.Stream
 	frames frames
-	out    []byte // for frames of up to maxKeptFrame
+	out    []byte // write buffer, kept up to maxKeptFrame
 
-	// writing guards that the stream is not ended during a write.
+	// writing prevents closing the stream during a write.
 	writing sync.Mutex
 }
 
@@ -78,10 +78,10 @@ func (c *tunnelConn) Write(p []byte) (int, error) {
 	return max(0, n-header), err
 }
 
-// CloseWrite ends the data for the client.
+// CloseWrite closes the sending direction.
 func (c *tunnelConn) CloseWrite() error { return c.quic.Close() }
 
-// Close interrupts reads and writes. The client gets what was written, unless a write is waiting for it.
+// Close interrupts reads and writes. Written data is delivered unless a write is blocked.
 func (c *tunnelConn) Close() error {
 	c.quic.CancelRead(codeNoError)
 	if !c.writing.TryLock() {

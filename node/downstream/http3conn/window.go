@@ -5,11 +5,11 @@ import "time"
 // maxPause bounds each pause of limitWindow, which timeouts cannot interrupt.
 const maxPause = 2 * time.Second
 
-// limitWindow keeps the receive window of the stream within the memory budget, after n bytes of the body were read.
+// limitWindow keeps the stream's receive window within the memory budget, after n body bytes were read.
 //
-// quic-go has no hook for stream windows. It doubles a window after half of it was read at more than a quarter of its
-// size per round trip. So the request claims the size that the window may have reached, and reads below that rate while
-// the claim is denied.
+// quic-go has no hook for stream windows. It doubles a window once half of it is consumed at more than a
+// quarter of its size per round trip. So the request claims the size that the window may have reached, and
+// throttles its reads while the claim is denied.
 func (t *stream) limitWindow(n int) {
 	if t.isWhole() || t.declared > 0 && t.declared <= maxEarly {
 		return
