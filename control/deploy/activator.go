@@ -14,7 +14,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Activator stores a prepared revision as the active one, and makes the nodes commit it. Both rollout strategies end here.
+// Activator stores a prepared revision as the active one and has the nodes commit it. It is the last step of
+// both rollout strategies.
 type Activator struct {
 	store        *store.Store
 	fleet        *fleet.Fleet
@@ -25,7 +26,7 @@ type Activator struct {
 	logger       *slog.Logger
 }
 
-// NewActivator returns an Activator, and journals the start of the named control node.
+// NewActivator returns an Activator and records the named control node's start in the journal.
 func NewActivator(o Options, name string, r *Revisions, e *Epochs, out *OutOfService, w *waves.Tracker) *Activator {
 	log := &revisionLog{journal: o.Journal, inWaves: w.HasEpoch, signsAgain: func() bool {
 		ring, err := o.Store.ReleaseKeys()
@@ -35,8 +36,8 @@ func NewActivator(o Options, name string, r *Revisions, e *Epochs, out *OutOfSer
 	return &Activator{store: o.Store, fleet: o.Fleet, revisions: r, epochs: e, outOfService: out, log: log, logger: o.Logger}
 }
 
-// commitToStore stores the revision of target. The end of ctx does not interrupt it: otherwise a client that
-// disconnects would leave it open whether the revision was stored.
+// commitToStore stores the target's revision. It ignores cancellation of ctx, so that a client disconnect
+// does not leave the outcome unknown.
 func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, next nextRevision) (conflict bool, err error) {
 	ctx = context.WithoutCancel(ctx)
 	// A crash between the two writes leaves the active revision in the new epoch: nodes return to it until the next
@@ -70,7 +71,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 	return false, nil
 }
 
-// activated makes the nodes commit a revision that was stored.
+// activated has the nodes commit a stored revision.
 func (a *Activator) activated(ctx context.Context, target *fleet.Target, resources *model.Resources) {
 	a.fleet.SetTarget(target)
 	a.revisions.cacheActive(resources, target)
@@ -78,7 +79,7 @@ func (a *Activator) activated(ctx context.Context, target *fleet.Target, resourc
 	a.log.activated(a.store.Active())
 }
 
-// FollowStore makes the active revision the one that the fleet serves.
+// FollowStore points the fleet at the active revision.
 func (a *Activator) FollowStore() {
 	if active := a.store.Active(); active != nil {
 		a.fleet.SetTarget(&fleet.Target{Release: active.Release, Bundle: active.Bundle})
@@ -86,7 +87,7 @@ func (a *Activator) FollowStore() {
 	}
 }
 
-// Activate makes the revision of a rollout the active one.
+// Activate activates a rollout's revision.
 func (a *Activator) Activate(ctx context.Context, m *storev1.Rollout, target *fleet.Target, document []byte) error {
 	request, err := store.ParseRequestID(m.GetRequestId())
 	if err != nil {

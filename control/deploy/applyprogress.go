@@ -11,8 +11,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// applyProgress keeps what the running apply has reported, or the last one, for operators who have not started it. It is safe for
-// concurrent use.
+// applyProgress records the progress of the running or last apply, so that other operators can follow it. It
+// is safe for concurrent use.
 type applyProgress struct {
 	now func() time.Time
 
@@ -21,7 +21,8 @@ type applyProgress struct {
 	nodes   map[string]*operatorv1.NodeProgress
 }
 
-// begin replaces the last apply by a new one. The returned emit also records the progress of nodes, and finish the result.
+// begin starts recording a new apply. The returned emit also records node progress, and finish records the
+// result.
 func (p *applyProgress) begin(apply *operatorv1.ApplyProgress, emit func(*operatorv1.ApplyEvent)) (_ func(*operatorv1.ApplyEvent), finish func(*operatorv1.ApplyResult, error)) {
 	apply.Began = timestamppb.New(p.now())
 	p.mu.Lock()
@@ -44,7 +45,7 @@ func (p *applyProgress) begin(apply *operatorv1.ApplyProgress, emit func(*operat
 		}
 }
 
-// get returns the running or last apply with its nodes by name; nil: there was none.
+// get returns the running or last apply with its nodes sorted by name, or nil.
 func (p *applyProgress) get() *operatorv1.ApplyProgress {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -17,15 +17,15 @@ import (
 // firstEpoch is the epoch of a new store.
 const firstEpoch = 1
 
-// Epochs begins a new epoch when nodes may serve revisions that this control has lost. A node follows a release of a
-// higher epoch whatever its revision number.
+// Epochs starts a new epoch when nodes may be serving revisions that this control node has lost. A node
+// follows a release from a higher epoch regardless of its revision number.
 type Epochs struct {
 	options    Options
 	store      *store.Store
 	fleet      *fleet.Fleet
 	ca         *identity.CA
 	leadership *replication.Leadership
-	begun      atomic.Uint64 // the last epoch that this process began; 0: none
+	begun      atomic.Uint64 // the last epoch started by this process, or zero
 }
 
 // NewEpochs returns an Epochs.
@@ -54,7 +54,7 @@ func (e *Epochs) Next() uint64 {
 	return store.EpochAfter(max(current, e.newestKnown()), e.options.Now())
 }
 
-// newestKnown returns the newest epoch that a node serves, or may serve because of a rollout in waves.
+// newestKnown returns the newest epoch that a node serves, or may serve because of a wave rollout.
 func (e *Epochs) newestKnown() uint64 {
 	r, err := e.store.Rollout()
 	if err != nil {
@@ -72,7 +72,7 @@ func (e *Epochs) Sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release {
 	return bundle.Sign(e.ca.ReleaseKey(), epoch, revision.Number, revision.Bundle.Digest())
 }
 
-// Begin begins an epoch with the active revision, which all nodes then follow.
+// Begin starts an epoch with the active revision, which all nodes then follow.
 func (e *Epochs) Begin(ctx context.Context, epoch uint64) error {
 	if err := e.store.RaiseEpoch(ctx, epoch, e.Sign); err != nil {
 		return err
@@ -81,7 +81,7 @@ func (e *Epochs) Begin(ctx context.Context, epoch uint64) error {
 	return nil
 }
 
-// Restore merges a backup into the store and begins an epoch with its revision.
+// Restore merges a backup into the store and starts an epoch with its revision.
 func (e *Epochs) Restore(ctx context.Context, r *store.Restoration) (epoch uint64, err error) {
 	if err := e.store.Restore(ctx, r, e.newestKnown(), e.Sign); err != nil {
 		return 0, err
@@ -91,8 +91,9 @@ func (e *Epochs) Restore(ctx context.Context, r *store.Restoration) (epoch uint6
 	return epoch, nil
 }
 
-// BeginAtStart begins an epoch if this control may lack the latest revisions: because it was made the only control, or
-// because its store is new. A new store can belong to an old cluster whose identity files were kept.
+// BeginAtStart starts an epoch if this control node may lack the latest revisions, because it was forced to
+// be the only member or its store is new. A new store can belong to an old cluster whose identity files were
+// kept.
 func (e *Epochs) BeginAtStart(ctx context.Context, forceSingle bool) error {
 	if forceSingle {
 		for _, lost := range e.store.Replica.OtherServers() {
@@ -109,8 +110,8 @@ func (e *Epochs) BeginAtStart(ctx context.Context, forceSingle bool) error {
 	return e.Begin(ctx, e.Next())
 }
 
-// nextRelease returns the epoch and number of the next revision. The epoch is a new one if a node serves a revision
-// that control has lost, so that the next revision replaces that one too.
+// nextRelease returns the epoch and number of the next revision. If a node serves a lost revision, it returns
+// a new epoch, so that the next revision supersedes that too.
 func (e *Epochs) nextRelease() (epoch, revision uint64) {
 	epoch, revision = e.store.Next()
 	if served := e.NewestServed(); fleet.Newer(served, &fleetv1.Release{Epoch: epoch, Revision: revision - 1}) {
@@ -119,8 +120,8 @@ func (e *Epochs) nextRelease() (epoch, revision uint64) {
 	return epoch, revision
 }
 
-// supersedeServed begins an epoch with the active revision if a node serves a revision that control has lost. The
-// caller holds the rollout lock.
+// supersedeServed starts an epoch with the active revision if a node serves a lost revision. The caller holds
+// the rollout lock.
 func (e *Epochs) supersedeServed(ctx context.Context) error {
 	active := e.store.Active()
 	if active == nil || !fleet.Newer(e.NewestServed(), active.Release) {
@@ -132,9 +133,9 @@ func (e *Epochs) supersedeServed(ctx context.Context) error {
 	return nil
 }
 
-// servedTooNew reports whether a node serves an epoch that is newer than the one this process began, although it cannot
-// be: a clock was wrong. An epoch that began between that one and now is another control's; then an operator must
-// choose.
+// servedTooNew reports whether a node serves an epoch from the future, which means that a clock was wrong. An
+// epoch that started between this process's epoch and now belongs to another control node, and an operator
+// must choose between them.
 func (e *Epochs) servedTooNew() bool {
 	active := e.store.Active()
 	if active == nil || e.begun.Load() != active.Release.GetEpoch() {
@@ -154,8 +155,8 @@ func (e *Epochs) servedTooNew() bool {
 	return !later || served.GetEpoch() >= store.EpochAt(e.options.Now())
 }
 
-// FixFutureEpoch supersedes an epoch for which servedTooNew reports true. It does nothing during an apply, which does the
-// same.
+// FixFutureEpoch supersedes an epoch for which servedTooNew reports true. It is a no-op during an apply,
+// which does the same.
 func (e *Epochs) FixFutureEpoch(ctx context.Context) {
 	if !e.servedTooNew() {
 		return

@@ -23,35 +23,36 @@ import (
 )
 
 var (
-	// ErrNotInConfiguration is returned for a backend or route that the active configuration does not have.
+	// ErrNotInConfiguration is returned for a backend or route that is not in the active config.
 	ErrNotInConfiguration = errors.New("the active configuration does not have it")
 	// ErrInService is returned if a backend is not drained, or a route not in maintenance.
 	ErrInService = errors.New("nothing was changed")
-	// ErrLastBackend is returned if a drain would leave a route without a backend that works.
+	// ErrLastBackend is returned if a drain would leave a route without a working backend.
 	ErrLastBackend = errors.New("use --force to drain it anyway")
 )
 
-// Key prefixes of the store entries that nodes receive. The values are fleet.v1 DrainedBackend and Maintenance messages.
+// Key prefixes of the store entries that nodes receive. The values are fleet.v1 DrainedBackend and
+// Maintenance messages.
 const (
 	DrainedPrefix     = "drained/"
 	MaintenancePrefix = "maintenance/"
 )
 
 const (
-	// deliveryTimeout bounds how long a command waits for the nodes. They usually need a few milliseconds.
+	// deliveryTimeout limits a command's wait for the nodes, which usually takes a few milliseconds.
 	deliveryTimeout = 10 * time.Second
-	// deliveryPoll is how often the nodes' confirmations are looked at meanwhile.
+	// deliveryPoll is the polling interval for the nodes' confirmations.
 	deliveryPoll = 20 * time.Millisecond
 	// maxDrainMessage bounds an operator's message, in bytes.
 	maxDrainMessage = 1 << 10
-	// maxMaintenance is the longest maintenance. A longer one is a change of the configuration.
+	// maxMaintenance limits the duration of a maintenance. Anything longer belongs in the config.
 	maxMaintenance = 30 * 24 * time.Hour
-	// maxAllowed bounds the networks that are served during a maintenance.
+	// maxAllowed limits the number of networks allowed during a maintenance.
 	maxAllowed = 100
 )
 
-// OutOfService takes backends and routes out of service on every node, without a change of the configuration. This lasts across applies and
-// restarts. It is safe for concurrent use.
+// OutOfService takes backends and routes out of service on every node without changing the config. The state
+// persists across applies and restarts. It is safe for concurrent use.
 type OutOfService struct {
 	store     *store.Store
 	fleet     *fleet.Fleet
@@ -60,7 +61,7 @@ type OutOfService struct {
 	waves     *waves.Tracker
 	journal   *journal.Journal
 	now       func() time.Time
-	draining  sync.Mutex // held from the check of a drain until it is stored, so that two drains together do not leave a route without a backend
+	draining  sync.Mutex // held from checking a drain until it is stored, so concurrent drains cannot empty a route
 }
 
 // NewOutOfService returns an OutOfService. backends lists the backends with their reported states.
@@ -70,7 +71,8 @@ func NewOutOfService(
 	return &OutOfService{store: o.Store, fleet: o.Fleet, backends: backends, revisions: r, waves: w, journal: o.Journal, now: o.Now}
 }
 
-// DrainBackend takes a backend out of rotation. It fails with [ErrNotInConfiguration], and with [ErrLastBackend] unless the request forces it.
+// DrainBackend takes a backend out of rotation. It may return [ErrNotInConfiguration], or [ErrLastBackend]
+// unless forced.
 func (o *OutOfService) DrainBackend(ctx context.Context, m *operatorv1.DrainBackendRequest, author string) (*operatorv1.Delivery, error) {
 	m.Address = normalizeAddress(m.GetAddress())
 	if len(m.GetMessage()) > maxDrainMessage {
@@ -99,11 +101,12 @@ func (o *OutOfService) storeDrain(ctx context.Context, m *operatorv1.DrainBacken
 	})
 }
 
-// checkDrain returns why a backend must not be drained. rows has the states that nodes report, which may not show the last drains yet.
+// checkDrain returns an error if a backend must not be drained. rows holds the reported states, which may not
+// yet reflect recent drains.
 func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string) bool, address string, force bool) error {
 	routes, works := map[string]bool{}, map[string]bool{}
 	for _, row := range rows {
-		if row.GetRoute() == "" { // drained, and not in the configuration
+		if row.GetRoute() == "" { // drained, but not in the config
 			continue
 		}
 		if row.GetAddress() == address {
@@ -115,7 +118,7 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	if len(routes) == 0 {
 		return fmt.Errorf("backend %.300q: %w; to list the backends, run: pyservectl get backends", address, ErrNotInConfiguration)
 	}
-	for _, row := range rows { // in the order in which people see the routes
+	for _, row := range rows { // in display order
 		if route := row.GetRoute(); routes[route] && !works[route] && !force {
 			return fmt.Errorf("backend %s is not drained: %s has no other backend that works, so its requests would get 503: %w", address, route, ErrLastBackend)
 		}
@@ -123,7 +126,7 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	return nil
 }
 
-// normalizeAddress returns a backend's address as the resources have it: a host name in lower case. The path of a socket stays as written.
+// normalizeAddress lower-cases a backend's host name, as in resources. Socket paths are unchanged.
 func normalizeAddress(address string) string {
 	if strings.HasPrefix(address, "unix:") {
 		return address
@@ -131,7 +134,7 @@ func normalizeAddress(address string) string {
 	return strings.ToLower(address)
 }
 
-// UndrainBackend returns a backend to rotation. It fails with [ErrInService].
+// UndrainBackend returns a backend to rotation. It may return [ErrInService].
 func (o *OutOfService) UndrainBackend(ctx context.Context, address, author string) (*operatorv1.Delivery, error) {
 	address = normalizeAddress(address)
 	if o.store.Entry(DrainedPrefix+address) == nil {
@@ -144,7 +147,7 @@ func (o *OutOfService) UndrainBackend(ctx context.Context, address, author strin
 	return delivery, err
 }
 
-// BeginMaintenance closes a route and returns until when. It fails with [ErrNotInConfiguration].
+// BeginMaintenance closes a route and returns the end time. It may return [ErrNotInConfiguration].
 func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.BeginMaintenanceRequest, author string) (*operatorv1.BeginMaintenanceResponse, error) {
 	lasts := m.GetLasts().AsDuration()
 	if lasts <= 0 || lasts > maxMaintenance {
@@ -162,7 +165,7 @@ func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.Begin
 		return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", m.GetRoute(), ErrNotInConfiguration)
 	}
 	o.RemoveExpired(ctx)
-	if err := o.removeCopies(ctx, m.GetRoute()); err != nil { // they have the previous end
+	if err := o.removeCopies(ctx, m.GetRoute()); err != nil { // the copies carry the previous end time
 		return nil, err
 	}
 	now := o.now()
@@ -202,7 +205,7 @@ func networks(texts []string) (out []string, err error) {
 	return out, nil
 }
 
-// EndMaintenance opens a route again. It fails with [ErrInService].
+// EndMaintenance reopens a route. It may return [ErrInService].
 func (o *OutOfService) EndMaintenance(ctx context.Context, route, author string) (*operatorv1.Delivery, error) {
 	if o.store.Entry(MaintenancePrefix+route) == nil {
 		return nil, fmt.Errorf("route %.300q is not in maintenance: %w", route, ErrInService)
@@ -232,7 +235,8 @@ func hasRoute(revision *store.Snapshot, name string) bool {
 	return ok
 }
 
-// storedMaintenance returns the unexpired entries, including those of routes that the active config does not have.
+// storedMaintenance returns the unexpired entries, including those for routes that are not in the active
+// config.
 func (o *OutOfService) storedMaintenance() (all []*fleetv1.Maintenance) {
 	for _, e := range o.store.Entries(MaintenancePrefix) {
 		m := &fleetv1.Maintenance{}
@@ -243,7 +247,7 @@ func (o *OutOfService) storedMaintenance() (all []*fleetv1.Maintenance) {
 	return all
 }
 
-// RemoveExpired removes the entries of maintenances that are over. Nodes ignore them, so that an error has no consequence.
+// RemoveExpired removes expired maintenance entries. Nodes ignore them, so a failure is harmless.
 func (o *OutOfService) RemoveExpired(ctx context.Context) {
 	for _, e := range o.store.Entries(MaintenancePrefix) {
 		m := &fleetv1.Maintenance{}
@@ -253,7 +257,7 @@ func (o *OutOfService) RemoveExpired(ctx context.Context) {
 	}
 }
 
-// deliver stores an entry, or removes it if m is nil, and waits until the connected nodes follow it.
+// deliver stores an entry, or removes it if m is nil, and waits until the connected nodes have applied it.
 func (o *OutOfService) deliver(ctx context.Context, key string, m proto.Message) (*operatorv1.Delivery, error) {
 	if err := o.put(ctx, key, m); err != nil {
 		return nil, err
@@ -278,7 +282,7 @@ func (o *OutOfService) put(ctx context.Context, key string, m proto.Message) err
 	}
 }
 
-// AwaitNodes waits until the connected nodes follow the last change of an entry, at most for deliveryTimeout.
+// awaitNodes waits up to deliveryTimeout for the connected nodes to apply the latest entry change.
 func (o *OutOfService) awaitNodes(ctx context.Context, key string) *operatorv1.Delivery {
 	set := o.store.EntrySet()
 	waiting, cancel := context.WithTimeout(ctx, deliveryTimeout)

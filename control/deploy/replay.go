@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	// replaysAtOnce is how many nodes compare at the same time. Each response can be as large as maxReplayed entries.
+	// replaysAtOnce limits concurrent replays, since each response may hold maxReplayed entries.
 	replaysAtOnce = 16
-	// maxReplayed is how many kinds of moved requests are returned. The others are added up.
+	// maxReplayed limits the returned groups of moved requests. The rest are summed.
 	maxReplayed = 1000
 )
 
-// replay lets nodes compare a target, which they have prepared, with what they serve, and adds up their results.
+// replay asks the nodes to compare a prepared target with their active bundle, and sums the results.
 func (r *Rollouts) replay(ctx context.Context, target *fleet.Target, names []string, timeout time.Duration) *operatorv1.ReplayResult {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -53,7 +53,7 @@ func (r *Rollouts) replay(ctx context.Context, target *fleet.Target, names []str
 	return &operatorv1.ReplayResult{Sum: sum.result(), Nodes: nodes}
 }
 
-// replaySum adds up the results of nodes.
+// replaySum accumulates the nodes' results.
 type replaySum struct {
 	total fleetv1.Replay
 	moved map[movedKind]*fleetv1.MovedRequests

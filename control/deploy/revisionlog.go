@@ -9,21 +9,22 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// revisionLog writes the events of revisions to the journal, each revision once.
+// revisionLog writes revision events to the journal, once per revision.
 type revisionLog struct {
 	journal *journal.Journal
-	// signsAgain reports whether a new epoch only has a new signature: see [ReleaseKeys].
+	// signsAgain reports whether a new epoch merely re-signs the revision after a release key rotation.
 	signsAgain func() bool
-	// inWaves reports whether an epoch that follows before belongs to a rollout in waves, which has events of its own.
+	// inWaves reports whether the epoch following before belongs to a wave rollout, which logs its own
+	// events.
 	inWaves func(before, epoch uint64) bool
 
 	mu       sync.Mutex // guards the fields below
-	epoch    uint64     // of the newest logged revision
+	epoch    uint64     // epoch of the newest logged revision
 	newest   uint64     // its number
-	rollback uint64     // the revision that is a rollback, if it becomes active
+	rollback uint64     // revision to log as a rollback if it becomes active
 }
 
-// start logs the start of this control with its active revision. Call it before the other methods.
+// start logs this control node's start and active revision. Call it before the other methods.
 func (l *revisionLog) start(controlName string, active *store.Snapshot) {
 	text := "nothing was applied yet"
 	if active != nil {
@@ -33,8 +34,8 @@ func (l *revisionLog) start(controlName string, active *store.Snapshot) {
 	l.journal.Add(journal.ControlStarted, controlName, text)
 }
 
-// activated logs that a revision became active. Both the apply that made it and the loop that follows the store report
-// it. A new epoch may begin with any revision number.
+// activated logs that a revision became active. It is called by both the apply and the loop that follows the
+// store. A new epoch may start with any revision number.
 func (l *revisionLog) activated(active *store.Snapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

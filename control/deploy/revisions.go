@@ -19,15 +19,16 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ErrNoRevision is returned for a revision that does not exist, or of which only the history entry is kept.
+// ErrNoRevision is returned for a revision that does not exist or has been pruned to its history entry.
 var ErrNoRevision = errors.New("pyservectl history lists all revisions")
 
-// Revisions reads the stored revisions. It changes nothing.
+// Revisions provides read-only access to the stored revisions.
 type Revisions struct {
 	store   *store.Store
 	secrets *controlSecrets
 	decoded atomic.Pointer[decodedRevision] // the active one
-	// unrestricted is the revision that was active at the start, if it does not restrict access as its document asks.
+	// unrestricted is the revision that was active at startup, if it lacks access restrictions that its
+	// config requests.
 	unrestricted atomic.Pointer[store.Snapshot]
 }
 
@@ -45,7 +46,7 @@ type decodedRevision struct {
 	resources *model.Resources
 }
 
-// List returns the revisions, newest first, at most limit; 0: all.
+// List returns up to limit revisions, newest first. A zero limit means all.
 func (r *Revisions) List(limit int) []*operatorv1.RevisionSummary {
 	revisions := r.store.Revisions()
 	if limit > 0 {
@@ -62,7 +63,8 @@ func (r *Revisions) List(limit int) []*operatorv1.RevisionSummary {
 	return out
 }
 
-// Document returns the document of a revision; 0 means the active one. revision is 0 if there is none.
+// Document returns a revision's config file. Number 0 selects the active revision; revision is 0 if there is
+// none.
 func (r *Revisions) Document(number uint64) (document []byte, revision uint64, digest string, err error) {
 	found := r.store.Active()
 	if number != 0 {
@@ -88,7 +90,7 @@ func (r *Revisions) get(number uint64) (*store.Snapshot, error) {
 	return found, err
 }
 
-// activeNumber returns the number of the active revision; 0: there is none.
+// activeNumber returns the active revision's number, or zero.
 func (r *Revisions) activeNumber() uint64 {
 	if active := r.store.Active(); active != nil {
 		return active.Number
@@ -96,8 +98,8 @@ func (r *Revisions) activeNumber() uint64 {
 	return 0
 }
 
-// Resources decodes a revision; nil has no resources. The active revision is decoded once: that takes most of a second
-// for 100,000 routes, and a dashboard needs it every two seconds.
+// Resources decodes a revision, which may be nil. The active revision is cached, because decoding 100,000
+// routes takes most of a second and the dashboard polls every two seconds.
 func (r *Revisions) Resources(revision *store.Snapshot) (*model.Resources, error) {
 	if revision == nil {
 		return &model.Resources{}, nil
@@ -117,8 +119,8 @@ func (r *Revisions) Resources(revision *store.Snapshot) (*model.Resources, error
 	return decoded, nil
 }
 
-// CheckRestrictions logs if the active revision lacks restrictions of access that its document asks for. Version 0.1.0 stored such
-// documents, and so only the revision at the start can be one.
+// CheckRestrictions logs if the active revision lacks access restrictions that its config requests. Only
+// 0.1.0 stored such revisions, so checking at startup is enough.
 func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 	active := r.store.Active()
 	if active == nil {
@@ -132,7 +134,7 @@ func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 	logger.Warn(r.RestrictionNote())
 }
 
-// RestrictionNote returns a warning while such a revision is active; otherwise it is empty.
+// RestrictionNote returns a warning while such a revision is active, and "" otherwise.
 func (r *Revisions) RestrictionNote() string {
 	if one := r.unrestricted.Load(); one != nil && one == r.store.Active() {
 		return fmt.Sprintf("revision %d does not restrict access as its document asks, because an earlier version has applied it: pyservectl get config > FILE, "+
@@ -141,7 +143,7 @@ func (r *Revisions) RestrictionNote() string {
 	return ""
 }
 
-// cacheActive keeps the resources from which the target was built, if it is still the active revision.
+// cacheActive caches the target's source resources if it is still the active revision.
 func (r *Revisions) cacheActive(resources *model.Resources, t *fleet.Target) {
 	if active := r.store.Active(); active != nil && active.Number == t.Release.GetRevision() && active.Bundle.Digest() == t.Bundle.Digest() {
 		r.decoded.Store(&decodedRevision{active, resources})
@@ -157,7 +159,7 @@ func (r *Revisions) Routes() ([]*operatorv1.RouteSummary, error) {
 	return resources.RouteSummaries(), nil
 }
 
-// Diff compares a document with a revision; 0 means the active one.
+// Diff compares a config with a revision. Zero selects the active one.
 func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffResponse, error) {
 	old := r.store.Active()
 	if revision != 0 {
@@ -182,7 +184,7 @@ func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffRe
 	return response, err
 }
 
-// Compare returns what changed from one revision to another; 0 is the state before the first.
+// Compare returns the changes between two revisions. Zero is the empty state before the first.
 func (r *Revisions) Compare(from, to uint64) ([]*operatorv1.Change, error) {
 	var old *store.Snapshot
 	if from != 0 {
@@ -208,13 +210,14 @@ var changeActions = map[diff.Action]operatorv1.ChangeAction{
 	diff.Removed: operatorv1.ChangeAction_CHANGE_ACTION_REMOVED,
 }
 
-// activeHasNewerOptions reports whether the active revision needs options that 0.1.0 does not have.
+// activeHasNewerOptions reports whether the active revision uses options added after 0.1.0.
 func (r *Revisions) activeHasNewerOptions() bool {
 	active := r.store.Active()
 	return active != nil && active.Bundle.MissingOptions(nil) != nil
 }
 
-// addsSecrets reports whether next takes texts from files that the active document shows. Both have the same digest.
+// addsSecrets reports whether next, which has the same digest as the active revision, reads values from files
+// that the active config has inline.
 func (r *Revisions) addsSecrets(next *model.Resources) bool {
 	if len(next.Secrets) == 0 {
 		return false
@@ -223,10 +226,10 @@ func (r *Revisions) addsSecrets(next *model.Resources) bool {
 	return err == nil && !active.Secrets.Cover(next.Secrets)
 }
 
-// HideSecrets removes the secrets from a node's explanation: a node does not know which of the texts that it sends are secret.
+// HideSecrets redacts a node's explanation. Nodes do not know which values are secret.
 func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	secrets, err := r.secretsOf(m.GetRevision())
-	if err != nil { // control has lost the revision or no longer keeps it, so any text may be secret
+	if err != nil { // the revision is lost or pruned, so any value may be secret
 		m.Policies = nil
 		if m.Forward != nil {
 			m.Forward.Headers = nil
@@ -278,8 +281,8 @@ func (r *Revisions) changes(old *store.Snapshot, next *model.Resources) ([]*oper
 	return out, nil
 }
 
-// filesOf returns the files that a document names. For a file that was not sent with it, control uses the one that the
-// active document has under the same name: control never returns private keys, so an operator who edits the document
+// filesOf returns the files that a config references. A file that was not uploaded resolves to the active
+// config's file of the same name, because private keys are never returned and an operator editing the config
 // may not have them.
 func (r *Revisions) filesOf(d Document) config.Files {
 	held := sync.OnceValue(r.activeFiles)
@@ -294,7 +297,7 @@ func (r *Revisions) filesOf(d Document) config.Files {
 	}
 }
 
-// activeFiles returns the files that the active document names.
+// activeFiles returns the files that the active config references.
 func (r *Revisions) activeFiles() map[string][]byte {
 	active := r.store.Active()
 	resources, err := r.Resources(active)
@@ -304,7 +307,7 @@ func (r *Revisions) activeFiles() map[string][]byte {
 	return config.StoredFiles(active.Document, resources)
 }
 
-// StoredFiles returns those of the names for which control holds a file. It does not return the content.
+// StoredFiles returns the names for which a file is stored. It never returns contents.
 func (r *Revisions) StoredFiles(names []string) []string {
 	var known []string
 	held := r.activeFiles()

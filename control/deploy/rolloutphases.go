@@ -21,7 +21,7 @@ import (
 
 // rollOut makes next the active revision: prepare, store, commit. The caller holds the rollout lock.
 func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (result *operatorv1.ApplyResult, err error) {
-	next.message = visible.Text(next.message) // older controls and clients show it as it is stored
+	next.message = visible.Text(next.message) // older control nodes and clients display it unescaped
 	changes, err := r.emitChanges(next, emit)
 	if err != nil {
 		return nil, err
@@ -96,10 +96,10 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 	return result, err
 }
 
-// emitChanges emits an event for each difference to the active revision, and returns how many there are.
+// emitChanges emits an event for each difference from the active revision, and returns their number.
 func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) (count int, err error) {
 	changes, err := r.revisions.changes(r.store.Active(), next.resources)
-	if errors.Is(err, model.ErrNewerVersion) { // this control has been downgraded, and must be able to replace the revision
+	if errors.Is(err, model.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
 			Warning: true, Message: "the changes are not listed: " + err.Error(),
 		}}})
@@ -112,7 +112,7 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 	return len(changes), nil
 }
 
-// endDryRun withdraws a target that was prepared for a dry run, after the replay of recent requests if that was asked for.
+// endDryRun replays recent requests if requested, and withdraws the dry run's target.
 func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *model.Resources, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	if o.GetReplay() {
 		result := r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))
@@ -128,9 +128,9 @@ func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target 
 	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, ""), nil
 }
 
-// prepare offers the target to every connected node and waits until all have prepared it, one has refused it, or the
-// timeout has passed. A control whose disk is full sends its nodes to other controls. If the apply lost all of its nodes
-// that way, prepare offers the target once more.
+// prepare offers the target to every connected node and waits until all have prepared it, one has refused it,
+// or the timeout expires. A control node with a full disk redirects its nodes; if that removed all nodes from
+// the apply, prepare offers the target once more.
 func (r *Rollouts) prepare(ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*rollout.Rollout, error) {
 	if !r.leadership.Replicated() {
 		return r.prepareOnce(ctx, target, o, emit)
@@ -192,8 +192,8 @@ func (r *Rollouts) commit(ctx context.Context, plan *rollout.Rollout, target *fl
 	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, ""), nil
 }
 
-// awaitReconnect waits for a first node to commit if every node disconnected meanwhile, as after a failure of the control
-// that they were connected to.
+// awaitReconnect waits for the first node to commit if all nodes have disconnected, as when their control
+// node fails.
 func (r *Rollouts) awaitReconnect(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, emit func(*operatorv1.ApplyEvent)) error {
 	if len(plan.In(rollout.Disconnected)) == 0 {
 		return nil
@@ -218,7 +218,7 @@ func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions
 			return nil, err
 		}
 	}
-	r.activator.FollowStore() // which may hold a revision of a previous leader that the fleet does not have yet
+	r.activator.FollowStore() // the store may hold a previous leader's revision that the fleet lacks
 	r.fleet.RetryRefused()    // the user may have removed the cause, such as a full disk
 	target := r.fleet.Target()
 	var names []string
@@ -236,11 +236,11 @@ func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions
 	return result, err
 }
 
-// batchPerNode is how long progress is collected before all nodes are looked at again, for each node of the plan.
-// Looking at 1,000 nodes after each single report would keep one core busy.
+// batchPerNode is the delay, per node in the plan, for which progress reports are batched. Rescanning 1,000
+// nodes after every report would saturate a core.
 const batchPerNode = 2 * time.Microsecond
 
-// observe updates the plan with the state of the nodes until the phase is over.
+// observe updates the plan with the nodes' states until the phase ends.
 func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, changed <-chan struct{}, timeout time.Duration, emit func(*operatorv1.ApplyEvent)) error {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -248,7 +248,7 @@ func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *f
 	var seen []fleet.NodeProgress
 	for {
 		seen = r.updatePlan(plan, names, target, seen, emit)
-		// When this control stops or loses the lead, nodes disappear from its fleet without being disconnected.
+		// When this control node stops or loses leadership, nodes vanish from its fleet without a disconnect.
 		select {
 		case <-r.fleet.Closed():
 			return fleet.ErrClosed
@@ -313,8 +313,8 @@ func nodeProgress(name string, state rollout.State, note string) *operatorv1.App
 	}}
 }
 
-// problemMessage converts a problem. Its texts may quote bytes of the document that are not valid UTF-8, as protobuf
-// requires.
+// problemMessage converts a problem to its message. It may quote invalid UTF-8 from the config, which
+// protobuf does not allow.
 func problemMessage(p config.Problem) *operatorv1.Problem {
 	return &operatorv1.Problem{
 		Line: uint32(max(p.Line, 0)), Path: strings.ToValidUTF8(p.Path, "\uFFFD"),

@@ -20,11 +20,12 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Rollouts applies documents to the cluster, one at a time and in two phases: every connected node prepares the new
-// revision, then it is stored, then the nodes commit it.
+// Rollouts applies configs to the cluster, one at a time and in two phases: every connected node prepares the
+// new revision, then it is stored and the nodes commit it.
 //
-// Its methods call emit with progress events, on the caller's goroutine. A rejected change is a result, not an error,
-// and changes nothing. An error means that the call could not be completed; it states whether the revision was stored.
+// Its methods call emit with progress events on the caller's goroutine. A rejected change is a result, not an
+// error, and changes nothing. An error means that the call could not complete; it states whether the revision
+// was stored.
 type Rollouts struct {
 	store      *store.Store
 	fleet      *fleet.Fleet
@@ -51,7 +52,8 @@ func NewRollouts(o Options, a *Activator, w *waves.Runner) *Rollouts {
 	}
 }
 
-// Progress returns what the running apply or rollback has reported, or the last one; nil: there was none since this control leads.
+// Progress returns the progress of the running or last apply or rollback, or nil if there has been none under
+// this leader.
 func (r *Rollouts) Progress() *operatorv1.ApplyProgress { return r.progress.get() }
 
 // nextRevision is the content of the next revision.
@@ -61,10 +63,10 @@ type nextRevision struct {
 	document        []byte
 	author, message string
 	rollback        bool
-	request         store.RequestID // zero: the call is not retried
+	request         store.RequestID // zero if the call is not retried
 }
 
-// Apply rolls a document out to every connected node, at once or in waves.
+// Apply rolls a config out to every connected node, all at once or in waves.
 func (r *Rollouts) Apply(ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	result, err := r.apply(ctx, author, document, o, emit)
 	if errors.Is(err, errInWaves) {
@@ -73,7 +75,7 @@ func (r *Rollouts) Apply(ctx context.Context, author string, document Document, 
 	return result, err
 }
 
-// apply is Apply for a rollout to all nodes at once. It fails with errInWaves after it has begun one in waves.
+// apply implements Apply. It returns errInWaves after starting a wave rollout.
 func (r *Rollouts) apply(ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	var tolerate []config.Tolerance
 	if o.GetAllowEmpty() {
@@ -103,7 +105,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 		return r.refused(reason), nil
 	}
 	if active := r.store.Active(); active != nil {
-		// A corrected document replaces one that status warns of, even if the routes are the same.
+		// A corrected config replaces one with a status warning, even if the routes are the same.
 		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) && r.revisions.RestrictionNote() == "" {
 			if !o.GetDryRun() {
 				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
@@ -131,7 +133,8 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 	return r.rollOut(ctx, nextRevision{resources, encoded, document.Data, author, o.GetMessage(), false, request}, o, emit)
 }
 
-// releasedControls returns the names of the connected controls that run 0.1.0, which knows neither newer options nor secrets.
+// releasedControls returns the names of the connected 0.1.0 control nodes, which know neither newer options
+// nor secrets.
 func (r *Rollouts) releasedControls() (names []string) {
 	for _, f := range r.fleet.Followers() {
 		if server, ok := r.store.Replica.Server(f.ID); ok && f.CommandVersion == 0 {
@@ -141,9 +144,9 @@ func (r *Rollouts) releasedControls() (names []string) {
 	return names
 }
 
-// Rollback makes a new revision with the content of an earlier one; number 0 means the revision before the active one.
-// It changes nothing if the number is that of the active revision. An earlier revision with the same content as the
-// active one does become a new revision, so that the history shows the rollback.
+// Rollback creates a new revision with the content of an earlier one. Number 0 selects the revision before
+// the active one. Naming the active revision is a no-op, but an earlier revision with identical content still
+// creates a new one, so that the history shows the rollback.
 func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	endsWaves := func() bool {
 		return r.waves.Running() != nil && !o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
@@ -210,13 +213,13 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 	return r.rollOut(ctx, nextRevision{resources, old.Bundle, old.Document, author, message, true, request}, o, emit)
 }
 
-// abortWaves ends the running rollout in waves, and waits until all nodes serve the active revision.
+// abortWaves aborts the running wave rollout and waits until all nodes serve the active revision.
 func (r *Rollouts) abortWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	if _, err := r.waves.ChangeWithID(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
 		return nil, err
 	}
 	if !r.leadership.DirectsNodes() {
-		return nil, replication.ErrNotLeader // the client repeats the call at the next leader
+		return nil, replication.ErrNotLeader // the client retries at the next leader
 	}
 	result, err := r.confirmActive(ctx, o, emit)
 	if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
@@ -225,8 +228,8 @@ func (r *Rollouts) abortWaves(ctx context.Context, o *operatorv1.ApplyOptions, e
 	return result, err
 }
 
-// checkRequest returns a result if the call must not make a new revision: because an earlier attempt with the same
-// request id has made one, or because the cluster is not as the options expect.
+// checkRequest returns a result if the call must not create a revision, either because an earlier attempt
+// with the same request ID did, or because a precondition in the options fails.
 func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (store.RequestID, *operatorv1.ApplyResult, error) {
 	request, err := store.ParseRequestID(o.GetRequestId())
 	if err != nil {
@@ -249,8 +252,7 @@ func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions,
 	return request, nil, nil
 }
 
-// resume completes a call whose first attempt has stored a revision: it waits for the nodes, as the first attempt would
-// have.
+// resume completes a retried call whose first attempt stored a revision, by waiting for the nodes.
 func (r *Rollouts) resume(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	if active := r.revisions.activeNumber(); number != active {
 		reason := fmt.Sprintf("it was stored as revision %d, and revision %d has followed since", number, active)
@@ -270,7 +272,7 @@ func (r *Rollouts) resume(ctx context.Context, number uint64, o *operatorv1.Appl
 	return result, err
 }
 
-// unmetExpectation returns how the cluster differs from what the options expect, or "".
+// unmetExpectation describes the first failed precondition in the options, or returns "".
 func (r *Rollouts) unmetExpectation(o *operatorv1.ApplyOptions) string {
 	for _, name := range o.GetSkip() {
 		if _, registered := r.store.Node(name); !registered {
@@ -292,7 +294,7 @@ func (r *Rollouts) refused(reason string) *operatorv1.ApplyResult {
 	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, reason)
 }
 
-// result returns the result of a call, with the revision that is active now.
+// result returns a call's result with the currently active revision.
 func (r *Rollouts) result(outcome operatorv1.ApplyOutcome, reason string) *operatorv1.ApplyResult {
 	result := &operatorv1.ApplyResult{Outcome: outcome, Reason: reason}
 	if active := r.store.Active(); active != nil {
@@ -301,7 +303,7 @@ func (r *Rollouts) result(outcome operatorv1.ApplyOutcome, reason string) *opera
 	return result
 }
 
-// defaultPhaseTimeout bounds each of the two phases if the request names no timeout.
+// defaultPhaseTimeout limits each phase if the request sets no timeout.
 const defaultPhaseTimeout = 60 * time.Second
 
 func phaseTimeout(o *operatorv1.ApplyOptions) time.Duration {

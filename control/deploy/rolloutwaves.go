@@ -17,11 +17,12 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// errInWaves means that the revision of a call is rolled out in waves. The call then follows the rollout, without the lock.
+// errInWaves signals that a wave rollout has started. The call then follows it without holding the lock.
 var errInWaves = errors.New("the revision is rolled out in waves")
 
-// wavesFor returns the settings with which next is rolled out, or nil if all nodes receive it at once. Waves are used if the active or the next
-// configuration asks for them, so that a file without server.rollout cannot skip them. The active settings take precedence.
+// wavesFor returns the wave settings for next, or nil to update all nodes at once. Waves are used if either
+// config requests them, so that a file without server.rollout cannot skip them. The active settings take
+// precedence.
 func (r *Rollouts) wavesFor(ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions) (*resourcev1.Rollout, error) {
 	active := r.store.Active()
 	if active == nil || next.rollback || o.GetDryRun() || o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL {
@@ -80,10 +81,10 @@ func (r *Rollouts) startWaves(
 	}, settings, skip)
 }
 
-// followInterval is how often followWaves reports a rollout whose nodes have changed.
+// followInterval is the interval at which followWaves reports node changes.
 const followInterval = time.Second
 
-// followWaves emits the progress of the latest rollout until it has ended, and returns its result.
+// followWaves emits the latest rollout's progress until it finishes, and returns its result.
 func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	began := r.waves.Latest()
 	signature := began.GetRevision().GetRelease().GetSignature()
@@ -105,7 +106,7 @@ func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, 
 			return r.awaitActive(ctx, began.GetRevision().GetRelease().GetRevision(), o, emit)
 		case !waves.IsOpen(now):
 			return r.refused(now.GetReason()), nil
-		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED: // an older client would not wait for long enough
+		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED: // an older client would time out
 			return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
 		case !r.leadership.DirectsNodes():
 			return nil, r.leadership.NotLeaderError()
@@ -121,7 +122,7 @@ func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, 
 	}
 }
 
-// awaitActive waits until the connected nodes serve a revision that a rollout in waves has activated.
+// awaitActive waits until the connected nodes serve a revision activated by a wave rollout.
 func (r *Rollouts) awaitActive(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	release, err := r.lock.Acquire(ctx)
 	if err != nil {

@@ -17,10 +17,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Nodes look up a maintenance by route name. When a revision renames a closed route, the entry is copied to the new name
-// before any node commits the revision, so that the route is never open. Copies share the Since of their original.
+// Nodes look up a maintenance by route name. When a revision renames a closed route, the entry is copied to
+// the new name before any node commits the revision, so that the route is never open. Copies share the Since
+// of their original.
 
-// closedRoute is an active route in maintenance, with the names that it has in the next revision.
+// closedRoute is an active route in maintenance, with its names in the next revision.
 type closedRoute struct {
 	maintenance *fleetv1.Maintenance
 	successors  []string
@@ -39,7 +40,7 @@ func (o *OutOfService) closedRoutes(next *model.Resources) ([]closedRoute, error
 		return nil, err
 	}
 	before, after := routeNamesByKey(current), routeNamesByKey(next)
-	added := map[string]*resourcev1.Route{} // the routes with a match that is new
+	added := map[string]*resourcev1.Route{} // routes whose match is new
 	for key, name := range after {
 		if before[key] == "" {
 			added[name] = next.Routes[name]
@@ -74,8 +75,8 @@ func routeNamesByKey(r *model.Resources) map[string]string {
 	return names
 }
 
-// overlaps reports whether route b can be the successor of a: it has the same path and a host in common. The
-// catch-all route does not succeed the route of one site, because that would close every site.
+// overlaps reports whether route b can be a's successor, which requires the same path and a common host. A
+// catch-all route never succeeds a single site's route, because that would close every site.
 func overlaps(a, b *resourcev1.Route) bool {
 	if a.GetPath() != b.GetPath() {
 		return false
@@ -108,7 +109,7 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resource
 			}
 		}
 	}
-	for _, m := range o.storedMaintenance() { // next may give a former name of a closed route to another route
+	for _, m := range o.storedMaintenance() { // next may reuse a closed route's former name for another route
 		name := m.GetRoute()
 		isCopy := func(c closedRoute) bool { return proto.Equal(c.maintenance.GetSince(), m.GetSince()) }
 		if next.Routes[name] != nil && !needed[name] && !hasRoute(o.store.Active(), name) && slices.ContainsFunc(closed, isCopy) {
@@ -179,7 +180,7 @@ func (o *OutOfService) ReleaseNames(ctx context.Context, names []string) error {
 	return nil
 }
 
-// removeCopies removes the copies of a route's entry whose names the active config does not have.
+// removeCopies removes the copies of a route's entry whose names are not in the active config.
 func (o *OutOfService) removeCopies(ctx context.Context, route string) error {
 	all, active := o.storedMaintenance(), o.store.Active()
 	at := slices.IndexFunc(all, func(m *fleetv1.Maintenance) bool { return m.GetRoute() == route })

@@ -18,17 +18,17 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// secretPrefix begins the key of a secret in the store. Its SHA-256 follows, in hexadecimal digits.
+// secretPrefix is the store key prefix of secrets. The hex SHA-256 follows it.
 const secretPrefix = "secret/"
 
-// controlSecrets keeps the files of documents that only controls need, such as the key for DNS updates. A bundle is sent to nodes, so it
-// only has their SHA-256.
+// controlSecrets stores referenced files that only control nodes need, such as the DNS update key. Bundles
+// are sent to nodes, so they contain only the SHA-256.
 type controlSecrets struct {
 	store  *store.Store
 	logger *slog.Logger
 }
 
-// keep stores secrets before the revision that refers to them.
+// keep stores secrets ahead of the revision that references them.
 func (c *controlSecrets) keep(ctx context.Context, secrets map[[sha256.Size]byte][]byte) error {
 	for sum, content := range secrets {
 		key := secretPrefix + hex.EncodeToString(sum[:])
@@ -40,7 +40,7 @@ func (c *controlSecrets) keep(ctx context.Context, secrets map[[sha256.Size]byte
 	return nil
 }
 
-// put replaces the stored value of an entry, if it differs. The audit entry of an apply belongs to its revision.
+// put updates an entry if its value differs. It writes no audit entry; that belongs to the apply's revision.
 func (c *controlSecrets) put(ctx context.Context, key string, m *storev1.Secret, stored []byte) error {
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil || bytes.Equal(value, stored) {
@@ -58,7 +58,7 @@ func (c *controlSecrets) get(sum []byte) []byte {
 	return m.GetContent()
 }
 
-// of returns the secrets that a bundle refers to. A secret that is not stored is missing.
+// of returns the stored secrets that a bundle references, omitting missing ones.
 func (c *controlSecrets) of(b *bundle.Bundle) map[[sha256.Size]byte][]byte {
 	out := map[[sha256.Size]byte][]byte{}
 	for sum, m := range c.all() {
@@ -81,7 +81,7 @@ func (c *controlSecrets) all() map[[sha256.Size]byte]*storev1.Secret {
 	return out
 }
 
-// refersTo reports whether a bundle contains the SHA-256 of a secret. Resources for nodes never do.
+// refersTo reports whether a bundle contains a secret's SHA-256. Node resources never do.
 func refersTo(b *bundle.Bundle, sum [sha256.Size]byte) bool {
 	for r := range b.All() {
 		switch r.Kind {
@@ -95,9 +95,9 @@ func refersTo(b *bundle.Bundle, sum [sha256.Size]byte) bool {
 	return false
 }
 
-// removeUnused removes the secrets that no stored bundle refers to, so that a rollback finds all that it needs. The history would have to be
-// read for that, up to 512 MiB. Instead, a secret that the active revision does not need gets the number of that revision, and is removed when the
-// history begins after it.
+// removeUnused removes secrets that no stored bundle references, so rollbacks keep working. To avoid scanning
+// up to 512 MiB of history, it tags a secret that the active revision does not need with that revision's
+// number, and removes it once the history starts after that.
 func (c *controlSecrets) removeUnused(ctx context.Context) {
 	active := c.store.Active()
 	if active == nil {

@@ -17,8 +17,9 @@ const (
 	shareTolerance = 1e-9
 )
 
-// shareChanges returns the routes of both configs whose requests next divides differently among backends, largest change
-// first, and the number of further such routes. Shares follow from the weights alone; health and drains are ignored.
+// shareChanges returns the routes in both configs whose traffic next would divide differently among backends,
+// largest change first, and the number of omitted routes. Shares depend only on weights; health and drains
+// are ignored.
 func shareChanges(current, next *model.Resources) (changes []*operatorv1.ShareChange, unlisted uint32) {
 	previousNames := routeNamesByKey(current)
 	for name, route := range next.Routes {
@@ -38,7 +39,8 @@ func shareChanges(current, next *model.Resources) (changes []*operatorv1.ShareCh
 	return changes[:listed], uint32(len(changes) - listed)
 }
 
-// backendShares returns each backend's share of a route's requests, by address. It is empty if the route has no backends.
+// backendShares returns each backend's share of a route's requests, by address. It is empty if the route has
+// no backends.
 func backendShares(r *model.Resources, route *resourcev1.Route) map[string]float64 {
 	shares, total := map[string]float64{}, 0.0
 	for part, pool := range r.PoolsOf(route) {
@@ -90,7 +92,7 @@ func compareShares(before, after map[string]float64) *operatorv1.ShareChange {
 	slices.SortFunc(c.Backends, func(a, b *operatorv1.BackendShare) int {
 		return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a.GetAddress(), b.GetAddress()))
 	})
-	var gained, lost float64 // they differ if all weights of one side are 0
+	var gained, lost float64 // they differ if all weights on one side are zero
 	for _, b := range c.Backends {
 		gained += max(b.GetAfter()-b.GetBefore(), 0)
 		lost += max(b.GetBefore()-b.GetAfter(), 0)

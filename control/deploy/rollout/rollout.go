@@ -16,23 +16,23 @@ import (
 // State is a node's state in the rollout.
 type State uint8
 
-// The states of a node. The rollout does not wait for a node in one of the last six.
+// Node states. The rollout waits only for Offered and Prepared nodes.
 const (
-	// Offered: the bundle is being sent or prepared.
+	// Offered means that the bundle is being sent or prepared.
 	Offered State = iota
-	// Prepared: the node can serve the bundle.
+	// Prepared means that the node can serve the bundle.
 	Prepared
-	// Committed: the node serves the bundle.
+	// Committed means that the node serves the bundle.
 	Committed
-	// Refused: the node cannot serve the bundle.
+	// Refused means that the node cannot serve the bundle.
 	Refused
-	// Disconnected: the node is not connected. It receives the newest bundle when it returns.
+	// Disconnected nodes receive the newest bundle when they return.
 	Disconnected
-	// TimedOut: the node did not respond within the phase.
+	// TimedOut means that the node did not respond within the phase.
 	TimedOut
-	// Skipped: the node refused or timed out, and the caller had allowed that.
+	// Skipped means that the node refused or timed out, and the caller allowed that.
 	Skipped
-	// Stopping: the node is shutting down and accepts no more bundles.
+	// Stopping nodes are shutting down and accept no more bundles.
 	Stopping
 )
 
@@ -42,12 +42,13 @@ type Step uint8
 const (
 	// Wait for more observations.
 	Wait Step = iota
-	// Commit: every connected node has prepared the bundle. Store the revision, then have the nodes commit it and call
-	// [Rollout.BeginCommit].
+	// Commit means that every connected node has prepared the bundle. Store the revision, have the nodes
+	// commit it, and call [Rollout.BeginCommit].
 	Commit
-	// Abort: a node refused or timed out, or all disconnected. No node has changed; withdraw the bundle.
+	// Abort means that a node refused or timed out, or all nodes disconnected. No node has changed; withdraw
+	// the bundle.
 	Abort
-	// Finished: every node has committed or left the rollout.
+	// Finished means that every node has committed or left the rollout.
 	Finished
 )
 
@@ -63,7 +64,8 @@ type node struct {
 	maySkip bool // it may refuse or time out
 }
 
-// New starts a rollout to the named nodes. Those in skip do not delay it. Without nodes, Next returns Commit at once.
+// New starts a rollout to the named nodes. Nodes in skip do not delay it. Without nodes, Next immediately
+// returns Commit.
 func New(names, skip []string) *Rollout {
 	r := &Rollout{nodes: make(map[string]*node, len(names))}
 	for _, name := range names {
@@ -86,8 +88,8 @@ func (r *Rollout) Observe(name string, state State, note string) bool {
 	return true
 }
 
-// canFollow reports whether a node can change from one state to the other. A node that was away may return and commit.
-// A refusal or timeout in the first phase is final.
+// canFollow reports whether a state transition is valid. A disconnected node may return and commit. A refusal
+// or timeout in the first phase is final.
 func (r *Rollout) canFollow(from, to State) bool {
 	switch from {
 	case Offered:
@@ -124,7 +126,8 @@ func (r *Rollout) Next() Step {
 	return Commit
 }
 
-// AllDisconnected reports whether nodes disconnected and none has prepared the bundle: the bundle may have crashed them.
+// AllDisconnected reports whether nodes disconnected and none prepared the bundle, which suggests that it
+// crashed them.
 func (r *Rollout) AllDisconnected() bool {
 	return len(r.In(Disconnected)) > 0 && len(r.In(Prepared)) == 0
 }
@@ -138,8 +141,8 @@ func (r *Rollout) nextCommitting() Step {
 	return Finished
 }
 
-// BeginCommit starts the second phase, after the revision was stored. It returns the nodes that have not reported yet and may be skipped, sorted: they are
-// Skipped unless they commit in time.
+// BeginCommit starts the second phase, after the revision is stored. It returns the sorted skippable nodes
+// that have not yet reported; they become Skipped unless they commit in time.
 func (r *Rollout) BeginCommit() (skipped []string) {
 	r.committing = true
 	for _, name := range r.In(Offered) {
@@ -151,7 +154,7 @@ func (r *Rollout) BeginCommit() (skipped []string) {
 	return skipped
 }
 
-// Expire ends a phase: nodes that have not completed it become TimedOut. It returns their names, sorted.
+// Expire ends a phase, marks unfinished nodes as TimedOut, and returns their sorted names.
 func (r *Rollout) Expire() []string {
 	var late []string
 	for name, n := range r.nodes {
@@ -212,7 +215,7 @@ func (r *Rollout) Complete() bool {
 	return true
 }
 
-// Reason describes in one sentence why the rollout stopped or is incomplete, with the names of nodes. It is empty if
+// Reason explains in one sentence why the rollout stopped or is incomplete, naming the nodes. It is empty if
 // there is no problem.
 func (r *Rollout) Reason() string {
 	if !r.committing && r.AllDisconnected() {

@@ -12,7 +12,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// IsOpen reports whether a rollout has not ended. A nil rollout has.
+// IsOpen reports whether r is a running or paused rollout. r may be nil.
 func IsOpen(r *storev1.Rollout) bool {
 	return r.GetState() == storev1.RolloutState_ROLLOUT_STATE_RUNNING || r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED
 }
@@ -23,8 +23,8 @@ func GetsNewRevision(r *storev1.Rollout, node string) bool {
 	return listed != r.GetNewByDefault()
 }
 
-// withWave returns the rollout after a wave has begun. all are the registered nodes, and chosen those with the new revision. The smaller
-// group is listed, so that a node that joins gets the revision of most.
+// withWave returns the rollout with a new wave started. all lists the registered nodes, and chosen those that
+// get the new revision. The smaller group is stored, so that a joining node gets the majority's revision.
 func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollout {
 	next := proto.CloneOf(r)
 	next.Wave, next.NewByDefault = uint32(wave), 2*len(chosen) > len(all)
@@ -38,7 +38,7 @@ func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollo
 	return next
 }
 
-// policyOf converts the settings, which were checked with the document.
+// policyOf converts settings that were validated with the config.
 func policyOf(m *resourcev1.Rollout) Policy {
 	w := Policy{MaxWait: m.GetMaxWait().AsDuration(), StopOnLowTraffic: m.GetOnLittleTraffic() == model.OnLittleTrafficStop}
 	for _, text := range m.GetWaves() {
@@ -49,7 +49,8 @@ func policyOf(m *resourcev1.Rollout) Policy {
 	return w
 }
 
-// rolloutOrder orders nodes by when they get a revision: at random, and the same on every control. So another node is the first each time.
+// rolloutOrder sorts nodes in update order. The order is pseudo-random per rollout, so a different node goes
+// first each time, and identical on every control node.
 func rolloutOrder(r *storev1.Rollout, names []string) []string {
 	turn := func(name string) string {
 		h := sha256.Sum256(append(r.GetRevision().GetRelease().GetSignature(), name...))

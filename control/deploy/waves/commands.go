@@ -16,7 +16,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// ErrNoRollout is returned for a change of a rollout in waves when none is running.
+// ErrNoRollout is returned by Change if no wave rollout is running.
 var ErrNoRollout = errors.New("no revision is being rolled out in waves: pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves begins one")
 
 var StateNames = map[storev1.RolloutState]string{
@@ -25,7 +25,7 @@ var StateNames = map[storev1.RolloutState]string{
 	storev1.RolloutState_ROLLOUT_STATE_ABORTED: "aborted",
 }
 
-// Status returns the state of the latest rollout in waves. Its revision is 0 if there was none.
+// Status returns the latest wave rollout's state. Its revision is zero if there has been none.
 func (w *Runner) Status() *operatorv1.RolloutStatus {
 	r := w.Latest()
 	if r == nil {
@@ -54,7 +54,7 @@ func (w *Runner) Status() *operatorv1.RolloutStatus {
 	return m
 }
 
-// waitingFor returns why the running rollout does not advance.
+// waitingFor returns what the running rollout is waiting for.
 func (w *Runner) waitingFor() string {
 	reason, _ := w.waiting.Load().(string)
 	diskErr := w.store.Replica.DiskError()
@@ -86,14 +86,15 @@ func (w *Runner) progress(r *storev1.Rollout) (wave, total int) {
 	return policyOf(r.GetSettings()).Progress(int(r.GetWave()), nodes)
 }
 
-// Change pauses, resumes, completes or ends the running rollout. It fails with [ErrNoRollout].
+// Change pauses, resumes, promotes or aborts the running rollout. It may return [ErrNoRollout].
 func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*operatorv1.RolloutStatus, error) {
 	return w.ChangeWithID(ctx, action, nil)
 }
 
 // ChangeWithID is Change for a call with a request ID.
 func (w *Runner) ChangeWithID(ctx context.Context, action operatorv1.RolloutAction, request []byte) (*operatorv1.RolloutStatus, error) {
-	// confirm writes, which fails on a full disk. An abort does not need it: its write fails if the rollout has changed.
+	// Confirming leadership needs a write, which fails on a full disk. An abort can skip it, since its own
+	// write fails if the rollout has changed.
 	abort := action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
 	if !abort || !w.options.Leadership.DirectsNodes() {
 		if err := w.options.Leadership.Confirm(ctx); err != nil {
@@ -109,7 +110,7 @@ func (w *Runner) ChangeWithID(ctx context.Context, action operatorv1.RolloutActi
 		return nil, err
 	}
 	status := w.Status()
-	if abort && IsOpen(w.Latest()) { // the next leader has stored it, and this control node's disk has not
+	if abort && IsOpen(w.Latest()) { // the next leader has stored the abort, but the local store lags
 		status.State, status.Reason = StateNames[storev1.RolloutState_ROLLOUT_STATE_ABORTED], abortReason
 	}
 	return status, nil
@@ -140,7 +141,7 @@ func (w *Runner) change(ctx context.Context, action operatorv1.RolloutAction, re
 	return fmt.Errorf("%w: unknown action %d", store.ErrInvalid, action)
 }
 
-// Note describes the running rollout for status; empty: there is none.
+// Note describes the running rollout for the status, or returns "".
 func (w *Runner) Note() string {
 	r := w.Running()
 	if r == nil {
@@ -155,7 +156,7 @@ func (w *Runner) Note() string {
 		s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), stage)
 }
 
-// Start stores a revision that all nodes have prepared as a rollout in waves. The caller holds the rollout lock.
+// Start stores a fully prepared revision as a wave rollout. The caller holds the rollout lock.
 func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resourcev1.Rollout, skip []string) error {
 	w.changing.Lock()
 	defer w.changing.Unlock()

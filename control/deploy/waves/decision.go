@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// Size is the size of a wave: a number of nodes or a share of them.
+// Size is a wave size, as a number or a percentage of nodes.
 type Size struct {
 	Number  int
 	Percent bool
 }
 
-// Of returns how many of the nodes serve the new revision in this wave. A share is rounded up.
+// Of returns the number of nodes that serve the new revision in this wave. Percentages are rounded up.
 func (s Size) Of(nodes int) int {
 	n := s.Number
 	if s.Percent {
@@ -20,17 +20,17 @@ func (s Size) Of(nodes int) int {
 	return min(max(n, 1), nodes)
 }
 
-// Policy are the settings of a rollout in waves. After the last size, all nodes follow.
+// Policy holds the settings of a wave rollout. After the last size, all remaining nodes follow.
 type Policy struct {
 	Sizes []Size
 	// MaxWait bounds a wave with too little traffic to compare the nodes.
 	MaxWait time.Duration
-	// StopOnLowTraffic ends the rollout after MaxWait. Otherwise it continues with the next wave.
+	// StopOnLowTraffic rolls back after MaxWait instead of continuing with the next wave.
 	StopOnLowTraffic bool
 }
 
-// Progress converts a position in Sizes, starting at 1, to the number of its wave, and returns the number of waves for
-// this many nodes. Sizes that add no node are skipped. The last wave is the one in which all nodes commit the revision.
+// Progress converts a 1-based position in Sizes to a wave number, and returns the total number of waves for
+// this many nodes. Sizes that add no node are skipped. In the last wave, all nodes commit the revision.
 func (w Policy) Progress(position, nodes int) (wave, total int) {
 	reached := 0
 	for i, s := range w.Sizes {
@@ -49,88 +49,87 @@ func (w Policy) Progress(position, nodes int) (wave, total int) {
 	return wave, total + 1
 }
 
-// Health is what is known about a node during a rollout in waves.
+// Health is a node's state during a wave rollout.
 type Health uint8
 
 const (
-	// Updating: the node is connected, and does not serve its revision yet.
+	// Updating nodes are connected but do not yet serve their revision.
 	Updating Health = iota
-	// Serving: the node serves its revision.
+	// Serving nodes serve their revision.
 	Serving
-	// Reconnecting: the connection was lost a moment ago, and the node may return.
+	// Reconnecting nodes disconnected recently and may return.
 	Reconnecting
-	// Failed: the node refuses its revision, has crashed, or did not return.
+	// Failed nodes refused their revision, crashed, or did not return.
 	Failed
-	// Excluded: the node was stopped or is draining, or the user has allowed it to fail. The rollout does not wait for it.
+	// Excluded nodes are stopped, draining, or allowed to fail. The rollout does not wait for them.
 	Excluded
 )
 
-// Member is a node of a rollout in waves.
+// Member is a node in a wave rollout.
 type Member struct {
 	Name string
 	// New is set if the node should serve the new revision.
 	New    bool
 	Health Health
-	// Note says in a few words why the node has failed.
+	// Note briefly explains a failure.
 	Note string
 }
 
-// Verdict is the result of comparing the nodes with the new revision to the others.
+// Verdict is the result of comparing the updated nodes with the others.
 type Verdict uint8
 
 const (
-	// Inconclusive: there was too little traffic to compare them.
+	// Inconclusive means that there was too little traffic.
 	Inconclusive Verdict = iota
-	// NotWorse: the new revision is not worse.
 	NotWorse
-	// Worse: the new revision is worse.
 	Worse
 )
 
-// Snapshot is the state of a rollout in waves.
+// Snapshot is the state of a wave rollout.
 type Snapshot struct {
-	// Wave is the position of the current wave in Sizes, starting at 1; 0: no node has received the revision yet.
+	// Wave is the current wave's 1-based position in Sizes, or zero before any node has the revision.
 	Wave int
-	// Members are all registered nodes, in the order in which they receive the revision.
+	// Members lists all registered nodes in update order.
 	Members []Member
 	// Elapsed is the time since the wave began.
 	Elapsed time.Duration
 	Paused  bool
-	// Verdict is about the time since the wave began. Finding names what is worse, with figures, or what was compared.
+	// Verdict covers the current wave. Finding gives the regression with figures, or what was compared.
 	Verdict Verdict
 	Finding string
 }
 
-// Action is what a rollout in waves does next.
+// Action is the next step of a wave rollout.
 type Action uint8
 
 const (
-	// Wait: wait for the next moment.
+	// Wait does nothing until the next snapshot.
 	Wait Action = iota
-	// Expand: the next wave begins.
+	// Expand starts the next wave.
 	Expand
-	// Complete: the revision becomes the active one, and all nodes commit it.
+	// Complete activates the revision on all nodes.
 	Complete
-	// RollBack: all nodes go back to the active revision.
+	// RollBack returns all nodes to the active revision.
 	RollBack
 )
 
-// Decision is the next action of a rollout in waves.
+// Decision is an Action with its parameters.
 type Decision struct {
 	Action Action
-	// Wave and Nodes are for Widen: the position of the next wave in Sizes, and the nodes that it adds.
+	// Wave and Nodes are set for Expand: the next wave's position in Sizes, and the nodes that it adds.
 	Wave  int
 	Nodes []string
-	// Reason says what Hold waits for, what was compared before Widen or Complete, or why the nodes return.
+	// Reason says what Wait is waiting for, what was compared before Expand or Complete, or why the rollout
+	// is rolled back.
 	Reason string
 }
 
 const (
-	// shortestWave lets a crash become visible before more nodes receive the revision.
+	// shortestWave gives a crash time to show before more nodes receive the revision.
 	shortestWave = 3 * time.Second
-	// usualWave is how long a comparison takes with much traffic.
+	// usualWave is the duration of a comparison under heavy traffic.
 	usualWave = 30 * time.Second
-	// followTime is how long a node may need to serve the revision of its wave.
+	// followTime is the time a node may take to activate its wave's revision.
 	followTime = time.Minute
 )
 
@@ -158,7 +157,7 @@ func (w Policy) Next(m Snapshot) Decision {
 	switch {
 	case m.Available() == 0:
 		return Decision{Reason: "no node is connected"}
-	case m.count(true) == 0: // the first wave, or the nodes of this one were stopped: others take their place
+	case m.count(true) == 0: // the first wave, or this wave's nodes were stopped and others replace them
 		return w.expand(m)
 	case m.Elapsed < shortestWave, m.Verdict == Inconclusive && m.Elapsed < min(usualWave, w.MaxWait):
 		return Decision{Reason: "comparing the nodes" + m.details()}
@@ -176,7 +175,7 @@ func (w Policy) Next(m Snapshot) Decision {
 	return d
 }
 
-// details returns the finding as a further clause.
+// details formats the finding as a trailing clause.
 func (m Snapshot) details() string {
 	if m.Finding == "" {
 		return ""
@@ -184,7 +183,7 @@ func (m Snapshot) details() string {
 	return "; " + m.Finding
 }
 
-// expand begins the next wave that has more nodes than the current one.
+// expand starts the next wave that adds nodes.
 func (w Policy) expand(m Snapshot) Decision {
 	reached := m.count(true)
 	available := m.Available()
@@ -204,10 +203,10 @@ func (w Policy) expand(m Snapshot) Decision {
 	return Decision{Action: Complete}
 }
 
-// Available returns the number of nodes that the sizes of waves refer to.
+// Available returns the node count on which wave sizes are based.
 func (m Snapshot) Available() int { return m.count(true) + m.count(false) }
 
-// count returns how many nodes serve the new revision, or the old one.
+// count returns the number of nodes on the new or the old revision.
 func (m Snapshot) count(new bool) (n int) {
 	for _, node := range m.Members {
 		if node.New == new && node.Health == Serving {

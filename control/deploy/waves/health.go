@@ -9,17 +9,18 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// reconnectGracePeriod is how long a node with the new revision may be gone before it counts as crashed. Nodes reconnect within 5 s.
+// reconnectGracePeriod is how long an updated node may be disconnected before it counts as crashed. Nodes
+// reconnect within 5 s.
 const reconnectGracePeriod = 10 * time.Second
 
-// processes remembers the process of each node, to notice one that has crashed and was started again.
+// processes tracks each node's process, to detect a crash followed by a restart.
 type processes map[string]process
 
 type process struct {
 	bootID string
-	// stopped means that the process has announced its end, so that its successor is no sign of a crash.
+	// stopped is set if the process announced its shutdown, so a successor does not indicate a crash.
 	stopped bool
-	// crashed means that the process before this one has not.
+	// crashed is set if the previous process exited unannounced.
 	crashed bool
 }
 
@@ -46,7 +47,7 @@ func (p processes) observe(nodes []fleet.Node) {
 func (w *Runner) members(r *storev1.Rollout) []Member {
 	nodes := map[string]fleet.Node{}
 	var names []string
-	connected, others := 0, 0 // of the nodes with the old revision
+	connected, others := 0, 0 // among the nodes on the old revision
 	for _, n := range w.options.Presence.RegisteredNodes() {
 		nodes[n.Name] = n
 		names = append(names, n.Name)
@@ -57,7 +58,7 @@ func (w *Runner) members(r *storev1.Rollout) []Member {
 			}
 		}
 	}
-	// If most of the others are gone too, the reason is this control or its network.
+	// If most other nodes are gone too, the cause is this control node or its network.
 	alone := 2*connected < others
 	out := make([]Member, 0, len(names))
 	for _, name := range rolloutOrder(r, names) {
@@ -68,7 +69,7 @@ func (w *Runner) members(r *storev1.Rollout) []Member {
 	return out
 }
 
-// health returns the state of a node. alone means that this control has lost most of the nodes with the old revision.
+// health returns a node's state. alone is set if this control node has lost most nodes on the old revision.
 func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (Health, string) {
 	release := r.GetRevision().GetRelease()
 	active := w.store.Active()

@@ -16,8 +16,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// end stores that the rollout has ended, and then returns the nodes to the active revision. The only control node returns
-// them even if it cannot write. Without a caller, the audit trail names this control node.
+// end records the end of the rollout and returns the nodes to the active revision. A sole control node does
+// so even if it cannot write. Without a caller, the audit entry names this control node.
 func (w *Runner) end(ctx context.Context, r *storev1.Rollout, state storev1.RolloutState, reason string) error {
 	next := proto.CloneOf(r)
 	next.State, next.Reason = state, reason
@@ -26,7 +26,7 @@ func (w *Runner) end(ctx context.Context, r *storev1.Rollout, state storev1.Roll
 
 const abortReason = "a user has ended the rollout"
 
-// abort ends the rollout for an operator. request identifies a call that may be repeated, or is empty.
+// abort ends the rollout for an operator. request is the call's idempotency key, if any.
 func (w *Runner) abort(ctx context.Context, r *storev1.Rollout, request []byte) error {
 	next := proto.CloneOf(r)
 	next.State, next.Reason, next.AbortedBy = storev1.RolloutState_ROLLOUT_STATE_ABORTED, abortReason, request
@@ -56,8 +56,8 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	return w.rollBackNodes(ctx, next)
 }
 
-// rollBackNodes signs the active revision for an epoch after that of the rollout, so that every node follows it, also one
-// that is away.
+// rollBackNodes re-signs the active revision in an epoch after the rollout's, so that every node follows it,
+// including disconnected ones.
 func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 	if !w.settled(r) {
 		epoch := w.options.Epochs.Next()
@@ -79,20 +79,21 @@ func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 	return nil
 }
 
-// unrecordedEnd is the end of a rollout that was carried out but could not be stored.
+// unrecordedEnd is a rollback that was carried out but could not be stored.
 type unrecordedEnd struct {
 	rollout *storev1.Rollout
-	release *fleetv1.Release // the active revision, in an epoch that the store does not have
+	release *fleetv1.Release // the active revision, in an epoch unknown to the store
 	ctx     context.Context  // carries the audit entry
 }
 
-// AbortsWithoutLeader reports whether a rollout is running that this control node can abort although it is not the leader.
+// AbortsWithoutLeader reports whether a rollout is running that this control node can abort although it is
+// not the leader.
 func (w *Runner) AbortsWithoutLeader() bool {
 	return !w.store.IsLeader() && w.options.Leadership.IsStandalone() && w.Running() != nil
 }
 
-// rollBackUnrecorded returns the nodes to the active revision after a write has failed with cause. It reports false if that
-// is unsafe: another control node could complete the rollout meanwhile.
+// rollBackUnrecorded returns the nodes to the active revision after a write has failed with cause. It reports
+// false if that is unsafe: another control node could complete the rollout meanwhile.
 func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout, cause error) bool {
 	if !w.options.Leadership.IsStandalone() || ctx.Err() != nil || errors.Is(cause, store.ErrConflict) {
 		return false
@@ -110,7 +111,7 @@ func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout,
 	return true
 }
 
-// recordEnd stores the unrecorded end of the rollout, if the store accepts writes again.
+// recordEnd stores the unrecorded rollback once the store accepts writes again.
 func (w *Runner) recordEnd() error {
 	if !w.store.IsLeader() {
 		return nil
@@ -134,7 +135,7 @@ func (w *Runner) unrecordedNote() []string {
 	return nil
 }
 
-// lostReason is the reason of a rollout for which endedBeforeRestart reports true.
+// lostReason is the reason given for a rollout for which endedBeforeRestart reports true.
 const lostReason = "the control node rolled back the nodes, and restarted before it could record why"
 
 // endedBeforeRestart reports whether an earlier process has rolled back a rollout that the store lists as running. The
@@ -145,7 +146,7 @@ func (w *Runner) endedBeforeRestart(r *storev1.Rollout) bool {
 		served.GetRevision() == active.GetRevision() && string(served.GetDigest()) == string(active.GetDigest())
 }
 
-// maxStuckNodes is how many nodes stuckNodes names.
+// maxStuckNodes limits the nodes that stuckNodes lists.
 const maxStuckNodes = 3
 
 // stuckNodes describes the nodes that still serve a rolled-back release and are not about to replace it.

@@ -19,21 +19,23 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Runner advances the stored rollout while this control node leads. It carries out what [Policy.Next] decides.
+// Runner advances the stored rollout while this control node is the leader, by executing the decisions of
+// [Policy.Next].
 type Runner struct {
 	*Tracker
 	options Options
 
 	changing sync.Mutex // held while a step is decided and stored; guards the fields below
-	// processes, compare, compared and served are about the rollout that began with the release in of.
+	// processes, compare, compared and served belong to the rollout identified by of.
 	of        []byte
 	processes processes
 	compare   func([]evidence.Sample) evidence.Result
 	compared  comparison
-	served    time.Time // since when all nodes of the wave serve the revision; zero: they do not
-	sampleNow bool      // the nodes of the wave have begun to serve it
+	served    time.Time // when the whole wave was first on the revision, or zero
+	sampleNow bool      // the wave has just started serving the revision
 
-	// waiting is what the rollout waits for, a string. The status reads it while changing is held, which can take as long as a write.
+	// waiting is a string that describes what the rollout is waiting for. It is atomic so that status need
+	// not take changing, which may be held during a write.
 	waiting atomic.Value
 }
 
@@ -46,7 +48,7 @@ func NewRunner(t *Tracker, o Options) *Runner {
 	return &Runner{Tracker: t, options: o}
 }
 
-// Run continues rollouts until ctx ends.
+// Run advances rollouts until ctx is done.
 func (w *Runner) Run(ctx context.Context) {
 	nodesChanged, stop := w.fleet.Watch()
 	defer stop()
@@ -94,7 +96,7 @@ func (w *Runner) sampleAndCompare(ctx context.Context, r *storev1.Rollout) compa
 	return comparison{w.of, began, w.compare(samples)}
 }
 
-// record keeps the result of a look, unless another rollout has begun meanwhile.
+// record stores a comparison's result, unless another rollout has started meanwhile.
 func (w *Runner) record(found comparison) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
@@ -103,15 +105,16 @@ func (w *Runner) record(found comparison) {
 	}
 }
 
-// begin forgets what belongs to an earlier rollout. The caller holds changing.
+// begin resets the state of an earlier rollout. The caller holds changing.
 func (w *Runner) begin(r *storev1.Rollout) {
 	if id := r.GetRevision().GetRelease().GetSignature(); string(id) != string(w.of) {
 		w.of, w.processes, w.compare, w.compared, w.served = id, processes{}, w.options.NewComparison(), comparison{}, time.Time{}
 	}
 }
 
-// step decides on the next action and carries it out. What fails is repeated by the next call. It reports whether to compare the nodes at once: what a
-// node counts between its update and the next sample is lost for the comparison.
+// step decides on and executes the next action; the next call retries a failure. It reports whether to sample
+// the nodes immediately, because requests between a node's update and its next sample are lost to the
+// comparison.
 func (w *Runner) step(ctx context.Context) (lookNow bool) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
@@ -145,7 +148,7 @@ func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 	nodes := w.fleet.Nodes()
 	w.processes.observe(nodes)
 	if w.compared.began.IsZero() {
-		return nil // the first look shows what is usual, before a node has the revision
+		return nil // the first sample must establish the baseline before any node is updated
 	}
 	m := w.snapshot(r)
 	settings := policyOf(r.GetSettings())
@@ -165,13 +168,14 @@ func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 	return nil
 }
 
-// snapshot returns what is known about the rollout. A comparison counts only if it began after the last node of the wave had the revision.
+// snapshot returns the rollout's current state. A comparison counts only if it started after the wave's last
+// node was updated.
 func (w *Runner) snapshot(r *storev1.Rollout) Snapshot {
 	now := w.options.Now()
 	m := Snapshot{Wave: int(r.GetWave()), Members: w.members(r), Paused: r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED}
 	began := r.GetWaveBegan().AsTime()
 	if since := w.options.Presence.ObservingSince(); since.After(began) {
-		began = since // the comparison began again
+		began = since // the comparison has restarted
 	}
 	m.Elapsed = now.Sub(began)
 	if slices.ContainsFunc(m.Members, func(n Member) bool { return n.New && n.Health == Updating }) {
@@ -215,7 +219,7 @@ func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m Snapshot, d D
 	return nil
 }
 
-// complete makes the revision the active one, which all nodes then commit. The reason is kept for the status.
+// complete activates the revision, which all nodes then commit. The reason is kept for the status.
 func (w *Runner) complete(ctx context.Context, r *storev1.Rollout, reason string) error {
 	target, document, err := w.Content(r)
 	if err != nil {

@@ -13,21 +13,22 @@ import (
 )
 
 const (
-	// sampleInterval is the time between two samples of all nodes.
+	// sampleInterval is the interval between samples.
 	sampleInterval = time.Second
-	// maxComparedNodes bounds each of the two groups that are compared. More nodes would hardly make the result more certain, but their samples
-	// would keep the leader busy, and have fewer routes each.
+	// maxComparedNodes limits the size of each compared group. More nodes would add little certainty, while
+	// loading the leader and leaving fewer routes per sample.
 	maxComparedNodes = 32
 )
 
 // comparison is the result of one comparison of the nodes.
 type comparison struct {
-	of     []byte // as in Waves
+	of     []byte // as in Runner
 	began  time.Time
 	result evidence.Result
 }
 
-// takeSamples returns the counters of the connected nodes, by revision. It omits nodes that changed their revision meanwhile.
+// takeSamples returns the counters of the connected nodes, by revision. It omits nodes that changed their
+// revision meanwhile.
 func (w *Runner) takeSamples(ctx context.Context, r *storev1.Rollout) []evidence.Sample {
 	release := r.GetRevision().GetRelease()
 	before := servingNodes(w.fleet.Nodes(), release)
@@ -42,7 +43,8 @@ func (w *Runner) takeSamples(ctx context.Context, r *storev1.Rollout) []evidence
 	return out
 }
 
-// comparedNodes returns the names of the nodes to sample: the same ones at each look, as long as their revision stays.
+// comparedNodes returns the names of the nodes to sample. The selection is stable as long as their revisions
+// do not change.
 func comparedNodes(serving map[string]bool) (names []string) {
 	chosen := map[bool]int{}
 	for _, name := range slices.Sorted(maps.Keys(serving)) {
@@ -80,7 +82,7 @@ func countsOf(m *fleetv1.Counts) evidence.Counts {
 	c := evidence.Counts{
 		Requests: m.GetRequests(), Errors: m.GetErrors(), NoResponse: m.GetWithoutResponse(), ClientErrors: m.GetRefused(), Durations: m.GetBuckets(),
 	}
-	if m != nil && m.Failures != nil { // otherwise the node's version also counts what clients cancelled
+	if m != nil && m.Failures != nil { // older nodes also count requests canceled by clients
 		c.Errors = m.GetFailures()
 	}
 	return c

@@ -2,18 +2,20 @@ package waves
 
 import "time"
 
-// sampleSchedule decides when the nodes are compared: once per interval, and at once after a wave has begun to serve the revision, because what nodes count
-// between their update and the next sample is lost. One look runs at a time.
+// sampleSchedule decides when to sample the nodes: once per interval, and immediately after a wave starts
+// serving the revision, because requests between an update and the next sample are lost. Only one sample runs
+// at a time.
 type sampleSchedule struct {
 	interval time.Duration
 	next     time.Time
 	running  bool
 }
 
-// expedite makes the next look due. If one is running, it began before the nodes were updated, and the next one follows it without a pause.
+// expedite makes the next sample due. A running sample predates the update, so the next one follows it
+// without delay.
 func (s *sampleSchedule) expedite() { s.next = time.Time{} }
 
-// due returns when the next look begins, or nil while one is running.
+// due returns the channel that signals the next sample, or nil while one is running.
 func (s *sampleSchedule) due() <-chan time.Time {
 	if s.running {
 		return nil

@@ -17,8 +17,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Tracker reads the latest rollout in waves, and offers its revision to the nodes of the current wave. Every control node has
-// one; only the leader's [Runner] advances the rollout.
+// Tracker reads the latest wave rollout and offers its revision to the current wave's nodes. Every control
+// node has one; only the leader's [Runner] advances the rollout.
 type Tracker struct {
 	store  *store.Store
 	fleet  *fleet.Fleet
@@ -26,10 +26,11 @@ type Tracker struct {
 	logger *slog.Logger
 	staged stagedTarget
 
-	// unrecorded is nil unless the store lacks the end of the rollout. It is written while Runner.changing is held.
+	// unrecorded is nil unless a rollback is missing from the store. It is written while Runner.changing is
+	// held.
 	unrecorded atomic.Pointer[unrecordedEnd]
-	// rollbackEpoch is the epoch of the last attempt to roll back the nodes. An attempt that seemed to fail may have been
-	// stored, so it is not always the first epoch after the rollout's.
+	// rollbackEpoch is the epoch of the last attempt to roll back the nodes. An attempt that seemed to fail
+	// may have been stored, so it is not always the first epoch after the rollout's.
 	rollbackEpoch atomic.Uint64
 }
 
@@ -38,7 +39,7 @@ func NewTracker(s *store.Store, f *fleet.Fleet, ca *identity.CA, logger *slog.Lo
 	return &Tracker{store: s, fleet: f, ca: ca, logger: logger}
 }
 
-// stagedTarget is the content of the rollout that the fleet has as its candidate.
+// stagedTarget caches the rollout content that is the fleet's candidate.
 type stagedTarget struct {
 	mu       sync.Mutex // guards the fields below
 	id       []byte
@@ -46,7 +47,7 @@ type stagedTarget struct {
 	document []byte
 }
 
-// Latest returns the latest rollout, or nil. One that cannot be read is reported and counts as none.
+// Latest returns the latest rollout, or nil. An unreadable rollout is reported and ignored.
 func (t *Tracker) Latest() *storev1.Rollout {
 	if u := t.unrecorded.Load(); u != nil {
 		return u.rollout
@@ -58,7 +59,7 @@ func (t *Tracker) Latest() *storev1.Rollout {
 	return r
 }
 
-// Running returns the rollout that has not ended, or nil.
+// Running returns the running or paused rollout, or nil.
 func (t *Tracker) Running() *storev1.Rollout {
 	if r := t.Latest(); IsOpen(r) && !t.superseded(r) {
 		return r
@@ -66,15 +67,15 @@ func (t *Tracker) Running() *storev1.Rollout {
 	return nil
 }
 
-// superseded reports whether a later epoch has begun since the rollout did, or its revision is active already.
+// superseded reports whether a later epoch has started or the rollout's revision is already active.
 func (t *Tracker) superseded(r *storev1.Rollout) bool {
 	epoch, _ := t.store.Next()
 	release := r.GetRevision().GetRelease()
 	return epoch > release.GetEpoch() || epoch == release.GetEpoch() && t.store.Active().Number == release.GetRevision()
 }
 
-// HasEpoch reports whether an epoch was begun for the latest rollout: to activate its revision, or, as the first one after that, to return the
-// nodes. before is the epoch before it.
+// HasEpoch reports whether an epoch belongs to the latest rollout: either it activates the revision, or it is
+// the next epoch and rolls the nodes back. before is the preceding epoch.
 func (t *Tracker) HasEpoch(before, epoch uint64) bool {
 	if epoch == t.rollbackEpoch.Load() {
 		return true
@@ -87,7 +88,8 @@ func (t *Tracker) HasEpoch(before, epoch uint64) bool {
 	return epoch == own || store.IsRolledBack(r) && before <= own && own < epoch
 }
 
-// FollowStore makes the fleet offer the stored rollout to its nodes. Every control calls it after each change of the store.
+// FollowStore has the fleet offer the stored rollout to its nodes. Every control node calls it after each
+// store change.
 func (t *Tracker) FollowStore() {
 	r := t.Running()
 	if r == nil {
@@ -124,7 +126,7 @@ func (t *Tracker) Content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
 	return s.target, s.document, nil
 }
 
-// settled reports whether nothing is left to be done for a rollout.
+// settled reports whether a rollout needs no further work.
 func (t *Tracker) settled(r *storev1.Rollout) bool {
 	if t.unrecorded.Load() != nil {
 		return false
@@ -144,7 +146,7 @@ func (t *Tracker) Active() *store.Snapshot {
 	return &signed
 }
 
-// BusyReason returns why no other revision can be applied now; empty: one can.
+// BusyReason returns why no other revision can be applied now, or "".
 func (t *Tracker) BusyReason() string {
 	r := t.Latest()
 	if r == nil || t.settled(r) {
@@ -157,12 +159,12 @@ func (t *Tracker) BusyReason() string {
 	return fmt.Sprintf("revision %d is being rolled out in waves: wait (pyservectl rollout status), or end that with pyservectl rollout abort or promote", number)
 }
 
-// StartedBy reports whether a request with this id began the latest rollout.
+// StartedBy reports whether the request with this ID started the latest rollout.
 func (t *Tracker) StartedBy(id store.RequestID) bool {
 	return id != store.RequestID{} && string(t.Latest().GetRequestId()) == string(id[:])
 }
 
-// RolledBack returns the revisions from oldest on whose rollouts were rolled back or aborted, newest first.
+// RolledBack returns the rolled-back and aborted revisions since oldest, newest first.
 func (t *Tracker) RolledBack(oldest uint64) ([]*operatorv1.RolledBackRevision, error) {
 	rollouts, err := t.store.RolledBack()
 	var rows []*operatorv1.RolledBackRevision

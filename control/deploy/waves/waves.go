@@ -1,8 +1,9 @@
-// Package waves rolls a revision out to a growing share of the nodes, and rolls it back if they do worse than the others.
+// Package waves rolls a revision out to a growing share of the nodes, and rolls it back if they perform worse
+// than the others.
 //
-// [Policy.Next] makes every decision, as a pure function of a [Snapshot]. [Runner] builds the snapshots and carries out the
-// decisions on the leader. [Tracker] exposes the stored rollout on every control node. The statistical comparison of the nodes
-// is in control/deploy/waves/evidence.
+// [Policy.Next] makes every decision, as a pure function of a [Snapshot]. [Runner] builds the snapshots and
+// executes the decisions on the leader. [Tracker] exposes the stored rollout on every control node. Package
+// evidence implements the statistical comparison.
 package waves
 
 import (
@@ -19,7 +20,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Epochs begins epochs. Nodes follow a release of a higher epoch whatever its revision number.
+// Epochs starts epochs. Nodes follow a release from a higher epoch regardless of its revision number.
 type Epochs interface {
 	Next() uint64
 	Begin(ctx context.Context, epoch uint64) error
@@ -30,9 +31,9 @@ type Epochs interface {
 
 // Activator changes the active revision.
 type Activator interface {
-	// Activate makes the revision of a rollout the active one.
+	// Activate activates a rollout's revision.
 	Activate(ctx context.Context, r *storev1.Rollout, target *fleet.Target, document []byte) error
-	// FollowStore makes the nodes serve the active revision.
+	// FollowStore points the fleet at the active revision.
 	FollowStore()
 }
 
@@ -45,13 +46,14 @@ type Options struct {
 	Epochs     Epochs
 	Activator  Activator
 	Journal    *journal.Journal
-	// Members returns the nodes in gossip; nil if gossip does not run.
+	// Members returns the gossip members, or nil if gossip is off.
 	Members func() []replication.Member
 	// Samples returns the counters of the named nodes.
 	Samples func(ctx context.Context, names []string) map[string]*fleetv1.Sample
 	// Interval is the time between samples. Zero means one second.
 	Interval time.Duration
-	// NewComparison returns a function that accumulates and judges the samples of one rollout. Nil means package evidence.
+	// NewComparison returns a function that accumulates and judges one rollout's samples. If nil, package
+	// evidence is used.
 	NewComparison func() func([]evidence.Sample) evidence.Result
 	Now           func() time.Time
 }

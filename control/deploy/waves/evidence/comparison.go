@@ -3,13 +3,13 @@ package evidence
 // Comparison accumulates the evidence of one rollout. It is not safe for concurrent use.
 type Comparison struct {
 	nodes  map[string]*node
-	routes map[string]*route // by name; allRequests has the sum
-	// started means that a node was updated. Before, the samples only show what is usual.
+	routes map[string]*route // by name; allRequests holds the sum
+	// started is set once a node has been updated. Earlier samples only establish the baseline.
 	started bool
 	found   *Result // the first verdict of Worse, which is final
 }
 
-// allRequests is the name under which all requests are compared, also those that now have another route or none.
+// allRequests is the pseudo-route that covers all requests, including rerouted and unrouted ones.
 const allRequests = ""
 
 // New returns a comparison without samples.
@@ -17,8 +17,8 @@ func New() *Comparison {
 	return &Comparison{nodes: map[string]*node{}, routes: map[string]*route{}}
 }
 
-// Observe adds what the nodes have counted since the previous look, and returns the verdict on everything so far. samples may lack nodes.
-// The first sample of a node, and the first one after its update, only begin the count.
+// Observe adds the nodes' counts since the previous sample and returns the cumulative verdict. samples may
+// omit nodes. A node's first sample, and its first after an update, only set its baseline.
 func (c *Comparison) Observe(samples []Sample) Result {
 	if c.found != nil {
 		return *c.found
@@ -41,7 +41,7 @@ func (c *Comparison) Observe(samples []Sample) Result {
 	return result
 }
 
-// beginWave prepares the comparison for nodes that have been updated since the previous look.
+// beginWave prepares the comparison for nodes updated since the previous sample.
 func (c *Comparison) beginWave(samples []Sample) {
 	updated := false
 	for i := range samples {
@@ -62,7 +62,7 @@ func (c *Comparison) beginWave(samples []Sample) {
 	}
 }
 
-// othersHistory adds up what the nodes with the old revision had counted at the previous look, by route.
+// othersHistory sums the previous samples of the nodes on the old revision, by route.
 func (c *Comparison) othersHistory(samples []Sample) map[string]*history {
 	sums := map[string]*history{}
 	for i := range samples {
@@ -84,7 +84,7 @@ func (c *Comparison) othersHistory(samples []Sample) map[string]*history {
 	return sums
 }
 
-// count adds to looks what a node has counted since its previous sample.
+// count adds a node's counts since its previous sample to the pending observations.
 func (c *Comparison) count(s *Sample, others map[string]*history, looks map[string]*observation) {
 	n := c.nodes[s.Node]
 	if n == nil {

@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// namedRoutes is how many routes a sentence lists.
+// namedRoutes limits the routes listed in a message.
 const namedRoutes = 3
 
-// coverage says which routes had enough requests on updated nodes to be compared. sufficient reports whether the
-// current wave has had enough traffic.
+// coverage describes which routes had enough requests on updated nodes to be compared. sufficient reports
+// whether the current wave has seen enough traffic.
 func (c *Comparison) coverage(limit float64, sufficient bool) string {
 	compared, few := 0, []string(nil)
 	for name, r := range c.routes {

@@ -1,21 +1,24 @@
 package evidence
 
-// earlyCounts is what was counted for a route since the first update of a node, without waiting for complete observations. It shows within two seconds that
-// a route does not work at all with the new revision. A bet would need several more.
+// earlyCounts holds a route's counts since the first node was updated, including incomplete observations. It
+// detects a completely broken route within two seconds; the sequential test would need several more.
 type earlyCounts struct {
 	looks int
-	// failing is the number of looks in which updated nodes had bad requests.
+	// failing is the number of samples in which updated nodes had bad requests.
 	failing [measures]int
 	// updated, others, usual and expected are as in route.
 	updated, others, usual, expected tally
 }
 
 const (
-	// missingRequests is how many good requests must be missing for an outright failure: clients are few in a small cluster, and have pauses.
+	// missingRequests is the minimum shortfall of good requests for an outright failure. A small cluster has
+	// few clients, and they pause.
 	missingRequests = 8
-	// outrightLooks is in how many looks the requests must fail, so that no verdict depends on the moment in which a node switches to the revision.
+	// outrightLooks is the number of samples that must show failures, so that no verdict rests on the moment
+	// a node switches revisions.
 	outrightLooks = 2
-	// leftovers is the share of the expected requests that may be as before: those that began with the old revision.
+	// leftovers is the share of expected requests that may still succeed because they started on the old
+	// revision.
 	leftovers = 0.1
 )
 
@@ -34,24 +37,25 @@ func (s *earlyCounts) add(l *observation, others *history) {
 	}
 }
 
-// additional returns how many more requests of the updated nodes were bad than those of the others let expect.
+// additional returns the updated nodes' bad requests in excess of what the baseline predicts.
 func (s *earlyCounts) additional(m Metric) float64 { return s.updated.bad[m] - s.expected.bad[m] }
 
-// lasts reports whether the updated nodes have had bad requests most of the time, as a revision causes them. A scanner begins and ends at any time, and on a
-// route with few clients, its requests can be the only ones for a while.
+// lasts reports whether the updated nodes had bad requests most of the time, as a broken revision would
+// cause. A scanner comes and goes, and can briefly be a quiet route's only client.
 func (s *earlyCounts) lasts(m Metric) bool {
 	return s.failing[m] >= outrightLooks && 2*s.failing[m] >= s.looks
 }
 
-// failsOutright reports whether hardly a request has worked since the update, though requests worked on the same nodes before and work on the others. The bad
-// ones must have replaced the good ones: a client with many bad requests takes no good ones away, and a pause of the good ones brings no additional bad ones.
+// failsOutright reports whether almost no request has succeeded since the update, although they did before
+// and still do on the other nodes. Bad requests must have replaced good ones: a misbehaving client removes no
+// good requests, and a pause in traffic adds no bad ones.
 func (s *earlyCounts) failsOutright(m Metric) bool {
 	expected := s.expected.served()
 	return s.lasts(m) && expected >= missingRequests && s.updated.served() <= leftovers*expected &&
 		s.additional(m) >= expected/2 && s.updated.rate(m) > 1-leftovers && s.usual.rate(m) < 0.5
 }
 
-// outright returns the route with the most requests of those that fail outright; nil: there is none.
+// outright returns the busiest route that fails outright, or nil.
 func (c *Comparison) outright() (found *suspicion) {
 	for name, r := range c.routes {
 		for _, m := range []Metric{Errors, ClientErrors} {

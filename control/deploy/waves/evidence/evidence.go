@@ -1,40 +1,41 @@
-// Package evidence decides during a rollout whether nodes with the new revision serve worse than nodes with the old one. It compares
-// what both groups have counted over the same seconds, for each route.
+// Package evidence decides whether nodes on a new revision perform worse than nodes on the old one. It
+// compares both groups' per-route counters over the same period.
 //
-// The package is pure: it has no clock, no connections and no goroutines. It does not decide which node gets the revision, and when.
+// The package is pure: it has no clock, connections or goroutines, and does not decide which nodes are
+// updated.
 //
-// Order of calls: [New] before the first node commits; [Comparison.Observe] with samples of all compared nodes every second or two, at least
-// once before the first node commits, and until the rollout ends.
+// Call [New] before the first node commits. Then call [Comparison.Observe] with samples of all compared nodes
+// every second or two, starting before the first commit.
 package evidence
 
 import "time"
 
-// Counts are the requests that one node has counted since its start, for one route or for all.
+// Counts holds a node's request counters since startup, for one route or all routes.
 type Counts struct {
 	Requests uint64
-	// Errors are the responses with a status of 500 or more, and those that a backend broke off. Requests that the client cancelled
-	// are no errors.
+	// Errors counts responses with a status of 500 or more, and responses aborted by a backend. It excludes
+	// requests canceled by the client.
 	Errors uint64
-	// NoResponse are the Errors to which no backend responded.
+	// NoResponse is the subset of Errors without a backend response.
 	NoResponse uint64
-	// ClientErrors are the responses with a status of 400 to 499.
+	// ClientErrors counts responses with a status of 400 to 499.
 	ClientErrors uint64
-	// Durations are the numbers of requests by duration. Every sample has the same buckets, the shortest first.
+	// Durations is a latency histogram. Every sample has the same buckets, shortest first.
 	Durations []uint64
 }
 
-// Sample is what one node has counted since its process started.
+// Sample holds a node's counters since its process started.
 type Sample struct {
 	Node string
-	// Updated means that the node serves the new revision.
+	// Updated is set if the node serves the new revision.
 	Updated bool
-	// Uptime is the time since the process started. A shorter one than in the previous sample means that the node has restarted.
+	// Uptime is the process's age. A decrease means that the node restarted.
 	Uptime time.Duration
-	// All are the requests of all routes, and those without a route.
+	// All covers all requests, including unrouted ones.
 	All Counts
-	// Routes are the counts by the route's name.
+	// Routes holds the counts by route name.
 	Routes map[string]Counts
-	// Partial means that Routes lacks some routes that have requests.
+	// Partial is set if Routes omits some routes that had requests.
 	Partial bool
 }
 
@@ -42,11 +43,11 @@ type Sample struct {
 type Verdict uint8
 
 const (
-	// Inconclusive: the nodes with the new revision have served too few requests to tell.
+	// Inconclusive means that the updated nodes have served too few requests.
 	Inconclusive Verdict = iota
-	// NotWorse: they have served enough requests since the last node was updated, and a broken route would have been noticed.
+	// NotWorse means that enough requests were served since the last update for a broken route to be noticed.
 	NotWorse
-	// Worse: the new revision breaks a route, or makes it slower.
+	// Worse means that the new revision breaks or slows down a route.
 	Worse
 )
 
@@ -60,34 +61,34 @@ func (v Verdict) String() string {
 	return "too little traffic to tell"
 }
 
-// Metric is what the nodes are compared by.
+// Metric is a quantity by which nodes are compared.
 type Metric uint8
 
 const (
-	// Errors are responses with a status of 500 or more, and those that a backend broke off.
+	// Errors are responses with a status of 500 or more, and responses aborted by a backend.
 	Errors Metric = iota
 	// ClientErrors are responses with a status of 400 to 499.
 	ClientErrors
-	// Slow are requests that took longer than most requests of the route did before the rollout.
+	// Slow requests took longer than most of the route's requests did before the rollout.
 	Slow
 
-	measures = iota // those that are shares of a route's requests
+	measures = iota // number of metrics that are shares of a route's requests
 
-	// Lost are requests that no longer reach their route, and get a status of 400 to 499 elsewhere.
+	// Lost requests no longer reach their route and get a 4xx status elsewhere.
 	Lost Metric = iota - 1
 )
 
 // Result is a verdict with its reason.
 type Result struct {
 	Verdict Verdict
-	// Reason says for people what is worse, or which routes were compared.
+	// Reason describes the regression, or which routes were compared.
 	Reason string
-	// Route is the route that decided; empty: all requests together.
+	// Route is the deciding route, or "" for all requests together.
 	Route string
-	// Metric, Updated and Others are the figures behind Worse: of the nodes with the new revision, and of the others at the same time.
+	// Metric, Updated and Others are the figures behind Worse, for both groups over the same period.
 	Metric          Metric
 	Updated, Others Share
 }
 
-// Share is how many of some requests were bad.
+// Share is a fraction of bad requests.
 type Share struct{ Bad, Requests uint64 }

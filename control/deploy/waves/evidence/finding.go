@@ -2,7 +2,7 @@ package evidence
 
 import "fmt"
 
-// unrouted is the name under which nodes count requests without a route.
+// unrouted is the route name under which nodes count unmatched requests.
 const unrouted = "none"
 
 // finding describes a suspicion. If only all requests together are suspect, it names the route that contributes most.
@@ -20,7 +20,7 @@ func (c *Comparison) finding(s *suspicion) Result {
 	return r
 }
 
-// contributor returns the route with the most additional bad requests, or all if none has any.
+// contributor returns the route with the most excess bad requests, or all if there is none.
 func (c *Comparison) contributor(all *suspicion) *suspicion {
 	found, most := all, 0.0
 	for name, r := range c.routes {
@@ -31,7 +31,7 @@ func (c *Comparison) contributor(all *suspicion) *suspicion {
 	return found
 }
 
-// missingRoute returns the route with the most requests on the other nodes of those that get none on updated ones, or "".
+// missingRoute returns the busiest route that gets no requests on updated nodes, or "".
 func (c *Comparison) missingRoute() (found string) {
 	most := 0.0
 	for name, r := range c.routes {
@@ -42,14 +42,14 @@ func (c *Comparison) missingRoute() (found string) {
 	return found
 }
 
-// lostRoute returns a route whose requests the updated nodes reject because they do not find it any more. A removed or renamed route is none if its
-// requests get good responses elsewhere.
+// lostRoute returns a route whose requests the updated nodes reject because they no longer match. A removed
+// or renamed route does not count if its requests succeed elsewhere.
 func (c *Comparison) lostRoute() (worst Result, ok bool) {
 	route, missing, elsewhere, most := "", 0.0, 0.0, 0.0
 	for name, r := range c.routes {
 		switch {
 		case name == allRequests || name == unrouted:
-		case r.start.others.requests == 0 && r.start.usual.requests == 0: // new
+		case r.start.others.requests == 0 && r.start.usual.requests == 0: // a new route
 			elsewhere += r.start.updated.good(ClientErrors)
 		case r.abandoned():
 			missing += r.start.expected.good(ClientErrors)
@@ -72,7 +72,7 @@ func (c *Comparison) lostRoute() (worst Result, ok bool) {
 	return worst, true
 }
 
-// lost describes a route that the updated nodes do not find any more.
+// lost describes a route that no longer matches on the updated nodes.
 func (c *Comparison) lost(route string) Result {
 	all := c.routes[allRequests]
 	r := Result{Route: route, Metric: Lost, Updated: all.start.updated.share(ClientErrors), Others: all.start.others.share(ClientErrors)}
@@ -81,7 +81,7 @@ func (c *Comparison) lost(route string) Result {
 	return r
 }
 
-// nameOf returns how a sentence about a route begins.
+// nameOf returns the message prefix for a route.
 func nameOf(route string) string {
 	switch route {
 	case allRequests:

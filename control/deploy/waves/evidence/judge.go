@@ -5,26 +5,28 @@ import (
 )
 
 const (
-	// falseAlarm is the probability that a rollout of a revision that changes nothing is called worse, over all routes and looks together.
+	// falseAlarm is the probability that a harmless revision is judged worse, across all routes and samples.
 	falseAlarm = 0.001
-	// relevantShare is the share of all requests that a route needs to be waited for. Less used routes count as soon as there is evidence.
+	// relevantShare is the minimum share of traffic for a route to be waited for. Quieter routes count as
+	// soon as there is evidence.
 	relevantShare = 0.005
-	// A relevant route needs this many observations before it is not worse: longest in all, because a slower backend shows later than one that
-	// fails, and settled of them after each update of nodes.
+	// A relevant route needs longest observations in total to pass, because a slow backend shows later than a
+	// failing one, and settled observations after each wave starts.
 	longest = 12
 	settled = 5
-	// missingGood is the share of the expected good requests that must be missing if a route responds with statuses of 400 to 499 instead.
+	// missingGood is the share of expected good requests that must be missing for 4xx responses to count
+	// against a route.
 	missingGood = 0.5
-	// explained is the share of the additional bad requests that must be missing among the good ones.
+	// explained is the share of the excess bad requests that missing good requests must account for.
 	explained = 0.5
-	// persistent is the number of observations after which steady errors are the revision's, whether or not good requests are missing: traffic changes, and
-	// can hide that they are.
+	// persistent is the number of observations after which steady errors are blamed on the revision even if
+	// no good requests seem to be missing, since growing traffic can hide the shortfall.
 	persistent = 30
-	// smallCluster is the largest number of nodes of a small cluster.
+	// smallCluster is the maximum number of nodes in a small cluster.
 	smallCluster = 4
 )
 
-// relevantDifference is by how much the share of bad requests must exceed the expected one to be worth a rollback.
+// relevantDifference is the minimum excess share of bad requests that justifies a rollback.
 var relevantDifference = [measures]float64{Errors: 0.01, ClientErrors: 0.2, Slow: 0.1}
 
 // judge returns the verdict on all evidence so far.
@@ -68,8 +70,8 @@ type suspicion struct {
 	measure Metric
 }
 
-// suspect returns the route with the most additional bad requests among those with this capital; nil: there is none. All requests together are
-// suspect only if no single route is.
+// suspect returns the route with the most excess bad requests among those that have reached this capital, or
+// nil. The aggregate is suspect only if no single route is.
 func (c *Comparison) suspect(capital float64) *suspicion {
 	var found *suspicion
 	most := 0.0
@@ -87,9 +89,10 @@ func (c *Comparison) suspect(capital float64) *suspicion {
 	return found
 }
 
-// required returns the capital that a route needs. It is more for what a disturbance of a single node can cause for a while: some errors, from one client,
-// and slow requests of most routes, from a busy machine. In a small cluster, such a disturbance often meets an updated node, so it is also more there
-// for what has not lasted since the update.
+// required returns the capital that a route needs for a verdict. The threshold is higher for symptoms of a
+// temporary single-node disturbance: some errors from one client, or most routes slowed by a busy machine. In
+// a small cluster such a disturbance often hits an updated node, so it is also higher there for symptoms that
+// have not lasted since the update.
 func (c *Comparison) required(capital float64, r *route, m Metric) float64 {
 	updated := 0
 	for _, n := range c.nodes {
@@ -109,10 +112,10 @@ func (c *Comparison) required(capital float64, r *route, m Metric) float64 {
 	return capital
 }
 
-// steady reports whether the share of bad requests is about as high as now since the first update.
+// steady reports whether the share of bad requests has been near its current level since the first update.
 func (r *route) steady(m Metric) bool { return r.timeline.steady(m, r.reference(m)) }
 
-// reference is the share of bad requests that is usual, or that the other nodes have.
+// reference returns the expected share of bad requests, from the baseline or the other nodes.
 func (r *route) reference(m Metric) float64 { return max(r.others.rate(m), r.usual.rate(m)) }
 
 // mostAreSlow reports whether most routes are slower on the updated nodes.
@@ -130,9 +133,9 @@ func (c *Comparison) mostAreSlow() bool {
 	return all > 2 && 2*slow > all
 }
 
-// harmed reports whether the difference is large enough to matter, and whether requests are bad instead of good. One client that sends bad
-// requests to one node changes the shares too, but takes nothing from others. A small share of errors counts without this, because less traffic
-// than expected would hide it.
+// harmed reports whether the difference is large enough to matter, and whether bad requests have replaced
+// good ones. A single misbehaving client also shifts the shares, but removes no good requests. A small share
+// of errors counts regardless, because a dip in traffic would hide the shortfall.
 func (r *route) harmed(m Metric) bool {
 	share, reference := r.updated.rate(m), r.reference(m)
 	switch {
@@ -148,17 +151,18 @@ func (r *route) harmed(m Metric) bool {
 	return true
 }
 
-// replaced reports whether at least this share of the expected good requests is missing, and whether that explains the additional bad ones. Without the
-// second condition, a quiet minute of a node would turn any client with many bad requests into a broken route. Where hardly a good request is left, it is
-// not needed: clients that repeat failed requests cause several bad ones instead of one that is good.
+// replaced reports whether at least this share of the expected good requests is missing, and whether that
+// accounts for the excess bad ones. Without the second condition, a misbehaving client during a quiet minute
+// would look like a broken route. It is waived if almost no good requests remain, because retrying clients
+// turn one good request into several bad ones.
 func (r *route) replaced(m Metric, share float64) bool {
 	expected := r.expected.good(m)
 	missing := expected - r.updated.good(m)
 	return missing > share*expected && (missing > explained*(r.updated.bad[m]-r.usual.bad[m]) || missing > 0.9*expected)
 }
 
-// oneClient reports whether most of the additional bad requests of all routes together belong to a route that still has its good ones. Then one
-// client has caused them, and the route does not count.
+// oneClient reports whether most excess bad requests belong to a route that still has its good ones. They are
+// then attributed to a single client, and the route is ignored.
 func (c *Comparison) oneClient(all *suspicion) bool {
 	found := c.contributor(all)
 	if found.name == allRequests || found.name == unrouted || found.usual.requests == 0 {
@@ -190,11 +194,11 @@ func (c *Comparison) sufficient(limit float64) Result {
 
 // compared reports whether a broken route would have been noticed.
 func (r *route) compared(limit float64) bool {
-	return r.observations >= longest && (r.power >= math.Log(limit) || r.observations >= 3*longest) // an unreliable route never convinces
+	return r.observations >= longest && (r.power >= math.Log(limit) || r.observations >= 3*longest) // an unreliable route never reaches the limit
 }
 
-// abandoned reports whether the updated nodes get no requests for the route, though it has many elsewhere: the new revision has removed or
-// renamed it. Some requests may have begun with the old revision.
+// abandoned reports whether a busy route gets no requests on the updated nodes, because the new revision
+// removed or renamed it. It allows for a few requests that started on the old revision.
 func (r *route) abandoned() bool {
 	return r.start.expected.requests >= fewRequests*(1+r.start.updated.requests)
 }

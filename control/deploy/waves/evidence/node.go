@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// node is what a comparison knows about a node.
+// node is a comparison's state for one node.
 type node struct {
 	updated, partial bool // as in its latest sample
 	uptime           time.Duration
-	counts           map[string]Counts // the latest ones, also of routes that the latest sample lacks
-	// past are the counts before the node was updated; nil: the comparison began later.
+	counts           map[string]Counts // latest counts, including routes missing from the latest sample
+	// past holds the counts before the node was updated. It is nil if the comparison started later.
 	past map[string]Counts
 
 	firstUptime time.Duration
 	firstGood   uint64
-	// rate is the number of requests per second before the rollout, without bad ones.
+	// rate is the number of good requests per second before the rollout.
 	rate float64
 }
 
@@ -23,7 +23,7 @@ func newNode(s *Sample) *node {
 	return &node{updated: s.Updated, uptime: s.Uptime, counts: map[string]Counts{}, firstUptime: s.Uptime, firstGood: s.All.good()}
 }
 
-// comparable reports whether the difference between the sample and the one before belongs to one revision and one process.
+// comparable reports whether s and the previous sample come from the same process and revision.
 func (n *node) comparable(s *Sample) bool { return n.updated == s.Updated && s.Uptime > n.uptime }
 
 // follow makes s the latest sample.
@@ -36,7 +36,7 @@ func (n *node) follow(s *Sample) {
 	maps.Copy(n.counts, s.Routes)
 }
 
-// measureRate sets rate to what was observed, or to the average since the start if there is only one sample.
+// measureRate sets rate to the observed rate, or to the lifetime average if there is only one sample.
 func (n *node) measureRate() {
 	good, over := n.counts[allRequests].good(), n.uptime
 	if n.uptime > n.firstUptime && good >= n.firstGood {
@@ -45,17 +45,17 @@ func (n *node) measureRate() {
 	n.rate = float64(good) / max(over.Seconds(), 1e-3)
 }
 
-// history is what the nodes with the old revision have counted for a route since their start.
+// history holds a route's lifetime counts on the nodes with the old revision.
 type history struct {
 	Counts
 	volume float64 // good requests per second before the rollout
 }
 
-// pastWeight is how many requests of other nodes the past of a node is mixed with, so that a node with a short past counts as an
-// average one.
+// pastWeight is the number of other nodes' requests blended into a node's baseline, so that a node with
+// little history counts as average.
 const pastWeight = 50
 
-// usual returns how many of the node's requests would be bad if it was as good as before its update.
+// usual returns the number of bad requests that the node's own baseline predicts.
 func (n *node) usual(name string, requests float64, others *history, slow int) tally {
 	t := tally{requests: requests}
 	all, own := others.tally(slow), n.past[name].tally(slow)
@@ -66,7 +66,8 @@ func (n *node) usual(name string, requests float64, others *history, slow int) t
 	return t
 }
 
-// volume returns how many good requests per second the node would get for a route if traffic was spread as before the rollout.
+// volume returns the node's expected good requests per second for a route, assuming the pre-rollout traffic
+// distribution.
 func (n *node) volume(name string, others map[string]*history) float64 {
 	average := float64(others[name].good()) / max(float64(others[allRequests].good()), 1)
 	own, all := float64(n.past[name].good()), float64(n.past[allRequests].good())

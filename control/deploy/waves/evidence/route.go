@@ -3,53 +3,55 @@ package evidence
 import "math"
 
 const (
-	// margin is by how much the share of bad requests may exceed the expected one.
+	// margin is the factor by which the share of bad requests may exceed the expected share.
 	margin = 1.5
-	// unknownShare is the share of errors that is accepted if nothing is known to compare with.
+	// unknownShare is the accepted share of errors when there is no baseline.
 	unknownShare = 0.25
-	// fewRequests of the other nodes are too few to know their share of bad requests. Then the requests of several looks are one
-	// observation, but not of more than maxLooks.
+	// fewRequests on the other nodes are too few to estimate their share of bad requests. Up to maxLooks
+	// samples are then merged into one observation.
 	fewRequests = 20
 	maxLooks    = 10
-	// minHistory is how many requests are needed to know which ones are slow.
+	// minHistory is the number of requests needed to choose a slow threshold.
 	minHistory = 100
-	// maxHandicap bounds by how much a node may be worse than the others because it always was.
+	// maxHandicap limits the allowance for a node that has always been worse than the others.
 	maxHandicap = 20
 )
 
-// tolerated is the share of a node's requests that may be bad although that is neither usual for the node nor seen by others.
+// tolerated is the share of a node's requests that may be bad regardless of its baseline and the other nodes.
 var tolerated = [measures]float64{Errors: 0.01, ClientErrors: 0.05, Slow: 0.05}
 
-// slack is by how much the expected share is raised before a bet against it. Slow requests need little: every route has some, so their share is
-// known well. Errors are rare and come in bursts.
+// slack inflates the expected share before the test bets against it. Slow requests need little, since every
+// route has some and their share is well known. Errors are rare and bursty.
 var slack = [measures]float64{Errors: margin, ClientErrors: margin, Slow: 1.2}
 
-// route is the evidence on one route.
+// route holds the evidence for one route.
 type route struct {
 	slow int // the first bucket of slow requests
-	// pending is not complete yet as an observation.
+	// pending is the observation being accumulated.
 	pending observation
 	bets    [measures]sequentialTest
 
-	// Sums of all observations since the first update. usual are the requests of the updated nodes as they would be by the past of these
-	// nodes, expected as they would be by what the others get now.
+	// Sums of all observations since the first update. usual and expected predict the updated nodes'
+	// requests, from their own baseline and from the other nodes' current results.
 	updated, others, usual, expected tally
 
 	start    earlyCounts
 	timeline timeline
 
-	// power is the logarithm of what a bet would have gained if half of the requests to updated nodes had failed.
+	// power is the log gain that the test would have made if half of the updated nodes' requests had failed.
 	power float64
-	// observations is the number of observations with requests on updated nodes, recent those since the last update of a node.
+	// observations counts those with requests on updated nodes; recent counts those since the last node
+	// update.
 	observations, recent int
 }
 
-// observation is what the two groups of nodes have counted for a route in the same seconds.
+// observation holds both groups' counts for a route over the same period.
 type observation struct {
 	looks           int
 	updated, others tally
 	usual           tally
-	// volume is how many good requests per second the updated nodes would get if traffic was spread as before the rollout.
+	// volume is the updated nodes' expected good requests per second, assuming the pre-rollout traffic
+	// distribution.
 	volume float64
 }
 
@@ -61,7 +63,7 @@ func newRoute() *route {
 	return r
 }
 
-// chooseSlow sets which requests count as slow, once enough is known about the route.
+// chooseSlow sets the slow threshold once the route has enough history.
 func (r *route) chooseSlow(others *history) {
 	if r.slow == math.MaxInt && others != nil && others.Requests >= minHistory {
 		r.slow = others.slowBucket()
@@ -100,7 +102,7 @@ func (r *route) add(l *observation, others *history) {
 	r.pending = observation{}
 }
 
-// observe bets on a complete observation.
+// observe feeds a complete observation to the tests.
 func (r *route) observe(p *observation, others *history, known bool) {
 	r.observations++
 	r.recent++
@@ -119,8 +121,9 @@ func (r *route) observe(p *observation, others *history, known bool) {
 	}
 }
 
-// trend compares the other nodes' share of slow requests since the first update to the one before: 0.5 if it has halved, and at most 1. Without this,
-// a busy hour in the past would hide a route that becomes slower in a quiet one. It is 1 for errors, which are too rare to show a trend.
+// trend returns the ratio of the other nodes' share of slow requests after and before the first update,
+// capped at 1. Without it, a busy hour in the past would mask a slowdown in a quiet one. It is 1 for errors,
+// which are too rare to show a trend.
 func (r *route) trend(m Metric, average *tally) float64 {
 	before := average.rate(m)
 	if m != Slow || before == 0 {
@@ -129,8 +132,8 @@ func (r *route) trend(m Metric, average *tally) float64 {
 	return min((r.others.bad[m]+pastWeight*before)/(r.others.requests+pastWeight)/before, 1)
 }
 
-// acceptable returns the largest share of bad requests that says nothing against the new revision. average is what the other nodes have
-// counted before, and trend how that has changed.
+// acceptable returns the largest share of bad requests that is not evidence against the new revision. average
+// is the other nodes' baseline, and trend its change.
 func (p *observation) acceptable(m Metric, average *tally, trend float64) float64 {
 	usual := p.usual.rate(m)
 	if average.requests == 0 || p.others.requests == 0 {
@@ -139,8 +142,8 @@ func (p *observation) acceptable(m Metric, average *tally, trend float64) float6
 		}
 		return min(max(unknownShare, margin*usual), 1)
 	}
-	// Bad requests that the others have at the same time have another cause than the revision. One more is assumed, since few requests
-	// may miss them.
+	// Bad requests that the other nodes see at the same time have another cause. Add one, since a small
+	// sample may miss them.
 	now := (p.others.bad[m] + 1) / (p.others.requests + 1)
 	now *= min(max((usual+tolerated[m])/(average.rate(m)+tolerated[m]), 1), maxHandicap)
 	return min(slack[m]*max(tolerated[m], usual*trend, now), 1)

@@ -2,17 +2,18 @@ package evidence
 
 import "math"
 
-// sequentialTest tests whether a share is larger than expected, and may be looked at after every observation. It bets on the next observation: if
-// the share is as expected or smaller, no strategy gains on average, and the capital reaches n times the deposits with a probability of
-// at most 1/n, ever (Ville's inequality). This needs no assumption about the distribution or about requests of one observation, which
-// may fail together. References: Shafer, "Testing by betting"; Waudby-Smith and Ramdas, "Estimating means of bounded random variables
-// by betting".
+// sequentialTest is an anytime-valid test of whether a share exceeds its expected value. It bets on each next
+// observation: under the null hypothesis no strategy gains on average, so the capital ever reaches n times
+// the deposits with probability at most 1/n (Ville's inequality). This makes no assumption about the
+// distribution, and requests within an observation may be correlated. See Shafer, "Testing by betting", and
+// Waudby-Smith and Ramdas, "Estimating means of bounded random variables by betting".
 type sequentialTest struct {
 	capital [len(stakes)]float64
-	reserve float64 // not bet yet
+	reserve float64 // not yet deposited
 }
 
-// stakes are the parts of the capital that are bet. Large ones detect large differences fast, small ones detect small differences.
+// stakes are the fractions of the capital to bet. Large stakes detect large differences quickly; small stakes
+// detect small ones.
 var stakes = [...]float64{0.1, 0.4, 0.9}
 
 const (
@@ -24,7 +25,8 @@ const (
 
 func newSequentialTest() sequentialTest { return sequentialTest{reserve: 1} }
 
-// deposit bets half of the reserve from now on. Capital that was lost in one wave does not delay the verdict in the next one.
+// deposit adds half of the reserve to the capital, so that losses in one wave do not delay the verdict in the
+// next.
 func (w *sequentialTest) deposit() {
 	w.reserve /= 2
 	for i := range w.capital {
@@ -51,7 +53,7 @@ func (w *sequentialTest) total() float64 {
 	return sum
 }
 
-// potential returns the logarithm of what the boldest bet would gain from such an observation.
+// potential returns the log gain of the largest stake for such an observation.
 func potential(share, expected float64) float64 {
 	return math.Log(max(gain(stakes[len(stakes)-1], share, expected), 1))
 }

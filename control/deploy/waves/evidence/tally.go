@@ -1,10 +1,10 @@
 package evidence
 
-// tally is what nodes have counted for a route in some time. Sums of estimates are tallies too, so the numbers can have fractions.
+// tally holds a route's counts over a period. Tallies also hold estimates, so the values may be fractional.
 type tally struct {
 	requests   float64
 	bad        [measures]float64
-	noResponse float64 // some of bad[Errors]
+	noResponse float64 // subset of bad[Errors]
 }
 
 func (t *tally) add(more tally) {
@@ -15,7 +15,7 @@ func (t *tally) add(more tally) {
 	}
 }
 
-// addScaled adds what was counted, times a factor.
+// addScaled adds more, scaled by a factor.
 func (t *tally) addScaled(more *tally, by float64) {
 	t.requests += by * more.requests
 	t.noResponse += by * more.noResponse
@@ -34,14 +34,15 @@ func (t *tally) rate(m Metric) float64 {
 
 func (t *tally) good(m Metric) float64 { return max(t.requests-t.bad[m], 0) }
 
-// served returns the number of requests without an error of any side, however slow they were.
+// served returns the number of requests without a client or server error, however slow.
 func (t *tally) served() float64 { return max(t.requests-t.bad[Errors]-t.bad[ClientErrors], 0) }
 
 func (t *tally) share(m Metric) Share {
 	return Share{Bad: uint64(min(t.bad[m], t.requests) + 0.5), Requests: uint64(t.requests + 0.5)}
 }
 
-// since returns what was counted after an earlier value. Counters fall when a route was removed and added again; then all of now is new.
+// since returns the increase over an earlier value. Counters reset when a route is removed and added again;
+// all of c is then new.
 func (c Counts) since(was Counts) Counts {
 	if c.Requests < was.Requests {
 		return c
@@ -60,11 +61,11 @@ func (c Counts) since(was Counts) Counts {
 	return d
 }
 
-// good returns the number of requests without an error of any side. They show how traffic is spread: a client that causes thousands of errors on one node
-// says nothing about the others.
+// good returns the number of requests without a client or server error. Only these show the traffic
+// distribution, since a single client can cause thousands of errors on one node.
 func (c Counts) good() uint64 { return difference(c.Requests, c.ClientErrors+c.Errors) }
 
-// difference returns 0 for a counter that has fallen.
+// difference returns now - was, or zero if the counter has decreased.
 func difference(now, was uint64) uint64 {
 	if now < was {
 		return 0
@@ -85,7 +86,7 @@ func (c *Counts) add(more Counts) {
 	}
 }
 
-// tally counts the requests whose duration is in a bucket from slow on as Slow.
+// tally converts c, counting the buckets from slow upwards as Slow.
 func (c Counts) tally(slow int) tally {
 	t := tally{requests: float64(c.Requests), noResponse: float64(c.NoResponse)}
 	t.bad[Errors], t.bad[ClientErrors] = float64(c.Errors), float64(c.ClientErrors)
@@ -97,9 +98,9 @@ func (c Counts) tally(slow int) tally {
 
 const rareShare = 0.1
 
-// slowBucket returns the bucket from which on requests count as slow: the one at which a backend that is three times slower changes the
-// share of slow requests most. Such a backend moves requests by one bucket or a little more. Buckets with a smaller share than rareShare are not
-// better: a node may get too few requests to notice them.
+// slowBucket returns the first slow bucket: the threshold at which a threefold slowdown, which shifts
+// requests by about one bucket, would change the slow share most. Shares below rareShare earn no credit,
+// since a node may get too few requests to show them.
 func (c Counts) slowBucket() int {
 	var all uint64
 	for _, n := range c.Durations {

@@ -1,12 +1,13 @@
 package evidence
 
-// timeline is what updated nodes have counted for a route since the first update, in periods of equal numbers of observations. It distinguishes a revision,
-// which fails from its first request on, from a client or a busy machine, whose disturbance begins and ends at any time.
+// timeline holds the updated nodes' counts for a route since the first update, in periods of equal length. It
+// distinguishes a bad revision, which fails from the start, from a transient disturbance by a client or a
+// busy machine.
 type timeline struct {
 	periods [8]tally
 	used    int
-	width   int // observations of each period
-	last    int // observations of the latest one
+	width   int // observations per period
+	last    int // observations in the latest period
 }
 
 func (t *timeline) add(observed tally) {
@@ -22,7 +23,7 @@ func (t *timeline) add(observed tally) {
 	t.last++
 }
 
-// merge makes each two periods one.
+// merge merges adjacent periods.
 func (t *timeline) merge() {
 	for i := range t.periods {
 		if i%2 == 0 {
@@ -36,7 +37,8 @@ func (t *timeline) merge() {
 	t.width *= 2
 }
 
-// steady reports whether the first and the last quarter both have at least half of the additional share of bad requests that the whole time has.
+// steady reports whether the first and last quarters each show at least half of the overall excess share of
+// bad requests.
 func (t *timeline) steady(m Metric, reference float64) bool {
 	if t.used < 4 {
 		return false
