@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// readForwardedFor sets RealIP from X-Forwarded-For. Several lines are one list (RFC 9110 section 5.3). It is read from its end,
-// where the nearest proxies stand.
+// readForwardedFor sets RealIP from X-Forwarded-For. Multiple lines form one list (RFC 9110 section 5.3),
+// which is read right to left, nearest proxy first.
 func (c *Client) readForwardedFor(r *http1.Request, trusted []netip.Prefix) {
 	for i := r.Len() - 1; i >= 0; i-- {
 		if r.List()[i].ID != http1.XForwardedFor || r.List()[i].Hop {
@@ -22,9 +22,10 @@ func (c *Client) readForwardedFor(r *http1.Request, trusted []netip.Prefix) {
 	}
 }
 
-// nearestUntrusted reads a line of X-Forwarded-For from its end and returns the first address that is not a trusted proxy. An
-// entry is believed because the proxy that wrote it is trusted. If all entries are trusted proxies, it returns the last one read,
-// and more is true: the line before may continue the chain. An entry that is not an address ends the chain.
+// nearestUntrusted scans an X-Forwarded-For line right to left and returns the first address that is not a
+// trusted proxy. Each entry is trusted because a trusted proxy wrote it. If all entries are trusted proxies,
+// it returns the leftmost and sets more: the chain may continue on the previous line. An invalid entry ends
+// the chain.
 func nearestUntrusted(line []byte, nearest netip.Addr, trusted []netip.Prefix) (_ netip.Addr, more bool) {
 	for unread := true; unread; {
 		entry := line
@@ -47,7 +48,7 @@ func nearestUntrusted(line []byte, nearest netip.Addr, trusted []netip.Prefix) (
 	return nearest, true
 }
 
-// appendForwardedFor appends the X-Forwarded-For of a trusted proxy, with a comma behind each line.
+// appendForwardedFor appends a trusted proxy's X-Forwarded-For values, each followed by a comma.
 func appendForwardedFor(out []byte, r *http1.Request) []byte {
 	for i := r.Find(http1.XForwardedFor, 0); i >= 0; i = r.Find(http1.XForwardedFor, i+1) {
 		if value := r.Value(i); len(value) > 0 && !r.List()[i].Hop {
@@ -58,7 +59,7 @@ func appendForwardedFor(out []byte, r *http1.Request) []byte {
 	return out
 }
 
-// parseAddress reads an address that may have a port or brackets.
+// parseAddress parses an IP address with an optional port or brackets.
 func parseAddress(b []byte) (netip.Addr, bool) {
 	if a, ok := parseIPv4(b); ok {
 		return a, true
@@ -73,7 +74,8 @@ func parseAddress(b []byte) (netip.Addr, bool) {
 	return netip.Addr{}, false
 }
 
-// parseIPv4 reads a plain IPv4 address without allocating; most entries are one. It accepts nothing that net/netip rejects.
+// parseIPv4 parses the common case, a plain IPv4 address, without allocating. It accepts nothing that
+// net/netip rejects.
 func parseIPv4(b []byte) (netip.Addr, bool) {
 	var out [4]byte
 	part, n, digits := 0, 0, 0

@@ -1,8 +1,8 @@
-// Package forwarded reads and writes the header fields in which proxies describe a client to the server behind them:
-// X-Forwarded-For, -Proto, -Host, -Port and -Prefix, Forwarded (RFC 7239), X-Real-IP and X-Request-ID.
+// Package forwarded reads and writes the headers that proxies use to describe the client: X-Forwarded-For,
+// -Proto, -Host, -Port and -Prefix, Forwarded (RFC 7239), X-Real-IP and X-Request-ID.
 //
-// Anyone can send these fields. A field counts only if a trusted proxy sent it, and a chain of addresses only up to the first
-// address that is not a trusted proxy. The package decides nothing about routes or backends.
+// Anyone can forge these headers, so they are honored only from trusted proxies, and an address chain only up
+// to the first untrusted address.
 package forwarded
 
 import (
@@ -13,30 +13,30 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Pseudonym is this proxy's name in Via, by which it detects loops.
+// Pseudonym is the proxy's name in Via, used to detect loops.
 const Pseudonym = "pyserve"
 
-// Client describes the client of a request. Set the first fields, then call Read.
+// Client describes the client of a request. Set Peer, Secure and Subject, then call Read.
 type Client struct {
 	Peer   netip.Addr // the other end of the connection
 	Secure bool       // the connection uses TLS
-	// Subject is that of the client's certificate, if it has shown a valid one. Nil: it has not.
+	// Subject is the subject of the verified client certificate, or nil.
 	Subject []byte
 
-	// Read sets the following fields. The slices are valid as long as the request is.
+	// Read sets the following fields. The slices are valid for the lifetime of the request.
 	Trusted   bool       // Peer is a trusted proxy
 	RealIP    netip.Addr // the nearest address that is not a trusted proxy
 	Scheme    []byte     // http or https
-	Host      []byte     // the authority that the client requested; empty if it sent none
-	RequestID []byte     // from a trusted proxy, or a new one; points into idBuffer
+	Host      []byte     // the requested authority, possibly empty
+	RequestID []byte     // from a trusted proxy, or generated; points into idBuffer
 
-	elements []element // of a trusted Forwarded field
+	elements []element // parsed from a trusted Forwarded header
 	idBuffer [maxRequestID]byte
 }
 
 var schemeHTTP, schemeHTTPS = []byte("http"), []byte("https")
 
-// Read describes the client of r. trusted are the networks of the trusted proxies.
+// Read populates c from r. trusted lists the networks of trusted proxies.
 func (c *Client) Read(r *http1.Request, trusted []netip.Prefix) {
 	c.Scheme, c.Host = schemeHTTP, r.Authority()
 	if c.Secure {
@@ -74,12 +74,12 @@ func (c *Client) setScheme(sent []byte) {
 // HTTPS reports whether the client used TLS, to this proxy or to a trusted proxy in front of it.
 func (c *Client) HTTPS() bool { return string(c.Scheme) == "https" }
 
-// SentForwarded reports whether a trusted proxy described the client in Forwarded. Only then may the backend get that field:
-// applications often prefer it to the X-Forwarded fields.
+// SentForwarded reports whether a trusted proxy described the client in Forwarded. The header must be
+// stripped otherwise, because applications often prefer it to the X-Forwarded headers.
 func (c *Client) SentForwarded() bool { return len(c.elements) > 0 }
 
-// Hostname returns the host that the client requested, without a port. A trusted proxy may have sent anything as
-// X-Forwarded-Host, so that r's own authority replaces what cannot be a host.
+// Hostname returns the requested host without a port. It falls back to r's authority if X-Forwarded-Host is
+// not a valid host.
 func (c *Client) Hostname(r *http1.Request) []byte {
 	if host := http1.WithoutPort(c.Host); isHost(host) {
 		return host
@@ -87,7 +87,7 @@ func (c *Client) Hostname(r *http1.Request) []byte {
 	return http1.WithoutPort(r.Authority())
 }
 
-// Append appends the fields that describe the client to a backend. stripped is the prefix that the route removes from the path.
+// Append appends the forwarding headers for a backend. stripped is the path prefix removed by the route.
 func (c *Client) Append(out []byte, r *http1.Request, stripped []byte) []byte {
 	out = append(out, "X-Forwarded-For: "...)
 	if c.Trusted {
@@ -113,7 +113,7 @@ func (c *Client) Append(out []byte, r *http1.Request, stripped []byte) []byte {
 // PrefixField is the name of X-Forwarded-Prefix in lower case.
 const PrefixField = "x-forwarded-prefix"
 
-// AppendPrefix appends the value of X-Forwarded-Prefix: the prefixes that trusted proxies have removed from the path, then
+// AppendPrefix appends the X-Forwarded-Prefix value: the prefixes removed by trusted proxies, followed by
 // stripped.
 func (c *Client) AppendPrefix(out []byte, r *http1.Request, stripped []byte) []byte {
 	if c.Trusted && r.Has(http1.XForwardedOther) {
@@ -131,7 +131,7 @@ func (c *Client) AppendPrefix(out []byte, r *http1.Request, stripped []byte) []b
 	return append(out, stripped...)
 }
 
-// value returns the first value of a field that Connection does not name.
+// value returns the first value of a header, unless it is hop-by-hop.
 func value(r *http1.Request, id http1.ID) []byte {
 	for i := r.Find(id, 0); i >= 0; i = r.Find(id, i+1) {
 		if !r.List()[i].Hop {
@@ -141,7 +141,7 @@ func value(r *http1.Request, id http1.ID) []byte {
 	return nil
 }
 
-// firstElement returns the first element of a list, which the proxy nearest to the client wrote.
+// firstElement returns the first list element, which was written by the proxy nearest the client.
 func firstElement(list []byte) []byte {
 	first, _, _ := bytes.Cut(list, []byte(","))
 	return bytes.Trim(first, " \t")
@@ -151,7 +151,7 @@ func contains(networks []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(a) })
 }
 
-// isHost reports whether b has only characters of a host name, an IPv4 address or an IPv6 address in brackets.
+// isHost reports whether b contains only characters valid in a host name or IP literal.
 func isHost(b []byte) bool {
 	for _, c := range b {
 		switch {

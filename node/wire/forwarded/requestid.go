@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// maxRequestID is the longest X-Request-ID that is taken over, in bytes: it goes into logs and error pages.
+// maxRequestID limits the length of an incoming X-Request-ID, which ends up in logs and error pages.
 const maxRequestID = 128
 
 func validRequestID(id []byte) bool {
@@ -25,8 +25,7 @@ func validRequestID(id []byte) bool {
 	return true
 }
 
-// appendRequestID appends 128 random bits in hexadecimal. They have to be unique, not secret, so that the runtime's generator
-// suffices.
+// appendRequestID appends 128 random bits in hex. IDs must be unique but not secret, so math/rand suffices.
 func appendRequestID(dst []byte) []byte {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:8], rand.Uint64())

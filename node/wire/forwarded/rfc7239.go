@@ -7,14 +7,13 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// element is an element of Forwarded (RFC 7239): what one proxy says about the request that it received. Empty parameters were
-// not sent.
+// element is one proxy's entry in a Forwarded header (RFC 7239). Absent parameters are empty.
 type element struct {
 	client, scheme, host []byte
 }
 
-// readForwarded describes the client by the Forwarded field of a trusted proxy, if that sent none of the X-Forwarded fields. A
-// proxy that sends those may have passed on the client's own Forwarded field unchecked.
+// readForwarded populates c from a trusted proxy's Forwarded header, unless X-Forwarded headers are present:
+// a proxy that sends those may have passed on the client's Forwarded header unchecked.
 func (c *Client) readForwarded(r *http1.Request, trusted []netip.Prefix) {
 	if !r.Has(http1.Forwarded) || r.Has(http1.XForwardedFor) || r.Has(http1.XForwardedProto) || r.Has(http1.XForwardedHost) {
 		return
@@ -32,8 +31,8 @@ func (c *Client) readForwarded(r *http1.Request, trusted []netip.Prefix) {
 	c.walkElements(trusted)
 }
 
-// walkElements sets RealIP, Scheme and Host from the last element towards the first. Elements before the first untrusted address
-// may be made up by the client.
+// walkElements sets RealIP, Scheme and Host, scanning right to left. It stops at the first untrusted address,
+// since the client may have forged earlier elements.
 func (c *Client) walkElements(trusted []netip.Prefix) {
 	for i := len(c.elements) - 1; i >= 0; i-- {
 		e := &c.elements[i]
@@ -51,7 +50,7 @@ func (c *Client) walkElements(trusted []netip.Prefix) {
 	}
 }
 
-// appendElements appends the clients of Forwarded in the form of X-Forwarded-For: addresses without ports.
+// appendElements appends the Forwarded addresses in X-Forwarded-For format, without ports.
 func (c *Client) appendElements(out []byte) []byte {
 	for i := range c.elements {
 		client := c.elements[i].client
@@ -111,7 +110,8 @@ func (e *element) set(name, value []byte) {
 	}
 }
 
-// cutValue cuts "=" and a token or quoted string off line. Unquoted IPv6 addresses are accepted: many proxies write them.
+// cutValue consumes "=" and a token or quoted string. It accepts unquoted IPv6 addresses, which many proxies
+// send.
 func cutValue(line []byte) (value, rest []byte, ok bool) {
 	line, ok = bytes.CutPrefix(line, []byte("="))
 	switch {
@@ -139,7 +139,7 @@ func cutValue(line []byte) (value, rest []byte, ok bool) {
 	return nil, nil, false
 }
 
-// unescape removes the backslashes of a quoted string.
+// unescape removes backslash escapes from a quoted string.
 func unescape(s []byte) []byte {
 	out := make([]byte, 0, len(s))
 	for i := 0; i < len(s); i++ {
@@ -151,7 +151,7 @@ func unescape(s []byte) []byte {
 	return out
 }
 
-// tokenEnd returns the length of the token at the beginning of s (RFC 9110 section 5.6.2).
+// tokenEnd returns the length of the token at the start of s (RFC 9110 section 5.6.2).
 func tokenEnd(s []byte) int {
 	for i, c := range s {
 		if (c < '0' || c > '9') && (c|0x20 < 'a' || c|0x20 > 'z') && bytes.IndexByte([]byte("!#$%&'*+-.^_`|~"), c) < 0 {

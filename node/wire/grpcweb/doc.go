@@ -1,9 +1,9 @@
-// Package grpcweb translates between gRPC and the protocols in which browsers call a gRPC service: gRPC-Web, binary and in base64, and Connect, for
-// unary calls and streams. Browsers cannot speak gRPC itself, because they do not show trailers to a page.
+// Package grpcweb translates the browser protocols gRPC-Web (binary and base64) and Connect (unary and
+// streaming) to and from gRPC. Browsers cannot use gRPC directly because they do not expose trailers.
 //
-// It changes framing, header fields, statuses and errors. Messages pass unchanged, because the package does not know their
-// types. It does not choose a backend, and has no timeouts or policy.
+// The package converts framing, headers, statuses and errors. Messages pass through unchanged, since their
+// types are unknown.
 //
-// Order of calls: [Of] and [Check] for a request, then [NewConn] for the connection of each attempt.
-// [ErrorResponse] creates the proxy's error responses.
+// Call [Of] and [Check] for each request, then [NewConn] for each attempt. [ErrorResponse] formats the
+// proxy's error responses.
 package grpcweb

@@ -8,19 +8,19 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Protocol is what a client speaks.
+// Protocol is a client's RPC protocol.
 type Protocol uint8
 
 const (
-	// None: the request is not a call that the package translates.
+	// None means that the request needs no translation.
 	None Protocol = iota
 	// Web is gRPC-Web.
 	Web
 	// WebText is gRPC-Web in base64.
 	WebText
-	// Unary is a call of the Connect protocol with one request and one response message.
+	// Unary is a unary Connect call.
 	Unary
-	// Stream is a streaming call of the Connect protocol.
+	// Stream is a streaming Connect call.
 	Stream
 )
 
@@ -42,8 +42,8 @@ func Of(r *http1.Request) Protocol {
 	return protocol
 }
 
-// parseType returns the protocol that a Content-Type stands for, and the codec of the messages: "proto", "json" or another one. An empty codec is the
-// default of gRPC, "proto".
+// parseType returns the protocol and message codec for a Content-Type. An empty codec means the gRPC default,
+// "proto".
 func parseType(value []byte) (p Protocol, codec string) {
 	value, _, _ = bytes.Cut(value, []byte(";"))
 	kind, codec, _ := strings.Cut(strings.ToLower(strings.TrimSpace(string(value))), "+")
@@ -60,7 +60,7 @@ func parseType(value []byte) (p Protocol, codec string) {
 	return None, ""
 }
 
-// withCodec appends a codec to a type.
+// withCodec appends a codec suffix to a media type.
 func withCodec(kind, codec string) string {
 	if codec == "" {
 		return kind
@@ -68,32 +68,32 @@ func withCodec(kind, codec string) string {
 	return kind + "+" + codec
 }
 
-// isGRPC reports whether a Content-Type is that of gRPC, and returns the codec.
+// isGRPC reports whether value is a gRPC Content-Type, and returns its codec.
 func isGRPC(value []byte) (codec string, ok bool) {
 	value, _, _ = bytes.Cut(value, []byte(";"))
 	kind, codec, _ := strings.Cut(strings.ToLower(strings.TrimSpace(string(value))), "+")
 	return codec, kind == typeGRPC
 }
 
-// Check returns a sentence for the client if a call cannot be translated, or an empty text.
-func Check(r *http1.Request, p Protocol) (refusal string) {
+// Check returns an error message for the client if the call cannot be translated, or "".
+func Check(r *http1.Request, p Protocol) (message string) {
 	if p != Unary && p != Stream {
 		return ""
 	}
 	version, timeout := r.EndToEnd(fieldVersion), r.EndToEnd(fieldTimeout)
 	switch {
 	case version != nil && string(version) != "1":
-		return "The Connect-Protocol-Version of the call is not 1."
+		return "Connect-Protocol-Version must be 1."
 	case timeout != nil && appendTimeout(nil, timeout) == nil:
-		return "The Connect-Timeout-Ms of the call is not a number of up to ten digits."
+		return "Connect-Timeout-Ms must be a number of at most ten digits."
 	case p == Unary && r.ContentLength > math.MaxUint32:
-		return "The message of the call is longer than gRPC allows."
+		return "The message exceeds the maximum gRPC message size."
 	}
 	return ""
 }
 
-// IsGet reports whether a request is a Connect call with the method GET. Such calls are not translated: only the service knows which of its methods
-// have no side effects, and any page can make a browser send a GET request with the user's cookies.
+// IsGet reports whether r is a Connect GET call. These are not translated: only the service knows which
+// methods are free of side effects, and any page can make a browser send a GET with the user's cookies.
 func IsGet(r *http1.Request) bool {
 	if r.Method != http1.GET {
 		return false

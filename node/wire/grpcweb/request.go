@@ -9,38 +9,38 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Fields of Connect, in lower case.
+// Connect headers, in lower case.
 const (
 	fieldVersion = "connect-protocol-version"
 	fieldTimeout = "connect-timeout-ms"
 )
 
-// prefixSize is the length of what precedes each message in gRPC: a byte of flags and the message's length.
+// prefixSize is the size of the gRPC message prefix: a flags byte and a length.
 const prefixSize = 5
 
-// Flags of a message.
+// Message flags.
 const (
 	flagCompressed = 1 << 0
-	flagEndStream  = 1 << 1 // of the last message of a Connect stream, which has the status
-	flagTrailer    = 1 << 7 // of the last message of a gRPC-Web response
+	flagEndStream  = 1 << 1 // marks the final Connect message, which carries the status
+	flagTrailer    = 1 << 7 // marks the final gRPC-Web message
 )
 
 // request translates a request to a gRPC call. Both are HTTP/1.1 messages.
 type request struct {
 	protocol Protocol
-	begun    []byte // of a head that is not complete
+	begun    []byte // incomplete head
 	head     http1.Request
 	inBody   bool
-	text     *textBody // nil: the body passes unchanged
+	text     *textBody // nil unless the body is base64
 
 	// For the response.
 	codec     string
-	textReply bool // the client wants the response in base64
+	textReply bool // the client wants a base64 response
 }
 
-var errUnsized = errors.New("the length of a unary Connect call is unknown")
+var errUnsized = errors.New("unary Connect call has unknown length")
 
-// translate appends the translation of the next part of the request. errBase64 is an error of the client.
+// translate appends the translation of the next part of the request. errBase64 indicates a client error.
 func (q *request) translate(out, in []byte) ([]byte, error) {
 	if !q.inBody {
 		if len(q.begun) > 0 {
@@ -49,7 +49,7 @@ func (q *request) translate(out, in []byte) ([]byte, error) {
 		}
 		n, err := q.head.Parse(in)
 		switch {
-		case err != nil: // the connection to the backend parses it, too, and reports the error
+		case err != nil: // the backend connection parses it too and reports the error
 			q.inBody = true
 			return append(out, in...), nil
 		case n == 0:
@@ -100,7 +100,7 @@ func (q *request) appendHead(out []byte) ([]byte, error) {
 	return q.appendFraming(out, flags)
 }
 
-// readTypes reads the types of the messages and of the response.
+// readTypes determines the message codec and the response encoding.
 func (q *request) readTypes(r *http1.Request) {
 	_, q.codec = parseType(r.Get(http1.ContentType))
 	if q.protocol == Web || q.protocol == WebText {
@@ -109,7 +109,7 @@ func (q *request) readTypes(r *http1.Request) {
 	}
 }
 
-// appendFraming appends the end of the head, and the prefix of a unary message with these flags.
+// appendFraming finishes the head and, for a unary call, appends the message prefix.
 func (q *request) appendFraming(out []byte, flags byte) ([]byte, error) {
 	r := &q.head
 	switch {
@@ -137,8 +137,8 @@ func appendPrefix(out []byte, flags byte, size int) []byte {
 	return binary.BigEndian.AppendUint32(append(out, flags), uint32(size))
 }
 
-// fieldsToGRPC are the names that fields of a client have in gRPC. Empty: the field is not forwarded. Accept-Encoding of gRPC-Web is about the whole
-// body, and gRPC compresses messages.
+// fieldsToGRPC maps client headers to their gRPC names; "" drops the header. In gRPC-Web, Accept-Encoding
+// applies to the whole body, whereas gRPC compresses individual messages.
 var fieldsToGRPC = map[Protocol]map[string]string{
 	Web:     {"accept-encoding": "", "x-grpc-web": ""},
 	WebText: {"accept-encoding": "", "x-grpc-web": ""},
@@ -152,7 +152,8 @@ var fieldsToGRPC = map[Protocol]map[string]string{
 	},
 }
 
-// appendAccepted appends Grpc-Accept-Encoding for an Accept-Encoding, whose elements may have parameters. Nothing is appended if it has no names.
+// appendAccepted converts Accept-Encoding to Grpc-Accept-Encoding, dropping parameters. It appends nothing if
+// no encodings remain.
 func appendAccepted(out, value []byte) []byte {
 	var names []string
 	for element, rest := http1.NextElement(value); element != nil; element, rest = http1.NextElement(rest) {
@@ -173,8 +174,8 @@ func appendLine[T http1.Text](out []byte, name string, value T) []byte {
 	return append(append(out, value...), "\r\n"...)
 }
 
-// appendTimeout appends Grpc-Timeout for a Connect-Timeout-Ms, which has up to ten digits. gRPC allows eight, so that a long timeout is rounded up to
-// seconds. It returns out unchanged if the value is invalid.
+// appendTimeout converts Connect-Timeout-Ms to Grpc-Timeout. Connect allows ten digits and gRPC only eight,
+// so long timeouts are rounded up to seconds. It returns out unchanged if the value is invalid.
 func appendTimeout(out, value []byte) []byte {
 	ms, err := strconv.ParseUint(string(value), 10, 64)
 	if err != nil || len(value) > 10 {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Statuses of gRPC that the package uses itself.
+// gRPC status codes used by this package.
 const (
 	codeOK              = 0
 	codeUnknown         = 2
@@ -20,13 +20,14 @@ const (
 	codeInternal        = 13
 )
 
-// connectCodes are the statuses of gRPC in the Connect protocol, with the HTTP status of a unary call.
+// connectCodes maps each gRPC code to its Connect name and the HTTP status of a unary call.
 var connectCodes = [...]struct {
 	name string
 	http int
 }{
 	codeOK: {"", http.StatusOK},
-	1:      {"canceled", 499}, codeUnknown: {"unknown", 500}, codeInvalidArgument: {"invalid_argument", 400}, 4: {"deadline_exceeded", 504},
+	1:      {"canceled", 499}, codeUnknown: {"unknown", 500}, codeInvalidArgument: {"invalid_argument", 400},
+	4: {"deadline_exceeded", 504},
 	5: {"not_found", 404}, 6: {"already_exists", 409}, 7: {"permission_denied", 403}, 8: {"resource_exhausted", 429},
 	9: {"failed_precondition", 400}, 10: {"aborted", 409}, 11: {"out_of_range", 400}, codeUnimplemented: {"unimplemented", 501},
 	codeInternal: {"internal", 500}, 14: {"unavailable", 503}, 15: {"data_loss", 500}, 16: {"unauthenticated", 401},
@@ -39,7 +40,7 @@ type status struct {
 	details string // google.rpc.Status in base64
 }
 
-// read takes a field of a header or trailer section, and reports whether it belongs to the status.
+// read records a header or trailer if it is part of the status, and reports whether it was.
 func (s *status) read(name string, value []byte) bool {
 	switch name {
 	case "grpc-status":
@@ -57,7 +58,7 @@ func (s *status) read(name string, value []byte) bool {
 	return true
 }
 
-// known returns the code, or codeUnknown for one that Connect has no name for.
+// known returns the code, or codeUnknown if it is out of range.
 func (s *status) known() int {
 	if s.code < 0 || s.code >= len(connectCodes) {
 		return codeUnknown
@@ -65,7 +66,7 @@ func (s *status) known() int {
 	return s.code
 }
 
-// appendTrailer appends the status as gRPC-Web has it: as lines of HTTP/1.1 with names in lower case.
+// appendTrailer appends the status in gRPC-Web format: HTTP/1.1 header lines with lower-case names.
 func (s *status) appendTrailer(out []byte) []byte {
 	out = appendLine(out, "grpc-status", strconv.Itoa(s.code))
 	if s.message != "" {
@@ -77,7 +78,7 @@ func (s *status) appendTrailer(out []byte) []byte {
 	return out
 }
 
-// connectError is an error of the Connect protocol.
+// connectError is the JSON form of a Connect error.
 type connectError struct {
 	Code    string          `json:"code"`
 	Message string          `json:"message,omitempty"`
@@ -89,12 +90,12 @@ type connectDetail struct {
 	Value string `json:"value"`
 }
 
-// connect returns the status as an error of Connect.
+// connect converts the status to a Connect error.
 func (s *status) connect() *connectError {
 	return &connectError{Code: connectCodes[s.known()].name, Message: decodePercent(s.message), Details: readDetails(s.details)}
 }
 
-// marshal encodes a value of this package, which cannot fail.
+// marshal encodes one of this package's types as JSON, which cannot fail.
 func marshal(value any) []byte {
 	text, err := json.Marshal(value)
 	if err != nil {
@@ -103,7 +104,7 @@ func marshal(value any) []byte {
 	return text
 }
 
-// decodePercent decodes Grpc-Message. Invalid sequences stay as they are, as the specification asks for.
+// decodePercent decodes Grpc-Message. Invalid sequences are left unchanged, as the specification requires.
 func decodePercent(text string) string {
 	if !strings.Contains(text, "%") {
 		return text
@@ -122,7 +123,7 @@ func decodePercent(text string) string {
 	return string(out)
 }
 
-// encodePercent encodes a text for Grpc-Message.
+// encodePercent encodes a string for Grpc-Message.
 func encodePercent(text string) string {
 	var out strings.Builder
 	for _, b := range []byte(text) {
@@ -135,7 +136,8 @@ func encodePercent(text string) string {
 	return out.String()
 }
 
-// readDetails returns the details in a google.rpc.Status, which is in base64 with or without padding. Those before an invalid one are returned.
+// readDetails returns the details of a base64-encoded google.rpc.Status; padding is optional. It stops at the
+// first invalid detail.
 func readDetails(text string) (details []connectDetail) {
 	message, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(text, "="))
 	if err != nil {
@@ -159,7 +161,7 @@ func readDetails(text string) (details []connectDetail) {
 	return details
 }
 
-// eachField calls use for each field of a message that has a length, up to the first invalid one.
+// eachField calls use for each length-delimited field of message. It stops at the first invalid field.
 func eachField(message []byte, use func(protowire.Number, []byte)) {
 	for len(message) > 0 {
 		number, kind, n := protowire.ConsumeTag(message)

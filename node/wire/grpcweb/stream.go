@@ -5,16 +5,16 @@ import (
 	"errors"
 )
 
-// maxPartial is the longest streamed message, in bytes, that is held until it is complete. The status is a message too, so
-// it cannot follow part of another message.
+// maxPartial is the size in bytes up to which a streamed message is buffered until complete. The status is
+// itself a message, so it cannot follow a partial one.
 const maxPartial = 32 << 10
 
-var errPartialMessage = errors.New("the backend ended the call within a message")
+var errPartialMessage = errors.New("backend ended the call in the middle of a message")
 
 // stream tracks the message boundaries of a streamed response.
 type stream struct {
-	held []byte // the start of a message, which the client has not received
-	left int64  // bytes missing from a long message whose start the client has received
+	held []byte // start of a message not yet sent to the client
+	left int64  // bytes remaining of a partially sent message
 }
 
 // appendData appends the complete messages in data, and any part of a long one.

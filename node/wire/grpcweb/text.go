@@ -8,16 +8,16 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-var errBase64 = errors.New("the body of the call is not valid base64")
+var errBase64 = errors.New("request body is not valid base64")
 
 // appendText appends data in base64.
 func appendText(out, data []byte) []byte { return base64.StdEncoding.AppendEncode(out, data) }
 
-// textBody decodes the base64 body of a request, and encloses the result in chunks.
+// textBody decodes a base64 request body and emits it as chunks.
 type textBody struct {
 	body http1.Body
-	rest []byte // framing that is not complete
-	// group has the first characters of an incomplete group of four.
+	rest []byte // incomplete framing
+	// group holds an incomplete four-character group.
 	group []byte
 	data  []byte // decoded
 }
@@ -59,7 +59,7 @@ func (t *textBody) translate(out, in []byte) ([]byte, error) {
 	return out, nil
 }
 
-// decode appends the data of all complete groups. Padding may stand at the end of any group, since clients encode each message by itself.
+// decode decodes all complete groups. Any group may be padded, since clients encode each message separately.
 func (t *textBody) decode(out, text []byte) ([]byte, error) {
 	if len(t.group) > 0 {
 		n := min(4-len(t.group), len(text))

@@ -8,20 +8,21 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxHeld is the longest message of a unary response, in bytes, that always waits for the status of the call.
-// Connect sends the status and trailers before the message, gRPC after it. Conn.MayHold decides for longer messages.
+// maxHeld is the size in bytes up to which a unary response is always buffered until its status arrives.
+// Connect sends the status and trailers before the message, gRPC after it. Conn.MayHold decides for longer
+// messages.
 const maxHeld = 256 << 10
 
-var errLateStatus = errors.New("the backend reported an error after a long message of a unary call, which the client has got already")
+var errLateStatus = errors.New("backend reported an error after a large unary response was partly sent")
 
 // unary is the response message of a unary Connect call.
 type unary struct {
-	// lines are those of the head, without encoding, which is only for a compressed message.
+	// lines holds the header lines except the encoding, which is sent only if the message is compressed.
 	lines    []byte
 	encoding string
-	prefix   []byte // of the message; complete with prefixSize bytes
-	left     int    // bytes of the message that have not come
-	data     []byte // that was not sent
+	prefix   []byte // message prefix, up to prefixSize bytes
+	left     int    // message bytes not yet received
+	data     []byte // message bytes not yet sent
 	sent     bool   // the head was sent
 	extra    bool   // there was a second message
 }
@@ -46,7 +47,7 @@ func (u *unary) appendData(a *response, out, data []byte) ([]byte, error) {
 		}
 		n := min(u.left, len(data))
 		u.data, data, u.left = append(u.data, data[:n]...), data[n:], u.left-n
-		if u.sent && u.left > 0 { // the last part waits for the status, so that the client can notice an error
+		if u.sent && u.left > 0 { // hold back the last part until the status arrives, so that the client can detect an error
 			out, u.data = append(out, u.data...), u.data[:0]
 		}
 	}
@@ -95,7 +96,7 @@ func (u *unary) appendEnd(a *response, out []byte) ([]byte, error) {
 	return append(http1.AppendHeadEnd(out), text...), nil
 }
 
-// appendTrailers appends trailers as fields of the head, where Connect has them in unary responses.
+// appendTrailers appends trailers as headers, as Connect requires for unary responses.
 func appendTrailers(out []byte, trailers []metadata) []byte {
 	for _, t := range trailers {
 		out = appendLine(out, "Trailer-"+t.name, t.value)

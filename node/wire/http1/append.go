@@ -5,7 +5,7 @@ import "math/bits"
 // Text is a name or value for the Append functions.
 type Text interface{ ~string | ~[]byte }
 
-// CheckName reports whether name is a valid field name. The error is BadName or EmptyName.
+// CheckName returns BadName or EmptyName if name is not a valid header name.
 func CheckName[T Text](name T) error {
 	if len(name) == 0 {
 		return EmptyName
@@ -18,9 +18,9 @@ func CheckName[T Text](name T) error {
 	return nil
 }
 
-// CheckValue reports whether value is a valid field value that is read back unchanged. The error is ControlInValue for
-// a control character such as CR, LF or NUL, and for whitespace at either end. HTTP/2 can transport such values (RFC
-// 9113 section 10.3).
+// CheckValue returns ControlInValue if value would not round-trip as a header value: if it contains a control
+// character such as CR, LF or NUL, or leading or trailing whitespace. HTTP/2 can carry such values (RFC 9113
+// section 10.3).
 func CheckValue[T Text](value T) error {
 	n := len(value)
 	if n == 0 {
@@ -37,7 +37,7 @@ func CheckValue[T Text](value T) error {
 	return nil
 }
 
-// CheckMethod reports whether method is valid. The error is BadMethod or MethodTooLong.
+// CheckMethod returns BadMethod or MethodTooLong if method is invalid.
 func CheckMethod[T Text](method T) error {
 	if len(method) > MaxMethod {
 		return MethodTooLong
@@ -62,9 +62,9 @@ func checkTarget[T Text](target T) error {
 	return nil
 }
 
-// AppendRequestLine appends "method path?query HTTP/1.1" and CRLF. It omits the "?" if hasQuery is false. If the result
-// would be another line or another target, it returns dst unchanged and a [Reason]. It does not check whether path is
-// valid, but an empty path is BadTarget.
+// AppendRequestLine appends "method path?query HTTP/1.1" and CRLF, omitting the "?" if hasQuery is false. If
+// the result would be parsed differently, it returns dst unchanged and a [Reason]. The path is not otherwise
+// validated, except that an empty path is BadTarget.
 func AppendRequestLine[M, P, Q Text](dst []byte, method M, path P, query Q, hasQuery bool) ([]byte, error) {
 	if err := CheckMethod(method); err != nil {
 		return dst, err
@@ -105,7 +105,8 @@ func AppendStatusLine[T Text](dst []byte, status int, phrase T) ([]byte, error) 
 	return append(dst, "\r\n"...), nil
 }
 
-// AppendField appends a field line. On error it returns dst unchanged and the error of CheckName or CheckValue.
+// AppendField appends a header line. On error it returns dst unchanged and the error from CheckName or
+// CheckValue.
 func AppendField[N, V Text](dst []byte, name N, value V) ([]byte, error) {
 	if err := CheckName(name); err != nil {
 		return dst, err
@@ -141,11 +142,11 @@ func appendDecimal(dst []byte, n uint64) []byte {
 // AppendHeadEnd appends the empty line after a head or after trailers.
 func AppendHeadEnd(dst []byte) []byte { return append(dst, "\r\n"...) }
 
-// MaxChunkHeader is the maximum length of the line before a chunk, in bytes.
+// MaxChunkHeader is the maximum length of a generated chunk header, in bytes.
 const MaxChunkHeader = maxSizeDigits + len("\r\n")
 
-// AppendChunkHeader appends the line before a chunk of size bytes. It appends nothing unless size is positive, because
-// a size of 0 ends the body; see AppendLastChunk.
+// AppendChunkHeader appends the header for a chunk of size bytes. It appends nothing unless size is positive,
+// because size 0 would end the body; see AppendLastChunk.
 func AppendChunkHeader(dst []byte, size int64) []byte {
 	if size <= 0 {
 		return dst
@@ -156,9 +157,9 @@ func AppendChunkHeader(dst []byte, size int64) []byte {
 	return append(dst, "\r\n"...)
 }
 
-// PutChunkHeader writes the line before a chunk of size bytes to the end of space and returns its start index. The
-// chunk's data can directly follow space in the same buffer, so that one write sends both. MaxChunkHeader bytes of
-// space are always enough. It writes nothing unless size is positive.
+// PutChunkHeader writes the header for a chunk of size bytes at the end of space and returns its start index.
+// If the data directly follows space, a single write can send both. MaxChunkHeader bytes are always enough.
+// It writes nothing unless size is positive.
 func PutChunkHeader(space []byte, size int64) int {
 	if size <= 0 {
 		return len(space)
@@ -178,7 +179,7 @@ func AppendChunkEnd(dst []byte) []byte { return append(dst, "\r\n"...) }
 // AppendLastChunk appends the last chunk. Trailers and AppendHeadEnd must follow.
 func AppendLastChunk(dst []byte) []byte { return append(dst, "0\r\n"...) }
 
-// AppendTrailers appends the last chunk with the end-to-end fields of t, and the end of the body.
+// AppendTrailers appends the last chunk, the end-to-end trailers in t and the final CRLF.
 func AppendTrailers(dst []byte, t *Fields) []byte {
 	dst = AppendLastChunk(dst)
 	for i := range t.List() {

@@ -1,21 +1,21 @@
 package http1
 
-// Body decodes the framing of a body. It takes the bytes after the head in pieces of any size, and returns slices of
-// them without copying. The zero value is a body that has ended.
+// Body decodes body framing. It accepts input in pieces of any size and returns subslices without copying.
+// The zero value is a finished body.
 //
-// Call Next with the available bytes, use data, and discard the first n bytes, until Done. If n is 0, more bytes are
-// needed. Pass the remaining bytes again at the beginning of the next call. A buffer of MaxTrailer bytes is always
-// large enough, or of MaxHead bytes if a backend has sent the body.
+// Until Done, call Next with the available bytes, use data, and discard the first n bytes. If n is 0, more
+// input is needed. Pass unconsumed bytes again in the next call. A buffer of MaxTrailer bytes is always large
+// enough for a request, and MaxHead bytes for a response.
 type Body struct {
 	framing Framing
 	phase   phase
 	failed  Reason
-	left    int64 // bytes of data before the end of the body or chunk
+	left    int64 // data bytes remaining in the body or chunk
 	excess  int64 // see tooMuchOverhead
-	room    int64 // bytes of data that further chunks may have; -1: no limit
+	room    int64 // data bytes still allowed, or -1 if unlimited
 
 	trailer Fields
-	// connectionFields and options are the names in the head's Connection field. They are copied, because the head may
+	// connectionFields and options are the names listed in Connection. They are copied because the head may
 	// be overwritten before the trailers arrive.
 	connectionFields set
 	options          []byte   // each name is followed by a comma
@@ -58,21 +58,21 @@ func (b *Body) Reset(h *Head) {
 	}
 }
 
-// Limit limits the data of a chunked body to most bytes. Call it before Next. A chunk beyond the limit is rejected by
-// its header, with BodyTooLong. Other framings announce their length in the head.
-func (b *Body) Limit(most int64) { b.room = most }
+// Limit caps the data of a chunked body at limit bytes. Call it before Next. A chunk header that exceeds the
+// limit fails with BodyTooLong. Other framings declare their length in the head.
+func (b *Body) Limit(limit int64) { b.room = limit }
 
 // Done reports whether the body has ended, including its trailers.
 func (b *Body) Done() bool { return b.phase == ended }
 
-// Trailer returns the trailer fields (RFC 9110 section 6.5) after Done. They are valid until the bytes of the last call
-// of Next change. Field.Hop is set for trailers that must not be forwarded: hop-by-hop fields, fields that the head's
-// Connection named, and in requests the known fields for routing, authentication or content, which some backends merge
-// into the head (section 6.5.1).
+// Trailer returns the trailers (RFC 9110 section 6.5) after Done. They alias the buffer last passed to Next.
+// Field.Hop marks trailers that must not be forwarded: hop-by-hop headers, those listed in Connection, and in
+// requests the routing, authentication and content headers, which some backends merge into the head (section
+// 6.5.1).
 func (b *Body) Trailer() *Fields { return &b.trailer }
 
-// Left returns how many of the next bytes are certainly data: the rest of the body or chunk, or -1 for all bytes until
-// the connection ends. The caller may transfer them without Next, for example by splice, and then call Skip.
+// Left returns the number of data bytes remaining in the body or current chunk, or -1 if the body extends to
+// EOF. The caller may transfer them without Next, for example with splice, and then call Skip.
 func (b *Body) Left() int64 {
 	if b.framing == UntilClose && b.phase == inData {
 		return -1
@@ -91,7 +91,7 @@ func (b *Body) Skip(n int64) {
 	}
 }
 
-// endData moves on after the last byte of a body or chunk.
+// endData advances past the last byte of a body or chunk.
 func (b *Body) endData() {
 	if b.phase = ended; b.framing == Chunked {
 		b.phase = atChunkEnd
@@ -111,8 +111,8 @@ func (b *Body) EOF() error {
 	return nil
 }
 
-// Next consumes the first n bytes of buf and returns the data among them, which may be empty even if n is not 0. Errors
-// are a [Reason] and are final.
+// Next consumes the first n bytes of buf and returns the data they contain, which may be empty even if n > 0.
+// Errors are of type [Reason] and are permanent.
 func (b *Body) Next(buf []byte) (data []byte, n int, err error) {
 	if b.failed != none {
 		return nil, 0, b.failed
@@ -131,8 +131,8 @@ func (b *Body) Next(buf []byte) (data []byte, n int, err error) {
 	return nil, n, nil
 }
 
-// fail handles a reason to stop after n consumed bytes. If n is 0, it returns an error; otherwise the next call does,
-// so that the consumed data is not lost.
+// fail records r after n bytes were consumed. If n > 0, the error is deferred to the next call so that the
+// data is not lost.
 func (b *Body) fail(r Reason, n int) error {
 	if r == none || r == needMore {
 		return nil
@@ -174,7 +174,7 @@ func (b *Body) readFraming(buf []byte) (int, Reason) {
 	return b.trailerSection(buf)
 }
 
-// beginChunk enters a chunk whose header has lineSize bytes.
+// beginChunk starts a chunk whose header is lineSize bytes long.
 func (b *Body) beginChunk(size int64, lineSize int) Reason {
 	if b.tooMuchOverhead(size, lineSize) {
 		return ChunkOverhead
@@ -242,9 +242,9 @@ func (b *Body) NextRaw(buf []byte) (raw []byte, n int, err error) {
 	return buf[:n], n, nil
 }
 
-// rawSize consumes a chunk header, and the end of the body if it follows. own is the header to forward instead, or nil
-// if the received one is valid. If it must be replaced and is not first in the returned slice, the next call consumes
-// it.
+// rawSize consumes a chunk header, and the end of the body if it follows. own is a replacement header, or nil
+// if the original can be forwarded. A header that needs replacing is left for the next call unless it comes
+// first.
 func (b *Body) rawSize(buf []byte, first bool) (n int, own []byte, r Reason) {
 	size, n, plain, r := chunkLine(buf, b.trailer.tolerant)
 	switch {
@@ -261,8 +261,7 @@ func (b *Body) rawSize(buf []byte, first bool) (n int, own []byte, r Reason) {
 	return n, own, b.beginChunk(size, n)
 }
 
-// rawLast is rawSize for the last chunk, whose header has n bytes. It needs the following bytes to know whether there
-// are trailers.
+// rawLast is rawSize for the last chunk, whose header is n bytes long. It looks ahead to detect trailers.
 func (b *Body) rawLast(buf []byte, n int, plain, first bool) (_ int, own []byte, r Reason) {
 	rest := buf[n:]
 	if len(rest) == 0 || len(rest) == 1 && rest[0] == '\r' {

@@ -8,14 +8,14 @@ func chunkEnd(buf []byte) Reason {
 	return endOfLine(buf, 0, ChunkOverrun)
 }
 
-// maxSizeDigits is the number of hexadecimal digits of 64 bits.
+// maxSizeDigits is the number of hex digits in a 64-bit size.
 const maxSizeDigits = 16
 
-// chunkLine reads a chunk header of n bytes, including its CRLF (RFC 9112 section 7.1). plain reports whether
-// AppendChunkHeader would write the same, apart from the case of digits.
+// chunkLine parses a chunk header and returns its length n, including CRLF (RFC 9112 section 7.1). plain
+// reports whether it matches the output of AppendChunkHeader, ignoring case.
 //
-// Clients may not send whitespace after the size or around ";" and "=", although the RFC asks recipients to accept the
-// latter.
+// Clients may not send whitespace after the size or around ";" and "=", although the RFC asks recipients to
+// accept the latter.
 func chunkLine(buf []byte, tolerant bool) (size int64, n int, plain bool, r Reason) {
 	window := buf[:min(len(buf), MaxChunkLine)]
 	i := 0
@@ -135,10 +135,11 @@ func quotedString(b []byte, i int) (end int, r Reason) {
 const (
 	// forbiddenTrailers would change the framing or the target host. They are rejected.
 	forbiddenTrailers set = 1<<ContentLength | 1<<Host | 1<<TransferEncoding
-	// hopTrailers are dropped in both directions. Other response trailers are forwarded: gRPC metadata can have any name.
+	// hopTrailers are dropped in both directions. Other response trailers are forwarded: gRPC metadata can
+	// have any name.
 	hopTrailers = alwaysHop | 1<<Trailer
-	// unsafeRequestTrailers are the fields of RFC 9110 section 6.5.1 and those that identify the client. A backend that
-	// merges trailers into the header would trust them.
+	// unsafeRequestTrailers are the headers in RFC 9110 section 6.5.1 and those that identify the client. A
+	// backend that merges trailers into the headers would trust them.
 	unsafeRequestTrailers set = 1<<Authorization | 1<<CacheControl | 1<<ContentEncoding | 1<<ContentRange | 1<<ContentType |
 		1<<Cookie | 1<<Date | 1<<Expect | 1<<Forwarded | 1<<Location | 1<<MaxForwards | 1<<RetryAfter | 1<<SetCookie |
 		1<<Vary | 1<<WWWAuthenticate | 1<<XForwardedFor | 1<<XForwardedHost | 1<<XForwardedOther |
@@ -149,7 +150,7 @@ const (
 func (b *Body) trailerSection(buf []byte) (int, Reason) {
 	t, most := &b.trailer, MaxTrailer
 	if t.tolerant {
-		most = MaxHead // gRPC servers send details of errors
+		most = MaxHead // gRPC servers send error details in trailers
 	}
 	window := buf[:min(len(buf), most)]
 	if t.isIncomplete(window, most) {
@@ -196,7 +197,7 @@ func (b *Body) isReserved(name []byte) bool {
 	return false
 }
 
-// isOption reports whether the head's Connection named this field, if it has no ID.
+// isOption reports whether Connection lists name. It covers only names without an ID.
 func (b *Body) isOption(name []byte) bool {
 	for option, rest := NextElement(b.options); option != nil; option, rest = NextElement(rest) {
 		if equalFoldBytes(option, name) {

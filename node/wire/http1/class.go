@@ -6,15 +6,15 @@ import (
 	"math/bits"
 )
 
-// Classes of bytes, one bit each.
+// Byte classes, one bit each.
 const (
 	inToken    = 1 << iota // tchar (RFC 9110 section 5.6.2)
 	underscore             // "_", which CGI programs treat like "-"
-	inHost                 // a host name in our stricter form, see DESIGN.md
+	inHost                 // valid in a host name; stricter than RFC 3986, see ../DESIGN.md
 	inScheme               // RFC 3986 section 3.1
 	isHex
 	isDigit
-	inValue // allowed in field values (RFC 9110 section 5.5), including space and tab
+	inValue // valid in header values (RFC 9110 section 5.5), including space and tab
 )
 
 // classes maps each byte to its classes.
@@ -54,7 +54,7 @@ func unhex(c byte) byte {
 const (
 	ones  = 0x0101010101010101
 	highs = 0x8080808080808080
-	// caseBits differ between the upper and lower case of a letter.
+	// caseBits selects the ASCII case bit of each byte.
 	caseBits = 0x20 * ones
 )
 
@@ -102,7 +102,7 @@ func skipToken(b []byte, i int) int {
 
 func isToken(b []byte) bool { return len(b) > 0 && skipToken(b, 0) == len(b) }
 
-// EqualFold reports whether b equals lower, ignoring the case of ASCII letters in b. lower is in lower case.
+// EqualFold reports whether b equals lower under ASCII case folding. lower must be lower case.
 func EqualFold(b []byte, lower string) bool {
 	if len(b) != len(lower) {
 		return false
@@ -148,7 +148,7 @@ func trim(b []byte) []byte {
 
 func isBlank(c byte) bool { return c == ' ' || c == '\t' }
 
-// WithoutPort returns the host of an authority. The brackets of an IPv6 address stay.
+// WithoutPort returns the host part of an authority, keeping IPv6 brackets.
 func WithoutPort(authority []byte) []byte {
 	if colon := bytes.LastIndexByte(authority, ':'); colon > bytes.LastIndexByte(authority, ']') {
 		return authority[:colon]

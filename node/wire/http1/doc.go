@@ -1,30 +1,22 @@
-// Package http1 parses and writes HTTP/1.1 messages for the data plane. It parses heads and decodes bodies in the caller's
-// buffer, and appends heads and chunks to a buffer.
+// Package http1 parses and writes HTTP/1.1 messages. It parses heads and decodes bodies in the caller's
+// buffer, and appends heads and chunks to a buffer. It does no I/O.
 //
-// The parser is strict: it rejects messages that two parsers could read differently, because a backend could otherwise see
-// another request than the proxy. From backends, it also accepts common deviations that can be read in only one way. DESIGN.md
-// lists each decision.
+// The parser is strict: it rejects ambiguous messages, which could be used for request smuggling. From
+// backends it also accepts common, unambiguous deviations. ../DESIGN.md lists them. It recognizes the HTTP/2
+// preface, and rejects HTTP/2 names and values that would span several lines in HTTP/1.
 //
-// The package does not handle connections, buffers, goroutines, timeouts or policy. Its callers decide what to read, which
-// fields to add or remove, and how to respond. It does not parse HTTP/2, but it recognizes the HTTP/2 preface, and it rejects
-// names and values from HTTP/2 that would be several lines in HTTP/1.
+// To read a message, call [Request.Reset] or [Response.Reset], then call Parse after each read, with all
+// bytes since the start of the message, until it returns the length of the head. Parse does not rescan input.
+// The bytes may move between calls but not after the last one, because the head refers to them. A proxy
+// copies the headers in one pass over [Fields.List], skipping those marked [Field.Hop].
 //
-// Order of calls for each message:
+// Next, call [Body.Reset] while the head is still valid, and [Body.Next] or [Body.NextRaw] until [Body.Done],
+// or [Body.EOF] if the connection closes first. Bytes after the body are not consumed.
 //
-//  1. [Request.Reset] or [Response.Reset], then Parse with all bytes from the start of the message. Repeat Parse after each
-//     read until it returns the length of the head instead of 0. Parse does not scan the same bytes again. The bytes may move
-//     between calls, but not after the last one, because the head refers to them.
-//  2. The properties ([Head], [Request], [Response]) and the fields ([Fields]), until the bytes are overwritten. A proxy copies
-//     the fields in one pass over [Fields.List]: it skips those with [Field.Hop], handles some by [Field.ID], and copies the
-//     others with [Fields.AppendLine].
-//  3. [Body.Reset] with the head while its bytes are valid, then [Body.Next] or [Body.NextRaw] with the following bytes, until
-//     [Body.Done]. Bytes after the body belong to the next message and are not consumed.
-//  4. [Body.EOF] if the connection ends before that.
+// To write a head, call [AppendRequestLine] or [AppendStatusLine], then [AppendField] or [Fields.AppendLine],
+// then [AppendHeadEnd]. To write a chunk, call [PutChunkHeader] or [AppendChunkHeader], add the data and call
+// [AppendChunkEnd]. Finish with [AppendLastChunk], any trailers and [AppendHeadEnd].
 //
-// To write a head: [AppendRequestLine] or [AppendStatusLine], then [AppendField] and [Fields.AppendLine], then
-// [AppendHeadEnd]. To write chunks: [PutChunkHeader] or [AppendChunkHeader], the data, and [AppendChunkEnd]; at the end
-// [AppendLastChunk], trailer fields, and [AppendHeadEnd].
-//
-// All parsing errors are a [Reason], which has a fixed text for metrics and the status of the error response. The package does
-// not allocate once its structs have grown. Functions are safe for concurrent use; the types are not.
+// All parse errors are of type [Reason]. The package does not allocate in steady state. Its functions are
+// safe for concurrent use; its types are not.
 package http1

@@ -2,24 +2,24 @@ package http1
 
 import "bytes"
 
-// Limits of a message. They are constants, because a node with a higher limit would accept messages that the next one
-// rejects.
+// Message limits. They are not configurable, because a node with a higher limit would accept messages that
+// the next one rejects.
 const (
-	MaxHead      = 64 << 10 // bytes of a head, including empty lines before it and at its end
-	MaxFields    = 1024     // fields of a head
-	MaxTrailer   = 16 << 10 // bytes of a client's trailers, including the empty line at their end; those of backends may have MaxHead
-	MaxTrailers  = 128      // trailer fields
-	MaxMethod    = 64       // bytes of a method
-	MaxTarget    = 32 << 10 // bytes of a request target
-	MaxChunkLine = 1024     // bytes of a chunk header with its extensions and CRLF
-	MaxOptions   = 64       // options in all Connection fields of a message
+	MaxHead      = 64 << 10 // bytes per head, including leading and trailing empty lines
+	MaxFields    = 1024     // headers per head
+	MaxTrailer   = 16 << 10 // bytes of request trailers with the final CRLF; responses get MaxHead
+	MaxTrailers  = 128      // trailers per message
+	MaxMethod    = 64       // bytes per method
+	MaxTarget    = 32 << 10 // bytes per request target
+	MaxChunkLine = 1024     // bytes per chunk header, including extensions and CRLF
+	MaxOptions   = 64       // Connection options per message
 )
 
-// Field is one field line. [Fields] returns its name and value.
+// Field is one header line. Use [Fields] to get its name and value.
 type Field struct {
 	ID ID
-	// Hop reports that the field must not be forwarded: it is hop-by-hop, or not allowed as a trailer. See [Head] for
-	// details.
+	// Hop is set if the header must not be forwarded, because it is hop-by-hop or not allowed as a trailer.
+	// See [Head].
 	Hop bool
 
 	tidy                 bool // the line is exactly "name: value" and CRLF
@@ -27,22 +27,22 @@ type Field struct {
 	value, valueEnd, end uint32 // end is after the CRLF
 }
 
-// Fields are the field lines of a head or of trailers, in order. They store offsets instead of slices. The garbage
-// collector has no pointers to follow, and the buffer may move while the fields arrive.
+// Fields is an ordered list of headers or trailers. It stores offsets instead of slices, so the garbage
+// collector has no pointers to follow and the buffer may move during parsing.
 type Fields struct {
 	buf  []byte
 	list []Field
 	seen set
 
-	next     int // offset of the first line that is not parsed yet
-	searched int // offset up to which the end of this line was searched
+	next     int // offset of the first unparsed line
+	searched int // offset at which to resume the search for its line ending
 
-	tolerant bool // the fields are from a backend, see the package comment
+	tolerant bool // the message is from a backend; see the package comment
 	bareLF   bool // a line may end with LF only
 }
 
-// maxPooledFields limits the capacity that is kept for the next message, so that one large head does not enlarge a pool
-// of heads permanently.
+// maxPooledFields limits the capacity retained between messages, so that one large head does not permanently
+// bloat a pool.
 const maxPooledFields = 256
 
 func (f *Fields) reset() {
@@ -53,29 +53,30 @@ func (f *Fields) reset() {
 	*f = Fields{list: list}
 }
 
-// List returns the fields in order. Callers may change only Hop.
+// List returns the headers in order. Callers may modify only Hop.
 func (f *Fields) List() []Field { return f.list }
 
-// Len returns the number of fields.
+// Len returns the number of headers.
 func (f *Fields) Len() int { return len(f.list) }
 
-// Name returns the name of field i as received.
+// Name returns the name of header i as received.
 func (f *Fields) Name(i int) []byte {
 	l := &f.list[i]
 	return f.buf[l.name:l.nameEnd:l.nameEnd]
 }
 
-// Value returns the value of field i without surrounding whitespace. It has no control characters except tabs. Bytes
-// above 0x7F are unchanged.
+// Value returns the value of header i without surrounding whitespace. It contains no control characters
+// except tabs. Bytes above 0x7F are unchanged.
 func (f *Fields) Value(i int) []byte {
 	l := &f.list[i]
 	return f.buf[l.value:l.valueEnd:l.valueEnd]
 }
 
-// Has reports whether there is a field with this ID. It does not support Other.
+// Has reports whether a header with the given ID is present. It does not support Other.
 func (f *Fields) Has(id ID) bool { return f.seen.has(id) }
 
-// Find returns the index of the first field with this ID from i on, or -1. It is very fast if there is none.
+// Find returns the index of the first header with the given ID at or after i, or -1. It takes constant time
+// if the header is absent.
 func (f *Fields) Find(id ID, i int) int {
 	if !f.seen.has(id) {
 		return -1
@@ -88,7 +89,7 @@ func (f *Fields) Find(id ID, i int) int {
 	return -1
 }
 
-// Get returns the value of the first field with this ID, or nil.
+// Get returns the value of the first header with the given ID, or nil.
 func (f *Fields) Get(id ID) []byte {
 	if i := f.Find(id, 0); i >= 0 {
 		return f.Value(i)
@@ -96,7 +97,7 @@ func (f *Fields) Get(id ID) []byte {
 	return nil
 }
 
-// Lookup returns the index of the first field with this name from i on, ignoring case, or -1.
+// Lookup returns the index of the first header with the given case-insensitive name at or after i, or -1.
 func (f *Fields) Lookup(name string, i int) int {
 	for ; i < len(f.list); i++ {
 		if l := &f.list[i]; int(l.nameEnd-l.name) == len(name) && sameName(f.Name(i), name) {
@@ -106,7 +107,7 @@ func (f *Fields) Lookup(name string, i int) int {
 	return -1
 }
 
-// EndToEnd returns the value of the first field with a name, in any case, that Connection does not list; nil if there is none.
+// EndToEnd returns the value of the first end-to-end header with the given case-insensitive name, or nil.
 func (f *Fields) EndToEnd(name string) []byte {
 	for i := f.Lookup(name, 0); i >= 0; i = f.Lookup(name, i+1) {
 		if !f.list[i].Hop {
@@ -125,7 +126,7 @@ func sameName(b []byte, name string) bool {
 	return true
 }
 
-// AppendLine appends the line of field i as received, with a single space before the value.
+// AppendLine appends header i as received, with a single space before the value.
 func (f *Fields) AppendLine(dst []byte, i int) []byte {
 	l := &f.list[i]
 	if l.tidy {
@@ -137,8 +138,8 @@ func (f *Fields) AppendLine(dst []byte, i int) []byte {
 	return append(dst, "\r\n"...)
 }
 
-// isIncomplete reports whether the next line in buf certainly has no end yet, without parsing it. At the limit it
-// returns false, so that parsing finds other errors than the length.
+// isIncomplete reports, without parsing, whether the next line in buf is still unterminated. It returns false
+// at the limit, so that syntax errors take precedence over the length error.
 func (f *Fields) isIncomplete(buf []byte, limit int) bool {
 	if f.searched <= f.next || len(buf) >= limit || bytes.IndexByte(buf[f.searched:], '\n') >= 0 {
 		return false
@@ -147,7 +148,7 @@ func (f *Fields) isIncomplete(buf []byte, limit int) bool {
 	return true
 }
 
-// orIncomplete returns r, but none instead of needMore while the limit allows more bytes.
+// orIncomplete returns r, replacing needMore with none below the limit and with tooLong at it.
 func (f *Fields) orIncomplete(r Reason, window []byte, limit int, tooLong Reason) Reason {
 	switch {
 	case r != needMore:
@@ -225,7 +226,7 @@ func (f *Fields) line(buf []byte, most int, tooMany Reason) Reason {
 		}
 	}
 	if buf[nameEnd] != ':' && forbiddenTrailers.has(id) {
-		return SpaceBeforeColon // many parsers ignore such a field, which determines the framing
+		return SpaceBeforeColon // many parsers would ignore this framing header
 	}
 	f.seen |= 1 << id
 	f.list = append(f.list, Field{
@@ -237,7 +238,7 @@ func (f *Fields) line(buf []byte, most int, tooMany Reason) Reason {
 	return none
 }
 
-// fieldError returns the reason why a line is not a field, or endOfSection. i is the index after its name.
+// fieldError returns the reason a line is not a valid header, or endOfSection. i is the index after the name.
 func (f *Fields) fieldError(buf []byte, i int) Reason {
 	first := i == f.next
 	switch c := buf[i]; {
@@ -263,8 +264,8 @@ func (f *Fields) fieldError(buf []byte, i int) Reason {
 	return BadName
 }
 
-// lineEnding is endOfLine, and also returns the length of the line end. With bareLF, it may be a single LF (RFC 9112
-// section 2.2).
+// lineEnding is like endOfLine but also returns the length of the line ending. If bareLF is set, it accepts a
+// lone LF (RFC 9112 section 2.2).
 func lineEnding(buf []byte, i int, bareLF bool, other Reason) (n int, r Reason) {
 	if bareLF && buf[i] == '\n' {
 		return 1, none
@@ -272,8 +273,8 @@ func lineEnding(buf []byte, i int, bareLF bool, other Reason) (n int, r Reason) 
 	return len("\r\n"), endOfLine(buf, i, other)
 }
 
-// endOfLine checks for a CRLF at i and returns none, or the reason why there is none. other is the reason for any other
-// byte.
+// endOfLine returns none if there is a CRLF at i, and otherwise the reason. It returns other for any byte but
+// CR or LF.
 func endOfLine(buf []byte, i int, other Reason) Reason {
 	switch {
 	case buf[i] == '\n':

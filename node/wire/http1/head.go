@@ -1,29 +1,28 @@
 package http1
 
-// Framing determines the end of a body.
+// Framing specifies how a body is delimited.
 type Framing uint8
 
 const (
-	// None: there is no body.
+	// None means that there is no body.
 	None Framing = iota
-	// Length: the body has ContentLength bytes, at least one.
+	// Length means that the body is ContentLength bytes long, at least one.
 	Length
-	// Chunked: the body has the chunked transfer coding.
+	// Chunked means that the body uses the chunked transfer coding.
 	Chunked
-	// UntilClose: the body ends with the connection. Only for responses.
+	// UntilClose means that the body extends to EOF. It applies only to responses.
 	UntilClose
 )
 
-// Head is the common part of requests and responses. It is complete after Parse returns more than 0.
+// Head is the common part of requests and responses. It is complete once Parse returns a positive length.
 //
-// Field.Hop is set for the hop-by-hop fields (RFC 9110 section 7.6.1): Connection, Keep-Alive, Proxy-Connection, TE,
-// Transfer-Encoding, Upgrade, HTTP2-Settings, and the fields that Connection names. It is also set for the fields
-// between a client and its own proxy: Proxy-Authenticate, Proxy-Authorization and Proxy-Authentication-Info (section
-// 11.7). Names that differ from these, Host or Content-Length only by underscores instead of hyphens are set too,
-// because only attackers use them.
+// Field.Hop is set for hop-by-hop headers (RFC 9110 section 7.6.1): Connection, Keep-Alive, Proxy-Connection,
+// TE, Transfer-Encoding, Upgrade, HTTP2-Settings and any header listed in Connection. It is also set for
+// Proxy-Authenticate, Proxy-Authorization and Proxy-Authentication-Info (section 11.7), and for underscore
+// variants of all these, Host and Content-Length, which only attackers send.
 //
-// It is not set for Trailer, and not for Host and Content-Length even if Connection names them, because callers write
-// both anew.
+// It is not set for Trailer, nor for Host and Content-Length even if Connection lists them, because callers
+// regenerate both.
 type Head struct {
 	Fields
 
@@ -31,15 +30,15 @@ type Head struct {
 	Minor uint8
 	// Framing is the framing of the body. It is None if Content-Length is 0.
 	Framing Framing
-	// ContentLength is the value of the field, or -1 without one. For a response to HEAD and for status 304 it is not
-	// the length of the body.
+	// ContentLength is the declared length, or -1 if absent. In a 304 or a response to HEAD it is not the
+	// length of the body.
 	ContentLength int64
 	// KeepAlive reports whether the connection can be reused after this message.
 	KeepAlive bool
-	// Upgrade reports whether Connection contains "upgrade" and there is an Upgrade field, which lists the protocols.
-	// It is always false for HTTP/1.0.
+	// Upgrade reports whether Connection contains "upgrade" and an Upgrade header is present. It is always
+	// false for HTTP/1.0.
 	Upgrade bool
-	// WebSocket reports whether "websocket" is one of these protocols.
+	// WebSocket reports whether the Upgrade header offers "websocket".
 	WebSocket bool
 	// TakesTrailers reports whether TE contains "trailers" (RFC 9110 section 10.1.4). It is always false for HTTP/1.0.
 	TakesTrailers bool
@@ -48,14 +47,14 @@ type Head struct {
 	ExpectContinue bool
 
 	reserved    []string // see Reserve
-	named       set      // fields with an ID that Connection names
-	options     []span   // other options of Connection, except "close"
+	named       set      // known headers listed in Connection
+	options     []span   // other Connection options, except "close"
 	optionCount int
 	close       bool
 	hasLength   bool
 	length      span // the value of Content-Length
 	websocket   bool
-	bodiless    bool // there is no body, whatever the fields say (RFC 9112 section 6.3)
+	bodiless    bool // there is no body, regardless of the headers (RFC 9112 section 6.3)
 	started     bool // the first line is parsed
 	failed      Reason
 }
@@ -72,12 +71,12 @@ func (h *Head) reset() {
 }
 
 const (
-	// interpreted are the fields that determine the properties of Head.
+	// interpreted are the headers that determine the properties of Head.
 	interpreted set = 1<<Connection | 1<<ContentLength | 1<<Expect | 1<<Host | 1<<TE | 1<<TransferEncoding | 1<<Upgrade
-	// alwaysHop are the hop-by-hop fields that Connection need not name.
+	// alwaysHop are the headers that are hop-by-hop even if Connection does not list them.
 	alwaysHop set = 1<<Connection | 1<<HTTP2Settings | 1<<KeepAlive | 1<<ProxyAuthenticate | 1<<ProxyAuthenticationInfo |
 		1<<ProxyAuthorization | 1<<ProxyConnection | 1<<TE | 1<<TransferEncoding | 1<<Upgrade
-	// rewritten are the fields that stay even if Connection names them, because callers write them anew.
+	// rewritten are the headers that are kept even if Connection lists them, because callers regenerate them.
 	rewritten set = 1<<Host | 1<<ContentLength
 )
 
@@ -97,7 +96,7 @@ func (h *Head) parseFields(buf []byte, request bool) Reason {
 	}
 }
 
-// interpret updates the properties of the head from one field.
+// interpret updates the head's properties from one header.
 func (h *Head) interpret(buf []byte, f *Field, request bool) Reason {
 	value := buf[f.value:f.valueEnd]
 	switch f.ID {
@@ -132,10 +131,10 @@ func (h *Head) interpret(buf []byte, f *Field, request bool) Reason {
 	return none
 }
 
-// repeated reports whether the last field is not the first with its ID.
+// repeated reports whether the last header duplicates an earlier one with the same ID.
 func (h *Head) repeated(id ID) bool { return h.Find(id, 0) < len(h.list)-1 }
 
-// parseConnection reads the options of a Connection field whose value begins at offset at.
+// parseConnection parses a Connection value that starts at offset at.
 func (h *Head) parseConnection(value []byte, at uint32) Reason {
 	for i := 0; i < len(value); {
 		if value[i] == ',' || isBlank(value[i]) {
@@ -164,7 +163,7 @@ func (h *Head) addOption(option []byte, where span) {
 		h.close = true
 		return
 	}
-	// XForwardedOther stands for several names, so it does not identify the field.
+	// XForwardedOther covers several names, so it does not identify the header.
 	if id := identify(option); id != Other && id != XForwardedOther {
 		h.named |= 1 << id
 		return
@@ -172,7 +171,7 @@ func (h *Head) addOption(option []byte, where span) {
 	h.options = append(h.options, where)
 }
 
-// parseContentLength reads Content-Length (RFC 9110 section 8.6). Several fields must have identical text.
+// parseContentLength parses Content-Length (RFC 9110 section 8.6). Repeated headers must be byte-identical.
 func (h *Head) parseContentLength(buf []byte, f *Field) Reason {
 	value := buf[f.value:f.valueEnd]
 	if h.hasLength {
@@ -188,8 +187,8 @@ func (h *Head) parseContentLength(buf []byte, f *Field) Reason {
 	return r
 }
 
-// parseContentLengths is parseContentLength for backends, which may repeat the same length in one field (RFC 9110
-// section 8.6). It truncates the value to the first length.
+// parseContentLengths is parseContentLength for backends, which may repeat the length within one header (RFC
+// 9110 section 8.6). It truncates the value to the first length.
 func (h *Head) parseContentLengths(buf []byte, f *Field) Reason {
 	value := buf[f.value:f.valueEnd]
 	first, rest := NextElement(value)
@@ -305,7 +304,7 @@ func (h *Head) finish(buf []byte) Reason {
 	return none
 }
 
-// markNamed sets Hop for the fields that Connection names. MaxOptions and MaxFields limit its time.
+// markNamed sets Hop on the headers listed in Connection. MaxOptions and MaxFields bound its cost.
 func (h *Head) markNamed() {
 	for i := range h.list {
 		f := &h.list[i]
@@ -313,7 +312,7 @@ func (h *Head) markNamed() {
 	}
 }
 
-// isOption reports whether name is an option of Connection without an ID.
+// isOption reports whether Connection lists name. It covers only names without an ID.
 func (h *Head) isOption(name []byte) bool {
 	for _, o := range h.options {
 		if int(o.end-o.start) == len(name) && equalFoldBytes(h.bytes(o), name) {

@@ -2,7 +2,7 @@ package http1
 
 import "encoding/binary"
 
-// ID identifies a field name that a proxy needs to know. The zero value, Other, is any other name.
+// ID identifies a well-known header name. The zero value, Other, is any other name.
 type ID uint8
 
 const (
@@ -58,8 +58,9 @@ const (
 
 	// XForwardedOther is any other name that begins with "X-Forwarded-".
 	XForwardedOther
-	// Lookalike is a name that has underscores instead of the hyphens of a name above. CGI programs map both to the
-	// same variable (RFC 3875 section 4.1.18) and would trust "X_Forwarded_For" like X-Forwarded-For.
+	// Lookalike is one of the names above with underscores in place of hyphens. CGI maps both forms to the
+	// same variable (RFC 3875 section 4.1.18), so a backend would trust "X_Forwarded_For" like
+	// X-Forwarded-For.
 	Lookalike
 
 	numIDs int = iota
@@ -88,7 +89,7 @@ type set uint64
 
 func (s set) has(id ID) bool { return s>>id&1 != 0 }
 
-// slot is a known name in the form that identify compares.
+// slot is a well-known name, preprocessed for identify.
 type slot struct {
 	id    ID
 	size  uint8
@@ -113,7 +114,7 @@ var slots = func() (table [256]slot) {
 	return table
 }()
 
-// slotOf hashes the first and last eight bytes of a name. The factor was found by trial and has no collisions.
+// slotOf hashes the first and last eight bytes of a name. The multiplier was chosen to avoid collisions.
 func slotOf(first, last uint64) uint8 {
 	return uint8((first + last<<1) * 0x3099fdf5ab99254b >> 56)
 }
@@ -162,10 +163,10 @@ func sameBlocks(s *slot, name []byte) bool {
 	return true
 }
 
-// longestName is longer than any known name, so that the beginning of a longer name does not match.
+// longestName exceeds the length of every well-known name, so that a truncated name never matches.
 const longestName = 32
 
-// IDOf returns the ID of a name, and Other for an invalid one.
+// IDOf returns the ID of name, or Other if name is invalid.
 func IDOf(name string) ID {
 	var b [longestName]byte
 	n := copy(b[:], name)
@@ -181,7 +182,7 @@ func IDOf(name string) ID {
 	return id
 }
 
-// lookalike returns the ID of the name with hyphens instead of underscores.
+// lookalike returns the ID of name after replacing underscores with hyphens.
 func lookalike(name []byte) ID {
 	var hyphens [longestName]byte
 	n := copy(hyphens[:], name)

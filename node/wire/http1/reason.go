@@ -1,30 +1,30 @@
 package http1
 
-// Reason is why a message was rejected. All errors of parsing are a Reason. Reasons are numbered from 1 to
-// [NumReasons]-1, so they can index an array of counters. The zero value is not an error.
+// Reason is the cause of a parse error. Reasons are numbered from 1 to [NumReasons]-1, so they can index an
+// array of counters. The zero value is not an error.
 type Reason uint8
 
 const (
 	none Reason = iota
 
-	// Lines of the head.
+	// Head syntax.
 
 	BareCR           // a CR that is not followed by LF (RFC 9112 section 2.2)
 	BareLF           // a line that ends in LF alone
 	EmptyLines       // more than two empty lines before the message
 	HeadTooLong      // the head is longer than MaxHead
 	TooManyFields    // more than MaxFields
-	NoColon          // a field line without a colon
-	SpaceBeforeColon // whitespace between field name and colon (RFC 9112 section 5.1)
+	NoColon          // a header line without a colon
+	SpaceBeforeColon // whitespace between name and colon (RFC 9112 section 5.1)
 	ObsFold          // a line that begins with whitespace (RFC 9112 section 5.2)
-	EmptyName        // a field without a name
-	BadName          // a field name that is not a token
-	ControlInValue   // a control character in a field value (RFC 9110 section 5.5)
+	EmptyName        // a header without a name
+	BadName          // a header name that is not a token
+	ControlInValue   // a control character in a header value (RFC 9110 section 5.5)
 
 	// The request line.
 
 	TLSHandshake       // the client speaks TLS
-	ProxyHeader        // a PROXY protocol header, which this connection must not have
+	ProxyHeader        // an unexpected PROXY protocol header
 	HTTP2Preface       // the client speaks HTTP/2 with prior knowledge (RFC 9113 section 3.4)
 	BadRequestLine     // anything but single spaces between method, target and version
 	BadMethod          // a method that is not a token
@@ -32,8 +32,8 @@ const (
 	TargetTooLong      // a target longer than MaxTarget
 	ControlInTarget    // a control character in the target
 	FragmentInTarget   // a "#" in the target
-	BadTarget          // a target in none of the four forms, or in one that the method does not have
-	BadAuthority       // userinfo, or no valid host and port, in the target
+	BadTarget          // a malformed target, or a form that the method does not allow
+	BadAuthority       // userinfo or an invalid host or port in the target
 	UnknownProtocol    // three words, the last of which does not resemble a version; possibly another protocol
 	BadVersion         // not an HTTP version; includes "http/1.1" and "HTTP/1.10"
 	UnsupportedVersion // a major version other than 1
@@ -55,7 +55,7 @@ const (
 	BadCoding               // an empty or malformed Transfer-Encoding, or chunked with parameters
 	BadContentLength        // anything but digits
 	ContentLengthOverflow   // more than 2^63-1
-	DifferingContentLengths // two fields whose text differs
+	DifferingContentLengths // Content-Length values that differ
 
 	// Connection and expectations.
 
@@ -80,16 +80,16 @@ const (
 	ChunkOverrun      // no CRLF after the data of a chunk
 	ChunkOverhead     // much more framing than data
 	TrailerTooLong    // trailers longer than MaxTrailer, or MaxHead from backends
-	TooManyTrailers   // more trailer fields than MaxTrailers
+	TooManyTrailers   // more than MaxTrailers
 	ForbiddenTrailer  // Content-Length, Transfer-Encoding or Host as a trailer
-	Truncated         // the connection ended before the body
-	BodyTooLong       // more data in chunks than Body.Limit allows
+	Truncated         // the connection closed before the end of the body
+	BodyTooLong       // a chunked body that exceeds Body.Limit
 
 	// NumReasons is one more than the highest reason.
 	NumReasons int = iota
 )
 
-// Internal results of the parsing functions, which callers never see.
+// Internal parser results, never returned to callers.
 const (
 	needMore Reason = 255 - iota
 	endOfSection
@@ -166,7 +166,7 @@ var reasons = [NumReasons]struct {
 	BodyTooLong:       {"body too long", 413},
 }
 
-// String returns a short, stable text without quotes, which is suitable as a metric label.
+// String returns a short, stable description, suitable as a metric label.
 func (r Reason) String() string {
 	if int(r) >= NumReasons {
 		return "unknown"
@@ -174,7 +174,7 @@ func (r Reason) String() string {
 	return reasons[r].text
 }
 
-// Error returns the text for logs. Converting a Reason to an error does not allocate.
+// Error implements error. Converting a Reason to an error does not allocate.
 func (r Reason) Error() string { return "http1: " + r.String() }
 
 // Status returns the status of the error response to a rejected request. A rejected response always results in 502.

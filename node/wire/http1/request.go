@@ -67,9 +67,9 @@ func (r *Request) Reset() {
 	*r = Request{Head: r.Head}
 }
 
-// Parse reads the head of a request. buf must contain all bytes from the start of the request, including those of
-// earlier calls; it may be at another address each time. Parse returns the length of the head, 0 if buf ends within it,
-// or a [Reason]. Afterwards r refers to buf.
+// Parse parses a request head. buf must contain all bytes since the start of the request, but may move
+// between calls. Parse returns the length of the head, 0 if it is incomplete, or a [Reason]. Afterwards r
+// refers to buf.
 func (r *Request) Parse(buf []byte) (int, error) {
 	if r.failed != none {
 		return 0, r.failed
@@ -160,12 +160,12 @@ func (r *Request) skipEmptyLines(buf []byte) Reason {
 	return none
 }
 
-// methodError returns the reason why the token from start to end is not a method followed by a space.
+// methodError returns the reason the token from start to end is not a method followed by a space.
 func methodError(buf []byte, start, end int) Reason {
 	switch c := buf[end]; {
 	case end == start && c == 0x16: // a handshake record (RFC 8446 section 5.1)
 		return TLSHandshake
-	case end == start && c == 0 && string(buf[:start]) == "\r\n\r\n": // possibly a PROXY protocol header of version 2
+	case end == start && c == 0 && string(buf[:start]) == "\r\n\r\n": // possibly a PROXY protocol version 2 header
 		const rest = "\x00\r\nQUIT\n"
 		switch got := string(buf[start:min(len(buf), start+len(rest))]); {
 		case got == rest:
@@ -184,7 +184,7 @@ func methodError(buf []byte, start, end int) Reason {
 	return BadMethod
 }
 
-// targetError returns the reason why the target does not end with a space.
+// targetError returns the reason the target is not followed by a space.
 func targetError(buf []byte, start, end int) Reason {
 	switch c := buf[end]; c {
 	case ' ', '\t':
@@ -201,8 +201,8 @@ func targetError(buf []byte, start, end int) Reason {
 	return ControlInTarget
 }
 
-// versionError returns the reason why the third word of the first request line is not a version. It returns
-// UnknownProtocol if the word ends the line and does not resemble a version, and ProxyHeader for another protocol's first line.
+// versionError classifies an invalid version in the request line. It returns ProxyHeader for a PROXY protocol
+// line, and UnknownProtocol if the word ends the line and does not resemble a version.
 func versionError(buf []byte, i int) Reason {
 	const name = "http"
 	end := skipVisible(buf[:min(len(buf), i+MaxMethod+1)], i)
@@ -210,7 +210,8 @@ func versionError(buf []byte, i int) Reason {
 	switch {
 	case bytes.HasPrefix(buf, []byte("PROXY TCP")):
 		return ProxyHeader // version 1
-	case len(word) == 0, len(word) > MaxMethod, bytes.IndexByte(word, '/') >= 0, len(word) >= len(name) && EqualFold(word[:len(name)], name):
+	case len(word) == 0, len(word) > MaxMethod, bytes.IndexByte(word, '/') >= 0,
+		len(word) >= len(name) && EqualFold(word[:len(name)], name):
 		return BadVersion
 	case end == len(buf):
 		return needMore
@@ -271,8 +272,8 @@ func (r *Request) Path() []byte { return r.bytes(r.path) }
 // Query returns the part of the target after "?", and whether there is one.
 func (r *Request) Query() (query []byte, present bool) { return r.bytes(r.query), r.hasQuery }
 
-// Authority returns the requested host and optional port as received, from the target if it has them and from Host
-// otherwise. It may be empty.
+// Authority returns the requested host and optional port as received, from the target or else from Host. It
+// may be empty.
 func (r *Request) Authority() []byte { return r.bytes(r.authority) }
 
 type httpVersion struct{ major, minor uint8 }

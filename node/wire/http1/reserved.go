@@ -1,9 +1,10 @@
 package http1
 
-// Reserve makes a field one that only the proxy sends. It removes all fields with this name, in any case and also with underscores instead of
-// hyphens, and then adds one with value, unless that is nil. It also makes a Body drop trailers with the name.
+// Reserve prevents the client from supplying the named header. It removes all occurrences, including case and
+// underscore variants, and makes Body drop such trailers. If value is non-nil, it adds the header with that
+// value, which must satisfy [CheckValue].
 //
-// To add a field, Reserve copies the head to space, which it returns for the next request. The value must be valid, see [CheckValue].
+// To add the header, Reserve copies the head into space, which it returns for reuse.
 func (h *Head) Reserve(name string, value, space []byte) []byte {
 	kept := h.list[:0]
 	for i := range h.list {
@@ -21,7 +22,7 @@ func (h *Head) Reserve(name string, value, space []byte) []byte {
 	h.buf = space
 	id := IDOf(name)
 	switch id {
-	case Forwarded, XForwardedPort, XForwardedOther, Lookalike: // a client's field with this ID may be dropped
+	case Forwarded, XForwardedPort, XForwardedOther, Lookalike: // client headers with these IDs may be dropped
 		id = Other
 	}
 	h.list = append(h.list, Field{
@@ -31,7 +32,7 @@ func (h *Head) Reserve(name string, value, space []byte) []byte {
 	return space
 }
 
-// looksLike compares names of the same length. An underscore is equal to a hyphen, as for CGI programs.
+// looksLike compares names of equal length, ignoring case and treating underscores as hyphens, as CGI does.
 func looksLike(b []byte, name string) bool {
 	fold := func(c byte) byte {
 		if c == '_' {

@@ -11,8 +11,8 @@ type Response struct {
 	emptyLines int
 }
 
-// Reset prepares r for the next response, which belongs to the same request after an interim one. It reuses the memory
-// of r.
+// Reset prepares r for the next response, reusing its memory. It must also be called after an interim
+// response.
 func (r *Response) Reset() {
 	r.Head.reset()
 	*r = Response{Head: r.Head}
@@ -24,7 +24,7 @@ func (r *Response) Interim() bool { return r.Status < 200 && r.Status != 101 }
 // ReasonPhrase returns the text after the status. It is often empty.
 func (r *Response) ReasonPhrase() []byte { return r.bytes(r.reason) }
 
-// Parse is like [Request.Parse]. method is the method of the request, and must be the same in all calls.
+// Parse is like [Request.Parse]. method is the request method and must be the same in every call.
 func (r *Response) Parse(buf []byte, method Method) (int, error) {
 	if r.failed != none {
 		return 0, r.failed
@@ -139,7 +139,7 @@ func (r *Response) finishResponse(buf []byte, method Method) Reason {
 	announced := r.Has(TransferEncoding) || r.ContentLength > 0
 	switch {
 	case r.Interim() && announced:
-		// The fields announce a body, but another response must follow.
+		// An interim response cannot have a body.
 		return BodyOnInterim
 	case r.Status == 101 && !r.Has(Upgrade):
 		return UpgradeNotNamed

@@ -23,7 +23,7 @@ type Target struct {
 	target, authority, path, query span
 }
 
-// parse reads the target at where, which is not empty and has no control characters.
+// parse parses the target at where, which must be non-empty and free of control characters.
 func (t *Target) parse(buf []byte, where span, method Method) Reason {
 	t.target = where
 	b := buf[where.start:where.end]
@@ -169,7 +169,7 @@ func validIPv6(b []byte) bool {
 	return isComplete(groups, gap)
 }
 
-// isComplete reports whether the groups have 128 bits. A gap stands for at least one group.
+// isComplete reports whether the groups add up to 128 bits. A gap stands for at least one group.
 func isComplete(groups int, gap bool) bool { return !gap && groups == 8 || gap && groups < 8 }
 
 func validIPv4(b []byte) bool {

@@ -6,8 +6,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// checkResponse returns the status of a header section, or 200 for a trailer section. It rejects everything that could mean something else in
-// HTTP/1.1 (RFC 9113 sections 8.2 and 8.3). Errors are a [http1.Reason].
+// checkResponse validates a header section and returns its status, or 200 for trailers. It rejects anything
+// that would change meaning in HTTP/1.1 (RFC 9113 sections 8.2 and 8.3). Errors are of type [http1.Reason].
 func checkResponse(f *Fields, trailer bool) (status int, err error) {
 	if trailer {
 		status = 200
@@ -39,10 +39,10 @@ func checkResponse(f *Fields, trailer bool) (status int, err error) {
 	return status, nil
 }
 
-// trim removes the whitespace around a value, which has no meaning. Some servers send it, although RFC 9113 section 8.2.1 forbids it.
+// trim removes surrounding whitespace, which some servers send although RFC 9113 section 8.2.1 forbids it.
 func trim(value []byte) []byte { return bytes.Trim(value, " \t") }
 
-// nameCharacters are those of a token (RFC 9110 section 5.6.2) without upper-case letters.
+// nameCharacters marks the token characters (RFC 9110 section 5.6.2), excluding upper-case letters.
 var nameCharacters = func() (valid [256]bool) {
 	for _, c := range []byte("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz") {
 		valid[c] = true

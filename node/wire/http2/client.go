@@ -13,39 +13,41 @@ import (
 	"time"
 )
 
-// Errors of streams and connections.
+// Stream and connection errors.
 var (
-	// ErrFull means that the server accepts no further request on this connection now.
-	ErrFull = errors.New("the connection has all the requests that the server allows")
-	// ErrRetired means that the connection takes no new streams, because it has ended or will end.
-	ErrRetired = errors.New("the connection takes no new streams")
-	// ErrUnprocessed is in the chain of an error if the server has certainly not processed the request (RFC 9113 section 8.7).
+	// ErrFull means that the connection cannot currently accept another request.
+	ErrFull = errors.New("connection is at the server's stream limit")
+	// ErrRetired means that the connection is closed or closing.
+	ErrRetired = errors.New("connection no longer accepts streams")
+	// ErrUnprocessed is wrapped by errors that guarantee the server did not process the request (RFC 9113
+	// section 8.7).
 	ErrUnprocessed = errors.New("the server did not process the request")
-	// ErrDeclined means that the server may accept the same request later or on another connection: it has sent
-	// REFUSED_STREAM, or GOAWAY without an error. [ErrUnprocessed] is in its chain.
+	// ErrDeclined means that the server sent REFUSED_STREAM or a graceful GOAWAY, and may accept the request
+	// later or on another connection. It wraps [ErrUnprocessed].
 	ErrDeclined = fmt.Errorf("%w", ErrUnprocessed)
-	// ErrNeedsHTTP1 means that the server has refused a request because it serves it only over HTTP/1.1. [ErrUnprocessed] is in its chain.
+	// ErrNeedsHTTP1 means that the server sent HTTP_1_1_REQUIRED. It wraps [ErrUnprocessed].
 	ErrNeedsHTTP1 = fmt.Errorf("the server requires HTTP/1.1: %w", ErrUnprocessed)
-	// ErrNotHTTP2 means that the server has sent something else than HTTP/2.
+	// ErrNotHTTP2 means that the server responded with another protocol.
 	ErrNotHTTP2 = errors.New("the server does not speak HTTP/2")
-	// ErrHeaderTooLarge means that the request's header was not sent, because the server would reject it.
-	ErrHeaderTooLarge = errors.New("the header of the request is larger than the server accepts")
+	// ErrHeaderTooLarge means that the request was not sent because its headers exceed the server's limit.
+	ErrHeaderTooLarge = errors.New("request headers exceed the server's limit")
 	// ErrClosed means that Close was called.
 	ErrClosed = errors.New("use of closed HTTP/2 stream")
 )
 
-// errUnused means that a request came too late for its connection.
+// errUnused means that the connection was retired before the request was sent.
 var errUnused = errors.Join(ErrRetired, ErrUnprocessed)
 
-// ResetError means that the peer has ended a stream.
+// ResetError means that the peer reset the stream.
 type ResetError struct{ Code ErrorCode }
 
-func (e *ResetError) Error() string { return "the peer has reset the stream: " + e.Code.String() }
+func (e *ResetError) Error() string { return "stream reset by peer: " + e.Code.String() }
 
 // Unwrap returns [ErrDeclined] or [ErrNeedsHTTP1] if the server has refused the stream.
 func (e *ResetError) Unwrap() error { return refusal(e.Code) }
 
-// refusal returns why a server that sends this code has not processed a request; nil: it may have processed it.
+// refusal returns the error for a code that guarantees the request was not processed, or nil for any other
+// code.
 func refusal(code ErrorCode) error {
 	switch code {
 	case RefusedStream:
@@ -57,61 +59,63 @@ func refusal(code ErrorCode) error {
 }
 
 const (
-	// initialStreams is how many streams are opened if the server announces no limit: the least that it should allow (RFC 9113 section 6.5.2).
+	// initialStreams is the concurrency limit if the server announces none, the minimum recommended by RFC
+	// 9113 section 6.5.2.
 	initialStreams = 100
-	// longSilence is how long the server may send nothing while responses are awaited. Then a request that times out ends the use of the connection.
+	// longSilence is the period of server inactivity after which a request timeout retires the connection.
 	longSilence = time.Second
-	// longStall is how long the server may accept no data on all streams together. Then new requests need another connection: it may be waiting for the
-	// reader of a few uploads.
+	// longStall is the time the connection's send window may stay exhausted before new requests go elsewhere.
+	// A few unread uploads may be blocking it.
 	longStall = 100 * time.Millisecond
-	// longRefusal is how long the server may refuse every stream before the connection is replaced.
+	// longRefusal is the time the server may refuse every stream before the connection is replaced.
 	longRefusal = time.Second
 )
 
-// RequestLimit estimates how many requests a server accepts per connection, such as nginx's keepalive_requests. The
-// connections to the server share it. A GOAWAY that leaves requests unprocessed sets it. A connection that reaches it
+// RequestLimit estimates a server's limit on requests per connection, such as nginx's keepalive_requests. It
+// is shared by all connections to the server. A GOAWAY that leaves requests unprocessed sets it. Reaching it
 // without a GOAWAY clears it, since the server was only restarting. The zero value means no limit.
 type RequestLimit struct{ n atomic.Uint32 }
 
 // Load returns the limit, or 0 if there is none.
 func (l *RequestLimit) Load() int { return int(l.n.Load()) }
 
-// ordinal returns the position of a client's stream on its connection, from 1.
+// ordinal returns the 1-based position of a client stream on its connection.
 func ordinal(id uint32) uint32 { return (id + 1) / 2 }
 
 // Client is a connection to a server.
 type Client struct {
 	endpoint
-	secure  bool          // the connection has TLS
+	secure  bool          // the connection uses TLS
 	settled chan struct{} // closed when the server has sent its settings
 	ended   chan struct{} // closed when the reader has returned
 
 	// Guarded by mu.
 	limit        *RequestLimit
-	requests     int // streams that were sent or are reserved
+	requests     int // streams sent or reserved so far
 	reserved     int // streams between Open and Close
 	nextID       uint32
 	maxStreams   uint32
-	maxHeader    uint32 // size of a request's header section that the server accepts
+	maxHeader    uint32 // the server's SETTINGS_MAX_HEADER_LIST_SIZE
 	idleSince    time.Time
-	silentSince  time.Time // when a request was sent after the last frame of the server; zero: none was
+	silentSince  time.Time // first request since the server's last frame, or zero
 	retired      bool      // Open reserves no more streams
-	unusable     error     // why reserved streams cannot be used either; nil if they can
+	unusable     error     // if non-nil, even reserved streams cannot be used
 	refusedSince time.Time // the first REFUSED_STREAM since the last response; zero if there was none
 }
 
-// NewClient begins HTTP/2 on a connection, which it closes at the end. secure is whether it has TLS. Then the server has selected "h2".
+// NewClient starts HTTP/2 on conn and takes ownership of it. secure indicates a TLS connection that
+// negotiated "h2".
 func NewClient(conn net.Conn, secure bool) *Client {
 	c := &Client{
 		secure: secure, settled: make(chan struct{}), ended: make(chan struct{}),
 		nextID: 1, maxStreams: initialStreams, maxHeader: math.MaxUint32, idleSince: time.Now(), limit: new(RequestLimit),
 	}
 	c.begin(conn)
-	c.client, c.writeTimeout, c.firstWindow, c.spareWindow = c, writeTimeout, leastWindow, math.MaxInt
+	c.client, c.writeTimeout, c.firstWindow, c.spareWindow = c, writeTimeout, minStreamWindow, math.MaxInt
 	out := append(c.writer.out, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"...)
 	out = appendFrameHeader(out, 3*6, frameSettings, 0, 0)
 	out = appendSetting(out, settingEnablePush, 0)
-	out = appendSetting(out, settingInitialWindowSize, leastWindow)
+	out = appendSetting(out, settingInitialWindowSize, minStreamWindow)
 	out = appendSetting(out, settingMaxHeaderListSize, maxHeaderList)
 	c.writer.out = appendWindowUpdate(out, 0, connectionWindow-defaultWindow)
 	c.mu.Lock()
@@ -128,7 +132,7 @@ func (c *Client) ShareLimit(l *RequestLimit) {
 	c.limit = l
 }
 
-// Await waits for the settings of the server. Only they show that it speaks HTTP/2, and how many streams it allows.
+// Await waits for the server's SETTINGS, which confirm that it speaks HTTP/2 and carry its stream limit.
 func (c *Client) Await(ctx context.Context) error {
 	select {
 	case <-c.settled:
@@ -142,7 +146,8 @@ func (c *Client) Await(ctx context.Context) error {
 	}
 }
 
-// Open reserves a stream for the request that conn will send. It fails with [ErrFull] or [ErrRetired]. The caller must close conn.
+// Open reserves a stream for the request that conn will send. It fails with [ErrFull] or [ErrRetired]. The
+// caller must close conn.
 func (c *Client) Open(conn *Conn) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -160,21 +165,21 @@ func (c *Client) Open(conn *Conn) error {
 	return nil
 }
 
-// MaxStreams returns how many streams the server allows, after Await.
+// MaxStreams returns the server's concurrent stream limit. It is valid after Await.
 func (c *Client) MaxStreams() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return int(c.maxStreams)
 }
 
-// Streams returns how many streams are open, and since when the connection is idle if there are none.
+// Streams returns the number of open streams and, if there are none, when the connection became idle.
 func (c *Client) Streams() (open int, idleSince time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.reserved, c.idleSince
 }
 
-// Retire makes the connection take no new streams. It ends when the last stream does.
+// Retire stops the connection from accepting new streams, and closes it after the last one.
 func (c *Client) Retire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -189,14 +194,14 @@ func (c *Client) retire() {
 	}
 }
 
-// Retired reports whether the connection takes no new streams.
+// Retired reports whether the connection has stopped accepting new streams.
 func (c *Client) Retired() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.retired || c.err != nil
 }
 
-// Close ends the connection with all streams, and waits for its goroutines.
+// Close closes the connection, failing all streams, and waits for its goroutines.
 func (c *Client) Close() {
 	c.mu.Lock()
 	c.fail(ErrClosed)
@@ -205,7 +210,7 @@ func (c *Client) Close() {
 	c.writes.Wait()
 }
 
-// Done is closed when the connection has ended.
+// Done returns a channel that is closed when the connection closes.
 func (c *Client) Done() <-chan struct{} { return c.ended }
 
 // read reads frames until the connection ends.
@@ -220,10 +225,10 @@ func (c *Client) read() {
 	c.fail(err)
 }
 
-// The functions below handle what the server sends. The caller holds mu.
+// The functions below handle frames from the server. The caller holds mu.
 
-// heard is called with each frame.
-func (c *Client) heard() { c.silentSince = time.Time{} }
+// frameReceived is called for each frame.
+func (c *Client) frameReceived() { c.silentSince = time.Time{} }
 
 func (c *Client) receiveSettings(payload []byte) {
 	for ; len(payload) > 0; payload = payload[6:] {
@@ -259,7 +264,7 @@ func (c *Client) receiveRefusal() {
 	}
 }
 
-// receiveGoAway ends the streams that the server will not process. The others continue.
+// receiveGoAway fails the streams that the server will not process. The others continue.
 func (c *Client) receiveGoAway(last uint32, code ErrorCode) {
 	reason := cmp.Or(refusal(code), ErrUnprocessed)
 	if code == NoError {

@@ -188,7 +188,7 @@ func (m *responseTest) data(id uint32, size int, last bool) reaction {
 		return s.abort(ProtocolError)
 	case s.ended:
 		return s.abort(StreamClosed)
-	case s.received+size > leastWindow:
+	case s.received+size > minStreamWindow:
 		return s.abort(FlowControlError)
 	case s.left >= 0 && size > s.left:
 		return s.abort(ProtocolError)

@@ -236,7 +236,7 @@ func TestSlowReaderDoesNotStopOthers(t *testing.T) {
 	}
 	slow.stream.conn.mu.Lock()
 	defer slow.stream.conn.mu.Unlock()
-	if waiting := len(slow.stream.data); waiting > leastWindow {
+	if waiting := len(slow.stream.data); waiting > minStreamWindow {
 		t.Errorf("%d bytes wait in memory", waiting)
 	}
 }

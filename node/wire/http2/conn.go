@@ -13,27 +13,28 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Conn is a connection for one request. Its user writes the request and reads the response as in HTTP/1.1, and the server gets a stream. So one set of
-// rules decides what is forwarded, whatever the backend speaks. One goroutine may write while another one reads.
+// Conn adapts a stream to a [net.Conn] for a single request. The caller writes the request and reads the
+// response as HTTP/1.1, so the same forwarding rules apply to every backend protocol. One goroutine may write
+// while another reads.
 type Conn struct {
 	stream      *Stream
 	concurrency int
 
 	// For writing.
 	request  http1.Request
-	head     []byte // until it is complete
+	head     []byte // incomplete head
 	headSent bool
 	body     http1.Body
-	rest     []byte // framing that is not complete
+	rest     []byte // incomplete framing
 	section  []byte
-	size     int // of the header section, as SETTINGS_MAX_HEADER_LIST_SIZE counts it
+	size     int // header list size, as defined for SETTINGS_MAX_HEADER_LIST_SIZE
 
 	// For reading.
-	out     []byte // of the response, not read yet
+	out     []byte // translated response bytes not yet read
 	at      int
 	state   readState
 	chunked bool
-	failed  error // the response cannot be translated
+	failed  error // translation error
 }
 
 type readState uint8
@@ -47,7 +48,7 @@ const (
 // NewConn returns a connection for [Client.Open].
 func NewConn() *Conn { return &Conn{stream: newStream()} }
 
-// reset prepares the connection for a request on a new stream. It keeps the memory of an earlier one.
+// reset prepares c for a new stream, reusing its memory.
 func (c *Conn) reset(client *Client) {
 	c.stream.renew(&client.endpoint)
 	c.concurrency = client.reserved
@@ -56,13 +57,13 @@ func (c *Conn) reset(client *Client) {
 	c.headSent, c.size, c.at, c.state, c.chunked, c.failed = false, 0, 0, beforeHead, false, nil
 }
 
-// ChargeTo makes the stream claim its receive window from the budget of o. Call it before the first Write.
+// ChargeTo charges the stream's receive window to o's memory budget. Call it before the first Write.
 func (c *Conn) ChargeTo(o budget.Owner) { c.stream.window.owner = o }
 
-// Concurrency returns how many streams the shared connection had when this one was opened, including it.
+// Concurrency returns the number of streams on the connection when this one was opened, including itself.
 func (c *Conn) Concurrency() int { return c.concurrency }
 
-// Write sends a part of the request.
+// Write sends part of the request.
 func (c *Conn) Write(p []byte) (int, error) {
 	if !c.headSent {
 		return c.writeHead(p)
@@ -70,7 +71,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return len(p), c.writeBody(p)
 }
 
-// writeHead collects the head and sends it, with what follows it.
+// writeHead buffers the head until it is complete, then sends it along with any body data.
 func (c *Conn) writeHead(p []byte) (int, error) {
 	head := p
 	if len(c.head) > 0 {
@@ -80,7 +81,7 @@ func (c *Conn) writeHead(p []byte) (int, error) {
 	n, err := c.request.Parse(head)
 	switch {
 	case err != nil:
-		if err == http1.HeadTooLong || err == http1.TooManyFields { // with the fields that the node has added
+		if err == http1.HeadTooLong || err == http1.TooManyFields { // including the headers added by the node
 			err = ErrHeaderTooLarge
 		}
 		err = fmt.Errorf("translate the request to HTTP/2: %w", err)
@@ -123,7 +124,7 @@ func (c *Conn) encodeHead() {
 	}
 }
 
-// encode appends a field to the section, with its name in lower case.
+// encode appends a header to the section, lower-casing its name.
 func (c *Conn) encode(name, value []byte) {
 	var space [64]byte
 	lower := append(space[:0], name...)
@@ -136,7 +137,7 @@ func (c *Conn) encode(name, value []byte) {
 	c.size += len(name) + len(value) + fieldOverhead
 }
 
-// writeBody sends the data of a part of the body. The last of it ends the stream, so that the server gets both in one frame.
+// writeBody sends body data. The final DATA frame carries END_STREAM, which saves an empty frame.
 func (c *Conn) writeBody(p []byte) error {
 	if c.body.Done() {
 		return nil
@@ -196,8 +197,8 @@ func (c *Conn) endBody(data []byte) error {
 	return c.stream.SendTrailer(c.section)
 }
 
-// Read reads what has come of the response, and waits if that is nothing. After the response, Read waits until the request has been sent, too, and
-// returns io.EOF then.
+// Read reads the response, blocking until data is available. After the response, it waits until the request
+// has been sent and returns io.EOF.
 func (c *Conn) Read(p []byte) (n int, err error) {
 	for {
 		copied := copy(p[n:], c.out[c.at:])
@@ -221,14 +222,14 @@ func (c *Conn) Read(p []byte) (n int, err error) {
 		switch {
 		case len(c.out) > 0 || more > 0 && n < len(p):
 		case n > 0:
-			return n, nil // an error will come again
+			return n, nil // the next call returns any error
 		case err != nil:
 			return 0, err
 		}
 	}
 }
 
-// readHead puts the next head into out. Without wait, it does so only if the head has come.
+// readHead translates the next head into out. It blocks only if wait is set.
 func (c *Conn) readHead(wait bool) error {
 	fields, last, err := c.stream.ReceiveHead(wait)
 	if fields == nil {
@@ -236,14 +237,15 @@ func (c *Conn) readHead(wait bool) error {
 	}
 	c.out = slices.Grow(c.out, fields.size())
 	status, hasLength, bodiless := 0, false, false
-	hasTrailer := c.mayHaveTrailer(fields) // a body with a length has none in HTTP/1.1
+	hasTrailer := c.mayHaveTrailer(fields) // HTTP/1.1 allows trailers only after a chunked body
 	for i := range fields.Len() {
 		name, value := fields.At(i)
-		if i == 0 { // :status, which is always there
+		if i == 0 { // :status, which is always present
 			status = int(value[0]-'0')*100 + int(value[1]-'0')*10 + int(value[2]-'0')
 			bodiless = last || c.request.Method == http1.HEAD || status == http.StatusNoContent || status == http.StatusNotModified
 			c.out, err = http1.AppendStatusLine(c.out, status, http.StatusText(status))
-		} else if isLength := string(name) == "content-length"; !isConnectionField(string(name)) && !(isLength && hasTrailer && !bodiless) {
+		} else if isLength := string(name) == "content-length"; !isConnectionField(string(name)) &&
+			!(isLength && hasTrailer && !bodiless) {
 			hasLength = hasLength || isLength
 			c.out, err = http1.AppendField(c.out, name, trim(value))
 		}
@@ -255,7 +257,8 @@ func (c *Conn) readHead(wait bool) error {
 	switch {
 	case status < 200:
 	case bodiless:
-		if c.state = atEnd; !hasLength && status != http.StatusNoContent && status != http.StatusNotModified && c.request.Method != http1.HEAD {
+		c.state = atEnd
+		if !hasLength && status != http.StatusNoContent && status != http.StatusNotModified && c.request.Method != http1.HEAD {
 			c.out = http1.AppendContentLength(c.out, 0)
 		}
 	case hasLength:
@@ -268,15 +271,16 @@ func (c *Conn) readHead(wait bool) error {
 	return nil
 }
 
-// mayHaveTrailer reports whether the response announces trailers, or is one of gRPC, whose servers do not announce them. Firefox accepts trailers with every
-// request, but needs the Content-Length to show the progress of a download.
+// mayHaveTrailer reports whether the response announces trailers or is gRPC, which never announces them. TE
+// alone is not enough: Firefox always sends it, but needs Content-Length to show download progress.
 func (c *Conn) mayHaveTrailer(response *Fields) bool {
 	_, announced := response.find("trailer")
 	kind, _ := response.find("content-type")
 	return announced || c.request.TakesTrailers && bytes.HasPrefix(kind, []byte("application/grpc"))
 }
 
-// isConnectionField reports whether a field must not occur in HTTP/2 (RFC 9113 section 8.2.2). Some servers send them, and they mean nothing.
+// isConnectionField reports whether a header is forbidden in HTTP/2 (RFC 9113 section 8.2.2). Some servers
+// send them anyway.
 func isConnectionField(name string) bool {
 	switch name {
 	case "connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade":
@@ -285,7 +289,8 @@ func isConnectionField(name string) bool {
 	return false
 }
 
-// readBody reads data into p, in a chunk if the length is unknown, or puts the end of the body into out. Without wait, it reads only what has come.
+// readBody reads data into p, chunked if the length is unknown, or appends the end of the body to out. It
+// blocks only if wait is set.
 func (c *Conn) readBody(p []byte, wait bool) (int, error) {
 	if !c.chunked {
 		n, err := c.stream.Receive(p, wait)
@@ -301,7 +306,7 @@ func (c *Conn) readBody(p []byte, wait bool) (int, error) {
 		into = p[http1.MaxChunkHeader : len(p)-len("\r\n")]
 	case !wait:
 		return 0, nil
-	default: // the caller has little space
+	default: // p is too small for a chunk
 		into = make([]byte, 512)
 	}
 	n, err := c.stream.Receive(into, wait)
@@ -320,7 +325,7 @@ func (c *Conn) readBody(p []byte, wait bool) (int, error) {
 	return copy(p, p[start:end]), nil
 }
 
-// endChunks puts the last chunk with the trailers into out.
+// endChunks appends the last chunk and the trailers to out.
 func (c *Conn) endChunks() (err error) {
 	c.out = http1.AppendLastChunk(c.out)
 	if t := c.stream.Trailer(); t != nil {
@@ -339,36 +344,37 @@ func (c *Conn) endChunks() (err error) {
 	return nil
 }
 
-// Release is Close for a caller that may use c for another request. It reports whether that is possible. No other goroutine may use c any more.
+// Release is like Close, but reports whether c can be reused for another request. No other goroutine may be
+// using c.
 func (c *Conn) Release() (free bool) { return c.stream.Close() }
 
-// Close ends the stream.
+// Close closes the stream.
 func (c *Conn) Close() error {
 	c.stream.Close()
 	return nil
 }
 
-// CloseWrite does nothing: the end of the request's body ends the stream in this direction.
+// CloseWrite does nothing: the stream is half-closed when the request body ends.
 func (c *Conn) CloseWrite() error { return nil }
 
 // LocalAddr and RemoteAddr return the addresses of the connection that carries the stream.
 func (c *Conn) LocalAddr() net.Addr  { return c.stream.conn.conn.LocalAddr() }
 func (c *Conn) RemoteAddr() net.Addr { return c.stream.conn.conn.RemoteAddr() }
 
-// SetDeadline sets when reads and writes end with os.ErrDeadlineExceeded. Zero: never.
+// SetDeadline implements [net.Conn].
 func (c *Conn) SetDeadline(t time.Time) error {
 	c.stream.SetReceiveDeadline(t)
 	c.stream.SetSendDeadline(t)
 	return nil
 }
 
-// SetReadDeadline is SetDeadline for reads.
+// SetReadDeadline implements [net.Conn].
 func (c *Conn) SetReadDeadline(t time.Time) error {
 	c.stream.SetReceiveDeadline(t)
 	return nil
 }
 
-// SetWriteDeadline is SetDeadline for writes.
+// SetWriteDeadline implements [net.Conn].
 func (c *Conn) SetWriteDeadline(t time.Time) error {
 	c.stream.SetSendDeadline(t)
 	return nil

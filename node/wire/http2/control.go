@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// The functions below handle frames of one connection or stream. They are called with mu held.
+// The functions below handle incoming frames. The caller holds mu.
 
 func (c *endpoint) handleData(h frameHeader, payload []byte) error {
 	s, err := c.stream(h.stream)
@@ -38,22 +38,23 @@ func (c *endpoint) handleData(h frameHeader, payload []byte) error {
 
 const prioritySize = 5
 
-// dependency returns the stream on which another one depends. Priorities have no effect (RFC 9113 section 5.3.2).
+// dependency returns the stream dependency of a priority. Priorities are otherwise ignored (RFC 9113 section
+// 5.3.2).
 func dependency(payload []byte) uint32 { return binary.BigEndian.Uint32(payload) &^ (1 << 31) }
 
 func (c *endpoint) handlePriority(h frameHeader, payload []byte) error {
 	switch {
 	case h.stream == 0:
-		return protocolError("PRIORITY without a stream")
+		return protocolError("PRIORITY on stream 0")
 	case len(payload) != prioritySize:
-		return c.resetStream(h.stream, FrameSizeError, "PRIORITY has another length than 5")
+		return c.resetStream(h.stream, FrameSizeError, "invalid PRIORITY length")
 	case dependency(payload) == h.stream:
 		return c.resetStream(h.stream, ProtocolError, "a stream depends on itself")
 	}
 	return nil
 }
 
-// resetStream resets a stream, open or not, because of an error of the peer.
+// resetStream resets a stream, open or not, after a peer error.
 func (c *endpoint) resetStream(id uint32, code ErrorCode, reason string) error {
 	if s := c.streams[id]; s != nil {
 		s.abort(code, errors.New(reason))
@@ -70,7 +71,7 @@ func (c *endpoint) handleReset(h frameHeader, payload []byte) error {
 		return err
 	}
 	if len(payload) != 4 {
-		return &connectionError{FrameSizeError, "RST_STREAM has another length than 4"}
+		return &connectionError{FrameSizeError, "invalid RST_STREAM length"}
 	}
 	if s != nil {
 		delete(c.streams, s.id)
@@ -85,7 +86,7 @@ func (c *endpoint) handleReset(h frameHeader, payload []byte) error {
 func (c *endpoint) handleSettings(h frameHeader, payload []byte) error {
 	switch {
 	case h.stream != 0:
-		return protocolError("SETTINGS of a stream")
+		return protocolError("SETTINGS on a non-zero stream")
 	case len(payload)%6 != 0, h.has(flagAck) && len(payload) > 0:
 		return &connectionError{FrameSizeError, "SETTINGS has an invalid length"}
 	case h.has(flagAck):
@@ -95,7 +96,7 @@ func (c *endpoint) handleSettings(h frameHeader, payload []byte) error {
 		return nil
 	}
 	window := c.initialWindow
-	for rest := payload; len(rest) > 0; rest = rest[6:] { // the last value counts (RFC 9113 section 6.5.3)
+	for rest := payload; len(rest) > 0; rest = rest[6:] { // the last value wins (RFC 9113 section 6.5.3)
 		value := binary.BigEndian.Uint32(rest[2:])
 		switch binary.BigEndian.Uint16(rest) {
 		case settingHeaderTableSize:
@@ -126,7 +127,8 @@ func (c *endpoint) handleSettings(h frameHeader, payload []byte) error {
 	return c.flood.add(settingsCost)
 }
 
-// changeWindows changes what the peer accepts on each stream. It may become negative (RFC 9113 section 6.9.2).
+// changeWindows applies a new initial window size to all streams. Send windows may become negative (RFC 9113
+// section 6.9.2).
 func (c *endpoint) changeWindows(window int64) error {
 	change := window - c.initialWindow
 	if change == 0 {
@@ -134,7 +136,7 @@ func (c *endpoint) changeWindows(window int64) error {
 	}
 	for _, s := range c.streams {
 		if s.sendWindow += change; s.sendWindow > maxWindow {
-			return &connectionError{FlowControlError, "SETTINGS_INITIAL_WINDOW_SIZE makes a window too large"}
+			return &connectionError{FlowControlError, "SETTINGS_INITIAL_WINDOW_SIZE overflows a window"}
 		}
 		wake(s.writable)
 	}
@@ -145,9 +147,9 @@ func (c *endpoint) changeWindows(window int64) error {
 func (c *endpoint) handlePing(h frameHeader, payload []byte) error {
 	switch {
 	case h.stream != 0:
-		return protocolError("PING of a stream")
+		return protocolError("PING on a non-zero stream")
 	case len(payload) != 8:
-		return &connectionError{FrameSizeError, "PING has another length than 8"}
+		return &connectionError{FrameSizeError, "invalid PING length"}
 	case h.has(flagAck):
 		return nil
 	}
@@ -159,7 +161,7 @@ func (c *endpoint) handlePing(h frameHeader, payload []byte) error {
 func (c *endpoint) handleGoAway(h frameHeader, payload []byte) error {
 	switch {
 	case h.stream != 0:
-		return protocolError("GOAWAY of a stream")
+		return protocolError("GOAWAY on a non-zero stream")
 	case len(payload) < 8:
 		return &connectionError{FrameSizeError, "GOAWAY is too short"}
 	}
@@ -173,15 +175,15 @@ func (c *endpoint) handleGoAway(h frameHeader, payload []byte) error {
 
 func (c *endpoint) handleWindowUpdate(h frameHeader, payload []byte) error {
 	if len(payload) != 4 {
-		return &connectionError{FrameSizeError, "WINDOW_UPDATE has another length than 4"}
+		return &connectionError{FrameSizeError, "invalid WINDOW_UPDATE length"}
 	}
 	increment := int64(binary.BigEndian.Uint32(payload) &^ (1 << 31))
 	if h.stream == 0 {
 		if increment == 0 {
-			return protocolError("WINDOW_UPDATE without an increment")
+			return protocolError("WINDOW_UPDATE with a zero increment")
 		}
 		if c.sendWindow += increment; c.sendWindow > maxWindow {
-			return &connectionError{FlowControlError, "WINDOW_UPDATE makes the window too large"}
+			return &connectionError{FlowControlError, "WINDOW_UPDATE overflows the window"}
 		}
 		c.writer.wakeAll()
 		return nil
@@ -191,25 +193,25 @@ func (c *endpoint) handleWindowUpdate(h frameHeader, payload []byte) error {
 	case err != nil:
 		return err
 	case increment == 0:
-		return c.resetStream(h.stream, ProtocolError, "WINDOW_UPDATE without an increment")
+		return c.resetStream(h.stream, ProtocolError, "WINDOW_UPDATE with a zero increment")
 	case s == nil:
 		return nil
 	}
 	if s.sendWindow += increment; s.sendWindow > maxWindow {
-		return c.resetStream(h.stream, FlowControlError, "WINDOW_UPDATE makes the window too large")
+		return c.resetStream(h.stream, FlowControlError, "WINDOW_UPDATE overflows the window")
 	}
 	wake(s.writable)
 	return nil
 }
 
-// flood counts the frames of a peer that cost work and bring no request or response any further.
+// flood counts peer frames that cost work without advancing any request.
 type flood struct {
 	count int
 	since time.Time
 }
 
 const (
-	// maxFlood is how many such frames a peer may send in a minute. Some count as several.
+	// maxFlood is the limit on such frames per minute. Some frames count more than once.
 	maxFlood = 10_000
 	// resetCost and settingsCost allow 1,000 resets or SETTINGS.
 	resetCost, settingsCost = 10, 10
@@ -224,8 +226,9 @@ func (f *flood) add(cost int) error {
 		f.count, f.since = 0, now
 		return nil
 	}
-	return &connectionError{EnhanceYourCalm, "too many frames without effect"}
+	return &connectionError{EnhanceYourCalm, "too many unproductive frames"}
 }
 
-// earn is called for what a connection is for: each frame with data, in either direction, makes up for a PING, and each response for a reset.
+// earn credits useful work: each DATA frame, in either direction, offsets a PING, and each response offsets a
+// reset.
 func (f *flood) earn(cost int) { f.count = max(0, f.count-cost) }

@@ -2,24 +2,25 @@ package http2
 
 import "errors"
 
-// errCompression ends a connection: both sides have lost the common state of the header compression (RFC 9113 section 4.3).
+// errCompression is a connection error: the HPACK state is out of sync (RFC 9113 section 4.3).
 var errCompression = errors.New("invalid header compression")
 
-// tableSize is the size of the dynamic table that peers may use. It is the default, so that no setting has to announce it.
+// tableSize is the dynamic table size allowed to peers. It is the default, so it need not be announced.
 const tableSize = 4096
 
-// decoder decodes header sections (RFC 7541). It must see all sections of a connection in their order.
+// decoder decodes header sections (RFC 7541). It must see every section on a connection, in order.
 type decoder struct {
 	table dynamicTable
-	// limit is the maximum size of a section. The rest of a larger one is decoded and dropped, except for a short field with the name kept.
+	// limit is the maximum section size. Headers beyond it are decoded and dropped, except for a short header
+	// named kept.
 	limit int
 	kept  string
 }
 
-// maxKept is the maximum length of the value of that field.
+// maxKept is the maximum value length of the kept header.
 const maxKept = 1 << 10
 
-// keeps reports whether a field of a section that is too large is not dropped.
+// keeps reports whether to retain a header from an oversized section.
 func (d *decoder) keeps(into *Fields, name, value []byte) bool {
 	if len(d.kept) == 0 || len(value) > maxKept || string(name) != d.kept {
 		return false
@@ -28,7 +29,7 @@ func (d *decoder) keeps(into *Fields, name, value []byte) bool {
 	return !there
 }
 
-// decode appends the fields of a section.
+// decode appends the headers in block to into.
 func (d *decoder) decode(block []byte, into *Fields) error {
 	for first := true; len(block) > 0; {
 		b := block[0]
@@ -53,7 +54,7 @@ func (d *decoder) decode(block []byte, into *Fields) error {
 	return nil
 }
 
-// decodeField decodes a field and returns what follows it.
+// decodeField decodes one header and returns the remaining input.
 func (d *decoder) decodeField(block []byte, into *Fields) (rest []byte, ok bool) {
 	begin, prefix, index := len(into.text), 4, block[0]&0xC0 == 0x40
 	if index {
@@ -68,7 +69,7 @@ func (d *decoder) decodeField(block []byte, into *Fields) (rest []byte, ok bool)
 	}
 	if prefix == 7 {
 		name, value, ok := d.table.field(i)
-		if ok && (!into.TooLarge || d.keeps(into, name, value)) { // a byte can stand for 4 KiB
+		if ok && (!into.TooLarge || d.keeps(into, name, value)) { // one byte can expand to 4 KiB
 			into.text = append(append(into.text, name...), value...)
 			d.finish(into, begin, begin+len(name))
 		}
@@ -95,7 +96,7 @@ func (d *decoder) decodeField(block []byte, into *Fields) (rest []byte, ok bool)
 	return block, true
 }
 
-// finish completes the field whose text was appended, or removes it if the section is too large.
+// finish commits the header just appended, or discards it if the section is too large.
 func (d *decoder) finish(into *Fields, name, value int) {
 	into.TooLarge = into.TooLarge || into.size()+fieldOverhead > d.limit
 	if into.TooLarge && !d.keeps(into, into.text[name:value], into.text[value:]) {
@@ -105,10 +106,10 @@ func (d *decoder) finish(into *Fields, name, value int) {
 	into.spans = append(into.spans, span{uint32(name), uint32(value), uint32(len(into.text))})
 }
 
-// maxInteger is the greatest integer that is accepted. No length or index is larger.
+// maxInteger bounds decoded integers. No valid length or index is larger.
 const maxInteger = 1 << 24
 
-// readInteger reads an integer that begins in the last bits of the first byte (RFC 7541 section 5.1).
+// readInteger decodes an integer with a prefix of the given number of bits (RFC 7541 section 5.1).
 func readInteger(block []byte, prefix int) (n uint64, rest []byte, ok bool) {
 	most := uint64(1)<<prefix - 1
 	if n = uint64(block[0]) & most; n < most {
@@ -126,7 +127,8 @@ func readInteger(block []byte, prefix int) (n uint64, rest []byte, ok bool) {
 	return 0, nil, false
 }
 
-// appendString appends the string at the beginning of a block, and returns what follows it (RFC 7541 section 5.2).
+// appendString decodes the string at the start of block and returns the remaining input (RFC 7541 section
+// 5.2).
 func appendString(to, block []byte) (text, rest []byte, ok bool) {
 	if len(block) == 0 {
 		return to, nil, false

@@ -1,5 +1,6 @@
-// Package http2 speaks HTTP/2 (RFC 9113): frames, header compression, streams and flow control. It has no policy, and opens no connections.
+// Package http2 implements HTTP/2 (RFC 9113): framing, header compression, streams and flow control. It does
+// not open connections.
 //
-// A [Client] is a connection to a backend, and a [Server] one to a client. Their methods and those of different streams may be called concurrently.
-// One goroutine reads a connection, and one writes what the streams send while there is something to write.
+// A [Client] is a connection to a backend, and a [Server] is a connection from a client. Both are safe for
+// concurrent use. Each connection has a reader goroutine, and a writer goroutine while frames are queued.
 package http2

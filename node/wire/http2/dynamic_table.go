@@ -1,14 +1,15 @@
 package http2
 
-// dynamicTable has the fields that a peer refers to by their number (RFC 7541 section 2.3.2). The zero value is empty and has tableSize.
+// dynamicTable is the HPACK dynamic table (RFC 7541 section 2.3.2). The zero value is an empty table with
+// capacity tableSize.
 type dynamicTable struct {
 	text    []byte
 	entries []span // oldest first
 	size    int
-	less    int // by how much the size limit is below tableSize
+	less    int // tableSize minus the current capacity
 }
 
-// field returns a field of the static or dynamic table. It is valid until the next change of the table.
+// field returns entry i of the static or dynamic table. The result is valid until the table changes.
 func (t *dynamicTable) field(i uint64) (name, value []byte, ok bool) {
 	switch {
 	case i == 0:
@@ -33,7 +34,7 @@ var staticFields = func() (fields [len(staticTable)]struct{ name, value []byte }
 	return fields
 }()
 
-// add makes a field the newest entry. One that is larger than the table empties it (RFC 7541 section 4.4).
+// add inserts an entry. An entry larger than the table empties it (RFC 7541 section 4.4).
 func (t *dynamicTable) add(name, value []byte) {
 	size := len(name) + len(value) + fieldOverhead
 	t.evict(tableSize - t.less - size)
@@ -49,16 +50,16 @@ func (t *dynamicTable) add(name, value []byte) {
 	t.size += size
 }
 
-// resize changes the size limit to at most tableSize.
+// resize sets the capacity, which must not exceed tableSize.
 func (t *dynamicTable) resize(size int) {
 	t.less = tableSize - size
 	t.evict(size)
 }
 
-// evict removes the oldest entries until the others have at most this size.
-func (t *dynamicTable) evict(most int) {
+// evict removes the oldest entries until the size is at most limit.
+func (t *dynamicTable) evict(limit int) {
 	n := 0
-	for ; n < len(t.entries) && t.size > most; n++ {
+	for ; n < len(t.entries) && t.size > limit; n++ {
 		e := t.entries[n]
 		t.size -= int(e.end-e.name) + fieldOverhead
 	}
@@ -67,7 +68,7 @@ func (t *dynamicTable) evict(most int) {
 	}
 }
 
-// compact moves the text of the entries to the beginning.
+// compact moves the live entries to the start of text.
 func (t *dynamicTable) compact() {
 	if len(t.entries) == 0 {
 		t.text = t.text[:0]

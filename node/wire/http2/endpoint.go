@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// endpoint is one side of a connection: what a Client and a Server have in common. One of the two pointers is set.
+// endpoint is the connection state common to Client and Server. Exactly one of client and server is set.
 type endpoint struct {
 	client *Client
 	server *Server
 
 	conn         net.Conn
-	writeTimeout time.Duration // for each write; 0: conn limits its writes itself
+	writeTimeout time.Duration // per write; 0 if conn enforces its own
 	write        func()        // writeQueued
 	writes       sync.WaitGroup
 
@@ -21,33 +21,34 @@ type endpoint struct {
 	in      input
 	section section
 	decoder decoder
-	waking  []chan struct{} // see arrived
+	waking  []chan struct{} // see scheduleWake
 
-	mu      sync.Mutex // guards the fields below, and those of the streams
+	mu      sync.Mutex // guards the fields below and all stream state
 	writer  writer
 	streams map[uint32]*Stream
-	// sendWindow is what the peer accepts for all streams together, and initialWindow for a new stream.
+	// sendWindow is the connection's send window, and initialWindow the send window of a new stream.
 	sendWindow, initialWindow int64
 	stalledSince              time.Time // when sendWindow became 0
-	smallTable                bool      // the peer has allowed a smaller dynamic table than the default
-	// firstWindow is what the peer may send on a new stream. All windows together may grow by spareWindow more.
+	smallTable                bool      // the peer lowered the dynamic table size
+	// firstWindow is the receive window of a new stream. spareWindow is the total growth still available to
+	// all streams.
 	firstWindow, spareWindow int
-	received                 int64 // bytes of data that no WINDOW_UPDATE has returned yet
+	received                 int64 // data bytes received since the last WINDOW_UPDATE
 	opened                   time.Time
-	roundTrip                time.Duration // measured when the connection began; 0: not yet
-	err                      error         // the reason why the connection has ended
+	roundTrip                time.Duration // measured from the SETTINGS ack; 0 until then
+	err                      error         // non-nil once the connection has failed or closed
 	flood                    flood
 }
 
 const (
-	// connectionWindow is what the peer may send on all streams together before an update. The limits of the streams bound the memory, so a slow reader of
-	// one does not stop the others.
+	// connectionWindow is the connection's receive window. Stream windows already bound memory, so it is
+	// effectively unlimited and one slow reader cannot block the others.
 	connectionWindow = 1<<31 - 1
-	// maxHeaderList is the maximum size of a header or trailer section that is received.
+	// maxHeaderList is the maximum size of a received header or trailer section.
 	maxHeaderList = 64 << 10
 )
 
-// begin prepares the endpoint before the first frame.
+// begin initializes the endpoint.
 func (c *endpoint) begin(conn net.Conn) {
 	c.conn, c.write, c.opened = conn, c.writeQueued, time.Now()
 	c.flood.since = c.opened
@@ -63,7 +64,7 @@ func (c *endpoint) sendSection(section []byte, stream uint32, end bool) {
 	c.writer.out = appendSection(c.writer.out, section, stream, end)
 }
 
-// fail ends the connection. The caller holds mu.
+// fail closes the connection and fails all streams. The caller holds mu.
 func (c *endpoint) fail(err error) {
 	if c.err != nil {
 		return
@@ -80,10 +81,11 @@ func (c *endpoint) failStreams(err error) {
 	}
 }
 
-// end closes the connection, after a GOAWAY if there was an error of the peer. It may wait for the peer a while, also with TLS.
+// end closes the connection, first sending GOAWAY after a peer error. It may block briefly, as may a TLS
+// close.
 func (c *endpoint) end(code ErrorCode) {
 	if code != NoError && c.conn.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
-		c.conn.Write(appendGoAway(nil, 0, code)) // the connection ends in any case
+		c.conn.Write(appendGoAway(nil, 0, code)) // best effort
 	}
 	c.conn.Close()
 }

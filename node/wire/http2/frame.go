@@ -21,7 +21,7 @@ const (
 	frameContinuation frameType = 9
 )
 
-// Flags of frames. Their meaning depends on the type.
+// Frame flags. Their meaning depends on the frame type.
 const (
 	flagEndStream  = 0x1
 	flagAck        = 0x1
@@ -32,7 +32,7 @@ const (
 
 const (
 	frameHeaderSize = 9
-	// maxFrameSize is the largest payload that is sent and accepted: the least that every peer accepts, and the default.
+	// maxFrameSize is the largest payload sent or accepted. It is the default, which every peer supports.
 	maxFrameSize = 16 << 10
 )
 
@@ -47,7 +47,7 @@ const (
 	settingEnableConnect        = 8 // RFC 8441 section 3
 )
 
-// ErrorCode is the reason for the end of a stream or connection (RFC 9113 section 7).
+// ErrorCode is an RST_STREAM or GOAWAY error code (RFC 9113 section 7).
 type ErrorCode uint32
 
 const (
@@ -67,8 +67,8 @@ const (
 
 var errorNames = map[ErrorCode]string{
 	NoError: "NO_ERROR", ProtocolError: "PROTOCOL_ERROR", InternalError: "INTERNAL_ERROR", FlowControlError: "FLOW_CONTROL_ERROR",
-	4: "SETTINGS_TIMEOUT", StreamClosed: "STREAM_CLOSED", FrameSizeError: "FRAME_SIZE_ERROR", RefusedStream: "REFUSED_STREAM", Cancel: "CANCEL",
-	CompressionError: "COMPRESSION_ERROR", 10: "CONNECT_ERROR", EnhanceYourCalm: "ENHANCE_YOUR_CALM",
+	4: "SETTINGS_TIMEOUT", StreamClosed: "STREAM_CLOSED", FrameSizeError: "FRAME_SIZE_ERROR", RefusedStream: "REFUSED_STREAM",
+	Cancel: "CANCEL", CompressionError: "COMPRESSION_ERROR", 10: "CONNECT_ERROR", EnhanceYourCalm: "ENHANCE_YOUR_CALM",
 	InadequateSecurity: "INADEQUATE_SECURITY", HTTP11Required: "HTTP_1_1_REQUIRED",
 }
 
@@ -79,7 +79,7 @@ func (c ErrorCode) String() string {
 	return fmt.Sprintf("error %d", uint32(c))
 }
 
-// frameHeader is the beginning of a frame.
+// frameHeader is the fixed header of a frame (RFC 9113 section 4.1).
 type frameHeader struct {
 	length int
 	kind   frameType

@@ -2,8 +2,8 @@ package http2
 
 import "math/bits"
 
-// huffmanLengths has the length in bits of the code of each byte (RFC 7541 appendix B). The codes follow from it: they are assigned in the order of
-// length, then byte.
+// huffmanLengths holds the code length in bits for each byte (RFC 7541 appendix B). The code is canonical:
+// codes are assigned in order of length, then byte value.
 var huffmanLengths = [256]uint8{
 	13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
 	6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 7, 8, 15, 6, 12, 10,
@@ -15,16 +15,17 @@ var huffmanLengths = [256]uint8{
 	20, 24, 20, 21, 22, 21, 21, 23, 22, 22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
 }
 
-// longestCode is the length of the longest codes, among them that of the end of a string, which must not occur in one.
+// longestCode is the maximum code length. EOS, which must not appear in a string, has this length.
 const longestCode = 30
 
-// A code with length n is below huffmanLimits[n] if the codes are compared as numbers of longestCode bits, and the shorter ones are not. Its byte is
-// huffmanBytes[code - huffmanOffsets[n]], with the code as a number of n bits.
+// With codes left-aligned to longestCode bits, a code's length is the smallest n for which it is below
+// huffmanLimits[n]. The n-bit code decodes to huffmanBytes[code-huffmanOffsets[n]].
 var (
 	huffmanBytes   [256]uint8
 	huffmanLimits  [longestCode + 1]uint32
 	huffmanOffsets [longestCode + 1]uint32
-	// huffmanShort has the byte and length of all codes of up to 8 bits, by the first 8 bits; length 0: the code is longer.
+	// huffmanShort decodes codes of up to 8 bits, indexed by the next 8 bits. Length 0 means that the code is
+	// longer.
 	huffmanShort [256]struct{ char, length uint8 }
 )
 
@@ -50,16 +51,17 @@ func init() {
 	}
 }
 
-// appendHuffman appends the text of a Huffman-coded string. It returns false if the string is invalid (RFC 7541 section 5.2).
+// appendHuffman decodes a Huffman-coded string. It returns false if the string is invalid (RFC 7541 section
+// 5.2).
 func appendHuffman(to, coded []byte) ([]byte, bool) {
-	var window uint64 // the next bits, from the top
+	var window uint64 // upcoming bits, left-aligned
 	have := 0
 	for {
 		for have <= 56 && len(coded) > 0 {
 			window |= uint64(coded[0]) << (56 - have)
 			coded, have = coded[1:], have+8
 		}
-		if have < 8 { // no code and its padding fit in fewer bits than 5
+		if have < 8 { // the tail is handled below
 			break
 		}
 		short := huffmanShort[window>>56]
@@ -72,7 +74,7 @@ func appendHuffman(to, coded []byte) ([]byte, bool) {
 				return to, false // incomplete, or padding of more than 7 bits
 			}
 			if length > longestCode {
-				return to, false // the end of a string
+				return to, false // EOS
 			}
 			short.char = huffmanBytes[uint32(window>>(64-length))-huffmanOffsets[length]]
 		}
@@ -87,6 +89,6 @@ func appendHuffman(to, coded []byte) ([]byte, bool) {
 		to = append(to, short.char)
 		window, have = window<<short.length, have-int(short.length)
 	}
-	// The rest is padding: the first bits of the end of a string, which are ones.
+	// The rest must be padding: a prefix of EOS, which is all ones.
 	return to, bits.LeadingZeros64(^window) >= have
 }

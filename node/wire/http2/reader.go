@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// connectionError ends a connection with a code that the peer gets.
+// connectionError is a fatal error whose code is sent to the peer in GOAWAY.
 type connectionError struct {
 	code   ErrorCode
 	reason string
@@ -23,9 +23,9 @@ func codeOf(err error) ErrorCode {
 	return NoError
 }
 
-// readFrames handles what the peer sends until the connection ends.
+// readFrames handles incoming frames until the connection closes.
 func (c *endpoint) readFrames() error {
-	defer c.wakeReaders() // a response may be complete before the frame that ends the connection
+	defer c.wakeReaders() // a response may have completed just before the fatal frame
 	in := &c.in
 	for first := true; ; first = false {
 		if err := c.await(frameHeaderSize); err != nil {
@@ -39,7 +39,7 @@ func (c *endpoint) readFrames() error {
 			return fmt.Errorf("%w: it sent %q", ErrNotHTTP2, in.buf[in.start:min(in.end, 64)])
 		}
 		if h.length > maxFrameSize {
-			return &connectionError{FrameSizeError, "a frame is larger than allowed"}
+			return &connectionError{FrameSizeError, "frame too large"}
 		}
 		if err := c.await(frameHeaderSize + h.length); err != nil {
 			return err
@@ -65,14 +65,15 @@ func (c *endpoint) await(n int) error {
 	return nil
 }
 
-// arrived wakes the reader of a stream once all frames that have come together are handled. It is called by the reader of the connection.
-func (c *endpoint) arrived(s *Stream) {
+// scheduleWake arranges to wake a stream's reader after the current batch of frames. Only the connection's
+// reader calls it.
+func (c *endpoint) scheduleWake(s *Stream) {
 	if n := len(c.waking); n == 0 || c.waking[n-1] != s.readable {
 		c.waking = append(c.waking, s.readable)
 	}
 }
 
-// wakeReaders is called when all frames that have come are handled. It also starts the new requests.
+// wakeReaders wakes streams and starts new requests after a batch of frames.
 func (c *endpoint) wakeReaders() {
 	if c.server != nil {
 		c.server.startRequests()
@@ -91,22 +92,23 @@ func (c *endpoint) isQuiet() bool {
 	return len(c.streams) == 0
 }
 
-// input has what was read and not handled yet: buf[start:end].
+// input buffers unprocessed bytes in buf[start:end].
 type input struct {
 	buf        []byte
 	start, end int
 }
 
 const (
-	// quietBuffer is the size of the buffer of a connection without streams. It holds the header of a usual request, and TLS has what does not fit.
-	quietBuffer = 512
-	// usualBuffer is the size when more comes.
+	// idleBuffer is the buffer size for a connection without streams. It fits a typical request head, and TLS
+	// buffers any excess.
+	idleBuffer = 512
+	// usualBuffer is the buffer size under moderate load.
 	usualBuffer = 4 << 10
 	// readBuffer holds a frame of maxFrameSize, and most of the next.
 	readBuffer = 2 * maxFrameSize
 )
 
-// Connections with a few requests at a time change the size of their buffer often.
+// Buffers are pooled because lightly used connections resize often.
 var (
 	usualBuffers = sync.Pool{New: func() any { return new([usualBuffer]byte) }}
 	readBuffers  = sync.Pool{New: func() any { return new([readBuffer]byte) }}
@@ -122,7 +124,7 @@ func newBuffer(size int) []byte {
 	return make([]byte, size)
 }
 
-// recycle returns the memory of a buffer that is no longer used.
+// recycle returns a buffer to its pool.
 func recycle(buf []byte) {
 	switch len(buf) {
 	case usualBuffer:
@@ -132,20 +134,20 @@ func recycle(buf []byte) {
 	}
 }
 
-// room returns where to read more, behind what is there. The buffer grows when n bytes do not fit or a read has filled it, and shrinks when quiet
-// reports that the connection is not used.
+// room returns the free space for the next read. The buffer grows if n bytes do not fit or the last read
+// filled it, and shrinks if quiet reports an idle connection.
 func (in *input) room(n int, quiet func() bool) []byte {
 	rest, size := in.buf[in.start:in.end], len(in.buf)
 	small := n > size || in.end == size
 	switch {
 	case size == 0:
-		size = quietBuffer
+		size = idleBuffer
 	case small && size < usualBuffer && n <= usualBuffer:
 		size = usualBuffer
 	case small:
 		size = readBuffer
-	case size > quietBuffer && len(rest) == 0 && quiet():
-		size = quietBuffer
+	case size > idleBuffer && len(rest) == 0 && quiet():
+		size = idleBuffer
 	}
 	if size != len(in.buf) {
 		defer recycle(in.buf)
@@ -155,16 +157,16 @@ func (in *input) room(n int, quiet func() bool) []byte {
 	return in.buf[in.end:]
 }
 
-// section is a header section that is being received.
+// section is a partially received header section.
 type section struct {
-	block   []byte
-	stream  uint32 // 0: none
-	end     bool
-	selfish bool // the stream depends on itself
-	fields  *Fields
+	block         []byte
+	stream        uint32 // 0 if no section is in progress
+	end           bool
+	selfDependent bool
+	fields        *Fields
 }
 
-// handle handles a frame.
+// handle dispatches a frame.
 func (c *endpoint) handle(h frameHeader, payload []byte) error {
 	if s := &c.section; s.stream != 0 && (h.kind != frameContinuation || h.stream != s.stream) {
 		return protocolError("another frame interrupts a header section")
@@ -173,12 +175,12 @@ func (c *endpoint) handle(h frameHeader, payload []byte) error {
 	case frameHeaders, frameContinuation:
 		return c.handleHeaders(h, payload)
 	case framePushPromise:
-		return protocolError("PUSH_PROMISE, which is disabled")
+		return protocolError("PUSH_PROMISE received with push disabled")
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.client != nil {
-		c.client.heard()
+		c.client.frameReceived()
 	}
 	switch h.kind {
 	case frameData:
@@ -207,16 +209,16 @@ func (c *endpoint) handleHeaders(h frameHeader, payload []byte) error {
 		if payload, ok = withoutPadding(h, payload); !ok {
 			return protocolError("invalid padding")
 		}
-		s.selfish = false
+		s.selfDependent = false
 		if h.has(flagPriority) {
 			if len(payload) < prioritySize {
 				return &connectionError{FrameSizeError, "HEADERS is too short"}
 			}
-			s.selfish = dependency(payload) == h.stream
+			s.selfDependent = dependency(payload) == h.stream
 			payload = payload[prioritySize:]
 		}
 		if h.stream%2 == 0 {
-			return protocolError("HEADERS on a stream that a client cannot open")
+			return protocolError("HEADERS on an even-numbered stream")
 		}
 		s.stream, s.end, s.block = h.stream, h.has(flagEndStream), s.block[:0]
 	} else if s.stream == 0 {
@@ -245,7 +247,7 @@ func (c *endpoint) handleHeaders(h frameHeader, payload []byte) error {
 	if c.server != nil {
 		return c.server.receive(id, s)
 	}
-	c.client.heard()
+	c.client.frameReceived()
 	stream, err := c.stream(id)
 	if stream != nil {
 		stream.receiveSection(s)
@@ -253,10 +255,11 @@ func (c *endpoint) handleHeaders(h frameHeader, payload []byte) error {
 	return err
 }
 
-// stream returns an open stream, or nil if it has ended. It fails if the stream has never existed. The caller holds mu.
+// stream returns an open stream, or nil if it is closed. It fails if the stream never existed. The caller
+// holds mu.
 func (c *endpoint) stream(id uint32) (*Stream, error) {
 	if id%2 == 0 || c.client != nil && id >= c.client.nextID || c.server != nil && c.server.isIdle(id) {
-		return nil, protocolError("a frame for a stream that does not exist")
+		return nil, protocolError("frame on an idle stream")
 	}
 	return c.streams[id], nil
 }

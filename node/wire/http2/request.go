@@ -8,8 +8,8 @@ import (
 
 const usualUrgency, leastUrgent = 3, 7
 
-// urgency returns the urgency that the client has given to the response (RFC 9218 section 4.1). That of a request which a proxy has sent is not the
-// client's.
+// urgency returns the urgency requested by the client (RFC 9218 section 4.1). It is ignored for requests
+// relayed by a proxy.
 func urgency(request *Fields) uint8 {
 	priority, _ := request.find("priority")
 	if len(priority) == 0 {
@@ -21,14 +21,15 @@ func urgency(request *Fields) uint8 {
 		}
 	}
 	for member := range bytes.SplitSeq(priority, []byte(",")) {
-		if member = bytes.TrimSpace(member); len(member) == len("u=0") && string(member[:2]) == "u=" && member[2] >= '0' && member[2] <= '0'+leastUrgent {
+		member = bytes.TrimSpace(member)
+		if len(member) == len("u=0") && string(member[:2]) == "u=" && member[2] >= '0' && member[2] <= '0'+leastUrgent {
 			return member[2] - '0'
 		}
 	}
 	return usualUrgency
 }
 
-// validTrailer checks the trailers of a request.
+// validTrailer reports whether request trailers are valid and within limits.
 func validTrailer(f *Fields) bool {
 	size := 0
 	for i := range f.Len() {

@@ -372,7 +372,7 @@ func TestUploadWindows(t *testing.T) {
 		spare int
 		want  int
 	}{
-		"a distant client": {roundTrip / 2, spareWindow, mostWindow},
+		"a distant client": {roundTrip / 2, spareWindow, maxStreamWindow},
 		"a slow backend":   {time.Second, spareWindow, firstWindow},
 		"no spare window":  {roundTrip / 2, 4 * firstWindow, 4 * firstWindow},
 	} {

@@ -11,47 +11,49 @@ import (
 )
 
 const (
-	// MaxStreams is how many requests a client may have in progress on one connection.
+	// MaxStreams is the limit on concurrent requests per connection.
 	MaxStreams = 250
-	// firstWindow is what a client may send on a new stream: not less than clients assume before they have read SETTINGS. Windows grow up to mostWindow,
-	// all together by at most spareWindow. So a connection has at most MaxStreams*firstWindow + spareWindow = 32 MiB of requests in memory.
+	// firstWindow is the receive window of a new stream, no smaller than clients assume before SETTINGS.
+	// Windows grow up to maxStreamWindow each and by spareWindow in total, so a connection buffers at most
+	// MaxStreams*firstWindow + spareWindow = 32 MiB of request bodies.
 	firstWindow = 64 << 10
 	spareWindow = 16 << 20
-	// goAwayTimeout is how long a connection waits, after GOAWAY and the last request, for requests that were on their way.
+	// goAwayTimeout is the time to wait for in-flight requests after GOAWAY and the last active request.
 	goAwayTimeout = time.Second
-	// lateRequests is how long after GOAWAY new requests are served: the client may read it late. Then the client ignores it, and has to repeat them on
-	// another connection.
+	// lateRequests is the grace period for new requests after GOAWAY, which the client may read late. Later
+	// requests are refused and must be retried on another connection.
 	lateRequests = 10 * time.Second
 	maxStreamID  = 1<<31 - 1
-	// rememberedResets: frames for the last streams that were reset are ignored, since the client had not received the reset. All may be reset together.
+	// rememberedResets is the number of recently reset streams whose in-flight frames are ignored. All
+	// streams may be reset at once.
 	rememberedResets = MaxStreams
-	// maxUnread is how many bytes may wait for the client to read before its next requests wait, too. Flow control does not limit responses without a
-	// body, as to HEAD.
+	// maxUnread is the amount of queued output above which new requests wait. Flow control does not limit
+	// bodiless responses, such as those to HEAD.
 	maxUnread = 1 << 20
 )
 
 const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
-// Server is a connection to a client.
+// Server is a connection from a client.
 type Server struct {
 	endpoint
-	// Owner is charged for the frames that wait for the client. Set it before Serve.
+	// Owner is charged for queued frames. Set it before Serve.
 	Owner budget.Owner
 
 	pool     *sync.Pool
 	workers  *Workers
 	handle   func(*Stream)
-	running  sync.WaitGroup // streams until they are closed
+	running  sync.WaitGroup // active streams
 	starting []*Stream      // used by the reader only, see startRequests
 
 	// Guarded by mu.
 	last       uint32    // the highest stream that the client has opened
 	active     int       // streams whose request is being handled
-	waiting    []*Stream // requests that have to wait, see isBusy
+	waiting    []*Stream // queued requests; see isBusy
 	leaving    bool      // GOAWAY was sent
-	left       time.Time // when
+	left       time.Time // when GOAWAY was sent
 	refuses    bool      // new requests are refused, see lateRequests
-	lastServed uint32    // the highest stream before them
+	lastServed uint32    // the highest stream accepted before that
 	resets     []uint32  // a ring of rememberedResets
 	reset      int       // position in resets
 
@@ -59,12 +61,12 @@ type Server struct {
 
 	idleTimeout time.Duration
 	idleSince   time.Time
-	idle        *time.Timer // nil: there is no timeout, or the connection has ended
+	idle        *time.Timer // nil without a timeout or after close
 }
 
-// NewServer prepares HTTP/2 on a connection of a client. It sets no deadline for writes: conn must end those that take too long. A connection without
-// requests ends after idleTimeout; 0: never. pool has the memory of streams, and workers run the requests, of this and other
-// servers.
+// NewServer returns a Server for conn, which must enforce its own write timeouts. The connection is closed
+// after idleTimeout without requests; zero means never. pool caches streams and workers runs the handlers;
+// both may be shared between servers.
 func NewServer(conn net.Conn, pool *sync.Pool, workers *Workers, idleTimeout time.Duration) *Server {
 	c := &Server{pool: pool, workers: workers, idleTimeout: idleTimeout, idleSince: time.Now()}
 	c.begin(conn)
@@ -79,8 +81,9 @@ func NewServer(conn net.Conn, pool *sync.Pool, workers *Workers, idleTimeout tim
 	return c
 }
 
-// Serve serves the connection until it ends. Then all streams are closed, and what was sent has been given to the connection, which the caller closes.
-// handle is called for each request, in a goroutine of its own. It must close the stream, or have it closed later.
+// Serve serves the connection until it ends. On return, all streams are closed and all output is written; the
+// caller closes conn. handle is called in a separate goroutine for each request and must eventually close the
+// stream.
 func (c *Server) Serve(handle func(*Stream)) {
 	c.start(handle)
 	err := c.readPreface()
@@ -97,7 +100,7 @@ func (c *Server) Serve(handle func(*Stream)) {
 		if c.refuses {
 			last = c.lastServed
 		}
-		c.writer.out = appendGoAway(c.writer.out, last, code) // what comes later was not processed
+		c.writer.out = appendGoAway(c.writer.out, last, code) // later streams were not processed
 		c.flush()
 	}
 	c.readerEnded = true
@@ -107,7 +110,7 @@ func (c *Server) Serve(handle func(*Stream)) {
 	c.writes.Wait()
 	c.mu.Lock()
 	if c.err == nil {
-		c.err = ErrClosed // nothing is written any more
+		c.err = ErrClosed // prevents further writes
 	}
 	c.writer.memory.Release()
 	c.mu.Unlock()
@@ -135,7 +138,8 @@ func (c *Server) readPreface() error {
 	return nil
 }
 
-// checkIdle ends the connection if it was idle for long enough. The timer is not reset for each request, which would cost more.
+// checkIdle shuts down the connection after the idle timeout. Polling is cheaper than resetting the timer for
+// each request.
 func (c *Server) checkIdle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -153,7 +157,7 @@ func (c *Server) checkIdle() {
 	}
 }
 
-// GoAway asks the client to send no more requests on this connection. Those in progress are served. It may be called at any time.
+// GoAway starts a graceful shutdown; requests in progress are completed. It may be called at any time.
 func (c *Server) GoAway() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -161,7 +165,7 @@ func (c *Server) GoAway() {
 }
 
 func (c *Server) goAway() {
-	if c.leaving || c.readerEnded || c.err != nil { // Serve may not wait for a write that begins after its streams have ended
+	if c.leaving || c.readerEnded || c.err != nil { // Serve might not wait for a write started this late
 		return
 	}
 	c.leaving, c.left = true, time.Now()
@@ -172,16 +176,16 @@ func (c *Server) goAway() {
 	c.leave()
 }
 
-// leave ends a connection after GOAWAY, unless the client closes it or a request comes that was on its way.
+// leave arms the goAwayTimeout deadline while no request is active, and clears it otherwise.
 func (c *Server) leave() {
 	until := time.Time{}
 	if c.active == 0 {
 		until = time.Now().Add(goAwayTimeout)
 	}
-	c.conn.SetReadDeadline(until) // the error is that of a closed connection
+	c.conn.SetReadDeadline(until) // fails only on a closed connection
 }
 
-// The functions below handle what the client sends. The caller holds mu.
+// The functions below handle frames from the client. The caller holds mu.
 
 // isIdle reports whether the client has not opened this stream.
 func (c *Server) isIdle(id uint32) bool { return id > c.last }
@@ -197,7 +201,7 @@ func (c *Server) receive(id uint32, in *section) error {
 	case s != nil:
 		s.trailer, in.fields = in.fields, s.takeFields()
 		s.end()
-		c.arrived(s)
+		c.scheduleWake(s)
 		return nil
 	case id <= c.last && !c.hasReset(id):
 		return &connectionError{StreamClosed, "HEADERS on a closed stream"}
@@ -212,9 +216,9 @@ func (c *Server) receive(id uint32, in *section) error {
 	return c.open(id, in)
 }
 
-// open begins a request.
+// open starts a new stream.
 func (c *Server) open(id uint32, in *section) error {
-	if err := c.flood.add(0); err != nil { // after requests that were rejected
+	if err := c.flood.add(0); err != nil { // rejected requests may have exceeded the limit
 		return err
 	}
 	s, _ := c.pool.Get().(*Stream)
@@ -224,7 +228,7 @@ func (c *Server) open(id uint32, in *section) error {
 	s.renew(&c.endpoint)
 	code := NoError
 	switch {
-	case in.selfish:
+	case in.selfDependent:
 		code = ProtocolError
 	case len(c.streams) >= MaxStreams, c.refuses:
 		code = RefusedStream
@@ -249,8 +253,8 @@ func (c *Server) open(id uint32, in *section) error {
 	return nil
 }
 
-// startRequests starts the requests that have come together, once all their frames are handled: a short body is complete then, and a reset one has
-// nothing left to do.
+// startRequests starts new requests after a batch of frames. By then a short body is complete, and requests
+// that were already reset can be skipped.
 func (c *Server) startRequests() {
 	for i, s := range c.starting {
 		c.starting[i] = nil
@@ -263,15 +267,16 @@ func (c *Server) startRequests() {
 	c.starting = c.starting[:0]
 }
 
-// isBusy reports whether a request has to wait: too many are being handled, as after resets by the client, or the client does not read its responses.
+// isBusy reports whether new requests must wait, because too many handlers are running, as after client
+// resets, or the client is not reading its responses.
 func (c *Server) isBusy() bool { return c.active >= MaxStreams || len(c.writer.out) > maxUnread }
 
-// runWaiting starts the requests that no longer have to wait.
+// runWaiting starts queued requests while there is capacity.
 func (c *Server) runWaiting() {
 	for len(c.waiting) > 0 && !c.isBusy() {
 		next := c.waiting[0]
 		c.waiting = slices.Delete(c.waiting, 0, 1)
-		if next.err != nil { // it was reset meanwhile
+		if next.err != nil { // reset while queued
 			c.release(next)
 		} else {
 			c.activate(next)
@@ -283,7 +288,7 @@ func (c *Server) runWaiting() {
 // activate prepares a request for its goroutine.
 func (c *Server) activate(s *Stream) {
 	if s.run == nil {
-		s.run = func() { s.conn.server.handle(s) } // once, since go with an argument needs memory
+		s.run = func() { s.conn.server.handle(s) } // created once to avoid an allocation per request
 	}
 	c.running.Add(1)
 	if c.active++; c.active == 1 && c.leaving {
@@ -291,7 +296,7 @@ func (c *Server) activate(s *Stream) {
 	}
 }
 
-// hasReset reports whether a stream was reset lately.
+// hasReset reports whether a stream was reset recently.
 func (c *Server) hasReset(id uint32) bool { return slices.Contains(c.resets, id) }
 
 func (c *Server) rememberReset(id uint32) {
@@ -303,7 +308,7 @@ func (c *Server) rememberReset(id uint32) {
 	c.reset = (c.reset + 1) % rememberedResets
 }
 
-// closeStream ends a stream whose request was handled.
+// closeStream closes a stream after its request has been handled.
 func (c *Server) closeStream(s *Stream) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -314,7 +319,7 @@ func (c *Server) closeStream(s *Stream) {
 	code := InternalError
 	if s.sentEnd {
 		code = NoError          // the client may stop sending its request (RFC 9113 section 8.1)
-		c.flood.earn(resetCost) // also for the reset with which gRPC clients then end their side
+		c.flood.earn(resetCost) // also offsets the reset that gRPC clients send in reply
 	}
 	if c.streams[s.id] != nil {
 		s.abort(code, ErrClosed)
@@ -330,7 +335,7 @@ func (c *Server) closeStream(s *Stream) {
 	c.running.Done()
 }
 
-// release returns the memory of a stream.
+// release frees a stream's memory and returns it to the pool.
 func (c *Server) release(s *Stream) {
 	s.window.memory.Release()
 	c.spareWindow += s.window.size - firstWindow

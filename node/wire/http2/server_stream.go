@@ -7,9 +7,10 @@ import (
 	"github.com/pyserve/pyserve/node/budget"
 )
 
-// The methods below are for the streams of a Server.
+// The methods below are for server streams.
 
-// Request returns the fields of the request, which the caller has to check, and whether it ends with them. They are valid until the stream is closed.
+// Request returns the unvalidated request headers and whether the request has no body. The headers are valid
+// until the stream is closed.
 func (s *Stream) Request() (head *Fields, bodiless bool) { return s.read, s.bodiless }
 
 // Reject resets the stream of a malformed request (RFC 9113 section 8.1.1).
@@ -17,18 +18,18 @@ func (s *Stream) Reject() {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	if s.err == nil && !s.closed {
-		s.conn.resetStream(s.id, ProtocolError, "the request is malformed") // if there are too many, the next request ends the connection
+		s.conn.resetStream(s.id, ProtocolError, "the request is malformed") // a flood error is raised by the next request
 	}
 }
 
-// Track makes the stream set moved whenever it transfers a part of a body. Nil: it sets nothing.
+// Track makes the stream set moved whenever it transfers body data. A nil moved disables tracking.
 func (s *Stream) Track(moved *atomic.Bool) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	s.moved = moved
 }
 
-// ChargeTo makes the stream claim its receive window from the budget of o.
+// ChargeTo charges the stream's receive window to o's memory budget.
 func (s *Stream) ChargeTo(o budget.Owner) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -36,14 +37,14 @@ func (s *Stream) ChargeTo(o budget.Owner) {
 	s.claimBacklog()
 }
 
-// Err returns why the stream has ended before request and response were complete, or nil.
+// Err returns the error that ended the stream prematurely, or nil.
 func (s *Stream) Err() error {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	return s.err
 }
 
-// Done returns a channel that is closed when Err does not return nil any more.
+// Done returns a channel that is closed when Err becomes non-nil.
 func (s *Stream) Done() <-chan struct{} {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -56,7 +57,8 @@ func (s *Stream) Done() <-chan struct{} {
 	return s.gone
 }
 
-// Respond sends a header section of the response, encoded with [AppendField]. Without end, it waits for Flush or the next part of the response.
+// Respond queues a response header section encoded with [AppendField]. Unless end is set, it is sent with the
+// next Flush or body data.
 func (s *Stream) Respond(section []byte, end bool) error {
 	c := s.conn
 	c.mu.Lock()
@@ -73,8 +75,8 @@ func (s *Stream) Respond(section []byte, end bool) error {
 	return nil
 }
 
-// AwaitBody waits up to d for the end of the request. It returns how many bytes of the body were not received yet, and whether that is all of the rest,
-// without trailers.
+// AwaitBody waits up to d for the end of the request. It returns the number of buffered body bytes, and
+// whether they complete a request without trailers.
 func (s *Stream) AwaitBody(d time.Duration) (n int, whole bool) {
 	c := s.conn
 	c.mu.Lock()
@@ -85,7 +87,7 @@ func (s *Stream) AwaitBody(d time.Duration) (n int, whole bool) {
 	return len(s.data) - s.unread, s.ended && s.trailer == nil
 }
 
-// Ended reports whether the client has ended its request.
+// Ended reports whether the client has finished sending its request.
 func (s *Stream) Ended() bool {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()

@@ -232,10 +232,10 @@ func TestPaddingIsReturned(t *testing.T) {
 	write(t, conn, get)
 	s.next(library.FrameHeaders)
 	s.fields(1, false, ":status", "200")
-	for range leastWindow / 2 / 256 {
+	for range minStreamWindow / 2 / 256 {
 		s.sent(s.WriteDataPadded(1, false, nil, make([]byte, 255)))
 	}
-	if f := s.next(library.FrameWindowUpdate).(*library.WindowUpdateFrame); f.StreamID != 1 || f.Increment != leastWindow/2 {
+	if f := s.next(library.FrameWindowUpdate).(*library.WindowUpdateFrame); f.StreamID != 1 || f.Increment != minStreamWindow/2 {
 		t.Errorf("got %v", f)
 	}
 }

@@ -1,6 +1,6 @@
 package http2
 
-// staticTable has the fields that every peer knows (RFC 7541 appendix A). Their indexes begin with 1.
+// staticTable is the HPACK static table (RFC 7541 appendix A). Indexes on the wire start at 1.
 var staticTable = [...]struct{ name, value string }{
 	{":authority", ""},
 	{":method", "GET"},

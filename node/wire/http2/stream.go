@@ -13,19 +13,19 @@ import (
 // Stream is a request and its response. One goroutine may send while another one receives.
 type Stream struct {
 	conn *endpoint
-	// readable and writable have capacity 1 and wake the goroutines that receive and send.
+	// readable and writable have capacity 1 and wake the receiver and the sender.
 	readable, writable chan struct{}
 
 	// Guarded by conn.mu.
-	id           uint32 // 0: the request was not sent
+	id           uint32 // 0 until the request is sent
 	heads        []*Fields
-	read         *Fields // the section that ReceiveHead has returned
-	final        bool    // heads has the final head, or it was read
+	read         *Fields // the section last returned by ReceiveHead
+	final        bool    // the final head has arrived
 	trailer      *Fields
-	spare        []*Fields // memory for further sections
-	left         int64     // bytes of the body that Content-Length announced and that have not come; -1: unknown
+	spare        []*Fields // reusable sections
+	left         int64     // bytes outstanding per Content-Length, or -1 if unknown
 	data         []byte
-	unread       int // the position in data
+	unread       int // read offset in data
 	ended        bool
 	err          error
 	window       receiveWindow
@@ -34,33 +34,34 @@ type Stream struct {
 	closed       bool
 	awaitsWriter bool
 	moved        *atomic.Bool // see Track
-	// Zero: there is no deadline.
+	// Deadlines, zero if unset.
 	receiveBy, sendBy time.Time
 
-	// Of a server.
-	bodiless bool          // the request ended with its header
+	// Server streams only.
+	bodiless bool          // the request has no body
 	run      func()        // calls the handler
-	urgency  uint8         // of the response; the lowest comes first
-	responds bool          // a header section of the response was sent
-	gone     chan struct{} // see Done; nil: it was not called
+	urgency  uint8         // response urgency; lower is sent first
+	responds bool          // response headers were sent
+	gone     chan struct{} // created lazily by Done
 }
 
 func newStream() *Stream {
 	return &Stream{readable: make(chan struct{}, 1), writable: make(chan struct{}, 1)}
 }
 
-// renew prepares the stream for a request. It keeps the memory of an earlier one, and a signal that came too late, which costs its receiver a look.
+// renew prepares the stream for a new request, reusing its memory. A stale wake-up signal may remain, which
+// is harmless.
 func (s *Stream) renew(c *endpoint) {
 	for _, fields := range append(s.heads, s.read, s.trailer) {
 		s.keepFields(fields)
 	}
 	*s = Stream{
-		conn: c, readable: s.readable, writable: s.writable, heads: s.heads[:0], spare: s.spare, data: s.data[:0], run: s.run, sendWindow: c.initialWindow,
-		window: receiveWindow{size: c.firstWindow, open: c.firstWindow}, left: -1,
+		conn: c, readable: s.readable, writable: s.writable, heads: s.heads[:0], spare: s.spare, data: s.data[:0],
+		run: s.run, sendWindow: c.initialWindow, window: receiveWindow{size: c.firstWindow, open: c.firstWindow}, left: -1,
 	}
 }
 
-// maxSpareFields is how many sections keep their memory: a head and trailers.
+// maxSpareFields is the number of sections kept for reuse: a head and trailers.
 const maxSpareFields = 2
 
 func (s *Stream) keepFields(f *Fields) {
@@ -69,7 +70,7 @@ func (s *Stream) keepFields(f *Fields) {
 	}
 }
 
-// takeFields returns memory for a section.
+// takeFields returns a spare or new Fields.
 func (s *Stream) takeFields() *Fields {
 	n := len(s.spare)
 	if n == 0 {
@@ -87,9 +88,9 @@ func wake(c chan struct{}) {
 	}
 }
 
-// SendHead sends the request's header section, encoded with [AppendField]. If the request has a body, the section waits for Flush or the first part of
-// the body. size is that of its fields as SETTINGS_MAX_HEADER_LIST_SIZE counts them, and end whether there is no body. It must be called first, and
-// once. After an error, the methods that receive return it too.
+// SendHead sends the request headers, encoded with [AppendField]. size is the header list size, and end
+// indicates that there is no body. Otherwise the headers are queued until Flush or the first body data. It
+// must be called first, exactly once. If it fails, the receive methods return the same error.
 func (s *Stream) SendHead(section []byte, size int, end bool) error {
 	c := s.conn.client
 	c.mu.Lock()
@@ -118,7 +119,7 @@ func (s *Stream) SendHead(section []byte, size int, end bool) error {
 	return nil
 }
 
-// Flush sends what SendHead has added.
+// Flush sends any queued frames.
 func (s *Stream) Flush() {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -132,7 +133,7 @@ func (s *Stream) Fail(err error) {
 	s.fail(err)
 }
 
-// Send sends a part of the request's body. It waits while the server accepts no data. end is whether it is the last one.
+// Send sends body data, blocking while flow control forbids it. end marks the last data.
 func (s *Stream) Send(data []byte, end bool) error {
 	c := s.conn
 	c.mu.Lock()
@@ -142,7 +143,7 @@ func (s *Stream) Send(data []byte, end bool) error {
 			return err
 		}
 		n := int64(0)
-		if len(data) > 0 { // an empty frame needs no window, and there may be less than none
+		if len(data) > 0 { // an empty frame needs no window, and the window may be negative
 			n = min(int64(len(data)), s.sendWindow, c.sendWindow, maxFrameSize)
 		}
 		flags := uint8(0)
@@ -165,7 +166,7 @@ func (s *Stream) Send(data []byte, end bool) error {
 	return nil
 }
 
-// transferred is called for each frame with data. The caller holds mu.
+// transferred is called for each non-empty DATA frame. The caller holds mu.
 func (s *Stream) transferred() {
 	s.conn.flood.earn(1)
 	if s.moved != nil {
@@ -195,7 +196,7 @@ func (s *Stream) awaitWritable(n int) error {
 	}
 }
 
-// sendEnded records the end of the request. The caller holds mu.
+// sendEnded records that END_STREAM was sent. The caller holds mu.
 func (s *Stream) sendEnded() {
 	if s.sentEnd = true; s.ended {
 		delete(s.conn.streams, s.id)
@@ -217,7 +218,7 @@ func (s *Stream) SendTrailer(section []byte) error {
 	return nil
 }
 
-// sendError returns why nothing can be sent, or nil. The caller holds mu.
+// sendError returns the error that prevents sending, if any. The caller holds mu.
 func (s *Stream) sendError() error {
 	switch {
 	case s.closed || s.sentEnd:
@@ -230,8 +231,9 @@ func (s *Stream) sendError() error {
 	return nil
 }
 
-// ReceiveHead returns the next header section of the response. Sections with a status 1xx come before the final one. last is whether the response
-// has neither body nor trailers. The fields are valid until the next call. If nothing has come, it waits, or returns nil without wait.
+// ReceiveHead returns the next response header section, interim or final. last reports that no body or
+// trailers follow. The fields are valid until the next call. If none has arrived, it blocks if wait is set
+// and returns nil otherwise.
 func (s *Stream) ReceiveHead(wait bool) (fields *Fields, last bool, err error) {
 	c := s.conn
 	c.mu.Lock()
@@ -250,8 +252,9 @@ func (s *Stream) ReceiveHead(wait bool) (fields *Fields, last bool, err error) {
 	return s.read, s.final && s.ended && len(s.heads) == 0 && len(s.data) == 0 && s.trailer == nil, nil
 }
 
-// Receive reads the response's body. After it, it returns io.EOF, and Trailer has the trailers. A body that is shorter than its Content-Length ends with
-// io.ErrUnexpectedEOF. If nothing has come, it waits, or returns 0 without wait.
+// Receive reads the body. It returns io.EOF at the end, after which Trailer is valid, or io.ErrUnexpectedEOF
+// if the body is shorter than its Content-Length. If no data is available, it blocks if wait is set and
+// returns 0 otherwise.
 func (s *Stream) Receive(into []byte, wait bool) (int, error) {
 	c := s.conn
 	c.mu.Lock()
@@ -273,7 +276,7 @@ func (s *Stream) Receive(into []byte, wait bool) (int, error) {
 	n := copy(into, s.data[s.unread:])
 	if s.unread += n; s.unread == len(s.data) {
 		if s.data, s.unread = s.data[:0], 0; cap(s.data) > 4*maxSpare {
-			s.data = nil // the stream may be idle for long
+			s.data = nil // the stream may stay idle for a long time
 		}
 	}
 	if !s.ended && s.err == nil && !s.closed {
@@ -282,7 +285,8 @@ func (s *Stream) Receive(into []byte, wait bool) (int, error) {
 	return n, nil
 }
 
-// AwaitEnd waits, after the end of the response, until the request has been sent or the server takes no more of it. Then it returns io.EOF.
+// AwaitEnd is called after the response. It waits until the request is fully sent or the server stops
+// accepting it, then returns io.EOF.
 func (s *Stream) AwaitEnd() error {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -301,7 +305,7 @@ func (s *Stream) Trailer() *Fields {
 	return s.trailer
 }
 
-// awaitReadable waits for anything new from the server. The caller holds mu.
+// awaitReadable waits for the next event from the peer. The caller holds mu.
 func (s *Stream) awaitReadable() error {
 	switch {
 	case s.closed:
@@ -315,7 +319,7 @@ func (s *Stream) awaitReadable() error {
 	return nil
 }
 
-// wait waits for a signal, at most until a deadline. The caller holds mu, which is released meanwhile.
+// wait blocks until signal or the deadline. The caller holds mu, which is released while waiting.
 func (s *Stream) wait(signal chan struct{}, deadline time.Time) {
 	s.conn.mu.Unlock()
 	defer s.conn.mu.Lock()
@@ -331,10 +335,10 @@ func (s *Stream) wait(signal chan struct{}, deadline time.Time) {
 	}
 }
 
-// passed reports whether a deadline has passed. The zero time is none.
+// passed reports whether a non-zero deadline has passed.
 func passed(deadline time.Time) bool { return !deadline.IsZero() && time.Until(deadline) <= 0 }
 
-// SetReceiveDeadline sets when current and later calls that wait for the server fail with os.ErrDeadlineExceeded. Zero: never.
+// SetReceiveDeadline sets the deadline for current and future receives. The zero time means no deadline.
 func (s *Stream) SetReceiveDeadline(t time.Time) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -342,7 +346,7 @@ func (s *Stream) SetReceiveDeadline(t time.Time) {
 	wake(s.readable)
 }
 
-// SetSendDeadline does the same for calls that wait until the server accepts more.
+// SetSendDeadline is like SetReceiveDeadline for sends.
 func (s *Stream) SetSendDeadline(t time.Time) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -350,14 +354,15 @@ func (s *Stream) SetSendDeadline(t time.Time) {
 	wake(s.writable)
 }
 
-// maxLateEnds is how many closed streams may wait for the server's end.
+// maxLateEnds limits the closed streams that still await the server's END_STREAM.
 const maxLateEnds = 100
 
-// Close ends the stream. If request or response are not complete, the server gets a reset. A body is complete when it has its Content-Length, since many
-// servers send the end of the stream a moment later, and count resets as an attack. If the response was awaited in vain and the server has sent
-// nothing for longSilence, the connection takes no new requests: it may be dead.
+// Close closes the stream, resetting it if the request or response is incomplete. A body counts as complete
+// once it reaches its Content-Length, because many servers send END_STREAM slightly later and treat resets as
+// an attack. If the response timed out and the server has been silent for longSilence, the connection is
+// retired as possibly dead.
 //
-// free is whether the connection does not refer to the stream any more.
+// free reports whether the connection no longer references the stream.
 func (s *Stream) Close() (free bool) {
 	if s.conn.server != nil {
 		s.conn.server.closeStream(s)

@@ -7,24 +7,24 @@ import (
 )
 
 const (
-	// defaultWindow is the window of connections and streams before any setting (RFC 9113 section 6.9.2).
+	// defaultWindow is the initial connection and stream window (RFC 9113 section 6.9.2).
 	defaultWindow = 65_535
 	maxWindow     = 1<<31 - 1
-	// leastWindow is how much of a response body may wait in memory. If the reader keeps up and the window still limits the server, it grows up to
-	// mostWindow: 4 MiB allow 40 MB/s at a round trip of 100 ms.
-	leastWindow = 256 << 10
-	mostWindow  = 4 << 20
+	// minStreamWindow is the initial receive window for a response. If the reader keeps up, the window grows
+	// to maxStreamWindow, which allows 40 MB/s at a 100 ms round trip.
+	minStreamWindow = 256 << 10
+	maxStreamWindow = 4 << 20
 )
 
-// receiveWindow is the flow control of a body that is received.
+// receiveWindow is a stream's inbound flow control state.
 type receiveWindow struct {
-	size     int // what the peer may send before an update
-	open     int // what it may still send
-	consumed int // what was read since the last update
+	size     int // full window size
+	open     int // bytes the peer may still send
+	consumed int // bytes read since the last update
 	updated  time.Time
 
 	owner  budget.Owner
-	memory budget.Claim // empty while the window has not grown and little data waits
+	memory budget.Claim // empty until the window grows or data backs up
 }
 
 // begin is called when data arrives.
@@ -34,7 +34,7 @@ func (w *receiveWindow) begin() {
 	}
 }
 
-// smallBacklog is how much data may wait in a stream without a claim.
+// smallBacklog is the amount of data a stream may buffer without claiming memory.
 const smallBacklog = 2 * maxFrameSize
 
 // store appends received data. The buffer never grows beyond the window. The caller holds mu.
@@ -57,15 +57,16 @@ func (s *Stream) claimBacklog() {
 	}
 }
 
-// consume records that n bytes were read, and returns the increment for a WINDOW_UPDATE, or 0 if there is no need for one yet. The window takes what it
-// grows by from spare. It grows faster than TCP's slow start, so that it does not limit a distant peer.
+// consume records that n bytes were read and returns the WINDOW_UPDATE increment, or 0 if none is due. Growth
+// is deducted from spare. The window grows faster than TCP slow start, so that it does not throttle a distant
+// peer.
 func (w *receiveWindow) consume(n int, roundTrip time.Duration, spare *int) uint32 {
 	if w.consumed += n; w.consumed < w.size/2 {
 		return 0
 	}
 	now := time.Now()
-	if more := 3 * w.size; w.size < mostWindow && more <= *spare && !w.updated.IsZero() &&
-		now.Sub(w.updated) < 2*roundTrip && // half of the window lasts for less than two round trips
+	if more := 3 * w.size; w.size < maxStreamWindow && more <= *spare && !w.updated.IsZero() &&
+		now.Sub(w.updated) < 2*roundTrip && // half the window was used within two round trips
 		w.memory.Grow(w.owner, budget.Windows, w.size+more) {
 		*spare -= more
 		w.consumed += more

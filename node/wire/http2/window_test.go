@@ -22,8 +22,8 @@ func TestWindowsGrowWithinTheBudget(t *testing.T) {
 			}
 		}
 	}
-	if sizes[0] != mostWindow {
-		t.Errorf("the first window has %d bytes, want %d", sizes[0], mostWindow)
+	if sizes[0] != maxStreamWindow {
+		t.Errorf("the first window has %d bytes, want %d", sizes[0], maxStreamWindow)
 	}
 	total := 0
 	for _, size := range sizes {

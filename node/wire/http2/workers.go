@@ -2,12 +2,12 @@ package http2
 
 import "sync"
 
-// Workers runs functions in goroutines that are used again. A new goroutine would copy its stack several times while it grows to what a request needs.
-// Its methods may be called concurrently. The zero value is ready to use.
+// Workers runs functions on reusable goroutines, which avoids growing a new stack for each request. It is
+// safe for concurrent use. The zero value is ready to use.
 type Workers struct {
 	mu   sync.Mutex
 	keep bool
-	idle []chan func() // each wakes a goroutine. The last one has run last, and its stack is still in the processor's cache
+	idle []chan func() // one per idle goroutine; LIFO, so that stacks stay in the CPU cache
 }
 
 // maxIdleWorkers limits the memory of idle goroutines to about 1 MiB.
@@ -28,7 +28,7 @@ func (w *Workers) Go(run func()) {
 	next <- run
 }
 
-// Keep sets whether goroutines wait for further functions.
+// Keep sets whether idle goroutines are retained.
 func (w *Workers) Keep(on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -45,14 +45,14 @@ func (w *Workers) work(run func()) {
 	next := make(chan func(), 1)
 	for ok := true; ok; run, ok = <-next {
 		run()
-		if !w.rest(next) {
+		if !w.park(next) {
 			return
 		}
 	}
 }
 
-// rest makes a goroutine idle. It returns false if the goroutine must end.
-func (w *Workers) rest(next chan func()) bool {
+// park adds a goroutine to the idle list. It returns false if the goroutine must exit.
+func (w *Workers) park(next chan func()) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.keep || len(w.idle) == maxIdleWorkers {

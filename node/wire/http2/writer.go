@@ -8,25 +8,25 @@ import (
 	"github.com/pyserve/pyserve/node/budget"
 )
 
-// writer collects frames, so that those of several streams leave in one write. endpoint.mu guards it.
+// writer batches the frames of several streams into one write. It is guarded by endpoint.mu.
 type writer struct {
 	out, spare []byte
 	flushing   bool
-	waiting    []*Stream    // they wait for the connection's window, or for room in out
+	waiting    []*Stream    // blocked on the connection window or a full queue
 	turns      int          // calls of wakeUrgent
-	memory     budget.Claim // of a server whose queue has been full
+	memory     budget.Claim // claimed by a server once its queue fills
 }
 
 const (
-	// maxQueued is how many bytes may wait for a write before streams stop adding data.
+	// maxQueued is the queue size in bytes at which streams stop adding data.
 	maxQueued = 128 << 10
 	// queueMemory is the size of both buffers after the queue has been full.
 	queueMemory = 3 * maxQueued
-	// maxSpare is the maximum size of a buffer that a connection without streams keeps.
+	// maxSpare is the largest buffer that an idle connection retains.
 	maxSpare = 64 << 10
 )
 
-// trim returns the memory of large buffers. There must be no write.
+// trim frees large buffers. No write may be in progress.
 func (w *writer) trim() {
 	w.memory.Release()
 	if cap(w.out) > maxSpare {
@@ -45,13 +45,15 @@ func (w *writer) await(s *Stream) {
 	}
 }
 
-// wakeAll wakes the streams that wait to write.
+// wakeAll wakes all blocked streams.
 func (w *writer) wakeAll() { w.wake(leastUrgent) }
 
-// fairTurn: one of so many writes is for a less urgent stream. Otherwise a long download, which browsers call urgent, would stop all others.
+// Every fairTurn-th write goes to a less urgent stream. Otherwise a long download, which browsers mark as
+// urgent, would starve the others.
 const fairTurn = 4
 
-// wakeUrgent wakes only the most urgent of them, or at a fair turn only the one that has waited longest. The others are woken after a later write.
+// wakeUrgent wakes the most urgent blocked streams or, on a fair turn, the longest waiting one. The others
+// are woken after a later write.
 func (w *writer) wakeUrgent() {
 	most := uint8(leastUrgent)
 	for _, s := range w.waiting {
@@ -67,7 +69,7 @@ func (w *writer) wakeUrgent() {
 	w.wake(most)
 }
 
-// wake wakes those that are as urgent as this or more.
+// wake wakes the blocked streams with at least the given urgency.
 func (w *writer) wake(urgency uint8) {
 	rest := w.waiting[:0]
 	for _, s := range w.waiting {
@@ -83,13 +85,15 @@ func (w *writer) wake(urgency uint8) {
 }
 
 const (
-	// writeSize is the maximum size of a write, and writeTimeout how long it may take. A server that reads slowly keeps its connection.
+	// Each write of up to writeSize bytes must finish within writeTimeout, so a slow but steady server keeps
+	// its connection.
 	writeSize    = 64 << 10
 	writeTimeout = 30 * time.Second
 )
 
-// flush makes a goroutine write what is in out, and what is added meanwhile. No request waits for it: otherwise one would write the data of others,
-// and could not be interrupted. Nor does the reader, since the server may be waiting for it. The caller holds mu.
+// flush starts a goroutine to write the queued frames. Requests never write themselves, since they would be
+// stuck writing other streams' data. Nor does the reader, which could deadlock with the peer. The caller
+// holds mu.
 func (c *endpoint) flush() {
 	if c.writer.flushing || len(c.writer.out) == 0 || c.err != nil {
 		return
@@ -100,12 +104,12 @@ func (c *endpoint) flush() {
 		c.server.workers.Go(c.write)
 		return
 	}
-	go c.write() // a field, since a method would need memory for each goroutine
+	go c.write() // a stored method value avoids an allocation
 }
 
 func (c *endpoint) writeQueued() {
 	defer c.writes.Done()
-	runtime.Gosched() // the requests that can run first add their frames to the same write
+	runtime.Gosched() // lets runnable requests add their frames to this write
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w := &c.writer

@@ -1,10 +1,9 @@
-// Package proxyproto parses PROXY protocol headers, versions 1 and 2. A proxy sends the header at the start of a connection to
-// report the client's address (https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt).
+// Package proxyproto parses PROXY protocol headers, versions 1 and 2. A proxy sends the header at the start
+// of a connection to report the client's address
+// (https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt).
 //
-// The caller must accept headers from trusted proxies only: any client can forge one. The package writes no headers and sets no
-// deadlines.
-//
-// Order of calls: [Read] once, before anything else is read from the connection.
+// Call [Read] before reading anything else, and only for trusted proxies: any client can forge a header. The
+// caller sets deadlines.
 package proxyproto
 
 import (
@@ -21,16 +20,16 @@ import (
 const (
 	// maxLineSize is the maximum size of a version 1 header in bytes, CRLF included.
 	maxLineSize = 107
-	// MaxSize is the maximum size of a version 2 header in bytes. The protocol allows 64 KiB, but proxies add only tens of bytes
-	// to the addresses, or a client certificate.
+	// MaxSize is the maximum size of a version 2 header in bytes. The protocol allows 64 KiB, but proxies add
+	// only tens of bytes to the addresses, or a client certificate.
 	MaxSize = 8 << 10
 )
 
 // Header is a parsed PROXY protocol header.
 type Header struct {
-	// Source and Destination are the addresses of the client's connection to the proxy, with IPv4-mapped addresses converted to
-	// IPv4. They are invalid if the header states none: for the proxy's own connections (LOCAL, such as health checks), for
-	// UNKNOWN, and for transports other than TCP over IP. The connection's own address applies then.
+	// Source and Destination are the addresses of the client's connection to the proxy, with IPv4-mapped
+	// addresses unmapped. They are invalid for LOCAL connections such as health checks, for UNKNOWN, and for
+	// transports other than TCP over IP. The caller then uses the connection's addresses.
 	Source, Destination netip.AddrPort
 }
 
@@ -42,9 +41,8 @@ var (
 // ErrMissing reports that the connection does not begin with a PROXY protocol header.
 var ErrMissing = errors.New("no PROXY protocol header")
 
-// Read reads a header from r and no byte after it. The error wraps ErrMissing if the data is not a PROXY protocol header, io.EOF
-// if r ended before the first byte, and io.ErrUnexpectedEOF if it ended within the header. Read may be called concurrently for
-// different readers.
+// Read reads exactly one header from r. The error wraps ErrMissing if the data is not a PROXY protocol
+// header, io.EOF if r is empty, and io.ErrUnexpectedEOF if the header is truncated.
 func Read(r io.Reader) (Header, error) {
 	b := make([]byte, 0, maxLineSize)
 	for {
@@ -63,7 +61,7 @@ func Read(r io.Reader) (Header, error) {
 	}
 }
 
-// parse parses the header that b begins with. need is the minimum number of bytes that are still missing; 0 means that the header
+// parse parses the header at the start of b. need is the minimum number of missing bytes, or 0 if the header
 // is complete.
 func parse(b []byte) (h Header, need int, err error) {
 	switch {
@@ -75,7 +73,7 @@ func parse(b []byte) (h Header, need int, err error) {
 	return Header{}, 0, ErrMissing
 }
 
-// prefixMatches reports whether b and whole have the same bytes, up to the end of the shorter one.
+// prefixMatches reports whether one of b and whole is a prefix of the other.
 func prefixMatches(b, whole []byte) bool {
 	n := min(len(b), len(whole))
 	return bytes.Equal(b[:n], whole[:n])
@@ -87,8 +85,8 @@ const minLineSize = len("PROXY UNKNOWN\r\n")
 // minFieldSizes holds the minimum length of the fields after the protocol: both addresses and both ports.
 var minFieldSizes = map[string][]int{"TCP4": {len("0.0.0.0"), len("0.0.0.0"), 1, 1}, "TCP6": {len("::"), len("::"), 1, 1}}
 
-// parseLine parses version 1. The header does not state its length, so parseLine requests only bytes that the line must still
-// contain. A larger read could take data that follows the header.
+// parseLine parses version 1. The header has no length field, so parseLine requests only bytes that the line
+// must still contain, to avoid consuming payload.
 func parseLine(b []byte) (Header, int, error) {
 	if len(b) < minLineSize {
 		return Header{}, minLineSize - len(b), nil
@@ -106,7 +104,7 @@ func parseLine(b []byte) (Header, int, error) {
 	return h, 0, err
 }
 
-// missingBytes returns the minimum number of bytes that an incomplete line still lacks.
+// missingBytes returns the minimum number of bytes needed to complete a line.
 func missingBytes(b []byte) int {
 	n := len("\r\n")
 	if b[len(b)-1] == '\r' {
@@ -183,7 +181,7 @@ func parseBinary(b []byte) (Header, int, error) {
 	return parseAddresses(b[13]>>4, b[13]&15, b[headerSize:])
 }
 
-// parseAddresses parses the address block and ignores the TLVs behind it.
+// parseAddresses parses the address block and ignores any TLVs after it.
 func parseAddresses(family, protocol byte, b []byte) (Header, int, error) {
 	size := 0
 	switch {

@@ -12,19 +12,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// accepted is an accepted socket. It is registered with Go's poller when it first has to wait. A short connection, whose request is there at
-// once, never has to.
+// accepted is an accepted socket that is registered with Go's poller only when it first blocks. A short
+// connection whose request has already arrived never does.
 type accepted struct {
 	remote net.TCPAddr
-	ip     [16]byte // of remote
+	ip     [16]byte // backs remote.IP
 
-	polled atomic.Pointer[polledSocket] // nil: not registered
+	polled atomic.Pointer[polledSocket] // nil until registered
 
-	// mu guards the fields below, and what is done with fd.
+	// mu guards the fields below and all use of fd.
 	mu      sync.Mutex
-	fd      int // -1: closed, or registered
+	fd      int // -1 once closed or registered
 	readBy  time.Time
-	writeBy time.Time // the deadlines until it is registered; zero: none
+	writeBy time.Time // deadlines until registration; zero if unset
 }
 
 // polledSocket is a socket that is registered with Go's poller.
@@ -33,7 +33,8 @@ type polledSocket struct {
 	raw  syscall.RawConn
 }
 
-// try calls ready once, unless the socket is registered. done is false if the caller has to wait. ready must not block, nor use the connection.
+// try calls ready once, unless the socket is registered. done is false if the caller must wait. ready must
+// not block or use the connection.
 func (a *accepted) try(ready func(fd uintptr) bool, deadline *time.Time) (done bool, err error) {
 	if a.polled.Load() != nil {
 		return false, nil
@@ -49,7 +50,7 @@ func (a *accepted) try(ready func(fd uintptr) bool, deadline *time.Time) (done b
 	return ready(uintptr(a.fd)), nil
 }
 
-// register registers the socket, unless it is registered already.
+// register registers the socket with Go's poller, if necessary.
 func (a *accepted) register() (*polledSocket, error) {
 	if p := a.polled.Load(); p != nil {
 		return p, nil
@@ -65,7 +66,7 @@ func (a *accepted) register() (*polledSocket, error) {
 	p := &polledSocket{file: os.NewFile(uintptr(a.fd), "connection")}
 	p.raw, _ = p.file.SyscallConn() // fails only for nil
 	a.fd = -1
-	a.polled.Store(p) // complete, since others read it without mu
+	a.polled.Store(p) // published only when complete, since it is read without mu
 	// Fails if the poller did not accept the socket.
 	return p, errors.Join(p.file.SetReadDeadline(a.readBy), p.file.SetWriteDeadline(a.writeBy))
 }
@@ -88,7 +89,7 @@ func (a *accepted) Write(ready func(fd uintptr) bool) error {
 	return closedError(p.raw.Write(ready))
 }
 
-// Control implements [syscall.RawConn]. f must not block, nor use the connection.
+// Control implements [syscall.RawConn]. f must not block or use the connection.
 func (a *accepted) Control(f func(fd uintptr)) error {
 	a.mu.Lock()
 	if a.fd >= 0 {
@@ -103,7 +104,7 @@ func (a *accepted) Control(f func(fd uintptr)) error {
 	return net.ErrClosed
 }
 
-// closedError replaces the error of package os for a closed connection by that of package net.
+// closedError converts package os's closed-file error to net.ErrClosed.
 func closedError(err error) error {
 	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
@@ -120,12 +121,12 @@ func (a *accepted) Close() error {
 	a.fd = -1
 	a.mu.Unlock()
 	switch {
-	case p != nil: // without mu, since it waits for the functions that Read and Write call
+	case p != nil: // without mu, since Close waits for Read and Write callbacks
 		return closedError(p.file.Close())
 	case fd < 0:
 		return net.ErrClosed
 	}
-	// A raw call, as for reads: see DESIGN.md. Linux closes the descriptor even if this fails.
+	// Use a raw system call, as for reads; see ../DESIGN.md. Linux closes the descriptor even on failure.
 	if _, _, errno := syscall.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0); errno != 0 {
 		return os.NewSyscallError("close", errno)
 	}
@@ -162,7 +163,7 @@ func (a *accepted) RemoteAddr() net.Addr { return &a.remote }
 // LocalAddr returns an empty address if the connection is closed.
 func (a *accepted) LocalAddr() net.Addr {
 	local := new(net.TCPAddr)
-	a.Control(func(fd uintptr) { // the error is that of a closed connection
+	a.Control(func(fd uintptr) { // fails only on a closed connection
 		switch s, _ := unix.Getsockname(int(fd)); s := s.(type) {
 		case *unix.SockaddrInet4:
 			local.IP, local.Port = s.Addr[:], s.Port
@@ -184,14 +185,15 @@ func (a *accepted) shutdown(how int) error {
 	return os.NewSyscallError("shutdown", failed)
 }
 
-// SetLinger is like that of [net.TCPConn].
+// SetLinger is like [net.TCPConn.SetLinger].
 func (a *accepted) SetLinger(seconds int) error {
 	linger := unix.Linger{Onoff: 1, Linger: int32(seconds)}
 	if seconds < 0 {
 		linger = unix.Linger{}
 	}
 	var failed error
-	if err := a.Control(func(fd uintptr) { failed = unix.SetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER, &linger) }); err != nil {
+	err := a.Control(func(fd uintptr) { failed = unix.SetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER, &linger) })
+	if err != nil {
 		return err
 	}
 	return os.NewSyscallError("setsockopt", failed)

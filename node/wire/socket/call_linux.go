@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Read reads from a non-blocking socket. It is meant for functions that [syscall.RawConn] calls. EAGAIN means that no data is
-// available, 0 bytes without an error that the peer has closed its side.
+// Read reads from a non-blocking socket, for use in [syscall.RawConn] callbacks. It returns EAGAIN if no data
+// is available, and 0 bytes without an error at EOF.
 func Read(fd uintptr, b []byte) (int, syscall.Errno) { return call(unix.SYS_RECVFROM, fd, b, 0) }
 
-// Write writes to a non-blocking socket, possibly only a part of b. EAGAIN means that the send buffer is full.
+// Write writes some or all of b to a non-blocking socket. EAGAIN means that the send buffer is full.
 func Write(fd uintptr, b []byte) (int, syscall.Errno) {
 	return call(unix.SYS_SENDTO, fd, b, unix.MSG_NOSIGNAL)
 }
@@ -32,12 +32,12 @@ func call(trap, fd uintptr, b []byte, flags uintptr) (int, syscall.Errno) {
 	}
 }
 
-// ReadMore is Read for functions that WaitFunc calls. more is whether the socket has further data, or the end of the stream. It is also true if the kernel
-// does not say.
+// ReadMore is Read for WaitFunc callbacks. more reports whether more data or EOF is pending, and is true if
+// the kernel does not report it.
 func ReadMore(fd uintptr, b []byte) (n int, more bool, errno syscall.Errno) {
 	var control struct {
 		header unix.Cmsghdr
-		queued int32 // bytes; the end of the stream counts as one
+		queued int32 // bytes; EOF counts as one
 	}
 	part := unix.Iovec{Base: unsafe.SliceData(b)}
 	part.SetLen(len(b))
@@ -48,8 +48,8 @@ func ReadMore(fd uintptr, b []byte) (n int, more bool, errno syscall.Errno) {
 		read, _, errno := syscall.RawSyscall(unix.SYS_RECVMSG, fd, uintptr(unsafe.Pointer(&message)), 0)
 		switch errno {
 		case 0:
-			said := control.header.Level == unix.SOL_TCP && control.header.Type == unix.TCP_CM_INQ
-			return int(read), !said || control.queued != 0, 0
+			reported := control.header.Level == unix.SOL_TCP && control.header.Type == unix.TCP_CM_INQ
+			return int(read), !reported || control.queued != 0, 0
 		case syscall.EINTR:
 		default:
 			return 0, false, errno

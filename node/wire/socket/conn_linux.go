@@ -10,14 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Conn is a TCP connection. Read and Write behave as those of package net and return the same errors, except that the operation
-// is called "raw-read" or "raw-write" after a deadline or Close, or has no name. Read, Write, Close and the deadline methods may be called
-// concurrently, but only one goroutine may read and only one may write at a time. RoundTrip counts as a Read.
+// Conn is a TCP connection. Read and Write behave like those of [net.TCPConn], except that deadline and Close
+// errors name the operation "raw-read" or "raw-write", or omit it. Read, Write, Close and the deadline
+// methods may be called concurrently, with at most one reader and one writer. RoundTrip counts as a read.
 type Conn struct {
 	tcp
 	raw           syscall.RawConn // of tcp
-	early         *accepted       // tcp; nil: it was registered with Go's poller from the start
-	saysMore      bool            // the kernel says what ReadMore has to know
+	early         *accepted       // tcp, if it is registered lazily; otherwise nil
+	inqEnabled    bool            // TCP_INQ is set, for ReadMore
 	paused        bool            // see PauseReads
 	reads, writes operation
 }
@@ -72,7 +72,8 @@ func New(tcp *net.TCPConn) *Conn {
 	return c
 }
 
-// ReadFunc calls ready at once, and again when there may be data, until it returns true. ready must not block, nor use the connection.
+// ReadFunc calls ready immediately and then whenever data may be available, until it returns true. ready must
+// not block or use the connection.
 func (c *Conn) ReadFunc(ready func(fd uintptr) (done bool)) error {
 	if c.early != nil {
 		if done, err := c.early.try(ready, &c.early.readBy); done {
@@ -82,12 +83,14 @@ func (c *Conn) ReadFunc(ready func(fd uintptr) (done bool)) error {
 	return c.raw.Read(ready)
 }
 
-// WaitFunc is ReadFunc for a connection that has to wait in most cases. ready may also write to the connection and set its deadlines, but must
-// neither read from it in another way nor close it. Before it returns false, it must have read all that there was: see ReadMore.
+// WaitFunc is ReadFunc for a connection that usually has to wait. ready may write to the connection and set
+// deadlines, but must not close it or read from it by other means. It must drain the socket before returning
+// false; see ReadMore.
 func (c *Conn) WaitFunc(ready func(fd uintptr) (done bool)) error {
-	if !c.saysMore {
-		c.saysMore = true
-		c.raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_INQ, 1) }) // without it, ReadMore returns true
+	if !c.inqEnabled {
+		c.inqEnabled = true
+		// If this fails, ReadMore always reports more.
+		c.raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_INQ, 1) })
 	}
 	return c.raw.Read(ready)
 }
@@ -116,7 +119,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return c.readResult(o, err)
 }
 
-// readResult returns the result of a read; err is the error of waiting for data.
+// readResult returns the result of a read. err is the error from waiting for data.
 func (c *Conn) readResult(o *operation, err error) (int, error) {
 	switch {
 	case err != nil:
@@ -176,14 +179,14 @@ func (c *Conn) onWritable(fd uintptr) (done bool) {
 // CanRoundTrip reports whether the system supports RoundTrip.
 func (c *Conn) CanRoundTrip() bool { return true }
 
-// RoundTrip writes a request to an idle connection, waits for the response and reads its first bytes, at least one. This needs
-// one system call less than checking the connection, writing and reading separately.
+// RoundTrip writes a request to an idle connection, waits for the response and reads its first bytes, at
+// least one. This needs one system call less than checking the connection, writing and reading separately.
 //
-// If the peer has already sent data or closed the connection, RoundTrip writes nothing and returns usable == false. The caller
-// must close the connection then, because the data that was read is lost.
+// If the peer has already sent data or closed the connection, RoundTrip writes nothing and returns usable ==
+// false. The caller must close the connection then, because the data that was read is lost.
 //
-// If wrote is less than len(request) without an error, the send buffer is full and nothing was read. The caller continues with
-// Write and Read. If wrote is 0 with an error, the peer received nothing.
+// If wrote is less than len(request) without an error, the send buffer is full and nothing was read. The
+// caller continues with Write and Read. If wrote is 0 with an error, the peer received nothing.
 func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, err error) {
 	o := &c.reads
 	o.request, o.buf, o.sent, o.stage = request, response, 0, stageProbe
@@ -201,8 +204,9 @@ func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, e
 	return true, o.sent, n, err
 }
 
-// roundTrip is called once before package net waits for data, and again after each wake-up. Package net resets the readiness of
-// the socket before the first call only, so a response that arrives between the write and the wait is not missed.
+// roundTrip is called once before package net waits for data, and again after each wake-up. Package net
+// resets the readiness of the socket before the first call only, so a response that arrives between the write
+// and the wait is not missed.
 func (o *operation) roundTrip(fd uintptr) (done bool) {
 	if o.n, o.errno = Read(fd, o.buf); o.errno != syscall.EAGAIN {
 		return true

@@ -25,7 +25,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return c.TCPConn.Read(b)
 }
 
-// ReadFunc is Read of [syscall.RawConn].
+// ReadFunc calls [syscall.RawConn.Read].
 func (c *Conn) ReadFunc(ready func(fd uintptr) (done bool)) error {
 	raw, err := c.SyscallConn()
 	if err != nil {

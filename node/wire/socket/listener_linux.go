@@ -12,10 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Listener accepts connections that are registered with Go's poller only when they have to wait. One goroutine may call Accept.
+// Listener accepts connections that are registered with Go's poller only when they first block. Only one
+// goroutine may call Accept.
 type Listener struct {
 	tcp *net.TCPListener
-	// A duplicate of the socket, since package net does not let others wait for its listeners.
+	// file is a duplicate of the socket, since package net does not support raw reads on listeners.
 	file *os.File
 	raw  syscall.RawConn
 
@@ -24,11 +25,12 @@ type Listener struct {
 	fd     int
 	peer   unix.RawSockaddrAny
 	errno  syscall.Errno
-	// The last call of tryAccept returned a connection, and there may be another one.
+	// accepted is set if the last tryAccept returned a connection.
 	accepted bool
 }
 
-// NewListener returns a Listener for tcp, and owns it from then on, unless it returns an error. Accepted connections have TCP_NODELAY.
+// NewListener returns a Listener for tcp and, on success, takes ownership of it. Accepted connections inherit
+// TCP_NODELAY.
 func NewListener(tcp *net.TCPListener) (*Listener, error) {
 	file, err := tcp.File()
 	if err != nil {
@@ -39,7 +41,7 @@ func NewListener(tcp *net.TCPListener) (*Listener, error) {
 	l.raw, err = file.SyscallConn()
 	if err == nil {
 		var set error
-		err = l.raw.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) }) // connections inherit it
+		err = l.raw.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) })
 		if err == nil {
 			err = os.NewSyscallError("setsockopt", set)
 		}
@@ -57,9 +59,9 @@ func NewListener(tcp *net.TCPListener) (*Listener, error) {
 // TCP returns the socket. The caller must not close it.
 func (l *Listener) TCP() *net.TCPListener { return l.tcp }
 
-// Close closes the socket and ends Accept.
+// Close closes the socket and unblocks Accept.
 func (l *Listener) Close() error {
-	l.file.Close() // fails only if it is already closed, and then the next does, too
+	l.file.Close() // fails only if already closed, which tcp.Close reports
 	return l.tcp.Close()
 }
 
@@ -72,15 +74,15 @@ func (l *Listener) Accept() (*Conn, error) {
 		switch l.errno {
 		case 0:
 			return newAccepted(l.fd, &l.peer), nil
-		case syscall.EINTR, syscall.ECONNABORTED: // a client that has gone already
+		case syscall.EINTR, syscall.ECONNABORTED: // the client has already disconnected
 		default:
 			return nil, os.NewSyscallError("accept4", l.errno)
 		}
 	}
 }
 
-// tryAccept uses a raw system call, as reads do. After a connection, it asks first whether there is another one: accept4 creates a socket and a file
-// before it finds none.
+// tryAccept accepts with a raw system call. After a successful accept it polls first, because accept4
+// allocates a socket and a file even when the queue is empty.
 func (l *Listener) tryAccept(fd uintptr) (done bool) {
 	if l.accepted && !isReadable(fd) {
 		l.accepted = false
@@ -93,7 +95,7 @@ func (l *Listener) tryAccept(fd uintptr) (done bool) {
 	return errno != syscall.EAGAIN
 }
 
-// isReadable also returns true if the kernel does not say.
+// isReadable polls fd without blocking. It returns true on error.
 func isReadable(fd uintptr) bool {
 	socket, atOnce := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
 	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&socket)), 1, uintptr(unsafe.Pointer(&atOnce)), 0, 0, 0)

@@ -1,10 +1,11 @@
 package socket
 
-// PauseReads makes Read fail at once, until it is called with false. A [crypto/tls.Conn] above the connection returns what it has already received
-// meanwhile, and then a temporary error, after which it can be read again. Only the goroutine that reads may call PauseReads.
+// PauseReads sets whether Read fails immediately. While paused, a [crypto/tls.Conn] on top of c returns its
+// buffered data and then a temporary error, and remains usable. Only the reading goroutine may call
+// PauseReads.
 func (c *Conn) PauseReads(pause bool) { c.paused = pause }
 
-// errPaused is a temporary [net.Error]: crypto/tls keeps an incomplete record then.
+// errPaused is a temporary [net.Error], so that crypto/tls keeps any partial record.
 type errPaused struct{}
 
 func (errPaused) Error() string   { return "reads are paused" }

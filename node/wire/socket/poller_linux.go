@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Poller waits for events on any number of sockets with one goroutine (epoll(7)). Its methods may be called concurrently, except
-// that only one goroutine may call Wait and Poll. After Close, they fail or do nothing.
+// Poller waits for events on any number of sockets with one goroutine (epoll(7)). Its methods may be called
+// concurrently, except that only one goroutine may call Wait and Poll. After Close, they fail or do nothing.
 //
 // A Poller does not block a thread in the kernel: Go's own poller waits for the epoll descriptor.
 type Poller struct {
@@ -47,7 +47,7 @@ func NewPoller(name string) (*Poller, error) {
 	return p, nil
 }
 
-// Close ends Wait. It does not close the sockets.
+// Close unblocks Wait. It does not close the sockets.
 func (p *Poller) Close() error { return p.file.Close() }
 
 // Add registers a socket for the events in e, as epoll_ctl(2) describes them.
@@ -64,8 +64,8 @@ func (p *Poller) control(op, fd int, e *unix.EpollEvent) error {
 	return os.NewSyscallError("epoll_ctl", errno)
 }
 
-// Wait calls turn immediately and after each new event, until turn returns true. Before returning false, turn must call Poll
-// until it returns fewer events than there is room for; otherwise Wait may miss the rest. The error is that of a deadline or of
+// Wait calls turn immediately and after each new event, until turn returns true. Before returning false, turn
+// must call Poll until it returns a partial batch, or events may be missed. Wait fails on a deadline or after
 // Close.
 func (p *Poller) Wait(turn func(uintptr) (done bool)) error { return p.raw.Read(turn) }
 

@@ -1,19 +1,18 @@
-// Package splice copies data between TCP connections inside the kernel. It uses splice(2) to move bytes from the source socket
-// into a pipe, and from the pipe into the destination socket. The package owns these pipes.
+// Package splice copies data between TCP connections inside the kernel, through a pipe, using splice(2).
 //
-// It does not decide when splicing is worth it, and it sets no timeouts: each call of Fill and Drain waits for one connection
-// only, so the caller can set a deadline on that connection before each call.
+// It sets no timeouts. Fill and Drain each wait on a single connection, so the caller can set that
+// connection's deadline before each call.
 //
-// The pipes are shared by the whole process, because the limits that apply to them are: file descriptors per process and pipe
-// memory per user. At most 128 pipes are open. When all are in use, Start returns [ErrUnavailable] and the caller copies the data
-// itself.
+// The pipe pool is process-wide, like the limits on file descriptors and pipe memory. When all 128 pipes are
+// in use, and always on systems other than Linux, Start returns [ErrUnavailable] and the caller copies the
+// data itself.
 //
-// Order of calls: [Start]; then Fill, and Drain until Held is 0, repeatedly; Stop in any case. [CloseIdle] at shutdown. Only
-// Linux has splice(2); on other systems Start always returns [ErrUnavailable].
+// Call [Start], then repeatedly Fill and Drain until Held is 0, and finally Stop. Call [CloseIdle] at
+// shutdown.
 package splice
 
 import "errors"
 
-// ErrUnavailable means that the caller must copy the data itself: the system does not support splice(2) for these sockets, or all
-// pipes are in use. No data was lost.
+// ErrUnavailable means that the caller must copy the data itself: the system does not support splice(2) for
+// these sockets, or all pipes are in use. No data was lost.
 var ErrUnavailable = errors.New("splice is not available")

@@ -11,14 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Mover transfers data from one connection to another. It holds a pipe only while the pipe contains data, not while it waits for
-// the source. One goroutine may use it; others may close the connections and set their deadlines.
+// Mover transfers data from one connection to another. It holds a pipe only while the pipe contains data, not
+// while it waits for the source. One goroutine may use it; others may close the connections and set their
+// deadlines.
 type Mover struct {
 	src, dst syscall.RawConn
 	pipe     *pipe // nil while waiting for the source
 	held     int64 // bytes in the pipe
 
-	fillFunc, drainFunc func(fd uintptr) bool // the method values tryFill and tryDrain, created once to avoid an allocation per call
+	fillFunc, drainFunc func(fd uintptr) bool // tryFill and tryDrain, bound once to avoid allocations
 
 	// Arguments and results of tryFill and tryDrain.
 	limit, n int64
@@ -31,8 +32,8 @@ var movers = sync.Pool{New: func() any {
 	return m
 }}
 
-// Start begins a transfer from src to dst, which the caller must end with Stop. The caller must not have buffered data of src or
-// dst. The error wraps ErrUnavailable.
+// Start starts a transfer from src to dst. The caller must call Stop, and must have no buffered data for
+// either connection. The error wraps ErrUnavailable.
 func Start(dst, src syscall.Conn) (*Mover, error) {
 	p, err := pipes.get() // first, because a missing pipe is the most common failure
 	if err != nil {
@@ -69,11 +70,11 @@ func (m *Mover) Held() int64 { return m.held }
 
 var errNotDrained = errors.New("splice: Fill called before the pipe was drained")
 
-// Fill waits for data from the source and reads up to n bytes into the pipe; a negative n means no limit. It returns the number
-// of bytes, at least 1 unless n is 0. Held must be 0 before the call.
+// Fill waits for data from the source and reads up to n bytes into the pipe; a negative n means no limit. It
+// returns the number of bytes, at least 1 unless n is 0. Held must be 0 before the call.
 //
-// Errors: io.EOF if the source has ended, ErrUnavailable if no pipe is available any more, otherwise the error of the source,
-// including os.ErrDeadlineExceeded.
+// Errors: io.EOF if the source has ended, ErrUnavailable if no pipe is available any more, otherwise the
+// error of the source, including os.ErrDeadlineExceeded.
 func (m *Mover) Fill(n int64) (int64, error) {
 	if m.held > 0 {
 		return 0, errNotDrained
@@ -107,8 +108,8 @@ func (m *Mover) fillError() error {
 	return m.err
 }
 
-// tryFill reads into the pipe and returns false if the source has no data yet. The pipe is empty, so EAGAIN can only refer to the
-// socket.
+// tryFill reads into the pipe and returns false if the source has no data yet. The pipe is empty, so EAGAIN
+// can only refer to the socket.
 func (m *Mover) tryFill(fd uintptr) bool {
 	if m.pipe == nil {
 		if m.pipe, m.err = pipes.get(); m.err != nil {
@@ -127,8 +128,9 @@ func (m *Mover) tryFill(fd uintptr) bool {
 	return false
 }
 
-// Drain waits until the destination accepts data and writes as much as it accepts at once. It returns the number of bytes, at
-// least 1 unless Held is 0. Errors are those of the destination, including os.ErrDeadlineExceeded.
+// Drain waits until the destination accepts data and writes as much as it accepts at once. It returns the
+// number of bytes, at least 1 unless Held is 0. Errors are those of the destination, including
+// os.ErrDeadlineExceeded.
 func (m *Mover) Drain() (int64, error) {
 	if m.held == 0 {
 		return 0, nil
@@ -152,8 +154,8 @@ func (m *Mover) tryDrain(fd uintptr) bool {
 	return m.err != unix.EAGAIN
 }
 
-// move calls splice(2) and repeats it after a signal. It does not set SPLICE_F_MORE, because the kernel would delay the last
-// bytes before a pause until a packet is full.
+// move calls splice(2), retrying on EINTR. It omits SPLICE_F_MORE, which would delay the last bytes before a
+// pause.
 func move(dst, src int, n int64) (int64, error) {
 	for {
 		moved, err := unix.Splice(src, nil, dst, nil, int(n), unix.SPLICE_F_NONBLOCK|unix.SPLICE_F_MOVE)

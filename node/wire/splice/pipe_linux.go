@@ -10,18 +10,17 @@ import (
 )
 
 const (
-	// pipeSize is the capacity of a pipe in bytes. Each packet fragment occupies a whole page of it, however small, so data from
-	// a network fills a pipe with about a third of that. For bodies of 32 MiB over the loopback, the relay uses 13 ms of CPU with
-	// 64 KiB, 10.3 ms with 256 KiB, 9.6 ms with 1 MiB, and 18 to 20 ms when it copies. The kernel allows a user only a few pipes
-	// of 1 MiB.
+	// pipeSize is the capacity of a pipe in bytes. Each packet fragment occupies a whole page, so network
+	// data fills only about a third of it. 64 KiB costs a quarter more CPU time; 1 MiB saves 7%, but the
+	// kernel allows a user only a few such pipes.
 	pipeSize = 256 << 10
-	// minPipeSize is the kernel's default capacity. A user who exceeds fs.pipe-user-pages-soft gets pipes of two pages; copying
-	// is faster than those.
+	// minPipeSize is the kernel's default capacity. A user who exceeds fs.pipe-user-pages-soft gets pipes of
+	// two pages; copying is faster than those.
 	minPipeSize = 64 << 10
-	// maxPipes limits the open pipes. At pipeSize, they use half of the pipe memory that a user has by default. A slow
-	// destination occupies its pipe as long as the pipe contains data.
+	// maxPipes limits the open pipes to half of a user's default pipe memory. A slow destination holds its
+	// pipe until it is drained.
 	maxPipes = 128
-	// maxIdle limits the open pipes that are not in use.
+	// maxIdle limits the number of idle pipes.
 	maxIdle = 32
 )
 
@@ -150,11 +149,11 @@ func (l *pool) removeIdle() []*pipe {
 	return idle
 }
 
-// CloseIdle closes the pipes that are not in use. It may be called at any time, also concurrently.
+// CloseIdle closes the idle pipes. It is safe for concurrent use.
 func CloseIdle() { pipes.closeIdle() }
 
-// OpenPipes returns the number of open pipes, including up to 32 idle ones. Each uses two file descriptors. It may be called
-// concurrently.
+// OpenPipes returns the number of open pipes, including up to 32 idle ones. Each uses two file descriptors.
+// It may be called concurrently.
 func OpenPipes() int {
 	pipes.mu.Lock()
 	defer pipes.mu.Unlock()
