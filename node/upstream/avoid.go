@@ -18,8 +18,8 @@ func (b *Backend) Identity() (id [16]byte) {
 	return id
 }
 
-// Avoid(true) makes every pool use other backends if it has any. Avoid(false) ends that. It is for failures that only this node
-// has seen, independent of the verdict: a pool without an alternative still uses the backend.
+// Avoid sets whether pools prefer other backends. It is for failures seen only by this node and is
+// independent of the verdict: a pool with no alternative still uses the backend.
 func (b *Backend) Avoid(avoid bool) {
 	b.mu.Lock()
 	changed := b.avoided.Swap(avoid) != avoid
@@ -33,7 +33,7 @@ func (b *Backend) Avoid(avoid bool) {
 	}
 }
 
-// Avoided reports whether the last call of Avoid was with true.
+// Avoided returns the value last passed to Avoid.
 func (b *Backend) Avoided() bool { return b.avoided.Load() }
 
 // memberPools returns the pools that contain the backend. The caller holds mu.
@@ -45,8 +45,8 @@ func (b *Backend) memberPools() []*Pool {
 	return pools
 }
 
-// IsLocal reports whether an error of a request says nothing about the backend: the client has gone, or this machine has run out
-// of a resource.
+// IsLocal reports whether a request error is not the backend's fault: the client disconnected, or this
+// machine ran out of a resource.
 func IsLocal(err error) bool {
 	if errors.Is(err, context.Canceled) {
 		return true
@@ -54,7 +54,9 @@ func IsLocal(err error) bool {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "unix" && errors.Is(err, syscall.EAGAIN) {
 		return false // the backend's accept queue is full
 	}
-	for _, e := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM, syscall.EAGAIN} {
+	for _, e := range []syscall.Errno{
+		syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM, syscall.EAGAIN,
+	} {
 		if errors.Is(err, e) {
 			return true
 		}

@@ -17,45 +17,48 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Backend is one server with its verdict, its counters and the connections to it. Its methods may be called concurrently.
-// Backends are compared by pointer.
+// Backend is an upstream server with its health verdict, counters and connections. It is safe for concurrent
+// use. Backends are compared by pointer.
 type Backend struct {
 	registry  *Registry
 	id        identity
 	spec      Spec
 	address   string
 	authority string
-	tls       *tls.Config // nil: no TLS
-	name      *hostname   // nil: the backend has an IP address or a Unix socket
+	tls       *tls.Config // nil without TLS
+	name      *hostname   // nil for an IP address or Unix socket
 
 	refs int // guarded by Registry.mu
 
 	conns  conns
 	shared sharedConns
-	open   atomic.Int64 // this backend's part of Registry.open
+	open   atomic.Int64 // this backend's share of Registry.open
 
-	awaiting chan struct{} // holds a value while a request retries in Registry.await
+	awaiting chan struct{} // semaphore for Registry.await
 
 	requests, failures, connectFailures atomic.Uint64
-	// Attempts has the attempts that have ended. The caller counts them, since it knows the response.
+	// Attempts counts completed attempts. The caller updates it, since only the caller sees the response.
 	Attempts meter.Attempts
 
 	verdict    atomic.Pointer[Verdict]
-	drain      atomic.Pointer[Drain] // nil: in rotation; written with Registry.mu held
+	drain      atomic.Pointer[Drain] // nil unless drained; written with Registry.mu held
 	avoided    atomic.Bool
 	lastServed atomic.Int64 // when Options.Served was last called, by the registry's clock
 	responses  responses
 	latency    balance.Latency
-	began      atomic.Pointer[time.Time] // when the slow start began; nil: none
+	began      atomic.Pointer[time.Time] // start of the slow start, if any
 
-	// mu guards pools. It also makes each change of verdict or avoided atomic with finding the pools to rebuild. No pool's lock
-	// is taken under it.
+	// mu guards pools, and makes a change of verdict or avoided atomic with listing the pools to rebuild. No
+	// pool lock is acquired while it is held.
 	mu    sync.Mutex
 	pools map[*Pool]struct{}
 }
 
 func newBackend(r *Registry, id identity, s Spec) *Backend {
-	b := &Backend{registry: r, id: id, spec: s, address: id.address, pools: make(map[*Pool]struct{}), awaiting: make(chan struct{}, 1)}
+	b := &Backend{
+		registry: r, id: id, spec: s, address: id.address,
+		pools: make(map[*Pool]struct{}), awaiting: make(chan struct{}, 1),
+	}
 	defaultPort := ":80"
 	if s.TLS != nil {
 		defaultPort = ":443"
@@ -68,28 +71,29 @@ func newBackend(r *Registry, id identity, s Spec) *Backend {
 	b.verdict.Store(&Verdict{Since: time.Now()})
 	if _, err := netip.ParseAddr(s.Host); err != nil && s.Socket == "" {
 		b.name = &hostname{
-			host: s.Host, port: strconv.FormatUint(uint64(s.Port), 10), resolver: r.options.Resolver, lenient: r.options.lenient, slots: r.lookups,
+			host: s.Host, port: strconv.FormatUint(uint64(s.Port), 10),
+			resolver: r.options.Resolver, lenient: r.options.lenient, slots: r.lookups,
 			random: r.options.Random, logger: r.options.Logger.With("backend", b.address), changed: b.conns.renew,
 		}
 	}
 	return b
 }
 
-// Release gives back one reference. The last one removes the backend from the registry, waits for the end of its name lookups and
-// closes its idle connections. Running requests continue.
+// Release drops one reference. The last release removes the backend from the registry, stops its DNS lookups
+// and closes its idle connections. In-flight requests continue.
 func (b *Backend) Release() { b.registry.release(b) }
 
-// Address returns host:port, with an IPv6 address in brackets, or "unix:" and the path of a socket.
+// Address returns host:port, with IPv6 addresses in brackets, or "unix:" followed by the socket path.
 func (b *Backend) Address() string { return b.address }
 
-// Authority returns the value for a Host header: host:port, without the port if it is the default of the scheme, 80 or 443 (RFC
-// 9110 section 4.2.3). It is "localhost" for a Unix socket.
+// Authority returns the Host header value: host:port, omitting the scheme's default port (RFC 9110 section
+// 4.2.3). It is "localhost" for a Unix socket.
 func (b *Backend) Authority() string { return b.authority }
 
 // Spec returns the Spec that the backend was acquired with, with its host in canonical form.
 func (b *Backend) Spec() Spec { return b.spec }
 
-// Counters returns the counters. They are not read atomically together.
+// Counters returns the backend's counters. The snapshot is not atomic.
 func (b *Backend) Counters() Counters {
 	c := Counters{Failures: b.failures.Load(), Requests: b.requests.Load(), ConnectFailures: b.connectFailures.Load()}
 	b.conns.count(&c)
@@ -97,25 +101,25 @@ func (b *Backend) Counters() Counters {
 	return c
 }
 
-// InFlight returns how many connections from Open and Take are in use or being opened: one for each running request and each open
-// tunnel. It takes no lock.
+// InFlight returns the number of in-flight requests and open tunnels, including those still dialing. It is
+// lock-free.
 func (b *Backend) InFlight() int { return int(b.conns.busy.Load()) }
 
 // CountRequest counts a request that is about to be sent over a connection from Open or Take.
 func (b *Backend) CountRequest() { b.requests.Add(1) }
 
-// CountFailure counts a request, already counted by CountRequest, that ended without a response. Requests that the client
-// cancelled are not counted.
+// CountFailure counts a request, already counted by CountRequest, that got no response. Callers exclude
+// requests canceled by the client.
 func (b *Backend) CountFailure() { b.failures.Add(1) }
 
-// Verdict returns the current verdict, which is Unknown at first.
+// Verdict returns the current verdict, initially Unknown.
 func (b *Backend) Verdict() Verdict { return *b.verdict.Load() }
 
 // acceptsTraffic reports whether the verdict allows requests.
 func (b *Backend) acceptsTraffic() bool { return b.verdict.Load().State != Unhealthy }
 
-// SetVerdict replaces the verdict. When it returns, all pools of the backend use the new one, and Options.Changed has been called
-// if the state or the reason changed. If only the reason changes, the caller keeps Since.
+// SetVerdict replaces the verdict, updates the backend's pools, and calls Options.Changed if the state or
+// reason changed. The caller preserves Since if only the reason changes.
 func (b *Backend) SetVerdict(v Verdict) {
 	b.mu.Lock()
 	old := b.verdict.Swap(&v)
@@ -148,23 +152,23 @@ func (b *Backend) leave(p *Pool) {
 	delete(b.pools, p)
 }
 
-// Dial opens a connection for a probe. The caller closes it. With TLS, the handshake is done and the certificate verified. Dial
-// ends with ctx; a deadline of ctx replaces Options.ConnectTimeout. The error is a *DialError.
+// Dial opens a connection for a probe, including any TLS handshake and certificate verification. The caller
+// closes it. A deadline on ctx overrides Options.ConnectTimeout. Errors are of type *DialError.
 //
-// Dial does not look up a host name. It uses the addresses of the last lookup and tries them, beginning with a different one each
-// time, until one connects. It waits for a lookup only if none has ended yet.
+// Dial does not resolve host names. It tries the addresses from the last lookup in rotating order, and waits
+// only for the first lookup.
 func (b *Backend) Dial(ctx context.Context) (net.Conn, error) {
 	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls) })
 }
 
-// DialHTTP2 is Dial for HTTP/2: with TLS, it offers only "h2" by ALPN. It does not check the selected protocol, since a server
-// without ALPN may still use HTTP/2.
+// DialHTTP2 is like Dial but offers only "h2" in ALPN. It does not check the negotiated protocol, since a
+// server without ALPN may still speak HTTP/2.
 func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
 	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, offerHTTP2.in(b.tls)) })
 }
 
-// dialAs is Dial with another TLS server name. If the handshake fails, it is repeated with the backend's own name: clients choose
-// the name, and must not be able to make a backend look broken.
+// dialAs dials with a different TLS server name. If the handshake fails, it retries with the configured name:
+// clients choose the name and must not be able to make a backend look broken.
 func (b *Backend) dialAs(ctx context.Context, as Identity) (net.Conn, error) {
 	own := as.offer.in(b.tls)
 	if b.tls == nil || len(as.Name) == 0 {
@@ -202,7 +206,7 @@ func (b *Backend) dial(ctx context.Context, config *tls.Config) (net.Conn, error
 	return secured, nil
 }
 
-// connect opens the connection below TLS.
+// connect opens the underlying TCP or Unix connection.
 func (b *Backend) connect(ctx context.Context) (net.Conn, error) {
 	dial := b.registry.options.DialContext
 	switch {

@@ -9,10 +9,10 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// breaker limits the requests of a pool, in total and for each backend. A pool without limits has none.
+// breaker limits a pool's concurrent requests, in total and per backend. It is nil for a pool without limits.
 type breaker struct {
 	ownLimits  limits
-	number     uint64 // breakers with the same load are numbered in the order of their creation
+	number     uint64 // creation order among the breakers that share a load
 	maxPending int
 	timeout    time.Duration
 	*load
@@ -22,12 +22,12 @@ type breaker struct {
 	saturated saturated
 }
 
-// limits are the maximum numbers; 0: unlimited.
+// limits are concurrency limits. Zero means unlimited.
 type limits struct {
 	requests, connections int
 }
 
-// load counts what is in progress. It outlives its pool: the next pool of the same name continues with it.
+// load counts in-flight and queued requests. It is inherited by the next pool of the same name.
 type load struct {
 	// mu guards the fields below. Nothing blocks while it is held.
 	mu           sync.Mutex
@@ -35,8 +35,8 @@ type load struct {
 	newest       uint64 // the number of the breaker whose limits apply
 	limits       limits
 	requests     int
-	connections  map[string]int // by address, so that a backend with a changed health check keeps its count; nonzero counts only
-	releases     uint64         // increases with each released permit
+	connections  map[string]int // keyed by address, to survive health check changes; no zero entries
+	releases     uint64         // number of permits released
 	lastReleased *Backend       // the backend of the last released permit
 	queues       []*Pool        // pools with waiting requests, in any order
 	pending      int
@@ -51,7 +51,7 @@ type saturated struct {
 	releases uint64
 }
 
-// newBreaker continues with the load of before, which may be nil.
+// newBreaker returns a breaker that inherits the load of before, which may be nil.
 func newBreaker(c *resourcev1.CircuitBreaker, before *Pool) *breaker {
 	if c.GetMaxConnections() == 0 && c.GetMaxRequests() == 0 {
 		return nil
@@ -72,13 +72,13 @@ func newBreaker(c *resourcev1.CircuitBreaker, before *Pool) *breaker {
 	return b
 }
 
-// lock locks the load for a request. The first request of a new pool activates the limits of that pool, also for requests that
-// still wait for an older one: an apply that raises the limits must not let them time out.
+// lock locks the load for a request. A new pool's first request activates its limits, even for requests
+// queued on an older pool, so that raising the limits does not let them time out.
 func (b *breaker) lock() {
 	b.mu.Lock()
 	if b.number > b.newest {
 		b.newest, b.limits = b.number, b.ownLimits
-		b.releases += 2 // full backends may have room now
+		b.releases += 2 // invalidates saturated
 		b.grantWaiting()
 	}
 }
@@ -86,19 +86,20 @@ func (b *breaker) lock() {
 // HasCircuitBreaker reports whether the pool has limits. If so, use Acquire instead of Select.
 func (p *Pool) HasCircuitBreaker() bool { return p.breaker != nil }
 
-// Permit allows one request to a backend of a pool with a circuit breaker. The zero value allows nothing. It does not refer to
-// the pool, because a tunnel may keep its permit for days.
+// Permit authorizes one request to a backend in a pool with a circuit breaker. The zero value authorizes
+// nothing. It does not reference the pool, because a tunnel may hold it for days.
 type Permit struct {
 	load    *load
 	backend *Backend
 }
 
-// Backend returns the backend of the permit; nil for the zero value.
+// Backend returns the permit's backend, or nil for the zero Permit.
 func (p Permit) Backend() *Backend { return p.backend }
 
-// Acquire selects a backend like Select and returns a permit for it. If the request already has a permit, it is passed as beside;
-// within the same pool the new one then counts only towards the limit of its backend. Acquire never waits. full means that there
-// are backends, but no permit. Each permit must be given back with Release.
+// Acquire selects a backend like Select and returns a permit for it, without blocking. beside is the
+// request's current permit, if any; within the same pool, the new permit then counts only toward the
+// per-backend limit. full reports that backends are eligible but at their limits. Each permit must be
+// released.
 func (p *Pool) Acquire(hash uint64, tried []*Backend, beside Permit) (permit Permit, full bool) {
 	b := p.breaker
 	b.lock()
@@ -109,8 +110,8 @@ func (p *Pool) Acquire(hash uint64, tried []*Backend, beside Permit) (permit Per
 	return p.tryAcquire(hash, tried, beside)
 }
 
-// AcquireFor returns a permit for a given member of the pool. It ignores the queue, whose requests cannot use this backend:
-// otherwise they would already have a permit.
+// AcquireFor returns a permit for a specific member. It bypasses the queue: if queued requests could use this
+// backend, they would already have a permit.
 func (p *Pool) AcquireFor(at *Backend) (permit Permit, full bool) {
 	b := p.breaker
 	b.lock()
@@ -121,7 +122,7 @@ func (p *Pool) AcquireFor(at *Backend) (permit Permit, full bool) {
 	return b.newPermit(at, Permit{}), false
 }
 
-// CountRefused counts a request that got no permit and did not wait for one.
+// CountRefused counts a request that was rejected without queueing.
 func (p *Pool) CountRefused() {
 	b := p.breaker
 	b.mu.Lock()
@@ -129,7 +130,7 @@ func (p *Pool) CountRefused() {
 	b.refused++
 }
 
-// tryAcquire and the following functions are called with mu held.
+// tryAcquire implements Acquire. It and the following functions require mu.
 func (p *Pool) tryAcquire(hash uint64, tried []*Backend, beside Permit) (permit Permit, full bool) {
 	b := p.breaker
 	if beside.load != b.load && b.atMaxRequests() {
@@ -138,12 +139,13 @@ func (p *Pool) tryAcquire(hash uint64, tried []*Backend, beside Permit) (permit 
 	if at := p.selectWithRoom(hash, tried); at != nil {
 		return b.newPermit(at, beside), false
 	}
-	return Permit{}, slices.ContainsFunc(p.eligible.Load().backends, func(at *Backend) bool { return !slices.Contains(tried, at) })
+	untried := func(at *Backend) bool { return !slices.Contains(tried, at) }
+	return Permit{}, slices.ContainsFunc(p.eligible.Load().backends, untried)
 }
 
-// selectWithRoom selects a backend that is below its limit. If all backends are full, that is recorded until a permit is
-// released, and then only the backend of that permit has room. Without this, each request would check every backend when the load
-// is highest.
+// selectWithRoom selects a backend below its limit. If all are full, it caches that result until a permit is
+// released, and then checks only that permit's backend. Otherwise every request would scan all backends at
+// peak load.
 func (p *Pool) selectWithRoom(hash uint64, tried []*Backend) *Backend {
 	b, t := p.breaker, p.eligible.Load()
 	if b.saturated.eligible == t {
@@ -184,15 +186,16 @@ func (l *load) atMaxConnections(at *Backend) bool {
 	return l.limits.connections > 0 && l.connections[at.address] >= l.limits.connections
 }
 
-// Release gives the permit back. but is a permit that the request keeps, or zero. Release does nothing for the zero value.
-func (p Permit) Release(but Permit) {
-	if p.load == nil || p == but {
+// Release releases the permit. keep is another permit that the request retains, or zero. Releasing the zero
+// Permit does nothing.
+func (p Permit) Release(keep Permit) {
+	if p.load == nil || p == keep {
 		return
 	}
 	l := p.load
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l != but.load {
+	if l != keep.load {
 		l.requests--
 	}
 	if l.connections[p.backend.address]--; l.connections[p.backend.address] == 0 {
@@ -203,15 +206,15 @@ func (p Permit) Release(but Permit) {
 	l.grantWaiting()
 }
 
-// Occupancy describes the current load of a pool and the effect of its limits.
+// Occupancy is a snapshot of a circuit breaker's load.
 type Occupancy struct {
-	// Requests with a permit, including upgraded connections, and requests that wait for one.
+	// Requests counts permit holders, including tunnels, and Pending counts queued requests.
 	Requests, Pending int
-	// Requests refused at once, and requests whose wait timed out.
+	// Refused counts requests rejected immediately, and Expired those that timed out in the queue.
 	Refused, Expired uint64
 }
 
-// Occupancy returns the current values. The pool must have a circuit breaker.
+// Occupancy returns the current load. The pool must have a circuit breaker.
 func (p *Pool) Occupancy() Occupancy {
 	l := p.breaker.load
 	l.mu.Lock()

@@ -15,43 +15,44 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Conn is a connection to a backend. One request at a time uses it: the caller of Open or Take ends its use with Keep or Close.
-// Only Close may be called concurrently by others, and not after Keep.
+// Conn is a backend connection, used by one request at a time. The caller of Open or Take must finish with
+// Keep or Close. Only Close may be called concurrently, and not after Keep.
 type Conn struct {
-	// A *socket.Conn, or a *tls.Conn after the handshake; or what Options.DialContext returned. Close it only with Conn.Close,
-	// which updates the counters.
+	// Conn is a *socket.Conn, a *tls.Conn or the result of Options.DialContext. Close it only through
+	// [Conn.Close], which updates the counters.
 	net.Conn
 
 	backend *Backend
-	plain   *socket.Conn // nil: with TLS, or not TCP
+	plain   *socket.Conn // nil unless plain TCP
 	secured bool
 	kernel  socketState
-	epoch   uint64 // the version of the backend's addresses when it was opened
+	epoch   uint64 // address epoch at dial time
 
 	// Guarded by backend.conns.mu.
-	older, newer *Conn // the list of idle connections
-	since, until int64 // idle since, and to be closed at, by the registry's clock
+	older, newer *Conn // idle list links
+	since, until int64 // idle start and expiry, on the registry's clock
 	idle, closed bool
-	held         bool // by Hold
+	held         bool // see Hold
 
-	// Written under that lock while the connection is unused. Its user reads it without the lock.
+	// reused is written under that lock while the connection is idle, so its user may read it without the
+	// lock.
 	reused bool
 
 	name, accepted string // the Identity it was opened with
 
-	requestsLeft int // how many more requests the backend accepts; 0: no announced limit
+	requestsLeft int // remaining requests allowed by the backend, or 0 if unknown
 
-	stream       *http2.Conn // a request over HTTP/2; nil: the whole connection is for one request at a time
-	on           *sharedConn // that carries stream
+	stream       *http2.Conn // nil unless this is an HTTP/2 stream
+	on           *sharedConn // the connection that carries stream
 	streamClosed atomic.Bool
 }
 
-// Open opens a connection like Dial, with the same errors.
+// Open opens a connection for a request. It fails like Dial.
 func (b *Backend) Open(ctx context.Context) (*Conn, error) { return b.OpenAs(ctx, Identity{}) }
 
-// OpenAs is Open with another TLS identity.
+// OpenAs is like Open with a different TLS identity.
 func (b *Backend) OpenAs(ctx context.Context, as Identity) (*Conn, error) {
-	// Read before the dial: if the addresses change meanwhile, the connection is just not kept.
+	// Read the epoch first, so that the connection is not reused if the addresses change during the dial.
 	epoch := b.conns.currentEpoch()
 	b.conns.dialStarted()
 	conn, err := b.dialWithin(ctx, as)
@@ -63,7 +64,7 @@ func (b *Backend) OpenAs(ctx context.Context, as Identity) (*Conn, error) {
 	return b.own(conn, as, epoch), nil
 }
 
-// own counts and returns a connection that is for one request at a time.
+// own registers conn as an exclusive connection.
 func (b *Backend) own(conn net.Conn, as Identity, epoch uint64) *Conn {
 	c := newConn(b, conn, epoch)
 	c.name, c.accepted = string(as.Name), as.Accepted
@@ -73,9 +74,9 @@ func (b *Backend) own(conn net.Conn, as Identity, epoch uint64) *Conn {
 
 // openFailed counts and reports a failed dial.
 func (b *Backend) openFailed(err error) {
-	if !errors.Is(err, context.Canceled) { // a cancelled request is no failure of the backend
+	if !errors.Is(err, context.Canceled) { // cancellation is not the backend's fault
 		b.connectFailures.Add(1)
-		b.conns.version.Store(uint32(UnknownVersion)) // another server may be there next
+		b.conns.version.Store(uint32(UnknownVersion)) // the server may be replaced
 	}
 	if !IsLocal(err) {
 		b.registry.options.Failed(b, err)
@@ -100,7 +101,7 @@ func newConn(b *Backend, conn net.Conn, epoch uint64) *Conn {
 	return c
 }
 
-// Adopt counts and returns a plain connection that another process has opened, whatever the limits are.
+// Adopt registers a plain connection opened by another process, regardless of limits.
 func (b *Backend) Adopt(tcp *net.TCPConn) *Conn {
 	epoch := b.conns.currentEpoch()
 	b.registry.open.Add(1)
@@ -110,16 +111,18 @@ func (b *Backend) Adopt(tcp *net.TCPConn) *Conn {
 	return newConn(b, socket.New(tcp), epoch)
 }
 
-// Take returns the idle connection that was kept last, or nil if there is none. The newest one is most likely still open, and the
-// others can reach their idle timeout. Take does not check whether it is Alive, and allocates nothing.
+// Take returns the most recently used idle connection, or nil. That one is the most likely to be open, and
+// the others get a chance to time out. Take does not call Alive and does not allocate.
 //
-// Connections that have been idle for longer than most are not returned and stay idle for other callers. 0: Options.IdleTimeout.
-func (b *Backend) Take(most time.Duration) *Conn { return b.TakeAs(most, Identity{}) }
+// Connections idle for longer than maxIdle are left for other callers. Zero means Options.IdleTimeout.
+func (b *Backend) Take(maxIdle time.Duration) *Conn { return b.TakeAs(maxIdle, Identity{}) }
 
 // TakeAs is Take for connections from OpenAs with the same identity.
-func (b *Backend) TakeAs(most time.Duration, as Identity) *Conn { return b.conns.take(int64(most), as) }
+func (b *Backend) TakeAs(maxIdle time.Duration, as Identity) *Conn {
+	return b.conns.take(int64(maxIdle), as)
+}
 
-// Version is the highest version of HTTP/1 in a response of the backend.
+// Version is the highest HTTP/1 version that a backend has responded with.
 type Version uint32
 
 const (
@@ -128,7 +131,7 @@ const (
 	HTTP11
 )
 
-// Version returns the highest version since the backend's addresses changed or a connect failed.
+// Version returns the highest version seen since the last address change or failed dial.
 func (b *Backend) Version() Version { return Version(b.conns.version.Load()) }
 
 // RecordVersion records a response with version HTTP/1.minor.
@@ -137,21 +140,21 @@ func (b *Backend) RecordVersion(minor uint8) {
 	if minor > 0 {
 		seen = HTTP11
 	}
-	if v := b.conns.version.Load(); v < uint32(seen) { // rarely true: writing each time would slow down other processors that read the value
+	if v := b.conns.version.Load(); v < uint32(seen) { // avoid writing a cache line that other CPUs read
 		b.conns.version.CompareAndSwap(v, uint32(seen))
 	}
 }
 
-// Backend returns the backend of the connection.
+// Backend returns the connection's backend.
 func (c *Conn) Backend() *Backend { return c.backend }
 
 // IsStream reports whether the connection is an HTTP/2 stream.
 func (c *Conn) IsStream() bool { return c.stream != nil }
 
-// Plain returns the TCP connection, for splice and tunnels. It is nil with TLS or without TCP.
+// Plain returns the TCP connection for splicing and tunnels, or nil if c is not plain TCP.
 func (c *Conn) Plain() *socket.Conn { return c.plain }
 
-// NetConn returns the connection below TLS, as [tls.Conn.NetConn] does; nil: there is no TLS.
+// NetConn is like [tls.Conn.NetConn], but returns nil without TLS.
 func (c *Conn) NetConn() net.Conn {
 	if t, ok := c.Conn.(*tls.Conn); ok {
 		return t.NetConn()
@@ -159,7 +162,7 @@ func (c *Conn) NetConn() net.Conn {
 	return nil
 }
 
-// Raw returns the socket below, for queries to the kernel; nil: there is none.
+// Raw returns the underlying socket, or nil.
 func (c *Conn) Raw() syscall.RawConn { return c.kernel.raw }
 
 // CanRoundTrip reports whether RoundTrip may be called: only for plain TCP on supported systems.
@@ -170,7 +173,7 @@ func (c *Conn) RoundTrip(out, into []byte) (quiet bool, wrote, n int, err error)
 	return c.plain.RoundTrip(out, into)
 }
 
-// CloseWrite ends the sending direction, like *net.TCPConn and *tls.Conn. Other connections are closed completely.
+// CloseWrite half-closes a TCP or TLS connection. Connections that do not support it are closed.
 func (c *Conn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
@@ -178,28 +181,29 @@ func (c *Conn) CloseWrite() error {
 	return c.Close()
 }
 
-// Reused reports whether the connection was idle before. The backend may close such a connection at the moment a request is sent.
+// Reused reports whether the connection was previously idle, in which case the backend may close it just as a
+// request is sent.
 func (c *Conn) Reused() bool { return c.reused }
 
-// Alive asks the kernel, without blocking, whether an idle connection is unchanged: still open and without unread data, which
-// would be taken for the next response. It returns true if the kernel cannot tell. It allocates nothing for a connection that is
-// alive.
+// Alive reports whether an idle connection is still open and has no unread data, which would be mistaken for
+// the next response. It does not block, and returns true if the kernel cannot tell. It does not allocate for
+// a live connection.
 //
-// With TLS, the unread data may be session tickets, which only reading would show. They arrive before the first response, so
-// treating them as data costs little.
+// With TLS, unread data may be session tickets. These arrive before the first response, so treating them as
+// data costs little.
 func (c *Conn) Alive() bool {
 	readable, ended := c.kernel.check()
 	return !ended && !readable
 }
 
-// Keep makes the connection available to Take. The response must have been read completely, and no deadline may be set. Keep
-// closes the connection instead if its backend was released for the last time or has changed its addresses since Open. If
-// Options.MaxIdleConns connections are idle, it closes the oldest one. Keep does nothing if the connection is closed or idle.
+// Keep returns the connection to the idle list. The response must be fully read and no deadline may be set.
+// Keep closes the connection instead if the backend was released or its addresses changed, and closes the
+// oldest idle connection at Options.MaxIdleConns. It does nothing if c is already closed or idle.
 //
-// idle is how long the connection may stay idle. 0: Options.IdleTimeout.
+// idle is the idle timeout; zero means Options.IdleTimeout.
 //
-// After a request over HTTP/2, the shared connection is kept, and c must not be used any more. With an idle time below 0 it ends, unless it has other
-// requests.
+// For an HTTP/2 stream, the shared connection is kept and c must not be used again. A negative idle closes
+// the shared connection unless it has other requests.
 func (c *Conn) Keep(idle time.Duration) {
 	if c.stream != nil {
 		c.keepStream(idle)
@@ -214,9 +218,9 @@ func (c *Conn) Keep(idle time.Duration) {
 	}
 }
 
-// Hold keeps the connection for a caller that will use it again after Resume. Until then it does not count as in use. Hold
-// returns false and closes the connection if Keep would close it. A held connection is closed when its backend is released for
-// the last time or changes its addresses, and at Options.MaxConns when its backend has no idle one to close.
+// Hold reserves the connection for the caller until Resume, without counting it as in use. If Keep would
+// close it, Hold does so and returns false. A held connection is closed when its backend is released or
+// changes addresses, and at Options.MaxConns if the backend has no idle connection to close.
 func (c *Conn) Hold() bool {
 	if c.stream != nil || c.secured && c.hasUnreadData() || !c.backend.conns.hold(c) {
 		c.Close()
@@ -225,21 +229,21 @@ func (c *Conn) Hold() bool {
 	return true
 }
 
-// Resume takes the connection back into use after Hold. It returns false if the connection was closed meanwhile.
+// Resume undoes Hold. It returns false if the connection has been closed.
 func (c *Conn) Resume() bool { return c.backend.conns.resume(c) }
 
-// LimitRequests records how many more requests the backend accepts on the connection (Keep-Alive: max). It reports whether there
-// may be another one. Some backends count the number down, others repeat the total; both work.
-func (c *Conn) LimitRequests(most int) (more bool) {
-	if c.requestsLeft == 0 || c.requestsLeft > most {
-		c.requestsLeft = most
+// LimitRequests records the backend's Keep-Alive max parameter and reports whether another request is
+// allowed. It handles both backends that count down and those that repeat the total.
+func (c *Conn) LimitRequests(limit int) (more bool) {
+	if c.requestsLeft == 0 || c.requestsLeft > limit {
+		c.requestsLeft = limit
 	}
 	c.requestsLeft--
 	return c.requestsLeft > 0
 }
 
-// hasUnreadData reports whether decrypted or buffered data is left, which the kernel does not know about. It would be taken for
-// the next response. With a deadline in the past, Read returns only such data.
+// hasUnreadData reports whether crypto/tls has buffered data, which the kernel cannot see and which would be
+// mistaken for the next response. With an expired deadline, Read returns only such data.
 func (c *Conn) hasUnreadData() bool {
 	if c.Conn.SetReadDeadline(time.Unix(1, 0)) != nil {
 		return true
@@ -249,8 +253,7 @@ func (c *Conn) hasUnreadData() bool {
 	return n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) || c.Conn.SetReadDeadline(time.Time{}) != nil
 }
 
-// Close closes the connection and ends running reads and writes. It may be called concurrently and repeatedly; further calls do
-// nothing and return nil.
+// Close closes the connection, unblocking reads and writes. It is idempotent and safe for concurrent use.
 func (c *Conn) Close() error {
 	if c.stream != nil {
 		return c.closeStream()
@@ -262,9 +265,9 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
-// Detach closes this side's descriptor without notifying the peer, for a caller that has duplicated it. So the memory of the
-// connection is freed. The connection counts as open until the returned Closer is closed. Detach must not be called concurrently
-// with other methods, and only if Plain is not nil.
+// Detach closes the descriptor, which the caller has duplicated, and frees the connection's memory. The
+// connection counts as open until the returned Closer is closed. Detach requires a non-nil Plain and must not
+// be called concurrently with other methods.
 func (c *Conn) Detach() io.Closer {
 	d := &detached{backend: c.backend}
 	d.closed.Store(!c.backend.conns.markDetached(c))
@@ -272,13 +275,13 @@ func (c *Conn) Detach() io.Closer {
 	return d
 }
 
-// detached counts a connection whose descriptor another component owns.
+// detached accounts for a connection whose descriptor is owned elsewhere.
 type detached struct {
 	backend *Backend
 	closed  atomic.Bool
 }
 
-// Close counts the connection out, once.
+// Close releases the connection's slot. It is idempotent.
 func (d *detached) Close() error {
 	if !d.closed.Swap(true) {
 		d.backend.conns.detachedClosed()

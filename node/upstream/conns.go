@@ -8,31 +8,32 @@ import (
 	"sync/atomic"
 )
 
-// conns are the connections of a backend from Open. The idle ones form a list in the order in which they were kept. Take and Keep
-// use the newest end. Connections that are too old or too many are closed at the oldest end, because the backend will close those
-// first.
+// conns tracks a backend's connections. Idle connections form a list ordered by last use. Take and Keep work
+// at the newest end. Expired and surplus connections are closed at the oldest end, since the backend would
+// close those first.
 type conns struct {
-	capacity int      // the maximum number of idle connections
-	clock    *sweeper // the registry's
+	capacity int      // maximum number of idle connections
+	clock    *sweeper // shared by the registry
 
 	version atomic.Uint32 // see Backend.Version
 
-	// mu guards the fields below and the fields of Conn that say so. No other lock is taken under it, and no connection closed: that
-	// is a system call, and with TLS a write that may block.
+	// mu guards the fields below and the marked fields of Conn. It is a leaf lock, and is not held while
+	// closing a connection, which may block with TLS.
 	mu             sync.Mutex
 	newest, oldest *Conn
-	epoch          uint64 // increases when the addresses change
-	ended          bool   // the backend was released; no connection is kept any more
+	epoch          uint64 // incremented when the addresses change
+	ended          bool   // the backend was released
 	open, idle     int    // open includes idle
 	opened, reused uint64
-	held           map[*Conn]struct{} // connections between Hold and Resume; nil until there are any
+	held           map[*Conn]struct{} // connections between Hold and Resume; allocated lazily
 
-	// busy counts the connections that are in use or being opened. The selection of backends reads it without the lock. It is
-	// next to the fields that are written under the lock, so an update costs no extra cache line.
+	// busy counts connections in use or being dialed. Load balancing reads it without the lock. It shares a
+	// cache line with the locked fields.
 	busy atomic.Int64
 }
 
-// dialStarted counts a connection before it is open. Otherwise a backend whose connects hang would look idle.
+// dialStarted counts a connection as busy before it is open. Otherwise a backend whose dials hang would look
+// idle.
 func (s *conns) dialStarted() { s.busy.Add(1) }
 
 // dialFailed undoes dialStarted.
@@ -52,7 +53,7 @@ func (s *conns) add() {
 	s.open++
 }
 
-// addShared and removeShared count an HTTP/2 connection. Its requests count as busy, and not the connection.
+// addShared counts an HTTP/2 connection. Its streams count as busy, not the connection itself.
 func (s *conns) addShared() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,7 +61,7 @@ func (s *conns) addShared() {
 	s.open++
 }
 
-// countReused counts a request over an HTTP/2 connection that had some before.
+// countReused counts a request on an existing HTTP/2 connection.
 func (s *conns) countReused() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,7 +74,7 @@ func (s *conns) removeShared() {
 	s.open--
 }
 
-// remove counts c out. It returns false if c was already closed.
+// remove unregisters c. It returns false if c was already closed.
 func (s *conns) remove(c *Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -93,7 +94,7 @@ func (s *conns) remove(c *Conn) bool {
 	return true
 }
 
-// hold reports whether c can be used again, and counts it out of busy until resume.
+// hold reports whether c is reusable and, if so, excludes it from busy until resume.
 func (s *conns) hold(c *Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,7 +134,7 @@ func (s *conns) markDetached(c *Conn) bool {
 	return true
 }
 
-// detachedClosed counts out a connection after markDetached.
+// detachedClosed unregisters a connection after markDetached.
 func (s *conns) detachedClosed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,21 +142,22 @@ func (s *conns) detachedClosed() {
 	s.busy.Add(-1)
 }
 
-// maxTries limits how many idle connections take compares. With TLS and preserve_host, they may all be for other server names.
+// maxTries limits the idle connections that take examines. With TLS and preserve_host, all may be for other
+// server names.
 const maxTries = 256
 
-// take returns the newest connection that has been idle for at most this many nanoseconds. 0: the registry's timeout. The sweeper
-// enforces that one, so the time of its last tick is exact enough.
-func (s *conns) take(most int64, as Identity) *Conn {
+// take returns the newest connection idle for at most maxIdle nanoseconds. Zero means the registry's timeout,
+// which the sweeper enforces, so its coarse clock suffices.
+func (s *conns) take(maxIdle int64, as Identity) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.clock.now.Load()
 	tries := maxTries
 	for c := s.newest; c != nil && tries > 0; c, tries = c.older, tries-1 {
-		if most != 0 || c.until != 0 {
+		if maxIdle != 0 || c.until != 0 {
 			now = s.clock.current()
 		}
-		if most != 0 && now-c.since > most {
+		if maxIdle != 0 && now-c.since > maxIdle {
 			return nil // the others are older
 		}
 		if (c.until == 0 || now < c.until) && c.name == string(as.Name) && c.accepted == as.Accepted {
@@ -167,8 +169,8 @@ func (s *conns) take(most int64, as Identity) *Conn {
 	return nil
 }
 
-// keep makes c the newest idle connection, for at most idle nanoseconds. 0: the registry's timeout. It returns a connection that
-// the caller has to close, which may be c itself.
+// keep adds c to the idle list for at most idle nanoseconds; zero means the registry's timeout. It returns a
+// connection for the caller to close, if any, which may be c itself.
 func (s *conns) keep(c *Conn, idle int64) (surplus *Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -190,7 +192,7 @@ func (s *conns) keep(c *Conn, idle int64) (surplus *Conn) {
 	return surplus
 }
 
-// link and unlink are called with mu held.
+// link adds c to the idle list. Both link and unlink require mu.
 func (s *conns) link(c *Conn) {
 	c.older, c.idle = s.newest, true
 	if s.newest != nil {
@@ -219,8 +221,8 @@ func (s *conns) unlink(c *Conn) {
 	s.busy.Add(1)
 }
 
-// expire closes idle connections: those with a timeout of their own that ends at now or before, and others that have been idle
-// since limit or longer. It returns how many.
+// expire closes idle connections whose individual timeout has expired at now, and others idle since limit or
+// earlier. It returns the number closed.
 func (s *conns) expire(limit, now int64) int {
 	s.mu.Lock()
 	old := s.detach(limit, now)
@@ -229,7 +231,8 @@ func (s *conns) expire(limit, now int64) int {
 	return len(old)
 }
 
-// closeOldest closes the oldest idle connection, or any held one if there is none. It reports whether there was one.
+// closeOldest closes the oldest idle connection or, failing that, a held one. It reports whether it closed
+// any.
 func (s *conns) closeOldest() bool {
 	s.mu.Lock()
 	c := s.oldest
@@ -249,7 +252,7 @@ func (s *conns) closeOldest() bool {
 	return true
 }
 
-// renew closes the idle and held connections. Connections opened before are not kept any more.
+// renew closes the idle and held connections, and prevents reuse of those in use.
 func (s *conns) renew() {
 	s.mu.Lock()
 	s.epoch++
@@ -259,7 +262,7 @@ func (s *conns) renew() {
 	closeAll(old)
 }
 
-// end closes the idle and held connections. No connection is kept any more.
+// end closes the idle and held connections and disables reuse for good.
 func (s *conns) end() {
 	s.mu.Lock()
 	s.ended = true
@@ -268,7 +271,7 @@ func (s *conns) end() {
 	closeAll(old)
 }
 
-// detach removes the connections that expire closes, so that the caller can close them without the lock. The caller holds mu.
+// detach unlinks the expired connections, for the caller to close without the lock. The caller holds mu.
 func (s *conns) detach(limit, now int64) []*Conn {
 	var old []*Conn
 	for c := s.oldest; c != nil; {
@@ -293,7 +296,7 @@ func closeAll(old []*Conn) {
 	}
 }
 
-// count fills in the counters of connections.
+// count fills in the connection counters.
 func (s *conns) count(c *Counters) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

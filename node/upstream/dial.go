@@ -14,9 +14,9 @@ const attemptDelay = 250 * time.Millisecond
 // dialFunc opens a connection to host:port.
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// dialAny connects to one of several addresses; there must be at least one. It begins with an address that depends on turn. When
-// an attempt fails or takes longer than attemptDelay, it also tries the next address. The first connection wins. All attempts
-// have ended when dialAny returns.
+// dialAny connects to one of addresses, which must not be empty. turn selects the first address. When an
+// attempt fails or exceeds attemptDelay, the next one starts. The first connection wins, and all attempts
+// finish before dialAny returns.
 func dialAny(ctx context.Context, dial dialFunc, addresses []string, turn uint64) (net.Conn, error) {
 	if len(addresses) == 1 {
 		return dial(ctx, "tcp", addresses[0])
@@ -33,7 +33,7 @@ type race struct {
 
 	started, ended int
 	results        chan result
-	errs           []error // by address; nil: not tried or not ended
+	errs           []error // per address; nil if untried or pending
 }
 
 type result struct {
@@ -86,8 +86,8 @@ func (r *race) drain() {
 	}
 }
 
-// failure returns one error for all attempts. It must not depend on turn, or the reason of a health check would change with every
-// probe. It is that of the first address whose error does not just mean that this machine has no route for the address family.
+// failure returns the error of the first address, skipping errors that only mean its address family is
+// unroutable. The result must not depend on turn, or the health check reason would change with every probe.
 func (r *race) failure() error {
 	var first error
 	for _, err := range r.errs {
@@ -104,8 +104,8 @@ func (r *race) failure() error {
 	return first
 }
 
-// position returns which of n addresses is the i-th to be tried. The first address changes with each turn, and the order of the
-// others with each cycle, so that the load of a failed address is spread over all others.
+// position returns the index of the i-th of n addresses to try. The first rotates with each turn and the rest
+// with each cycle, so that a failed address's load spreads over all others.
 func position(n int, turn uint64, i int) int {
 	size := uint64(n)
 	first := turn % size

@@ -2,14 +2,14 @@ package upstream
 
 import "time"
 
-// Drain is why a backend is out of rotation although its weight is not 0.
+// Drain records why and since when a backend is out of rotation.
 type Drain struct {
 	Reason string
 	Since  time.Time
 }
 
-// SetDrained replaces the set of drained backends, by address. They get no new requests, whatever their weight and the pool's other backends;
-// clients with a sticky cookie return to them. It also applies to backends that are acquired later.
+// SetDrained replaces the set of drained addresses. Drained backends get no new requests, except from clients
+// with a sticky cookie, even if the pool has no alternative. The set also applies to backends acquired later.
 func (r *Registry) SetDrained(drained map[string]Drain) {
 	var changed []*Backend
 	r.mu.Lock()
@@ -36,7 +36,7 @@ func (b *Backend) setDrain(drained map[string]Drain) {
 	}
 }
 
-// drainChanged updates the pools of the backend. One that returns gets a slow start, as after a failure.
+// drainChanged updates the backend's pools. An undrained backend gets a slow start, as after a failure.
 func (b *Backend) drainChanged() {
 	b.mu.Lock()
 	if b.drain.Load() == nil {
@@ -51,8 +51,8 @@ func (b *Backend) drainChanged() {
 	b.registry.options.Changed(b)
 }
 
-// Drained returns why the backend is out of rotation, or nil.
+// Drained returns the backend's drain record, or nil.
 func (b *Backend) Drained() *Drain { return b.drain.Load() }
 
-// inRotation reports whether the member gets new requests if its verdict allows it.
+// inRotation reports whether the member gets new requests when healthy.
 func (m Member) inRotation() bool { return m.Weight > 0 && m.Backend.drain.Load() == nil }

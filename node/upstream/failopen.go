@@ -2,8 +2,8 @@ package upstream
 
 import "slices"
 
-// mustFailOpen reports whether fewer members are healthy than PoolOptions.PanicPercent. Without a healthy member, a request that
-// may succeed is better than a certain 503: the check may be wrong, or the backend may have returned since the last probe.
+// mustFailOpen reports whether the healthy share of members is below PoolOptions.PanicPercent. A request that
+// might succeed is better than a certain 503: the check may be wrong, or the backend may have recovered.
 func (p *Pool) mustFailOpen() bool {
 	total, healthy := 0, 0
 	for _, m := range p.members {
@@ -31,7 +31,7 @@ func (p *Pool) FailsOpen() bool {
 	return t != nil && t.failOpen // nil: NewPool is still running
 }
 
-// usedByFailOpenPool reports whether a pool that fails open uses the backend, whatever its verdict. The caller holds mu.
+// usedByFailOpenPool reports whether a fail-open pool uses the backend. The caller holds mu.
 func (b *Backend) usedByFailOpenPool() bool {
 	for p := range b.pools {
 		if t := p.eligible.Load(); t != nil && t.failOpen && slices.Contains(t.backends, b) {
@@ -41,7 +41,7 @@ func (b *Backend) usedByFailOpenPool() bool {
 	return false
 }
 
-// FailsOpen reports whether any pool of the backend fails open.
+// FailsOpen reports whether any of the backend's pools is failing open.
 func (b *Backend) FailsOpen() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -13,37 +13,37 @@ import (
 )
 
 const (
-	// resolveInterval is the time between two lookups of a name, ±10 %. The resolver does not return the TTL; half a minute is
-	// common for services whose addresses change.
+	// resolveInterval is the interval between lookups, ±10%. The resolver does not expose TTLs; 30 seconds is
+	// common for services with changing addresses.
 	resolveInterval = 30 * time.Second
-	// resolveBackoff is the maximum pause after the first failed lookup. It doubles with each further failure, up to
+	// resolveBackoff is the maximum delay after the first failed lookup. It doubles with each failure, up to
 	// resolveInterval.
 	resolveBackoff = time.Second
-	// lookupTimeout limits one lookup. The system's resolver repeats a lost query after five seconds, so there is time for one
-	// repetition.
+	// lookupTimeout allows for one retransmission, which the resolver sends after five seconds.
 	lookupTimeout = 10 * time.Second
-	// keepGone is how long the last addresses are used after the DNS has reported that the name does not exist or has no address.
-	// Records are sometimes deleted by mistake. But an address that was given up may get another owner, so it is not used for
-	// ever. A lookup that fails has no such limit.
+	// keepGone is the grace period for the last addresses after NXDOMAIN or an empty answer. Records are
+	// sometimes deleted by mistake, but a released address may be reassigned. Failed lookups have no such
+	// limit.
 	keepGone = 10 * time.Minute
-	// maxLookups limits the concurrent lookups of a registry. Each needs two sockets, and a generation may add a thousand names.
+	// maxLookups limits the concurrent lookups of a registry. Each needs two sockets, and a generation may
+	// add a thousand names.
 	maxLookups = 64
 )
 
-// Resolver looks up a name like net.Resolver; network is always "ip". If there is no address, it returns a *net.DNSError with
-// IsNotFound or an empty result. Addresses together with an error mean that only the lookup of the other address family failed.
-// It must respect ctx and is called concurrently.
+// Resolver resolves names like net.Resolver; network is always "ip". If there are no addresses, it returns an
+// empty result or a *net.DNSError with IsNotFound. Addresses together with an error mean that only one
+// address family failed. It must respect ctx and be safe for concurrent use.
 type Resolver interface {
 	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
-// ResolveError means that no address of a backend's name is known: none was found yet, or the name was deleted.
+// ResolveError means that a backend's host name has no known addresses.
 type ResolveError struct {
 	Host string
 	Err  error
 }
 
-// Error omits the name server and the query, so that the text is short and always the same.
+// Error omits the name server and query, to keep the message short and stable.
 func (e *ResolveError) Error() string { return fmt.Sprintf("cannot resolve %s: %s", e.Host, e.cause()) }
 
 func (e *ResolveError) cause() string {
@@ -61,7 +61,7 @@ func (e *ResolveError) cause() string {
 	}
 }
 
-// Unwrap returns the error of the resolver, or of the context that ended the wait.
+// Unwrap returns the resolver or context error.
 func (e *ResolveError) Unwrap() error { return e.Err }
 
 var (
@@ -69,53 +69,54 @@ var (
 	errReleased  = errors.New("the backend was released before its name was looked up")
 )
 
-// hostname keeps the addresses of a backend's host name current. One goroutine looks it up between start and stop. Requests use
-// the last result, and wait only if there is none yet.
+// hostname resolves a backend's host name in the background, between start and stop. Requests use the last
+// result and wait only for the first.
 type hostname struct {
 	host, port string
 	resolver   Resolver
-	lenient    Resolver      // used if resolver keeps failing; nil: none
-	slots      chan struct{} // shared by the names of the registry: maxLookups
+	lenient    Resolver      // optional fallback if resolver keeps failing
+	slots      chan struct{} // registry-wide semaphore of size maxLookups
 	random     func(n int64) int64
 	logger     *slog.Logger
-	changed    func() // called on the goroutine after the addresses have changed
+	changed    func() // called from the goroutine when the addresses change
 
-	current  atomic.Pointer[addressList] // nil: no lookup has ended yet
+	current  atomic.Pointer[addressList] // nil until the first lookup finishes
 	resolved chan struct{}               // closed when current is set for the first time
 	turn     atomic.Uint64               // counts dials
-	retry    chan struct{}               // holds one signal: a dial had no address
+	retry    chan struct{}               // signals that a dial found no address; capacity 1
 
 	cancel context.CancelFunc
-	done   chan struct{} // closed when the goroutine has ended
+	done   chan struct{} // closed when the goroutine exits
 
 	// Used only by the goroutine.
 	found     []netip.Addr // the addresses in current
 	failures  int          // consecutive lookups that failed completely or for one family
-	goneSince time.Time    // when the DNS first reported that the name does not exist; zero: it does
+	goneSince time.Time    // first NXDOMAIN, or zero if the name exists
 }
 
-// addressList is the immutable result of lookups.
+// addressList is an immutable lookup result.
 type addressList struct {
 	dial []string // host:port, families alternating, in a stable order
-	err  error    // why there are none: a *ResolveError
+	err  error    // a *ResolveError if dial is empty
 }
 
 // start starts the lookups.
 func (n *hostname) start() {
-	n.turn.Store(uint64(n.random(1 << 30))) // nodes must not all begin with the same address
+	n.turn.Store(uint64(n.random(1 << 30))) // so that nodes start with different addresses
 	n.resolved, n.done, n.retry = make(chan struct{}), make(chan struct{}), make(chan struct{}, 1)
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	go n.run(ctx)
 }
 
-// stop ends the lookups and waits for the goroutine. Known addresses remain usable; requests that wait for the first lookup fail.
+// stop stops the lookups and waits for the goroutine. Known addresses remain usable; requests waiting for the
+// first lookup fail.
 func (n *hostname) stop() {
 	n.cancel()
 	<-n.done
 }
 
-// run is the goroutine of a hostname.
+// run is the lookup goroutine.
 func (n *hostname) run(ctx context.Context) {
 	defer close(n.done)
 	pause := time.NewTimer(0)
@@ -144,12 +145,12 @@ func (n *hostname) run(ctx context.Context) {
 	}
 }
 
-// lenientAfter is how many consecutive lookups have to fail, over about a minute, before the lenient resolver is used for a name
-// with known addresses. Some systems have a search domain that never responds.
+// lenientAfter is the number of consecutive failures, about a minute's worth, before a name with known
+// addresses falls back to the lenient resolver. Some systems have a search domain that never responds.
 const lenientAfter = 6
 
-// lookup runs one lookup. Without an error it returns at least one address. With an error, it may return the addresses of one
-// family.
+// lookup runs one lookup. Without an error it returns at least one address. With an error, it may return the
+// addresses of one family.
 func (n *hostname) lookup(ctx context.Context) ([]netip.Addr, error) {
 	select {
 	case n.slots <- struct{}{}:
@@ -169,8 +170,8 @@ func (n *hostname) lookup(ctx context.Context) ([]netip.Addr, error) {
 	return found, err
 }
 
-// update stores the result of a lookup and reports whether it replaced addresses. Only the first failure and the next success are
-// logged.
+// update stores the result of a lookup and reports whether it replaced addresses. Only the first failure and
+// the next success are logged.
 func (n *hostname) update(found []netip.Addr, err error, now time.Time) (replaced bool) {
 	before := n.current.Load()
 	had := before != nil && before.err == nil
@@ -215,7 +216,7 @@ func (n *hostname) missing(found []netip.Addr) (missing []netip.Addr) {
 	return missing
 }
 
-// recordFailure keeps the current addresses, unless the name has not existed for too long.
+// recordFailure handles a failed lookup. It keeps the current addresses until keepGone expires.
 func (n *hostname) recordFailure(err *ResolveError, had bool, now time.Time) (replaced bool) {
 	n.failures++
 	if notFound(err) && n.goneSince.IsZero() {
@@ -224,10 +225,12 @@ func (n *hostname) recordFailure(err *ResolveError, had bool, now time.Time) (re
 	gone := had && notFound(err) && now.Sub(n.goneSince) >= keepGone
 	switch {
 	case gone:
-		n.logger.Warn("backend's host name no longer exists; its last addresses are not used any more", "error", err, "since", n.goneSince)
+		n.logger.Warn("backend's host name no longer exists; its last addresses are not used any more",
+			"error", err, "since", n.goneSince)
 	case n.failures > 1:
 	case had:
-		n.logger.Warn("cannot resolve backend's host name; its last addresses stay in use", "error", err, "addresses", n.current.Load().dial)
+		n.logger.Warn("cannot resolve backend's host name; its last addresses stay in use",
+			"error", err, "addresses", n.current.Load().dial)
 	default:
 		n.logger.Warn("cannot resolve backend's host name", "error", err)
 	}
@@ -255,8 +258,8 @@ func (n *hostname) pause() time.Duration {
 	return most/2 + random(most/2+1)
 }
 
-// addresses returns at least one address or a *ResolveError. It waits, until ctx ends, only if no lookup has ended yet. If there
-// is no address, it triggers another lookup, at most once in resolveBackoff.
+// addresses returns at least one address or a *ResolveError. It blocks only for the first lookup. If there
+// are no addresses, it triggers a new lookup, at most once per resolveBackoff.
 func (n *hostname) addresses(ctx context.Context) ([]string, error) {
 	a := n.current.Load()
 	if a == nil {
@@ -269,7 +272,7 @@ func (n *hostname) addresses(ctx context.Context) ([]string, error) {
 			return nil, &ResolveError{Host: n.host, Err: ctx.Err()}
 		}
 	}
-	if a.err != nil { // finds a backend that has just been started
+	if a.err != nil { // picks up a backend that has just started
 		select {
 		case n.retry <- struct{}{}:
 		default:
@@ -278,8 +281,8 @@ func (n *hostname) addresses(ctx context.Context) ([]string, error) {
 	return a.dial, a.err
 }
 
-// sortAddresses returns the addresses in a stable order, because name servers shuffle them: sorted, with alternating families
-// (RFC 8305 section 4). So a family without a route delays one attempt, not several in a row.
+// sortAddresses sorts addresses, which name servers shuffle, and interleaves the families (RFC 8305 section
+// 4), so that an unroutable family does not delay consecutive attempts.
 func sortAddresses(found []netip.Addr, port string) []string {
 	var v4, v6 []netip.Addr
 	for _, a := range found {

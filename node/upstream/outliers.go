@@ -6,7 +6,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/outlier"
 )
 
-// outliers is the outlier detection of a pool.
+// outliers is a pool's outlier detection state.
 type outliers struct {
 	detector     *outlier.Detector
 	records      map[*Backend]*outlier.Record
@@ -14,11 +14,14 @@ type outliers struct {
 	onEjection   func(*Backend)
 }
 
-// DetectOutliers makes the pool skip the backends that d ejects, unless less than panicPercent of its members would be left. d
-// must already contain the members, by their Identity. onEjection is called after a request has caused an ejection, on the
-// goroutine of that request, and must not block.
+// DetectOutliers makes the pool skip backends ejected by d, unless fewer than panicPercent of its members
+// would remain. d must already contain the members, keyed by Identity. onEjection is called on the goroutine
+// of the request that caused an ejection, and must not block.
 func (p *Pool) DetectOutliers(d *outlier.Detector, panicPercent uint32, onEjection func(*Backend)) {
-	g := &outliers{detector: d, records: make(map[*Backend]*outlier.Record, len(p.members)), panicPercent: panicPercent, onEjection: onEjection}
+	g := &outliers{
+		detector: d, records: make(map[*Backend]*outlier.Record, len(p.members)),
+		panicPercent: panicPercent, onEjection: onEjection,
+	}
 	for _, m := range p.members {
 		if r := d.Record(m.Backend.Identity()); r != nil {
 			g.records[m.Backend] = r
@@ -28,7 +31,7 @@ func (p *Pool) DetectOutliers(d *outlier.Detector, panicPercent uint32, onEjecti
 	p.rebuild()
 }
 
-// Observe records how a request to a member has ended.
+// Observe records the outcome of a request to a member.
 func (p *Pool) Observe(b *Backend, o outlier.Outcome) {
 	if o == outlier.Success && p.eligible.Load().failOpen && !b.acceptsTraffic() {
 		b.reportServed()
@@ -43,11 +46,11 @@ func (p *Pool) Observe(b *Backend, o outlier.Outcome) {
 	}
 }
 
-// Refresh applies the current ejections of the detector.
+// Refresh applies the detector's current ejections.
 func (p *Pool) Refresh() { p.rebuild() }
 
-// Ejection returns the current ejection of a member.
-func (p *Pool) Ejection(b *Backend) (e outlier.Ejection, stands bool) {
+// Ejection returns a member's current ejection, if any.
+func (p *Pool) Ejection(b *Backend) (e outlier.Ejection, ok bool) {
 	g := p.outliers.Load()
 	if g == nil {
 		return p.unresponsiveEjection(b)
@@ -58,8 +61,8 @@ func (p *Pool) Ejection(b *Backend) (e outlier.Ejection, stands bool) {
 	return outlier.Ejection{}, false
 }
 
-// ejectedMembers returns the ejected members, including those of weight 0. It returns nil if ejections are ignored because too
-// few backends would be left. failOpen: the pool fails open.
+// ejectedMembers returns the ejected members, including those of weight 0. It returns nil if too few backends
+// would remain.
 func (p *Pool) ejectedMembers(failOpen bool) map[*Backend]bool {
 	g := p.outliers.Load()
 	if g == nil {
@@ -68,13 +71,13 @@ func (p *Pool) ejectedMembers(failOpen bool) map[*Backend]bool {
 	ejected := make(map[*Backend]bool)
 	total, left := 0, 0
 	for _, m := range p.members {
-		_, stands := p.Ejection(m.Backend)
-		if stands {
+		_, isEjected := p.Ejection(m.Backend)
+		if isEjected {
 			ejected[m.Backend] = true
 		}
 		if m.inRotation() {
 			total++
-			if (failOpen || m.Backend.acceptsTraffic()) && !stands {
+			if (failOpen || m.Backend.acceptsTraffic()) && !isEjected {
 				left++
 			}
 		}

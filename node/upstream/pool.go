@@ -14,47 +14,48 @@ import (
 // Member is a backend with its weight in a pool.
 type Member struct {
 	Backend *Backend
-	// Relative to the other members. 0: no new requests.
+	// Weight is relative to the other members. Zero means no new requests.
 	Weight uint32
 }
 
 // PoolOptions configure a pool. The zero value is round robin.
 type PoolOptions struct {
-	// Nil: round robin. It must not be changed.
+	// Balancing must not be modified. If nil, round robin is used.
 	Balancing *resourcev1.LoadBalancing
-	// Nil, or without max_connections and max_requests: no limits.
+	// CircuitBreaker optionally limits concurrent requests.
 	CircuitBreaker *resourcev1.CircuitBreaker
-	// The previous pool of the same name, whose circuit breaker counts are continued. Nil: none.
+	// Before is the previous pool of the same name, if any. Its circuit breaker counts carry over.
 	Before *Pool
-	// The time in which a new or returning backend reaches its full share. 0: at once. Hash policies have no slow start.
+	// SlowStart is the ramp-up time for a new or recovered backend. Zero disables it. Hash policies ignore
+	// it.
 	SlowStart time.Duration
-	// The pool fails open, which means that it uses all members regardless of their verdicts, if less than this percentage is
-	// healthy. 0: never.
+	// PanicPercent is the healthy percentage below which the pool fails open and ignores verdicts. Zero means
+	// never.
 	PanicPercent uint32
-	// Returns 64 random bits. Called concurrently. Nil: math/rand/v2.
+	// Random returns 64 random bits. It is called concurrently. If nil, math/rand/v2 is used.
 	Random func() uint64
 }
 
-// Pool selects one of several backends for each request, by weight, among the eligible ones. Its methods may be called
-// concurrently.
+// Pool selects an eligible backend for each request. It is safe for concurrent use.
 type Pool struct {
 	members []Member
 	options PoolOptions
 	policy  balance.Policy
-	table   func() *balance.Table // of members, with hash policies; else nil
+	table   func() *balance.Table // nil unless the policy hashes
 
-	// Replaced as a whole when a verdict changes, so that Select needs no lock.
+	// eligible is replaced atomically when a verdict changes, so that Select needs no lock.
 	eligible atomic.Pointer[eligible]
 
-	outliers atomic.Pointer[outliers] // nil: no outlier detection
-	breaker  *breaker                 // nil: no limits
+	outliers atomic.Pointer[outliers] // nil without outlier detection
+	breaker  *breaker                 // nil without limits
 
-	// rebuilding serialises rebuilds, so that the last one sees all verdicts. It is taken with no other lock held.
+	// rebuilding serializes rebuilds, so that the last one sees all verdicts. It is acquired with no other
+	// lock held.
 	rebuilding sync.Mutex
 }
 
-// NewPool returns a pool of members, which it copies. The caller releases the backends after Close. NewPool panics on a policy
-// for which Supports returns an error.
+// NewPool returns a pool with a copy of members. The caller releases the backends after Close. NewPool panics
+// if [balance.PolicyOf] rejects the policy.
 func NewPool(members []Member, o PoolOptions) *Pool {
 	policy, err := balance.PolicyOf(o.Balancing.GetPolicy())
 	if err != nil {
@@ -68,7 +69,7 @@ func NewPool(members []Member, o PoolOptions) *Pool {
 	if policy.NewTable != nil {
 		p.useTable(policy.NewTable)
 	}
-	// The pool joins first, so that no change of a verdict is missed.
+	// Join first, so that no verdict change is missed.
 	for _, m := range p.members {
 		m.Backend.join(p)
 	}
@@ -76,8 +77,8 @@ func NewPool(members []Member, o PoolOptions) *Pool {
 	return p
 }
 
-// lazyTableSize is the maximum number of members for which the first request builds the table, which takes less than a
-// millisecond. Many routes never get a request, and a table needs 64 KiB.
+// lazyTableSize is the largest pool whose hash table is built on first use, in under a millisecond. A table
+// takes 64 KiB, and many routes never get a request.
 const lazyTableSize = 100
 
 // useTable makes the pool select by a hash table.
@@ -88,8 +89,8 @@ func (p *Pool) useTable(table func([]balance.Member) *balance.Table) {
 	}
 }
 
-// tableMembers returns the members for a table. The key is the backend's address: with its identity, a change of the health check
-// would move all clients.
+// tableMembers returns the hash table members. They are keyed by address rather than identity, so that
+// changing a health check does not move clients.
 func (p *Pool) tableMembers() []balance.Member {
 	members := make([]balance.Member, len(p.members))
 	for i, m := range p.members {
@@ -98,21 +99,22 @@ func (p *Pool) tableMembers() []balance.Member {
 	return members
 }
 
-// Close stops updates by verdicts. Running requests may still use the pool.
+// Close unsubscribes the pool from verdict changes. In-flight requests may still use it.
 func (p *Pool) Close() {
 	for _, m := range p.members {
 		m.Backend.leave(p)
 	}
 }
 
-// Members returns the members given to NewPool. The slice must not be changed.
+// Members returns the members passed to NewPool. The slice must not be modified.
 func (p *Pool) Members() []Member { return p.members }
 
-// Balancing returns PoolOptions.Balancing. It must not be changed.
+// Balancing returns PoolOptions.Balancing. It must not be modified.
 func (p *Pool) Balancing() *resourcev1.LoadBalancing { return p.options.Balancing }
 
-// Preview returns the backend that hash selects, or the first eligible one if the policy uses no hash, without counting a
-// selection. If no member is eligible, it returns the first member and false. It returns nil for an empty pool.
+// Preview returns the backend that hash selects, or the first eligible one if the policy uses no hash,
+// without counting a selection. If no member is eligible, it returns the first member and false. It returns
+// nil for an empty pool.
 func (p *Pool) Preview(hash uint64) (b *Backend, isEligible bool) {
 	if p.table != nil {
 		if b := p.Select(hash, nil); b != nil {
@@ -133,12 +135,13 @@ func (p *Pool) HasEligible() bool { return len(p.eligible.Load().backends) > 0 }
 // HasHealthy reports whether any eligible member is healthy and reachable. Without one, the pool may fail open.
 func (p *Pool) HasHealthy() bool { return p.eligible.Load().healthy }
 
-// AcceptsReturning reports whether a client of b, a member, may stay with it. A member of weight 0 keeps its clients. If the pool
-// uses avoided or ejected backends for lack of others, their clients stay too.
+// AcceptsReturning reports whether member b keeps its sticky clients. A member of weight 0 does, as do
+// avoided or ejected members that the pool uses for lack of alternatives.
 func (p *Pool) AcceptsReturning(b *Backend) bool {
 	t := p.eligible.Load()
 	unresponsive := t.unresponsiveEjection(b)
-	return (t.failOpen || b.acceptsTraffic()) && (t.usesAvoided || !b.Avoided()) && !t.ejected[b] && (unresponsive == nil || !unresponsive.failed)
+	return (t.failOpen || b.acceptsTraffic()) && (t.usesAvoided || !b.Avoided()) && !t.ejected[b] &&
+		(unresponsive == nil || !unresponsive.failed)
 }
 
 // rebuild determines the eligible members from the current verdicts.
@@ -147,7 +150,8 @@ func (p *Pool) rebuild() {
 	defer p.rebuilding.Unlock()
 	next := &eligible{failOpen: p.mustFailOpen()}
 	weights := p.addEligible(next)
-	if len(weights) == 0 && !next.failOpen && p.options.PanicPercent > 0 { // no healthy member is reachable, and an unhealthy one may have returned
+	// If no healthy member is reachable, an unhealthy one may have recovered.
+	if len(weights) == 0 && !next.failOpen && p.options.PanicPercent > 0 {
 		next.failOpen = true
 		weights = p.addEligible(next)
 	}
@@ -167,7 +171,8 @@ func (p *Pool) rebuild() {
 func (p *Pool) addEligible(t *eligible) (weights []uint32) {
 	t.ejected = p.ejectedMembers(t.failOpen)
 	for _, m := range p.members {
-		if m.inRotation() && (t.failOpen || m.Backend.acceptsTraffic()) && (t.usesAvoided || !m.Backend.Avoided()) && !t.ejected[m.Backend] {
+		if m.inRotation() && (t.failOpen || m.Backend.acceptsTraffic()) &&
+			(t.usesAvoided || !m.Backend.Avoided()) && !t.ejected[m.Backend] {
 			t.backends = append(t.backends, m.Backend)
 			weights = append(weights, m.Weight)
 		}

@@ -9,22 +9,22 @@ import (
 )
 
 var (
-	// ErrFull means that the pool is full and so is its queue.
+	// ErrFull means that both the pool and its queue are full.
 	ErrFull = errors.New("circuit breaker: limit reached")
-	// ErrPendingTimeout means that a request has waited too long for a permit.
+	// ErrPendingTimeout means that a request timed out waiting for a permit.
 	ErrPendingTimeout = errors.New("circuit breaker: timeout while waiting for a permit")
 )
 
-// Waiter is a request that waits for a permit. Wait must be called.
+// Waiter is a request queued for a permit. Wait must be called.
 type Waiter struct {
 	pool    *Pool
 	hash    uint64
-	number  uint64        // in the order of arrival
-	element *list.Element // guarded by load.mu; nil: the permit has been granted
+	number  uint64        // arrival order
+	element *list.Element // guarded by load.mu; nil once the permit is granted
 	permit  chan Permit   // capacity 1
 }
 
-// Queue adds a request to the queue after Acquire has found the pool full. The error is ErrFull.
+// Queue enqueues a request after Acquire found the pool full. It returns ErrFull if the queue is full.
 func (p *Pool) Queue(hash uint64) (*Waiter, error) {
 	b := p.breaker
 	b.lock()
@@ -44,8 +44,8 @@ func (p *Pool) Queue(hash uint64) (*Waiter, error) {
 	return w, nil
 }
 
-// Wait waits for the permit until the pool's pending timeout or the end of ctx. It returns a zero permit without an error if no
-// backend is eligible any more. The error is ErrPendingTimeout or that of ctx.
+// Wait blocks until a permit is granted, the pending timeout expires or ctx is done. It returns a zero permit
+// and no error if no backend is eligible anymore.
 func (w *Waiter) Wait(ctx context.Context) (Permit, error) {
 	timeout := time.NewTimer(w.pool.breaker.timeout)
 	defer timeout.Stop()
@@ -64,7 +64,7 @@ func (w *Waiter) Wait(ctx context.Context) (Permit, error) {
 	}
 }
 
-// expire ends the wait, unless the permit has just been granted.
+// expire handles a timeout, unless the permit has just been granted.
 func (w *Waiter) expire() (Permit, error) {
 	l := w.pool.breaker.load
 	l.mu.Lock()
@@ -77,7 +77,7 @@ func (w *Waiter) expire() (Permit, error) {
 	return Permit{}, ErrPendingTimeout
 }
 
-// cancel ends the wait. If the permit has just been granted, cancel releases it.
+// cancel leaves the queue, releasing the permit if it has just been granted.
 func (w *Waiter) cancel() {
 	l := w.pool.breaker.load
 	l.mu.Lock()
@@ -91,9 +91,9 @@ func (w *Waiter) cancel() {
 	}
 }
 
-// grantWaiting grants permits to waiting requests in the order of their arrival. It is called with mu held whenever there may be
-// more room. The pools of several generations can have different backends, so a full pool does not block requests that wait for
-// another generation's pool.
+// grantWaiting grants permits in arrival order. It is called with mu held whenever capacity may have
+// increased. Pools of different generations can have different backends, so one full pool does not block the
+// others' queues.
 func (l *load) grantWaiting() {
 	for full := 0; full < len(l.queues); {
 		next := full // among the pools not yet found full, the one with the oldest waiter

@@ -17,47 +17,47 @@ import (
 )
 
 // ErrClosed is returned by Acquire after Registry.Close.
-var ErrClosed = errors.New("the registry of backends is closed")
+var ErrClosed = errors.New("backend registry is closed")
 
-// Options of a Registry. The zero value works.
+// Options configure a Registry. The zero value is valid. All hooks are optional and are called with no lock
+// held.
 type Options struct {
-	// Nil: no logging.
+	// Logger is optional.
 	Logger *slog.Logger
-	// Added is called when a backend is acquired for the first time, before Acquire returns. Removed is called when it is
-	// released for the last time, when no pool contains it any more. Health checks use these hooks. No lock is held. Nil: not
-	// called.
+	// Added is called on a backend's first Acquire, and Removed on its last Release, when no pool contains
+	// it. Health checks use these hooks.
 	Added, Removed func(*Backend)
-	// Called after the state or reason of a verdict has changed and the pools have been updated, on the goroutine that called
-	// SetVerdict. No lock is held. Nil: not called.
+	// Changed is called synchronously after a backend's verdict, drain or ejection state has changed and its
+	// pools are updated.
 	Changed func(*Backend)
-	// Called with a *DialError when Open has failed and the cause is not local, on the goroutine that called Open. No lock is
-	// held. Nil: not called.
+	// Failed is called synchronously with a *DialError when Open fails for a non-local reason.
 	Failed func(*Backend, error)
-	// Called after a successful request to an unhealthy backend of a pool that fails open, about once a second for each backend.
-	// No lock is held. Nil: not called.
+	// Served is called after a successful request to an unhealthy backend in a fail-open pool, at most about
+	// once a second per backend.
 	Served func(*Backend)
-	// Limits name lookup, connect and TLS handshake together, unless the caller's context has a deadline. 0: 5 s.
+	// ConnectTimeout covers name lookup, connect and TLS handshake, unless the context has a deadline. The
+	// default is 5s.
 	ConnectTimeout time.Duration
-	// The idle timeout of connections for which Keep is given none. They are closed up to a second early, or up to a quarter of
-	// the timeout if that is shorter. 0: 60 s.
+	// IdleTimeout applies when Keep is given no timeout. Connections close early by up to a second or a
+	// quarter of the timeout, whichever is less. The default is 60s.
 	IdleTimeout time.Duration
-	// The maximum number of idle connections for each backend. 0: 4096. There are only as many as were in use at a time, and MaxConns is
-	// kept by closing them.
+	// MaxIdleConns limits idle connections per backend. The default is 4096. They also count toward MaxConns.
 	MaxIdleConns int
-	// The limit for connections from Open, including idle ones, of all backends together. One of several backends gets 8/9 of them at
-	// most. At the limit, Open closes idle connections, and waits up to the connect timeout if there are none. 0: no limit.
-	// Connections from DialService and Backend.Dial count too, beyond a reserve of their own.
+	// MaxConns limits the total connections from Open, including idle ones. One of several backends gets at
+	// most 8/9 of them. At the limit, Open closes idle connections or waits up to the connect timeout.
+	// Connections from DialService and Backend.Dial count once their reserve is used up. Zero means no limit.
 	MaxConns int
-	// Called at the limit, at most once a second, to close idle connections from DialService. No lock is held. Nil: not called.
+	// CloseIdleServices is called at the limit, at most once a second, to close idle connections from
+	// DialService.
 	CloseIdleServices func()
-	// Looks up host names in the background. Nil: Go's own resolver with the system's name servers and hosts file.
+	// Resolver resolves host names in the background. If nil, the pure Go resolver is used.
 	Resolver Resolver
-	lenient  Resolver // used if Resolver keeps failing; nil: none
-	// Returns a random number in [0, n); n is above 0. It spreads lookups over time and connections over addresses. Called
-	// concurrently. Nil: math/rand/v2.
+	lenient  Resolver // optional fallback if Resolver keeps failing
+	// Random returns a number in [0, n), for n > 0, to jitter lookups and rotate addresses. It is called
+	// concurrently. If nil, math/rand/v2 is used.
 	Random func(n int64) int64
-	// Opens the connection below TLS. network is "tcp", and address host:port with an IP address, or "unix" and a path. It must
-	// respect ctx. DialService also passes host names. Nil: a net.Dialer does.
+	// DialContext opens the underlying connection: "tcp" with an IP address and port, or "unix" with a path.
+	// DialService also passes host names. It must respect ctx. If nil, a net.Dialer is used.
 	DialContext func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
@@ -97,21 +97,22 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Registry holds all backends that any generation uses. Its methods may be called concurrently.
+// Registry holds the backends of all generations. It is safe for concurrent use.
 type Registry struct {
 	options Options
-	lookups chan struct{} // holds a value for each running lookup
+	lookups chan struct{} // semaphore of size maxLookups
 	sweeper *sweeper
 	serving atomic.Bool
-	open    atomic.Int64 // connections from Open, including those that are being opened
+	open    atomic.Int64 // connections from Open, including pending dials
 	several atomic.Bool  // there is more than one backend; written with mu held
 
-	reserved atomic.Int64 // connections of services and probes that are in the reserve, and not in open
+	reserved atomic.Int64 // service and probe connections counted in the reserve instead of open
 	probes   service
 
-	nextLook, nextServiceLook atomic.Int64 // when makeRoom may look for idle connections again, by the sweeper's clock
+	nextScan, nextServiceScan atomic.Int64 // earliest next scans by makeRoom, on the sweeper's clock
 
-	// mu guards the fields below and the refs of every backend. No other lock is taken and no hook called under it.
+	// mu guards the fields below and every backend's refs. It is a leaf lock and is not held while calling
+	// hooks.
 	mu          sync.Mutex
 	backends    map[identity]*Backend
 	services    map[string]*service // by address
@@ -150,9 +151,9 @@ func (r *Registry) appendBackends(to []*Backend) []*Backend {
 	return to
 }
 
-// Acquire returns the backend described by s and takes a reference, which Release gives back. Equal specs return the same
-// backend, for all generations. Acquire does not block and does not resolve the host name. The messages in s are kept and must
-// not be changed. The error is a *SpecError or ErrClosed.
+// Acquire returns a reference to the backend described by s, which the caller must Release. Equal specs yield
+// the same backend across generations. Acquire does not block or resolve names. It retains the messages in s,
+// which must not be modified. The error is a *SpecError or ErrClosed.
 func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	s.Host = canonicalHost(s.Host)
 	id := identity{tls: digestOf(s.TLS), check: digestOf(s.Check), http2: s.HTTP2}
@@ -178,11 +179,11 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	return b, nil
 }
 
-// StartServing marks the start of traffic. Backends acquired later get a slow start. Those acquired before start together, so
-// there is nothing to protect them from.
+// StartServing marks the start of traffic. Only backends acquired afterwards get a slow start, since the
+// initial ones all start together.
 func (r *Registry) StartServing() { r.serving.Store(true) }
 
-// findOrAdd returns the backend and counts the reference.
+// findOrAdd returns the backend and increments its reference count.
 func (r *Registry) findOrAdd(id identity, s Spec) (b *Backend, fresh bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -216,8 +217,8 @@ func (r *Registry) findOrAdd(id identity, s Spec) (b *Backend, fresh bool, err e
 	return b, true, nil
 }
 
-// acquireTLS returns the parsed TLS settings. The caller holds mu. Parsing under the lock is acceptable: it happens once for each
-// content while a generation is built, and requests do not take this lock.
+// acquireTLS returns the parsed TLS settings. The caller holds mu. Parsing under the lock is acceptable: it
+// happens once per distinct setting, and requests do not take this lock.
 func (r *Registry) acquireTLS(d digest, s Spec) (*tlsTemplate, error) {
 	m, ok := r.tlsSettings[d]
 	if !ok {
@@ -232,7 +233,7 @@ func (r *Registry) acquireTLS(d digest, s Spec) (*tlsTemplate, error) {
 	return m, nil
 }
 
-// release gives back one reference to b.
+// release drops one reference to b.
 func (r *Registry) release(b *Backend) {
 	r.mu.Lock()
 	if r.backends[b.id] != b {
@@ -261,7 +262,7 @@ func (r *Registry) remove(b *Backend) {
 	}
 }
 
-// shutDown calls Options.Removed, stops name lookups and closes idle connections. Running requests continue.
+// shutDown calls Options.Removed, stops lookups and closes idle connections. In-flight requests continue.
 func (r *Registry) shutDown(b *Backend) {
 	r.options.Removed(b)
 	if b.name != nil {
@@ -272,8 +273,8 @@ func (r *Registry) shutDown(b *Backend) {
 	r.options.Logger.Debug("backend removed", "backend", b.address)
 }
 
-// Close removes all remaining backends and waits for the registry's goroutines. After that, Release does nothing and Acquire
-// fails.
+// Close removes all remaining backends and waits for the registry's goroutines. After that, Release does
+// nothing and Acquire fails.
 func (r *Registry) Close() {
 	r.mu.Lock()
 	r.closed = true
@@ -290,7 +291,7 @@ func (r *Registry) Close() {
 	r.sweeper.stop()
 }
 
-// canonicalHost returns one spelling for all equivalent ones, so that a backend is found again after the document was edited.
+// canonicalHost normalizes host, so that equivalent spellings in the config map to the same backend.
 func canonicalHost(host string) string {
 	if inner, ok := strings.CutPrefix(host, "["); ok {
 		host = strings.TrimSuffix(inner, "]")

@@ -7,14 +7,13 @@ import (
 	"net/netip"
 )
 
-// families looks up IPv4 and IPv6 addresses separately. If one lookup fails, net.Resolver returns the other family without an
-// error, so an incomplete result would look complete.
+// families looks up IPv4 and IPv6 addresses separately, because net.Resolver hides the failure of one family
+// and returns an incomplete result.
 type families struct{ *net.Resolver }
 
-// systemResolver returns a resolver for the system's name servers and hosts file. It is Go's own, because the C library's holds a
-// thread for each lookup, even after the context has ended.
-//
-// strict: a failed search domain ends the lookup, because the next domain may have the same name for another host.
+// systemResolver returns the pure Go resolver, since the cgo resolver holds a thread per lookup even after
+// cancellation. If strict is set, a failed search domain aborts the lookup, because the name may denote a
+// different host in the next domain.
 func systemResolver(strict bool) families {
 	return families{&net.Resolver{PreferGo: true, StrictErrors: strict}}
 }

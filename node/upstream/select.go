@@ -8,12 +8,12 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/balance"
 )
 
-// eligible is the set of members that get requests, with the state of the policy.
+// eligible is the set of members that receive requests, with the policy state.
 type eligible struct {
 	backends     []*Backend
-	selector     balance.Selector  // of backends; nil with hash policies
-	byMember     []*Backend        // with hash policies, by position in the pool; nil: not eligible
-	slowStart    *slowStart        // nil: all backends get their full share
+	selector     balance.Selector  // indexes backends; nil with hash policies
+	byMember     []*Backend        // for hash policies, indexed like Pool.members; nil if ineligible
+	slowStart    *slowStart        // nil if no backend is ramping up
 	shares       *balance.Weighted // with slowStart
 	ejected      map[*Backend]bool // by outlier detection
 	unresponsive []*ejection       // ejections of unresponsive members
@@ -23,7 +23,7 @@ type eligible struct {
 	fallbacks    atomic.Uint64     // selections that the policy could not make
 }
 
-// prepare creates the state of the policy.
+// prepare initializes the policy state.
 func (p *Pool) prepare(t *eligible, weights []uint32) {
 	if p.table != nil {
 		t.byMember = make([]*Backend, len(p.members))
@@ -33,7 +33,7 @@ func (p *Pool) prepare(t *eligible, weights []uint32) {
 				t.byMember[i], rest = m.Backend, rest[1:]
 			}
 		}
-		return // without slow start: it would move the clients of all backends
+		return // no slow start, which would move every backend's clients
 	}
 	var previous balance.Selector
 	if before := p.eligible.Load(); before != nil {
@@ -48,21 +48,21 @@ func (p *Pool) prepare(t *eligible, weights []uint32) {
 }
 
 const (
-	// rehashes is how often a hash is hashed again if its backend is not eligible, before fallback is used.
+	// rehashes is the number of rehash attempts for an ineligible backend before fallback is used.
 	rehashes = 32
-	// slowStartDraws and fullDraws are how many more selections the policy makes if a backend is in its slow start or is full.
+	// slowStartDraws and fullDraws are the extra draws allowed for backends that are ramping up or full.
 	slowStartDraws = 4
 	fullDraws      = 4
 )
 
-// Select returns the backend for the next request: an eligible one that is not in tried, the backends on which this request has
-// failed. hash identifies the client where the policy uses a hash; other policies ignore it. Select returns nil if there is no
-// such backend. It allocates nothing and takes no lock.
+// Select returns an eligible backend that is not in tried, or nil. hash identifies the client and is used
+// only by hash policies. Select does not allocate or lock.
 func (p *Pool) Select(hash uint64, tried []*Backend) *Backend {
 	return p.selectBackend(hash, tried, nil)
 }
 
-// selectBackend is Select among the backends below the limit of bounds, whose lock is held. bounds nil: no limit.
+// selectBackend is Select restricted to backends below the limit of bounds, if non-nil. The caller holds its
+// lock.
 func (p *Pool) selectBackend(hash uint64, tried []*Backend, bounds *breaker) *Backend {
 	t := p.eligible.Load()
 	if len(t.backends) == 0 {
@@ -77,28 +77,28 @@ func (p *Pool) selectBackend(hash uint64, tried []*Backend, bounds *breaker) *Ba
 	if t.byMember != nil {
 		draws += rehashes
 	}
-	var luck float64
+	var roll float64
 	starting := t.slowStart.active()
 	if starting != nil {
-		draws, luck = draws+slowStartDraws, fraction(p.options.Random())
+		draws, roll = draws+slowStartDraws, fraction(p.options.Random())
 	}
 	if bounds != nil {
 		draws += fullDraws
 	}
 	for n := range draws {
 		b := p.next(t, hash, n)
-		if b != nil && !slices.Contains(tried, b) && (bounds == nil || !bounds.atMaxConnections(b)) && (starting == nil || starting.admits(b, luck)) {
+		if b != nil && !slices.Contains(tried, b) && (bounds == nil || !bounds.atMaxConnections(b)) &&
+			(starting == nil || starting.admits(b, roll)) {
 			return b
 		}
 	}
-	return p.fallback(t, hash, tried, bounds, starting, luck)
+	return p.fallback(t, hash, tried, bounds, starting, roll)
 }
 
-// fallback is used when the policy keeps selecting a backend that has failed, is full or is in its slow start. It returns the
-// next usable backend, beginning at a position that moves, so that the requests of a failed backend are spread over all others.
-// With hash policies the position depends only on the hash. If all usable backends are in their slow start, they share the
-// requests by weight.
-func (p *Pool) fallback(t *eligible, hash uint64, tried []*Backend, bounds *breaker, starting *slowStart, luck float64) *Backend {
+// fallback scans for a usable backend when the policy keeps picking failed, full or ramping ones. The scan
+// starts at a rotating position, or one derived from the hash, to spread the load. If all usable backends are
+// ramping up, it picks by weight.
+func (p *Pool) fallback(t *eligible, hash uint64, tried []*Backend, bounds *breaker, starting *slowStart, roll float64) *Backend {
 	start, n := hash, uint64(len(t.backends))
 	if t.byMember == nil {
 		start = t.fallbacks.Add(1)
@@ -108,7 +108,7 @@ func (p *Pool) fallback(t *eligible, hash uint64, tried []*Backend, bounds *brea
 		b := t.backends[(start%n+i)%n]
 		switch {
 		case slices.Contains(tried, b), bounds != nil && bounds.atMaxConnections(b):
-		case starting == nil || starting.admits(b, luck):
+		case starting == nil || starting.admits(b, roll):
 			return b
 		case spare == nil:
 			spare = b
@@ -124,7 +124,7 @@ func (p *Pool) fallback(t *eligible, hash uint64, tried []*Backend, bounds *brea
 	return spare
 }
 
-// next returns the n-th choice of the policy; nil: that member is not eligible.
+// next returns the policy's n-th choice, or nil if that member is ineligible.
 func (p *Pool) next(t *eligible, hash uint64, n int) *Backend {
 	if t.byMember != nil {
 		return t.byMember[p.table().At(balance.Rehash(hash, n))]
@@ -141,7 +141,7 @@ func (t *eligible) Cost(i int) float64 { return t.backends[i].expectedLatency() 
 // MeasuresLatency reports whether the policy needs ObserveLatency.
 func (p *Pool) MeasuresLatency() bool { return p.policy.MeasuresLatency }
 
-// failureCost is the minimum latency recorded for a failed attempt, so that a backend that fails at once does not look like the
+// failureCost is the minimum latency recorded for a failure, so that a backend that fails fast does not look
 // fastest.
 const failureCost = time.Second
 
@@ -153,8 +153,8 @@ func (p *Pool) ObserveLatency(b *Backend, took time.Duration, failed bool) {
 	b.latency.Observe(time.Since(b.registry.sweeper.begin), took)
 }
 
-// expectedLatency returns the expected latency of one more request, in seconds. The registry's clock is up to a second late,
-// which is exact enough: measurements fade over ten seconds.
+// expectedLatency returns the expected latency of a new request in seconds. The registry's coarse clock
+// suffices, since measurements decay over ten seconds.
 func (b *Backend) expectedLatency() float64 {
 	return b.latency.Cost(time.Duration(b.conns.clock.now.Load()), b.InFlight())
 }

@@ -9,24 +9,25 @@ import (
 	"syscall"
 )
 
-// Connections to services and health probes count against Options.MaxConns like those to backends. They also have a reserve, so that they
-// work while a hanging backend holds all other connections.
+// Service and probe connections count toward Options.MaxConns. They also have a reserve, so that they keep
+// working while a hung backend holds all other connections.
 const (
-	// The reserve is a third of Options.MaxConns, up to maxReserve: half of the files that the node sets aside.
+	// The reserve is a third of Options.MaxConns, up to maxReserve, which is half of the node's spare file
+	// descriptors.
 	maxReserve = 512
-	// reserveShare is maxShare for the reserve: a service gets at most half of what the others leave.
+	// reserveShare is maxShare for the reserve: a service gets at most half of what the others leave free.
 	reserveShare = 1
 )
 
-// service counts the connections to one address that is not a backend, or those of all probes.
+// service counts the connections to one non-backend address, or those of all probes.
 type service struct {
-	open, reserved atomic.Int64  // its parts of Registry.open and Registry.reserved
+	open, reserved atomic.Int64  // its shares of Registry.open and Registry.reserved
 	awaiting       chan struct{} // see Registry.await
-	refs           int           // connections and attempts; guarded by Registry.mu
+	refs           int           // connections and pending dials; guarded by Registry.mu
 }
 
-// DialService opens a connection to a server that is not a backend, such as an authentication service. At the limit it waits like
-// Backend.Open, and then fails with EMFILE. The caller closes the connection.
+// DialService connects to a non-backend server, such as an authentication service. At the limit it waits like
+// Backend.Open and then fails with EMFILE. The caller closes the connection.
 func (r *Registry) DialService(ctx context.Context, network, address string) (net.Conn, error) {
 	s := r.acquireService(address)
 	free := r.reserveFor(s)
@@ -41,8 +42,8 @@ func (r *Registry) DialService(ctx context.Context, network, address string) (ne
 	})
 }
 
-// dialProbe calls dial within the share of probes. It does not wait for a slot: the wait would count against the probe's timeout, and make
-// a healthy backend look slow.
+// dialProbe calls dial within the probes' share. It does not wait for a slot, which would count against the
+// probe timeout and make a healthy backend look slow.
 func (b *Backend) dialProbe(dial func() (net.Conn, error)) (net.Conn, error) {
 	r := b.registry
 	free := r.reserveFor(&r.probes)
@@ -56,7 +57,7 @@ func (b *Backend) dialProbe(dial func() (net.Conn, error)) (net.Conn, error) {
 	return counted(conn, err, free)
 }
 
-// reserveFor counts one more connection of s, and returns the function that counts it out. It returns nil at the limit.
+// reserveFor reserves a connection slot for s and returns a function that frees it, or nil at the limit.
 func (r *Registry) reserveFor(s *service) (free func()) {
 	limit := int64(r.options.MaxConns)
 	total, own := &r.reserved, &s.reserved
@@ -91,7 +92,7 @@ func (r *Registry) releaseService(address string, s *service) {
 	}
 }
 
-// limitError is the error of a dial that got no connection slot.
+// limitError returns the error for a dial that got no connection slot.
 func limitError(ctx context.Context, address string) error {
 	if err := ctx.Err(); errors.Is(err, context.Canceled) {
 		return &DialError{Address: address, Err: err}
@@ -99,7 +100,7 @@ func limitError(ctx context.Context, address string) error {
 	return &DialError{Address: address, Err: syscall.EMFILE}
 }
 
-// counted returns the result of a dial, and calls free when it has failed or the connection is closed.
+// counted wraps a dial result so that free is called on failure or close.
 func counted(conn net.Conn, err error, free func()) (net.Conn, error) {
 	if err != nil {
 		free()

@@ -14,17 +14,17 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// sharedConns are the HTTP/2 connections of a backend. Each carries many requests.
+// sharedConns holds a backend's multiplexed HTTP/2 connections.
 type sharedConns struct {
-	used    atomic.Bool // there was a connection; most backends never have one
-	spare   sync.Pool   // of *Conn, see spareStream
-	limit   http2.RequestLimit
-	mu      sync.Mutex // guards the fields below; no other lock of this package is taken under it
-	list    []*sharedConn
-	dialing map[sharedKey]*sharedDial // the last dials
-	most    int                       // streams of the last connection; 0: there was none
-	http1   bool                      // the backend has selected HTTP/1.1 in the last handshake that offered both versions
-	ended   bool                      // the backend was released; the connections end with their last request
+	used       atomic.Bool // set by the first connection; most backends never have one
+	spare      sync.Pool   // of *Conn, see spareStream
+	limit      http2.RequestLimit
+	mu         sync.Mutex // guards the fields below; a leaf lock within this package
+	list       []*sharedConn
+	dialing    map[sharedKey]*sharedDial // latest pending dial per key
+	maxStreams int                       // stream limit of the last connection, or 0
+	http1      bool                      // the backend chose HTTP/1.1 when last offered both
+	ended      bool                      // the backend was released; connections close when idle
 }
 
 // sharedKey is an [Identity] in comparable form: requests for different server names do not share a connection.
@@ -33,28 +33,29 @@ type sharedKey struct{ name, accepted string }
 type sharedConn struct {
 	*http2.Client
 	key       sharedKey
-	epoch     uint64       // the version of the backend's addresses when it was opened
-	keepAlive atomic.Int64 // how long it may be idle, as the last request says; 0: the registry's timeout
+	epoch     uint64       // address epoch at dial time
+	keepAlive atomic.Int64 // idle timeout from the last request; 0 for the registry's
 }
 
-// sharedDial is an attempt to open a connection, for which as many requests wait as will probably fit on it.
+// sharedDial is a pending dial, shared by as many requests as the connection is expected to carry.
 type sharedDial struct {
 	offer    offer
 	requests int // guarded by sharedConns.mu
 	done     chan struct{}
-	err      error // valid after done; nil: there is a connection, or the request that opened it has given up
+	err      error // valid after done; nil on success or if the dialing request gave up
 }
 
-// TakeStream returns a connection for one request over an open HTTP/2 connection, or nil if none has room. The request is written, and the response read,
-// as in HTTP/1.1. Connections that have been idle for longer than most are closed. 0: Options.IdleTimeout; below 0: they are not used again.
-func (b *Backend) TakeStream(most time.Duration, as Identity) *Conn {
+// TakeStream returns a stream on an existing HTTP/2 connection, or nil if none has capacity. The caller
+// writes and reads HTTP/1.1. Connections idle for longer than maxIdle are closed; zero means
+// Options.IdleTimeout, and a negative value disables reuse of idle connections.
+func (b *Backend) TakeStream(maxIdle time.Duration, as Identity) *Conn {
 	s := &b.shared
 	if !s.used.Load() {
 		return nil
 	}
 	epoch := b.conns.currentEpoch()
 	s.mu.Lock()
-	c := s.reserve(b, as, epoch, most)
+	c := s.reserve(b, as, epoch, maxIdle)
 	s.mu.Unlock()
 	if c != nil {
 		b.conns.countReused()
@@ -63,8 +64,8 @@ func (b *Backend) TakeStream(most time.Duration, as Identity) *Conn {
 	return c
 }
 
-// OpenStream is TakeStream, but opens an HTTP/2 connection if it needs one, in plain text with prior knowledge (RFC 9113 section 3.3). Errors are those of
-// Open.
+// OpenStream is like TakeStream but dials if necessary, using prior knowledge without TLS (RFC 9113 section
+// 3.3). It fails like Open.
 func (b *Backend) OpenStream(ctx context.Context, as Identity) (*Conn, error) {
 	as.offer = offerHTTP2
 	return b.openShared(ctx, as)
@@ -112,7 +113,7 @@ func (b *Backend) openShared(ctx context.Context, as Identity) (c *Conn, err err
 	}
 }
 
-// join returns a stream, or a dial to wait for. If it is the first request of that dial, it has to open the connection.
+// join returns a stream or a dial to wait for. If first is set, the caller must perform the dial.
 func (s *sharedConns) join(b *Backend, as Identity, epoch uint64) (c *Conn, dial *sharedDial, first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,7 +127,7 @@ func (s *sharedConns) join(b *Backend, as Identity, epoch uint64) (c *Conn, dial
 		if s.dialing == nil {
 			s.dialing = map[sharedKey]*sharedDial{}
 		}
-		if !own { // others would wait for a connection that they cannot share
+		if !own { // others could not share the connection
 			s.dialing[key] = dial
 		}
 	}
@@ -134,13 +135,13 @@ func (s *sharedConns) join(b *Backend, as Identity, epoch uint64) (c *Conn, dial
 	return nil, dial, first
 }
 
-// isFull reports whether further requests would probably not fit on the dial's connection. The caller holds mu.
+// isFull reports whether the dial's connection is expected to be at capacity. The caller holds mu.
 func (s *sharedConns) isFull(dial *sharedDial) bool {
 	limit := s.limit.Load()
-	return s.most > 0 && dial.requests >= s.most || limit > 0 && dial.requests >= limit
+	return s.maxStreams > 0 && dial.requests >= s.maxStreams || limit > 0 && dial.requests >= limit
 }
 
-// dialEnded lets the requests go on that wait for a dial.
+// dialEnded wakes the requests waiting for dial.
 func (s *sharedConns) dialEnded(as Identity, dial *sharedDial) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -150,14 +151,14 @@ func (s *sharedConns) dialEnded(as Identity, dial *sharedDial) {
 	close(dial.done)
 }
 
-// reserve returns a stream of an existing connection, or nil. The caller holds mu.
-func (s *sharedConns) reserve(b *Backend, as Identity, epoch uint64, most time.Duration) *Conn {
+// reserve returns a stream on an existing connection, or nil. The caller holds mu.
+func (s *sharedConns) reserve(b *Backend, as Identity, epoch uint64, maxIdle time.Duration) *Conn {
 	if len(s.list) == 0 {
 		return nil
 	}
 	stream := b.spareStream()
 	for _, c := range s.list {
-		if c.epoch != epoch || c.key.name != string(as.Name) || c.key.accepted != as.Accepted || c.idleFor(most) {
+		if c.epoch != epoch || c.key.name != string(as.Name) || c.key.accepted != as.Accepted || c.retireIfIdle(maxIdle) {
 			continue
 		}
 		if c.Open(stream.stream) == nil {
@@ -169,27 +170,28 @@ func (s *sharedConns) reserve(b *Backend, as Identity, epoch uint64, most time.D
 	return nil
 }
 
-// idleFor reports whether the connection has been idle for longer than most, and ends it then. 0: it does not matter.
-func (c *sharedConn) idleFor(most time.Duration) bool {
-	if most == 0 {
+// retireIfIdle retires the connection if it has been idle for longer than a non-zero maxIdle, and reports
+// whether it did.
+func (c *sharedConn) retireIfIdle(maxIdle time.Duration) bool {
+	if maxIdle == 0 {
 		return false
 	}
 	open, since := c.Streams()
-	if open > 0 || time.Since(since) <= most {
+	if open > 0 || time.Since(since) <= maxIdle {
 		return false
 	}
 	c.Retire()
 	return true
 }
 
-// ended reports whether ctx was cancelled or its deadline has passed. A dial may notice the latter before ctx does.
+// ended reports whether ctx is canceled or past its deadline. A dial may notice the deadline before ctx does.
 func ended(ctx context.Context) bool {
 	deadline, limited := ctx.Deadline()
 	return ctx.Err() != nil || limited && !time.Now().Before(deadline)
 }
 
-// dialShared opens a connection and reserves its first stream. If both versions were offered and the backend has selected HTTP/1.1, the whole connection
-// is for the caller.
+// dialShared opens a connection and reserves its first stream. If ALPN selects HTTP/1.1, it returns an
+// exclusive connection instead.
 func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*Conn, error) {
 	conn, err := b.dialWithin(ctx, as)
 	if err != nil {
@@ -207,7 +209,10 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 		}
 	}
 	b.conns.addShared()
-	c := &sharedConn{Client: http2.NewClient(&countedConn{Conn: conn, backend: b}, b.tls != nil), key: sharedKey{string(as.Name), as.Accepted}, epoch: epoch}
+	c := &sharedConn{
+		Client: http2.NewClient(&countedConn{Conn: conn, backend: b}, b.tls != nil),
+		key:    sharedKey{string(as.Name), as.Accepted}, epoch: epoch,
+	}
 	c.ShareLimit(&s.limit)
 	stream := b.spareStream()
 	if err = c.Await(ctx); err == nil {
@@ -217,7 +222,7 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 	s.mu.Lock()
 	s.list = append(slices.DeleteFunc(s.list, (*sharedConn).isDone), c)
 	if err == nil {
-		s.most = c.MaxStreams()
+		s.maxStreams = c.MaxStreams()
 	}
 	retire := s.ended || err != nil
 	s.mu.Unlock()
@@ -235,7 +240,7 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 	return stream, nil
 }
 
-// countedConn counts a shared connection out when it is closed.
+// countedConn releases a shared connection's slot on Close.
 type countedConn struct {
 	net.Conn
 	backend *Backend
@@ -250,8 +255,8 @@ func (c *countedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// expireShared ends the connections that have been idle since limit, by the registry's clock, or for longer than their routes allow, and those to earlier
-// addresses of the backend. It reports whether there were idle ones.
+// expireShared retires connections that have been idle since limit on the registry's clock, have exceeded
+// their route's idle timeout, or use outdated addresses. It reports whether any were idle.
 func (b *Backend) expireShared(limit int64) (idle bool) {
 	s := &b.shared
 	if !s.used.Load() {
@@ -262,7 +267,9 @@ func (b *Backend) expireShared(limit int64) (idle bool) {
 	defer s.mu.Unlock()
 	s.list = slices.DeleteFunc(s.list, func(c *sharedConn) bool {
 		keepAlive := time.Duration(c.keepAlive.Load())
-		if open, began := c.Streams(); !c.Retired() && (c.epoch != epoch || open == 0 && (began.Before(since) || keepAlive != 0 && time.Since(began) >= keepAlive)) {
+		open, began := c.Streams()
+		expired := open == 0 && (began.Before(since) || keepAlive != 0 && time.Since(began) >= keepAlive)
+		if !c.Retired() && (c.epoch != epoch || expired) {
 			c.Retire()
 			idle = idle || open == 0
 		}
@@ -280,7 +287,7 @@ func (c *sharedConn) isDone() bool {
 	}
 }
 
-// idle returns how many connections have no request.
+// idle returns the number of connections without streams.
 func (s *sharedConns) idle() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -292,7 +299,7 @@ func (s *sharedConns) idle() (n int) {
 	return n
 }
 
-// end makes each connection end with its last request.
+// end retires all connections.
 func (s *sharedConns) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -302,7 +309,7 @@ func (s *sharedConns) end() {
 	}
 }
 
-// close ends all connections, and waits for their goroutines.
+// close closes all connections and waits for their goroutines.
 func (s *sharedConns) close() {
 	s.mu.Lock()
 	list := slices.Clone(s.list)

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// slowStart is the set of backends that started to get traffic a short time ago and do not get their full share yet.
+// slowStart tracks the backends that are still ramping up to their full share.
 type slowStart struct {
 	began    map[*Backend]time.Time
-	end      time.Time     // when the last of them gets its full share
+	end      time.Time     // when the last ramp-up ends
 	duration time.Duration // of one slow start
 	done     atomic.Bool   // all have their full share
 }
@@ -21,7 +21,7 @@ func (s *slowStart) active() *slowStart {
 	return s
 }
 
-// newSlowStart returns the backends that got traffic for less than the duration; nil: there are none.
+// newSlowStart returns the slow start state for backends, or nil if none is ramping up.
 func newSlowStart(backends []*Backend, duration time.Duration) *slowStart {
 	var s *slowStart
 	now := time.Now()
@@ -41,18 +41,18 @@ func newSlowStart(backends []*Backend, duration time.Duration) *slowStart {
 	return s
 }
 
-// admits reports whether b accepts a request. luck is a random number in [0, 1), and b accepts a fraction of the requests that
-// grows with the elapsed time. This works with every policy and needs no rebuild. One request has the same luck with all
-// backends: otherwise a backend that is selected twice would have two chances.
-func (s *slowStart) admits(b *Backend, luck float64) bool {
+// admits reports whether b accepts a request, given roll, a random number in [0, 1). The accepted fraction
+// grows with time, which works with every policy and needs no rebuild. A request uses the same roll for all
+// backends, so a backend drawn twice does not get two chances.
+func (s *slowStart) admits(b *Backend, roll float64) bool {
 	now := time.Now()
 	if !now.Before(s.end) {
 		s.done.Store(true)
 		return true
 	}
 	began, starting := s.began[b]
-	return !starting || luck < float64(now.Sub(began))/float64(s.duration)
+	return !starting || roll < float64(now.Sub(began))/float64(s.duration)
 }
 
-// fraction returns a number in [0, 1).
+// fraction maps a random number to [0, 1).
 func fraction(random uint64) float64 { return float64(random>>11) / (1 << 53) }

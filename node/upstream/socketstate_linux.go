@@ -8,8 +8,8 @@ import (
 
 // socketState queries the kernel about a connection without reading from it. It must not be used concurrently.
 type socketState struct {
-	raw  syscall.RawConn // nil: not available
-	poll func(uintptr)   // pollNow, stored once to avoid an allocation for each call
+	raw  syscall.RawConn // nil if unavailable
+	poll func(uintptr)   // pollNow, bound once to avoid allocations
 	fds  [1]unix.PollFd
 }
 
@@ -21,15 +21,15 @@ func (s *socketState) attach(c syscall.Conn) {
 	s.raw, s.poll = raw, s.pollNow
 }
 
-// check reports whether there is data to read, and whether the peer has closed the connection, even behind such data. Both are
-// false if the kernel cannot tell.
+// check reports whether data is pending and whether the peer has closed the connection, even with data
+// pending. Both are false if the kernel cannot tell.
 func (s *socketState) check() (readable, ended bool) {
 	if s.raw == nil {
 		return false, false
 	}
-	// Control works after a read deadline has passed, and Read would not.
+	// Unlike Read, Control works after the read deadline.
 	if err := s.raw.Control(s.poll); err != nil {
-		return false, true // closed on this side
+		return false, true // closed locally
 	}
 	got := s.fds[0].Revents
 	return got&unix.POLLIN != 0, got&(unix.POLLRDHUP|unix.POLLHUP|unix.POLLERR|unix.POLLNVAL) != 0
@@ -38,7 +38,7 @@ func (s *socketState) check() (readable, ended bool) {
 func (s *socketState) pollNow(fd uintptr) {
 	for {
 		s.fds[0] = unix.PollFd{Fd: int32(fd), Events: unix.POLLIN | unix.POLLRDHUP}
-		// Any other error means that the kernel has no memory, and Revents is 0.
+		// Any other error is ENOMEM, which leaves Revents 0.
 		if _, err := unix.Poll(s.fds[:], 0); err != unix.EINTR {
 			return
 		}

@@ -10,8 +10,8 @@ import (
 
 // socketState queries the kernel about a connection without consuming its data. It must not be used concurrently.
 type socketState struct {
-	raw  syscall.RawConn // nil: not available
-	peek func(uintptr)   // peekNow, stored once to avoid an allocation for each call
+	raw  syscall.RawConn // nil if unavailable
+	peek func(uintptr)   // peekNow, bound once to avoid allocations
 	into [1]byte
 	got  int
 	err  error
@@ -25,15 +25,15 @@ func (s *socketState) attach(c syscall.Conn) {
 	s.raw, s.peek = raw, s.peekNow
 }
 
-// check reports whether there is data to read, and whether the peer has closed the connection, which is not visible behind such
-// data. Both are false if the kernel cannot tell.
+// check reports whether data is pending and whether the peer has closed the connection. Pending data hides a
+// close. Both are false if the kernel cannot tell.
 func (s *socketState) check() (readable, ended bool) {
 	if s.raw == nil {
 		return false, false
 	}
-	// Control works after a read deadline has passed, and Read would not.
+	// Unlike Read, Control works after the read deadline.
 	if err := s.raw.Control(s.peek); err != nil {
-		return false, true // closed on this side
+		return false, true // closed locally
 	}
 	if s.err == unix.EAGAIN {
 		return false, false
@@ -43,7 +43,7 @@ func (s *socketState) check() (readable, ended bool) {
 
 func (s *socketState) peekNow(fd uintptr) {
 	for {
-		// It does not block: all sockets of package net are non-blocking.
+		// Package net sockets are non-blocking.
 		if s.got, _, s.err = unix.Recvfrom(int(fd), s.into[:], unix.MSG_PEEK); s.err != unix.EINTR {
 			return
 		}

@@ -6,8 +6,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// spareStream returns a connection for a request over HTTP/2. Most have the buffers of an earlier request, so that nothing is allocated. They stay with
-// their backend: the sweeper of package deadline may still ask the connection of a request that has just ended for it.
+// spareStream returns a Conn for an HTTP/2 stream, reusing an earlier one if possible. The pool is per
+// backend, because the deadline sweeper may still call Backend on a finished request's Conn.
 func (b *Backend) spareStream() *Conn {
 	if c, ok := b.shared.spare.Get().(*Conn); ok {
 		return c
@@ -16,7 +16,7 @@ func (b *Backend) spareStream() *Conn {
 	return &Conn{Conn: stream, stream: stream, backend: b}
 }
 
-// attach prepares the connection for a request over a shared one.
+// attach binds c to a shared connection.
 func (c *Conn) attach(on *sharedConn, reused bool) {
 	c.Conn = c.stream // the last user may have wrapped it
 	c.on, c.reused = on, reused
@@ -30,7 +30,7 @@ func (c *Conn) closeStream() error {
 	return c.stream.Close()
 }
 
-// keepStream ends the request and keeps the memory for another one. idle is for the shared connection, as in Keep.
+// keepStream finishes the stream and recycles c. idle applies to the shared connection, as in Keep.
 func (c *Conn) keepStream(idle time.Duration) {
 	if c.streamClosed.Swap(true) {
 		return
@@ -42,6 +42,6 @@ func (c *Conn) keepStream(idle time.Duration) {
 		c.backend.shared.spare.Put(c)
 	}
 	if idle < 0 {
-		on.idleFor(idle)
+		on.retireIfIdle(idle)
 	}
 }

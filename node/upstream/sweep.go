@@ -7,38 +7,37 @@ import (
 )
 
 const (
-	// A connection is closed up to one sweep before its idle timeout. A sweep is the timeout divided by sweepParts, or by more so
-	// that it takes at most sweepMost.
+	// The sweep interval is at most 1/sweepParts of the idle timeout and at most maxSweep. Connections close
+	// up to one interval early.
 	sweepParts = 4
-	sweepMost  = time.Second
-	// sweepLeast is the minimum interval, to limit the CPU time.
-	sweepLeast = time.Millisecond
+	maxSweep   = time.Second
+	// minSweep is the minimum interval, to limit CPU use.
+	minSweep = time.Millisecond
 )
 
-// sweeper is the goroutine that closes idle connections of all backends. It starts with the first backend. Its ticks are also the
-// registry's clock: reading the time would cost more than the rest of Keep.
+// sweeper closes idle connections of all backends, starting with the first Acquire. Its ticks also serve as
+// the registry's coarse clock, since reading the time would dominate the cost of Keep.
 //
-// It always ticks, also without idle connections. One wake-up a second is cheap, and there is no state in which it could miss
-// work.
+// It ticks even without idle connections: one wake-up a second is cheap, and it can never miss work.
 type sweeper struct {
 	timeout, interval time.Duration
 	begin             time.Time
 	now               atomic.Int64 // nanoseconds from begin to the last tick
 	starting, ending  sync.Once
 	stopping          chan struct{}
-	done              chan struct{} // closed when the goroutine has ended
+	done              chan struct{} // closed when the goroutine exits
 }
 
 func newSweeper(timeout time.Duration) *sweeper {
-	// The timeout is a multiple of the interval, so that the last sweep is not after it.
-	parts := max(sweepParts, (timeout+sweepMost-1)/sweepMost)
+	// Make the timeout a multiple of the interval, so that connections never outlive it.
+	parts := max(sweepParts, (timeout+maxSweep-1)/maxSweep)
 	return &sweeper{
-		begin: time.Now(), timeout: timeout, interval: max(timeout/parts, sweepLeast),
+		begin: time.Now(), timeout: timeout, interval: max(timeout/parts, minSweep),
 		stopping: make(chan struct{}), done: make(chan struct{}),
 	}
 }
 
-// start starts the goroutine, unless it was already started or stopped. backends appends all backends.
+// start starts the goroutine, unless it was already started or stopped. backends lists all backends.
 func (s *sweeper) start(backends func(to []*Backend) []*Backend) {
 	s.starting.Do(func() {
 		s.now.Store(int64(time.Since(s.begin)))
@@ -46,14 +45,13 @@ func (s *sweeper) start(backends func(to []*Backend) []*Backend) {
 	})
 }
 
-// stop ends the goroutine and waits for it.
+// stop stops the goroutine and waits for it.
 func (s *sweeper) stop() {
 	s.starting.Do(func() { close(s.done) })
 	s.ending.Do(func() { close(s.stopping) })
 	<-s.done
 }
 
-// run is the goroutine.
 func (s *sweeper) run(backends func(to []*Backend) []*Backend) {
 	defer close(s.done)
 	ticker := time.NewTicker(s.interval)
@@ -73,13 +71,12 @@ func (s *sweeper) run(backends func(to []*Backend) []*Backend) {
 			b.expireShared(int64(s.idleLimit(now)))
 			b.allowTrial(now)
 		}
-		clear(all) // released backends must not be kept in memory
+		clear(all) // do not retain released backends
 	}
 }
 
 // current returns the exact time, for limits that need more precision than ticks.
 func (s *sweeper) current() int64 { return int64(time.Since(s.begin)) }
 
-// idleLimit returns the tick since which connections have been idle for too long. Ticks are late by varying amounts; half an
-// interval compensates for that.
+// idleLimit returns the cutoff tick for idle connections. The extra half interval absorbs tick jitter.
 func (s *sweeper) idleLimit(now time.Duration) time.Duration { return now - s.timeout + s.interval/2 }

@@ -11,16 +11,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// digest identifies the content of a message within this process, which is all that protobuf's deterministic encoding guarantees.
-// A nil message and an empty one differ.
+// digest identifies a message's content within this process, which is all that deterministic protobuf
+// encoding guarantees. Nil and empty messages differ.
 type digest [sha256.Size]byte
 
 func digestOf(m proto.Message) digest {
 	if !m.ProtoReflect().IsValid() {
 		return digest{}
 	}
-	// Marshal fails only for strings that are not UTF-8, which cannot come from a decoded message. The error is hashed too, so
-	// that two such messages do not become equal.
+	// Marshal fails only on invalid UTF-8, which a decoded message cannot contain. Hash the error too, so
+	// that two such messages still differ.
 	content, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
 		content = append(content, err.Error()...)
@@ -28,15 +28,13 @@ func digestOf(m proto.Message) digest {
 	return sha256.Sum256(content)
 }
 
-// tlsTemplate is a parsed BackendTls. All backends of a pool share it: a thousand copies of a large CA bundle would need too much
-// time and memory.
+// tlsTemplate is a parsed BackendTls, shared between backends to avoid copying a large CA bundle for each.
 type tlsTemplate struct {
 	config *tls.Config // cloned for each backend
 	refs   int         // guarded by Registry.mu
 }
 
-// parseTLS builds the template. It alone decides what is verified, so requests, upgrades and probes always trust the same
-// servers.
+// parseTLS builds the template. Requests, upgrades and probes all use it, so they trust the same servers.
 func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS12,
@@ -51,7 +49,7 @@ func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 	if ca := t.GetCaPem(); len(ca) > 0 {
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM(ca) {
-			return nil, &SpecError{Field: "tls.ca_file", Reason: "holds no certificate in PEM form"}
+			return nil, &SpecError{Field: "tls.ca_file", Reason: "contains no PEM certificate"}
 		}
 	}
 	chain, key := t.GetChainPem(), t.GetKeyPem()
@@ -59,14 +57,15 @@ func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 	case len(chain) == 0 && len(key) == 0:
 		return config, nil
 	case len(chain) == 0:
-		return nil, &SpecError{Field: "tls.cert_file", Reason: "is needed beside tls.key_file"}
+		return nil, &SpecError{Field: "tls.cert_file", Reason: "is required with tls.key_file"}
 	case len(key) == 0:
-		return nil, &SpecError{Field: "tls.key_file", Reason: "is needed beside tls.cert_file"}
+		return nil, &SpecError{Field: "tls.key_file", Reason: "is required with tls.cert_file"}
 	}
 	pair, err := tls.X509KeyPair(chain, key)
 	if err != nil {
-		// crypto/tls does not return which of the two is wrong, except as text.
-		return nil, &SpecError{Field: "tls.cert_file", Reason: "cannot be used with tls.key_file: " + strings.TrimPrefix(err.Error(), "tls: ")}
+		// crypto/tls reports which input is wrong only in the message.
+		reason := "cannot be used with tls.key_file: " + strings.TrimPrefix(err.Error(), "tls: ")
+		return nil, &SpecError{Field: "tls.cert_file", Reason: reason}
 	}
 	// Like nginx, ignore the server's list of acceptable CAs: it is often incomplete, or names only the root of a chain
 	// whose intermediates the server has.
@@ -80,12 +79,12 @@ func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 	return config, nil
 }
 
-// configFor returns the configuration for one backend. Backends do not share a session cache, because servers with the same name
-// need not accept each other's tickets.
+// configFor returns the TLS config for one backend. Each has a separate session cache, because servers with
+// the same name need not accept each other's tickets.
 //
-// The cache holds one session, since a backend has one server name, which is the key. Connections opened at the same time offer
-// the same ticket. RFC 8446 appendix C.4 advises against that, because observers can link such connections; those of one proxy
-// can be linked anyway. A server that accepts a ticket only once does a full handshake.
+// The cache holds one session, so concurrent dials offer the same ticket. RFC 8446 appendix C.4 discourages
+// that because it makes connections linkable, but a proxy's connections are linkable anyway. A server with
+// single-use tickets falls back to a full handshake.
 func (m *tlsTemplate) configFor(host string) *tls.Config {
 	config := m.config.Clone()
 	if config.ServerName == "" {
@@ -95,17 +94,18 @@ func (m *tlsTemplate) configFor(host string) *tls.Config {
 	return config
 }
 
-// tlsConfigAs returns the configuration for another server name. The certificate may still be for the backend's own name.
+// tlsConfigAs returns the TLS config for a different server name. The certificate may still match the
+// configured name.
 func tlsConfigAs(own *tls.Config, as Identity) *tls.Config {
 	config := own.Clone()
 	config.ServerName = string(as.Name)
-	config.ClientSessionCache = nil // it holds one session, which is for the backend's own name
+	config.ClientSessionCache = nil // its single session is for the configured name
 	if own.InsecureSkipVerify {
 		return config
 	}
 	names := append([]string{own.ServerName}, strings.Split(as.Accepted, ",")...)
 	if as.Accepted != "" {
-		names = append(names, config.ServerName) // the certificate may match it by a wildcard
+		names = append(names, config.ServerName) // may match a wildcard
 	}
 	config.InsecureSkipVerify = true // crypto/tls would accept only the server name
 	config.VerifyConnection = func(state tls.ConnectionState) error {
@@ -114,10 +114,10 @@ func tlsConfigAs(own *tls.Config, as Identity) *tls.Config {
 	return config
 }
 
-// The names of the protocols in ALPN (RFC 7301 section 6).
+// ALPN protocol IDs (RFC 7301 section 6).
 const protocolHTTP1, protocolHTTP2 = "http/1.1", "h2"
 
-// offer is what a handshake offers by ALPN.
+// offer is the set of protocols offered in ALPN.
 type offer uint8
 
 const (
@@ -126,7 +126,7 @@ const (
 	offerBoth
 )
 
-// in returns the configuration with the offer. Nil: no TLS.
+// in returns config with the offer applied, or nil if config is nil.
 func (o offer) in(config *tls.Config) *tls.Config {
 	if config == nil || o == offerHTTP1 {
 		return config
@@ -134,7 +134,7 @@ func (o offer) in(config *tls.Config) *tls.Config {
 	config = config.Clone()
 	if config.NextProtos = []string{protocolHTTP2, protocolHTTP1}; o == offerHTTP2 {
 		config.NextProtos = config.NextProtos[:1]
-		config.ClientSessionCache = nil // it holds one session, which is for most requests
+		config.ClientSessionCache = nil // its single session is reserved for the default offer
 	}
 	return config
 }

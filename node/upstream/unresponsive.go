@@ -9,27 +9,27 @@ import (
 )
 
 const (
-	// LongWait is the time after which a request without a response is reported by NoResponse while it still waits.
+	// LongWait is the time after which a still-pending request is reported with NoResponse.
 	LongWait = 2 * time.Second
-	// ejectAfter is how many consecutive requests without a response eject a backend.
+	// ejectAfter is the number of consecutive unanswered requests that ejects a backend.
 	ejectAfter = 3
-	// maxLongPoll is the time without any response after which waiting requests are no longer taken for long polls. It is the
-	// default of timeouts.response_header.
+	// maxLongPoll is the time without a response after which pending requests no longer pass for long polls.
+	// It matches the default timeouts.response_header.
 	maxLongPoll = time.Minute
-	// firstTrial is the time from an ejection to the request that tries the backend again. It doubles up to lastTrial.
+	// firstTrial is the delay between an ejection and the first trial request. It doubles up to lastTrial.
 	firstTrial, lastTrial = 5 * time.Second, time.Minute
 )
 
-// responses is the default passive health check, which needs no configuration. Three consecutive requests without a response
-// eject a backend. Only requests sent after its last response count, so a slow URL does not eject a backend that responds to
-// other requests. Any response, with any status, ends the ejection.
+// responses is the default passive health check. Three consecutive unanswered requests eject a backend. Only
+// requests sent after its last response count, so one slow URL does not eject it. Any response lifts the
+// ejection.
 //
-// A request counts when it fails, and also after it has waited for LongWait, because most clients give up before the timeout.
-// Waiting requests may be long polls or slow reports. So they count only if another backend of a pool has responded meanwhile,
-// and until maxLongPoll they affect only new clients: clients with a sticky cookie or a hash stay.
+// A request counts when it fails or has waited for LongWait, because most clients give up before the timeout.
+// Pending requests may be long polls, so they count only if another backend in the pool has responded
+// meanwhile, and they do not move sticky or hashed clients until maxLongPoll.
 type responses struct {
-	responded atomic.Int64 // when the newest response began, by the registry's clock
-	// Requests since then without a response: all, and those that have failed.
+	responded atomic.Int64 // time of the last response, on the registry's clock
+	// missing counts unanswered requests since then, and failed those that have failed.
 	missing, failed atomic.Int32
 	firstMissing    atomic.Int64 // when the first of them was sent
 	ejection        atomic.Pointer[ejection]
@@ -42,7 +42,7 @@ type responses struct {
 type ejection struct {
 	backend *Backend
 	since   time.Time
-	failed  bool // requests have failed; otherwise they wait, and may be long polls
+	failed  bool // requests have failed, rather than being pending
 }
 
 func (e *ejection) reason() string {
@@ -69,22 +69,22 @@ func (b *Backend) Responded() {
 	}
 }
 
-// respondedSince reports whether the backend has responded at or after this time of the registry's clock, which is up to one
-// interval late.
+// respondedSince reports whether the backend has responded at or after the given time, allowing for the
+// coarse clock.
 func (b *Backend) respondedSince(at time.Duration) bool {
 	responded := time.Duration(b.responses.responded.Load())
 	return responded > 0 && responded+b.registry.sweeper.interval >= at
 }
 
-// NoResponse records that a request got no response for the time waited. failed: it has ended, but not because of the client.
-// Otherwise it still waits, and is reported once, after LongWait.
+// NoResponse records that a request went unanswered for waited. failed means that it ended through no fault
+// of the client. Otherwise it is still pending, and is reported once, after LongWait.
 func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 	s := &b.responses
 	sent := time.Since(b.registry.sweeper.begin) - waited
-	if b.respondedSince(sent) || b.Avoided() { // a health check ends the avoidance sooner than a trial could
+	if b.respondedSince(sent) || b.Avoided() { // a probe will end the avoidance sooner than a trial
 		return
 	}
-	reported := failed && waited >= LongWait && s.missing.Load() > 0 // it was already reported while it waited
+	reported := failed && waited >= LongWait && s.missing.Load() > 0 // already reported while pending
 	if !reported && s.missing.Add(1) == 1 {
 		s.firstMissing.Store(int64(sent))
 	}
@@ -102,13 +102,15 @@ func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 		e.since = old.since
 	}
 	if s.ejection.CompareAndSwap(old, e) {
-		b.registry.options.Logger.Warn("backend does not respond; routes use their other backends", "backend", b.address, "reason", e.reason())
+		b.registry.options.Logger.Warn("backend does not respond; routes use their other backends",
+			"backend", b.address, "reason", e.reason())
 		b.ejectionChanged()
 	}
 }
 
-// replaceable reports whether any pool would apply this ejection and has another backend. Unless requests are failing, the other
-// backend must have responded since then: otherwise the requested resource is slow, or all backends hang.
+// replaceable reports whether some pool would apply this ejection and has another backend. Unless requests
+// are failing, that backend must have responded since the given time; otherwise the resource is slow or all
+// backends are hung.
 func (b *Backend) replaceable(failing bool, since time.Duration) bool {
 	b.mu.Lock()
 	pools := b.memberPools()
@@ -147,14 +149,15 @@ func (b *Backend) ejectionChanged() {
 	b.registry.options.Changed(b)
 }
 
-// unresponsive returns the ejections that the pool applies: the oldest ones, for at most half of the candidates, rounded up, and
-// never for all. The others have to carry the load. Rounding down would leave half of the requests hanging when two of three
-// backends hang. A pool with outlier detection applies none of these.
+// unresponsive returns the ejections that the pool applies: the oldest, for at most half the candidates and
+// never all. It rounds up, or half the requests would still hang when two of three backends do. Pools with
+// outlier detection apply none.
 func (p *Pool) unresponsive(candidates []*Backend) (silent []*ejection) {
-	if p.outliers.Load() != nil || !slices.ContainsFunc(candidates, func(b *Backend) bool { return b.responses.ejection.Load() != nil }) {
+	isEjected := func(b *Backend) bool { return b.responses.ejection.Load() != nil }
+	if p.outliers.Load() != nil || !slices.ContainsFunc(candidates, isEjected) {
 		return nil
 	}
-	distinct := make(map[*Backend]bool) // a document may list a backend twice
+	distinct := make(map[*Backend]bool) // a config may list a backend twice
 	for _, b := range candidates {
 		if e := b.responses.ejection.Load(); !distinct[b] && e != nil && (e.failed || p.table == nil) {
 			silent = append(silent, e)
@@ -165,7 +168,7 @@ func (p *Pool) unresponsive(candidates []*Backend) (silent []*ejection) {
 	return silent[:min(len(silent), (len(distinct)+1)/2, max(0, len(distinct)-1))]
 }
 
-// unresponsiveEjection returns the ejection of b that the pool applies; nil: none.
+// unresponsiveEjection returns the ejection that the pool applies to b, or nil.
 func (t *eligible) unresponsiveEjection(b *Backend) *ejection {
 	for _, e := range t.unresponsive {
 		if e.backend == b {
@@ -175,8 +178,8 @@ func (t *eligible) unresponsiveEjection(b *Backend) *ejection {
 	return nil
 }
 
-// trial returns an ejected backend that this request has to try; nil: none. With a hash policy, only a client of that backend
-// tries it.
+// trial returns an ejected backend for this request to try, or nil. With a hash policy, only that backend's
+// clients try it.
 func (p *Pool) trial(t *eligible, hash uint64, bounds *breaker) *Backend {
 	for _, e := range t.unresponsive {
 		b := e.backend
@@ -188,8 +191,8 @@ func (p *Pool) trial(t *eligible, hash uint64, bounds *breaker) *Backend {
 	return nil
 }
 
-// unresponsiveEjection returns the ejection of b that the pool applies, for display.
-func (p *Pool) unresponsiveEjection(b *Backend) (e outlier.Ejection, stands bool) {
+// unresponsiveEjection returns the ejection that the pool applies to b, for display.
+func (p *Pool) unresponsiveEjection(b *Backend) (e outlier.Ejection, ok bool) {
 	if t := p.eligible.Load(); t != nil {
 		if s := t.unresponsiveEjection(b); s != nil {
 			return outlier.Ejection{Reason: s.reason(), Since: s.since}, true

@@ -1,21 +1,16 @@
-// Package upstream manages backends: their identity, health verdict, connections and counters. Its pools select backends for
-// requests. The registry outlives generations, so a backend that stays in the configuration keeps its verdict and its open
-// connections after an apply.
+// Package upstream manages backends, with their health verdicts, connections and counters, and the pools that
+// select among them. The registry outlives generations, so an unchanged backend keeps its verdict and
+// connections across an apply. Package health probes backends through the registry's hooks.
 //
-// The host name of a backend is looked up in the background, about every 30 seconds, from its first Acquire to its last Release.
-// Requests, upgrades and probes use the last result and wait only for the first one. If a lookup fails, the last addresses stay
-// in use. If the DNS reports that the name does not exist, they stay in use for ten minutes. When the addresses change, existing
-// connections are not reused.
+// Host names are resolved in the background about every 30 seconds. Requests and probes use the last result
+// and wait only for the first. The last addresses stay in use if a lookup fails, and for ten minutes if the
+// name no longer exists. Connections are not reused after the addresses change.
 //
-// The connection that was used last is reused first. So no more connections stay busy than needed, and the others can be closed.
+// Idle connections are reused most recent first, so that surplus ones time out.
 //
-// The package does not probe backends (package health does, through the registry's hooks), match routes, decide on retries or
-// write headers. Its goroutines are: one for each host name, until Release; those of a connection attempt, until Dial returns;
-// and one that closes idle connections, until Registry.Close.
-//
-// Order of calls: NewRegistry once. For each generation, Acquire all backends and create pools with NewPool. For each request,
-// Select a backend, Take or Open a connection, and end its use with Keep or Close. After the last request of a generation, Close
-// its pools and Release each backend as often as it was acquired. At the end, Registry.Close.
+// Call NewRegistry once. For each generation, Acquire its backends and create pools with NewPool. For each
+// request, Select a backend, Take or Open a connection, and finish with Keep or Close. When a generation is
+// done, Close its pools and Release each acquired backend. Finally, call Registry.Close.
 package upstream
 
 import (
@@ -25,57 +20,58 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Spec describes a backend. All fields together are its identity. One address with two health checks is two backends, because a
-// verdict is only valid for its check.
+// Spec describes a backend. All fields are part of its identity: one address with two health checks is two
+// backends, because a verdict is specific to its check.
 type Spec struct {
-	// An IP address (IPv6 without brackets) or a host name with any number of addresses. TLS verifies the name.
+	// Host is an IP address (IPv6 without brackets) or a host name. TLS verifies it.
 	Host string
-	// 1 to 65535.
+	// Port is in the range 1 to 65535.
 	Port uint32
-	// The path of a Unix socket, instead of Host and Port. It belongs to this machine: other nodes have another server there.
+	// Socket is a Unix socket path, used instead of Host and Port. It denotes a different server on each
+	// node.
 	Socket string
-	// The TLS settings. An empty message trusts the system's CAs. Nil: no TLS.
+	// TLS enables TLS if non-nil. An empty message trusts the system CAs.
 	TLS *resourcev1.BackendTls
-	// The health check. Nil: none. This package only compares it.
+	// Check is the optional health check. This package only compares it.
 	Check *resourcev1.HealthCheck
-	// When requests are sent over HTTP/2. The caller decides for each request between Open and OpenStream.
+	// HTTP2 is the HTTP/2 mode. The caller chooses between Open and OpenStream for each request.
 	HTTP2 resourcev1.Http2
 }
 
-// Identity is the TLS server name for a connection. The zero value stands for the backend's own name: BackendTls.server_name or
-// the host.
+// Identity is the TLS server name for a connection. The zero value selects the configured name:
+// BackendTls.server_name or the host.
 type Identity struct {
-	// The server name (SNI), in the form of route.CanonicalHost. It is not kept.
+	// Name is the SNI name, normalized as by route.CanonicalHost. It is not retained.
 	Name []byte
-	// Further names that the certificate may have, separated by commas.
+	// Accepted is a comma-separated list of additional names that the certificate may match.
 	Accepted string
 
 	offer offer
 }
 
-// Protocol says over which version of HTTP a request can be sent.
+// Protocol is the HTTP version to use for a request.
 type Protocol uint8
 
 const (
 	HTTP1 Protocol = iota // HTTP/1.1
 	HTTP2                 // HTTP/2, whether or not the backend offers it by ALPN
-	// Negotiated is the version that the backend selects by ALPN, and HTTP/1.1 without TLS.
+	// Negotiated is the version selected by ALPN, or HTTP/1.1 without TLS.
 	Negotiated
 )
 
-// SpecError says which field of a Spec is invalid, and why.
+// SpecError describes an invalid Spec.
 type SpecError struct {
-	// The name in the document: "host", "port", "tls.ca_file", "tls.cert_file" or "tls.key_file".
+	// Field is the config key: "host", "port", "tls.ca_file", "tls.cert_file" or "tls.key_file".
 	Field  string
 	Reason string
 }
 
 func (e *SpecError) Error() string { return e.Field + ": " + e.Reason }
 
-// DialError means that no connection could be opened: the name lookup, the connect or the TLS handshake failed. Nothing of a
-// request was sent, so any request may be retried.
+// DialError means that name lookup, connect or the TLS handshake failed. Nothing was sent, so any request may
+// be retried.
 type DialError struct {
-	// The backend's address, which must not be shown to clients.
+	// Address is the backend's address, which must not be shown to clients.
 	Address string
 	Err     error
 
@@ -84,22 +80,22 @@ type DialError struct {
 
 func (e *DialError) Error() string { return fmt.Sprintf("connecting to %s: %v", e.Address, e.Err) }
 
-// Unwrap returns the error of package net or crypto/tls.
+// Unwrap returns the underlying error.
 func (e *DialError) Unwrap() error { return e.Err }
 
 // State is the health of a backend.
 type State uint8
 
 const (
-	// Unknown backends get requests: a new configuration must work before its first probes have ended.
+	// Unknown backends receive requests, so that a new config works before its first probes finish.
 	Unknown State = iota
-	// Healthy backends get requests.
+	// Healthy backends receive requests.
 	Healthy
-	// Unhealthy backends get none.
+	// Unhealthy backends receive none, unless their pool fails open.
 	Unhealthy
 )
 
-// String returns the word shown to people and programs.
+// String returns the name used in text and JSON output.
 func (s State) String() string {
 	switch s {
 	case Unknown:
@@ -116,26 +112,27 @@ func (s State) String() string {
 // Verdict is a state with its reason.
 type Verdict struct {
 	State State
-	// A short explanation, such as "connection refused". It may be empty.
+	// Reason is an optional short explanation, such as "connection refused".
 	Reason string
-	// When State last changed.
+	// Since is when State last changed.
 	Since time.Time
 }
 
-// Counters are totals since the backend was first acquired, except for Open and Idle. They count connections from Backend.Open.
+// Counters are totals since the backend was first acquired, except for the gauges Open and Idle. They exclude
+// probe connections.
 type Counters struct {
-	// Requests counted by CountRequest.
+	// Requests counts calls to CountRequest.
 	Requests uint64
-	// Requests counted by CountFailure.
+	// Failures counts calls to CountFailure.
 	Failures uint64
-	// Connections opened.
+	// Opened counts new connections.
 	Opened uint64
-	// How often an idle connection was reused, whether or not it was still open, or an HTTP/2 connection got a further request.
+	// Reused counts idle connections taken, even stale ones, and additional streams on HTTP/2 connections.
 	Reused uint64
-	// Failed attempts to open a connection, except those that the client cancelled.
+	// ConnectFailures counts failed dials, excluding those canceled by the client.
 	ConnectFailures uint64
-	// Connections that are open now, in use or idle.
+	// Open is the number of open connections, including idle ones.
 	Open int
-	// Connections that are idle now.
+	// Idle is the number of idle connections.
 	Idle int
 }

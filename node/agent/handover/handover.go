@@ -1,11 +1,11 @@
-// Package handover replaces a running process by a new one without closing its sockets. It starts the new process, and carries
-// messages and file descriptors between the two. It does not know what they mean.
+// Package handover replaces a running process with a new one without closing its sockets. It starts the new
+// process and carries opaque messages and file descriptors between the two.
 //
-// The old process calls Start and exchanges messages. If that fails, it calls Stop and continues. The new process calls Predecessor first of
-// all, and ReleaseOutput when it does not need the old one any more.
+// The old process calls Start and exchanges messages; on failure it calls Stop and keeps running. The new
+// process calls Predecessor at startup, and ReleaseOutput once it no longer needs the old one.
 //
-// Messages are JSON, so that fields and kinds can be added. A receiver ignores what it does not know. A change that an older program
-// would misunderstand needs another Version. The new program must then speak the previous one too, so that older ones can start it.
+// Messages are JSON, and receivers ignore unknown fields and kinds. An incompatible change requires a new
+// Version, and the new binary must still support the previous one so that older binaries can start it.
 package handover
 
 import (
@@ -21,13 +21,13 @@ import (
 	"time"
 )
 
-// Version is the version of the messages.
+// Version is the protocol version.
 const Version = 1
 
 const (
-	// maxFiles is how many descriptors a message can have.
+	// maxFiles is the maximum number of descriptors per message.
 	maxFiles = 4
-	// maxMessage bounds a message. The largest are tunnels with data that no side has accepted yet.
+	// maxMessage is the maximum message size. The largest messages are tunnels with buffered data.
 	maxMessage = 16 << 20
 	headerSize = 4
 )
@@ -39,21 +39,22 @@ type Message struct {
 	Files []*os.File
 }
 
-// wireMessage is the JSON of a message.
+// wireMessage is the JSON form of a message.
 type wireMessage struct {
 	Kind string          `json:"kind"`
 	Body json.RawMessage `json:"body,omitempty"`
 }
 
-// Conn is the connection between both processes. One goroutine at a time may receive.
+// Conn connects the two processes. Only one goroutine may receive at a time.
 type Conn struct {
 	unix *net.UnixConn
 
 	sending sync.Mutex // guards broken
-	broken  error      // of a message that was sent in part; the receiver would take the next one for the rest of it
+	broken  error      // set after a partial write, which corrupts the stream
 }
 
-// Send sends a message. body is encoded as JSON; nil: none. The descriptors are duplicated, so the caller keeps its own.
+// Send sends a message with body, if non-nil, encoded as JSON. The descriptors are duplicated, so the caller
+// retains its copies.
 func (c *Conn) Send(kind string, body any, descriptors ...int) error {
 	m := wireMessage{Kind: kind}
 	var err error
@@ -75,7 +76,7 @@ func (c *Conn) Send(kind string, body any, descriptors ...int) error {
 	if c.broken != nil {
 		return fmt.Errorf("send %s after an earlier error: %w", kind, c.broken)
 	}
-	// The descriptors go with the header, which has a fixed size. So the receiver never reads past them.
+	// Send the descriptors with the fixed-size header, so that the receiver never reads past them.
 	header := binary.BigEndian.AppendUint32(nil, uint32(len(data)))
 	if _, _, err = c.unix.WriteMsgUnix(header, rights, nil); err == nil {
 		_, err = c.unix.Write(data)
@@ -87,7 +88,7 @@ func (c *Conn) Send(kind string, body any, descriptors ...int) error {
 	return nil
 }
 
-// Receive waits for a message. The error is io.EOF if the other process has closed the connection or ended.
+// Receive waits for a message. It returns io.EOF if the other process closed the connection or exited.
 func (c *Conn) Receive() (Message, error) {
 	header, rights := make([]byte, headerSize), make([]byte, syscall.CmsgSpace(4*maxFiles))
 	n, rightsSize, _, _, err := c.unix.ReadMsgUnix(header, rights)
@@ -114,7 +115,7 @@ func (c *Conn) receiveBody(header []byte, have int, m *Message) error {
 	}
 	size := binary.BigEndian.Uint32(header)
 	if size > maxMessage {
-		return fmt.Errorf("%d bytes, more than %d", size, maxMessage)
+		return fmt.Errorf("message of %d bytes exceeds the limit of %d", size, maxMessage)
 	}
 	data := make([]byte, size)
 	if _, err := io.ReadFull(c.unix, data); err != nil {
@@ -151,7 +152,7 @@ func files(rights []byte) ([]*os.File, error) {
 	return out, nil
 }
 
-// Close closes the files of a message.
+// Close closes the message's files.
 func (m Message) Close() {
 	for _, f := range m.Files {
 		f.Close()
@@ -166,14 +167,14 @@ func (m Message) Decode(into any) error {
 	return nil
 }
 
-// SetDeadline limits sending and receiving. The zero time means no limit.
+// SetDeadline sets the send and receive deadline. The zero time means no deadline.
 func (c *Conn) SetDeadline(t time.Time) error { return c.unix.SetDeadline(t) }
 
-// Close ends the connection. The other process receives io.EOF.
+// Close closes the connection. The other process receives io.EOF.
 func (c *Conn) Close() error { return c.unix.Close() }
 
-// Descriptor returns the descriptor of a socket or file without changing its mode. File.Fd would make a socket blocking in both
-// processes.
+// Descriptor returns the descriptor of a socket or file without changing its mode. File.Fd would make a
+// socket blocking in both processes.
 func Descriptor(c syscall.Conn) (fd int, err error) {
 	raw, err := c.SyscallConn()
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"strconv"
 )
 
-// StandardError returns the descriptor of the standard error that this process has in the end. Before ReleaseOutput, descriptor 2 leads to the
-// old process. It must be called before Predecessor. -1: it is closed.
+// StandardError returns the descriptor of the final standard error, or -1 if it is closed. Until
+// ReleaseOutput, descriptor 2 is a pipe to the old process. It must be called before Predecessor.
 func StandardError() int {
 	if _, ok := os.LookupEnv(environment); ok {
 		return standardError
@@ -19,8 +19,8 @@ func StandardError() int {
 	return fd
 }
 
-// Predecessor returns the connection to the process that this one replaces, or nil if there is none or it has ended. program is the version of this
-// program. It must be called once, before the process starts others.
+// Predecessor returns the connection to the process being replaced, or nil if there is none or it has exited.
+// program is this binary's version. It must be called once, before starting any child process.
 func Predecessor(program string) (*Conn, error) {
 	value, ok := os.LookupEnv(environment)
 	if !ok {
@@ -37,7 +37,7 @@ func Predecessor(program string) (*Conn, error) {
 	}
 	if err := c.Send(helloKind, hello{Versions: []int{Version}, Program: program}); err != nil {
 		c.Close()
-		return nil, ReleaseOutput() // the old process has ended, so this one starts as usual
+		return nil, ReleaseOutput() // the old process has exited, so start normally
 	}
 	return c, nil
 }

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// StopSignal tells all replaced processes of a node that the node is stopping. It is a socket pair that each process
-// passes on to its successor, so it also works after the processes in between have ended. Since every process holds
-// both ends, only Raise ends the stream: a crash does not.
+// StopSignal notifies all of a node's replaced processes that the node is stopping. It is a socket pair
+// passed from each process to its successor, so it still works after intermediate processes exit. Every
+// process holds both ends, so only Raise causes EOF; a crash does not.
 type StopSignal struct{ read, write *net.UnixConn }
 
 // NewStopSignal returns the signal for a process that has not inherited one.
@@ -48,10 +48,10 @@ func (s *StopSignal) Send(to *Conn, kind string) error {
 	return to.Send(kind, nil, read, write)
 }
 
-// Raise ends Wait in all processes.
+// Raise unblocks Wait in all processes.
 func (s *StopSignal) Raise() error { return s.write.CloseWrite() }
 
-// Wait reports whether the signal was raised before ctx ended. It can be called once.
+// Wait reports whether the signal was raised before ctx was done. It may be called only once.
 func (s *StopSignal) Wait(ctx context.Context) bool {
 	defer context.AfterFunc(ctx, func() { s.read.SetReadDeadline(time.Unix(1, 0)) })()
 	_, err := s.read.Read(make([]byte, 1))

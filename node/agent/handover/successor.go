@@ -17,51 +17,52 @@ import (
 )
 
 const (
-	// environment tells a process that it replaces another one, and the number of the descriptor of the connection.
+	// environment is the variable that passes the connection's descriptor number to the new process.
 	environment = "PYSERVE_HANDOVER"
-	// connection and standardError are descriptors of the new process.
+	// connection and standardError are descriptor numbers in the new process.
 	connection    = 3
 	standardError = 4
-	// helloTimeout is how long the new program may take to send its first message, before it reads any configuration.
+	// helloTimeout is the timeout for the new process's first message, which it sends before reading any
+	// config.
 	helloTimeout = 10 * time.Second
 	maxLine      = 64 << 10
-	// sendBuffer is small, because sockets that wait in it transfer nothing.
+	// sendBuffer is small, because sockets queued in it are not being served.
 	sendBuffer = 16 << 10
 )
 
 const helloKind = "hello"
 
 type hello struct {
-	Versions []int  `json:"versions"` // of the messages, that the program speaks
-	Program  string `json:"program"`  // its own version, for the log
+	Versions []int  `json:"versions"` // supported protocol versions
+	Program  string `json:"program"`  // binary version, for the log
 }
 
 // Successor is a new process that is about to replace this one.
 type Successor struct {
 	*Conn
-	// Program is the version of the new program.
+	// Program is the new binary's version.
 	Program  string
 	command  *exec.Cmd
-	stderr   io.Writer              // receives the output
-	output   *os.File               // its standard error, until it calls ReleaseOutput
-	lastLine atomic.Pointer[string] // of its standard error
-	ended    chan struct{}          // closed when the process has ended and its output is read
+	stderr   io.Writer              // receives the copied output
+	output   *os.File               // pipe from its standard error, until ReleaseOutput
+	lastLine atomic.Pointer[string] // last line of output
+	ended    chan struct{}          // closed once the process has exited and its output is drained
 }
 
-// Parent is the parent of a new process.
+// Parent selects the parent of the new process.
 type Parent int
 
 const (
-	// ThisProcess learns the exit status of the new process.
+	// ThisProcess starts a child, whose exit status is available.
 	ThisProcess Parent = iota
-	// ParentOfThis is for processes of systemd. systemd ends a main process that is not its child without a drain, by SIGKILL, and
-	// may not notice that it has crashed.
+	// ParentOfThis starts a sibling, for use under systemd. If the main process is not its child, systemd
+	// kills it without a drain and may miss a crash.
 	ParentOfThis
 )
 
-// Start starts a program with arguments and the environment of this process. Until the new process calls ReleaseOutput, its standard error
-// goes to stderr, so that Stop knows the last line. Start returns when the new process has sent its version. If ctx ends before that, it
-// kills the process.
+// Start runs program with the given arguments and this process's environment, and waits for its hello. Until
+// the new process calls ReleaseOutput, its standard error is copied to stderr, so that Stop can report the
+// last line. If ctx is done before the hello, Start kills the process.
 func Start(ctx context.Context, program string, arguments []string, parent Parent, stderr io.Writer) (*Successor, error) {
 	ours, theirs, err := socketPair()
 	if err != nil {
@@ -88,7 +89,7 @@ func Start(ctx context.Context, program string, arguments []string, parent Paren
 		conn.Close()
 		return nil, err
 	}
-	theirs.Close() // so that the end of the process ends the connection
+	theirs.Close() // so that the process's exit closes the connection
 	defer context.AfterFunc(ctx, s.kill)()
 	if err := s.receiveHello(); err != nil {
 		return nil, s.Stop(err)
@@ -100,7 +101,7 @@ func withoutHandover(env []string) []string {
 	return slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, environment+"=") })
 }
 
-// run starts the process. wait returns when it has ended.
+// run starts the process. wait must block until it exits.
 func (s *Successor) run(wait func()) error {
 	output, input, err := os.Pipe()
 	if err != nil {
@@ -125,10 +126,10 @@ func (s *Successor) run(wait func()) error {
 	return nil
 }
 
-// priority is what systemd's journal removes from the beginning of a line.
+// priority matches the journald priority prefix of a line.
 var priority = regexp.MustCompile(`^<[0-7]>`)
 
-// copyOutput ends when the process ends or calls ReleaseOutput.
+// copyOutput copies standard error until the process exits or calls ReleaseOutput.
 func (s *Successor) copyOutput() {
 	defer s.output.Close()
 	lines := bufio.NewReaderSize(s.output, maxLine)
@@ -168,14 +169,14 @@ func (s *Successor) receiveHello() error {
 	return nil
 }
 
-// PID returns the id of the new process.
+// PID returns the new process's ID.
 func (s *Successor) PID() int { return s.command.Process.Pid }
 
 // Signal sends a signal to the new process.
 func (s *Successor) Signal(signal os.Signal) error { return s.command.Process.Signal(signal) }
 
-// Stop ends the new process and waits for its end. cause is the reason. If it is an error of the connection that the end of the process
-// explains, Stop returns how the process ended and the last line of its standard error instead.
+// Stop kills the new process, waits for it and returns cause. If cause indicates that the process exited,
+// Stop returns its exit status and last line of output instead.
 func (s *Successor) Stop(cause error) error {
 	byItself := errors.Is(cause, io.EOF) || errors.Is(cause, syscall.EPIPE)
 	if byItself {
@@ -192,13 +193,13 @@ func (s *Successor) Stop(cause error) error {
 	if line := s.lastLine.Load(); line != nil {
 		last = *line
 	}
-	if s.command.ProcessState == nil { // its parent has it
+	if s.command.ProcessState == nil { // only its parent can get the status
 		return fmt.Errorf("the new process ended: %s", last)
 	}
 	return fmt.Errorf("the new process ended with %s: %s", s.command.ProcessState, last)
 }
 
-// awaitEnd gives a process that has closed the connection a moment to end with its own error.
+// awaitEnd gives a process that closed the connection time to exit with an error message.
 func (s *Successor) awaitEnd() {
 	timer := time.NewTimer(helloTimeout)
 	defer timer.Stop()
@@ -210,8 +211,8 @@ func (s *Successor) awaitEnd() {
 }
 
 func (s *Successor) kill() {
-	s.command.Process.Kill()                              // fails only if it has ended
+	s.command.Process.Kill()                              // fails only if it has exited
 	s.output.SetReadDeadline(time.Now().Add(time.Second)) // its children may keep the pipe open
-	s.unix.CloseRead()                                    // and the connection: both calls together end awaitEndOfPeer
+	s.unix.CloseRead()                                    // likewise the connection; both calls together unblock awaitEndOfPeer
 	s.unix.CloseWrite()
 }

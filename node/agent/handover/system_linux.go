@@ -16,7 +16,7 @@ func socketPair() (ours, theirs *os.File, err error) {
 	return os.NewFile(uintptr(pair[0]), "successor"), os.NewFile(uintptr(pair[1]), "predecessor"), nil
 }
 
-// ReleaseOutput connects the standard error of the new process with that of the old one. Until then, it goes through the old process.
+// ReleaseOutput switches standard error from the pipe to the old process to the real standard error.
 func ReleaseOutput() error {
 	if err := syscall.Dup3(standardError, 2, 0); err != nil {
 		return os.NewSyscallError("dup3", err)
@@ -24,18 +24,18 @@ func ReleaseOutput() error {
 	return os.NewSyscallError("close", syscall.Close(standardError))
 }
 
-// sibling makes a new process the child of this one's parent.
+// sibling returns attributes that give a new process the same parent as this one.
 func sibling() *syscall.SysProcAttr { return &syscall.SysProcAttr{Cloneflags: syscall.CLONE_PARENT} }
 
-// awaitEndOfPeer returns when the other process has closed the connection or ended. Only a parent can wait for the process itself. It does
-// not read. The connection must not be closed meanwhile.
+// awaitEndOfPeer blocks, without reading, until the other process closes the connection or exits. It
+// substitutes for wait(2), which only a parent can use. The connection must not be closed meanwhile.
 func (c *Conn) awaitEndOfPeer() {
 	raw, err := c.unix.SyscallConn()
 	if err != nil {
 		return // closed
 	}
 	raw.Control(func(fd uintptr) {
-		for { // no events: poll reports the end in any case
+		for { // POLLHUP is reported even with no events requested
 			if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd)}}, -1); !errors.Is(err, syscall.EINTR) {
 				return
 			}

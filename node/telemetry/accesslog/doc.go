@@ -1,12 +1,12 @@
 // Package accesslog writes the access log: one line for each request. Log copies an entry into a queue and returns; a
 // background goroutine formats and writes the lines. Log neither blocks nor allocates. If the queue is full or a write fails,
-// entries are dropped and counted. So a slow or full disk costs log lines, never a request.
+// entries are dropped and counted. A slow or full disk costs log lines, never a request.
 //
 // The package does not decide which requests are logged, and it exports no metrics itself: see [Log.Dropped] and
 // [Log.Written]. It does not compress or sync files. Written lines survive a crash of the process, but not of the
 // machine.
 //
-// Order of calls: OpenFile, or any other io.Writer; New; Log; Close; then close the writer.
+// Pass [New] a [File] or any other io.Writer, and close the Log before the writer.
 //
 // # One entry, one line
 //
@@ -19,10 +19,11 @@
 //	    host="example.com" route="/a" backend="10.0.0.1:3000" request_id="0f1e2d3c" class="-" took=0.001234
 //	    upstream_took=0.001100 received=0 retries=0 part=0 grpc_status=- listener=main trace_id=-
 //
-// (on one line). Times are in UTC. took and upstream_took are in seconds. received and sent (the number after the status)
-// are body bytes. The third word is the name of an authenticated client. An empty value is "-". A status of 000 means that the request was aborted without a response. Quotes,
-// backslashes and bytes that are not printable ASCII are written as \xNN. In the request line and the name, so are spaces, so
-// that the fields of a line can be counted. The "…" of truncated values is the only character that is not ASCII.
+// (on one line). Times are in UTC. took and upstream_took are in seconds. received and sent (the number after
+// the status) are body bytes. The third field is the authenticated user. An empty value is "-". Status 000
+// means that the request was aborted without a response. Quotes, backslashes and bytes other than printable
+// ASCII are written as \xNN, as are spaces in the request line and user name. The "…" of truncated values is
+// the only non-ASCII character.
 //
 // JSON is one object per line. All keys are always present, in this order:
 //
@@ -34,11 +35,11 @@
 // Characters that are not printable are written as \uNNNN, including line separators and characters that change the text
 // direction. JSON cannot represent bytes that are not valid UTF-8: each becomes \ufffd. Only Text preserves them.
 //
-// With Options.Fields, a line has only these fields, in their order: as keys of JSON, or as name=value in Text.
+// With Options.Fields, a line contains only the listed fields, in order, as JSON keys or name=value pairs.
 //
 // # Rotation
 //
-// About once a second, the log checks whether its path still leads to the open file, and otherwise reopens the path. So
+// About once a second, the log checks whether its path still refers to the open file, and otherwise reopens the path. So
 // logrotate needs no postrotate script. Until then, lines go to the renamed file, so use delaycompress. The file is opened
 // in append mode, so copytruncate works as well. With [File.RotateAt], the log renames the file itself.
 package accesslog

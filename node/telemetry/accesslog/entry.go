@@ -9,7 +9,7 @@ import (
 
 // Entry describes a request. All fields are optional, and strings may contain any bytes.
 type Entry struct {
-	// Time is when the request began.
+	// Time is when the request started.
 	Time time.Time
 	// Client is the client's address. IPv4-mapped IPv6 addresses are logged as IPv4.
 	Client netip.Addr
@@ -23,12 +23,13 @@ type Entry struct {
 	Status int
 	// Received and Sent are body bytes from and to the client.
 	Received, Sent int64
-	// Took is the duration of the request, UpstreamTook the backend's share of it. They are logged in microseconds, rounded down.
+	// Took is the duration of the request, UpstreamTook the backend's share of it. They are logged in
+	// microseconds, rounded down.
 	Took, UpstreamTook time.Duration
 	Route              string
 	Backend            string
 	RequestID          []byte
-	// User is the name by which the client has authenticated; empty if the route does not require it.
+	// User is the authenticated user name, if any.
 	User      string
 	UserAgent []byte
 	Referer   []byte
@@ -36,16 +37,16 @@ type Entry struct {
 	Class string
 	// Retries is the number of attempts after the first.
 	Retries int
-	// GRPCStatus is the name of the status of a gRPC call; empty: it had none, or the request was no call.
+	// GRPCStatus is the gRPC status name, if any.
 	GRPCStatus string
 	Listener   string
-	// TraceID is the ID of the request's trace in hexadecimal; empty if it has none.
+	// TraceID is the trace ID in hex, if any.
 	TraceID []byte
-	// Part is the part of the route's traffic split that served the request, starting at 1; 0 if the route has no split.
+	// Part is the 1-based traffic split part that served the request, or 0 without a split.
 	Part int
 }
 
-// A record is an entry in the queue: numbers of 8 bytes each, the client's address, and values, each preceded by its length.
+// A record is a queued entry: 8-byte numbers, the client address, and length-prefixed values.
 const (
 	recordNumbers = 9
 	recordValues  = 15
@@ -124,7 +125,7 @@ func appendValue[T string | []byte](b []byte, v T, limit int) []byte {
 	return append(b, v[:end]...)
 }
 
-// truncateAt returns limit, or up to three bytes less to avoid splitting a UTF-8 character.
+// truncateAt returns limit, reduced by up to three bytes to avoid splitting a rune.
 func truncateAt[T string | []byte](v T, limit int) int {
 	end := limit
 	for end > 0 && end > limit-utf8.UTFMax+1 && !utf8.RuneStart(v[end]) {

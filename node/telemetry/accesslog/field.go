@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// field is a value that a line can have.
+// field is a column of the access log.
 type field struct {
 	name string
-	// about describes the field to users. docs/access-log.md has it.
+	// about is the description shown in docs/access-log.md.
 	about string
-	// text returns the value of a text; nil: append appends a number.
+	// text returns a string field's value. Numeric fields set append instead.
 	text   func(*record) *value
 	append func(dst []byte, r *record) []byte
 }
@@ -24,7 +24,7 @@ func number(name, about string, of func(*record) int64) field {
 	return field{name: name, about: about, append: func(dst []byte, r *record) []byte { return strconv.AppendInt(dst, of(r), 10) }}
 }
 
-// fields are all fields, in the order in which a JSON line has them by default. New ones come last, so that lines only become longer.
+// fields lists all fields in the default JSON order. Add new ones at the end, for compatibility.
 var fields = []field{
 	{name: "time", about: "when the request began, in UTC"},
 	{name: "client", about: "the client's address, also behind trusted proxies"},
@@ -35,14 +35,17 @@ var fields = []field{
 	number("status", "of the response; 0: the request was aborted without one", func(r *record) int64 { return r.status }),
 	number("received", "bytes of the request's body", func(r *record) int64 { return r.received }),
 	number("sent", "bytes of the response's body", func(r *record) int64 { return r.sent }),
-	{name: "took", about: "seconds from the request's head to the end of the response, or to the upgrade", append: func(dst []byte, r *record) []byte { return appendSeconds(dst, r.took) }},
-	{name: "upstream_took", about: "seconds until the backend's response began, all attempts together", append: func(dst []byte, r *record) []byte { return appendSeconds(dst, r.upstreamTook) }},
+	{name: "took", about: "seconds from the request's head to the end of the response, or to the upgrade",
+		append: func(dst []byte, r *record) []byte { return appendSeconds(dst, r.took) }},
+	{name: "upstream_took", about: "seconds until the backend's response began, all attempts together",
+		append: func(dst []byte, r *record) []byte { return appendSeconds(dst, r.upstreamTook) }},
 	text("route", "the route's name; `none` without a route", func(r *record) *value { return &r.route }),
 	text("backend", "host:port of the last backend; empty if the node itself responded", func(r *record) *value { return &r.backend }),
 	text("request_id", "`X-Request-ID`, which error pages show and `pyservectl why` finds", func(r *record) *value { return &r.id }),
 	text("user_agent", "", func(r *record) *value { return &r.userAgent }),
 	text("referer", "", func(r *record) *value { return &r.referer }),
-	text("class", "why the request failed: `client`, `upstream_before_bytes`, `upstream_after_bytes` or `ours`; empty if it did not", func(r *record) *value { return &r.class }),
+	text("class", "why the request failed: `client`, `upstream_before_bytes`, `upstream_after_bytes` or `ours`; empty if it did not",
+		func(r *record) *value { return &r.class }),
 	number("retries", "attempts after the first", func(r *record) int64 { return r.retries }),
 	number("part", "the part of the route's `split`, from 1; 0 without one", func(r *record) int64 { return r.part }),
 	text("user", "the name by which the client has authenticated", func(r *record) *value { return &r.user }),
@@ -51,7 +54,7 @@ var fields = []field{
 	text("trace_id", "the ID of the [trace](tracing.md); empty if `server.tracing` is off", func(r *record) *value { return &r.traceID }),
 }
 
-// ParseFields checks a list of names for Options.Fields.
+// ParseFields validates a list of names for Options.Fields.
 func ParseFields(names []string) error {
 	seen := make(map[string]bool)
 	for _, name := range names {
@@ -79,7 +82,7 @@ func fieldNamed(name string) *field {
 	return nil
 }
 
-// chosen returns the fields with these names; all if there are none.
+// chosen returns the named fields, or all fields if names is empty.
 func chosen(names []string) []field {
 	if len(names) == 0 {
 		return fields

@@ -15,17 +15,17 @@ import (
 // filePermissions hide client addresses from other users of the machine.
 const filePermissions = 0o640
 
-// readerPoll is how often a FIFO is checked for a reader.
+// readerPoll is the interval at which a FIFO is polled for a reader.
 const readerPoll = 100 * time.Millisecond
 
 var errNoReader = errors.New("the access log is a FIFO without a reader")
 
-// File is a log file that is opened in append mode. A Log reopens the path after the file was renamed or removed. A File may be
-// used concurrently.
+// File is an append-only log file. A Log reopens it after it is renamed or removed. It is safe for concurrent
+// use.
 type File struct {
 	path string
-	// fullAt is the size at which the file is renamed, in bytes; 0: never. keep is how many renamed files stay. target is the path without
-	// symbolic links.
+	// fullAt is the rotation size in bytes, or 0 to disable rotation. keep is the number of rotated files to
+	// retain. target is path with symlinks resolved.
 	fullAt int64
 	keep   int
 	target string
@@ -46,12 +46,13 @@ func OpenFile(path string) (*File, error) {
 	return &File{path: path, file: file}, nil
 }
 
-// RotateAt makes a Log rename the file to PATH.full.1 once it has size bytes, and earlier ones to PATH.full.2 and so on. keep is how many of them stay, at
-// least 1. The log checks the size about once a second, so that files become somewhat larger. Call it before New.
+// RotateAt makes a Log rename the file to PATH.full.1 once it reaches size bytes, shifting older files to
+// PATH.full.2 and so on. keep, at least 1, is the number of files to retain. The size is checked about once a
+// second, so files may grow somewhat larger. Call it before New.
 func (f *File) RotateAt(size int64, keep int) {
 	target, err := filepath.EvalSymlinks(f.path)
 	if err != nil {
-		return // /dev/stdout leads to a pipe, which has no path and no size
+		return // for example, /dev/stdout on a pipe
 	}
 	f.fullAt, f.keep, f.target = size, keep, target
 }
@@ -112,7 +113,7 @@ func (f *File) Close() error {
 	return old.Close()
 }
 
-// reopenIfMoved reopens the path if it no longer leads to the open file, or if the file is full. After an error, the old file stays in use.
+// reopenIfMoved reopens the path if the file was moved or is full. On error, the old file stays in use.
 func (f *File) reopenIfMoved() (reopened bool, err error) {
 	open, err := f.current()
 	if errors.Is(err, errNoReader) {
@@ -123,7 +124,9 @@ func (f *File) reopenIfMoved() (reopened bool, err error) {
 	}
 	same, err := isFileAt(open, f.path)
 	if err == nil && same {
-		same, err = f.stays(open)
+		var rotated bool
+		rotated, err = f.rotateIfFull(open)
+		same = !rotated
 	}
 	if same || err != nil {
 		return false, err
@@ -142,34 +145,35 @@ func (f *File) reopenIfMoved() (reopened bool, err error) {
 	return true, nil
 }
 
-// stays renames the file if it is full, and reports whether it was not.
-func (f *File) stays(open *os.File) (bool, error) {
+// rotateIfFull renames the file if it is full, and reports whether it did.
+func (f *File) rotateIfFull(open *os.File) (bool, error) {
 	if f.fullAt == 0 {
-		return true, nil
+		return false, nil
 	}
 	if info, err := open.Stat(); err != nil || info.Size() < f.fullAt {
-		return true, err
+		return false, err
 	}
-	// The path may be a link, which stays, or one such as /dev/stdout, which follows a renamed file.
+	// Rename the target, not a symlink. A link such as /dev/stdout follows the renamed file, so check that
+	// the target is still the open file.
 	if there, err := isFileAt(open, f.target); !there || err != nil {
-		return true, err
+		return false, err
 	}
 	for n := f.keep; n > 1; n-- {
 		if err := os.Rename(f.numbered(n-1), f.numbered(n)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return true, fmt.Errorf("rotate the access log: %w", err)
+			return false, fmt.Errorf("rotate the access log: %w", err)
 		}
 	}
 	if err := os.Rename(f.target, f.numbered(1)); err != nil {
-		return true, fmt.Errorf("rotate the access log: %w", err)
+		return false, fmt.Errorf("rotate the access log: %w", err)
 	}
-	return false, nil
+	return true, nil
 }
 
-// numbered returns the name of the file that was the n-th last to be full. logrotate uses PATH.1 and so on: with the same names, both would delete
-// each other's files.
+// numbered returns the name of the n-th rotated file. It differs from logrotate's PATH.n, so that neither
+// deletes the other's files.
 func (f *File) numbered(n int) string { return f.target + ".full." + strconv.Itoa(n) }
 
-// swap replaces old by next, unless the File was closed in the meantime.
+// swap replaces old with next, unless the File has been closed.
 func (f *File) swap(old, next *os.File) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -180,7 +184,7 @@ func (f *File) swap(old, next *os.File) bool {
 	return true
 }
 
-// isFileAt reports whether path leads to the open file.
+// isFileAt reports whether path refers to the open file.
 func isFileAt(file *os.File, path string) (bool, error) {
 	there, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {

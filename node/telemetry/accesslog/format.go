@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 )
 
-// Format is the format of a line. The package comment describes both.
+// Format is a line format; see the package comment.
 type Format uint8
 
 const (
@@ -48,14 +48,14 @@ func (c *timeCache) append(dst []byte, second int64) []byte {
 	return append(dst, c.text...)
 }
 
-// formatter appends records as lines. One goroutine may use it.
+// formatter formats records as lines. It is not safe for concurrent use.
 type formatter struct {
 	timeCache timeCache
 	fields    []field
 	line      func(f *formatter, dst []byte, r *record) []byte
 }
 
-// newFormatter returns the formatter of a format. Text with chosen fields is a line of name=value pairs.
+// newFormatter returns a formatter for f. Text with explicit field names produces name=value pairs.
 func newFormatter(f Format, names []string) formatter {
 	switch {
 	case f == JSON:
@@ -95,7 +95,7 @@ func (f *formatter) appendText(dst []byte, r *record) []byte {
 	return append(dst, '\n')
 }
 
-// appendPairs writes the chosen fields as name=value, with quotes around texts.
+// appendPairs writes the chosen fields as name=value, quoting strings.
 func (f *formatter) appendPairs(dst []byte, r *record) []byte {
 	for i := range f.fields {
 		c := &f.fields[i]
@@ -202,7 +202,7 @@ func appendJSONClient(dst []byte, r *record) []byte {
 	return dst
 }
 
-// appendJSON escapes the characters that JSON requires to be escaped (RFC 8259 section 7) and those that are not printable.
+// appendJSON appends v, escaping non-printable characters and those required by RFC 8259 section 7.
 func appendJSON(dst []byte, v value) []byte {
 	from := 0
 	for i := 0; i < len(v.bytes); {

@@ -19,32 +19,33 @@ const (
 	maxMaxValue           = 16 << 10
 	defaultFlushInterval  = 100 * time.Millisecond
 	defaultReportInterval = time.Minute
-	// minEntries is how many entries of the maximum size must fit into the queue. The space of one may be skipped at the end of
-	// the ring.
+	// minEntries is the number of maximum-size entries that the queue must hold. One entry's worth may be
+	// skipped at the end of the ring.
 	minEntries = 4
-	// Close gives up when the writer has taken nothing for closeStall, or after closeTimeout.
+	// Close gives up after closeStall without progress, or after closeTimeout.
 	closeStall, closeTimeout = 2 * time.Second, 10 * time.Second
 )
 
 // Options configures a Log.
 type Options struct {
-	// Writer receives the lines, many per call, from one goroutine. Required. The caller closes it after Log.Close. A *File is
-	// reopened after rotation.
+	// Writer receives the lines, many per call, from one goroutine. Required. The caller closes it after
+	// Log.Close. A *File is reopened after rotation.
 	Writer io.Writer
 	Format Format
-	// Fields are the names of the fields of a line, see [ParseFields]. Nil: the format's own.
+	// Fields lists the fields to log; see [ParseFields]. If nil, the format's defaults are used.
 	Fields []string
-	// Queue is the size of the queue in bytes, rounded up to a power of two. A typical entry takes 300 to 500 bytes. The queue
-	// must hold the entries that arrive during a slow write. 0: 4 MiB. At most 1 GiB.
+	// Queue is the queue size in bytes, rounded up to a power of two. It must absorb slow writes, at 300 to
+	// 500 bytes per typical entry. The default is 4 MiB and the maximum 1 GiB.
 	Queue int
-	// MaxValue is the maximum length of a value in bytes; longer ones are truncated. 0: 2048. At most 16 KiB.
+	// MaxValue is the length in bytes at which values are truncated. The default is 2048 and the maximum 16
+	// KiB.
 	MaxValue int
-	// FlushInterval is how long an entry may wait, so that several are written together. 0: 100 ms.
+	// FlushInterval is the maximum batching delay. The default is 100ms.
 	FlushInterval time.Duration
-	// ReportInterval is the minimum time between two log messages about dropped entries or a file that cannot be reopened. 0: one
-	// minute.
+	// ReportInterval is the minimum interval between warnings about dropped entries or reopen failures. The
+	// default is one minute.
 	ReportInterval time.Duration
-	// Logger receives these messages. Nil: they are discarded.
+	// Logger, if non-nil, receives these warnings.
 	Logger *slog.Logger
 }
 
@@ -66,7 +67,7 @@ func withDefault[T int | time.Duration](given, fallback T) T {
 	return given
 }
 
-// validate requires that the defaults are set.
+// validate checks o, which must have its defaults applied.
 func (o Options) validate() error {
 	least := minEntries * (recordFixed + recordValues*o.MaxValue)
 	switch {
@@ -89,7 +90,7 @@ func (o Options) validate() error {
 	return nil
 }
 
-// Log is an access log. Its methods may be called concurrently.
+// Log is an access log. It is safe for concurrent use.
 type Log struct {
 	queue      ring
 	maxValue   int
@@ -102,7 +103,7 @@ type Log struct {
 
 	closing sync.Once
 	closed  chan struct{} // closed after the queue
-	done    chan struct{} // closed when the goroutine has ended
+	done    chan struct{} // closed when the goroutine exits
 }
 
 // New creates a Log and starts its goroutine, which Close stops. The error names the invalid option.
@@ -120,8 +121,8 @@ func New(o Options) (*Log, error) {
 	return l, nil
 }
 
-// Log copies e into the queue. It neither blocks nor allocates. If the queue is full or the Log is closed, the entry is dropped
-// and counted.
+// Log copies e into the queue. It neither blocks nor allocates. If the queue is full or the Log is closed,
+// the entry is dropped and counted.
 func (l *Log) Log(e *Entry) {
 	blocks := blocksFor(e.size(l.maxValue))
 	at, halfFull, ok := l.queue.reserve(blocks)
@@ -139,8 +140,9 @@ func (l *Log) Log(e *Entry) {
 	}
 }
 
-// Reopen makes the log check immediately, instead of within a second, whether its File was renamed, and reopen the path if so. It
-// returns before that happens. Entries logged before the call go to the old file. For other writers, Reopen does nothing.
+// Reopen makes the log check immediately, instead of within a second, whether its File was renamed, and
+// reopen the path if so. It returns before that happens. Entries logged before the call go to the old file.
+// For other writers, Reopen does nothing.
 func (l *Log) Reopen() {
 	select {
 	case l.reopen <- struct{}{}:
@@ -148,16 +150,16 @@ func (l *Log) Reopen() {
 	}
 }
 
-// Dropped returns the number of entries that were not written: the queue was full, a write failed, or the Log was closed. Once
-// the queue is empty, Dropped and Written add up to all logged entries.
+// Dropped returns the number of entries that were not written: the queue was full, a write failed, or the Log
+// was closed. Once the queue is empty, Dropped and Written add up to all logged entries.
 func (l *Log) Dropped() uint64 { return l.overflowed.Load() + l.failed.Load() }
 
 // Written returns the number of entries that were written.
 func (l *Log) Written() uint64 { return l.written.Load() }
 
-// Close stops accepting entries and waits until the queued ones are written or dropped. If the writer is blocked, Close logs a warning
-// and returns nil. If ctx ends first, Close returns its error.
-// In both cases the goroutine ends after the write that blocks it, and Close may be called again to wait for that.
+// Close stops accepting entries and waits for the queue to drain. If the writer is blocked, Close logs a
+// warning and returns nil. If ctx is done first, it returns the context's error. In both cases the goroutine
+// exits after the blocked write, and Close may be called again to wait for it.
 func (l *Log) Close(ctx context.Context) error {
 	l.closing.Do(func() {
 		l.queue.close()

@@ -10,8 +10,8 @@ import (
 // pipeBuf is PIPE_BUF: a pipe does not interleave a write of this size with other writes.
 const pipeBuf = 4096
 
-// AtomicLen returns how many bytes of lines to write at once to a pipe that other logs may share: the whole lines that fit into PIPE_BUF, or
-// else the first line.
+// AtomicLen returns the number of bytes to write at once to a shared pipe: as many whole lines as fit in
+// PIPE_BUF, and at least one.
 func AtomicLen(lines []byte) int {
 	if end := bytes.LastIndexByte(lines[:min(len(lines), pipeBuf)], '\n'); end >= 0 {
 		return end + 1

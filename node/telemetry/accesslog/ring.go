@@ -4,16 +4,16 @@ import "sync/atomic"
 
 const (
 	blockSize = 64 // bytes: a cache line
-	// closedBit is set in ring.head after close. Positions would take centuries to reach it at a hundred million entries per
-	// second.
+	// closedBit is set in ring.head after close. Positions would take centuries to reach it at a hundred
+	// million entries per second.
 	closedBit = 1 << 63
 	// skipFlag marks blocks at the end of the ring that were skipped because a record did not fit.
 	skipFlag = 1 << 31
 )
 
-// ring is a lock-free queue with many producers and one consumer. A record takes a number of consecutive blocks. A producer
-// reserves the blocks, fills them and commits them. The consumer reads records in the order of reservation. So a producer that is
-// suspended before its commit delays the consumer, but other producers only once the ring is full.
+// ring is a lock-free multi-producer, single-consumer queue. A producer reserves consecutive blocks, fills
+// them and commits them. The consumer reads in reservation order, so a producer suspended before its commit
+// delays the consumer, but delays other producers only once the ring is full.
 //
 // Positions are block numbers that never wrap around.
 type ring struct {
@@ -22,8 +22,7 @@ type ring struct {
 	tail atomic.Uint64 // position of the consumer, which alone advances it
 	_    [blockSize - 8]byte
 
-	// states has one element per block. For the first block of a committed record it is the record's number of blocks, otherwise
-	// 0.
+	// states holds a committed record's block count at its first block, and 0 elsewhere.
 	states []atomic.Uint32
 	data   []byte
 	mask   uint64
@@ -36,8 +35,8 @@ func (r *ring) init(blocks int) {
 
 func blocksFor(bytes int) uint64 { return uint64(bytes+blockSize-1) / blockSize }
 
-// reserve reserves consecutive blocks. halfFull reports whether more than half of the ring is in use afterwards. ok is false if
-// there is not enough space or the ring is closed.
+// reserve reserves consecutive blocks. halfFull reports whether more than half of the ring is in use
+// afterwards. ok is false if there is not enough space or the ring is closed.
 func (r *ring) reserve(blocks uint64) (at uint64, halfFull, ok bool) {
 	size := uint64(len(r.states))
 	for {
@@ -50,8 +49,8 @@ func (r *ring) reserve(blocks uint64) (at uint64, halfFull, ok bool) {
 			skip = left
 		}
 		end := head + skip + blocks
-		// The tail is loaded after the head. If other producers and the consumer have advanced in between, the tail may be past
-		// end and used negative. The CompareAndSwap fails then.
+		// The tail is loaded after the head. If other producers and the consumer have advanced in between,
+		// the tail may be past end and used negative. The CompareAndSwap fails then.
 		used := int64(end - r.tail.Load())
 		if used > int64(size) {
 			return 0, false, false

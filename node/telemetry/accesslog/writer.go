@@ -10,13 +10,13 @@ import (
 )
 
 const (
-	// batchSize is the number of bytes after which lines are written; a write may exceed it by one line.
+	// batchSize is the flush threshold in bytes. A write may exceed it by one line.
 	batchSize = 64 << 10
-	// checkInterval is how often the path of a File is checked.
+	// checkInterval is the interval at which a File's path is checked.
 	checkInterval = time.Second
 )
 
-// writer formats and writes the queued entries. It belongs to the goroutine of a Log.
+// writer formats and writes queued entries on the Log's goroutine.
 type writer struct {
 	log            *Log
 	to             io.Writer
@@ -28,17 +28,17 @@ type writer struct {
 	formatter      formatter
 	record         record
 
-	// lines are formatted but not written yet. partial means that the beginning of the first one was written before a write
-	// failed. Writing its rest later keeps one entry per line.
+	// lines holds formatted, unwritten lines. partial is set if a failed write cut the first line short;
+	// completing it later keeps one entry per line.
 	lines   []byte
 	partial bool
 
 	lastCheck  time.Time
 	reported   time.Time
-	overflowed uint64 // part of log.overflowed that was reported
-	failed     uint64 // part of log.failed that was reported
+	overflowed uint64 // value of log.overflowed at the last report
+	failed     uint64 // value of log.failed at the last report
 	writeErr   error  // last write error since the last report
-	openErr    error  // last error of reopening the file since the last report
+	openErr    error  // last reopen error since the last report
 }
 
 func newWriter(l *Log, o Options) *writer {
@@ -55,8 +55,7 @@ func newWriter(l *Log, o Options) *writer {
 	return w
 }
 
-// run wakes up periodically rather than for each entry. So Log does not have to wake a goroutine, and each write contains many
-// lines.
+// run wakes periodically rather than per entry, which batches writes and saves Log from waking a goroutine.
 func (w *writer) run() {
 	defer close(w.log.done)
 	ticker := time.NewTicker(w.flushInterval)
@@ -92,7 +91,7 @@ func (w *writer) finish() {
 	w.report()
 }
 
-// drain writes the queued entries, up to one that is not committed yet.
+// drain writes queued entries up to the first uncommitted one.
 func (w *writer) drain() {
 	queue := &w.log.queue
 	for end := queue.reserved(); queue.tail.Load() < end; {
@@ -110,8 +109,8 @@ func (w *writer) drain() {
 	w.write()
 }
 
-// write writes the formatted lines. Lines that cannot be written are dropped: keeping them would only cause later entries to be
-// dropped instead.
+// write writes the formatted lines. Lines that cannot be written are dropped: keeping them would only cause
+// later entries to be dropped instead.
 func (w *writer) write() {
 	for done := 0; done < len(w.lines); {
 		part := w.lines[done:]
@@ -146,7 +145,7 @@ func (w *writer) keepPartialLine(n int) {
 	w.lines = append(w.lines[:0], rest[:end]...)
 }
 
-// dropPartialLine drops the rest of a line that cannot be completed any more.
+// dropPartialLine drops the remainder of a line that can no longer be completed.
 func (w *writer) dropPartialLine() {
 	if w.partial {
 		w.log.failed.Add(1)

@@ -1,7 +1,7 @@
-// Package failurelog limits the log lines about failed requests, since a backend that is down fails thousands of them a second. It does not decide
-// what is a failure, or at which level it is logged.
+// Package failurelog rate-limits logs about failed requests, since a backend outage can cause thousands per
+// second. It also keeps the most recent failures in memory.
 //
-// Order of calls: Admit for each failure, from any goroutine; Run beside them.
+// Call [Log.Admit] for each failure, and run [Log.Run] in the background.
 package failurelog
 
 import (
@@ -12,47 +12,47 @@ import (
 )
 
 const (
-	// logInterval is the time between two log lines about the same kind of failure: a backend that is down fails thousands of
-	// requests a second, and the metrics count them.
+	// logInterval is the minimum interval between log lines for the same kind of failure.
 	logInterval = 10 * time.Second
-	// logGrace is how long a summary waits for the next failure, whose line says more.
+	// logGrace delays a summary in case another failure arrives, whose log line is more informative.
 	logGrace = time.Second
 )
 
-// Kind is what failures are grouped by.
+// Kind is the key by which failures are grouped.
 type Kind struct {
 	Route string
-	Class string // the cause, as it is logged
+	Class string // the cause, as logged
 }
 
-// state is the state of one kind.
+// state is the rate limit state for one Kind.
 type state struct {
 	level    slog.Level
-	next     time.Time // no line is written before
-	withheld uint64    // failures without a line since the last one
+	next     time.Time // earliest time for the next line
+	withheld uint64    // failures suppressed since the last line
 }
 
-// Log needs only a Logger. The first failure of a kind is logged at once, then one in logInterval, with the
-// number of those between. It forgets kinds without recent failures. Its methods may be called concurrently.
+// Log logs the first failure of each kind immediately, then one per logInterval with the number suppressed.
+// It forgets inactive kinds. Logger is required. It is safe for concurrent use.
 type Log struct {
 	Logger *slog.Logger
 
-	// mu guards about. Nothing is logged while it is held.
+	// mu guards kinds. It is not held while logging.
 	mu    sync.Mutex
-	about map[Kind]*state
+	kinds map[Kind]*state
 }
 
-// Admit reports whether a failure is logged, and how many were not since the last line. All calls must use the same clock.
+// Admit reports whether to log a failure, and the number suppressed since the last line. All calls must use
+// the same clock.
 func (n *Log) Admit(s Kind, level slog.Level, now time.Time) (withheld uint64, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	known := n.about[s]
+	known := n.kinds[s]
 	switch {
 	case known == nil:
-		if n.about == nil {
-			n.about = make(map[Kind]*state)
+		if n.kinds == nil {
+			n.kinds = make(map[Kind]*state)
 		}
-		n.about[s] = &state{level: level, next: now.Add(logInterval)}
+		n.kinds[s] = &state{level: level, next: now.Add(logInterval)}
 		return 0, true
 	case now.Before(known.next):
 		known.withheld++
@@ -63,24 +63,24 @@ func (n *Log) Admit(s Kind, level slog.Level, now time.Time) (withheld uint64, o
 	return withheld, true
 }
 
-// owed is a summary of failures that no later line has counted.
-type owed struct {
+// summary reports suppressed failures that no later line has covered.
+type summary struct {
 	Kind
 	state
 }
 
-// settle returns the summaries that are due, and removes kinds without new failures.
-func (n *Log) settle(now time.Time) []owed {
+// dueSummaries returns the summaries that are due, and removes inactive kinds.
+func (n *Log) dueSummaries(now time.Time) []summary {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	var lines []owed
-	for s, known := range n.about {
+	var lines []summary
+	for s, known := range n.kinds {
 		switch {
 		case now.Before(known.next.Add(logGrace)):
 		case known.withheld == 0:
-			delete(n.about, s)
+			delete(n.kinds, s)
 		default:
-			lines = append(lines, owed{s, *known})
+			lines = append(lines, summary{s, *known})
 			known.next, known.withheld = now.Add(logInterval), 0
 		}
 	}
@@ -89,13 +89,13 @@ func (n *Log) settle(now time.Time) []owed {
 
 // report writes the summaries that are due.
 func (n *Log) report(now time.Time) {
-	for _, line := range n.settle(now) {
+	for _, line := range n.dueSummaries(now) {
 		n.Logger.Log(context.Background(), line.level, "further requests failed", "class", line.Class, "route", line.Route,
 			"withheld", line.withheld)
 	}
 }
 
-// Run writes summaries until done is closed, and then all that are left.
+// Run logs summaries until done is closed, then flushes the rest.
 func (n *Log) Run(done <-chan struct{}) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()

@@ -5,32 +5,33 @@ import (
 	"time"
 )
 
-// Request describes a failed request to operators. It has no header values, no query and no body.
+// Request describes a failed request for operators. It excludes header values, the query and the body.
 type Request struct {
 	ID                        string
 	Begun                     time.Time
 	Took                      time.Duration
 	Route, Method, Host, Path string
 	Client                    string
-	Status                    int // 0: there was no response
+	Status                    int // 0 if there was no response
 	Class, Sentence, Error    string
-	Setting                   string // the key of the configuration that would change it; empty: none
+	Setting                   string // the relevant config key, if any
 	Attempts                  []Attempt
 }
 
-// Attempt is an attempt of a request that failed, or whose response was not used.
+// Attempt is an attempt that failed or whose response was discarded.
 type Attempt struct {
 	Backend string
 	Took    time.Duration
-	Status  int // 0: there was no response
+	Status  int // 0 if there was no response
 	Error   string
 }
 
-// recentSize is how many failures are kept of each kind, in at most a few MB.
+// recentSize is the capacity of each ring, at most a few MB.
 const recentSize = 1000
 
-// Recent keeps the latest failed requests. Those that clients cause have a place of their own, so that a scan for paths that do not exist does not
-// displace the others. The zero value is ready. Its methods may be called concurrently.
+// Recent holds the most recent failed requests. Client errors are stored separately, so that a scan for
+// nonexistent paths does not displace other failures. The zero value is ready to use. It is safe for
+// concurrent use.
 type Recent struct {
 	mu             sync.Mutex
 	clients, other ring
@@ -59,7 +60,7 @@ func (r *ring) find(id string) (found *Request) {
 	return found
 }
 
-// latest returns the newest requests, at most n.
+// latest returns up to n requests, newest first.
 func (r *ring) latest(n int) []*Request {
 	out := make([]*Request, 0, min(n, len(r.all)))
 	for i := 1; i <= cap(out); i++ {
@@ -68,7 +69,7 @@ func (r *ring) latest(n int) []*Request {
 	return out
 }
 
-// Add keeps a request, which must not change afterwards. ofClient is whether the client caused the failure.
+// Add stores a request, which must not be modified afterwards. ofClient indicates a client error.
 func (r *Recent) Add(one *Request, ofClient bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -79,7 +80,7 @@ func (r *Recent) Add(one *Request, ofClient bool) {
 	}
 }
 
-// Find returns the latest request with an ID, or nil.
+// Find returns the latest request with the given ID, or nil.
 func (r *Recent) Find(id string) *Request {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -89,7 +90,7 @@ func (r *Recent) Find(id string) *Request {
 	return r.clients.find(id)
 }
 
-// Latest returns the newest requests, at most n that clients caused to fail and n others.
+// Latest returns up to n client errors and up to n other failures, newest first.
 func (r *Recent) Latest(n int) (ofClients, others []*Request) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

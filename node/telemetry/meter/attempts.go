@@ -5,25 +5,25 @@ import (
 	"time"
 )
 
-// Attempts counts the attempts at one backend, by result and duration. The zero value is ready for use, and has no counters until the first
-// attempt. Its methods may be called concurrently.
+// Attempts counts a backend's attempts by result and duration. The zero value is ready to use and allocates
+// lazily. It is safe for concurrent use.
 type Attempts struct {
 	shards atomic.Pointer[[]attemptCounters]
 }
 
-// The results of attempts. A response with 5xx and no response are the same: the backend has failed.
+// Attempt results. Both a 5xx response and no response count as failed.
 const (
 	succeeded = iota
-	refused   // with 4xx, or ended by the client
+	refused   // 4xx, or canceled by the client
 	failed
 	results
 )
 
-// attemptCounters has one counter for each pair of result and duration, so that an attempt pays for one addition. Its size is a multiple of a
-// cache line.
+// attemptCounters has a counter per result and duration bucket, so that an attempt costs one atomic add. Its
+// size is a multiple of a cache line.
 type attemptCounters [results][len(bounds) + 1]atomic.Uint64
 
-// Ended counts an attempt with the status of its response, 0 for none, and its duration.
+// Ended counts an attempt. status is 0 if there was no response.
 func (a *Attempts) Ended(shard uint32, status int, took time.Duration) {
 	shards := a.shards.Load()
 	if shards == nil {
@@ -46,7 +46,7 @@ func (a *Attempts) create() *[]attemptCounters {
 	return a.shards.Load()
 }
 
-// Used reports whether there was an attempt.
+// Used reports whether any attempt has been counted.
 func (a *Attempts) Used() bool { return a.shards.Load() != nil }
 
 // AddTo adds the attempts to c.

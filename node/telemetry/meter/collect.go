@@ -62,7 +62,7 @@ func (s *Set) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// used returns the routes that have counts. The lock is not held while they are exported, because a scrape may take long.
+// used returns the routes that have counts, so that a slow scrape need not hold the lock.
 func (s *Set) used() []*Route {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,7 +125,7 @@ type totals struct {
 	failures                  [maxClasses + 1]uint64
 	retriesDenied             uint64
 	grpc                      [len(model.GRPCStatuses)]uint64
-	exemplars                 *exemplars // nil: there are none
+	exemplars                 *exemplars // nil if there are none
 }
 
 func (r *Route) totals() (t totals) {

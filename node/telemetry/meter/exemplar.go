@@ -7,10 +7,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// exemplarAge is how long an exemplar is kept at least. Without it, each traced request would allocate one.
+// exemplarAge is the minimum lifetime of an exemplar, so that not every traced request allocates one.
 const exemplarAge = time.Second
 
-// exemplars has a recent traced request for each bucket, or nil.
+// exemplars holds a recent traced request for each bucket, or nil.
 type exemplars [len(bounds) + 1]atomic.Pointer[exemplar]
 
 type exemplar struct {
@@ -19,7 +19,7 @@ type exemplar struct {
 	ended time.Time
 }
 
-// Traced makes a request that Ended has counted the exemplar of its bucket. trace is the ID of its trace.
+// Traced records a request, already counted by Ended, as its bucket's exemplar. trace is the trace ID.
 func (r *Route) Traced(shard uint32, took time.Duration, ended time.Time, trace []byte) {
 	all := r.ensure(shard)
 	if all.exemplars.Load() == nil {
@@ -39,7 +39,9 @@ func (e *exemplars) withExemplars(histogram prometheus.Metric) prometheus.Metric
 	var all []prometheus.Exemplar
 	for i := range e {
 		if one := e[i].Load(); one != nil {
-			all = append(all, prometheus.Exemplar{Value: one.took.Seconds(), Labels: prometheus.Labels{"trace_id": one.trace}, Timestamp: one.ended})
+			all = append(all, prometheus.Exemplar{
+				Value: one.took.Seconds(), Labels: prometheus.Labels{"trace_id": one.trace}, Timestamp: one.ended,
+			})
 		}
 	}
 	if len(all) == 0 {

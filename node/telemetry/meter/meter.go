@@ -1,15 +1,13 @@
-// Package meter counts requests, connections and rejected messages of the data plane, and exports the counts to Prometheus.
-// Counting takes neither a lock nor an allocation.
+// Package meter counts data plane requests, connections and rejected messages, and exports them to
+// Prometheus. Counting neither locks nor allocates. Failure classes and reject reasons are named in [Options]
+// and passed by index.
 //
-// The package does not know the failure classes or the reject reasons. Options names them, and callers refer to them by index.
-// The package does not serve /metrics.
+// Counters are sharded by a number that the caller passes, such as a core, worker or connection number.
+// Shards occupy separate cache lines, so counting is an uncontended atomic add as long as each is mostly used
+// by one core. Any number is valid.
 //
-// Each counter is split into shards. Callers pass a shard number, such as the number of their core, worker or connection.
-// Counters of different shards are in different cache lines, so a count is an uncontended atomic add as long as each shard is
-// mostly used by one core. Any number is valid; a poor distribution only costs time.
-//
-// Order of calls: NewSet and Register once; Route at the first request of a route, keeping the result; Forget when the route is
-// no longer served; Unregister at the end.
+// Call NewSet and Register once, Route on a route's first request, Forget when the route is removed, and
+// finally Unregister.
 package meter
 
 import (
@@ -27,11 +25,11 @@ import (
 
 const (
 	maxShards = 32
-	// maxClasses makes a shardCounters 320 bytes, or five cache lines. The next smaller size, 256 bytes, has room for only four
-	// classes.
+	// maxClasses makes a shardCounters 320 bytes, or five cache lines. The next smaller size, 256 bytes, has
+	// room for only four classes.
 	maxClasses = 12
-	// unknown is the label for an index that Options does not name. Such an index is a bug in the caller, which should show up in
-	// the metrics and not fail the request.
+	// unknown is the label for an out-of-range index. That is a caller bug, which should show in the metrics
+	// rather than fail the request.
 	unknown = "unknown"
 )
 
@@ -45,13 +43,14 @@ var sides = [...]string{Client: "client", Backend: "backend", 2: unknown}
 
 // Options configures a Set.
 type Options struct {
-	// Shards is the number of cores that can count without contention. It is rounded up to a power of two, at most 32. 0:
-	// GOMAXPROCS.
+	// Shards is the number of cores that can count without contention, rounded up to a power of two and at
+	// most 32. The default is GOMAXPROCS.
 	Shards int
-	// RejectReasons are the values of the label "reason", by the index that Rejected takes. They must be unique and not
+	// RejectReasons are the "reason" label values, indexed as in Rejected. They must be unique and not
 	// "unknown".
 	RejectReasons []string
-	// Classes are the values of the label "class", by the index that Failed takes: at most 12, unique and not "unknown".
+	// Classes are the "class" label values, indexed as in Failed. There may be at most 12, unique and not
+	// "unknown".
 	Classes []string
 }
 
@@ -88,24 +87,26 @@ func checkLabels(labels []string) error {
 	return nil
 }
 
-// Set holds the counters of one node. Its methods may be called concurrently.
+// Set holds a node's counters. It is safe for concurrent use.
 type Set struct {
 	classes []string
 	reasons []string
 	mask    uint32          // shards - 1
 	gauges  []gaugeCounters // by shard
-	// rejected is indexed by side and reason; the last reason is "unknown". It is not sharded, because the connection closes
-	// after a rejection anyway.
+	// rejected is indexed by side and reason; the last reason is "unknown". It is not sharded, because the
+	// connection closes after a rejection anyway.
 	rejected [len(sides)][]atomic.Uint64
 
-	// mu guards the fields below. Register and Unregister call the registry while holding it; no other lock is taken under it.
+	// mu guards the fields below. Register and Unregister call the registry while holding it; no other lock
+	// is taken under it.
 	mu         sync.Mutex
 	routes     map[string]*Route
 	registerer prometheus.Registerer // nil unless Register succeeded
 }
 
-// gaugeCounters counts the requests and connections of one shard. The counters only grow; a gauge is the difference of two of
-// them. The padding covers two cache lines, because some processors fetch lines in pairs.
+// gaugeCounters counts the requests and connections of one shard. The counters only grow; a gauge is the
+// difference of two of them. The padding covers two cache lines, because some processors fetch lines in
+// pairs.
 type gaugeCounters struct {
 	started, finished atomic.Uint64 // requests
 	opened, closed    atomic.Uint64 // connections
@@ -137,8 +138,8 @@ func shardsFor(n int) int {
 	return 1 << bits.Len(uint(min(n, maxShards)-1))
 }
 
-// Register registers the set with r. If r is nil, it does nothing. It either registers all metrics or none. A Set can be
-// registered with one registry at a time.
+// Register registers the set with r. If r is nil, it does nothing. It either registers all metrics or none. A
+// Set can be registered with one registry at a time.
 func (s *Set) Register(r prometheus.Registerer) error {
 	if r == nil {
 		return nil
@@ -155,8 +156,8 @@ func (s *Set) Register(r prometheus.Registerer) error {
 	return nil
 }
 
-// Unregister undoes a successful Register. After a failed one it does nothing: a registry identifies collectors by their metric
-// names, so it would remove the other collector with these names.
+// Unregister undoes a successful Register. After a failed one it does nothing: a registry identifies
+// collectors by their metric names, so it would remove the other collector with these names.
 func (s *Set) Unregister() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,10 +167,11 @@ func (s *Set) Unregister() {
 	}
 }
 
-// Route returns the counters of the named route, the same ones until Forget. It takes a lock, so callers should keep the result.
+// Route returns the counters for the named route, which stay the same until Forget. It takes a lock, so
+// callers should cache the result.
 //
-// Call it at the first request, not while preparing a configuration: counters that were obtained before a Forget are no longer
-// exported. The metrics of a route appear with its first count.
+// Call it on the first request, not while preparing a config: counters obtained before a Forget are no longer
+// exported. A route's metrics appear with its first count.
 func (s *Set) Route(name string) *Route {
 	name = label(name)
 	s.mu.Lock()
@@ -182,8 +184,8 @@ func (s *Set) Route(name string) *Route {
 	return r
 }
 
-// Forget stops exporting the metrics of a route that is no longer served. Requests that still end on the old counters are not
-// exported. A new Route of that name starts at 0.
+// Forget stops exporting a removed route's metrics, including those of its in-flight requests. A new Route
+// with that name starts at 0.
 func (s *Set) Forget(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -193,7 +195,8 @@ func (s *Set) Forget(name string) {
 // label replaces invalid UTF-8, which would make every scrape fail.
 func label(name string) string { return strings.ToValidUTF8(name, "\ufffd") }
 
-// AddInFlight adds delta, which may be negative, to the requests in progress. A request may start and end on different shards.
+// AddInFlight adds delta, which may be negative, to the requests in progress. A request may start and end on
+// different shards.
 func (s *Set) AddInFlight(shard uint32, delta int) {
 	l := &s.gauges[shard&s.mask]
 	addDelta(&l.started, &l.finished, delta)
@@ -212,7 +215,7 @@ func (s *Set) RequestsInFlight() uint64 {
 	return started - ended
 }
 
-// Connections returns the number of open client connections, and of all that were accepted.
+// Connections returns the numbers of open and of total accepted client connections.
 func (s *Set) Connections() (open, total uint64) {
 	var closed uint64
 	for i := range s.gauges { // first, as in RequestsInFlight
@@ -238,8 +241,8 @@ func addDelta(more, fewer *atomic.Uint64, delta int) {
 	more.Add(uint64(delta))
 }
 
-// Rejected counts a rejected message. side is Client or Backend, and reason an index of Options.RejectReasons. Other values count
-// as "unknown".
+// Rejected counts a rejected message. side is Client or Backend, and reason an index of
+// Options.RejectReasons. Other values count as "unknown".
 func (s *Set) Rejected(side, reason int) {
 	counts := s.rejected[labelIndex(side, len(sides)-1)]
 	counts[labelIndex(reason, len(counts)-1)].Add(1)

@@ -7,8 +7,8 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// codeClasses are the values of the label code_class. "none" stands for requests that were aborted without a response, and for a
-// status above 599, which has no class (RFC 9110 section 15).
+// codeClasses are the values of the label code_class. "none" stands for requests that were aborted without a
+// response, and for a status above 599, which has no class (RFC 9110 section 15).
 var codeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx"}
 
 // CodeClass returns the label for the first digit of a status, 1 to 5, and "none" for 0.
@@ -21,47 +21,49 @@ var bounds = [...]time.Duration{
 	1 * time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second, 30 * time.Second, 60 * time.Second,
 }
 
-// Route counts the requests of one route. Its methods may be called concurrently, also after Forget. They allocate only at the
+// Route counts a route's requests. It is safe for concurrent use, even after Forget, and allocates only on
 // first use of a shard.
 type Route struct {
 	name    string
 	classes uint8 // number of Options.Classes, and the index of "unknown"
 	mask    uint8 // shards - 1
-	// counters is nil until the first request, because most routes of a large configuration are unused for a long time. An unused
-	// Route takes 32 bytes and a map entry, one that is used on two shards 288 + 2 * 320 bytes more.
+	// counters is nil until the first request, because most routes in a large config are rarely used. An
+	// unused Route takes 32 bytes and a map entry; use adds 288 bytes, plus 320 per shard.
 	counters atomic.Pointer[counters]
 }
 
-// counters are the counters of a route. A shard is nil until it is used. Rare events are not sharded.
+// counters holds a route's lazily allocated shards. Rare events are not sharded.
 type counters struct {
 	shards        [maxShards]atomic.Pointer[shardCounters]
 	retriesDenied atomic.Uint64
 	grpc          atomic.Pointer[grpcCounters] // nil until the first gRPC call
-	sampled       atomic.Uint64                // requests at the latest Sample with Recent
+	sampled       atomic.Uint64                // request count at the last Sample with Recent
 	exemplars     atomic.Pointer[exemplars]    // nil until the first traced request
 }
 
-// grpcCounters are the gRPC calls of a route by their status.
+// grpcCounters counts a route's gRPC calls by status.
 type grpcCounters [maxShards]struct {
 	calls [len(model.GRPCStatuses)]atomic.Uint64
 	_     [192 - 8*len(model.GRPCStatuses)]byte
 }
 
-// shardCounters are the counters of a route on one shard. The size is a multiple of a cache line and a size class of the Go
-// allocator, which aligns pointer-free objects to a multiple of their size within a page. So two shards never share a cache line.
+// shardCounters are the counters of a route on one shard. The size is a multiple of a cache line and a size
+// class of the Go allocator, which aligns pointer-free objects to a multiple of their size within a page. So
+// two shards never share a cache line.
 type shardCounters struct {
 	requests [len(codeClasses)]atomic.Uint64
 	buckets  [len(bounds) + 1]atomic.Uint64
-	// The total time of all requests, in whole milliseconds plus a remainder. A counter of nanoseconds would overflow after two
-	// days with 100,000 concurrent long polls.
+	// The total time of all requests, in whole milliseconds plus a remainder. A counter of nanoseconds would
+	// overflow after two days with 100,000 concurrent long polls.
 	milliseconds, nanoseconds atomic.Uint64
 	received, sent            atomic.Uint64 // bytes
 	retries                   atomic.Uint64
 	failures                  [maxClasses + 1]atomic.Uint64
 }
 
-// Ended counts a completed request: the response status (0 for none), its duration, and the body bytes received from and sent to
-// the client. Negative durations and sizes count as 0, because counters must not decrease.
+// Ended counts a completed request: the response status (0 for none), its duration, and the body bytes
+// received from and sent to the client. Negative durations and sizes count as 0, because counters must not
+// decrease.
 func (r *Route) Ended(shard uint32, status int, took time.Duration, received, sent int64) {
 	c := r.shardCounters(shard)
 	c.requests[codeClass(status)].Add(1)
@@ -78,7 +80,7 @@ func (r *Route) Ended(shard uint32, status int, took time.Duration, received, se
 // Retried counts a retry.
 func (r *Route) Retried(shard uint32) { r.shardCounters(shard).retries.Add(1) }
 
-// EndedGRPC counts the status of a completed gRPC call, which Ended counts too.
+// EndedGRPC counts a completed gRPC call's status. The caller must also call Ended.
 func (r *Route) EndedGRPC(shard uint32, status int) {
 	all := r.ensure(shard)
 	if all.grpc.Load() == nil {
@@ -87,11 +89,11 @@ func (r *Route) EndedGRPC(shard uint32, status int) {
 	all.grpc.Load()[shard&uint32(r.mask)%maxShards].calls[status].Add(1)
 }
 
-// RetryDenied counts a retry that did not take place because the route's retry budget was used up.
+// RetryDenied counts a retry prevented by the route's retry budget.
 func (r *Route) RetryDenied(shard uint32) { r.ensure(shard).retriesDenied.Add(1) }
 
-// Failed counts a request that was not forwarded completely. class is an index of Options.Classes; other values count as
-// "unknown".
+// Failed counts a request that was not forwarded completely. class is an index of Options.Classes; other
+// values count as "unknown".
 func (r *Route) Failed(shard uint32, class int) {
 	r.shardCounters(shard).failures[labelIndex(class, int(r.classes))].Add(1)
 }

@@ -12,14 +12,14 @@ type Counts struct {
 	Requests uint64
 	// Errors are the requests with a 5xx status or without a response, ClientErrors those with a 4xx status.
 	Errors, ClientErrors uint64
-	// NoResponse are the requests without a response, which Errors has too.
+	// NoResponse counts the subset of Errors that got no response.
 	NoResponse uint64
-	// Failures are the failed requests by class, see Options.Classes. GRPC are the gRPC calls by status.
+	// Failures counts failed requests by class (see Options.Classes), and GRPC counts gRPC calls by status.
 	Failures [maxClasses + 1]uint64
 	GRPC     [len(model.GRPCStatuses)]uint64
 	// Received and Sent are body bytes from and to clients.
 	Received, Sent uint64
-	// Buckets are the numbers of requests by duration, see Bounds. The last one holds longer requests.
+	// Buckets counts requests by duration; see Bounds. The last is the overflow bucket.
 	Buckets [len(bounds) + 1]uint64
 }
 
@@ -32,25 +32,26 @@ type RouteCounts struct {
 // Bounds returns the inclusive upper bounds of Counts.Buckets in seconds.
 func Bounds() []float64 { return slices.Clone(boundsInSeconds[:]) }
 
-// Selection is how [Set.Sample] selects routes.
+// Selection is the criterion by which [Set.Sample] selects routes.
 type Selection uint8
 
 const (
 	// Busiest selects the routes with the most requests since the start.
 	Busiest Selection = iota
-	// Recent selects the routes with the most requests since the previous Sample with Recent. An error counts as ten requests.
+	// Recent selects the routes with the most requests since the previous Sample with Recent. An error counts
+	// as ten requests.
 	Recent
 )
 
 // candidate is a route that Sample may return.
 type candidate struct {
 	*Route
-	requests uint64 // by which it is selected
+	requests uint64 // sort key
 }
 
-// Sample returns the counters of all routes together, those of at most the given number of routes, in the order of selection, and the
-// number of routes with counts. It excludes routes after Forget.
-func (s *Set) Sample(most int, by Selection) (all Counts, selected []RouteCounts, used int) {
+// Sample returns the totals over all routes, the counters of the top limit routes in order, and the number of
+// routes with counts. Forgotten routes are excluded.
+func (s *Set) Sample(limit int, by Selection) (all Counts, selected []RouteCounts, used int) {
 	var candidates []candidate
 	for _, r := range s.used() {
 		t := r.totals()
@@ -63,22 +64,22 @@ func (s *Set) Sample(most int, by Selection) (all Counts, selected []RouteCounts
 			requests -= r.counters.Load().sampled.Swap(requests)
 		}
 		candidates = append(candidates, candidate{r, requests})
-		if len(candidates) >= 2*max(most, 1) {
-			candidates = keepBusiest(candidates, most)
+		if len(candidates) >= 2*max(limit, 1) {
+			candidates = keepBusiest(candidates, limit)
 		}
 	}
-	for _, r := range keepBusiest(candidates, most) {
+	for _, r := range keepBusiest(candidates, limit) {
 		t := r.totals()
 		selected = append(selected, RouteCounts{r.name, t.counts()})
 	}
 	return all, selected, used
 }
 
-func keepBusiest(routes []candidate, most int) []candidate {
+func keepBusiest(routes []candidate, limit int) []candidate {
 	slices.SortFunc(routes, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(b.requests, a.requests), cmp.Compare(a.name, b.name))
 	})
-	return routes[:min(len(routes), most)]
+	return routes[:min(len(routes), limit)]
 }
 
 func (t *totals) counts() Counts {

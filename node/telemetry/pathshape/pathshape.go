@@ -1,5 +1,5 @@
-// Package pathshape shortens the paths of many requests to shapes such as /users/*, which say what an application is asked for, and nothing
-// about single users. Only words that several requests have in the same place remain. It is pure.
+// Package pathshape generalizes request paths to shapes such as /users/*, which describe traffic without
+// identifying users. Only words that several requests share at the same position are kept.
 package pathshape
 
 import (
@@ -8,39 +8,40 @@ import (
 )
 
 const (
-	// maxSegments is how many segments of a path are looked at. "*" stands for all others.
+	// maxSegments is the number of path segments examined. The rest collapse to "*".
 	maxSegments = 8
-	// maxWords is how many words may be in one place. More are names, such as those of users or products.
+	// maxWords is the limit on distinct words at one position. More than that suggests names of users or
+	// products.
 	maxWords = 30
-	// maxLetters is the length of the longest word.
+	// maxLetters is the maximum word length.
 	maxLetters = 16
-	// maxConsonants is how many consonants a word may have in a row. Random letters soon have more.
+	// maxConsonants is the limit on consecutive consonants, which random strings soon exceed.
 	maxConsonants = 4
 )
 
-// Path is the path of a request.
+// Path is a request path.
 type Path struct {
 	Path []byte
-	// Known is the length of its beginning that is part of the configuration, and remains as it is.
+	// Known is the length of the prefix that appears in the config and is kept verbatim.
 	Known int
 }
 
 // hidden replaces a segment.
 const hidden = "*"
 
-// place is a segment below a shape.
+// place is a segment under a parent shape.
 type place struct {
 	parent  int32
 	segment string
 }
 
-// Of returns the shape of each path. The more paths, the better it finds words.
+// Of returns the shape of each path. Accuracy improves with the number of paths.
 func Of(paths []Path) []string {
-	shapes := []string{""}       // by number
-	numbers := map[place]int32{} // of shapes
+	shapes := []string{""}       // indexed by shape number
+	numbers := map[place]int32{} // shape numbers
 	at, offsets := make([]int32, len(paths)), make([]int, len(paths))
 	for depth := range maxSegments {
-		words, below := map[place]int{}, map[int32]int{} // how often each word is there, and how many there are below a shape
+		words, below := map[place]int{}, map[int32]int{} // occurrences per word, and repeated words per parent
 		for i := range paths {
 			if segment, _, ok := paths[i].next(offsets[i]); ok && isWord(segment) {
 				p := place{at[i], string(segment)}
@@ -78,7 +79,7 @@ func Of(paths []Path) []string {
 	return out
 }
 
-// next returns the segment that begins with the slash at from, and where it ends. ok is false at the end of the path.
+// next returns the segment after the slash at from, and its end offset. ok is false at the end of the path.
 func (p *Path) next(from int) (segment []byte, end int, ok bool) {
 	if from >= len(p.Path) {
 		return nil, from, false
@@ -90,13 +91,14 @@ func (p *Path) next(from int) (segment []byte, end int, ok bool) {
 	return segment, from + 1 + len(segment), true
 }
 
-// isCollection reports whether a shape ends in a plural. What follows is one of them: /users/alice.
+// isCollection reports whether a shape ends in a plural, so that the next segment is probably a name, as in
+// /users/alice.
 func isCollection(shape string) bool {
 	return strings.HasSuffix(shape, "s") && !strings.HasSuffix(shape, "ss")
 }
 
-// isWord reports whether a segment consists of words, such as health, oauth2, get-started, index.html or v2. Numbers, UUIDs, tokens, e-mail addresses and
-// names such as john.smith do not.
+// isWord reports whether a segment consists of words, such as health, oauth2, get-started, index.html or v2.
+// Numbers, UUIDs, tokens, e-mail addresses and names such as john.smith do not.
 func isWord(segment []byte) bool {
 	name, extension, found := bytes.Cut(segment, []byte("."))
 	if found && (len(extension) > 4 || !isPlain(extension)) {
@@ -111,7 +113,7 @@ func isWord(segment []byte) bool {
 	return words > 0 && words <= 4
 }
 
-// isPlain reports whether text is a short word in lower case, with at most one digit at its end.
+// isPlain reports whether text is a short lower-case word with at most one trailing digit.
 func isPlain(text []byte) bool {
 	if n := len(text); n > 1 && '0' <= text[n-1] && text[n-1] <= '9' {
 		text = text[:n-1]

@@ -8,27 +8,28 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// Asked are the names of the header fields and query parameters that the routes of a listener compare. Keys have the values of no others.
+// Asked lists the headers and query parameters that a listener's routes match on. Keys store only their
+// values.
 type Asked struct{ Headers, Parameters []string }
 
-// maxValue is the length of the longest value that is kept, in bytes.
+// maxValue is the maximum length of a stored value, in bytes.
 const maxValue = 256
 
-// Key describes a request as far as routes ask about it. It implements the request of package route.
+// Key holds the parts of a request that routes match on. It implements package route's request interface.
 type Key struct {
 	// Listener is the name of the listener that received the request.
 	Listener []byte
 	Method   []byte
-	// Announced is the method of the request that a preflight is for; empty: the request is no preflight.
+	// Announced is the method requested by a CORS preflight, or empty for other requests.
 	Announced []byte
-	// Host and Path are in the forms in which routes compare them.
+	// Host and Path are normalized for route matching.
 	Host, Path []byte
 	// Encrypted means that a trusted proxy received the request over https.
 	Encrypted bool
 
 	query  []byte
 	fields []field
-	// others have the hashes of the names that the request had, and whose values were not kept.
+	// otherFields and otherParameters hash the names whose values were not stored.
 	otherFields, otherParameters hashes
 
 	compared []string // see Compare
@@ -37,22 +38,23 @@ type Key struct {
 
 type field struct{ name, value []byte }
 
-// Reset empties the key, and keeps its memory.
+// Reset clears the key, retaining its memory.
 func (k *Key) Reset() {
 	*k = Key{query: k.query[:0], fields: k.fields[:0], otherFields: k.otherFields[:0], otherParameters: k.otherParameters[:0]}
 }
 
-// AddField adds a header field. Of a field that no route asks about, only a hash of the name is kept: it shows later that a request did not have
-// a certain field.
+// AddField adds a header. If no route matches on it, only a hash of its name is stored, which can later prove
+// that a request lacked a given header.
 func (k *Key) AddField(a *Asked, name, value []byte) {
-	if len(value) > maxValue || !slices.ContainsFunc(a.Headers, func(one string) bool { return strings.EqualFold(one, string(name)) }) {
+	matches := func(header string) bool { return strings.EqualFold(header, string(name)) }
+	if len(value) > maxValue || !slices.ContainsFunc(a.Headers, matches) {
 		k.otherFields = k.otherFields.add(name)
 		return
 	}
 	k.fields = append(k.fields, field{name, value})
 }
 
-// AddQuery adds the parameters of a query, in the same way.
+// AddQuery is like AddField for query parameters.
 func (k *Key) AddQuery(a *Asked, query []byte) {
 	for name, pair := range route.Parameters(query) {
 		if len(pair) > maxValue || !slices.Contains(a.Parameters, string(name)) {
@@ -72,7 +74,9 @@ func (k *Key) Append(to []byte) []byte {
 	if k.Encrypted {
 		encrypted = []byte{1}
 	}
-	for _, part := range [...][]byte{k.Listener, k.Method, k.Announced, k.Host, k.Path, encrypted, k.query, k.otherFields, k.otherParameters} {
+	for _, part := range [...][]byte{
+		k.Listener, k.Method, k.Announced, k.Host, k.Path, encrypted, k.query, k.otherFields, k.otherParameters,
+	} {
 		to = appendPart(to, part)
 	}
 	for _, f := range k.fields {
@@ -85,7 +89,7 @@ func appendPart(to, part []byte) []byte {
 	return append(binary.AppendUvarint(to, uint64(len(part))), part...)
 }
 
-// Read decodes a key that All has returned. k refers to encoded afterwards.
+// Read decodes a key returned by [Sample.All]. k then aliases encoded.
 func (k *Key) Read(encoded []byte) {
 	next := func() (part []byte) {
 		length, n := binary.Uvarint(encoded)
@@ -100,27 +104,28 @@ func (k *Key) Read(encoded []byte) {
 	}
 }
 
-// Compare begins a comparison with routes that ask about these query parameters.
+// Compare starts matching against routes that use the given query parameters.
 func (k *Key) Compare(parameters []string) { k.compared, k.unsure = parameters, false }
 
-// Unsure reports whether the routes have asked about a value that was not kept. Then the result of the comparison means nothing.
+// Unsure reports whether matching needed a value that was not stored, which invalidates the result.
 func (k *Key) Unsure() bool { return k.unsure }
 
-// Lacks reports whether the request had no header field of that name.
+// Lacks reports whether the request definitely lacked the named header.
 func (k *Key) Lacks(name string) bool {
-	return !k.otherFields.has(name) && !slices.ContainsFunc(k.fields, func(f field) bool { return strings.EqualFold(name, string(f.name)) })
+	return !k.otherFields.has(name) &&
+		!slices.ContainsFunc(k.fields, func(f field) bool { return strings.EqualFold(name, string(f.name)) })
 }
 
-// LacksParameter reports whether the request had no query parameter of that name.
+// LacksParameter reports whether the request definitely lacked the named query parameter.
 func (k *Key) LacksParameter(name string) bool {
 	_, is := route.Parameter(k.query, name)
 	return !is && !k.otherParameters.has(name)
 }
 
-// MethodName returns the method that routes compare.
+// MethodName returns the request method.
 func (k *Key) MethodName() []byte { return k.Method }
 
-// Lookup returns the index of the first header field from i on with that name, or -1.
+// Lookup returns the index of the first header with the given name at or after i, or -1.
 func (k *Key) Lookup(name string, i int) int {
 	if k.otherFields.has(name) {
 		k.unsure = true
@@ -133,10 +138,10 @@ func (k *Key) Lookup(name string, i int) int {
 	return -1
 }
 
-// Value returns the value of a header field by its index.
+// Value returns the value of header i.
 func (k *Key) Value(i int) []byte { return k.fields[i].value }
 
-// Query returns the query parameters whose values were kept.
+// Query returns the stored query parameters.
 func (k *Key) Query() (query []byte, present bool) {
 	if slices.ContainsFunc(k.compared, k.otherParameters.has) {
 		k.unsure = true
@@ -144,7 +149,7 @@ func (k *Key) Query() (query []byte, present bool) {
 	return k.query, len(k.query) > 0
 }
 
-// hashes has two bytes for each of some names. A name that is not among them is certainly missing.
+// hashes is a set of 16-bit name hashes. Lookups may have false positives but no false negatives.
 type hashes []byte
 
 func hash(name string) uint16 {

@@ -1,11 +1,11 @@
-// Package recentrequests keeps a sample of the last hour's requests in memory, so that `pyservectl plan` can compare how two
-// configurations route them. It stores keys, which describe a request without its body, and never sends them anywhere.
+// Package recentrequests keeps an in-memory sample of the last hour's requests, so that `pyservectl plan` can
+// compare how two configs route them. It stores keys, which omit the body and never leave the node.
 //
-// Each minute has its own share of the memory. Within a minute, the first request of each route is kept, and one of n others.
-// n grows with the traffic, and each key has a weight: the number of requests that it stands for. So the sample represents
-// the whole hour, all routes that were used, and the true shares of traffic.
+// Each minute has a separate memory budget. It keeps each route's first request and one in n of the rest,
+// where n grows with traffic. Each key is weighted by the number of requests it represents, so the sample
+// covers the whole hour and every active route in true proportion.
 //
-// Order of calls: for each request Pick, and Keep if its weight is not 0; All to read the sample; Tidy from time to time.
+// Call Pick for each request and Keep for those chosen, All to read the sample, and Tidy periodically.
 package recentrequests
 
 import (
@@ -20,72 +20,73 @@ import (
 )
 
 const (
-	// MaxAge is the age at which keys are forgotten. Tidy removes them from memory.
+	// MaxAge is the retention period for keys. Tidy frees older ones.
 	MaxAge = time.Hour
 
 	minutes = int(MaxAge / time.Minute)
-	// firstBytes and otherBytes bound the keys of one minute: the first ones of the routes, and the others. An hour takes 7.5 MiB.
+	// firstBytes and otherBytes are the per-minute budgets for each route's first key and for the rest. An
+	// hour takes 7.5 MiB.
 	firstBytes, otherBytes = 32 << 10, 96 << 10
-	// maxKey is the length of the longest key. Requests with longer ones are not kept.
+	// maxKey is the maximum key length. Longer keys are dropped.
 	maxKey = 4 << 10
-	// headerBytes precede each key: its weight, 4 bytes, and its length, 2 bytes.
+	// headerBytes is the size of a key's prefix: a 4-byte weight and a 2-byte length.
 	headerBytes = 6
 )
 
-// Sample is a sample of recent requests. Its methods may be called concurrently.
+// Sample is a sample of recent requests. It is safe for concurrent use.
 type Sample struct {
 	shards []shard
-	start  time.Time // minutes are counted from here, so that a corrected clock does not matter
+	start  time.Time // monotonic origin for minute numbers
 
-	mu sync.Mutex // taken only for requests that are kept, and once a minute by each shard
-	// ring has the keys of each minute, at the minute's number modulo its length.
+	mu sync.Mutex // acquired only for sampled requests, and once a minute per shard
+	// ring is indexed by minute number modulo its length.
 	ring [minutes]slot
-	// interval is n: one of n requests is kept, apart from the first ones of the routes.
+	// interval is n: one in n requests is sampled, besides each route's first.
 	interval uint32
 	current  uint32 // the latest minute
 }
 
-// slot has the keys of one minute.
+// slot holds one minute's keys.
 type slot struct {
 	minute        uint32
 	first, others []byte
 }
 
-// shard counts the requests of some connections down to the next one that is kept.
+// shard counts down to the next sampled request for a subset of connections.
 type shard struct {
-	countdown atomic.Uint64 // the minute in the upper 32 bits, and the number of requests to pass over in the lower ones
-	weight    uint32        // of the request after them; guarded by the sample's mu
-	_         [64 - 12]byte // another core writes the next one
+	countdown atomic.Uint64 // high 32 bits: minute; low 32 bits: requests to skip
+	weight    uint32        // of the next sampled request; guarded by Sample.mu
+	_         [64 - 12]byte // prevents false sharing
 }
 
-// Mark belongs to a route, and remembers the last minute in which a request of it was kept. The zero value is ready to use.
+// Mark records the last minute in which a route was sampled. The zero value is ready to use.
 type Mark struct{ minute atomic.Uint32 }
 
-// New returns an empty sample. It takes memory as requests come.
+// New returns an empty sample. Memory is allocated on demand.
 func New() *Sample {
 	return &Sample{shards: make([]shard, runtime.GOMAXPROCS(0)), start: time.Now(), interval: 1}
 }
 
-// Choice is the decision about a request. The zero value: it is not kept.
+// Choice is a sampling decision. The zero value means not sampled.
 type Choice struct {
 	weight uint32
-	first  bool // of its route in this minute
+	first  bool // the route's first request in this minute
 }
 
-// Kept reports whether the request has to be passed to Keep.
+// Kept reports whether the request must be passed to Keep.
 func (c Choice) Kept() bool { return c.weight > 0 }
 
-// minute returns the number of a minute, from 1.
+// minute returns the 1-based minute number of at.
 func (s *Sample) minute(at time.Time) uint32 { return uint32(max(0, at.Sub(s.start))/time.Minute) + 1 }
 
-// Pick decides whether to keep a request of a route that began at a certain time. number identifies the connection or its core, so that cores do
-// not share a counter.
+// Pick decides whether to sample a request that started at the given time. number identifies the connection
+// or core, to avoid contention.
 func (s *Sample) Pick(m *Mark, number uint32, at time.Time) Choice {
 	minute := s.minute(at)
 	c := &s.shards[number%uint32(len(s.shards))]
 	if m.minute.Load() == minute {
 		if left := c.countdown.Load(); uint32(left>>32) == minute && uint32(left) > 0 {
-			c.countdown.CompareAndSwap(left, left-1) // if it fails, another request was counted, which is as good
+			c.countdown.CompareAndSwap(left, left-1) // losing a race is harmless
 			return Choice{}
 		}
 	}
@@ -115,7 +116,7 @@ func (s *Sample) pick(m *Mark, c *shard, minute uint32) Choice {
 	return choice
 }
 
-// restart draws the number of requests to pass over, so that each request is kept with the same probability.
+// restart draws the number of requests to skip, so that each is sampled with equal probability.
 func (s *Sample) restart(c *shard, minute uint32) (countdown uint64) {
 	c.weight = s.interval
 	skip := rand.ExpFloat64() / -math.Log1p(-1/float64(s.interval)) // 0 for an interval of 1
@@ -124,13 +125,14 @@ func (s *Sample) restart(c *shard, minute uint32) (countdown uint64) {
 	return countdown
 }
 
-// slot returns the slot of a minute, and empties it if it has an older one. It returns nil if a later one has taken its place.
+// slot returns the slot for minute, clearing any older content. It returns nil if a later minute has taken
+// its place.
 func (s *Sample) slot(minute uint32) *slot {
 	at := &s.ring[minute%uint32(minutes)]
 	switch {
 	case at.minute == minute:
 		return at
-	case at.minute > minute: // the request began more than an hour ago
+	case at.minute > minute: // the request started more than an hour ago
 		return nil
 	}
 	if minute > s.current {
@@ -141,7 +143,7 @@ func (s *Sample) slot(minute uint32) *slot {
 	return at
 }
 
-// nextInterval returns the interval with which the traffic of the last minute would fill half of the memory for the next one.
+// nextInterval returns the interval at which last minute's traffic would fill half of a slot.
 func (s *Sample) nextInterval(minute uint32) uint32 {
 	last := &s.ring[s.current%uint32(minutes)]
 	if minute != s.current+1 {
@@ -150,7 +152,7 @@ func (s *Sample) nextInterval(minute uint32) uint32 {
 	return uint32(min(max(1, uint64(s.interval)*uint64(len(last.others))/(otherBytes/2)), math.MaxInt32))
 }
 
-// Keep stores the key of a request that Pick has chosen. It copies the key.
+// Keep stores a copy of the key of a request chosen by Pick.
 func (s *Sample) Keep(c Choice, at time.Time, key []byte) {
 	if len(key) > maxKey {
 		return
@@ -161,7 +163,7 @@ func (s *Sample) Keep(c Choice, at time.Time, key []byte) {
 	switch {
 	case now == nil:
 		return
-	case c.first: // Pick has checked that there is room; a few keys more do no harm
+	case c.first: // Pick checked for room; a slight overshoot is harmless
 		now.first = appendKey(now.first, c.weight, key)
 		return
 	}
@@ -172,7 +174,7 @@ func (s *Sample) Keep(c Choice, at time.Time, key []byte) {
 	now.others = appendKey(now.others, c.weight, key)
 }
 
-// All returns the keys of the last hour with their weights, and the time since the oldest one. Requests that come later are not included.
+// All returns a snapshot of the last hour's keys with their weights, and the age of the oldest.
 func (s *Sample) All(now time.Time) (keys iter.Seq2[uint32, []byte], span time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -199,7 +201,7 @@ func (s *Sample) All(now time.Time) (keys iter.Seq2[uint32, []byte], span time.D
 	}, span
 }
 
-// Tidy removes the keys from memory that are older than MaxAge.
+// Tidy frees keys older than MaxAge.
 func (s *Sample) Tidy(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -211,7 +213,7 @@ func (s *Sample) Tidy(now time.Time) {
 	}
 }
 
-// Clear removes all keys from memory.
+// Clear frees all keys.
 func (s *Sample) Clear() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -224,7 +226,8 @@ func appendKey(to []byte, weight uint32, key []byte) []byte {
 	return append(to, key...)
 }
 
-// thinned returns every second key, with twice its weight. It leaves keys as they are, because All may be reading them.
+// thinned returns every second key with its weight doubled. It does not modify keys, which All may be
+// reading.
 func thinned(keys []byte) []byte {
 	out := make([]byte, 0, otherBytes)
 	odd := rand.IntN(2) == 0

@@ -2,8 +2,8 @@ package balance
 
 import "math/bits"
 
-// Hash returns a hash of a client's or a backend's identity. It is the same on every node and in every version, because all nodes must
-// compute the same table. hash/maphash would differ in each process.
+// Hash hashes a client or backend key. Unlike hash/maphash, it is stable across processes and versions,
+// because all nodes must compute the same table.
 func Hash(b []byte) uint64 {
 	h := uint64(fnvOffset)
 	for _, c := range b {
@@ -18,7 +18,7 @@ const (
 	golden    = 0x9E3779B97F4A7C15
 )
 
-// Rehash returns the hash for attempt n; attempt 0 has the hash itself.
+// Rehash returns the hash for attempt n. Attempt 0 uses h itself.
 func Rehash(h uint64, n int) uint64 {
 	if n == 0 {
 		return h
@@ -26,14 +26,14 @@ func Rehash(h uint64, n int) uint64 {
 	return mix(h + uint64(n)*golden)
 }
 
-// mix makes every bit of the result depend on every bit of h. FNV alone gives similar hashes to short texts.
+// mix makes every output bit depend on every bit of h. FNV alone yields similar hashes for short strings.
 func mix(h uint64) uint64 {
 	h = (h ^ h>>30) * 0xBF58476D1CE4E5B9
 	h = (h ^ h>>27) * 0x94D049BB133111EB
 	return h ^ h>>31
 }
 
-// below maps h evenly to the numbers from 0 to n-1. It uses the upper bits.
+// below maps h uniformly to [0, n), using its upper bits.
 func below(h uint64, n int) int {
 	upper, _ := bits.Mul64(h, uint64(n))
 	return int(upper)

@@ -7,22 +7,22 @@ import (
 )
 
 const (
-	// decayTime is when a latency counts for 1/e of its value.
+	// decayTime is the time for a measurement to decay to 1/e of its weight.
 	decayTime = 10 * time.Second
-	// unknownCost is the cost of each request in flight at a backend that has not responded yet. The backend gets one request, and the
-	// others go elsewhere until it has responded.
+	// unknownCost is the cost per in-flight request of a backend that has not responded yet. It gets one
+	// request, and the rest go elsewhere until it responds.
 	unknownCost = time.Second
 )
 
-// Latency is the recent response time of one backend, as an exponentially weighted moving average. A peak counts at once and decays
-// slowly, so that a backend that stalls is avoided before many requests wait for it. The zero value has no measurements. It is safe for
+// Latency is a backend's peak EWMA response time. Peaks take effect immediately and decay slowly, so a
+// stalled backend is avoided before requests pile up. The zero value has no measurements. It is safe for
 // concurrent use.
 type Latency struct {
-	state atomic.Uint64 // upper half: the mean in seconds, as a float32; lower half: the time of the last change in milliseconds
+	state atomic.Uint64 // high 32 bits: float32 mean in seconds; low 32 bits: update time in milliseconds
 }
 
-// Observe records a response time. now is the time since any fixed moment, the same for all methods. It wraps around after 49 days, which
-// only loses the mean.
+// Observe records a response time. now is measured from a fixed epoch shared by all calls. It wraps after 49
+// days, which only resets the mean.
 func (l *Latency) Observe(now, took time.Duration) {
 	for {
 		old := l.state.Load()
@@ -38,7 +38,7 @@ func (l *Latency) Observe(now, took time.Duration) {
 	}
 }
 
-// Cost returns how long one more request is expected to take, in seconds, with inFlight requests at the backend.
+// Cost returns the expected latency in seconds of a new request, given the number already in flight.
 func (l *Latency) Cost(now time.Duration, inFlight int) float64 {
 	state := l.state.Load()
 	if state == 0 {
@@ -56,9 +56,9 @@ func pack(mean float64, now time.Duration) uint64 {
 	return uint64(math.Float32bits(float32(max(mean, 1e-9))))<<32 | uint64(uint32(now.Milliseconds()))
 }
 
-// kept returns the part of a state that still counts.
+// kept returns the decay factor for state.
 func kept(state uint64, now time.Duration) float64 {
-	// The clocks of two processors may differ slightly, so a state can be from the future. It counts as new.
+	// CPU clocks may differ slightly, so treat a future timestamp as current.
 	passed := max(0, time.Duration(int32(uint32(now.Milliseconds())-uint32(state)))*time.Millisecond)
 	return math.Exp(-passed.Seconds() / decayTime.Seconds())
 }

@@ -12,9 +12,9 @@ func newRandom(c Candidates, _ Selector) Selector {
 
 func (s *random) Next() int { return s.shares.Pick(s.random()) }
 
-// leastRequest selects two candidates by weight and compares their requests in flight. Two random candidates do nearly as well as a
-// comparison of all (Mitzenmacher, 2001). Every node knows its own requests only: if each looked for the idlest backend, all nodes
-// would overload the same one.
+// leastRequest picks two candidates by weight and compares their in-flight requests. Two random choices do
+// nearly as well as a full scan (Mitzenmacher, 2001), and avoid herding: each node sees only its own
+// requests, so all would pick the same idlest backend.
 type leastRequest struct {
 	Candidates
 	shares *Weighted
@@ -24,8 +24,9 @@ func newLeastRequest(c Candidates, _ Selector) Selector {
 	return &leastRequest{c, NewWeighted(c.Weights)}
 }
 
-// Next returns the first candidate, unless the second would still have less load for its weight after taking this request. To compare
-// the current load only would favor light backends: one of weight 1 beside one of weight 1000 is idle most of the time, as it should be.
+// Next returns the first candidate, unless the second would have a lower weighted load even after taking this
+// request. Comparing only current load would favor low weights: a backend of weight 1 next to one of weight
+// 1000 is rightly idle most of the time.
 func (s *leastRequest) Next() int {
 	i, j := s.shares.Two(s.Random(), s.Random())
 	if i == j || lessLoaded(float64(s.Load.InFlight(i)), s.Weights[i], float64(s.Load.InFlight(j)+1), s.Weights[j]) {
@@ -34,8 +35,8 @@ func (s *leastRequest) Next() int {
 	return j
 }
 
-// leastLatency selects two candidates by weight and compares their expected response times (p2c_ewma: power of two choices, with an
-// exponentially weighted moving average).
+// leastLatency selects two candidates by weight and compares their expected response times (p2c_ewma: power
+// of two choices, with an exponentially weighted moving average).
 type leastLatency struct {
 	Candidates
 	shares *Weighted
@@ -60,9 +61,9 @@ func (s *leastLatency) Next() int {
 	return i
 }
 
-// preferSecond compares candidates of different weights. The second is preferred if it has less waiting time for its weight, this
-// request included, or if it is twice as fast and not busier for its weight. To divide the response times by the weights would send all
-// requests that arrive one by one to the heaviest backend.
+// preferSecond compares candidates of different weights. The second wins if its weighted waiting time,
+// including this request, is lower, or if it is twice as fast and no busier for its weight. Simply dividing
+// latency by weight would send all sequential requests to the heaviest backend.
 func (s *leastLatency) preferSecond(i, j int) bool {
 	loadI, loadJ := float64(s.Load.InFlight(i)), float64(s.Load.InFlight(j)+1)
 	latencyI, latencyJ := s.Load.Cost(i)/(loadI+1), s.Load.Cost(j)/loadJ
@@ -70,7 +71,7 @@ func (s *leastLatency) preferSecond(i, j int) bool {
 		2*latencyJ < latencyI && !lessLoaded(loadI+1, s.Weights[i], loadJ, s.Weights[j])
 }
 
-// lessLoaded reports whether load a is less for its weight than load b.
+// lessLoaded reports whether a/weightA < b/weightB.
 func lessLoaded(a float64, weightA uint32, b float64, weightB uint32) bool {
 	return a*float64(weightB) < b*float64(weightA)
 }

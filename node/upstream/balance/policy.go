@@ -1,9 +1,8 @@
-// Package balance implements the load balancing policies. Each policy is declared once, in the table policies. The package is pure: it
-// knows indices, weights, hashes and reported load, but no backends, health checks or clocks. The caller decides which backends are
-// eligible.
+// Package balance implements the load balancing policies. It works on indices, weights, hashes and reported
+// load; the caller decides which backends are eligible.
 //
-// Order of calls: PolicyOf, then the policy's New for each set of eligible backends, or its NewTable for all backends of a pool. Then
-// select from any number of goroutines.
+// Call [PolicyOf], then the policy's New for each set of eligible backends, or its NewTable for the whole
+// pool. The results are safe for concurrent use.
 package balance
 
 import (
@@ -14,15 +13,16 @@ import (
 
 // Policy declares how a pool selects a backend. Exactly one of New and NewTable is set.
 type Policy struct {
-	// New returns a selector for candidates, which are the eligible backends. previous is the selector for the candidates before, or nil.
+	// New returns a selector for the eligible backends. previous is the selector being replaced, or nil.
 	New func(c Candidates, previous Selector) Selector
-	// NewTable returns a table that maps a hash of the request to a backend. It covers all backends of the pool, eligible or not.
+	// NewTable returns a table that maps a hash of the request to a backend. It covers all backends of the
+	// pool, eligible or not.
 	NewTable func([]Member) *Table
 	// MeasuresLatency means that the policy reads Load.Cost, so the pool has to measure response times.
 	MeasuresLatency bool
 }
 
-// policies declares every value of the enum. A test fails if one is missing.
+// policies must cover every enum value, which a test enforces.
 var policies = map[resourcev1.BalancingPolicy]Policy{
 	resourcev1.BalancingPolicy_BALANCING_POLICY_UNSPECIFIED:   {New: newRoundRobin}, // the default
 	resourcev1.BalancingPolicy_BALANCING_POLICY_ROUND_ROBIN:   {New: newRoundRobin},
@@ -33,7 +33,7 @@ var policies = map[resourcev1.BalancingPolicy]Policy{
 	resourcev1.BalancingPolicy_BALANCING_POLICY_MAGLEV:        {NewTable: NewMaglev},
 }
 
-// PolicyOf returns the declaration of a policy. It returns an error for a policy that this version does not have.
+// PolicyOf returns the implementation of policy, or an error if this version does not support it.
 func PolicyOf(policy resourcev1.BalancingPolicy) (Policy, error) {
 	p, ok := policies[policy]
 	if !ok {
@@ -44,18 +44,18 @@ func PolicyOf(policy resourcev1.BalancingPolicy) (Policy, error) {
 
 // Candidates are the eligible backends of a pool, by index.
 type Candidates struct {
-	// Weights are above 0. The selector keeps the slice, so it must not be changed.
+	// Weights must be positive. The selector retains the slice, so it must not be modified.
 	Weights []uint32
 	Load    Load
 	// Random returns 64 random bits. It is called concurrently.
 	Random func() uint64
 }
 
-// Load reports what candidates are doing now. It is called concurrently.
+// Load reports the candidates' current load. It is called concurrently.
 type Load interface {
 	// InFlight returns the number of requests that candidate i is processing.
 	InFlight(i int) int
-	// Cost returns how long candidate i is expected to take for one more request, in seconds.
+	// Cost returns the expected latency in seconds of a new request to candidate i.
 	Cost(i int) float64
 }
 

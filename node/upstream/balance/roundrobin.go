@@ -5,13 +5,13 @@ import "sync/atomic"
 const (
 	// maxSlots limits the length of a schedule to 256 KiB of memory. Larger weights are scaled down.
 	maxSlots = 1 << 16
-	// slotsPerWeight limits the schedule of a small pool, so that its memory depends on the number of backends and not on the weights in the
-	// document. Weights up to 1000 stay exact for up to 64 backends.
+	// slotsPerWeight limits the schedule of a small pool, so that memory use depends on the number of
+	// backends rather than their weights. Weights up to 1000 stay exact for up to 64 backends.
 	slotsPerWeight = 1 << 10
 )
 
-// RoundRobin is a smooth weighted round robin. It returns each index in proportion to its weight, and spreads the turns of an index evenly.
-// The schedule is computed once, so a selection costs one atomic addition.
+// RoundRobin is a smooth weighted round robin. It returns each index in proportion to its weight, and spreads
+// the turns of an index evenly. The schedule is computed once, so a selection costs one atomic addition.
 //
 // From the start of a schedule on, every index is always less than one turn away from its exact share.
 type RoundRobin struct {
@@ -19,18 +19,19 @@ type RoundRobin struct {
 	cursor   atomic.Uint64
 }
 
-// NewRoundRobin returns a round robin for weights, which it does not keep. An index of weight 0 is never returned. The schedule holds each
-// index as many times as its weight, divided by the common divisor of all weights. A schedule of more than 65,536 slots, or 1,024 for each
-// weight, is scaled down: shares are then exact to one slot, and each index keeps at least one. It takes O(slots · log len(weights)).
+// NewRoundRobin returns a round robin over weights, which it does not retain. Indices of weight 0 are never
+// returned. Weights are reduced by their GCD. A schedule longer than 65,536 slots, or 1,024 per weight, is
+// scaled down; shares are then accurate to one slot, and each index keeps at least one. It runs in O(slots ·
+// log len(weights)).
 func NewRoundRobin(weights []uint32) *RoundRobin {
-	if only, ok := single(weights); ok { // a shortcut, as most pools have one backend and there can be very many pools
+	if only, ok := single(weights); ok { // fast path: most pools have one backend, and there may be many pools
 		return &RoundRobin{schedule: []uint32{only}}
 	}
 	return &RoundRobin{schedule: spread(fit(weights))}
 }
 
-// newRoundRobin continues at the position of the previous schedule. Otherwise every new schedule would begin with the same backend, and a
-// pool that changes often would favor it.
+// newRoundRobin resumes at the previous schedule's position. Otherwise a pool that changes often would favor
+// its first backend.
 func newRoundRobin(c Candidates, previous Selector) Selector {
 	r := NewRoundRobin(c.Weights)
 	if p, ok := previous.(*RoundRobin); ok {
@@ -39,7 +40,7 @@ func newRoundRobin(c Candidates, previous Selector) Selector {
 	return r
 }
 
-// single returns the index with a weight if there is exactly one.
+// single returns the index of the only non-zero weight, if there is exactly one.
 func single(weights []uint32) (index uint32, ok bool) {
 	for i, w := range weights {
 		if w == 0 {
@@ -53,7 +54,7 @@ func single(weights []uint32) (index uint32, ok bool) {
 	return index, ok
 }
 
-// Next returns the index for the next request, or -1 if no weight is above 0. It is safe for concurrent use.
+// Next returns the next index, or -1 if all weights are 0. It is safe for concurrent use.
 func (r *RoundRobin) Next() int {
 	switch n := uint64(len(r.schedule)); n {
 	case 0:
@@ -65,8 +66,8 @@ func (r *RoundRobin) Next() int {
 	}
 }
 
-// fit returns the number of slots for each weight: the weights divided by their common divisor, scaled down if the schedule would be too
-// long.
+// fit returns the number of slots for each weight: the weights divided by their GCD, scaled down if the
+// schedule would be too long.
 func fit(weights []uint32) []uint64 {
 	slots := make([]uint64, len(weights))
 	var divisor, sum, indices uint64
@@ -84,22 +85,23 @@ func fit(weights []uint32) []uint64 {
 		slots[i] = uint64(w) / divisor
 	}
 	sum /= divisor
-	if most := max(indices, min(indices*slotsPerWeight, maxSlots)); sum > most {
-		scale(slots, sum, most)
+	if limit := max(indices, min(indices*slotsPerWeight, maxSlots)); sum > limit {
+		scale(slots, sum, limit)
 	}
 	return slots
 }
 
-// scale reduces slots, which add up to sum, to a total of about most. Rounding errors are carried over to the next share, so that the total
-// stays in proportion. Each index keeps at least one slot: a small weight must not act like weight 0.
-func scale(slots []uint64, sum, most uint64) {
+// scale reduces slots, which add up to sum, to a total of about limit. Rounding errors are carried over to the
+// next share, so that the total stays in proportion. Each index keeps at least one slot: a small weight must
+// not act like weight 0.
+func scale(slots []uint64, sum, limit uint64) {
 	var carried uint64
 	for i, s := range slots {
 		if s == 0 {
 			continue
 		}
-		// No overflow: s is below 2^32, and so is most unless there are that many weights.
-		carried += s * most
+		// No overflow: s is below 2^32, and so is limit unless there are that many weights.
+		carried += s * limit
 		slots[i] = max(1, carried/sum)
 		carried %= sum
 	}
@@ -112,21 +114,22 @@ func gcd(a, b uint64) uint64 {
 	return a
 }
 
-// spread returns a schedule with the turns of each index spread evenly. For an index with s of n slots, turn j belongs in the window from
-// j·n/s to (j+1)·n/s, rounded outwards. Every slot goes to the open window that closes first. That meets all windows: earliest deadline first
-// is optimal for unit jobs, and the windows within any range of slots never need more slots than it has. An index that gets a slot in each
-// of its windows is always less than one turn away from its share.
+// spread returns a schedule with the turns of each index spread evenly. For an index with s of n slots, turn
+// j belongs in the window from j·n/s to (j+1)·n/s, rounded outwards. Every slot goes to the open window that
+// closes first. That meets all windows: earliest deadline first is optimal for unit jobs, and the windows
+// within any range of slots never need more slots than it has. An index that gets a slot in each of its
+// windows is always less than one turn away from its share.
 //
-// The usual method adds every weight to a running score at each slot. It costs O(slots · weights): a second for a pool of a thousand, at
-// every change of health.
+// The usual method adds every weight to a running score at each slot. It costs O(slots · weights): a second
+// for a pool of a thousand, at every change of health.
 func spread(slots []uint64) []uint32 {
 	var n uint64
 	for _, s := range slots {
 		n += s
 	}
 	schedule := make([]uint32, 0, n)
-	// Each index waits for the slot in which its next window opens. The waiting indices form linked lists with one link for each index:
-	// opens[t] is 1 + the first index that waits for slot t, or 0.
+	// Each index waits for the slot in which its next window opens. The waiting indices form linked lists
+	// with one link for each index: opens[t] is 1 + the first index that waits for slot t, or 0.
 	opens, link := make([]uint32, n), make([]uint32, len(slots))
 	turn := make([]uint64, len(slots))
 	var open windows
@@ -154,14 +157,14 @@ func spread(slots []uint64) []uint32 {
 
 func ceil(part, of uint64) uint64 { return (part + of - 1) / of }
 
-// window is the range of slots in which an index must have its next turn.
+// window is the range of slots in which an index's next turn must fall.
 type window struct {
 	opened, closes uint64
 	index          uint32
 }
 
-// before sorts windows by their end, and equal ones by width. A narrow window belongs to a heavy index, whose next window opens soon: if it
-// waited, the index would take two turns in a row. The index comes last, so that the schedule is deterministic.
+// before orders windows by deadline, then narrowest first. A narrow window belongs to a heavy index, which
+// would otherwise get two turns in a row. The index breaks ties.
 func (w window) before(other window) bool {
 	if w.closes != other.closes {
 		return w.closes < other.closes
@@ -172,7 +175,7 @@ func (w window) before(other window) bool {
 	return w.index < other.index
 }
 
-// windows is a binary heap, with the next window to serve on top. container/heap would allocate for each window.
+// windows is a binary min-heap. container/heap would allocate for each window.
 type windows []window
 
 func (h *windows) push(w window) {
@@ -188,7 +191,7 @@ func (h *windows) push(w window) {
 	*h = s
 }
 
-// pop removes the top.
+// pop removes and returns the first window.
 func (h *windows) pop() window {
 	s := *h
 	first := s[0]

@@ -9,19 +9,19 @@ import (
 type Member struct {
 	// Key is a hash of the backend's identity. The table depends on the keys only, not on the order of the members.
 	Key    uint64
-	Weight uint32 // 0: not in the table
+	Weight uint32 // 0 excludes the member
 }
 
-// Table maps every hash to a member, always to the same one. It does not know which members are eligible: if a member is not, the caller
-// tries again with Rehash. So a failure moves no hashes of other members. The hashes of the failed member are spread over all others, and
-// return to it later.
+// Table maps hashes to members consistently. It ignores eligibility: the caller retries with Rehash if a
+// member is ineligible. A failure therefore moves only the failed member's hashes, which spread over the
+// others and return when it recovers.
 type Table struct {
 	slots []uint32
-	// ends[i] is the last hash of slots[i], on a ring. Nil means that all slots have the same width, as with Maglev.
+	// ends[i] is the last hash of slots[i] on a ring. It is nil for Maglev, whose slots have equal width.
 	ends []uint64
 }
 
-// At returns the index of the member for h, or -1 if no member has a weight. It is safe for concurrent use.
+// At returns the member index for h, or -1 if all weights are 0. It is safe for concurrent use.
 func (t *Table) At(h uint64) int {
 	n := len(t.slots)
 	if n == 0 {
@@ -38,29 +38,29 @@ func (t *Table) At(h uint64) int {
 }
 
 const (
-	// slotsPerMember keeps the shares of a Maglev table within about 1 % of each other, and few hashes move between members that stay.
-	// More slots would take more memory in each pool.
+	// slotsPerMember keeps Maglev shares within about 1% of each other and limits disruption when members
+	// change, without using too much memory per pool.
 	slotsPerMember = 100
-	// pointsPerMember does the same for a ring, less evenly. A share is typically 6 % off (one in the root of the points). The worst share
-	// of 3 members was 15 % off, that of 100 members 21 %.
+	// pointsPerMember is the equivalent for a ring. Shares are typically 6% off (1/√points), and up to about
+	// 20% in the worst case.
 	pointsPerMember = 256
 )
 
-// sizes are primes, so that every step visits all slots. A change of size moves nearly every hash, which happens to a pool that grows beyond
-// 163 or 2,621 members. A single size would take 1 MiB for every pool of two backends, or give uneven shares to large pools.
+// sizes are prime, so that every step size visits all slots. Changing size, at 163 and 2,621 members, moves
+// nearly every hash. A single size would either cost small pools 1 MiB or give large pools uneven shares.
 var sizes = [...]int{16381, 262139, 1048573}
 
-// NewMaglev returns a Maglev table (Eisenbud et al., NSDI 2016, section 3.4): the members take turns, and each takes the next free slot of
-// its own permutation. Shares follow the weights to within two slots, and each member has at least one. If members come or go, a few hashes
-// move between the others.
+// NewMaglev returns a Maglev table (Eisenbud et al., NSDI 2016, section 3.4): members take turns claiming the
+// next free slot in their permutation. Shares match the weights to within two slots, and each member gets at
+// least one. Adding or removing a member moves a few hashes between the others.
 func NewMaglev(members []Member) *Table {
 	order, _ := sorted(members)
 	if len(order) <= 1 {
 		return trivial(order)
 	}
-	most := members[order[0]].Weight
+	maxWeight := members[order[0]].Weight
 	for _, i := range order {
-		most = max(most, members[i].Weight)
+		maxWeight = max(maxWeight, members[i].Weight)
 	}
 	size := sizes[len(sizes)-1]
 	for _, s := range slices.Backward(sizes[:]) {
@@ -69,11 +69,11 @@ func NewMaglev(members []Member) *Table {
 		}
 	}
 	t := &Table{slots: make([]uint32, size)}
-	t.fill(members, order, most)
+	t.fill(members, order, maxWeight)
 	return t
 }
 
-// trivial returns a table of one slot for at most one member. Most pools have one, and there can be very many pools.
+// trivial returns the table for at most one member, which is the common case.
 func trivial(order []int) *Table {
 	t := &Table{}
 	for _, i := range order {
@@ -82,21 +82,21 @@ func trivial(order []int) *Table {
 	return t
 }
 
-// fill distributes the slots in rounds. A member of weight w takes a slot in w of most rounds.
-func (t *Table) fill(members []Member, order []int, most uint32) {
+// fill assigns the slots in rounds. A member of weight w claims a slot in w out of maxWeight rounds.
+func (t *Table) fill(members []Member, order []int, maxWeight uint32) {
 	n := uint64(len(t.slots))
 	taken := make([]bool, n)
 	next, credit := make([]uint64, len(order)), make([]uint64, len(order))
 	for k, i := range order {
 		next[k] = mix(members[i].Key) % n
-		credit[k] = uint64(most - members[i].Weight) // enough for every member to take a slot in the first round
+		credit[k] = uint64(maxWeight - members[i].Weight) // enough for every member to take a slot in the first round
 	}
 	for left := n; ; {
 		for k, i := range order {
-			if credit[k] += uint64(members[i].Weight); credit[k] < uint64(most) {
+			if credit[k] += uint64(members[i].Weight); credit[k] < uint64(maxWeight) {
 				continue
 			}
-			credit[k] -= uint64(most)
+			credit[k] -= uint64(maxWeight)
 			step := mix(members[i].Key+golden)%(n-1) + 1
 			for taken[next[k]] {
 				next[k] = (next[k] + step) % n
@@ -109,8 +109,9 @@ func (t *Table) fill(members []Member, order []int, most uint32) {
 	}
 }
 
-// NewRing returns a hash ring. Each member has points on it in proportion to its weight, and a hash belongs to the next point. With equal
-// weights, no hash moves between the others if members come or go. Shares are less even than with Maglev.
+// NewRing returns a hash ring. Each member gets points in proportion to its weight, and a hash maps to the
+// next point. With equal weights, adding or removing a member moves no hashes between the others. Shares are
+// less even than with Maglev.
 func NewRing(members []Member) *Table {
 	order, total := sorted(members)
 	if len(order) <= 1 {
@@ -137,7 +138,7 @@ func NewRing(members []Member) *Table {
 	return t
 }
 
-// sorted returns the indices of the members with a weight, sorted by Key, and the sum of the weights.
+// sorted returns the indices of the members with non-zero weight, sorted by Key, and their total weight.
 func sorted(members []Member) (order []int, total uint64) {
 	for i, m := range members {
 		if m.Weight > 0 {

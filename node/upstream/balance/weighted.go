@@ -1,19 +1,20 @@
 package balance
 
-// Weighted selects indices at random, in proportion to their weights. A selection takes constant time (Walker's alias method, laid out as
-// Vose does). It is safe for concurrent use.
+// Weighted selects indices at random in proportion to their weights, in constant time (Vose's alias method).
+// It is safe for concurrent use.
 type Weighted struct {
 	cells []alias
 }
 
 // alias is one of n cells of equal width. It is divided between its own index and one other.
 type alias struct {
-	own   uint32 // width of the own part, in 2^-32 of the cell; without effect if other == index
+	own   uint32 // index's share of the cell, in units of 2^-32; ignored if other == index
 	index uint32
 	other uint32
 }
 
-// NewWeighted returns a selector for weights, which it does not keep. An index of weight 0 is never selected.
+// NewWeighted returns a selector over weights, which it does not retain. Indices of weight 0 are never
+// selected.
 func NewWeighted(weights []uint32) *Weighted {
 	w := &Weighted{}
 	var total float64
@@ -24,7 +25,7 @@ func NewWeighted(weights []uint32) *Weighted {
 		}
 	}
 	n := float64(len(w.cells))
-	rest := make([]float64, len(w.cells)) // the part of each share that is not placed yet, in cells
+	rest := make([]float64, len(w.cells)) // unassigned share of each index, in cells
 	var small, large []int
 	for k, c := range w.cells {
 		rest[k] = float64(weights[c.index]) * n / total
@@ -46,7 +47,7 @@ func NewWeighted(weights []uint32) *Weighted {
 	return w
 }
 
-// Pick returns the index for a random number, or -1 if no weight is above 0.
+// Pick maps a random number to an index. It returns -1 if all weights are 0.
 func (w *Weighted) Pick(random uint64) int {
 	if len(w.cells) == 0 {
 		return -1
@@ -58,8 +59,8 @@ func (w *Weighted) Pick(random uint64) int {
 	return int(c.other)
 }
 
-// Two returns two different indices for two random numbers. The first is selected by weight. The second is selected by weight as well, but
-// evenly if it would be the first again. Both are the same if only one index has a weight, and -1 if none has.
+// Two maps two random numbers to two distinct indices. Both are chosen by weight, but on a collision the
+// second is redrawn uniformly. They are equal if only one weight is non-zero, and -1 if none is.
 func (w *Weighted) Two(random, another uint64) (first, second int) {
 	first, second = w.Pick(random), w.Pick(another)
 	if first != second || len(w.cells) < 2 {

@@ -12,31 +12,31 @@ import (
 )
 
 const (
-	// MaxMessage is the maximum size of a message to other nodes, in bytes. Gossip carries that much, and the longest vote fits.
+	// MaxMessage is the maximum gossip message size in bytes. The longest vote fits.
 	MaxMessage = 560
-	// tidyInterval is the time between two calls of Table.Tidy.
+	// tidyInterval is the interval between calls to Table.Tidy.
 	tidyInterval = time.Minute
-	// maxAhead bounds how far another node's clock may be ahead. A vote from further in the future could not be replaced for too
-	// long.
+	// maxAhead is the maximum forward clock skew of another node. A vote from further in the future would
+	// block its successors for too long.
 	maxAhead = 24 * time.Hour
-	// With more than maxFrequentChecks failing backends, the node checks only once in distrustInterval whether to distrust
-	// itself.
+	// With more than maxFrequentChecks failing backends, distrust is reevaluated only once per
+	// distrustInterval.
 	distrustInterval  = 250 * time.Millisecond
 	maxFrequentChecks = 64
 )
 
-// role is why a node probes a backend.
+// role is a node's part in probing a backend.
 type role uint8
 
 const (
 	idle role = iota
 	prober
-	handingOver // continues for a while after its duty has moved
+	handingOver // continues briefly after the duty has moved
 	standIn     // replaces silent probers
 	forItself   // there are too few nodes for a quorum
 )
 
-// String returns the words shown to people.
+// String returns the display name.
 func (r role) String() string {
 	switch r {
 	case prober:
@@ -51,35 +51,38 @@ func (r role) String() string {
 	return "listens"
 }
 
-// clusterState is the part of a Prober that concerns other nodes. Prober.mu guards it.
+// clusterState is the Prober state shared with other nodes. It is guarded by Prober.mu.
 type clusterState struct {
 	members          vote.Members
-	quorumSince      time.Time // since when there are enough nodes for a quorum
+	quorumSince      time.Time // when the cluster became large enough for a quorum
 	table            *vote.Table
 	tidied           time.Time
 	sequence         uint64
-	ejectionWatchers map[vote.Key]func() // by WatchEjections
-	published        *list.List          // of *watch: published votes, the oldest first
+	ejectionWatchers map[vote.Key]func() // see WatchEjections
+	published        *list.List          // of *watch, least recently published first
 	pending          []*watch            // votes to be published
-	publishBy        time.Time           // when to publish the pending votes at the latest
+	publishBy        time.Time           // deadline for publishing the pending votes
 	lastPublished    time.Time           // when votes were last published
-	urgent           bool                // some pending votes should not wait
+	urgent           bool                // some pending votes are urgent
 	lastUrgent       time.Time           // when urgent votes were last published
-	urgentPause      time.Duration       // the minimum time between two publications of urgent votes
-	passing          int                 // the number of backends whose newest probe succeeded
+	urgentPause      time.Duration       // minimum interval between urgent publications
+	passing          int                 // number of backends whose last probe succeeded
 	failing          map[*watch]bool
-	// distrust: all probes fail, but not those of other nodes, so this node's own network may be broken. distrustChecked is when
-	// that was last checked.
+	// distrust is set if all local probes fail while other nodes' succeed, which suggests a local network
+	// problem. distrustChecked is when it was last evaluated.
 	distrust        bool
 	distrustChecked time.Time
 }
 
 func newClusterState() clusterState {
-	return clusterState{table: vote.NewTable(), ejectionWatchers: make(map[vote.Key]func()), published: list.New(), failing: make(map[*watch]bool)}
+	return clusterState{
+		table: vote.NewTable(), ejectionWatchers: make(map[vote.Key]func()),
+		published: list.New(), failing: make(map[*watch]bool),
+	}
 }
 
-// SetMembers sets the names of the cluster's nodes. This node is always a member, listed or not. The duties to probe move at
-// once. It does nothing if Options.Self is empty.
+// SetMembers sets the cluster's node names and immediately reassigns probing duties. This node is always
+// included. It does nothing if Options.Self is empty.
 func (p *Prober) SetMembers(names []string) {
 	if p.self == "" {
 		return
@@ -101,17 +104,17 @@ func (p *Prober) SetMembers(names []string) {
 
 // Received is a message from another node.
 type Received struct {
-	// From is the node that sent it. The caller has verified the signature.
+	// From is the sender. The caller has verified its signature.
 	From string
 	// Payload is what the sender passed to Options.Publish.
 	Payload []byte
 	// Age is the minimum time since it was sent.
 	Age time.Duration
-	// Signed is the message with its signature, which SyncMessages passes on. Empty: it cannot be passed on.
+	// Signed is the signed message for SyncMessages to relay, or "" if it cannot be relayed.
 	Signed string
 }
 
-// Receive adds the votes of another node. An error means that some or all of them were refused; the others are used.
+// Receive adds another node's votes. On error, some or all were rejected; the rest are used.
 func (p *Prober) Receive(m Received) error {
 	now := time.Now()
 	votes, err := vote.Decode(m.From, m.Payload, now.Add(-m.Age))
@@ -136,10 +139,10 @@ func (p *Prober) Receive(m Received) error {
 
 var (
 	errClockAhead     = errors.New("the sender's clock is more than a day ahead")
-	errTooManyUnknown = errors.New("too many votes on checks that this node does not know")
+	errTooManyUnknown = errors.New("too many votes on unknown checks")
 )
 
-// merge adds votes and returns how many were refused because the table is full.
+// merge adds votes and returns the number rejected because the table is full.
 func (p *Prober) merge(votes []vote.Vote, now time.Time) (refused int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -156,8 +159,7 @@ func (p *Prober) merge(votes []vote.Vote, now time.Time) (refused int) {
 	return refused
 }
 
-// addVotes adds votes to the table and wakes the goroutines that they concern. This node's own votes count like any other. The
-// caller holds mu.
+// addVotes adds votes, local or remote, to the table and wakes the affected watches. The caller holds mu.
 func (p *Prober) addVotes(votes []vote.Vote, now time.Time) (refused int) {
 	changed, refused := p.table.Merge(votes, now)
 	for _, key := range changed {
@@ -170,9 +172,9 @@ func (p *Prober) addVotes(votes []vote.Vote, now time.Time) (refused int) {
 	return refused
 }
 
-// SyncMessages returns the signed messages that have a fresh vote, and their ages, for a node that has received none of them.
-// Messages with unhealthy or unsure votes come first. Not all messages may fit into an exchange, so each call starts at a random
-// position.
+// SyncMessages returns the signed messages that contain a fresh vote, with their ages, for a full state sync.
+// Those with unhealthy or unsure votes come first. Each call starts at a random position, since not all may
+// fit.
 func (p *Prober) SyncMessages() iter.Seq2[string, time.Duration] {
 	now := time.Now()
 	p.mu.Lock()
@@ -188,7 +190,7 @@ func (p *Prober) SyncMessages() iter.Seq2[string, time.Duration] {
 	}
 }
 
-// rotate returns messages beginning at a random position.
+// rotate rotates messages by a random offset.
 func (p *Prober) rotate(messages []vote.SignedMessage) []vote.SignedMessage {
 	if len(messages) == 0 {
 		return nil
@@ -197,7 +199,7 @@ func (p *Prober) rotate(messages []vote.SignedMessage) []vote.SignedMessage {
 	return slices.Concat(messages[start:], messages[:start])
 }
 
-// votersOn returns how many nodes can say how w is, including this one. The caller holds mu.
+// votersOn returns the number of nodes that can vote on w, including this one. The caller holds mu.
 func (p *Prober) votersOn(w *watch) int {
 	if w.local {
 		return 1
@@ -205,7 +207,7 @@ func (p *Prober) votersOn(w *watch) int {
 	return max(1, p.members.Len())
 }
 
-// inputsFor returns the facts about w for probeState.step, and the connect failure of this node's own requests.
+// inputsFor returns the inputs to probeState.step for w, and its current connect failure.
 func (p *Prober) inputsFor(w *watch, own upstream.Verdict, now time.Time) (inputs, connectFailure) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -246,7 +248,7 @@ func (p *Prober) recordResult(w *watch, reached bool) {
 	p.setLatest(w, r)
 }
 
-// failingCount returns how many backends failed their newest probe here.
+// failingCount returns the number of backends whose last local probe failed.
 func (p *Prober) failingCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -262,7 +264,7 @@ func (p *Prober) takeServed(w *watch) bool {
 	return served
 }
 
-// stopProbing forgets the results of w's probes.
+// stopProbing discards w's probe results.
 func (p *Prober) stopProbing(w *watch) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -281,7 +283,7 @@ func (p *Prober) stopRepeating(w *watch) {
 
 // setLatest is called with mu held.
 func (p *Prober) setLatest(w *watch, r result) {
-	if w.local { // it says nothing about the network
+	if w.local { // a Unix socket is no evidence about the network
 		w.latest = r
 		return
 	}
@@ -297,8 +299,8 @@ func (p *Prober) setLatest(w *watch, r result) {
 	}
 }
 
-// updateDistrust checks whether this node has to distrust itself. If that changes, its votes change too, and are published. The
-// caller holds mu.
+// updateDistrust reevaluates whether this node distrusts its probes, and republishes the affected votes on a
+// change. The caller holds mu.
 func (p *Prober) updateDistrust(now time.Time) {
 	if p.passing == 0 && len(p.failing) > maxFrequentChecks && now.Sub(p.distrustChecked) < distrustInterval {
 		return
@@ -321,9 +323,10 @@ func (p *Prober) updateDistrust(now time.Time) {
 	}
 }
 
-// distrusts reports whether this node's own network seems to be broken: all its probes fail, for at least two addresses, while
-// other nodes report more than half of these backends as healthy. Backends with unsure votes count as reported: otherwise a few
-// old healthy votes would keep all nodes unsure after all backends have failed. The caller holds mu.
+// distrusts reports whether the local network seems broken: all local probes fail, for at least two
+// addresses, while other nodes report more than half of those backends healthy. Unsure votes count as
+// reports; otherwise a few old healthy votes would keep all nodes unsure after a total outage. The caller
+// holds mu.
 func (p *Prober) distrusts(now time.Time) bool {
 	if p.passing > 0 {
 		return false
@@ -370,7 +373,7 @@ func (p *Prober) connectFailureOf(w *watch) connectFailure {
 	return w.connectFailure
 }
 
-// clearConnectFailure ends a connect failure, unless a newer one has replaced it.
+// clearConnectFailure clears f, unless a newer failure has replaced it.
 func (p *Prober) clearConnectFailure(w *watch, f connectFailure) {
 	p.mu.Lock()
 	if w.connectFailure == f {

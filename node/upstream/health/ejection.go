@@ -6,8 +6,9 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/vote"
 )
 
-// PublishEjection notifies the other nodes that passive health has ejected a backend. The ejection is sent as a vote on key,
-// which must not be the key of a check, and counts for about the given time. A node that distrusts itself publishes nothing.
+// PublishEjection notifies other nodes of an outlier ejection. It is sent as a vote on key, which must not be
+// a check's key, and remains valid for about the given duration. A node that distrusts itself publishes
+// nothing.
 func (p *Prober) PublishEjection(key vote.Key, reason string, lasts time.Duration) {
 	now := time.Now()
 	p.mu.Lock()
@@ -28,13 +29,14 @@ func (p *Prober) PublishEjection(key vote.Key, reason string, lasts time.Duratio
 	p.send([]message{{votes, bytes}})
 }
 
-// repeatFor returns the Vote.Repeat with which a vote counts for the given time, at least vote.Slack.
+// repeatFor returns the Vote.Repeat that keeps a vote valid for the given duration, at least vote.Slack.
 func repeatFor(lasts time.Duration) time.Duration {
 	return max((lasts-vote.Slack)*2/3, time.Millisecond).Truncate(time.Millisecond)
 }
 
-// WatchEjections calls changed whenever another node publishes an ejection for key, until UnwatchEjections. The call holds the
-// prober's lock, so changed must not block or call the prober. RemoteEjections also returns earlier ejections.
+// WatchEjections calls changed whenever another node publishes an ejection for key, until UnwatchEjections.
+// changed runs with the prober's lock held and must not block or call the prober. Use RemoteEjections for
+// earlier ejections.
 func (p *Prober) WatchEjections(key vote.Key, changed func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -50,8 +52,8 @@ func (p *Prober) UnwatchEjections(key vote.Key) {
 	p.table.Forget(key)
 }
 
-// RemoteEjections returns how many other members have currently ejected the backend of key, and when the last of these ejections
-// ends.
+// RemoteEjections returns the number of other members that currently eject key's backend, and the latest
+// expiry.
 func (p *Prober) RemoteEjections(key vote.Key) (nodes int, until time.Time) {
 	now := time.Now()
 	p.mu.Lock()

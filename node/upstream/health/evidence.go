@@ -12,17 +12,16 @@ import (
 type Evidence struct {
 	Verdict upstream.Verdict
 	Source  Source
-	// Members is the number of nodes known here, including this one. Probers are the nodes that have to probe, in the order of
-	// their rank.
+	// Members is the number of known nodes, including this one. Probers lists the assigned probers by rank.
 	Members int
 	Probers []string
-	// Role is this node's part in the check, in a few words. Own is the result of its own probes; Unknown: it does not probe.
+	// Role describes this node's part in the check. Own is its local verdict, or Unknown if it does not
+	// probe.
 	Role string
 	Own  upstream.Verdict
-	// Votes are the votes on the check, including this node's own. The counted ones come first.
+	// Votes lists all votes on the check, counted ones first.
 	Votes []ProberVote
-	// AvoidReason is why this node avoids the backend although the verdict and the pools allow requests. Empty: the node does not
-	// avoid it.
+	// AvoidReason is non-empty if this node avoids the backend even though it is otherwise eligible.
 	AvoidReason  string
 	AvoidedSince time.Time
 }
@@ -72,13 +71,13 @@ func (p *Prober) Evidence(b *upstream.Backend) Evidence {
 
 // Counters are totals since NewProber.
 type Counters struct {
-	// Regular probes, and ConnectProbes of backends to which a request could not connect.
+	// Probes counts regular probes, and ConnectProbes those triggered by a connect failure.
 	Probes, ConnectProbes uint64
-	// Votes received from other nodes, and those that were refused. An unreadable message counts as one.
+	// Received and Refused count votes from other nodes. A malformed message counts as one rejected vote.
 	Received, Refused uint64
-	// Changes between healthy and unhealthy, by what decided them.
+	// Majority and OwnProbes count health transitions by source.
 	Majority, OwnProbes uint64
-	// How often a backend was avoided because a request could not connect to it.
+	// ConnectFailures counts the times a backend was avoided after a failed connect.
 	ConnectFailures uint64
 }
 
@@ -104,7 +103,7 @@ func (c *counts) countDecision(changed bool, by Source) {
 	}
 }
 
-// Counters returns the totals. They are not read atomically together.
+// Counters returns the totals. The snapshot is not atomic.
 func (p *Prober) Counters() Counters {
 	c := &p.counts
 	return Counters{

@@ -21,22 +21,22 @@ import (
 )
 
 const (
-	// The connection is replaced at this age. A new one shows whether the backend still accepts connections, and uses the current
-	// addresses of its name.
+	// maxConnAge is the age at which the connection is replaced, to verify that the backend still accepts
+	// connections and to pick up DNS changes.
 	maxConnAge = time.Minute
-	// A response of the health service has two bytes.
+	// maxHealthResponse is generous: a normal response is two bytes.
 	maxHealthResponse = 4 << 10
-	// The size of the read and the write buffer. Each backend's connection has both, and probes are small.
+	// grpcBuffer is the read and write buffer size per backend. Probes are small.
 	grpcBuffer = 4 << 10
 )
 
-// grpcProbe calls the health service of a backend (grpc.health.v1), over a connection that it keeps from probe to probe. One
-// goroutine uses it.
+// grpcProbe calls a backend's grpc.health.v1 service over a persistent connection. It is not safe for
+// concurrent use.
 type grpcProbe struct {
 	backend *upstream.Backend
-	service string // empty: the whole server
+	service string // empty for the whole server
 
-	client    *grpc.ClientConn // nil: not connected
+	client    *grpc.ClientConn // nil if not connected
 	recording *recordingConn
 	opened    time.Time
 }
@@ -45,8 +45,8 @@ func newGRPCProbe(b *upstream.Backend, c *resourcev1.HealthCheck) *grpcProbe {
 	return &grpcProbe{backend: b, service: strings.TrimPrefix(c.GetPath(), "/")}
 }
 
-// probe calls the health service once. If a kept connection has ended, probe repeats the call over a new one: servers may close
-// idle connections, so this is no failure.
+// probe calls the health service once. It retries on a new connection if a reused one was closed, which
+// servers may do when idle.
 func (g *grpcProbe) probe(ctx context.Context) error {
 	if time.Since(g.opened) >= maxConnAge {
 		g.close()
@@ -71,8 +71,8 @@ func (g *grpcProbe) probe(ctx context.Context) error {
 	return nil
 }
 
-// open connects like a request does, and gives the connection to a new gRPC client. The client cannot reconnect by itself,
-// because its backoff of up to two minutes would delay the detection of a backend that returns.
+// open dials like a request and hands the connection to a new gRPC client. The client may not reconnect,
+// because its backoff of up to two minutes would delay detecting recovery.
 func (g *grpcProbe) open(ctx context.Context) error {
 	conn, err := g.backend.DialHTTP2(ctx)
 	if err != nil {
@@ -98,7 +98,7 @@ func (g *grpcProbe) open(ctx context.Context) error {
 	)
 	if err != nil {
 		conn.Close()
-		return fmt.Errorf("making a gRPC client: %w", err)
+		return fmt.Errorf("create gRPC client: %w", err)
 	}
 	g.client, g.recording, g.opened = client, recording, time.Now()
 	return nil
@@ -114,7 +114,7 @@ func (g *grpcProbe) close() {
 	g.client, g.recording = nil, nil
 }
 
-// check returns an error of gRPC, or a failure if the status is not SERVING.
+// check returns a gRPC error, or a failure if the status is not SERVING.
 func (g *grpcProbe) check(ctx context.Context) error {
 	response, err := healthv1.NewHealthClient(g.client).Check(ctx, &healthv1.HealthCheckRequest{Service: g.service})
 	if err != nil {
@@ -126,7 +126,7 @@ func (g *grpcProbe) check(ctx context.Context) error {
 	return nil
 }
 
-// serviceSuffix names the checked service for a reason.
+// serviceSuffix names the checked service in a failure reason.
 func (g *grpcProbe) serviceSuffix() string {
 	if g.service == "" {
 		return ""
@@ -134,7 +134,8 @@ func (g *grpcProbe) serviceSuffix() string {
 	return " of " + g.service
 }
 
-// describe turns an error of check into a reason. It keeps the connection only if the server has responded.
+// describe converts an error from check to a failure reason. It closes the connection unless the server
+// responded.
 func (g *grpcProbe) describe(err error) error {
 	var reason failure
 	if errors.As(err, &reason) {
@@ -153,7 +154,7 @@ func (g *grpcProbe) describe(err error) error {
 	case codes.Canceled:
 		return context.Canceled
 	case codes.DeadlineExceeded:
-		return context.DeadlineExceeded // the server knows the deadline and may respond first
+		return context.DeadlineExceeded // the server may hit the propagated deadline first
 	case codes.Unavailable:
 		if cause := conn.failure(); cause != nil {
 			return cause
@@ -162,7 +163,7 @@ func (g *grpcProbe) describe(err error) error {
 	return failure(fmt.Sprintf("gRPC status %s: %s", s.Code(), s.Message()))
 }
 
-// overTLS makes the client send the scheme https over a connection whose TLS handshake is already done.
+// overTLS makes the client use the https scheme on an already established TLS connection.
 type overTLS struct {
 	credentials.TransportCredentials
 }
@@ -177,7 +178,7 @@ func (o overTLS) Clone() credentials.TransportCredentials {
 	return overTLS{o.TransportCredentials.Clone()}
 }
 
-// recordingConn records why a connection failed, because gRPC reports it only as text.
+// recordingConn records a connection's failure, which gRPC reports only as a string.
 type recordingConn struct {
 	net.Conn
 
@@ -186,7 +187,8 @@ type recordingConn struct {
 	readErr error      // the first error of Read
 }
 
-// frameType is the offset of a frame's type. The first frame must be of type settings (RFC 9113 section 3.4).
+// frameType is the offset of the type in a frame header. The first frame must be SETTINGS (RFC 9113 section
+// 3.4).
 const (
 	frameType = 3
 	settings  = 4
@@ -203,7 +205,7 @@ func (o *recordingConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// failure returns why the connection failed, or nil if it did not.
+// failure returns the connection's error, or nil.
 func (o *recordingConn) failure() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -211,7 +213,7 @@ func (o *recordingConn) failure() error {
 	case len(o.head) > frameType && o.head[frameType] != settings:
 		return failure("the backend does not speak HTTP/2")
 	case errors.Is(o.readErr, net.ErrClosed):
-		return nil // closed here, for a reason that gRPC reports
+		return nil // closed locally; gRPC reports the cause
 	}
 	return o.readErr
 }

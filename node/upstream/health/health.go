@@ -1,18 +1,14 @@
-// Package health probes backends and sets their verdicts. One goroutine for each backend connects to it like requests do, with
-// the same TLS settings, and applies the thresholds of its check.
+// Package health runs active health checks and sets backend verdicts. One goroutine per backend connects the
+// way requests do, with the same TLS settings, and applies the check's thresholds. A check is TCP (connect),
+// HTTP (expect a status), gRPC (call the health service) or WebSocket (ping).
 //
-// The type of a check is TCP (connect), HTTP (expect a status), gRPC (call the health service) or WebSocket (send a ping).
+// In a cluster, three nodes probe each backend and publish votes, and all nodes follow the majority; see
+// package vote. A node that is alone or receives no votes relies on its own probes. A node that fails to
+// connect for a request immediately avoids that backend, without affecting other nodes.
 //
-// In a cluster, three nodes probe each backend and publish their votes, and all nodes follow the majority. Package vote selects
-// the probers and counts the votes. A node that is alone, or receives no votes, uses its own probes. If a node's own request
-// cannot connect to a backend, the node avoids that backend at once; other nodes are not affected.
-//
-// The package does not select backends for requests: the pools of package upstream do, by the verdict. It does not see how
-// connected requests end, and does not transport votes between nodes.
-//
-// Order of calls: NewProber. Watch, Unwatch, Failed and Served are the hooks Added, Removed, Failed and Served of
-// upstream.Options, so a backend is probed from its first Acquire to its last Release. SetMembers and Receive for changes in the
-// cluster. At the end the registry's Close, then Prober.Close.
+// Use a Prober's Watch, Unwatch, Failed and Served as the Added, Removed, Failed and Served hooks of
+// upstream.Options. Report cluster changes with SetMembers and votes with Receive. Close the registry before
+// the Prober.
 package health
 
 import (
@@ -28,32 +24,33 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Options of a Prober. The zero value works.
+// Options configure a Prober. The zero value is valid.
 type Options struct {
-	// Logs each change between healthy and unhealthy. Nil: no logging.
+	// Logger, if non-nil, logs health transitions.
 	Logger *slog.Logger
-	// Returns a random duration in [0, n); n is above 0. Called concurrently. Nil: math/rand/v2.
+	// Random returns a duration in [0, n), for n > 0. It is called concurrently. If nil, math/rand/v2 is
+	// used.
 	Random func(n time.Duration) time.Duration
-	// Self is this node's name in the cluster. Empty: the node is alone.
+	// Self is this node's name in the cluster, or "" for a standalone node.
 	Self string
-	// Publish sends a message of at most MaxMessage bytes to all other nodes, which pass it to Receive. It returns the message
-	// with this node's signature, for SyncMessages; "": it cannot be passed on. Probing goroutines call it, so it must not block
-	// or call the prober. Nil: nothing is published.
+	// Publish, if non-nil, broadcasts a message of at most MaxMessage bytes to the other nodes' Receive. It
+	// returns the signed message for SyncMessages, or "" if it cannot be relayed. It must not block or call
+	// the prober.
 	Publish func(message []byte) (signed string)
 }
 
-// Prober owns the probing goroutines. Its methods may be called concurrently.
+// Prober runs the health checks of a node. It is safe for concurrent use.
 type Prober struct {
 	logger  *slog.Logger
 	random  func(time.Duration) time.Duration
 	self    string
 	publish func(message []byte) (signed string)
-	ctx     context.Context // ends with Close
+	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
 	counts  counts
 
-	// mu guards the fields below and the fields of watch that say so. It is not held while a goroutine is awaited, a verdict is set
-	// or a message is published.
+	// mu guards the fields below and the marked fields of watch. It is not held while waiting for a
+	// goroutine, setting a verdict or publishing.
 	mu                 sync.Mutex
 	watches            map[*upstream.Backend]*watch
 	byKey              map[vote.Key]*watch
@@ -62,7 +59,7 @@ type Prober struct {
 	clusterState
 }
 
-// NewProber returns a prober that watches nothing.
+// NewProber returns a Prober with no backends.
 func NewProber(o Options) *Prober {
 	p := &Prober{
 		logger: o.Logger, random: o.Random, self: o.Self, publish: o.Publish,
@@ -87,7 +84,7 @@ func hasCheck(c *resourcev1.HealthCheck) bool {
 	return t != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_UNSPECIFIED && t != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE
 }
 
-// Kind returns the type of a check and its path. It distinguishes the checks of one address in logs.
+// Kind returns a check's type and path, to distinguish checks of the same address in logs.
 func Kind(c *resourcev1.HealthCheck) string {
 	kind := strings.ToLower(strings.TrimPrefix(c.GetType().String(), "HEALTH_CHECK_TYPE_"))
 	if c.GetPath() != "" && c.GetType() != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP {
@@ -96,11 +93,11 @@ func Kind(c *resourcev1.HealthCheck) string {
 	return kind
 }
 
-// Watch probes b by the check of its Spec until Unwatch or Close. A backend without a check is healthy at once. Watch does nothing if
-// b is already watched or the prober is closed.
+// Watch probes b until Unwatch or Close. A backend without a check becomes healthy immediately. Watch does
+// nothing if b is already watched or the prober is closed.
 //
-// The first probe starts at a random time within a second, or within the interval if that is shorter, so that an apply with a
-// thousand backends does not probe all of them at once. Its result decides alone; after that the thresholds apply.
+// The first probe starts at a random time within a second, or within the interval if shorter, to avoid a
+// burst after a large apply. Its result sets the verdict directly; thresholds apply from then on.
 func (p *Prober) Watch(b *upstream.Backend) {
 	if !hasCheck(b.Spec().Check) {
 		b.SetVerdict(upstream.Verdict{State: upstream.Healthy, Since: time.Now()})
@@ -152,9 +149,9 @@ func (p *Prober) Close() {
 	}
 }
 
-// Failed records that a request could not connect to b. This node then avoids b, where a pool has another backend, until one of
-// its own probes connects. Failed does nothing for a backend without a check, because no probe would end the avoidance. It also
-// does nothing for an unhealthy backend, unless a pool that fails open uses it.
+// Failed records that a request could not connect to b. The node then avoids b, where there is an
+// alternative, until a local probe connects. Failed ignores backends without a check, which would be avoided
+// forever, and unhealthy backends unless a fail-open pool uses them.
 func (p *Prober) Failed(b *upstream.Backend, err error) {
 	p.mu.Lock()
 	w := p.watches[b]
@@ -177,8 +174,8 @@ func (p *Prober) Failed(b *upstream.Backend, err error) {
 	w.wakeUp()
 }
 
-// Served records that a request to an unhealthy backend has succeeded. If this node probes the backend, it does so at once. Only
-// probes change the verdict: a backend may serve some requests and fail its check on purpose.
+// Served records a successful request to an unhealthy backend and, if this node probes it, triggers a probe.
+// Only probes change the verdict, since a backend may fail its check on purpose while still serving.
 func (p *Prober) Served(b *upstream.Backend) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -188,17 +185,17 @@ func (p *Prober) Served(b *upstream.Backend) {
 	}
 }
 
-// logInterval is the minimum time between two log messages about connect failures of one backend.
+// logInterval is the minimum interval between connect failure logs for a backend.
 const logInterval = time.Minute
 
-// Defaults for checks that were not made from a document.
+// Defaults for checks that do not come from a config file.
 const (
 	defaultInterval = 5 * time.Second
 	defaultTimeout  = 2 * time.Second
 )
 
-// jitter returns the interval, changed by up to 10 %, so that the probes of many backends spread out. It is for a node that is
-// alone. In a cluster, probes have slots.
+// jitter varies interval by up to 10%, to spread out a standalone node's probes. In a cluster, probes use
+// slots instead.
 func (p *Prober) jitter(interval time.Duration) time.Duration {
 	return interval - interval/10 + p.random(interval/5+1)
 }

@@ -8,23 +8,24 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/vote"
 )
 
-// Source is what a verdict is based on.
+// Source is the basis of a verdict.
 type Source uint8
 
 const (
-	// Nothing: there is no verdict yet.
+	// Nothing means that there is no verdict yet.
 	Nothing Source = iota
-	// NoCheck: the backend has no health check.
+	// NoCheck means that the backend has no health check.
 	NoCheck
-	// Majority: a quorum of the probers agrees.
+	// Majority means that a quorum of probers agrees.
 	Majority
-	// OwnProbes: the probes of this node decide. There are too few nodes for a quorum, or there was none for too long.
+	// OwnProbes means that local probes decide, because the cluster is too small or has lacked a quorum for
+	// too long.
 	OwnProbes
-	// Kept: there is no quorum at the moment, and the last verdict stands.
+	// Kept means that the last verdict stands while there is no quorum.
 	Kept
 )
 
-// String returns the word shown to people.
+// String returns the display name.
 func (s Source) String() string {
 	switch s {
 	case NoCheck:
@@ -40,38 +41,39 @@ func (s Source) String() string {
 }
 
 const (
-	// overlapIntervals is how many intervals a prober continues after its duty has moved to another node.
+	// overlapIntervals is the number of intervals a prober continues after its duty moves to another node.
 	overlapIntervals = 2
-	// standInStep staggers the nodes that miss a quorum at the same time: nodes with a higher rank start first, and their votes can arrive.
+	// standInStep staggers stand-ins by rank, so that the first one's vote arrives before the next starts.
 	// maxStandInSteps bounds the delay.
 	standInStep     = 500 * time.Millisecond
 	maxStandInSteps = 10
-	// firstProbe bounds the time to the first probe. firstVote is how long its result takes to reach all nodes.
+	// firstProbe is the maximum delay of the first probe. firstVote is the time allowed for its result to
+	// reach all nodes.
 	firstProbe = time.Second
 	firstVote  = time.Second
 )
 
-// inputs are the facts about one backend on which a probeState decides.
+// inputs are the inputs to probeState.step.
 type inputs struct {
 	now time.Time
-	// The number of nodes, including this one, and this node's rank for the check, beginning with 0.
+	// members is the cluster size, and rank this node's 0-based rank for the check.
 	members, rank int
 	count         vote.Count
-	// How many of the counted votes come from nodes with a higher rank.
+	// rankedBefore is the number of counted votes from higher-ranked nodes.
 	rankedBefore int
-	// The result of this node's own probes; Unknown: none yet.
+	// own is the local verdict, or Unknown if there is none yet.
 	own upstream.Verdict
 }
 
-// probeState decides for one backend whether this node probes it, and which verdict holds. It has no clock and no lock: one
-// goroutine calls it and passes the time.
+// probeState decides whether this node probes a backend and which verdict applies. It has no clock or lock; a
+// single goroutine drives it.
 type probeState struct {
 	interval time.Duration
 	verdict  upstream.Verdict
 	source   Source
 
-	noQuorumSince time.Time // zero: there is a quorum
-	overlapUntil  time.Time // the node continues to probe until then, though its duty has moved
+	noQuorumSince time.Time // zero while there is a quorum
+	overlapUntil  time.Time // end of probing after the duty has moved
 	standingIn    bool      // probes in place of silent nodes
 	onDuty        bool
 }
@@ -79,8 +81,8 @@ type probeState struct {
 // alone reports whether there are too few nodes for a quorum.
 func (in inputs) alone() bool { return in.members < vote.Probers }
 
-// step updates the state. It returns whether the node has to probe, and when to call step again if nothing changes before; zero:
-// never.
+// step updates the state and reports whether to probe. until, if non-zero, is when to call step again even if
+// the inputs are unchanged.
 func (s *probeState) step(in inputs) (probing bool, until time.Time) {
 	s.trackQuorum(in)
 	probing, until = s.updateDuty(in)
@@ -88,13 +90,14 @@ func (s *probeState) step(in inputs) (probing bool, until time.Time) {
 	if !in.count.Until.IsZero() && (until.IsZero() || in.count.Until.Before(until)) {
 		until = in.count.Until
 	}
-	if own := s.noQuorumSince.Add(s.gracePeriod()); !s.noQuorumSince.IsZero() && in.now.Before(own) && (until.IsZero() || own.Before(until)) {
+	own := s.noQuorumSince.Add(s.gracePeriod())
+	if !s.noQuorumSince.IsZero() && in.now.Before(own) && (until.IsZero() || own.Before(until)) {
 		until = own
 	}
 	return probing, until
 }
 
-// trackQuorum records since when there is no quorum.
+// trackQuorum updates noQuorumSince.
 func (s *probeState) trackQuorum(in inputs) {
 	switch {
 	case in.count.State != vote.Undecided:
@@ -104,8 +107,8 @@ func (s *probeState) trackQuorum(in inputs) {
 	}
 }
 
-// gracePeriod is how long a node without a quorum waits before it uses its own probes. It is short for a backend without a
-// verdict, because such a backend gets traffic.
+// gracePeriod is the time without a quorum before falling back to local probes. It is short for a backend
+// without a verdict, because such a backend receives traffic.
 func (s *probeState) gracePeriod() time.Duration {
 	if s.verdict.State == upstream.Unknown {
 		return min(s.interval, firstProbe) + firstVote
@@ -113,7 +116,7 @@ func (s *probeState) gracePeriod() time.Duration {
 	return s.interval + vote.Slack
 }
 
-// updateDuty returns whether the node has to probe, and until when that is certain; zero: until something changes.
+// updateDuty reports whether to probe and, if until is non-zero, when to reevaluate.
 func (s *probeState) updateDuty(in inputs) (probing bool, until time.Time) {
 	if in.alone() || in.rank < vote.Probers {
 		s.overlapUntil, s.standingIn, s.onDuty = time.Time{}, false, true
@@ -160,7 +163,7 @@ func (s *probeState) decide(in inputs) {
 	}
 }
 
-// setVerdict replaces the verdict. If v is Unknown, the last verdict stays.
+// setVerdict replaces the verdict, unless v is Unknown.
 func (s *probeState) setVerdict(v upstream.Verdict, source Source, now time.Time) {
 	if v.State == upstream.Unknown {
 		if s.source != Nothing {
@@ -175,14 +178,16 @@ func (s *probeState) setVerdict(v upstream.Verdict, source Source, now time.Time
 	s.verdict, s.source = v, source
 }
 
-// maxJitter bounds the jitter of probes, which is a twentieth of the interval. A late probe delays the detection of a failure.
+// maxJitter bounds the jitter of probes, which is a twentieth of the interval. A late probe delays the
+// detection of a failure.
 const maxJitter = 250 * time.Millisecond
 
-// slot returns the next time after now at which the prober with this rank has to probe. The probers of a backend take turns at a
-// third of the interval, so a failure is detected sooner. The slots follow the wall clock. If the clocks of two nodes differ, the
-// probes are spaced unevenly, but none comes later than its interval.
+// slot returns the next probe time after now for the given rank. A backend's probers are a third of an
+// interval apart, to detect failures sooner. Slots follow the wall clock: skew spaces them unevenly, but
+// never delays a probe beyond its interval.
 func slot(now time.Time, interval time.Duration, key vote.Key, rank int) time.Time {
-	phase := time.Duration(binary.BigEndian.Uint64(key[:8])%uint64(interval)) + interval*time.Duration(rank%vote.Probers)/vote.Probers
+	phase := time.Duration(binary.BigEndian.Uint64(key[:8])%uint64(interval)) +
+		interval*time.Duration(rank%vote.Probers)/vote.Probers
 	since := (time.Duration(now.UnixNano()%int64(interval)) - phase%interval + interval) % interval
 	return now.Add(interval - since)
 }

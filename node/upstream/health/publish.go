@@ -10,19 +10,18 @@ import (
 )
 
 const (
-	// After a publication, a change waits up to publishPause for others to share its message. In a burst the wait grows to
-	// maxPublishPause. Repetitions always wait that long.
+	// After a publication, changes are batched for publishPause, growing to maxPublishPause during a burst.
+	// Repeated votes always wait for maxPublishPause.
 	publishPause    = 100 * time.Millisecond
 	maxPublishPause = time.Second
-	// votesInMessage is about how many votes with equal content fit into a message.
+	// votesInMessage is the approximate number of identical votes per message.
 	votesInMessage = 27
 	// maxScanned bounds the search for votes to repeat in a message that has room.
 	maxScanned = 64
-	// A vote is repeated after repeatIntervals. Gossip carries about 3 KB of new data a second for all nodes together. If the
-	// votes of all probers on all backends, voteSize bytes each, would take more than gossipBudget a second, they are repeated
-	// less often.
+	// Votes are repeated every repeatIntervals, or less often if all probers together would exceed
+	// gossipBudget bytes per second. Gossip carries about 3 KB of new data per second in total.
 	repeatIntervals = 2
-	voteSize        = 25 // bytes, including a share of the message's head and signature
+	voteSize        = 25 // bytes, including amortized header and signature
 	gossipBudget    = 2 << 10
 )
 
@@ -32,7 +31,7 @@ type message struct {
 	bytes []byte
 }
 
-// send publishes messages and stores their signed form, so that other nodes can pass them on.
+// send publishes messages and stores their signed form for relaying.
 func (p *Prober) send(messages []message) {
 	for _, m := range messages {
 		signed := p.publish(m.bytes)
@@ -42,9 +41,9 @@ func (p *Prober) send(messages []message) {
 	}
 }
 
-// record stores the current verdict for Evidence and returns the messages to publish. It is called after each probe and each
-// change. own is Unknown if this node does not vote. later is when to call record again for votes that are still pending; zero:
-// there are none.
+// record stores the current verdict for Evidence and returns the messages to publish. It is called after each
+// probe or change. own is Unknown if this node does not vote. later, if non-zero, is when to call record
+// again for pending votes.
 func (p *Prober) record(w *watch, s *probeState, own upstream.Verdict, now time.Time) (messages []message, later time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,12 +71,13 @@ func (p *Prober) record(w *watch, s *probeState, own upstream.Verdict, now time.
 	return nil, later
 }
 
-// mayReportUnhealthyAt is when a node that has just joined others may publish unhealthy votes. It has to receive their votes
-// first: two nodes that start without a network would be a majority before they could distrust themselves. The caller holds mu.
+// mayReportUnhealthyAt returns when a newly joined node may publish unhealthy votes. It must hear from the
+// others first, or two nodes starting with a broken network would form a majority before distrusting
+// themselves. The caller holds mu.
 func (p *Prober) mayReportUnhealthyAt() time.Time { return p.quorumSince.Add(vote.Slack) }
 
-// urgentBy returns when to publish an urgent change: at once, unless there was one a moment ago. In a burst the pause grows up to
-// maxPublishPause, so that many votes share a message. The caller holds mu.
+// urgentBy returns when to publish an urgent change: immediately, except during a burst, when the delay grows
+// to maxPublishPause to batch votes. The caller holds mu.
 func (p *Prober) urgentBy(now time.Time) time.Time {
 	if now.Sub(p.lastUrgent) >= 2*maxPublishPause {
 		p.urgentPause = publishPause
@@ -86,14 +86,14 @@ func (p *Prober) urgentBy(now time.Time) time.Time {
 	return p.lastPublished.Add(p.urgentPause)
 }
 
-// repeatInterval is the time between two publications of an unchanged vote on w. The caller holds mu.
+// repeatInterval returns the interval at which an unchanged vote on w is republished. The caller holds mu.
 func (p *Prober) repeatInterval(w *watch) time.Duration {
 	all := time.Duration(len(p.watches)) * vote.Probers * voteSize * time.Second / gossipBudget
 	return max(repeatIntervals*w.interval, all.Truncate(time.Millisecond))
 }
 
-// enqueue adds w to the pending votes, to be published at the given time or before. It is published earlier if the votes fill a
-// message. The caller holds mu.
+// enqueue schedules w's vote for publication by the given time, or earlier if a message fills up. The caller
+// holds mu.
 func (p *Prober) enqueue(w *watch, by time.Time) {
 	if len(p.pending) == 0 {
 		p.publishBy = by
@@ -110,8 +110,8 @@ func (p *Prober) enqueue(w *watch, by time.Time) {
 	}
 }
 
-// encodePending returns the messages for all pending votes. It fills the last one with old votes that are due to be repeated. The
-// caller holds mu.
+// encodePending returns the messages for all pending votes. It fills the last one with old votes that are due
+// to be repeated. The caller holds mu.
 func (p *Prober) encodePending(now time.Time) []message {
 	p.lastPublished = now
 	if p.urgent {
@@ -143,20 +143,20 @@ func (p *Prober) encodePending(now time.Time) []message {
 	return messages
 }
 
-// appendRepeats adds up to most votes that are due to be repeated, the oldest first. The caller holds mu.
-func (p *Prober) appendRepeats(votes []vote.Vote, most int, now time.Time) []vote.Vote {
-	for e, scanned := p.published.Front(), 0; e != nil && most > 0 && scanned < maxScanned; scanned++ {
+// appendRepeats appends up to limit votes that are due for repetition, oldest first. The caller holds mu.
+func (p *Prober) appendRepeats(votes []vote.Vote, limit int, now time.Time) []vote.Vote {
+	for e, scanned := p.published.Front(), 0; e != nil && limit > 0 && scanned < maxScanned; scanned++ {
 		w := e.Value.(*watch)
 		e = e.Next()
 		if now.Sub(w.published.at) >= p.repeatInterval(w)/2 && w.probed.After(w.published.at) {
 			votes = append(votes, p.newVote(w, now))
-			most--
+			limit--
 		}
 	}
 	return votes
 }
 
-// voteState returns the vote that follows from this node's own verdict. A node that distrusts itself votes Unsure instead of
+// voteState returns the vote for a local verdict. A node that distrusts itself votes Unsure instead of
 // Unhealthy. The caller holds mu.
 func (p *Prober) voteState(v upstream.Verdict) (vote.State, string) {
 	switch {

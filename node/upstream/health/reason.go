@@ -25,8 +25,8 @@ type failure string
 
 func (f failure) Error() string { return string(f) }
 
-// reasonFor describes an error for people. It leaves out the backend's address, which is always shown beside the reason. It
-// includes a host name that cannot be resolved.
+// reasonFor describes an error for operators. It omits the backend's address, which is always displayed
+// alongside, but names an unresolvable host.
 func reasonFor(err error, now time.Time) string {
 	var (
 		timeout  net.Error
@@ -75,9 +75,9 @@ func socketReason(err error) string {
 	return ""
 }
 
-// isLocalFailure reports whether this machine has run out of a resource, such as file descriptors. Then a failed probe does not
-// mean that the backend is unhealthy. EADDRNOTAVAIL is not included: the machine may have no address of that family, and
-// operators need to see that reason.
+// isLocalFailure reports whether this machine ran out of a resource, such as file descriptors, so that the
+// probe result is meaningless. It excludes EADDRNOTAVAIL, which may mean a missing address family that
+// operators need to know about.
 func isLocalFailure(err error) bool {
 	for _, e := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM} {
 		if errors.Is(err, e) {
@@ -87,7 +87,7 @@ func isLocalFailure(err error) bool {
 	return false
 }
 
-// certificateReason describes errors of the TLS handshake. It returns "" for others.
+// certificateReason describes a TLS handshake error. It returns "" for other errors.
 func certificateReason(err error, now time.Time) string {
 	var (
 		notTLS    tls.RecordHeaderError
@@ -98,7 +98,7 @@ func certificateReason(err error, now time.Time) string {
 	switch {
 	case errors.As(err, &notTLS):
 		return "the backend does not speak TLS"
-	case errors.As(err, &authority) && !machineHasAuthorities():
+	case errors.As(err, &authority) && !hasSystemCAs():
 		return "certificate signed by unknown authority; this machine has no CA certificates, so set tls.ca_file or install them"
 	case errors.As(err, &authority):
 		return "certificate signed by unknown authority"
@@ -113,13 +113,13 @@ func certificateReason(err error, now time.Time) string {
 	return ""
 }
 
-// machineHasAuthorities reports whether the system has CA certificates. Minimal container images have none.
-func machineHasAuthorities() bool {
+// hasSystemCAs reports whether the system has CA certificates. Minimal container images have none.
+func hasSystemCAs() bool {
 	pool, err := x509.SystemCertPool()
 	return err == nil && !pool.Equal(x509.NewCertPool())
 }
 
-// innermost returns the text of the innermost wrapped error, without the addresses and operations around it.
+// innermost returns the message of the innermost wrapped error.
 func innermost(err error) string {
 	for {
 		inner := errors.Unwrap(err)
@@ -144,5 +144,5 @@ func clip(s string) string {
 	return s
 }
 
-// shorten cuts s to at most n bytes, without splitting a character.
+// shorten truncates s to at most n bytes, on a rune boundary.
 func shorten(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "") }

@@ -22,29 +22,29 @@ import (
 const userAgent = "pyserve-health"
 
 const (
-	// The maximum size of a response head.
+	// maxHead limits the size of a response head.
 	maxHead = 64 << 10
-	// How much of a response body is read. The connection is closed after that.
+	// maxBody limits how much of a response body is read.
 	maxBody = 64 << 10
-	// The maximum number of interim (1xx) responses.
+	// maxInterim limits the number of 1xx responses.
 	maxInterim = 10
 )
 
-// target runs the probes of one backend. One goroutine uses it.
+// target probes one backend. It is not safe for concurrent use.
 type target struct {
 	backend *upstream.Backend
 	check   *resourcev1.HealthCheck
 	timeout time.Duration
 
 	probe func(context.Context) error
-	close func() // closes what is kept between probes
+	close func() // releases state kept between probes
 
-	request          string                    // HTTP: the request as sent
-	expectedStatuses []*resourcev1.StatusRange // HTTP
-	expectedBody     []byte                    // HTTP: empty: any body
+	request          string                    // HTTP checks only
+	expectedStatuses []*resourcev1.StatusRange // HTTP checks only
+	expectedBody     []byte                    // HTTP checks only; empty matches any body
 }
 
-// newTarget returns the target of b. The caller closes it.
+// newTarget returns a target for b. The caller closes it.
 func newTarget(b *upstream.Backend) *target {
 	c := b.Spec().Check
 	t := &target{backend: b, check: c, timeout: cmp.Or(max(0, c.GetTimeout().AsDuration()), defaultTimeout)}
@@ -70,13 +70,13 @@ func (t *target) prepareHTTP(c *resourcev1.HealthCheck) {
 	t.expectedBody = []byte(c.GetExpectedBody())
 }
 
-// probeOnce runs one probe. reason is why it failed, or "" after a success. local means that this machine caused the failure,
-// so the result does not count.
+// probeOnce runs one probe and returns the failure reason, or "" on success. local means that this machine
+// caused the failure, so the result must be ignored.
 func (t *target) probeOnce(ctx context.Context) (reason string, local bool) {
 	return t.run(ctx, t.probe)
 }
 
-// connectOnce is probeOnce without the request: it only connects. It is for a backend that is used although its check fails.
+// connectOnce is like probeOnce but only connects. It is for a backend in use despite a failing check.
 func (t *target) connectOnce(ctx context.Context) (reason string, local bool) {
 	return t.run(ctx, func(ctx context.Context) error {
 		conn, err := t.backend.Dial(ctx)
@@ -101,7 +101,7 @@ func (t *target) run(ctx context.Context, probe func(context.Context) error) (re
 	case isLocalFailure(err):
 		return reasonFor(err, time.Now()), true
 	case errors.As(err, &unknown), errors.As(err, &known):
-		return reasonFor(err, time.Now()), false // also after the timeout: these errors name the cause
+		return reasonFor(err, time.Now()), false // more specific than a timeout
 	case errors.Is(ctx.Err(), context.DeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
 		return "timeout after " + t.timeout.String(), false
 	default:
@@ -109,8 +109,8 @@ func (t *target) run(ctx context.Context, probe func(context.Context) error) (re
 	}
 }
 
-// connect opens a connection and, for an HTTP check, sends the request. With TLS 1.3, a backend rejects a client certificate only
-// after the handshake. An HTTP check detects that; a TCP check does not.
+// connect opens a connection and, for an HTTP check, sends the request. With TLS 1.3, a backend rejects a
+// client certificate only after the handshake. An HTTP check detects that; a TCP check does not.
 func (t *target) connect(ctx context.Context) error {
 	conn, err := t.backend.Dial(ctx)
 	if err != nil {
@@ -120,7 +120,7 @@ func (t *target) connect(ctx context.Context) error {
 	if t.request == "" {
 		return nil
 	}
-	// Reads and writes end with the context.
+	// Unblock I/O when ctx is done.
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	return t.exchange(conn)
@@ -147,14 +147,14 @@ func (t *target) exchange(conn net.Conn) error {
 		limited.N = 8 * maxBody // includes the framing of small chunks
 		return findInBody(t.expectedBody, body)
 	}
-	// The status has decided. Errors in the body do not matter.
+	// The status decides; body errors are ignored.
 	limited.N = maxBody
 	io.Copy(io.Discard, io.LimitReader(body, maxBody))
 	return nil
 }
 
-// findInBody reads a body until it finds the wanted text, at most maxBody bytes. It returns as soon as the text is found, so a
-// stream that never ends can pass.
+// findInBody searches the first maxBody bytes of body for wanted. It returns at the first match, so an
+// endless stream can pass.
 func findInBody(wanted []byte, body io.Reader) error {
 	in := &io.LimitedReader{R: body, N: maxBody}
 	window := make([]byte, 0, len(wanted)+4<<10)
@@ -167,7 +167,7 @@ func findInBody(wanted []byte, body io.Reader) error {
 		if err != nil {
 			return bodyError(wanted, err, in.N == 0)
 		}
-		if kept := len(wanted) - 1; len(window) > kept { // may be the beginning of the wanted text
+		if kept := len(wanted) - 1; len(window) > kept { // may be the start of a match
 			window = window[:copy(window, window[len(window)-kept:])]
 		}
 	}
@@ -207,7 +207,7 @@ func (t *target) expects(status int) bool {
 	return false
 }
 
-// ranges formats statuses like the document: "200-299,401".
+// ranges formats statuses in config syntax, such as "200-299,401".
 func ranges(expected []*resourcev1.StatusRange) string {
 	var words []string
 	for _, r := range expected {

@@ -7,13 +7,14 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// thresholds turns probe results into a verdict. It has no clock and no lock: one goroutine calls it and passes the time.
+// thresholds turns probe results into a verdict. It has no clock or lock; a single goroutine drives it.
 type thresholds struct {
 	verdict upstream.Verdict
-	// How many results in a row contradict the verdict, and how many are needed to change it.
+	// opposing counts consecutive results that contradict the verdict.
 	opposing                     uint32
 	healthyAfter, unhealthyAfter uint32
-	// The backend has been healthy before. Until then one success is enough, because the backend has only just started.
+	// wasHealthy is set once the backend has been healthy. Until then one success suffices, since it has only
+	// just started.
 	wasHealthy bool
 }
 
@@ -26,7 +27,7 @@ func newThresholds(c *resourcev1.HealthCheck, v upstream.Verdict) *thresholds {
 	}
 }
 
-// observe adds a result: the reason of a failure, or "" for a success. It reports whether the state or its reason has changed.
+// observe records a failure reason, or "" for a success. It reports whether the state or reason changed.
 func (j *thresholds) observe(reason string, now time.Time) (changed bool) {
 	state, enough := upstream.Healthy, j.healthyAfter
 	if !j.wasHealthy {

@@ -10,13 +10,13 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/vote"
 )
 
-// connectFailure records that a request of this node could not connect.
+// connectFailure records that a local request could not connect.
 type connectFailure struct {
-	reason string // empty: none
+	reason string // empty if there is no failure
 	since  time.Time
 }
 
-// result is the result of the newest probe.
+// result is the outcome of the last probe.
 type result uint8
 
 const (
@@ -25,16 +25,16 @@ const (
 	failed
 )
 
-// watch is the state of one backend that is being watched.
+// watch is the state of a watched backend.
 type watch struct {
 	backend  *upstream.Backend
-	local    bool // the backend is a Unix socket: only this node can say how it is
+	local    bool // a Unix socket, which only this node can probe
 	key      vote.Key
 	interval time.Duration
 
-	wake   chan struct{} // holds one signal: the inputs have changed
+	wake   chan struct{} // signals changed inputs; capacity 1
 	cancel context.CancelFunc
-	done   chan struct{} // closed when its goroutine has ended
+	done   chan struct{} // closed when the goroutine exits
 
 	// Guarded by Prober.mu.
 	verdict        upstream.Verdict
@@ -43,11 +43,11 @@ type watch struct {
 	connectFailure connectFailure
 	failureLogged  time.Time // when a connect failure was last logged
 	latest         result
-	probed         time.Time        // when the newest regular probe ended
-	ownVerdict     upstream.Verdict // the result of this node's probes; Unknown: it has none
+	probed         time.Time        // when the last regular probe finished
+	ownVerdict     upstream.Verdict // from local probes; Unknown if there are none
 	role           role
 	published      publishedVote // the vote as last published
-	pending        bool          // the vote has to be published
+	pending        bool          // the vote awaits publication
 	element        *list.Element
 }
 
@@ -75,8 +75,8 @@ func (w *watch) wakeUp() {
 	}
 }
 
-// applyAvoid sets whether the pools avoid the backend. The lock is held during the call, so that concurrent calls end with the
-// newest value. Backend.Avoid allows that, because it calls no hooks.
+// applyAvoid updates whether pools avoid the backend. It holds the lock so that the newest value wins, which
+// is safe because Backend.Avoid calls no hooks.
 func (w *watch) applyAvoid(p *Prober) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -88,34 +88,32 @@ type watchLoop struct {
 	*watch
 	target     *target
 	state      probeState
-	thresholds *thresholds // nil: it does not probe
-	hasResult  bool        // a probe has ended since thresholds was created
+	thresholds *thresholds // nil while not probing
+	hasResult  bool        // a probe has finished since thresholds was created
 	nextProbe  time.Time
-	wasHealthy bool // the backend was healthy at some time
-	// While the backend is unhealthy: when the newest probe ended, and the pause before the next. The pause doubles up to the
-	// interval.
+	wasHealthy bool // the backend has ever been healthy
+	// lastProbe and recheckPause implement backoff, up to the interval, while the backend is unhealthy.
 	lastProbe    time.Time
 	recheckPause time.Duration
-	// After a connect failure: when to try a connection again, when it was last tried, and the pause after that.
+	// nextConnect, lastConnect and connectPause schedule connect probes after a connect failure.
 	nextConnect, lastConnect time.Time
 	connectPause             time.Duration
 }
 
-// firstConnectPause is the pause after the first connect probe. It doubles up to the interval, and two connect probes are never
-// closer together. Otherwise, if requests fail and probes succeed because their timeouts differ, probes would run constantly.
+// firstConnectPause is the initial and minimum delay between connect probes. It doubles up to the interval.
+// Without it, probes would spin if requests fail while probes succeed because of different timeouts.
 const firstConnectPause = 100 * time.Millisecond
 
 const (
-	// firstRecheck is the pause before the next probe after a backend has become unhealthy or has passed a probe. It doubles up
-	// to the interval.
+	// firstRecheck is the delay before reprobing a backend that has just become unhealthy or passed a probe.
+	// It doubles up to the interval.
 	firstRecheck = 500 * time.Millisecond
-	// recheckSpacing limits such probes to a hundred a second for the whole node: the pauses grow with the number of failing
+	// recheckSpacing limits rechecks to 100 per second per node: the delay grows with the number of failing
 	// backends.
 	recheckSpacing = 10 * time.Millisecond
 )
 
-// scheduleRecheck schedules the next probe of an unhealthy backend before its interval has passed. passed is the result of the
-// newest probe.
+// scheduleRecheck schedules an early probe of an unhealthy backend. passed is the result of the last probe.
 func (t *watchLoop) scheduleRecheck(p *Prober, passed bool, now time.Time) {
 	t.lastProbe = now
 	if t.thresholds.verdict.State != upstream.Unhealthy {
@@ -133,8 +131,8 @@ func (t *watchLoop) scheduleRecheck(p *Prober, passed bool, now time.Time) {
 	}
 }
 
-// probeAfterSuccess schedules a probe at once if a request to the unhealthy backend has succeeded: the backend has probably
-// returned.
+// probeAfterSuccess schedules an early probe if a request to the unhealthy backend succeeded, since it has
+// probably recovered.
 func (t *watchLoop) probeAfterSuccess(p *Prober, now time.Time) {
 	if !p.takeServed(t.watch) || t.thresholds == nil || t.thresholds.verdict.State != upstream.Unhealthy {
 		return
@@ -148,8 +146,8 @@ func (t *watchLoop) probeAfterSuccess(p *Prober, now time.Time) {
 	}
 }
 
-// run is the goroutine of a watch. Probes of one backend never overlap. If one takes longer than the interval, the next follows
-// at once.
+// run is the watch's goroutine. Probes never overlap; if one overruns the interval, the next starts
+// immediately.
 func (w *watch) run(ctx context.Context, p *Prober) {
 	t := watchLoop{watch: w, target: newTarget(w.backend), state: probeState{interval: w.interval, verdict: w.backend.Verdict()}}
 	defer t.target.close()
@@ -185,8 +183,8 @@ func (t *watchLoop) due(now time.Time) bool {
 	return !t.nextProbe.IsZero() && !now.Before(t.nextProbe) || !t.nextConnect.IsZero() && !now.Before(t.nextConnect)
 }
 
-// probe runs one probe. It returns false if the watch has ended meanwhile. Only regular probes count towards the thresholds,
-// which are meant for results one interval apart.
+// probe runs one probe and returns false if the watch was canceled. Only regular probes count toward the
+// thresholds, which assume results one interval apart.
 func (t *watchLoop) probe(ctx context.Context, p *Prober) bool {
 	begin := time.Now()
 	regular := !t.nextProbe.IsZero() && !begin.Before(t.nextProbe)
@@ -228,8 +226,8 @@ func (t *watchLoop) usedUnhealthy() bool {
 	return t.state.verdict.State == upstream.Unhealthy && t.backend.FailsOpen()
 }
 
-// logLocalFailure logs that this machine cannot probe. The last results stay valid here. They are not published again, so other
-// nodes soon probe instead.
+// logLocalFailure logs that this machine cannot run probes. The last results remain in effect but are not
+// republished, so other nodes soon take over.
 func (p *Prober) logLocalFailure(reason string, now time.Time) {
 	p.mu.Lock()
 	quiet := now.Sub(p.localFailureLogged) < logInterval
@@ -242,8 +240,8 @@ func (p *Prober) logLocalFailure(reason string, now time.Time) {
 	}
 }
 
-// updateConnectFailure clears the connect failure if the probe has connected, and otherwise schedules the next connect probe.
-// failure is the state from before the probe.
+// updateConnectFailure clears the connect failure if the probe has connected, and otherwise schedules the
+// next connect probe. failure is the state from before the probe.
 func (t *watchLoop) updateConnectFailure(p *Prober, failure connectFailure, reached bool, now time.Time) {
 	switch {
 	case failure.reason == "":
@@ -256,8 +254,8 @@ func (t *watchLoop) updateConnectFailure(p *Prober, failure connectFailure, reac
 	}
 }
 
-// update decides, from all current facts, whether to probe, what the verdict is and which votes to publish. It returns when to
-// call it again; zero: after the next change.
+// update decides whether to probe, updates the verdict and publishes votes. It returns when to run again, or
+// zero to wait for a change.
 func (t *watchLoop) update(p *Prober, now time.Time) (until time.Time) {
 	s, failure := p.inputsFor(t.watch, t.ownVerdict(), now)
 	before := t.state.verdict
@@ -280,7 +278,7 @@ func (t *watchLoop) update(p *Prober, now time.Time) (until time.Time) {
 	return until
 }
 
-// ownVerdict returns the result of this node's probes; Unknown: it has none.
+// ownVerdict returns the local verdict, or Unknown if there is none.
 func (t *watchLoop) ownVerdict() upstream.Verdict {
 	if !t.hasResult {
 		return upstream.Verdict{}
@@ -301,15 +299,14 @@ func (t *watchLoop) startOrStop(p *Prober, probing bool, now time.Time) {
 	}
 }
 
-// scheduleConnect starts connect probes after a connect failure and stops them when it is over. It returns when to check again
-// whether they are needed; zero: after the next change.
+// scheduleConnect starts or stops connect probes according to failure. It returns when to reevaluate, or zero
+// to wait for a change.
 func (t *watchLoop) scheduleConnect(failure connectFailure, now time.Time) (again time.Time) {
 	switch {
 	case failure.reason == "":
 		t.nextConnect, t.connectPause = time.Time{}, 0
 	case t.state.verdict.State == upstream.Unhealthy && !t.usedUnhealthy():
-		// The backend gets no requests, so no probe is needed. It stays avoided: otherwise a pool that then fails open would use
-		// it at once.
+		// The backend gets no requests, so no probe is needed. It remains avoided in case a pool fails open.
 		t.nextConnect, t.connectPause = time.Time{}, 0
 		return now.Add(t.interval)
 	case t.nextConnect.IsZero():

@@ -15,21 +15,20 @@ import (
 )
 
 const (
-	// The payload of the ping, which the pong returns (RFC 6455 section 5.5.3).
+	// pingData is the ping payload, which the pong echoes (RFC 6455 section 5.5.3).
 	pingData = "pyserve"
-	// How long the backend may take to respond to our Close. It is already healthy then. Without a response the connection is
-	// cut.
+	// closeWait is the time allowed for the backend's Close reply. The probe has already succeeded by then.
 	closeWait = 500 * time.Millisecond
 )
 
-// expired is a deadline that ends a running read or write.
+// expired is a past deadline, used to unblock I/O.
 var expired = time.Unix(1, 0)
 
 // webSocketProbe opens a WebSocket, sends a ping, waits for the pong and closes the WebSocket.
 type webSocketProbe struct {
 	backend *upstream.Backend
 	url     string
-	timeout time.Duration // only for the reason; the context ends the probe
+	timeout time.Duration // only for the failure reason; the context enforces it
 }
 
 func newWebSocketProbe(b *upstream.Backend, c *resourcev1.HealthCheck, timeout time.Duration) *webSocketProbe {
@@ -46,7 +45,7 @@ func (w *webSocketProbe) probe(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	// Reads and writes end with the context.
+	// Unblock I/O when ctx is done.
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(expired) })
 	defer stop()
 	socket, err := w.open(ctx, conn)
@@ -74,7 +73,7 @@ func (w *webSocketProbe) open(ctx context.Context, conn net.Conn) (*websocket.Co
 	return nil, err
 }
 
-// ping returns nil after the pong, however the connection ends afterwards.
+// ping sends a ping and returns nil once the pong arrives, regardless of how the connection closes.
 func (w *webSocketProbe) ping(ctx context.Context, socket *websocket.Conn, conn net.Conn) error {
 	var cut *time.Timer // set by the pong
 	socket.SetPongHandler(func(data string) error {
@@ -104,8 +103,8 @@ func (w *webSocketProbe) ping(ctx context.Context, socket *websocket.Conn, conn 
 	return err
 }
 
-// bounded limits how much can be read from a connection, because the library keeps a response head in memory. It ignores the
-// library's deadlines, which would replace those of the probe.
+// bounded limits how much can be read from a connection, because the library keeps a response head in memory.
+// It ignores the library's deadlines, which would replace those of the probe.
 type bounded struct {
 	net.Conn
 	left      int

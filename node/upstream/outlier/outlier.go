@@ -1,9 +1,9 @@
-// Package outlier implements passive health checks: it ejects backends of a pool whose requests fail. Repeated ejections last
-// longer, and the policy limits how many backends are ejected at once. The package has no I/O and no clock. It knows backends by
-// their IDs, and callers pass the time.
+// Package outlier implements passive health checks: it ejects a pool's backends when their requests fail.
+// Repeated ejections last longer, and the policy caps the number of ejected backends. The package has no I/O
+// or clock; callers pass the time.
 //
-// Order of calls: New for a pool. Update whenever its backends or its policy change. Observe for each request. ObserveRemote for
-// ejections by other nodes. Expire at the time of NextExpiry. The methods of a Detector may be called concurrently.
+// Create a [Detector] per pool and call Update when its backends or policy change, Observe for each request,
+// ObserveRemote for other nodes' ejections, and Expire at NextExpiry. A Detector is safe for concurrent use.
 package outlier
 
 import (
@@ -16,22 +16,24 @@ import (
 // ID identifies a backend. It is the same on every node.
 type ID [16]byte
 
-// Policy says when a backend is ejected. The zero value ejects none.
+// Policy defines when a backend is ejected. The zero value never ejects.
 type Policy struct {
-	// The number of consecutive failures that eject a backend. 0: disabled.
+	// Consecutive is the number of consecutive failures that causes an ejection. Zero disables it.
 	Consecutive uint32
-	// The percentage of failed requests that ejects a backend, once MinimumRequests have ended within Interval. 0: disabled.
+	// FailurePercent is the failure rate that causes an ejection, given MinimumRequests within Interval. Zero
+	// disables it.
 	FailurePercent  uint32
 	MinimumRequests uint32
-	// The window for FailurePercent. Each Interval without an ejection also shortens the next one by one step.
+	// Interval is the window for FailurePercent. Each Interval without an ejection also shortens the next
+	// ejection by one step.
 	Interval time.Duration
 	// The n-th ejection lasts n times BaseEjection, at most MaxEjection.
 	BaseEjection, MaxEjection time.Duration
-	// The maximum percentage of the pool's backends that are ejected at once, rounded down.
+	// MaxEjectionPercent caps the share of ejected backends, rounded down.
 	MaxEjectionPercent uint32
 }
 
-// Outcome is how a request to a backend ended.
+// Outcome is the result of a request.
 type Outcome uint8
 
 const (
@@ -39,36 +41,36 @@ const (
 	Success Outcome = iota
 	// ErrorResponse is a response that counts as a failure, such as status 503.
 	ErrorResponse
-	// NoResponse means that the connection failed or that the response was missing or incomplete. The cause may be this node's
-	// own network, so such failures are not published to other nodes.
+	// NoResponse means a connection failure or a missing or incomplete response. The local network may be at
+	// fault, so these failures are not published.
 	NoResponse
 )
 
-// Quorum is how many other nodes have to eject a backend before this node ejects it without a failure of its own. After an
-// ejection by one other node, a single local ErrorResponse is enough.
+// Quorum is the number of remote ejections that eject a backend without a local failure. After one remote
+// ejection, a single local ErrorResponse suffices.
 const Quorum = 2
 
 // Ejection describes an ejected backend.
 type Ejection struct {
-	// A short explanation for people.
+	// Reason is a short human-readable explanation.
 	Reason       string
 	Since, Until time.Time
-	// It may be published to other nodes: this node's own requests caused it, and the backend did respond.
+	// Publishable is set if the ejection was caused by an error response to a local request.
 	Publishable bool
 }
 
 // Record holds the state of one backend in a Detector.
 type Record struct {
-	consecutive   atomic.Uint32 // failures in a row
+	consecutive   atomic.Uint32 // consecutive failures
 	total, failed atomic.Uint32 // since windowStart
 
 	// Guarded by Detector.mu.
 	windowStart  time.Time
-	ejection     Ejection  // zero: not ejected
-	ejections    uint32    // the number of ejections that determines the next duration
+	ejection     Ejection  // zero unless ejected
+	ejections    uint32    // multiplier for the next ejection's duration
 	ended        time.Time // when the last ejection ended
-	suspectUntil time.Time // another node has ejected the backend until then
-	removed      bool      // the backend has left the pool; its last requests may still end
+	suspectUntil time.Time // expiry of another node's ejection
+	removed      bool      // no longer in the pool; late results may still arrive
 }
 
 // Detector watches the backends of one pool.
@@ -82,17 +84,17 @@ type Detector struct {
 
 // Totals are counts since New.
 type Totals struct {
-	// Ejections caused by this node's requests, and by reports of other nodes.
+	// Own and Remote count ejections caused by local requests and by other nodes.
 	Own, Remote uint64
-	// Ejections prevented by MaxEjectionPercent.
+	// Capped counts ejections prevented by MaxEjectionPercent.
 	Capped uint64
 }
 
 // New returns a detector without backends.
 func New() *Detector { return &Detector{records: make(map[ID]*Record)} }
 
-// Update replaces the policy and the set of backends. Backends that stay keep their records and ejections. If the new policy
-// allows fewer ejections, the surplus ones end.
+// Update replaces the policy and the set of backends. Remaining backends keep their state. Ejections beyond
+// the new cap are lifted.
 func (d *Detector) Update(p Policy, backends []ID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -122,7 +124,7 @@ func (d *Detector) Update(p Policy, backends []ID) {
 	}
 }
 
-// limit returns how many backends may be ejected at once. The caller holds mu.
+// limit returns the maximum number of ejected backends. The caller holds mu.
 func (d *Detector) limit() int {
 	return int(uint64(len(d.records)) * uint64(d.policy.MaxEjectionPercent) / 100)
 }
@@ -134,8 +136,8 @@ func (d *Detector) Record(id ID) *Record {
 	return d.records[id]
 }
 
-// Observe records how a request ended and reports whether this ejected the backend. A success costs a few atomic operations. Only
-// failures take a lock and call now.
+// Observe records a request's outcome and reports whether it ejected the backend. Only failures take a lock
+// and call now.
 func (d *Detector) Observe(r *Record, o Outcome, now func() time.Time) (ejected bool) {
 	r.total.Add(1)
 	if o == Success {
@@ -198,7 +200,7 @@ func (d *Detector) eject(r *Record, e Ejection, now time.Time) bool {
 	return true
 }
 
-// end ends an ejection. The caller holds mu.
+// end lifts an ejection. The caller holds mu.
 func (d *Detector) end(r *Record, now time.Time) {
 	r.ejection, r.ended = Ejection{}, now
 	r.consecutive.Store(0)
@@ -207,8 +209,8 @@ func (d *Detector) end(r *Record, now time.Time) {
 	d.ejected--
 }
 
-// ObserveRemote records that this number of other nodes has ejected the backend, until the given time. It reports whether the
-// backend is now ejected here as well.
+// ObserveRemote records the number of other nodes that have ejected the backend, and until when. It reports
+// whether this caused a local ejection.
 func (d *Detector) ObserveRemote(r *Record, nodes int, until, now time.Time) (ejected bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -226,7 +228,7 @@ func (d *Detector) ObserveRemote(r *Record, nodes int, until, now time.Time) (ej
 	return d.eject(r, Ejection{Reason: fmt.Sprintf("ejected by %d other nodes", nodes), Since: now, Until: until}, now)
 }
 
-// Expire ends ejections whose time is over and reports whether there were any.
+// Expire lifts expired ejections and reports whether there were any.
 func (d *Detector) Expire(now time.Time) (any bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -239,7 +241,7 @@ func (d *Detector) Expire(now time.Time) (any bool) {
 	return any
 }
 
-// NextExpiry returns when the next ejection ends; zero: there is none.
+// NextExpiry returns when the next ejection expires, or the zero time.
 func (d *Detector) NextExpiry() (at time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -251,8 +253,8 @@ func (d *Detector) NextExpiry() (at time.Time) {
 	return at
 }
 
-// Ejection returns the current ejection of a backend. stands is false if there is none.
-func (d *Detector) Ejection(r *Record) (e Ejection, stands bool) {
+// Ejection returns a backend's current ejection, if any.
+func (d *Detector) Ejection(r *Record) (e Ejection, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return r.ejection, !r.ejection.Until.IsZero()

@@ -1,10 +1,11 @@
-// Package selection selects the backend for each attempt of a request: by the client's sticky cookie, the weights of a split, the
-// hash of a part of the request, and the route's pool. It holds the request's permit of a circuit breaker.
+// Package selection picks the backend for each attempt of a request, using the sticky cookie, traffic split,
+// request hash and the route's pool. It also holds the request's circuit breaker permit.
 //
-// A [Policy] belongs to a route, a [Selection] to a request, and [Cookies] to a node. Which backends of a pool are healthy, and how a
-// pool balances them, is the business of package upstream; whether a request is tried again, that of package forward.
+// A [Policy] belongs to a route, a [Selection] to a request, and [Cookies] to a node. Package upstream
+// handles health and load balancing; package proxy decides on retries.
 //
-// Order of calls for a request: Begin; First, and Wait if that returns ErrBusy; then Attempt, and Retry for each further attempt; End.
+// For each request, call Begin, then First (and Queue and Wait on ErrBusy), then Attempt. Call Retry and
+// Attempt for each retry, and finally End.
 package selection
 
 import (
@@ -17,26 +18,26 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Policy holds how a route selects backends. Its requests share it. It does not change once there are any.
+// Policy is a route's backend selection config. It is immutable once the route serves requests.
 type Policy struct {
 	pool   *upstream.Pool
-	split  *split  // nil: all requests go to pool
-	hash   *hash   // nil: the pool gets no hash
-	sticky *sticky // nil: clients have no sticky cookie
+	split  *split  // nil without a traffic split
+	hash   *hash   // nil unless the pool hashes
+	sticky *sticky // nil without sticky sessions
 }
 
-// New returns the policy of a route. s may be nil.
+// New returns a route's policy. s may be nil.
 func New(s *resourcev1.Sticky, pool *upstream.Pool) Policy {
 	return Policy{pool: pool, hash: newHash(pool.Balancing()), sticky: newSticky(s, pool)}
 }
 
-// Inherit continues the counters of before, the policy of the same route until now. Call it before p has a request.
+// Inherit carries over the counters from the route's previous policy. Call it before p is used.
 func (p *Policy) Inherit(before *Policy) { p.split.inherit(before.split) }
 
-// Balancing returns how a backend is selected from each of the route's pools; nil: round robin.
+// Balancing returns the load balancing config of the route's pools, or nil for round robin.
 func (p *Policy) Balancing() *resourcev1.LoadBalancing { return p.pool.Balancing() }
 
-// StickyCookie returns the name of the route's sticky cookie; empty: there is none.
+// StickyCookie returns the name of the route's sticky cookie, or "".
 func (p *Policy) StickyCookie() string {
 	if p.sticky == nil {
 		return ""
@@ -54,7 +55,7 @@ func (p *Policy) Bounded() bool {
 	return false
 }
 
-// PoolOf returns the route's pool that contains b and accepts b's returning clients; nil: there is none.
+// PoolOf returns the route's pool that contains b and accepts its sticky clients, or nil.
 func (p *Policy) PoolOf(b *upstream.Backend) *upstream.Pool {
 	for _, pool := range p.EachPool {
 		if slices.ContainsFunc(pool.Members(), func(m upstream.Member) bool { return m.Backend == b }) && pool.AcceptsReturning(b) {
@@ -64,10 +65,10 @@ func (p *Policy) PoolOf(b *upstream.Backend) *upstream.Pool {
 	return nil
 }
 
-// hash is the part of a request that selects its backend.
+// hash specifies the request attribute to hash.
 type hash struct {
 	on   resourcev1.HashOn
-	name string // of the header field, in lower case, or of the cookie
+	name string // cookie name or lower-case header name
 }
 
 func newHash(l *resourcev1.LoadBalancing) *hash {
@@ -77,8 +78,8 @@ func newHash(l *resourcev1.LoadBalancing) *hash {
 	return &hash{on: l.GetHashOn(), name: l.GetHashName()}
 }
 
-// of returns the hash of a request, which is the same on every node. Requests without the header field or cookie are hashed by the
-// client's address: together they would all go to one backend.
+// of returns a request's hash, which is the same on every node. Requests without the header or cookie are
+// hashed by client address, or they would all go to one backend.
 func (h *hash) of(r *http1.Request, path []byte, client netip.Addr) uint64 {
 	if h == nil {
 		return 0

@@ -10,13 +10,13 @@ import (
 )
 
 var (
-	// ErrNoBackend means that no pool of the route has an eligible backend.
+	// ErrNoBackend means that none of the route's pools has an eligible backend.
 	ErrNoBackend = errors.New("no backend is eligible")
-	// ErrBusy means that all eligible backends are at the limits of their circuit breaker. The request may Wait.
+	// ErrBusy means that all eligible backends are at their circuit breaker limits. The request may Wait.
 	ErrBusy = errors.New("all backends are busy")
 )
 
-// Selection selects the backends of one request. It is for one goroutine.
+// Selection selects the backends for one request. It is not safe for concurrent use.
 type Selection struct {
 	policy  *Policy
 	request *http1.Request
@@ -24,30 +24,31 @@ type Selection struct {
 	client  netip.Addr
 
 	Target
-	permit, next upstream.Permit     // of the attempt under way, and of the one after it; zero: none is needed
+	permit, next upstream.Permit     // for the current and next attempt; zero if not needed
 	full         bool                // the last choice found eligible backends, but no permit
-	tried        []*upstream.Backend // by each attempt
+	tried        []*upstream.Backend // one per attempt
 
-	// named is the backend that the client's cookie stands for from now on. Its response sets no new cookie.
+	// named is the backend whose response needs no new cookie.
 	named *upstream.Backend
-	// returns is that the client has a backend that is full: it keeps its cookie, whichever backend responds.
+	// returns is set if the client's sticky backend is full. The client keeps its cookie, whichever backend
+	// responds.
 	returns bool
 }
 
-// Target is where a backend was selected from.
+// Target is the pool and split part that a backend was selected from.
 type Target struct {
 	Pool *upstream.Pool
-	part *part // of the route's split; nil: the route has none, or no part was selected yet
+	part *part // nil without a split or before selection
 }
 
-// Begin prepares s for a request with a path in normal form. client is the address to hash.
+// Begin prepares s for a request. path is normalized, and client is the address to hash.
 func (s *Selection) Begin(p *Policy, r *http1.Request, path []byte, client netip.Addr) {
 	s.policy, s.request, s.path, s.client = p, r, path, client
 }
 
-// First selects the backend of the first attempt: the one of the client's cookie, or one of the pool's choice. A client whose own
-// backend is full gets another and returns to its own with the next request. Errors: ErrNoBackend, ErrBusy, or upstream.ErrFull if
-// only the client's own backend is eligible, and full.
+// First selects the backend for the first attempt: the sticky backend, if any, or the pool's choice. If the
+// sticky backend is full, another serves this request only. First returns ErrNoBackend, ErrBusy, or
+// upstream.ErrFull if the sticky backend is full and has no alternative.
 func (s *Selection) First(c *Cookies) (*upstream.Backend, error) {
 	own, sticky := s.home(c)
 	if sticky {
@@ -80,10 +81,10 @@ func (s *Selection) settle(b *upstream.Backend) {
 	}
 }
 
-// Queue enters the queue of the pool that was full. The error is upstream.ErrFull if the queue is full, too.
+// Queue joins the full pool's queue. It returns upstream.ErrFull if the queue is full too.
 func (s *Selection) Queue() (*upstream.Waiter, error) { return s.Pool.Queue(s.hash()) }
 
-// Wait waits for a permit until ctx ends. Errors: ErrNoBackend, upstream.ErrPendingTimeout, or that of ctx.
+// Wait waits for a permit. It fails with ErrNoBackend, upstream.ErrPendingTimeout or ctx.Err().
 func (s *Selection) Wait(ctx context.Context, w *upstream.Waiter) (b *upstream.Backend, err error) {
 	if s.next, err = w.Wait(ctx); err != nil {
 		return nil, err
@@ -95,7 +96,7 @@ func (s *Selection) Wait(ctx context.Context, w *upstream.Waiter) (b *upstream.B
 	return b, nil
 }
 
-// Choose selects b, a member of the pool, for a client that has to return to it. It reports false if b is full.
+// Choose selects member b for a client that is pinned to it. It reports false if b is full.
 func (s *Selection) Choose(p *upstream.Pool, b *upstream.Backend, c *Cookies) bool {
 	if !s.admit(p, b) {
 		return false
@@ -107,8 +108,8 @@ func (s *Selection) Choose(p *upstream.Pool, b *upstream.Backend, c *Cookies) bo
 	return true
 }
 
-// Attempt begins an attempt at b, which was selected last. The permit of the attempt before is released, unless b needs none of its
-// own: it is the same backend, or no pool is bounded.
+// Attempt starts an attempt on b, the backend selected last. If b has a new permit, the previous one is
+// released.
 func (s *Selection) Attempt(b *upstream.Backend) {
 	if s.next.Backend() != nil {
 		s.permit.Release(s.next)
@@ -117,8 +118,8 @@ func (s *Selection) Attempt(b *upstream.Backend) {
 	s.tried = append(s.tried, b)
 }
 
-// Retry selects a backend that was not tried yet. If there is none and repeat is true, it selects one that was tried, the last one only
-// if it is the only one.
+// Retry selects an untried backend. If there is none and repeat is set, it selects a tried one, preferably
+// not the last.
 func (s *Selection) Retry(repeat bool) *upstream.Backend {
 	if b := s.choose(s.tried); b != nil || !repeat {
 		return b
@@ -130,7 +131,7 @@ func (s *Selection) Retry(repeat bool) *upstream.Backend {
 	return last[0]
 }
 
-// Cancel undoes a Retry whose attempt is not made. before is the target of the attempt before.
+// Cancel undoes a Retry whose attempt is abandoned. before is the previous target.
 func (s *Selection) Cancel(before Target) {
 	s.releaseNext()
 	s.Target = before
@@ -141,13 +142,14 @@ func (s *Selection) releaseNext() {
 	s.next = upstream.Permit{}
 }
 
-// Permit returns the permit of the attempt under way. A tunnel that outlives the request releases it; HandOver says so.
+// Permit returns the current attempt's permit. A tunnel that outlives the request takes it over with
+// HandOver.
 func (s *Selection) Permit() upstream.Permit { return s.permit }
 
-// HandOver leaves the release of the permit to its new owner.
+// HandOver transfers responsibility for releasing the permit to the caller.
 func (s *Selection) HandOver() { s.permit = upstream.Permit{} }
 
-// End releases all permits and forgets the request. It may be called without Begin.
+// End releases all permits and resets s. It may be called without Begin.
 func (s *Selection) End() {
 	if s.permit.Backend() != nil || s.next.Backend() != nil {
 		s.releaseNext()
@@ -159,8 +161,8 @@ func (s *Selection) End() {
 	s.permit, s.next, s.full = upstream.Permit{}, upstream.Permit{}, false
 }
 
-// Preview returns the backend that First would select, without selecting it. eligible is false if no backend is and the pool would have
-// to use an ineligible one; sticky is true if the client's cookie decides. b is nil if there is no backend at all.
+// Preview returns the backend that First would select, without side effects, or nil if there is none.
+// eligible reports whether b is eligible, and sticky whether the client's cookie chose it.
 func (s *Selection) Preview(c *Cookies) (b *upstream.Backend, eligible, sticky bool) {
 	if own, sticky := s.home(c); sticky {
 		s.use(own.pool)
@@ -182,7 +184,7 @@ func (s *Selection) preview() (b *upstream.Backend, eligible bool) {
 	return s.part.pool.Preview(hash)
 }
 
-// Part returns the number of the request's part of a split, from 1; 0: it has none.
+// Part returns the request's 1-based split part, or 0 if there is none.
 func (s *Selection) Part() int {
 	if s.part == nil {
 		return 0
@@ -195,7 +197,7 @@ func (s *Selection) Part() int {
 	return 0
 }
 
-// Count counts the request by its status in the part of a split that it went to.
+// Count records the response status in the request's split part.
 func (s *Selection) Count(status int) {
 	if s.part != nil {
 		s.part.count(status)
@@ -204,8 +206,8 @@ func (s *Selection) Count(status int) {
 
 func (s *Selection) hash() uint64 { return s.policy.hash.of(s.request, s.path, s.client) }
 
-// choose selects a backend that is not in excluded; nil: there is none, or no permit. A request stays in its part of a split as long as
-// that has a backend for it.
+// choose selects a backend not in excluded. It returns nil if there is none or no permit is available. A
+// request stays in its split part while that part has a backend for it.
 func (s *Selection) choose(excluded []*upstream.Backend) *upstream.Backend {
 	hash, split := s.hash(), s.policy.split
 	if split == nil {
@@ -218,7 +220,7 @@ func (s *Selection) choose(excluded []*upstream.Backend) *upstream.Backend {
 		}
 	}
 	s.Pool = s.part.pool
-	if b := s.chooseFrom(s.Pool, hash, excluded); b != nil || s.full { // the overload of one part must not spread to the others
+	if b := s.chooseFrom(s.Pool, hash, excluded); b != nil || s.full { // overload must not spill over to other parts
 		return b
 	}
 	for i := range split.parts {
@@ -227,7 +229,7 @@ func (s *Selection) choose(excluded []*upstream.Backend) *upstream.Backend {
 			continue
 		}
 		b := s.chooseFrom(p.pool, hash, excluded)
-		if b != nil || s.full && len(excluded) == 0 { // a first attempt may wait in the new part; a retry stays in its own
+		if b != nil || s.full && len(excluded) == 0 { // a first attempt may queue in the new part; a retry may not
 			s.part, s.Pool = p, p.pool
 		}
 		if b != nil || s.full {

@@ -21,10 +21,10 @@ type part struct {
 	counts *PartCounts
 }
 
-// PartCounts are the completed requests of a part by the first digit of their status; index 0 counts those without a status.
+// PartCounts counts a part's completed requests by status class. Index 0 counts requests without a status.
 type PartCounts [6]atomic.Uint64
 
-// Split distributes the route's requests among pools, one for each part. Call it before the route has a request.
+// Split distributes the route's requests among pools, one per part. Call it before p is used.
 func (p *Policy) Split(parts []*resourcev1.Part, pools []*upstream.Pool) {
 	p.split = &split{parts: make([]part, len(parts))}
 	if p.sticky != nil {
@@ -35,7 +35,7 @@ func (p *Policy) Split(parts []*resourcev1.Part, pools []*upstream.Pool) {
 	}
 }
 
-// inherit continues the counters of before. Either may be nil.
+// inherit carries over the counters from before. Either split may be nil.
 func (s *split) inherit(before *split) {
 	if s == nil || before == nil {
 		return
@@ -46,7 +46,7 @@ func (s *split) inherit(before *split) {
 	}
 }
 
-// EachPool yields the route's pools. The number of a part begins at 1; without a split it is 0.
+// EachPool yields the route's pools with their 1-based part numbers, or 0 without a split.
 func (p *Policy) EachPool(yield func(part int, pool *upstream.Pool) bool) {
 	if p.split == nil {
 		yield(0, p.pool)
@@ -59,7 +59,7 @@ func (p *Policy) EachPool(yield func(part int, pool *upstream.Pool) bool) {
 	}
 }
 
-// EachPart yields the counters of each part of a split by its number, from 1.
+// EachPart yields each split part's 1-based number and counters.
 func (p *Policy) EachPart(yield func(number int, counts *PartCounts) bool) {
 	if p.split == nil {
 		return
@@ -71,7 +71,7 @@ func (p *Policy) EachPart(yield func(number int, counts *PartCounts) bool) {
 	}
 }
 
-// Weights returns the weights of the parts of a split; nil: there is none.
+// Weights returns the split weights, or nil without a split.
 func (p *Policy) Weights() (weights []uint32) {
 	if p.split != nil {
 		for _, one := range p.split.parts {
@@ -82,14 +82,14 @@ func (p *Policy) Weights() (weights []uint32) {
 }
 
 const (
-	// golden is 2^64 divided by the golden ratio. However many multiples of it there are, they are spread evenly modulo 2^64, so
-	// that a part with a twentieth of the weight gets about every twentieth request.
+	// golden is 2^64 divided by the golden ratio. Its multiples are evenly spread modulo 2^64, so a part with
+	// 5% of the weight gets about every twentieth request.
 	golden = 0x9E3779B97F4A7C15
-	// partRehash makes the part independent of the backend within it: pools rehash by small numbers.
+	// partRehash decorrelates the part from the backend within it, since pools rehash with small numbers.
 	partRehash = 1 << 20
 )
 
-// point returns the place of a request between 0 and 2^64: by its hash, or by its number if the route has no hash.
+// point maps a request to [0, 2^64), by its hash or else its sequence number.
 func (p *Policy) point(hash, number uint64) uint64 {
 	if p.hash != nil {
 		return balance.Rehash(hash, partRehash)
@@ -97,8 +97,9 @@ func (p *Policy) point(hash, number uint64) uint64 {
 	return number * golden
 }
 
-// partAt returns the part at a point; nil: no part has a weight. If that part has no healthy backend, the other parts share its
-// requests, and keep their own: their clients do not move. Unhealthy backends are used if no part has a healthy one.
+// partAt returns the part at point, or nil if all weights are 0. If that part has no healthy backend, its
+// requests are redistributed without moving other parts' clients. Unhealthy backends are used only if no part
+// has a healthy one.
 func (s *split) partAt(point uint64) *part {
 	p := s.at(point, nil)
 	if p == nil || p.pool.HasHealthy() {
@@ -116,12 +117,12 @@ func (s *split) partAt(point uint64) *part {
 	return p
 }
 
-// healthyElsewhere reports whether p has no healthy backend, but another part has.
+// healthyElsewhere reports whether p has no healthy backend but another part does.
 func (s *split) healthyElsewhere(p *upstream.Pool) bool {
 	return s != nil && !p.HasHealthy() && s.at(0, (*upstream.Pool).HasHealthy) != nil
 }
 
-// at divides the range of points by the weights of the parts whose pool is usable; nil: of all parts.
+// at returns the part at point, by weight, among those whose pool is usable. A nil usable accepts all parts.
 func (s *split) at(point uint64, usable func(*upstream.Pool) bool) *part {
 	var total uint64
 	counts := func(p *part) bool { return p.weight > 0 && (usable == nil || usable(p.pool)) }
@@ -142,7 +143,7 @@ func (s *split) at(point uint64, usable func(*upstream.Pool) bool) *part {
 		}
 		offset -= uint64(p.weight)
 	}
-	return last // a backend has become unhealthy since the sum was made
+	return last // a backend became unhealthy after total was computed
 }
 
 func (p *part) count(status int) {

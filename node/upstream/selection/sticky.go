@@ -19,14 +19,13 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Cookies holds what the sticky cookies of a node's routes have in common: the keys, and how many responses set one. Its methods may
-// be called concurrently.
+// Cookies holds a node's sticky cookie keys and counters. It is safe for concurrent use.
 type Cookies struct {
 	keys       atomic.Pointer[keys]
 	kept, sent atomic.Uint64
 }
 
-// NewCookies returns Cookies with a random key, which only this process knows.
+// NewCookies returns Cookies with a random process-local key.
 func NewCookies() *Cookies {
 	key := make([]byte, sha256.Size)
 	rand.Read(key) // never fails
@@ -35,13 +34,13 @@ func NewCookies() *Cookies {
 	return c
 }
 
-// keys are those of tokens. The first one makes new tokens; tokens of all are accepted.
+// keys are the token keys. The first signs new tokens; all are accepted.
 type keys struct {
 	list [][]byte
 }
 
-// SetSecrets derives the keys from secrets that all nodes of a cluster share. New cookies use the first; those of the others are
-// accepted. Without secrets the keys stay as they are.
+// SetSecrets derives the keys from cluster-wide secrets. New cookies use the first, and all are accepted. It
+// does nothing if shared is empty.
 func (c *Cookies) SetSecrets(shared [][]byte) error {
 	if len(shared) == 0 {
 		return nil
@@ -50,24 +49,25 @@ func (c *Cookies) SetSecrets(shared [][]byte) error {
 	for _, secret := range shared {
 		key, err := hkdf.Key(sha256.New, secret, nil, "pyserve sticky cookies", sha256.Size)
 		if err != nil {
-			return fmt.Errorf("derive the key of sticky cookies: %w", err)
+			return fmt.Errorf("derive sticky cookie key: %w", err)
 		}
 		derived.list = append(derived.list, key)
 	}
-	if !slices.EqualFunc(c.keys.Load().list, derived.list, bytes.Equal) { // new keys cost every route new tokens
+	if !slices.EqualFunc(c.keys.Load().list, derived.list, bytes.Equal) { // new keys invalidate every route's token cache
 		c.keys.Store(derived)
 	}
 	return nil
 }
 
-// Counts returns how many responses of sticky routes left the client's cookie as it was, and how many set one.
+// Counts returns the number of sticky route responses that kept the client's cookie, and the number that set
+// one.
 func (c *Cookies) Counts() (kept, sent uint64) { return c.kept.Load(), c.sent.Load() }
 
-// sticky is the sticky cookie of a route.
+// sticky is a route's sticky cookie config.
 type sticky struct {
 	name       string
 	attributes string // all but Secure
-	secure     bool   // also over plain HTTP
+	secure     bool   // set Secure even over plain HTTP
 	pools      []*upstream.Pool
 	tokens     atomic.Pointer[tokens]
 }
@@ -97,28 +97,28 @@ func newSticky(s *resourcev1.Sticky, pools ...*upstream.Pool) *sticky {
 	return made
 }
 
-// token is the value of a cookie: the first half of an HMAC of a backend's address. Without the key it can neither be read nor made.
-// It does not contain the route: a page and its WebSocket may be two routes to the same backends, and a route that is renamed must
-// not lose its clients.
+// token is a cookie value: a truncated HMAC of the backend's address, opaque and unforgeable without the key.
+// It omits the route, so that it works across routes to the same backends, such as a page and its WebSocket,
+// and survives renames.
 type token [sha256.Size / 2]byte
 
 var tokenLength = base64.RawURLEncoding.EncodedLen(len(token{}))
 
-// tokens are those of all backends of a route.
+// tokens caches the tokens of a route's backends.
 type tokens struct {
-	keys      *keys // that made them
+	keys      *keys // the keys they were computed with
 	ofBackend map[*upstream.Backend]token
 	homes     map[token]home
 }
 
-// home is the backend that a client has to return to.
+// home is a client's sticky backend.
 type home struct {
 	pool     *upstream.Pool
 	backend  *upstream.Backend
-	outdated bool // the key of the cookie is about to expire: the response sets a new one
+	outdated bool // the cookie uses an old key and must be reissued
 }
 
-// tokensOf returns the tokens for k. The first request after a change of keys makes them: most of many routes get none.
+// tokensOf returns the tokens for k. They are computed lazily, since many routes get no requests.
 func (s *sticky) tokensOf(k *keys) *tokens {
 	if t := s.tokens.Load(); t != nil && t.keys == k {
 		return t
@@ -145,8 +145,8 @@ func (s *sticky) tokensOf(k *keys) *tokens {
 	return t
 }
 
-// home returns the backend of the client's cookie. It reports false if there is no valid cookie, or if that backend does not accept its
-// returning clients now.
+// home returns the backend named by the client's cookie. It reports false if the cookie is missing or
+// invalid, or the backend does not currently accept sticky clients.
 func (s *Selection) home(c *Cookies) (home, bool) {
 	sticky := s.policy.sticky
 	if sticky == nil {
@@ -164,9 +164,9 @@ func (s *Selection) home(c *Cookies) (home, bool) {
 	return own, ok && own.pool.AcceptsReturning(own.backend) && !s.policy.split.healthyElsewhere(own.pool)
 }
 
-// AppendCookie appends Set-Cookie for b, which has responded, unless the client has that cookie already. fields are those of the
-// response: one that shared caches may store gets no cookie, since the cache would give this backend to all clients. secure is true if
-// the client uses https.
+// AppendCookie appends Set-Cookie for the responding backend b, unless the client already has that cookie.
+// fields holds the response headers: a publicly cacheable response gets no cookie, since the cache would pin
+// all clients to b. secure reports whether the client uses HTTPS.
 func (s *Selection) AppendCookie(out, fields []byte, b *upstream.Backend, secure bool, c *Cookies) []byte {
 	sticky := s.policy.sticky
 	switch {
@@ -191,8 +191,8 @@ func (s *Selection) AppendCookie(out, fields []byte, b *upstream.Backend, secure
 	return append(out, "\r\n"...)
 }
 
-// isCacheable reports whether the Cache-Control among header lines lets shared caches reuse the response without validation (RFC 9111
-// sections 3 and 5.2.2).
+// isCacheable reports whether the Cache-Control among header lines lets shared caches reuse the response
+// without validation (RFC 9111 sections 3 and 5.2.2).
 func isCacheable(lines []byte) bool {
 	var public, fresh, sharedAge, sharedFresh bool
 	for len(lines) > 0 {
@@ -202,7 +202,8 @@ func isCacheable(lines []byte) bool {
 		if !http1.EqualFold(name, "cache-control") {
 			continue
 		}
-		for element, rest := http1.NextElement(bytes.TrimRight(value, "\r")); element != nil; element, rest = http1.NextElement(rest) {
+		value = bytes.TrimRight(value, "\r")
+		for element, rest := http1.NextElement(value); element != nil; element, rest = http1.NextElement(rest) {
 			directive, argument, _ := bytes.Cut(element, []byte("="))
 			lasts := len(bytes.Trim(argument, "\"0")) > 0
 			switch {
@@ -220,7 +221,7 @@ func isCacheable(lines []byte) bool {
 	return public || sharedFresh || fresh && !sharedAge
 }
 
-// cookie returns the value of the first cookie with a name; nil: there is none.
+// cookie returns the value of the first cookie with the given name, or nil.
 func cookie(r *http1.Request, name string) []byte {
 	for i := r.Find(http1.Cookie, 0); i >= 0; i = r.Find(http1.Cookie, i+1) {
 		if value, ok := cookieIn(r.Value(i), name); ok {
@@ -230,7 +231,7 @@ func cookie(r *http1.Request, name string) []byte {
 	return nil
 }
 
-// cookieIn reads a Cookie field as servers do: pairs between semicolons (RFC 6265 section 5.4).
+// cookieIn finds a cookie in a Cookie header value (RFC 6265 section 5.4).
 func cookieIn(field []byte, name string) (value []byte, ok bool) {
 	for len(field) > 0 {
 		pair := field

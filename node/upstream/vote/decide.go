@@ -8,19 +8,19 @@ import (
 
 // Count is the result of counting the votes on a check.
 type Count struct {
-	// Healthy or Unhealthy if a quorum agrees, else Undecided.
+	// State is Healthy or Unhealthy if a quorum agrees, and Undecided otherwise.
 	State State
-	// The reason given by the highest-ranked voter for State.
+	// Reason comes from the highest-ranked voter for State.
 	Reason string
-	// The votes that were counted, the highest-ranked voter first; at most Probers.
+	// Counted holds up to Probers counted votes, by rank.
 	Counted []Vote
-	// When the first of the counted votes expires; zero: no vote was counted.
+	// Until is when the first counted vote expires, or zero if there is none.
 	Until time.Time
 }
 
-// Decide counts the votes on one check. A vote is valid if it is fresh, Healthy or Unhealthy, and from a member. The valid votes
-// of the highest-ranked Probers count. These are normally the members that have to probe. If one of them is silent, the vote of
-// its stand-in counts. After a duty has moved, the old prober counts until the new one has voted.
+// Decide counts the votes on one check. A vote is valid if it is fresh, Healthy or Unhealthy, and from a
+// member. The Probers highest-ranked valid votes count. These normally come from the assigned probers; a
+// stand-in replaces a silent one, and a former prober counts until its successor votes.
 func Decide(votes []Vote, members Members, now time.Time) Count {
 	type ranked struct {
 		vote Vote

@@ -7,12 +7,12 @@ import (
 	"slices"
 )
 
-// Members are the nodes from which probers are selected by rendezvous hashing: each check ranks all members by a hash of its key
-// and their names. When a member leaves, the next in rank takes over its checks and no other check moves. The hash must not
-// change between versions, because all nodes have to agree. The zero value has no members.
+// Members is the set of nodes from which probers are chosen by rendezvous hashing. When a member leaves, the
+// next in rank takes over its checks and no others move. The hash must be stable across versions. The zero
+// value is empty.
 type Members struct {
 	names []string // sorted
-	seeds []uint64 // of the names, in the same order
+	seeds []uint64 // name hashes, parallel to names
 }
 
 // NewMembers copies names, which may be unsorted and contain duplicates.
@@ -77,12 +77,12 @@ func (m Members) Rank(key Key, name string) (rank int, known bool) {
 	return rank, true
 }
 
-// score ranks a member for a key: the highest score comes first.
+// score ranks a member for a key. Higher scores rank first.
 func score(key Key, seed uint64) uint64 {
 	return mix(mix(seed^binary.BigEndian.Uint64(key[:8])) + binary.BigEndian.Uint64(key[8:]))
 }
 
-// mix is the finaliser of MurmurHash3. Each bit of x affects all bits of the result.
+// mix is the MurmurHash3 finalizer.
 func mix(x uint64) uint64 {
 	x ^= x >> 33
 	x *= 0xff51afd7ed558ccd

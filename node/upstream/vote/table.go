@@ -8,22 +8,22 @@ import (
 )
 
 const (
-	// maxOrigins is how many votes on one check are kept. Three count; a few more overlap when members come and go.
+	// maxOrigins limits the votes kept per check. Three count; the rest allow for membership changes.
 	maxOrigins = 16
-	// maxUnexpected and keepUnexpected bound the votes on checks that this node does not know. Other nodes may already serve the
-	// next revision. Keeping their votes gives this node a verdict as soon as it serves that revision.
+	// maxUnexpected and keepUnexpected bound the votes on unknown checks. Other nodes may already serve the
+	// next revision, and their votes give this node a verdict as soon as it catches up.
 	maxUnexpected  = 4096
 	keepUnexpected = time.Minute
-	// keepStale is how long a vote is kept at least, so that people can see it after it has expired.
+	// keepStale is the minimum retention of a vote, so that operators can see expired ones.
 	keepStale = 10 * time.Minute
 )
 
-// Table holds the newest vote of each origin on each check. Merging is commutative, associative and idempotent, within the
-// table's bounds.
+// Table holds the newest vote of each origin on each check. Merging is commutative, associative and
+// idempotent, within the table's bounds.
 type Table struct {
 	votes      map[Key][]Vote // sorted by origin
 	expected   map[Key]bool
-	unexpected int // the number of votes on checks that are not expected
+	unexpected int // number of votes on unknown checks
 }
 
 // NewTable returns an empty table.
@@ -31,7 +31,7 @@ func NewTable() *Table {
 	return &Table{votes: make(map[Key][]Vote), expected: make(map[Key]bool)}
 }
 
-// Expect marks a check as known here. Votes on it that have already arrived are kept.
+// Expect registers a check, keeping any votes that have already arrived.
 func (t *Table) Expect(key Key) {
 	if !t.expected[key] {
 		t.expected[key] = true
@@ -47,7 +47,8 @@ func (t *Table) Forget(key Key) {
 	}
 }
 
-// Votes returns the votes on key, sorted by origin. They must not be changed and are valid until the next Merge.
+// Votes returns the votes on key, sorted by origin. The slice must not be modified and is valid until the
+// next Merge.
 func (t *Table) Votes(key Key) []Vote { return t.votes[key] }
 
 // Len returns the number of votes.
@@ -59,8 +60,8 @@ func (t *Table) Len() int {
 	return n
 }
 
-// Merge adds votes. It returns the expected keys, sorted, whose votes have changed or have become fresh again, and how many
-// votes were refused because the table is full.
+// Merge adds votes. It returns the sorted expected keys whose votes changed or became fresh again, and the
+// number of votes rejected because the table is full.
 func (t *Table) Merge(votes []Vote, now time.Time) (changed []Key, refused int) {
 	for _, v := range votes {
 		switch accepted, differs := t.put(v, now); {
@@ -104,7 +105,7 @@ func find(votes []Vote, origin string) (at int, found bool) {
 	return slices.BinarySearchFunc(votes, origin, func(v Vote, origin string) int { return cmp.Compare(v.Origin, origin) })
 }
 
-// dropOldest drops the vote that was cast first. With so many votes, most are from members that have left.
+// dropOldest drops the oldest vote, which is probably from a departed member.
 func (t *Table) dropOldest(key Key, votes []Vote) []Vote {
 	oldest := 0
 	for i, v := range votes {
@@ -160,8 +161,8 @@ type SignedMessage struct {
 	CastAt  time.Time
 }
 
-// Messages returns the messages that carried at least one fresh vote, for a node that has received none of them. urgent contains
-// those with an unsure or unhealthy vote; they go first if not all can be sent. Both slices are sorted by the messages' bytes.
+// Messages returns the messages that carry a fresh vote, for a full state sync. urgent holds those with an
+// unsure or unhealthy vote, which take priority. Both slices are sorted by message content.
 func (t *Table) Messages(now time.Time) (urgent, others []SignedMessage) {
 	messages := make(map[string]messageInfo)
 	for _, votes := range t.votes {

@@ -9,10 +9,10 @@ import (
 	"unicode/utf8"
 )
 
-// Wire format: one byte for the version, the sequence of all votes, then groups until the end. A group is the state, the repeat
-// time in milliseconds, the length of the reason and the reason; then the number of its votes in one byte; then for each vote its
-// key and how many milliseconds before the sequence its state began. Numbers are unsigned varints. The transport supplies the
-// origin and the age of a message.
+// A message consists of a version byte, the sequence shared by all its votes, and groups. A group has a state
+// byte, the repeat interval in milliseconds, a length-prefixed reason, a count byte, and for each vote its
+// key and the age of its state in milliseconds, relative to the sequence. Numbers are unsigned varints. The
+// transport supplies the message's origin and age.
 const wireVersion = 2
 
 // Limits for received votes.
@@ -27,15 +27,15 @@ const (
 
 var errShort = errors.New("truncated vote")
 
-// Encode writes votes, in order, until limit bytes are full or a vote has another sequence. It returns how many it wrote; if none
-// fits, message is nil. Consecutive votes with equal content need the least space.
+// Encode encodes votes in order until it reaches limit bytes or a different sequence. It returns the number
+// encoded; message is nil if none fits. Consecutive votes with equal content are the most compact.
 func Encode(votes []Vote, limit int) (message []byte, n int) {
 	if len(votes) == 0 {
 		return nil, 0
 	}
 	sequence := votes[0].Sequence
 	message = binary.AppendUvarint([]byte{wireVersion}, sequence)
-	counter := 0 // the offset of the last group's number of votes
+	counter := 0 // offset of the last group's count byte
 	for n < len(votes) && votes[n].Sequence == sequence {
 		v := votes[n]
 		longer, at := message, counter
@@ -58,7 +58,7 @@ func Encode(votes []Vote, limit int) (message []byte, n int) {
 
 func sameGroup(a, b Vote) bool { return sameContent(a, b) && a.Repeat == b.Repeat }
 
-// appendGroup begins a group and returns the offset of its number of votes.
+// appendGroup starts a group and returns the offset of its count byte.
 func (v Vote) appendGroup(b []byte) (longer []byte, counter int) {
 	b = append(b, byte(v.State))
 	b = binary.AppendUvarint(b, uint64(v.Repeat.Milliseconds()))
@@ -67,14 +67,14 @@ func (v Vote) appendGroup(b []byte) (longer []byte, counter int) {
 	return append(b, 0), len(b)
 }
 
-// ageAtCast returns how long before the vote its state began, in milliseconds.
+// ageAtCast returns the age of the vote's state when it was cast, in milliseconds.
 func (v Vote) ageAtCast() uint64 {
 	cast := int64(v.Sequence / 1000)
 	return uint64(min(max(0, cast-v.Since.UnixMilli()), cast))
 }
 
-// Decode reads a message of origin that was sent at castAt or earlier. The message comes from the network and is not trusted.
-// Decode returns all votes or an error, and keeps no reference to b.
+// Decode decodes an untrusted message that origin sent no later than castAt. It returns all votes or an
+// error, and does not retain b.
 func Decode(origin string, b []byte, castAt time.Time) ([]Vote, error) {
 	if len(b) == 0 {
 		return nil, errors.New("cannot decode votes: empty message")
@@ -148,14 +148,14 @@ func (r *reader) bytes(n uint64) []byte {
 	return b
 }
 
-func (r *reader) number(what string, most uint64) uint64 {
+func (r *reader) number(what string, limit uint64) uint64 {
 	n, size := binary.Uvarint(r.rest)
 	switch {
 	case r.err != nil:
 	case size == 0:
 		r.err = errShort
-	case size < 0 || n > most:
-		r.err = fmt.Errorf("%s exceeds %d", what, most)
+	case size < 0 || n > limit:
+		r.err = fmt.Errorf("%s exceeds %d", what, limit)
 	default:
 		r.rest = r.rest[size:]
 		return n
@@ -163,9 +163,9 @@ func (r *reader) number(what string, most uint64) uint64 {
 	return 0
 }
 
-// text reads one line of printable text: terminals show it, and the sender may be any member.
-func (r *reader) text(what string, most uint64) []byte {
-	n := r.number("length of "+what, most)
+// text reads a string and rejects control characters, since it is untrusted and shown on terminals.
+func (r *reader) text(what string, limit uint64) []byte {
+	n := r.number("length of "+what, limit)
 	b := r.bytes(n)
 	if !utf8.Valid(b) {
 		r.err = fmt.Errorf("%s is not UTF-8", what)
