@@ -58,7 +58,7 @@ func TestLargeResponsesAreSpliced(t *testing.T) {
 		"chunks to HTTP/1.0":          {request: "GET / HTTP/1.0\r\nHost: x\r\n\r\n", head: chunked, sent: Chunk(large) + "0\r\n\r\n", body: large, spliced: true},
 		"until close to HTTP/1.0":     {request: "GET / HTTP/1.0\r\nHost: x\r\n\r\n", head: close, sent: large, spliced: true},
 		"until close, sent as chunks": {head: close, sent: large},
-		"small":                       {head: length(large[:splice.Least-1]), sent: large[:splice.Least-1]},
+		"small":                       {head: length(large[:splice.MinLength-1]), sent: large[:splice.MinLength-1]},
 		"small chunks":                {head: chunked, sent: strings.Repeat(Chunk(large[:1000]), 300) + "0\r\n\r\n", body: strings.Repeat(large[:1000], 300)},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -119,7 +119,7 @@ func TestLargeUploadsAreSpliced(t *testing.T) {
 		"with Content-Length": {fmt.Sprintf("Content-Length: %d\r\n\r\n%s", LargeSize, large), large, true},
 		"large chunks":        {"Transfer-Encoding: chunked\r\n\r\n" + Chunk("ab") + Chunk(large) + Chunk(large) + "0\r\n\r\n", "ab" + large + large, true},
 		"with trailers":       {"Transfer-Encoding: chunked\r\n\r\n" + Chunk(large) + "0\r\nX-T: a\r\n\r\n", large, true},
-		"small":               {fmt.Sprintf("Content-Length: %d\r\n\r\n%s", splice.Least-1, large[:splice.Least-1]), large[:splice.Least-1], false},
+		"small":               {fmt.Sprintf("Content-Length: %d\r\n\r\n%s", splice.MinLength-1, large[:splice.MinLength-1]), large[:splice.MinLength-1], false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pipes := kept(t)

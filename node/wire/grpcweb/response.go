@@ -7,13 +7,13 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// response translates a gRPC response. Input and output are HTTP/1.1 messages. Non-gRPC responses, such as a
-// load balancer's error page, pass through unchanged; clients derive a gRPC status from the HTTP status.
+// response translates the response of a gRPC server. Both are HTTP/1.1 messages. Responses that are not gRPC, such as an error page of a load balancer,
+// pass unchanged: clients derive a status from that of HTTP.
 type response struct {
 	call    *request
 	mayHold func(size int) bool // see Conn.MayHold; may be nil
 	state   responseState
-	rest    []byte // incomplete framing
+	rest    []byte // framing that is not complete
 	head    http1.Response
 	body    http1.Body
 
@@ -36,7 +36,7 @@ const (
 
 type metadata struct{ name, value string }
 
-// translate appends the translation of the next part of the response. Errors are fatal.
+// translate appends the translation of the next part of the response. After an error, the response is broken.
 func (a *response) translate(out, in []byte) ([]byte, error) {
 	if a.state == verbatim {
 		return append(out, in...), nil
@@ -51,7 +51,7 @@ func (a *response) translate(out, in []byte) ([]byte, error) {
 			break
 		}
 		switch {
-		case err != nil, !a.head.Interim() && !a.isTranslated(): // the caller reports an invalid head
+		case err != nil, !a.head.Interim() && !a.isTranslated(): // an invalid head is reported by its reader
 			a.state = verbatim
 			return append(out, in...), nil
 		case a.head.Interim():
@@ -74,8 +74,8 @@ func (a *response) translate(out, in []byte) ([]byte, error) {
 	return out, nil
 }
 
-// isTranslated reports whether the response is gRPC. Intermediaries also send a gRPC status with another HTTP
-// status, or without a Content-Type.
+// isTranslated reports whether the response is gRPC. Intermediaries also send a gRPC status with another HTTP status, or
+// without a Content-Type.
 func (a *response) isTranslated() bool {
 	_, typed := isGRPC(a.head.Get(http1.ContentType))
 	if a.isTrailersOnly() {
@@ -84,11 +84,10 @@ func (a *response) isTranslated() bool {
 	return typed && a.head.Status == http.StatusOK
 }
 
-// isTrailersOnly reports whether the head carries the status. gRPC clients then treat all its metadata as
-// trailers.
+// isTrailersOnly reports whether the head has the status. gRPC clients then take all its metadata as trailers.
 func (a *response) isTrailersOnly() bool { return a.head.Lookup("grpc-status", 0) >= 0 }
 
-// translateBody translates as much of the body as possible and returns the unconsumed input.
+// translateBody returns the input that it did not need.
 func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
 	for !a.body.Done() {
 		data, n, err := a.body.Next(in)
@@ -112,7 +111,7 @@ func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
 // appendHead appends the head, unless it depends on the status of a unary call.
 func (a *response) appendHead(out []byte) []byte {
 	r, lines := &a.head, []byte(nil)
-	trailersOnly := a.isTrailersOnly() && a.call.protocol != Unary // a unary error carries its metadata in the head anyway
+	trailersOnly := a.isTrailersOnly() && a.call.protocol != Unary // a unary error has its metadata in the head anyway
 	for i, f := range r.List() {
 		if f.Hop || f.ID == http1.ContentLength || f.ID == http1.ContentType || f.ID == http1.Trailer {
 			continue
@@ -155,7 +154,7 @@ func isTransportHeader(name string) bool {
 	return strings.HasPrefix(name, "access-control-")
 }
 
-// responseType returns the response Content-Type for the call.
+// responseType returns the Content-Type of the responses to a call.
 func (q *request) responseType() string {
 	switch {
 	case q.protocol == Unary:
@@ -168,7 +167,7 @@ func (q *request) responseType() string {
 	return withCodec(typeWeb, q.codec)
 }
 
-// fieldsFromGRPC maps gRPC headers to their names in the client's protocol, where they differ.
+// fieldsFromGRPC are the names that fields of gRPC have for a client, where they differ.
 var fieldsFromGRPC = map[Protocol]map[string]string{
 	Unary:  {"grpc-accept-encoding": "Accept-Encoding"},
 	Stream: {"grpc-encoding": "Connect-Content-Encoding", "grpc-accept-encoding": "Connect-Accept-Encoding"},
@@ -184,7 +183,7 @@ func (a *response) readStatus(name string, value []byte) bool {
 
 func (a *response) readTrailers(t *http1.Fields) {
 	if a.hasStatus && t.Lookup("grpc-status", 0) >= 0 {
-		a.status = status{} // discard the message and details from the head
+		a.status = status{} // the message and details in the head belong to the status there
 	}
 	for i, f := range t.List() {
 		name := strings.ToLower(string(t.Name(i)))
@@ -197,7 +196,7 @@ func (a *response) readTrailers(t *http1.Fields) {
 	}
 }
 
-// appendData appends the translation of message data.
+// appendData appends a part of the messages.
 func (a *response) appendData(out, data []byte) ([]byte, error) {
 	a.hasMessage = a.hasMessage || len(data) > 0
 	if a.call.protocol == Unary {
@@ -206,8 +205,7 @@ func (a *response) appendData(out, data []byte) ([]byte, error) {
 	return a.stream.appendData(a.call, out, data), nil
 }
 
-// appendStreamed appends data as a chunk. Each chunk is base64-encoded separately so that the client can
-// decode it immediately.
+// appendStreamed appends a part of a streamed body as a chunk. Each part is encoded in base64 by itself, so that the client can read it at once.
 func (q *request) appendStreamed(out, data []byte) []byte {
 	if q.textReply {
 		data = appendText(nil, data)
@@ -215,7 +213,7 @@ func (q *request) appendStreamed(out, data []byte) []byte {
 	return appendChunk(out, data)
 }
 
-// appendEnd appends the status and trailers in the client's format.
+// appendEnd appends the status and the trailers, in the place where the client can read them.
 func (a *response) appendEnd(out []byte) ([]byte, error) {
 	if a.call.protocol == Unary {
 		return a.unary.appendEnd(a, out)
@@ -229,8 +227,7 @@ func (a *response) appendEnd(out []byte) ([]byte, error) {
 	return a.appendLastMessage(out), nil
 }
 
-// appendLastMessage appends the final message, which carries the status and trailers, and terminates the
-// body.
+// appendLastMessage appends the message with the status and the trailers, and the end of the body.
 func (a *response) appendLastMessage(out []byte) []byte {
 	return append(a.call.appendStreamed(out, a.call.lastMessage(&a.status, a.trailers)), "0\r\n\r\n"...)
 }
@@ -248,7 +245,7 @@ func (q *request) lastMessage(s *status, trailers []metadata) []byte {
 	return append(appendPrefix(nil, flagTrailer, len(lines)), lines...)
 }
 
-// endOfStream returns the JSON end-of-stream message for Connect.
+// endOfStream returns the JSON text with the result of a Connect stream.
 func endOfStream(s *status, trailers []metadata) []byte {
 	end := struct {
 		Error    *connectError       `json:"error,omitempty"`

@@ -21,7 +21,7 @@ type endpoint struct {
 	in      input
 	section section
 	decoder decoder
-	waking  []chan struct{} // see scheduleWake
+	waking  []chan struct{} // see arrived
 
 	mu      sync.Mutex // guards the fields below and all stream state
 	writer  writer

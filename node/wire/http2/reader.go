@@ -65,9 +65,9 @@ func (c *endpoint) await(n int) error {
 	return nil
 }
 
-// scheduleWake arranges to wake a stream's reader after the current batch of frames. Only the connection's
+// arrived arranges to wake a stream's reader after the current batch of frames. Only the connection's
 // reader calls it.
-func (c *endpoint) scheduleWake(s *Stream) {
+func (c *endpoint) arrived(s *Stream) {
 	if n := len(c.waking); n == 0 || c.waking[n-1] != s.readable {
 		c.waking = append(c.waking, s.readable)
 	}

@@ -201,7 +201,7 @@ func (c *Server) receive(id uint32, in *section) error {
 	case s != nil:
 		s.trailer, in.fields = in.fields, s.takeFields()
 		s.end()
-		c.scheduleWake(s)
+		c.arrived(s)
 		return nil
 	case id <= c.last && !c.hasReset(id):
 		return &connectionError{StreamClosed, "HEADERS on a closed stream"}

@@ -6,14 +6,14 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Least is the minimum length in bytes worth splicing. Over loopback, splice saves 20-40% of the CPU time
+// MinLength is the minimum length in bytes worth splicing. Over loopback, splice saves 20-40% of the CPU time
 // from 64 KiB up, and nothing at 32 KiB.
-const Least = 64 << 10
+const MinLength = 64 << 10
 
 // StartBody is Start for a body with left bytes remaining, or -1 if it extends to EOF. src or dst is nil if
 // that side is not plain TCP. It returns nil if the body must be copied instead.
 func StartBody(left int64, dst, src *socket.Conn) *Mover {
-	if left >= 0 && left < Least || dst == nil || src == nil {
+	if left >= 0 && left < MinLength || dst == nil || src == nil {
 		return nil
 	}
 	m, err := Start(dst, src)
