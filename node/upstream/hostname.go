@@ -225,7 +225,7 @@ func (n *hostname) recordFailure(err *ResolveError, had bool, now time.Time) (re
 	gone := had && notFound(err) && now.Sub(n.goneSince) >= keepGone
 	switch {
 	case gone:
-		n.logger.Warn("backend's host name no longer exists; its last addresses are not used any more",
+		n.logger.Warn("backend's host name no longer exists; dropping its last addresses",
 			"error", err, "since", n.goneSince)
 	case n.failures > 1:
 	case had:

@@ -29,11 +29,11 @@ func Predecessor(program string) (*Conn, error) {
 	os.Unsetenv(environment)
 	fd, err := strconv.Atoi(value)
 	if err != nil || fd != connection {
-		return nil, fmt.Errorf("%s is set to %q, which only pyserve does itself: unset it", environment, value)
+		return nil, fmt.Errorf("%s=%q is reserved for internal use: unset it", environment, value)
 	}
 	c, err := newConn(os.NewFile(uintptr(fd), "predecessor"))
 	if err != nil {
-		return nil, fmt.Errorf("%s is set, which only pyserve does itself: unset it", environment)
+		return nil, fmt.Errorf("%s is reserved for internal use: unset it", environment)
 	}
 	if err := c.Send(helloKind, hello{Versions: []int{Version}, Program: program}); err != nil {
 		c.Close()

@@ -155,12 +155,12 @@ func (s *Successor) receiveHello() error {
 	case errors.Is(err, io.EOF):
 		return err
 	case err != nil:
-		return fmt.Errorf("the program began with an unknown message: %w", err)
+		return fmt.Errorf("unexpected first message from the new process: %w", err)
 	}
 	defer m.Close()
 	var h hello
 	if err := m.Decode(&h); err != nil || m.Kind != helloKind {
-		return fmt.Errorf("the program began with an unknown message: %q", m.Kind)
+		return fmt.Errorf("unexpected first message from the new process: %q", m.Kind)
 	}
 	if !slices.Contains(h.Versions, Version) {
 		return fmt.Errorf("the program %s does not speak version %d of the hand-over, only %v", h.Program, Version, h.Versions)

@@ -45,10 +45,10 @@ func TestWithheldFailuresAreSummarized(t *testing.T) {
 		n.Admit(down, slog.LevelError, start)
 	}
 	due := start.Add(logInterval + logGrace)
-	if lines := n.settle(due.Add(-1)); len(lines) != 0 {
+	if lines := n.dueSummaries(due.Add(-1)); len(lines) != 0 {
 		t.Errorf("a summary was due too early: %v", lines)
 	}
-	if lines := n.settle(due); len(lines) != 1 || lines[0].Kind != down || lines[0].withheld != 4 || lines[0].level != slog.LevelError {
+	if lines := n.dueSummaries(due); len(lines) != 1 || lines[0].Kind != down || lines[0].withheld != 4 || lines[0].level != slog.LevelError {
 		t.Errorf("summaries %+v, want one of 4 failures", lines)
 	}
 	// The summary counts as a line.
@@ -66,8 +66,8 @@ func TestFailureLogForgetsKindsWithoutNewFailures(t *testing.T) {
 	for i := range 1000 {
 		n.Admit(Kind{fmt.Sprint("/", i), "upstream_before_bytes"}, slog.LevelWarn, start)
 	}
-	if lines := n.settle(start.Add(logInterval + logGrace)); len(lines) != 0 || len(n.about) != 0 {
-		t.Errorf("%d summaries and %d kinds are left, want none", len(lines), len(n.about))
+	if lines := n.dueSummaries(start.Add(logInterval + logGrace)); len(lines) != 0 || len(n.kinds) != 0 {
+		t.Errorf("%d summaries and %d kinds are left, want none", len(lines), len(n.kinds))
 	}
 }
 

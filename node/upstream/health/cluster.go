@@ -312,9 +312,9 @@ func (p *Prober) updateDistrust(now time.Time) {
 	}
 	p.distrust = distrusts
 	if distrusts {
-		p.logger.Warn("all health probes of this node fail, but those of other nodes succeed: its votes no longer count")
+		p.logger.Warn("all local health probes fail while other nodes' succeed; this node's votes no longer count")
 	} else {
-		p.logger.Info("votes of this node count again")
+		p.logger.Info("this node's votes count again")
 	}
 	for e := p.published.Front(); e != nil; e = e.Next() {
 		if w := e.Value.(*watch); p.voteChanged(w) {

@@ -236,7 +236,7 @@ func (p *Prober) logLocalFailure(reason string, now time.Time) {
 	}
 	p.mu.Unlock()
 	if !quiet {
-		p.logger.Error("cannot run health probes: this machine is out of resources; verdicts stay as they are", "reason", reason)
+		p.logger.Error("cannot run health probes: this machine is out of resources; verdicts are unchanged", "reason", reason)
 	}
 }
 
