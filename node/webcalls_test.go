@@ -171,7 +171,7 @@ func TestFailedCallsOfBrowsers(t *testing.T) {
 		{"POST", "application/proto", nil, 502, `{"code":"unavailable","message":"The backend could not be reached. (request `},
 		{"POST", "application/connect+json", nil, 200, `{"error":{"code":"unavailable","message":"The backend could not be reached. (request `},
 		{"POST", "application/grpc-web", nil, 200, "grpc-status: 14\r\ngrpc-message: The backend could not be reached. (request "},
-		{"POST", "application/json", []string{"Connect-Timeout-Ms", "soon"}, 400, `{"code":"internal","message":"The Connect-Timeout-Ms of the call`},
+		{"POST", "application/json", []string{"Connect-Timeout-Ms", "soon"}, 400, `{"code":"internal","message":"Connect-Timeout-Ms must be a number`},
 		{"OPTIONS", "", []string{"Origin", "https://a.example", "Access-Control-Request-Method", "POST"}, 403, "Pages of other origins cannot call this service"},
 	} {
 		r, got := webCall(t, n, c.method, "UnaryCall", c.kind, strings.NewReader(""), c.fields...)
