@@ -13,7 +13,8 @@ type fixedCase struct {
 	name, source string
 	// listed is part of a finding, or empty if the conversion must be exact.
 	listed string
-	// requests has lines of "[POST] [from CLIENT] [HOST]TARGET [HEADER:VALUE] => OUTCOME". The outcome is a backend and its URL, or
+	// requests has lines of "[POST] [from CLIENT] [HOST]TARGET [HEADER:VALUE] => OUTCOME". The outcome is a backend and
+	// its URL, or
 	// a status and the redirect target.
 	requests string
 }
@@ -23,7 +24,8 @@ func runCases(t *testing.T, format convert.Format, cases []fixedCase) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			noFiles := func(string) ([]convert.File, error) { return nil, nil }
-			result, err := convert.Convert(format, convert.File{Name: "source", Text: l.render(c.source, ports{80, 443}, "")}, noFiles)
+			result, err := convert.Convert(format,
+				convert.File{Name: "source", Text: l.render(c.source, ports{80, 443}, "")}, noFiles)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -90,10 +92,12 @@ func TestCaddyCases(t *testing.T) {
 		{"missing header", site("@out header !X-Key\nrespond @out 403"), "", "/x => 403\n/x X-Key:1 => A /x"},
 		{"repeated header", site("@out header X-Key 1\nrespond @out 403"), "", "/x X-Key:0 X-Key:1 => 403\n/x X-Key:11 => A /x"},
 		{"repeated parameter", site("@out query a=1\nrespond @out 403"), "first value", "/x?a=0&a=1 => 403\n/x => A /x"},
-		{"websocket matcher", site("@ws {\nheader Connection *Upgrade*\nheader Upgrade websocket\n}\nreverse_proxy @ws <B>"), "", "/x => A /x"},
+		{"websocket matcher",
+			site("@ws {\nheader Connection *Upgrade*\nheader Upgrade websocket\n}\nreverse_proxy @ws <B>"), "", "/x => A /x"},
 		{"match after a rewrite", site("handle_path /api/* {\nrespond /admin* 403\nrewrite * /v2{uri}\n}"), "",
 			"/API/x?a=1 => A /v2/x?a=1\n/api/admin => A /v2/admin\n/admin => A /admin"},
-		{"match after handle_path", site("handle_path /api/* {\nrespond /admin* 403\n}"), "", "/api/admin => 403\n/api/x => A /x"},
+		{"match after handle_path", site("handle_path /api/* {\nrespond /admin* 403\n}"), "",
+			"/api/admin => 403\n/api/x => A /x"},
 		{"empty path", site("handle_path /api* {\nrewrite * /v2{uri}\n}"), "", "/api => A /v2/\n/api/x => A /v2/x"},
 		{"merged neighbors", site("@api path /api/*\nuri @api strip_prefix /api\nreverse_proxy @api <B>"), "", "/api/x => B /x"},
 		{"redirect after a rewrite", site("handle_path /old/* {\nredir * /new{uri} 301\n}"), "",
@@ -104,7 +108,8 @@ func TestCaddyCases(t *testing.T) {
 		{"no braces", ":80\nreverse_proxy <A>\n", "", "/x => A /x"},
 		{"wildcard", "http://*.example.com {\nreverse_proxy <A>\n}\n:80 {\nrespond /admin 403\n}\n", "one in Caddy",
 			"/x => A /x\nx.y.example.com/admin => 403"},
-		{"variable host", "http://{$HOST} {\nrespond /admin 403\n}\n:80 {\nreverse_proxy <A>\n}\n", "host.invalid", "/admin => 403\n/x => A /x"},
+		{"variable host", "http://{$HOST} {\nrespond /admin 403\n}\n:80 {\nreverse_proxy <A>\n}\n", "host.invalid",
+			"/admin => 403\n/x => A /x"},
 		{"unconverted header value", site("request_header X-Tag {http.auth.user.id}"), "X-Tag", "/x X-Tag:root => A /x"},
 		{"expression", site("@out expression `{http.request.header.X-Key} != 'a'`\nrespond @out 403"), "expression", closed},
 		{"password", site("basic_auth {\nann <HASH>\n}"), "basic_auth", closed},
@@ -132,18 +137,21 @@ func TestTraefikCases(t *testing.T) {
 	}
 	const closed = "/x => 403"
 	runCases(t, convert.Traefik, []fixedCase{
-		{"rule length", file(site+"long: {rule: 'PathPrefix(`/internal/admin`)', service: b}, short: {rule: 'Path(`/b`)', service: b}", ""), "",
+		{"rule length", file(site+"long: {rule: 'PathPrefix(`/internal/admin`)', service: b}, "+
+			"short: {rule: 'Path(`/b`)', service: b}", ""), "",
 			"/internal/admin.php => B /internal/admin.php\n/b => A /b\nother.test/b => B /b\nother.test/x => 404"},
 		{"priority", file(site+"b: {rule: 'Path(`/b`)', service: b, priority: 99}", ""), "", "/b => B /b"},
 		{"negation", file(site+"b: {rule: '!(Method(`GET`) || PathPrefix(`/a`))', service: b}", ""), "",
 			"POST /x => B /x\nPOST /a => A /a\n/x => A /x"},
-		{"equal priorities", file("a: {rule: 'Path(`/x`)', service: a}, b: {rule: 'Path(`/x`)', service: a, middlewares: [gone]}", ""), "gone", closed},
+		{"equal priorities", file("a: {rule: 'Path(`/x`)', service: a}, "+
+			"b: {rule: 'Path(`/x`)', service: a, middlewares: [gone]}", ""), "gone", closed},
 		{"unknown matcher", file(site+"b: {rule: 'PathPrefix(`/admin/{id:[0-9]+}`)', service: a, middlewares: [m]}",
 			"m: {ipAllowList: {sourceRange: [127.0.0.2]}}"), "PathRegexp", "/admin/1 => 403\n/x => A /x"},
 		{"redirectScheme", using("{redirectScheme: {scheme: https, port: 8443, permanent: true}}"), "",
 			"/x?a=1 => 301 https://a.example.com:8443/x?a=1\nPOST /x => 308 https://a.example.com:8443/x"},
-		{"redirectScheme on HTTPS", file("r: {rule: 'Path(`/x`)', service: a, tls: {}, middlewares: [m]}", "m: {redirectScheme: {scheme: https}}") +
-			"tls: {certificates: [{certFile: <CERT>, keyFile: <KEY>}]}", "", "https:///x => A /x"},
+		{"redirectScheme on HTTPS",
+			file("r: {rule: 'Path(`/x`)', service: a, tls: {}, middlewares: [m]}", "m: {redirectScheme: {scheme: https}}") +
+				"tls: {certificates: [{certFile: <CERT>, keyFile: <KEY>}]}", "", "https:///x => A /x"},
 		{"strip, then add", using("{chain: {middlewares: [strip, add]}}"), "", "/api => A /v2\n/apix => A /v2/x\n/x => A /v2/x"},
 		{"add, then replace", using("{chain: {middlewares: [add, move]}}"), "", "/x/1 => A /y/1\n/z => A /v2/z"},
 		{"allow list", using("{ipAllowList: {sourceRange: [127.0.0.2]}}"), "", "/x => 403\nfrom 127.0.0.2 /x => A /x"},
@@ -151,8 +159,9 @@ func TestTraefikCases(t *testing.T) {
 		{"forwardAuth", using("{forwardAuth: {address: 'http://<AUTH>/check'}}"), "", "/x => 401"},
 		{"entry point middleware", "entryPoints: {web: {address: ':80', http: {middlewares: [m@file]}}}\n" +
 			file(site, "m: {ipAllowList: {sourceRange: [127.0.0.2]}}"), "", "/x => 403\nfrom 127.0.0.2 /x => A /x"},
-		{"inherited labels", "x-a: &a {labels: ['traefik.http.routers.r.rule=Path(`/x`)', traefik.http.routers.r.middlewares=sso@file]}\n" +
-			"services:\n  shop: {<<: *a}\n", "sso@file", closed},
+		{"inherited labels",
+			"x-a: &a {labels: ['traefik.http.routers.r.rule=Path(`/x`)', traefik.http.routers.r.middlewares=sso@file]}\n" +
+				"services:\n  shop: {<<: *a}\n", "sso@file", closed},
 		{"inline users", using("{basicAuth: {users: ['ann:<HASH>']}}"), "basicAuth", closed},
 		{"digest", using("{digestAuth: {users: [a]}}"), "digestAuth", closed},
 		{"invalid network", using("{ipWhiteList: {sourceRange: [office]}}"), "office", closed},

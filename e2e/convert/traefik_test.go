@@ -113,7 +113,8 @@ func (g traefikGenerator) middleware(definitions *[]string, mayChain bool) strin
 		option(&text, 3, "replacePath: {path: /index.php}"),
 		option(&text, 6, "replacePathRegex: {regex: '^"+g.dir()+"/(.*)', replacement: '/new/$1'}"),
 		option(&text, 1, "stripPrefixRegex: {regex: ['/api/v[0-9]+']}"),
-		option(&text, 10, "redirectScheme: {scheme: https, permanent: "+permanent+g.pick("", "", ", port: '8443'", ", port: '443'")+"}"),
+		option(&text, 10,
+			"redirectScheme: {scheme: https, permanent: "+permanent+g.pick("", "", ", port: '8443'", ", port: '443'")+"}"),
 		option(&text, 3, `redirectRegex: {regex: '^https?://a\.example\.com/(.*)', replacement: 'https://new.example.com/${1}', `+
 			"permanent: "+permanent+"}"),
 		option(&text, 16, "ipAllowList: {sourceRange: ["+g.network()+g.pick("", ", "+g.network())+"]}"),

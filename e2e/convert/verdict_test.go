@@ -24,7 +24,8 @@ const (
 )
 
 var verdictNames = [verdictCount]string{
-	"equal", "equal after normalization", "ambiguous", "malformed by the original", "different and listed", "silently different", "opened",
+	"equal", "equal after normalization", "ambiguous", "malformed by the original",
+	"different and listed", "silently different", "opened",
 }
 
 // judge compares two outcomes. It allows only the differences that docs/convert.md describes for all conversions. ask sends a

@@ -11,7 +11,7 @@ import (
 )
 
 // match returns the condition of a matcher's lines. Lines that test the same thing are alternatives; all others must hold.
-func (r *reader) match(lines []*directive, req request) *model.Cond {
+func (r *reader) match(lines []*model.Directive, req request) *model.Cond {
 	var keys []string
 	alternatives := map[string][]*model.Cond{}
 	add := func(key string, c *model.Cond) {
@@ -22,57 +22,57 @@ func (r *reader) match(lines []*directive, req request) *model.Cond {
 	}
 	var all []*model.Cond
 	for _, d := range lines {
-		if slices.ContainsFunc(d.args, placeholder.MatchString) && d.name != "not" {
-			add(d.name, r.Unknown(d.at, "the matcher %s has a placeholder", d.name))
+		if slices.ContainsFunc(d.Args, placeholder.MatchString) && d.Name != "not" {
+			add(d.Name, r.Unknown(d.Source, "the matcher %s has a placeholder", d.Name))
 			continue
 		}
-		switch d.name {
+		switch d.Name {
 		case "not":
-			all = append(all, model.Not(r.match(d.inline(), req)))
+			all = append(all, model.Not(r.match(inline(d), req)))
 		case "path":
-			for _, glob := range d.args {
-				add(d.name, r.matchGlob(d, glob, req))
+			for _, glob := range d.Args {
+				add(d.Name, r.matchGlob(d, glob, req))
 			}
 		case "path_regexp":
-			add(d.name, r.matchPath(d, d.arg(max(len(d.args)-1, 0)), req))
+			add(d.Name, r.matchPath(d, d.Arg(max(len(d.Args)-1, 0)), req))
 		case "host":
-			for _, host := range d.args {
-				add(d.name, r.matchHost(d, strings.ToLower(host), req))
+			for _, host := range d.Args {
+				add(d.Name, r.matchHost(d, strings.ToLower(host), req))
 			}
 		case "method":
-			add(d.name, model.Methods(d.args...))
+			add(d.Name, model.Methods(d.Args...))
 		case "remote_ip", "client_ip":
-			add(d.name, r.matchAddress(d))
+			add(d.Name, r.matchAddress(d))
 		case "header":
-			name, absent := strings.CutPrefix(d.arg(0), "!")
-			c := r.matchHeader(d, name, headerPattern(d.arg(1)), req)
+			name, absent := strings.CutPrefix(d.Arg(0), "!")
+			c := r.matchHeader(d, name, headerPattern(d.Arg(1)), req)
 			if absent {
 				c = model.Not(c)
 			}
 			add("header "+strings.ToLower(name), c)
 		case "header_regexp":
-			if value, err := model.Regex(d.arg(max(len(d.args)-1, 0))); err == nil && len(d.args) >= 2 {
-				all = append(all, r.matchHeader(d, d.args[len(d.args)-2], value, req))
+			if value, err := model.Regex(d.Arg(max(len(d.Args)-1, 0))); err == nil && len(d.Args) >= 2 {
+				all = append(all, r.matchHeader(d, d.Args[len(d.Args)-2], value, req))
 			} else {
-				all = append(all, r.Unknown(d.at, "header_regexp: invalid regex"))
+				all = append(all, r.Unknown(d.Source, "header_regexp: invalid regex"))
 			}
 		case "query":
-			for _, pair := range d.args {
+			for _, pair := range d.Args {
 				switch name, value, _ := strings.Cut(pair, "="); {
 				case name == "" || req.lost != nil:
-					add("query "+name, r.Unknown(d.at, "this query matcher is not converted"))
+					add("query "+name, r.Unknown(d.Source, "this query matcher is not converted"))
 				case value == "*":
 					add("query "+name, model.Query(name, nil))
 				default:
-					add("query "+name, r.AnyQuery(d.at, name, model.Exact(value), r.guards))
+					add("query "+name, r.AnyQuery(d.Source, name, model.Exact(value), r.guards))
 				}
 			}
 		default:
-			if d.name == "protocol" && isOneOf(d.arg(0), "http https") {
-				alternatives[d.name] = nil // the last line counts
-				add(d.name, map[string]*model.Cond{"https": req.tls, "http": model.Not(req.tls)}[d.arg(0)])
+			if d.Name == "protocol" && model.OneOf(d.Arg(0), "http https") {
+				alternatives[d.Name] = nil // the last line counts
+				add(d.Name, map[string]*model.Cond{"https": req.tls, "http": model.Not(req.tls)}[d.Arg(0)])
 			} else {
-				all = append(all, r.Unknown(d.at, "the matcher %s is not converted", strings.Fields(d.name + " ?")[0]))
+				all = append(all, r.Unknown(d.Source, "the matcher %s is not converted", strings.Fields(d.Name + " ?")[0]))
 			}
 		}
 	}
@@ -82,8 +82,9 @@ func (r *reader) match(lines []*directive, req request) *model.Cond {
 	return model.And(all...)
 }
 
-// matchGlob converts a path pattern, which ignores case. A * at one end or both matches any text, and elsewhere part of a segment.
-func (r *reader) matchGlob(d *directive, glob string, req request) *model.Cond {
+// matchGlob converts a path pattern, which ignores case. A * at one end or both matches any text, and elsewhere part of a
+// segment.
+func (r *reader) matchGlob(d *model.Directive, glob string, req request) *model.Cond {
 	stars, inner := strings.Count(glob, "*"), regexp.QuoteMeta(strings.Trim(glob, "*"))
 	leading, trailing := strings.HasPrefix(glob, "*"), strings.HasSuffix(glob, "*")
 	var regex string
@@ -91,7 +92,7 @@ func (r *reader) matchGlob(d *directive, glob string, req request) *model.Cond {
 	case glob == "*":
 		return nil
 	case strings.ContainsAny(glob, `%[\`) || strings.Contains(glob, "//"):
-		return r.UnknownURL(d.at, "path %s: escapes, character classes and double slashes are not converted", glob)
+		return r.UnknownURL(d.Source, "path %s: escapes, character classes and double slashes are not converted", glob)
 	case stars == 2 && leading && trailing:
 		regex = inner
 	case stars == 1 && leading:
@@ -104,7 +105,7 @@ func (r *reader) matchGlob(d *directive, glob string, req request) *model.Cond {
 	return r.matchPath(d, "(?i)"+regex, req)
 }
 
-func (r *reader) matchPath(d *directive, regex string, req request) *model.Cond {
+func (r *reader) matchPath(d *model.Directive, regex string, req request) *model.Cond {
 	if req.lost != nil {
 		return req.lost.When
 	}
@@ -113,28 +114,28 @@ func (r *reader) matchPath(d *directive, regex string, req request) *model.Cond 
 	case ok:
 		return c
 	case req.path.Unchanged():
-		return r.UnknownURL(d.at, "%s: the pattern is not converted", d.name)
+		return r.UnknownURL(d.Source, "%s: the pattern is not converted", d.Name)
 	}
-	return r.UnknownURL(d.at, "%s: this pattern cannot be matched after a rewrite", d.name)
+	return r.UnknownURL(d.Source, "%s: this pattern cannot be matched after a rewrite", d.Name)
 }
 
-func (r *reader) matchHost(d *directive, host string, req request) *model.Cond {
+func (r *reader) matchHost(d *model.Directive, host string, req request) *model.Cond {
 	switch {
 	case !isHost(host) || slices.Contains(req.edited, "Host"):
-		return r.UnknownURL(d.at, "host %s is not converted", host)
+		return r.UnknownURL(d.Source, "host %s is not converted", host)
 	case strings.HasPrefix(host, "*"):
-		return model.And(model.Hosts(host), r.UnknownURL(d.at, "host %s: nodes cannot match exactly one label", host))
+		return model.And(model.Hosts(host), r.UnknownURL(d.Source, "host %s: nodes cannot match exactly one label", host))
 	}
 	return model.Hosts(host)
 }
 
-func (r *reader) matchAddress(d *directive) *model.Cond {
-	networks, ok := parseNetworks(d.args)
+func (r *reader) matchAddress(d *model.Directive) *model.Cond {
+	networks, ok := parseNetworks(d.Args)
 	switch {
 	case !ok:
-		return r.Unknown(d.at, "%s: invalid network", d.name)
-	case d.name == "remote_ip" && r.hiddenPeer || d.name == "client_ip" && r.hiddenClient:
-		return r.Unknown(d.at, "%s: behind trusted proxies, nodes compare a different address", d.name)
+		return r.Unknown(d.Source, "%s: invalid network", d.Name)
+	case d.Name == "remote_ip" && r.hiddenPeer || d.Name == "client_ip" && r.hiddenClient:
+		return r.Unknown(d.Source, "%s: behind trusted proxies, nodes compare a different address", d.Name)
 	}
 	return model.Clients(networks...)
 }
@@ -151,11 +152,11 @@ func parseNetworks(words []string) (all []netip.Prefix, ok bool) {
 	return all, all != nil
 }
 
-func (r *reader) matchHeader(d *directive, name string, value *model.Pattern, req request) *model.Cond {
+func (r *reader) matchHeader(d *model.Directive, name string, value *model.Pattern, req request) *model.Cond {
 	if name = http.CanonicalHeaderKey(name); name == "Host" || slices.Contains(req.edited, name) {
-		return r.Unknown(d.at, "%s %s: routes cannot match Host or an edited header", d.name, name)
+		return r.Unknown(d.Source, "%s %s: routes cannot match Host or an edited header", d.Name, name)
 	}
-	return r.AnyHeader(d.at, name, value, r.guards)
+	return r.AnyHeader(d.Source, name, value, r.guards)
 }
 
 // headerPattern converts a value with an optional * at either end. It returns nil for any value.

@@ -15,14 +15,14 @@ import (
 // middleware returns the rules of a step that passes the request on. Unknown directives may be access plugins.
 func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rule {
 	closed := func(format string, args ...any) []model.Rule {
-		return []model.Rule{{At: s.at, When: when, Block: []model.Rule{r.Close(s.at, format, args...)}}}
+		return []model.Rule{{At: s.Source, When: when, Block: []model.Rule{r.Close(s.Source, format, args...)}}}
 	}
-	rule := model.Rule{At: s.at, When: when, With: &model.Options{}}
-	switch s.name {
+	rule := model.Rule{At: s.Source, When: when, With: &model.Options{}}
+	switch s.Name {
 	case "tracing", "map", "vars", "fs", "root", "log_append", "skip_log", "log_skip", "log_name", "push":
 		return nil
 	case "templates", "intercept":
-		r.Listf(s.at, "%s is not converted", s.name)
+		r.Listf(s.Source, "%s is not converted", s.Name)
 		return nil
 	case "header":
 		r.header(s, rule, req)
@@ -30,36 +30,37 @@ func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rul
 	case "encode":
 		rule.With.Set("compression", true)
 	case "request_body":
-		for _, d := range s.block {
-			if size, ok := parseSize(d.arg(0)); ok && d.name == "max_size" {
+		for _, d := range s.Block {
+			if size, ok := parseSize(d.Arg(0)); ok && d.Name == "max_size" {
 				rule.With.Set("max_body_bytes", size)
 			} else {
-				r.Listf(d.at, "request_body %s is not converted", d.name)
+				r.Listf(d.Source, "request_body %s is not converted", d.Name)
 			}
 		}
 	case "request_header":
-		edit, ok := r.requestEdit(&s.directive, *req)
+		edit, ok := r.requestEdit(&s.Directive, *req)
 		if !ok {
 			return closed("request_header: wildcards are not converted")
 		}
-		rule.With.Request, req.edited = []model.HeaderEdit{edit}, append(slices.Clone(req.edited), http.CanonicalHeaderKey(edit.Name))
+		rule.With.Request, req.edited = []model.HeaderEdit{edit}, append(slices.Clone(req.edited),
+			http.CanonicalHeaderKey(edit.Name))
 	case "forward_auth":
 		auth, ok := forwardAuth(s)
 		if !ok || !req.keepsPath() || slices.Contains(req.edited, "Authorization") || slices.Contains(req.edited, "Cookie") {
 			return closed("forward_auth is converted only with uri and copy_headers, and before rewrites: set auth.forward")
 		}
 		if req.edited != nil {
-			r.Listf(s.at, "forward_auth: the service gets the client's headers without earlier edits")
+			r.Listf(s.Source, "forward_auth: the service gets the client's headers without earlier edits")
 		}
 		rule.With.Auth = model.Map{"forward": auth}
 		copied, _ := auth["response_headers"].([]string)
 		req.edited = slices.Concat(req.edited, copied)
 	case "basic_auth", "basicauth":
-		return closed("%s: write the users to a file as NAME:HASH lines, and set auth.basic.users_file", s.name)
+		return closed("%s: write the users to a file as NAME:HASH lines, and set auth.basic.users_file", s.Name)
 	case "import":
-		return closed("import %s: no such snippet or file", s.arg(0))
+		return closed("import %s: no such snippet or file", s.Arg(0))
 	default:
-		return closed("%s is not converted, and may affect access", s.name)
+		return closed("%s is not converted, and may affect access", s.Name)
 	}
 	return []model.Rule{rule}
 }
@@ -67,15 +68,15 @@ func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rul
 func forwardAuth(s *step) (_ model.Map, ok bool) {
 	auth := model.Map{}
 	var copied []string
-	for _, d := range s.block {
-		switch d.name {
+	for _, d := range s.Block {
+		switch d.Name {
 		case "uri":
-			auth["url"] = strings.TrimSuffix(s.arg(0), "/") + d.arg(0)
-			ok = strings.HasPrefix(d.arg(0), "/")
+			auth["url"] = strings.TrimSuffix(s.Arg(0), "/") + d.Arg(0)
+			ok = strings.HasPrefix(d.Arg(0), "/")
 		case "copy_headers":
-			copied = append(copied, d.args...)
-			for _, inner := range d.block {
-				copied = append(append(copied, inner.name), inner.args...)
+			copied = append(copied, d.Args...)
+			for _, inner := range d.Block {
+				copied = append(append(copied, inner.Name), inner.Args...)
 			}
 		case "trusted_proxies":
 		default:
@@ -83,14 +84,14 @@ func forwardAuth(s *step) (_ model.Map, ok bool) {
 		}
 	}
 	url, _ := auth["url"].(string)
-	if !strings.Contains(s.arg(0), "://") {
+	if !strings.Contains(s.Arg(0), "://") {
 		auth["url"] = "http://" + url
 	}
 	for i, name := range copied {
 		copied[i] = http.CanonicalHeaderKey(name)
 		auth["response_headers"] = copied
 	}
-	return auth, ok && len(s.args) == 1 && !strings.ContainsAny(url+strings.Join(copied, ""), "{>")
+	return auth, ok && len(s.Args) == 1 && !strings.ContainsAny(url+strings.Join(copied, ""), "{>")
 }
 
 var sizeSyntax = regexp.MustCompile(`^([0-9.]+) ?([kmgt]?)(i?)b?$`)
@@ -109,18 +110,18 @@ func parseSize(text string) (int64, bool) {
 
 // header records the edits of a header directive. Deleting a header defers the whole directive.
 func (r *reader) header(s *step, rule model.Rule, req *request) {
-	lines, deferred := s.inline(), false
+	lines, deferred := inline(&s.Directive), false
 	for _, d := range lines {
-		deferred = deferred || d.name == "defer" || strings.HasPrefix(d.name, "-") || strings.HasPrefix(d.name, ">")
-		if d.name == "match" {
-			r.Listf(d.at, "header: response matchers are not converted")
+		deferred = deferred || d.Name == "defer" || strings.HasPrefix(d.Name, "-") || strings.HasPrefix(d.Name, ">")
+		if d.Name == "match" {
+			r.Listf(d.Source, "header: response matchers are not converted")
 			return
 		}
 	}
 	for _, d := range lines {
-		if d.name != "defer" {
-			name := strings.TrimSuffix(strings.TrimPrefix(d.name, ">"), ":")
-			rule.With.Response = append(rule.With.Response, r.responseEdit(d.at, append([]string{name}, d.args...), *req)...)
+		if d.Name != "defer" {
+			name := strings.TrimSuffix(strings.TrimPrefix(d.Name, ">"), ":")
+			rule.With.Response = append(rule.With.Response, r.responseEdit(d.Source, append([]string{name}, d.Args...), *req)...)
 		}
 	}
 	if deferred {
@@ -155,13 +156,13 @@ func (r *reader) responseEdit(at model.Source, args []string, req request) []mod
 }
 
 // requestEdit removes a header whose value cannot be converted, so that clients cannot set it. It fails for a wildcard.
-func (r *reader) requestEdit(d *directive, req request) (model.HeaderEdit, bool) {
-	e, ok := parseEdit(d.args, req)
+func (r *reader) requestEdit(d *model.Directive, req request) (model.HeaderEdit, bool) {
+	e, ok := parseEdit(d.Args, req)
 	if strings.ContainsAny(e.Name, "*{") {
 		return e, false
 	}
 	if !ok {
-		r.Listf(d.at, "the value of %s is not converted, so the header is removed: set request_headers", e.Name)
+		r.Listf(d.Source, "the value of %s is not converted, so the header is removed: set request_headers", e.Name)
 		e = model.HeaderEdit{Op: model.Remove, Name: e.Name}
 	}
 	return e, true

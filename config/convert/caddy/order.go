@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sort"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
 )
 
 // defaultOrder is the order in which Caddy runs directives (https://caddyserver.com/docs/caddyfile/directives#directive-order).
@@ -15,8 +17,8 @@ var defaultOrder = strings.Fields(`tracing map vars fs root log_append skip_log 
 
 // step is a directive whose matcher is split from its arguments. Every kind of block is a step named "route".
 type step struct {
-	directive
-	matcher []*directive // nil: all requests
+	model.Directive
+	matcher []*model.Directive // nil: all requests
 	// group is "handle" or "rewrite". Within a block, only the first matching step of a group runs.
 	group string
 	steps []*step
@@ -25,16 +27,16 @@ type step struct {
 }
 
 // steps returns the steps of a block in the order in which they run. matchers are the named matchers in scope.
-func (r *reader) steps(block []*directive, matchers map[string]*directive, sorted bool, depth int) []*step {
+func (r *reader) steps(block []*model.Directive, matchers map[string]*model.Directive, sorted bool, depth int) []*step {
 	matchers = maps.Clone(matchers)
 	for _, d := range block {
-		if strings.HasPrefix(d.name, "@") {
-			matchers[d.name] = d
+		if strings.HasPrefix(d.Name, "@") {
+			matchers[d.Name] = d
 		}
 	}
 	var steps []*step
 	for _, d := range block {
-		if !strings.HasPrefix(d.name, "@") && !isOneOf(d.name, "tls bind log handle_errors") {
+		if !strings.HasPrefix(d.Name, "@") && !model.OneOf(d.Name, "tls bind log handle_errors") {
 			steps = append(steps, r.step(d, matchers, depth))
 		}
 	}
@@ -45,7 +47,7 @@ func (r *reader) steps(block []*directive, matchers map[string]*directive, sorte
 	var merged []*step
 	for _, s := range steps {
 		if s.steps != nil {
-			s.name = "route"
+			s.Name = "route"
 		}
 		if last := len(merged) - 1; last >= 0 && sharesMatch(merged[last], s) {
 			merged[last] = merge(merged[last], s)
@@ -56,52 +58,52 @@ func (r *reader) steps(block []*directive, matchers map[string]*directive, sorte
 	return merged
 }
 
-func (r *reader) step(d *directive, matchers map[string]*directive, depth int) *step {
-	s := &step{directive: *d}
-	switch first := d.arg(0); {
-	case len(d.args) == 1 && isOneOf(d.name, "rewrite root") || isOneOf(d.name, "try_files import"):
+func (r *reader) step(d *model.Directive, matchers map[string]*model.Directive, depth int) *step {
+	s := &step{Directive: *d}
+	switch first := d.Arg(0); {
+	case len(d.Args) == 1 && model.OneOf(d.Name, "rewrite root") || model.OneOf(d.Name, "try_files import"):
 	case first == "*":
-		s.args = d.args[1:]
+		s.Args = d.Args[1:]
 	case strings.HasPrefix(first, "/"):
-		s.matcher, s.args = []*directive{{at: d.at, name: "path", args: d.args[:1]}}, d.args[1:]
+		s.matcher, s.Args = []*model.Directive{{Source: d.Source, Name: "path", Args: d.Args[:1]}}, d.Args[1:]
 	case strings.HasPrefix(first, "@"):
-		s.matcher, s.args = []*directive{{at: d.at, name: first}}, d.args[1:]
+		s.matcher, s.Args = []*model.Directive{{Source: d.Source, Name: first}}, d.Args[1:]
 		if named := matchers[first]; named != nil {
-			s.matcher = named.inline()
+			s.matcher = inline(named)
 		}
-	case strings.HasPrefix(first, "{$") && isOneOf(d.name, "handle handle_path route"):
-		s.matcher = []*directive{{at: d.at, name: first}}
+	case strings.HasPrefix(first, "{$") && model.OneOf(d.Name, "handle handle_path route"):
+		s.matcher = []*model.Directive{{Source: d.Source, Name: first}}
 	}
 	if r.budget--; r.budget < 0 || depth > maxDepth {
 		return s
 	}
-	switch named := r.namedRoutes[s.arg(0)]; {
-	case d.name == "rewrite":
+	switch named := r.namedRoutes[s.Arg(0)]; {
+	case d.Name == "rewrite":
 		s.group = "rewrite"
-	case d.name == "invoke" && named != nil:
-		s.steps = append([]*step{}, r.steps(named.block, map[string]*directive{}, true, depth+1)...)
-	case isOneOf(d.name, "handle handle_path route"):
+	case d.Name == "invoke" && named != nil:
+		s.steps = append([]*step{}, r.steps(named.Block, map[string]*model.Directive{}, true, depth+1)...)
+	case model.OneOf(d.Name, "handle handle_path route"):
 		s.steps = []*step{}
-		if d.name == "handle_path" {
-			prefix := strings.TrimSuffix(d.arg(0), "/*")
-			if prefix == d.arg(0) {
+		if d.Name == "handle_path" {
+			prefix := strings.TrimSuffix(d.Arg(0), "/*")
+			if prefix == d.Arg(0) {
 				prefix = strings.TrimSuffix(prefix, "*")
 			}
-			strip := directive{at: d.at, name: "uri", args: []string{"strip_prefix", prefix}}
-			s.steps = []*step{{directive: strip, implied: !strings.ContainsAny(prefix, "*?")}}
+			strip := model.Directive{Source: d.Source, Name: "uri", Args: []string{"strip_prefix", prefix}}
+			s.steps = []*step{{Directive: strip, implied: !strings.ContainsAny(prefix, "*?")}}
 		}
-		if d.name != "route" {
-			s.name, s.group = "handle", "handle"
+		if d.Name != "route" {
+			s.Name, s.group = "handle", "handle"
 		}
-		s.steps = append(s.steps, r.steps(d.block, matchers, d.name != "route", depth+1)...)
+		s.steps = append(s.steps, r.steps(d.Block, matchers, d.Name != "route", depth+1)...)
 	}
 	return s
 }
 
 // precedes orders steps by directive, then by the length of their only path, then those with a matcher first.
 func (r *reader) precedes(a, b *step) bool {
-	if a.name != b.name {
-		return slices.Index(r.order, a.name) < slices.Index(r.order, b.name)
+	if a.Name != b.Name {
+		return slices.Index(r.order, a.Name) < slices.Index(r.order, b.Name)
 	}
 	pathA, pathB := a.onlyPath(), b.onlyPath()
 	if pathA == "" || pathB == "" {
@@ -120,8 +122,8 @@ func (r *reader) precedes(a, b *step) bool {
 func (s *step) onlyPath() string {
 	var paths []string
 	for _, d := range s.matcher {
-		if d.name == "path" {
-			paths = append(paths, d.args...)
+		if d.Name == "path" {
+			paths = append(paths, d.Args...)
 		}
 	}
 	if len(paths) != 1 {
@@ -133,16 +135,16 @@ func (s *step) onlyPath() string {
 // sharesMatch reports whether b runs whenever the preceding a has matched. Caddy merges neighbors with equal matchers and groups,
 // which is visible only within a group or after a step that changes the request.
 func sharesMatch(a, b *step) bool {
-	changes := a.group != "" || a.matcher != nil && isOneOf(a.name, "uri route request_header")
+	changes := a.group != "" || a.matcher != nil && model.OneOf(a.Name, "uri route request_header")
 	return changes && a.group == b.group && matcherKey(a.matcher) == matcherKey(b.matcher)
 }
 
-func matcherKey(lines []*directive) string {
+func matcherKey(lines []*model.Directive) string {
 	var keys []string
 	for _, d := range lines {
-		key := fmt.Sprintf("%s %q {%s}", d.name, d.args, matcherKey(d.block))
-		if strings.HasSuffix(d.name, "_regexp") { // Caddy names a regex after its matcher
-			key += fmt.Sprint(d.at)
+		key := fmt.Sprintf("%s %q {%s}", d.Name, d.Args, matcherKey(d.Block))
+		if strings.HasSuffix(d.Name, "_regexp") { // Caddy names a regex after its matcher
+			key += fmt.Sprint(d.Source)
 		}
 		keys = append(keys, key)
 	}
@@ -151,7 +153,7 @@ func matcherKey(lines []*directive) string {
 }
 
 func merge(a, b *step) *step {
-	both := &step{directive: directive{at: a.at, name: "route"}, matcher: a.matcher, group: a.group}
+	both := &step{Directive: model.Directive{Source: a.Source, Name: "route"}, matcher: a.matcher, group: a.group}
 	for _, s := range []step{*a, *b} {
 		s.matcher, s.group = nil, ""
 		both.steps = append(both.steps, &s)

@@ -16,36 +16,12 @@ const (
 	maxDirectives = 200_000
 )
 
-// directive is a line of a Caddyfile, with its block. A global options block has no name.
-type directive struct {
-	at    model.Source
-	name  string
-	args  []string
-	block []*directive // nil without braces
-}
-
-func (d *directive) arg(i int) string {
-	if i < len(d.args) {
-		return d.args[i]
-	}
-	return ""
-}
-
-// size returns the number of directives in d, including d.
-func (d *directive) size() int {
-	n := 1
-	for _, inner := range d.block {
-		n += inner.size()
-	}
-	return n
-}
-
 // inline returns the directive that d's arguments form, or else d's block. Matchers can be written in both ways.
-func (d *directive) inline() []*directive {
-	if len(d.args) == 0 {
-		return d.block
+func inline(d *model.Directive) []*model.Directive {
+	if len(d.Args) == 0 {
+		return d.Block
 	}
-	return []*directive{{at: d.at, name: d.args[0], args: d.args[1:], block: d.block}}
+	return []*model.Directive{{Source: d.Source, Name: d.Args[0], Args: d.Args[1:], Block: d.Block}}
 }
 
 type line struct {
@@ -76,7 +52,8 @@ func scan(file model.File) ([]line, error) {
 		case first == '#' || first == ' ' || first == '\t' || first == '\r' || raw == "\\\n":
 			isWord = false
 		case current.opens || current.closes || raw == "}" && current.words != nil:
-			return nil, fmt.Errorf("%s:%d: a block's brace must end its line, and a closing brace must stand alone", file.Name, number)
+			return nil, fmt.Errorf("%s:%d: a block's brace must end its line, and a closing brace must stand alone",
+				file.Name, number)
 		case raw == "{" || raw == "}":
 			current.opens, current.closes, isWord = raw == "{", raw == "}", false
 		case first == '"' || first == '`':
@@ -102,33 +79,35 @@ func scan(file model.File) ([]line, error) {
 	return lines, nil
 }
 
-func parse(file model.File) ([]*directive, error) {
+// parse returns the top-level directives. A global options block has no name, and Block is nil without braces.
+func parse(file model.File) ([]*model.Directive, error) {
 	lines, err := scan(file)
 	if err != nil {
 		return nil, err
 	}
-	open := []*directive{{}}
+	open := []*model.Directive{{}}
 	for i := 0; i < len(lines); i++ {
 		l, parent := lines[i], open[len(open)-1]
 		if l.closes {
 			if len(open) == 1 {
 				return nil, fmt.Errorf("%s:%d: a closing brace has no block", file.Name, l.number)
 			}
-			parent.at.End, open = l.number, open[:len(open)-1]
+			parent.End, open = l.number, open[:len(open)-1]
 			continue
 		}
 		// A list of site addresses continues after a trailing comma.
-		for len(open) == 1 && !l.opens && strings.HasSuffix(l.words[len(l.words)-1], ",") && i+1 < len(lines) && !lines[i+1].closes {
+		for len(open) == 1 && !l.opens && strings.HasSuffix(l.words[len(l.words)-1], ",") && i+1 < len(lines) &&
+			!lines[i+1].closes {
 			i++
 			l.words, l.opens = append(l.words, lines[i].words...), lines[i].opens
 		}
-		d := &directive{at: model.Source{File: file.Name, Line: l.number}}
+		d := &model.Directive{Source: model.Source{File: file.Name, Line: l.number}}
 		if len(l.words) > 0 {
-			d.name, d.args = l.words[0], l.words[1:]
+			d.Name, d.Args = l.words[0], l.words[1:]
 		}
-		parent.block = append(parent.block, d)
+		parent.Block = append(parent.Block, d)
 		if l.opens {
-			d.block, open = []*directive{}, append(open, d)
+			d.Block, open = []*model.Directive{}, append(open, d)
 		}
 		if len(open) > maxDepth {
 			return nil, fmt.Errorf("%s:%d: blocks are nested more than %d deep", file.Name, l.number, maxDepth)
@@ -137,38 +116,38 @@ func parse(file model.File) ([]*directive, error) {
 	if len(open) > 1 {
 		return nil, fmt.Errorf("%s:%d: a block has no closing brace", file.Name, lines[len(lines)-1].number)
 	}
-	return open[0].block, nil
+	return open[0].Block, nil
 }
 
 // importer replaces import directives with snippets and files. An import that matches nothing remains.
 type importer struct {
 	included model.Included
-	snippets map[string][]*directive
+	snippets map[string][]*model.Directive
 	count    int
 }
 
 // expand returns a copy of block. args are the arguments of the enclosing import.
-func (im *importer) expand(block []*directive, args []string, depth int) ([]*directive, error) {
-	out := []*directive{}
+func (im *importer) expand(block []*model.Directive, args []string, depth int) ([]*model.Directive, error) {
+	out := []*model.Directive{}
 	for _, original := range block {
 		if im.count++; im.count > maxDirectives || depth > maxDepth {
-			return nil, fmt.Errorf("%s:%d: too many imports or directives", original.at.File, original.at.Line)
+			return nil, fmt.Errorf("%s:%d: too many imports or directives", original.File, original.Line)
 		}
-		words := withArguments(append([]string{original.name}, original.args...), args)
+		words := withArguments(append([]string{original.Name}, original.Args...), args)
 		if len(words) == 0 {
 			continue
 		}
-		d := &directive{at: original.at, name: words[0], args: words[1:]}
+		d := &model.Directive{Source: original.Source, Name: words[0], Args: words[1:]}
 		var err error
 		switch {
-		case strings.HasPrefix(d.name, "(") && original.block != nil:
-			im.snippets[strings.Trim(d.name, "()")] = original.block
-		case d.name == "import" && len(d.args) > 0:
-			var inner []*directive
+		case strings.HasPrefix(d.Name, "(") && original.Block != nil:
+			im.snippets[strings.Trim(d.Name, "()")] = original.Block
+		case d.Name == "import" && len(d.Args) > 0:
+			var inner []*model.Directive
 			inner, err = im.load(d, depth)
 			out = append(out, inner...)
-		case original.block != nil:
-			d.block, err = im.expand(original.block, args, depth+1)
+		case original.Block != nil:
+			d.Block, err = im.expand(original.Block, args, depth+1)
 			fallthrough
 		default:
 			out = append(out, d)
@@ -180,12 +159,12 @@ func (im *importer) expand(block []*directive, args []string, depth int) ([]*dir
 	return out, nil
 }
 
-func (im *importer) load(d *directive, depth int) ([]*directive, error) {
-	block, isSnippet := im.snippets[d.arg(0)]
+func (im *importer) load(d *model.Directive, depth int) ([]*model.Directive, error) {
+	block, isSnippet := im.snippets[d.Arg(0)]
 	if !isSnippet {
-		files, err := im.included(d.arg(0))
+		files, err := im.included(d.Arg(0))
 		if err != nil || len(files) == 0 {
-			return []*directive{d}, nil
+			return []*model.Directive{d}, nil
 		}
 		for _, file := range files {
 			more, err := parse(file)
@@ -195,7 +174,7 @@ func (im *importer) load(d *directive, depth int) ([]*directive, error) {
 			block = append(block, more...)
 		}
 	}
-	return im.expand(block, d.args[1:], depth+1)
+	return im.expand(block, d.Args[1:], depth+1)
 }
 
 var argument = regexp.MustCompile(`\{args(?:\.(\d+)|\[(\d+)\])\}`)

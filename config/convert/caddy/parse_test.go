@@ -13,11 +13,11 @@ import (
 
 func noFiles(string) ([]model.File, error) { return nil, nil }
 
-func describe(block []*directive) (text string) {
+func describe(block []*model.Directive) (text string) {
 	for _, d := range block {
-		text += fmt.Sprintf("%d%q", d.at.Line, append([]string{d.name}, d.args...))
-		if d.block != nil {
-			text += "{" + describe(d.block) + "}"
+		text += fmt.Sprintf("%d%q", d.Line, append([]string{d.Name}, d.Args...))
+		if d.Block != nil {
+			text += "{" + describe(d.Block) + "}"
 		}
 	}
 	return text
@@ -55,7 +55,7 @@ func TestInvalid(t *testing.T) {
 }
 
 func TestImportedSnippet(t *testing.T) {
-	im := &importer{snippets: map[string][]*directive{}, included: func(string) ([]model.File, error) {
+	im := &importer{snippets: map[string][]*model.Directive{}, included: func(string) ([]model.File, error) {
 		return []model.File{{Name: "g", Text: "(s) {\nx {args[1]} {args[:]}\n}"}}, nil
 	}}
 	block, _ := parse(model.File{Text: "import g\nimport s 1 2"})
@@ -67,9 +67,12 @@ func TestImportedSnippet(t *testing.T) {
 
 // FuzzRead checks that every accepted Caddyfile gives a valid config.
 func FuzzRead(f *testing.F) {
-	f.Add("a.example.com, :8080 {\n@x {\nnot path /a* *.php\nremote_ip private_ranges\n}\nrespond @x \"no\" 403\nreverse_proxy b:80\n}")
-	f.Add("(s) {\nheader -A\n}\nhttp://*.a.test {\nimport s\nhandle_path /a/* {\nrewrite * /b{uri}\nredir /b/c {scheme}://c{uri}\n}\n}")
-	f.Add("{\nemail a@b.test\norder respond first\n}\n{$HOST} {\nbind ::1\nuri path_regexp ^/(a) /$1\nreverse_proxy https://b {\nlb_policy cookie\n}\n}")
+	f.Add("a.example.com, :8080 {\n@x {\nnot path /a* *.php\nremote_ip private_ranges\n}\nrespond @x \"no\" 403\n" +
+		"reverse_proxy b:80\n}")
+	f.Add("(s) {\nheader -A\n}\nhttp://*.a.test {\nimport s\nhandle_path /a/* {\nrewrite * /b{uri}\n" +
+		"redir /b/c {scheme}://c{uri}\n}\n}")
+	f.Add("{\nemail a@b.test\norder respond first\n}\n{$HOST} {\nbind ::1\nuri path_regexp ^/(a) /$1\n" +
+		"reverse_proxy https://b {\nlb_policy cookie\n}\n}")
 	f.Fuzz(func(t *testing.T, text string) {
 		c, err := Read(model.File{Name: "f", Text: text}, noFiles)
 		if err != nil {
@@ -79,7 +82,8 @@ func FuzzRead(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, problems := config.Parse(result.Document, func(string) ([]byte, error) { return nil, config.ErrStored }); problems.HasErrors() {
+		_, problems := config.Parse(result.Document, func(string) ([]byte, error) { return nil, config.ErrStored })
+		if problems.HasErrors() {
 			t.Errorf("%v\n%s", problems, result.Document)
 		}
 	})

@@ -15,16 +15,16 @@ import (
 func (r *reader) proxy(s *step, req request) *model.Action {
 	a := &model.Action{}
 	a.Set("rewrite_redirects", false)
-	upstreams := s.args
-	for _, d := range s.block {
-		if d.name == "to" {
-			upstreams = slices.Concat(upstreams, d.args)
+	upstreams := s.Args
+	for _, d := range s.Block {
+		if d.Name == "to" {
+			upstreams = slices.Concat(upstreams, d.Args)
 		}
 	}
 	for _, text := range upstreams {
 		b, ok := parseUpstream(text)
 		if !ok {
-			r.Listf(s.at, "reverse_proxy: an upstream has a variable or is not a single address")
+			r.Listf(s.Source, "reverse_proxy: an upstream has a variable or is not a single address")
 			return model.Status(http.StatusNotImplemented)
 		}
 		if a.Backends = append(a.Backends, b); strings.HasPrefix(text, "h2c://") {
@@ -32,12 +32,12 @@ func (r *reader) proxy(s *step, req request) *model.Action {
 		}
 	}
 	if a.Backends == nil {
-		r.Listf(s.at, "reverse_proxy: dynamic upstreams are not converted")
+		r.Listf(s.Source, "reverse_proxy: dynamic upstreams are not converted")
 		return model.Status(http.StatusNotImplemented)
 	}
-	for _, d := range s.block {
+	for _, d := range s.Block {
 		if !r.proxyOption(d, a, req) {
-			r.Listf(d.at, "%s is not converted in this form, and may affect access", d.name)
+			r.Listf(d.Source, "%s is not converted in this form, and may affect access", d.Name)
 			return model.Status(http.StatusForbidden)
 		}
 	}
@@ -93,66 +93,68 @@ var (
 )
 
 // proxyOption converts a subdirective of reverse_proxy. It returns false if the route must be closed.
-func (r *reader) proxyOption(d *directive, a *model.Action, req request) bool {
-	header, value := http.CanonicalHeaderKey(d.arg(0)), shorthands.Replace(d.arg(1))
+func (r *reader) proxyOption(d *model.Directive, a *model.Action, req request) bool {
+	header, value := http.CanonicalHeaderKey(d.Arg(0)), shorthands.Replace(d.Arg(1))
 	switch {
-	case d.name == "header_up" && header == "Host" && isOneOf(value, "{host} {hostport} {upstream_hostport}"):
+	case d.Name == "header_up" && header == "Host" && model.OneOf(value, "{host} {hostport} {upstream_hostport}"):
 		a.Set("preserve_host", value != "{upstream_hostport}")
-	case d.name == "header_up" && standardHeaders.MatchString(header+" "+value):
-	case d.name == "header_up":
+	case d.Name == "header_up" && standardHeaders.MatchString(header+" "+value):
+	case d.Name == "header_up":
 		edit, ok := r.requestEdit(d, req)
 		a.Request = append(a.Request, edit)
 		return ok
-	case d.name == "header_down":
-		a.Response = append(a.Response, r.responseEdit(d.at, d.args, req)...)
-	case d.name == "transport":
+	case d.Name == "header_down":
+		a.Response = append(a.Response, r.responseEdit(d.Source, d.Args, req)...)
+	case d.Name == "transport":
 		r.transport(d, a)
-		return d.arg(0) == "http"
-	case d.name == "lb_policy" && policies[d.arg(0)] != "":
-		section(a, "load_balancing")["policy"] = policies[d.arg(0)]
-	case d.name == "lb_policy" && d.arg(0) == "uri_hash":
+		return d.Arg(0) == "http"
+	case d.Name == "lb_policy" && policies[d.Arg(0)] != "":
+		section(a, "load_balancing")["policy"] = policies[d.Arg(0)]
+	case d.Name == "lb_policy" && d.Arg(0) == "uri_hash":
 		a.Set("load_balancing", model.Map{"policy": "maglev", "hash": model.Map{"on": "path"}})
-	case d.name == "lb_policy" && d.arg(0) == "header":
-		a.Set("load_balancing", model.Map{"policy": "maglev", "hash": model.Map{"on": "header", "name": d.arg(1)}})
-	case d.name == "lb_policy" && d.arg(0) == "cookie":
-		section(a, "sticky")["cookie"] = cmp.Or(d.arg(1), "lb")
-	case healthKeys[d.name] != "":
+	case d.Name == "lb_policy" && d.Arg(0) == "header":
+		a.Set("load_balancing", model.Map{"policy": "maglev", "hash": model.Map{"on": "header", "name": d.Arg(1)}})
+	case d.Name == "lb_policy" && d.Arg(0) == "cookie":
+		section(a, "sticky")["cookie"] = cmp.Or(d.Arg(1), "lb")
+	case healthKeys[d.Name] != "":
 		section(a, "health_check")["type"] = "http"
-		section(a, "health_check")[healthKeys[d.name]] = d.arg(0)
-	case isOneOf(d.name, "rewrite method handle_response"):
+		section(a, "health_check")[healthKeys[d.Name]] = d.Arg(0)
+	case model.OneOf(d.Name, "rewrite method handle_response"):
 		return false
-	case isOneOf(d.name, `to flush_interval lb_try_duration lb_try_interval lb_retries fail_duration max_fails stream_timeout
-		stream_close_delay health_passes health_fails`) || strings.HasPrefix(d.name, "@"):
+	case model.OneOf(d.Name, `to flush_interval lb_try_duration lb_try_interval lb_retries fail_duration max_fails stream_timeout
+		stream_close_delay health_passes health_fails`) || strings.HasPrefix(d.Name, "@"):
 	default:
-		r.Listf(d.at, "the reverse_proxy option %s is not converted", d.name)
+		r.Listf(d.Source, "the reverse_proxy option %s is not converted", d.Name)
 	}
 	return true
 }
 
-var timeoutKeys = map[string]string{"dial_timeout": "connect", "response_header_timeout": "response_header", "read_timeout": "idle"}
+var timeoutKeys = map[string]string{"dial_timeout": "connect", "response_header_timeout": "response_header",
+	"read_timeout": "idle"}
 
-func (r *reader) transport(transport *directive, a *model.Action) {
-	for _, d := range transport.block {
-		if strings.HasPrefix(d.name, "tls") {
+func (r *reader) transport(transport *model.Directive, a *model.Action) {
+	for _, d := range transport.Block {
+		if strings.HasPrefix(d.Name, "tls") {
 			for i := range a.Backends {
 				a.Backends[i].SSL = true
 			}
 		}
 		switch {
-		case d.name == "tls_insecure_skip_verify":
+		case d.Name == "tls_insecure_skip_verify":
 			section(a, "tls")["insecure_skip_verify"] = true
-		case d.name == "tls_server_name" && isHost(strings.ToLower(d.arg(0))):
-			section(a, "tls")["server_name"] = d.arg(0)
-		case d.name == "tls_trusted_ca_certs" && len(d.args) == 1:
-			section(a, "tls")["ca_file"] = d.arg(0)
-		case d.name == "versions" && !slices.Contains(d.args, "1.1"):
+		case d.Name == "tls_server_name" && isHost(strings.ToLower(d.Arg(0))):
+			section(a, "tls")["server_name"] = d.Arg(0)
+		case d.Name == "tls_trusted_ca_certs" && len(d.Args) == 1:
+			section(a, "tls")["ca_file"] = d.Arg(0)
+		case d.Name == "versions" && !slices.Contains(d.Args, "1.1"):
 			a.Set("http2", true)
-		case timeoutKeys[d.name] != "" && d.arg(0) == "0":
-			section(a, "timeouts")[timeoutKeys[d.name]] = "0s"
-		case timeoutKeys[d.name] != "":
-			section(a, "timeouts")[timeoutKeys[d.name]] = d.arg(0)
-		case !isOneOf(d.name, "tls versions keepalive keepalive_idle_conns read_buffer write_buffer compression write_timeout"):
-			r.Listf(d.at, "the transport option %s is not converted", d.name)
+		case timeoutKeys[d.Name] != "" && d.Arg(0) == "0":
+			section(a, "timeouts")[timeoutKeys[d.Name]] = "0s"
+		case timeoutKeys[d.Name] != "":
+			section(a, "timeouts")[timeoutKeys[d.Name]] = d.Arg(0)
+		case !model.OneOf(d.Name, `tls versions keepalive keepalive_idle_conns read_buffer write_buffer compression
+			write_timeout`):
+			r.Listf(d.Source, "the transport option %s is not converted", d.Name)
 		}
 	}
 }

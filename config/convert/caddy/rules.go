@@ -31,26 +31,26 @@ type cursor struct {
 }
 
 func (r *reader) siteRules(b *binding) (rules []model.Rule) {
-	for _, d := range b.site.block {
-		if d.name == "handle_errors" {
-			r.Listf(d.at, "handle_errors is not converted: set error_pages")
+	for _, d := range b.site.Block {
+		if d.Name == "handle_errors" {
+			r.Listf(d.Source, "handle_errors is not converted: set error_pages")
 		}
-		for _, option := range d.block {
+		for _, option := range d.Block {
 			switch {
-			case d.name != "tls" || isOneOf(option.name, "ciphers curves alpn key_type"):
-			case option.name == "client_auth":
-				rules = append(rules, r.Close(option.at, "client_auth is not converted: set ssl.client_auth"))
+			case d.Name != "tls" || model.OneOf(option.Name, "ciphers curves alpn key_type"):
+			case option.Name == "client_auth":
+				rules = append(rules, r.Close(option.Source, "client_auth is not converted: set ssl.client_auth"))
 			default:
-				r.Listf(option.at, "the TLS option %s is not converted: see docs/tls.md", option.name)
+				r.Listf(option.Source, "the TLS option %s is not converted: see docs/tls.md", option.Name)
 			}
 		}
 	}
 	secure := slices.DeleteFunc(slices.Clone(b.sockets), func(s model.Socket) bool { return !r.IsTLS(s) })
 	req := request{path: pathedit.Path{Spelling: model.Decoded, Fold: true}}
 	if len(secure) < len(b.sockets) {
-		req.tls = r.On(b.site.at, secure...)
+		req.tls = r.On(b.site.Source, secure...)
 	}
-	return append(rules, r.rules(cursor{rest: r.steps(b.site.block, map[string]*directive{}, true, 0)}, req)...)
+	return append(rules, r.rules(cursor{rest: r.steps(b.site.Block, map[string]*model.Directive{}, true, 0)}, req)...)
 }
 
 // rules translates all steps from the cursor to the end of the site. Every request gets an outcome.
@@ -68,24 +68,24 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 			continue
 		}
 		if r.budget--; r.budget < 0 {
-			return append(rules, r.Close(s.at, "the site has too many combinations of blocks and rewrites"))
+			return append(rules, r.Close(s.Source, "the site has too many combinations of blocks and rewrites"))
 		}
 		when, next, changed := r.match(s.matcher, req), at, req
 		if isNever(when) {
 			continue
 		}
-		if empty := req.path.Empty(); !isNever(empty) && strings.Contains(shorthands.Replace(s.arg(0)), "{uri}") {
+		if empty := req.path.Empty(); !isNever(empty) && strings.Contains(shorthands.Replace(s.Arg(0)), "{uri}") {
 			// The {uri} of an empty path is a slash.
 			same, rooted := *s, req
 			same.matcher, rooted.path = nil, req.path.Set("/")
 			next.rest = append([]*step{&same}, at.rest...)
-			rules = append(rules, model.Rule{At: s.at, When: model.And(when, empty), Block: r.rules(next, rooted)})
+			rules = append(rules, model.Rule{At: s.Source, When: model.And(when, empty), Block: r.rules(next, rooted)})
 			next = at
 		}
 		if s.group != "" {
 			next.done = append(slices.Clone(at.done), s.group)
 		}
-		switch s.name {
+		switch s.Name {
 		case "route":
 			parent := next
 			next = cursor{rest: s.steps, parent: &parent}
@@ -99,7 +99,7 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 			if when == nil {
 				return append(rules, outcome...)
 			}
-			rules = append(rules, model.Rule{At: s.at, When: when, Block: outcome})
+			rules = append(rules, model.Rule{At: s.Source, When: when, Block: outcome})
 			continue
 		default:
 			rules = append(rules, r.middleware(s, when, &req)...)
@@ -108,7 +108,7 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 		if when == nil {
 			at, req = next, changed
 		} else if !isNever(when) {
-			rules = append(rules, model.Rule{At: s.at, When: when, Block: r.rules(next, changed)})
+			rules = append(rules, model.Rule{At: s.Source, When: when, Block: r.rules(next, changed)})
 		}
 	}
 }
@@ -128,21 +128,21 @@ func (r *reader) rewrite(s *step, req request) (applies *model.Cond, _ request) 
 		return nil, req
 	}
 	path, ok := req.path, false
-	target := rewriteTarget.FindStringSubmatch(shorthands.Replace(s.arg(0)))
-	switch plain := !strings.ContainsAny(s.arg(1), "{%") && !strings.Contains(s.arg(1), "//"); {
-	case s.name == "rewrite" && target != nil && target[2] != "":
+	target := rewriteTarget.FindStringSubmatch(shorthands.Replace(s.Arg(0)))
+	switch plain := !strings.ContainsAny(s.Arg(1), "{%") && !strings.Contains(s.Arg(1), "//"); {
+	case s.Name == "rewrite" && target != nil && target[2] != "":
 		path, ok = path.AddPrefix(target[1]), true
-	case s.name == "rewrite" && target != nil && target[1] != "":
+	case s.Name == "rewrite" && target != nil && target[1] != "":
 		path, ok = path.Set(target[1]), true
-	case s.name == "uri" && s.arg(0) == "strip_prefix" && s.arg(1) == "":
+	case s.Name == "uri" && s.Arg(0) == "strip_prefix" && s.Arg(1) == "":
 		ok = true
-	case s.name == "uri" && s.arg(0) == "strip_prefix" && plain:
-		applies, path, ok = path.StripPrefix("/" + strings.TrimPrefix(s.arg(1), "/"))
-	case s.name == "uri" && s.arg(0) == "path_regexp" && plain && !strings.Contains(strings.ReplaceAll(s.arg(2), "${", ""), "{"):
-		applies, path, ok = path.Replace(s.arg(1), s.arg(2))
+	case s.Name == "uri" && s.Arg(0) == "strip_prefix" && plain:
+		applies, path, ok = path.StripPrefix("/" + strings.TrimPrefix(s.Arg(1), "/"))
+	case s.Name == "uri" && s.Arg(0) == "path_regexp" && plain && !strings.Contains(strings.ReplaceAll(s.Arg(2), "${", ""), "{"):
+		applies, path, ok = path.Replace(s.Arg(1), s.Arg(2))
 	}
 	if !ok {
-		lost := r.Close(s.at, "%s is not converted in this form: set the route's rewrite", s.name)
+		lost := r.Close(s.Source, "%s is not converted in this form: set the route's rewrite", s.Name)
 		req.lost = &lost
 		return nil, req
 	}
@@ -153,33 +153,33 @@ func (r *reader) rewrite(s *step, req request) (applies *model.Cond, _ request) 
 // respond returns the rules of a step that ends the request.
 func (r *reader) respond(s *step, req request) []model.Rule {
 	action := model.Status(http.StatusNotImplemented)
-	switch s.name {
+	switch s.Name {
 	case "reverse_proxy":
 		if action = r.proxy(s, req); req.lost != nil {
-			return []model.Rule{*req.lost, {At: s.at, Do: action}}
+			return []model.Rule{*req.lost, {At: s.Source, Do: action}}
 		}
 		action.Rewrite = req.path.Rewrite()
 	case "redir":
 		if rules, ok := r.redirect(s, req); ok {
 			return rules
 		}
-		r.Listf(s.at, "redir: the target or status is not converted")
+		r.Listf(s.Source, "redir: the target or status is not converted")
 	case "abort":
 		action = model.Status(http.StatusForbidden)
 	case "respond", "error":
 		action = r.fixedResponse(s, req)
 	default:
-		r.Listf(s.at, "%s is not converted: forward these requests to a web server", s.name)
+		r.Listf(s.Source, "%s is not converted: forward these requests to a web server", s.Name)
 	}
-	return []model.Rule{{At: s.at, Do: action}}
+	return []model.Rule{{At: s.Source, Do: action}}
 }
 
 func (r *reader) redirect(s *step, req request) (rules []model.Rule, ok bool) {
 	status, ok := map[string]int{
 		"": 302, "temporary": 302, "permanent": 301, "301": 301, "302": 302, "303": 303, "307": 307, "308": 308,
-	}[s.arg(1)]
+	}[s.Arg(1)]
 	for _, scheme := range []string{"https", "http"} {
-		text, hasScheme := strings.CutPrefix(shorthands.Replace(s.arg(0)), "{scheme}")
+		text, hasScheme := strings.CutPrefix(shorthands.Replace(s.Arg(0)), "{scheme}")
 		if hasScheme {
 			text = scheme + text
 		}
@@ -192,11 +192,11 @@ func (r *reader) redirect(s *step, req request) (rules []model.Rule, ok bool) {
 		} else if !strings.ContainsAny(string(to), "?#") {
 			to += "?" // nodes would append the query
 		}
-		some, known := req.path.Redirect(s.at, to, status)
+		some, known := req.path.Redirect(s.Source, to, status)
 		if !known || !hasScheme || scheme == "http" {
 			return append(rules, some...), known
 		}
-		rules = []model.Rule{{At: s.at, When: req.tls, Block: some}}
+		rules = []model.Rule{{At: s.Source, When: req.tls, Block: some}}
 	}
 	return rules, true
 }
@@ -208,28 +208,28 @@ var (
 
 // fixedResponse converts "respond [BODY] [STATUS]" and "error [MESSAGE] [STATUS]". Caddy does not send the message.
 func (r *reader) fixedResponse(s *step, req request) *model.Action {
-	body, status := s.arg(0), s.arg(1)
-	if len(s.args) == 1 && statusCode.MatchString(body) {
+	body, status := s.Arg(0), s.Arg(1)
+	if len(s.Args) == 1 && statusCode.MatchString(body) {
 		body, status = "", body
 	}
-	for _, d := range s.block {
-		if d.name == "body" {
-			body = d.arg(0)
+	for _, d := range s.Block {
+		if d.Name == "body" {
+			body = d.Arg(0)
 		}
 	}
 	action := model.Status(http.StatusOK)
-	if s.name == "error" {
+	if s.Name == "error" {
 		action, body = model.Status(http.StatusInternalServerError), ""
 	}
 	if statusCode.MatchString(status) {
 		action.Respond.Status, _ = strconv.Atoi(status)
 	} else if status != "" {
-		r.Listf(s.at, "%s: the status is not converted", s.name)
+		r.Listf(s.Source, "%s: the status is not converted", s.Name)
 		return model.Status(http.StatusForbidden)
 	}
 	text, ok := template(body, req.keepsPath())
 	if !ok {
-		r.Listf(s.at, "respond: the body has a placeholder that is not converted")
+		r.Listf(s.Source, "respond: the body has a placeholder that is not converted")
 		text = model.Literal(body)
 	}
 	if action.Respond.Body = text; json.Valid([]byte(body)) && strings.ContainsAny(body[:1], "{[") {

@@ -34,10 +34,10 @@ func isIP(host string) bool {
 	return err == nil
 }
 
-func (r *reader) address(site *directive, text string) (address, error) {
+func (r *reader) address(site *model.Directive, text string) (address, error) {
 	m := addressSyntax.FindStringSubmatch(strings.ToLower(text))
 	if m == nil {
-		return address{}, fmt.Errorf("%s:%d: invalid site address", site.at.File, site.at.Line)
+		return address{}, fmt.Errorf("%s:%d: invalid site address", site.File, site.Line)
 	}
 	scheme, a := m[1], address{host: m[2], port: r.httpsPort, unknown: m[4] != "" || m[2] != "" && !isHost(m[2])}
 	if port, err := strconv.ParseUint(m[3], 10, 16); err == nil && port > 0 {
@@ -46,9 +46,9 @@ func (r *reader) address(site *directive, text string) (address, error) {
 		a.port = r.httpPort
 	}
 	if m[3] != "" && m[3] != strconv.Itoa(a.port) || strings.Contains(scheme, "{") {
-		r.Listf(site.at, "%s: the scheme or port is unknown; port %d is assumed", text, a.port)
+		r.Listf(site.Source, "%s: the scheme or port is unknown; port %d is assumed", text, a.port)
 	}
-	hasTLS := slices.ContainsFunc(site.block, func(d *directive) bool { return d.name == "tls" })
+	hasTLS := slices.ContainsFunc(site.Block, func(d *model.Directive) bool { return d.Name == "tls" })
 	a.tls = scheme == "https" || scheme != "http" && a.port != r.httpPort && (a.host != "" || a.port == r.httpsPort || hasTLS)
 	if a.unknown {
 		a.host = strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(a.host, "-"), "-")
@@ -59,7 +59,7 @@ func (r *reader) address(site *directive, text string) (address, error) {
 
 // binding is a site on the sockets where it has the same hosts.
 type binding struct {
-	site    *directive
+	site    *model.Directive
 	sockets []model.Socket
 	hosts   []string // "" stands for all
 	unknown bool
@@ -94,7 +94,7 @@ func (b *binding) wildcards() []string {
 }
 
 // bind declares the sockets of a site and returns its bindings.
-func (r *reader) bind(site *directive) (all []*binding, _ error) {
+func (r *reader) bind(site *model.Directive) (all []*binding, _ error) {
 	add := func(one binding) {
 		if i := slices.IndexFunc(all, func(b *binding) bool {
 			return b.sockets[0] == one.sockets[0] && b.redirect == one.redirect && b.unknown == one.unknown
@@ -104,7 +104,7 @@ func (r *reader) bind(site *directive) (all []*binding, _ error) {
 			all[i].hosts = append(all[i].hosts, one.hosts[0])
 		}
 	}
-	for text := range strings.FieldsSeq(strings.ReplaceAll(site.name+" "+strings.Join(site.args, " "), ",", " ")) {
+	for text := range strings.FieldsSeq(strings.ReplaceAll(site.Name+" "+strings.Join(site.Args, " "), ",", " ")) {
 		a, err := r.address(site, text)
 		if err != nil {
 			return nil, err
@@ -142,15 +142,15 @@ func (r *reader) bind(site *directive) (all []*binding, _ error) {
 }
 
 // bindHosts returns the addresses that a site listens on. An address that is not an IP address becomes loopback.
-func (r *reader) bindHosts(site *directive) (hosts []string) {
-	binds := slices.DeleteFunc(slices.Clone(site.block), func(d *directive) bool { return d.name != "bind" })
+func (r *reader) bindHosts(site *model.Directive) (hosts []string) {
+	binds := slices.DeleteFunc(slices.Clone(site.Block), func(d *model.Directive) bool { return d.Name != "bind" })
 	if len(binds) == 0 && r.defaultBind != nil {
 		binds = append(binds, r.defaultBind)
 	}
 	for _, d := range binds {
-		for _, host := range d.args {
+		for _, host := range d.Args {
 			if !isIP(host) {
-				r.Listf(d.at, "%s %s: only IP addresses are converted; 127.0.0.1 is assumed", d.name, host)
+				r.Listf(d.Source, "%s %s: only IP addresses are converted; 127.0.0.1 is assumed", d.Name, host)
 				host = "127.0.0.1"
 			}
 			if host = strings.Trim(host, "[]"); netip.MustParseAddr(host).IsUnspecified() {
@@ -166,25 +166,25 @@ func (r *reader) bindHosts(site *directive) (hosts []string) {
 }
 
 // certificate adds the certificate for an address, or enables ACME.
-func (r *reader) certificate(site *directive, a address) {
+func (r *reader) certificate(site *model.Directive, a address) {
 	internal := r.localCerts || isIP(a.host) || !strings.Contains(a.host, ".") || strings.HasSuffix(a.host, ".localhost")
 	email := r.email
-	for _, d := range site.block {
+	for _, d := range site.Block {
 		switch {
-		case d.name != "tls":
-		case len(d.args) == 2:
-			r.SSL.AddCertificate(d.arg(0), d.arg(1))
+		case d.Name != "tls":
+		case len(d.Args) == 2:
+			r.SSL.AddCertificate(d.Arg(0), d.Arg(1))
 			return
-		case d.arg(0) == "internal":
+		case d.Arg(0) == "internal":
 			internal = true
-		case strings.Contains(d.arg(0), "@"):
-			email = d.arg(0)
+		case strings.Contains(d.Arg(0), "@"):
+			email = d.Arg(0)
 		}
 	}
 	switch {
 	case slices.Contains(r.autoHTTPS, "off") || slices.Contains(r.autoHTTPS, "disable_certs"):
 	case internal || a.unknown || strings.HasPrefix(a.host, "*"):
-		r.Listf(site.at, "%s needs a certificate: see docs/tls.md", cmp.Or(a.host, "this site"))
+		r.Listf(site.Source, "%s needs a certificate: see docs/tls.md", cmp.Or(a.host, "this site"))
 	default:
 		if r.SSL.ACME == nil {
 			r.SSL.ACME = model.Map{}
@@ -196,7 +196,7 @@ func (r *reader) certificate(site *directive, a address) {
 }
 
 // addSites adds the rules of all sites. missing are top-level imports that match no file.
-func (r *reader) addSites(sites, missing []*directive) error {
+func (r *reader) addSites(sites, missing []*model.Directive) error {
 	var bindings []*binding
 	for _, site := range sites {
 		more, err := r.bind(site)
@@ -213,9 +213,9 @@ func (r *reader) addSites(sites, missing []*directive) error {
 	for i, b := range bindings {
 		if wildcards := b.wildcards(); len(wildcards) > 0 && b.redirect == "" {
 			// Requests for deeper names belong to the later sites, whose access rules must still apply.
-			deeper := r.UnknownURL(b.site.at, "%s matches any number of labels here, but only one in Caddy", wildcards[0])
-			when := model.And(r.On(b.site.at, b.sockets...), model.Hosts(wildcards...), deeper)
-			r.Rules = append(r.Rules, model.Rule{At: b.site.at, When: when, Block: rules[i+1:]})
+			deeper := r.UnknownURL(b.site.Source, "%s matches any number of labels here, but only one in Caddy", wildcards[0])
+			when := model.And(r.On(b.site.Source, b.sockets...), model.Hosts(wildcards...), deeper)
+			r.Rules = append(r.Rules, model.Rule{At: b.site.Source, When: when, Block: rules[i+1:]})
 		}
 		r.Rules = append(r.Rules, rules[i])
 	}
@@ -223,7 +223,7 @@ func (r *reader) addSites(sites, missing []*directive) error {
 	// The missing sites could take any host that no other site names exactly.
 	exact := slices.IndexFunc(append(bindings, &binding{}), func(b *binding) bool { return b.rank()[0] > 0 })
 	for _, d := range missing {
-		r.Rules = slices.Insert(r.Rules, exact, r.Close(d.at, "import %s: no such snippet or file", d.arg(0)))
+		r.Rules = slices.Insert(r.Rules, exact, r.Close(d.Source, "import %s: no such snippet or file", d.Arg(0)))
 	}
 	return nil
 }
@@ -234,9 +234,9 @@ func (r *reader) bindingRule(b *binding) model.Rule {
 		hosts = nil
 	}
 	if b.unknown {
-		hosts = model.Or(hosts, r.UnknownURL(b.site.at, "the site address has a variable or a path: replace %s", b.hosts[0]))
+		hosts = model.Or(hosts, r.UnknownURL(b.site.Source, "the site address has a variable or a path: replace %s", b.hosts[0]))
 	}
-	rule := model.Rule{At: b.site.at, When: model.And(r.On(b.site.at, b.sockets...), hosts)}
+	rule := model.Rule{At: b.site.Source, When: model.And(r.On(b.site.Source, b.sockets...), hosts)}
 	if b.redirect != "" {
 		rule.Do = &model.Action{Redirect: &model.Redirect{To: b.redirect, Status: http.StatusPermanentRedirect}}
 	} else {

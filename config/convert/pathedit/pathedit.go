@@ -105,7 +105,8 @@ const (
 // literalAtom matches one literal character of a regex, and the quantifier after it.
 var literalAtom = regexp.MustCompile(`^(?:\\([[:punct:]])|([^\\.+*?()|\[\]{}^$]))([*+?{]?)`)
 
-// skipAdded matches the start of an anchored regex against the added prefix. It returns what is left of both; one of them is empty.
+// skipAdded matches the start of an anchored regex against the added prefix. It returns what is left of both; one of them
+// is empty.
 func (p Path) skipAdded(regex string, fold bool) (rest, unmatched string, _ result) {
 	if count, leading := startAnchors(regex); count != 1 || !leading {
 		return "", "", unknown

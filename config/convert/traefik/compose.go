@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/convert/model"
 )
 
 // composeVariable matches a variable that Compose fills in. "$$" is a literal dollar sign.
@@ -30,7 +32,8 @@ func (r *reader) compose(services *node) (*node, error) {
 				continue
 			}
 			if composeVariable.MatchString(label.name + "=" + label.text) {
-				return nil, fmt.Errorf("%s:%d: the label has a variable: convert the output of \"docker compose config\"", r.file, label.line)
+				return nil, fmt.Errorf("%s:%d: the label has a variable: convert the output of \"docker compose config\"",
+					r.file, label.line)
 			}
 			labels.ensure(label.line, path[1:]...).text = strings.ReplaceAll(label.text, "$$", "$")
 		}
@@ -57,7 +60,7 @@ func pairs(n *node) (all []*node) {
 // readStatic adds the options of Traefik's command line and environment that affect routing.
 func readStatic(root, service *node) {
 	set := func(path []string, text string, line int) {
-		if isOneOf(strings.ToLower(path[0]), "entrypoints providers certificatesresolvers") && len(path) < maxDepth {
+		if model.OneOf(strings.ToLower(path[0]), "entrypoints providers certificatesresolvers") && len(path) < maxDepth {
 			root.ensure(line, path...).text = cmp.Or(strings.Trim(text, `"'`), "true")
 		}
 	}
@@ -84,7 +87,8 @@ func (r *reader) container(root, service, labels *node) {
 			root.children = append(root.children, n)
 		}
 	}
-	implicit := slices.DeleteFunc(slices.Clone(labels.get("http", "routers").all()), func(n *node) bool { return n.get("service") != nil })
+	implicit := slices.DeleteFunc(slices.Clone(labels.get("http", "routers").all()),
+		func(n *node) bool { return n.get("service") != nil })
 	if labels.get("http", "services") == nil && len(implicit) > 0 {
 		labels.ensure(service.line, "http", "services", service.name)
 	}
@@ -103,7 +107,8 @@ func (r *reader) container(root, service, labels *node) {
 		}
 		url := cmp.Or(server.value("url"), fmt.Sprintf("%s://%s:%s", cmp.Or(server.value("scheme"), "http"), service.name, port))
 		servers := root.ensure(service.line, "http", "services", b.name, "loadBalancer", "servers")
-		item := &node{line: service.line, children: slices.DeleteFunc(server.children, func(n *node) bool { return n.key() == "url" })}
+		item := &node{line: service.line,
+			children: slices.DeleteFunc(server.children, func(n *node) bool { return n.key() == "url" })}
 		item.ensure(service.line, "url").text = url
 		servers.children = append(servers.children, item)
 		if !r.usesContainerNames {

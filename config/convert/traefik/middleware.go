@@ -50,8 +50,8 @@ func (r *reader) middlewares(names *node, depth int) (all []*node) {
 
 func (r *reader) mayRefuse(chain []*node) bool {
 	return slices.ContainsFunc(chain, func(m *node) bool {
-		return !isOneOf(m.key(), `stripprefix addprefix replacepath replacepathregex redirectscheme redirectregex headers compress
-			ratelimit buffering retry contenttype`)
+		return !model.OneOf(m.key(), `stripprefix addprefix replacepath replacepathregex redirectscheme redirectregex
+			headers compress ratelimit buffering retry contenttype`)
 	})
 }
 
@@ -66,7 +66,8 @@ func (r *reader) rules(chain []*node, req request) (rules []model.Rule) {
 			changed := req
 			changed.path = path
 			if !ok {
-				rules = append(rules, r.closef(m, "%s is not converted in this form or after this rewrite: set the route's rewrite", m.name))
+				rules = append(rules,
+					r.closef(m, "%s is not converted in this form or after this rewrite: set the route's rewrite", m.name))
 			} else if when == nil || model.Not(when) != nil {
 				rules = append(rules, model.Rule{At: r.at(m), When: when, Block: r.rules(chain[i+1:], changed)})
 			}
@@ -76,7 +77,8 @@ func (r *reader) rules(chain []*node, req request) (rules []model.Rule) {
 			for _, prefix := range m.list("prefixes") {
 				when, path, ok := req.path.StripPrefix(prefix)
 				// Traefik restores the leading slash unless nothing is left.
-				if slices.ContainsFunc(chain[i+1:], func(m *node) bool { return isOneOf(m.key(), "addprefix replacepathregex") }) {
+				if slices.ContainsFunc(chain[i+1:],
+					func(m *node) bool { return model.OneOf(m.key(), "addprefix replacepathregex") }) {
 					fork(model.And(when, path.Empty()), path.Set(""), ok)
 				}
 				fork(when, path.Rooted(), ok)
@@ -111,23 +113,27 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 	case "ipallowlist", "ipwhitelist":
 		return r.allowList(m)
 	case "basicauth":
-		if m.value("usersFile") == "" || m.otherThan("usersfile realm removeheader") != nil || slices.Contains(req.edited, "Authorization") {
+		if m.value("usersFile") == "" || m.otherThan("usersfile realm removeheader") != nil ||
+			slices.Contains(req.edited, "Authorization") {
 			return r.closef(m, "basicAuth is converted only with usersFile, realm and removeHeader: set auth.basic")
 		}
 		o.Auth = model.Map{"basic": model.Map{"users_file": m.value("usersFile"), "realm": cmp.Or(m.value("realm"), "traefik")}}
 		if m.isTrue("removeHeader") {
-			o.Request, req.edited = []model.HeaderEdit{{Op: model.Remove, Name: "Authorization"}}, with(req.edited, "Authorization")
+			o.Request = []model.HeaderEdit{{Op: model.Remove, Name: "Authorization"}}
+			req.edited = with(req.edited, "Authorization")
 		}
 	case "forwardauth":
 		if m.otherThan("address authresponseheaders authrequestheaders trustforwardheader maxresponsebodysize") != nil ||
 			!req.path.Unchanged() || slices.Contains(req.edited, "Authorization") || slices.Contains(req.edited, "Cookie") {
-			return r.closef(m, "forwardAuth is converted only with address and lists of headers, and before rewrites: set auth.forward")
+			return r.closef(m,
+				"forwardAuth is converted only with address and lists of headers, and before rewrites: set auth.forward")
 		}
 		if req.edited != nil {
 			r.listf(m, "forwardAuth: the service gets the client's headers without earlier edits")
 		}
 		forward := model.Map{"url": m.value("address")}
-		for key, option := range map[string]string{"response_headers": "authResponseHeaders", "request_headers": "authRequestHeaders"} {
+		lists := map[string]string{"response_headers": "authResponseHeaders", "request_headers": "authRequestHeaders"}
+		for key, option := range lists {
 			if names := m.list(option); names != nil {
 				forward[key] = names
 			}
@@ -214,7 +220,8 @@ func (r *reader) headers(m *node, o *model.Options, req *request) {
 	for _, option := range m.all() {
 		header, isSecure := secureHeaders[option.key()]
 		switch {
-		case option.text == "false" || isOneOf(option.key(), "stsincludesubdomains stspreload forcestsheader hostsproxyheaders"):
+		case option.text == "false" ||
+			model.OneOf(option.key(), "stsincludesubdomains stspreload forcestsheader hostsproxyheaders"):
 		case option.key() == "framedeny" && m.get("customFrameOptionsValue") != nil:
 		case isSecure:
 			o.Response = append(o.Response, edit(header[0], cmp.Or(header[1], option.text)))

@@ -168,9 +168,9 @@ func (p *ruleParser) valueMatcher(name string, args []string) *model.Cond {
 	}
 	switch guards := p.guards || p.negated; {
 	case len(args) != 2 || err != nil || strings.Contains(text, "{{") || strings.Contains(args[0], "="):
-	case isOneOf(name, "query queryregexp"):
+	case model.OneOf(name, "query queryregexp"):
 		return p.AnyQuery(p.at, args[0], value, guards)
-	case isOneOf(name, "header headers headerregexp headersregexp") && !strings.EqualFold(args[0], "Host"):
+	case model.OneOf(name, "header headers headerregexp headersregexp") && !strings.EqualFold(args[0], "Host"):
 		return p.AnyHeader(p.at, http.CanonicalHeaderKey(args[0]), value, guards)
 	}
 	return p.Unknown(p.at, "the matcher %s is not converted in this form", name)

@@ -43,7 +43,7 @@ func (r *reader) service(router *node) *model.Action {
 	if check := balancer.get("healthCheck"); check != nil {
 		section := model.Map{"type": "http"}
 		for _, option := range check.all() {
-			if isOneOf(option.key(), "path interval timeout") {
+			if model.OneOf(option.key(), "path interval timeout") {
 				section[option.key()] = option.text
 			} else {
 				r.listf(option, "healthCheck.%s is not converted", option.name)
@@ -52,7 +52,7 @@ func (r *reader) service(router *node) *model.Action {
 		a.Set("health_check", section)
 	}
 	for _, option := range balancer.all() {
-		if !isOneOf(option.key(), "servers passhostheader sticky healthcheck responseforwarding") {
+		if !model.OneOf(option.key(), "servers passhostheader sticky healthcheck responseforwarding") {
 			r.listf(option, "%s is not converted: see tls and load_balancing", option.name)
 		}
 	}
@@ -62,7 +62,7 @@ func (r *reader) service(router *node) *model.Action {
 // parseServer parses a server of a load balancer. Traefik ignores the path of its URL by default.
 func parseServer(server *node, a *model.Action) (model.Backend, bool) {
 	u, err := url.Parse(server.value("url"))
-	if err != nil || u.Hostname() == "" || !isOneOf(u.Scheme, "http https h2c") || server.isTrue("preservePath") {
+	if err != nil || u.Hostname() == "" || !model.OneOf(u.Scheme, "http https h2c") || server.isTrue("preservePath") {
 		return model.Backend{}, false
 	}
 	b := model.Backend{Host: u.Hostname(), Port: 80, SSL: u.Scheme == "https"}

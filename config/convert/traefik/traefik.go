@@ -61,11 +61,12 @@ func Read(file model.File, _ model.Included) (*model.Config, error) {
 	}
 	routers := r.root.get("http", "routers").all()
 	if len(routers) == 0 {
-		return nil, errors.New(file.Name + " has no routers: convert the dynamic configuration, or the Compose file with the labels")
+		return nil, errors.New(file.Name +
+			" has no routers: convert the dynamic configuration, or the Compose file with the labels")
 	}
 	r.Settings = r.root.leaves()
 	for _, section := range r.root.all() {
-		if isOneOf(section.key(), "tcp udp") {
+		if model.OneOf(section.key(), "tcp udp") {
 			r.listf(section, "%s is not converted: nodes proxy HTTP only", section.name)
 		}
 	}
@@ -160,7 +161,8 @@ func (r *reader) routerRules(router *node) (rules []model.Rule) {
 		if !ok {
 			continue
 		}
-		chain := slices.Concat(r.middlewares(e.options.get("http", "middlewares"), 0), r.middlewares(router.get("middlewares"), 0))
+		chain := slices.Concat(r.middlewares(e.options.get("http", "middlewares"), 0),
+			r.middlewares(router.get("middlewares"), 0))
 		block := r.rules(chain, request{router: router, entryPoint: e, path: clientPath})
 		if e.tls {
 			block = append(r.routerTLS(router, e), block...)
@@ -183,7 +185,8 @@ func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
 		if r.SSL.ACME == nil {
 			r.SSL.ACME = model.Map{}
 		}
-		if email := r.root.value("certificatesResolvers", resolver, "acme", "email"); email != "" && !composeVariable.MatchString(email) {
+		if email := r.root.value("certificatesResolvers", resolver, "acme", "email"); email != "" &&
+			!composeVariable.MatchString(email) {
 			r.SSL.ACME["email"] = email
 		}
 	}
@@ -193,7 +196,8 @@ func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
 	case options.get("clientAuth") != nil:
 		return []model.Rule{r.closef(options.get("clientAuth"), "clientAuth is not converted: set ssl.client_auth")}
 	case options == nil && name != "default":
-		return []model.Rule{r.closef(tls.get("options"), "the TLS options %s are not in this file, and may require client certificates", name)}
+		return []model.Rule{r.closef(tls.get("options"),
+			"the TLS options %s are not in this file, and may require client certificates", name)}
 	case options.value("minVersion") == "VersionTLS13":
 		r.listf(options.get("minVersion"), "minVersion is not converted: set ssl.min_version")
 	}

@@ -21,14 +21,16 @@ func convertValid(t *testing.T, text string) *model.Result {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, problems := config.Parse(result.Document, func(string) ([]byte, error) { return nil, config.ErrStored }); problems.HasErrors() {
+	_, problems := config.Parse(result.Document, func(string) ([]byte, error) { return nil, config.ErrStored })
+	if problems.HasErrors() {
 		t.Errorf("%v\n%s", problems, result.Document)
 	}
 	return result
 }
 
 func withRouter(options string) string {
-	return "http:\n  routers: {r: {service: s, " + options + "}}\n  services: {s: {loadBalancer: {servers: [{url: 'http://b'}]}}}\n"
+	return "http:\n  routers: {r: {service: s, " + options +
+		"}}\n  services: {s: {loadBalancer: {servers: [{url: 'http://b'}]}}}\n"
 }
 
 func TestRules(t *testing.T) {
@@ -76,10 +78,13 @@ func TestFindings(t *testing.T) {
 	container := func(name string) string {
 		return fmt.Sprintf("  %s: {labels: ['traefik.http.routers.r.rule=Path(`/%[1]s`)']}\n", name)
 	}
+	twice := func(middleware string) string {
+		return withRouter(rule+"middlewares: [m, m]") + "  middlewares: {m: " + middleware + "}"
+	}
 	for text, want := range map[string]string{
-		withRouter(rule+"middlewares: [m, m]") + "  middlewares: {m: {rateLimit: {average: 1}}}":              "only one rate_limit",
-		withRouter(rule+"middlewares: [m]") + "  middlewares: {m: {addPrefix: {prefix: '/{{ env \"A\" }}'}}}": "templates",
-		"services:\n" + container("a") + container("b"):                                                       "another container sets rule",
+		twice("{rateLimit: {average: 1}}"):               "only one rate_limit",
+		twice(`{addPrefix: {prefix: '/{{ env "A" }}'}}`): "templates",
+		"services:\n" + container("a") + container("b"):  "another container sets rule",
 	} {
 		if got := fmt.Sprint(convertValid(t, text).Findings); !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, want %s", text, got, want)
@@ -95,7 +100,8 @@ func TestAliasLoop(t *testing.T) {
 
 // FuzzRead checks that every accepted file gives a valid config.
 func FuzzRead(f *testing.F) {
-	f.Add(withRouter("rule: 'Host(`a.test`) && (PathPrefix(`/b`) || !ClientIP(`::1`))', middlewares: [m, n], tls: {certResolver: x}") +
+	f.Add(withRouter("rule: 'Host(`a.test`) && (PathPrefix(`/b`) || !ClientIP(`::1`))', "+
+		"middlewares: [m, n], tls: {certResolver: x}") +
 		"  middlewares: {m: {stripPrefix: {prefixes: [/b]}}, n: {replacePathRegex: {regex: '^/(a)', replacement: /$1}}}")
 	f.Add("services:\n  a:\n    command: --entrypoints.web.address=:80 --entrypoints.web.http.redirections.entrypoint.to=:443\n" +
 		"    labels: ['traefik.http.routers.a.rule=Query(`a`, `b`)', traefik.http.services.a.loadbalancer.sticky.cookie=true]")

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/convert/model"
 )
 
 // node is a value of a YAML file, or of the equivalent labels and flags. All methods accept nil, which is a missing value.
@@ -115,16 +117,14 @@ func (n *node) list(path ...string) (items []string) {
 
 // otherThan returns the first option that is not in the space-separated list of lower-case names, or nil.
 func (n *node) otherThan(known string) *node {
-	return n.find(func(child *node) bool { return !isOneOf(child.key(), known) })
+	return n.find(func(child *node) bool { return !model.OneOf(child.key(), known) })
 }
-
-func isOneOf(word, list string) bool { return slices.Contains(strings.Fields(list), word) }
 
 // ensure returns the node at a path, and creates what is missing.
 func (n *node) ensure(line int, path ...string) *node {
 	for _, name := range path {
 		child := n.get(name)
-		if isOneOf(n.key(), "routers services middlewares") {
+		if model.OneOf(n.key(), "routers services middlewares") {
 			child = n.named(name)
 		}
 		if child == nil {
