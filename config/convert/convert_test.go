@@ -240,6 +240,22 @@ func TestLabelsOfSeveralContainers(t *testing.T) {
 	}
 }
 
+func TestSecretsAreNotPrinted(t *testing.T) {
+	for _, text := range []string{
+		"server { listen 80; if ($arg_token != s3cret) { return 403; } }",
+		"server { listen 80; set $args key=s3cret; }",
+		"server { listen 80; auth_ldap_bind s3cret; }",
+		"server { listen 443 ssl; ssl_certificate a.pem; ssl_certificate_key data:s3cret; }",
+		"frontend f\n mode http\n bind :80\n http-request deny unless { url_param(token) s3cret }\n stats auth ann:s3cret\n",
+		"userlist u\n user ann insecure-password s3cret\nfrontend f\n mode http\n bind :80\n http-request auth\n",
+	} {
+		result, _ := mustConvert(t, "a", text, noFiles)
+		if got := fmt.Sprint(string(result.Document), result.Findings); strings.Contains(got, "s3cret") {
+			t.Errorf("%s: the secret is printed:\n%s", text, got)
+		}
+	}
+}
+
 func TestDetect(t *testing.T) {
 	for text, want := range map[string]Format{
 		"server {\n  listen 80;\n}":                           Nginx,

@@ -53,7 +53,8 @@ func (g *haproxyGenerator) config() {
 			g.acls = append(g.acls, name)
 		})
 		if g.https && g.chance(50) {
-			g.line("%sredirect scheme https %s", g.pick("", "http-request "), g.pick("code 301 if !{ ssl_fc }", "unless { ssl_fc }"))
+			g.line("%sredirect scheme https %s", g.pick("", "http-request "),
+				g.pick("code 301 if !{ ssl_fc }", "unless { ssl_fc }"))
 		}
 		if hasUsers {
 			g.line("http-request auth if { path_beg %s } !{ http_auth(staff<ID>) }", g.prefix())
@@ -155,7 +156,8 @@ func TestHAProxyCases(t *testing.T) {
 		closed = "/x => 403"
 	)
 	runCases(t, convert.HAProxy, []fixedCase{
-		{"deny below use_backend", file("use_backend b if { hdr(host) a.example.com }\nhttp-request deny if { path_beg /admin }", ""), "",
+		{"deny below use_backend",
+			file("use_backend b if { hdr(host) a.example.com }\nhttp-request deny if { path_beg /admin }", ""), "",
 			"/admin.php => 403\n/x => B /x"},
 		{"method and suffix", file(useB+"http-request deny if METH_POST || { path_end .php }", ""), "",
 			"POST /b => 403\n/b/x.php => 403\n/b => B /b"},
@@ -164,17 +166,20 @@ func TestHAProxyCases(t *testing.T) {
 			"/x => 403\n/public/x => A /public/x\nfrom 127.0.0.2 /x => A /x"},
 		{"case and directories", file("http-request deny if { path_beg -i /admin } || { path_dir .git }", ""), "",
 			"/Admin => 403\n/a/.git/x => 403\n/a.git => A /a.git"},
-		{"allow ends one rule set", file(useB+"http-request allow if { path_end .png }\nhttp-request deny", "http-request deny"), "",
+		{"allow ends one rule set",
+			file(useB+"http-request allow if { path_end .png }\nhttp-request deny", "http-request deny"), "",
 			"/x.png => A /x.png\n/x => 403\n/b.png => 403"},
 		{"rules in defaults", "defaults base\nmode http\ntcp-request content reject unless { src 127.0.0.2 }\n" +
-			"defaults other\nmode http\nlisten l from base\nbind :80\nserver s <A>\n", "", "/x => 403\nfrom 127.0.0.2 /x => A /x"},
+			"defaults other\nmode http\nlisten l from base\nbind :80\nserver s <A>\n", "",
+			"/x => 403\nfrom 127.0.0.2 /x => A /x"},
 		{"list in a header", file("http-request deny if { hdr(X-Key) a }", ""), "", "/x X-Key:b,a => 403\n/x X-Key:ba => A /x"},
 		{"header edit below use_backend", file(useB+"http-request del-header X-Tag", ""), "", "/b X-Tag:root => B /b"},
 		{"unconverted header value", file("http-request set-header X-Tag %[ssl_c_s_dn]", ""), "removed", "/x X-Tag:root => A /x"},
 		{"host domain", file("use_backend b if { hdr_dom(host) -i example.com }", ""), "host", "/x => B /x"},
 		{"backend by address", file("use_backend b if { src 127.0.0.2 }", "http-request deny if { path /a }"), "address",
 			"from 127.0.0.2 /a => 403\n/x => A /x"},
-		{"test after a rewrite", file("http-request set-path /a%[path]\nhttp-request deny if { path /a/x }", ""), "changed", closed},
+		{"test after a rewrite",
+			file("http-request set-path /a%[path]\nhttp-request deny if { path /a/x }", ""), "changed", closed},
 		{"query condition", file("http-request deny if { url_param(a) 1 }", ""), "url_param", closed},
 		{"variable", file(`http-request deny if { path "$SECRET" }`, ""), "environment", closed},
 		{"conditional block", file(".if defined(A)\nhttp-request deny\n.endif", ""), "environment", closed},

@@ -128,7 +128,8 @@ func (g nginxGenerator) content(path string, isPrefix bool) {
 		g.emit(6, "return %s;", g.pick("403", "404", "410", "444")),
 		g.emit(5, `return 200 "%s";`, g.pick("ok", `ok\n`, `say \"hi\"`)),
 		g.emit(6, "return %s %s;", g.pick("301", "302", "308"),
-			g.pick("/new", "https://new.example.com$request_uri", "https://$host/new?a=1", "$scheme://new.example.com$request_uri")),
+			g.pick("/new", "https://new.example.com$request_uri", "https://$host/new?a=1",
+				"$scheme://new.example.com$request_uri")),
 		{6, func() {
 			from := strings.TrimSuffix(path, "/")
 			if !isPrefix {
@@ -211,7 +212,8 @@ func TestNginxCases(t *testing.T) {
 			server("server_name a.example.com *.sub.example.com;"), "",
 			"/x => A /x\nx.sub.example.com/x => A /x\nb.example.com/x => 403\nother.test/x => 403"},
 		{"request_uri", server("location /a { proxy_pass http://<B>/v2$request_uri; }"), "", "/a?q=1 => B /v2/a?q=1"},
-		{"groups in proxy_pass", server("location ~ ^/a/(.*) { proxy_pass http://<B>/$1$is_args$args; }"), "", "/a/b?q => B /b?q"},
+		{"groups in proxy_pass", server("location ~ ^/a/(.*) { proxy_pass http://<B>/$1$is_args$args; }"), "",
+			"/a/b?q => B /b?q"},
 		{"lookahead", server(`location ~ /\.(?!well-known).* { deny all; }`), "",
 			"/.env => 403\n/.well => 403\n/.well-known/a => A /.well-known/a\n/.well-known/.git => 403"},
 		{"line feed before $", server(`location ~ \.php$ { deny all; }`), "", "/a.php%0A => 400"},

@@ -61,7 +61,8 @@ func (p *proxy) condition(d *directive, words []string) *model.Cond {
 var predefined = map[string]string{
 	"TRUE": "always_true", "FALSE": "always_false", "HTTP": "always_true", "LOCALHOST": "src 127.0.0.0/8",
 	"METH_GET": "method GET HEAD", "METH_HEAD": "method HEAD", "METH_POST": "method POST", "METH_PUT": "method PUT",
-	"METH_DELETE": "method DELETE", "METH_OPTIONS": "method OPTIONS", "METH_TRACE": "method TRACE", "METH_CONNECT": "method CONNECT",
+	"METH_DELETE": "method DELETE", "METH_OPTIONS": "method OPTIONS", "METH_TRACE": "method TRACE",
+	"METH_CONNECT": "method CONNECT",
 }
 
 // named converts an ACL, which holds if any of its lines does.
@@ -215,7 +216,7 @@ func (p *proxy) hostTest(d *directive, t test) *model.Cond {
 			pattern, onPort = host, p.socketsWhere(func(s model.Socket) bool { return s.Port == port })
 		}
 		switch {
-		case !hostName.MatchString(pattern) || !hostConverters.MatchString(t.converters) || t.method == "str" && pattern[0] == '.':
+		case !hostName.MatchString(pattern), !hostConverters.MatchString(t.converters), t.method == "str" && pattern[0] == '.':
 			exact = false
 		case t.method == "str":
 			sufficient = append(sufficient, model.And(onPort, model.Hosts(pattern)))

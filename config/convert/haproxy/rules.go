@@ -78,13 +78,15 @@ func (p *proxy) requestRules() []model.Rule {
 	}
 	rules = append(rules, p.responseRules("http-after-response")...)
 	if d := s.last("monitor-uri"); d != nil && s == p.front {
-		rules = append(rules, model.Rule{At: d.Source, When: model.Path(model.Raw.Exact(d.Arg(0))), Do: model.Status(http.StatusOK)})
+		when := model.Path(model.Raw.Exact(d.Arg(0)))
+		rules = append(rules, model.Rule{At: d.Source, When: when, Do: model.Status(http.StatusOK)})
 	}
 	rules = append(rules, p.ruleSet(s.all("http-request"), 0)...)
 	if d := cmp.Or(s.last("stats", "uri"), s.last("stats")); d != nil {
 		p.Listf(d.Source, "stats %s: nodes have no statistics page: use /metrics at the admin address", d.Arg(0))
 		if uri := s.value("stats", "uri"); strings.HasPrefix(uri, "/") && !strings.Contains(uri, "?") {
-			rules = append(rules, model.Rule{At: d.Source, When: model.Path(model.Raw.Prefix(uri)), Do: model.Status(http.StatusNotImplemented)})
+			when := model.Path(model.Raw.Prefix(uri))
+			rules = append(rules, model.Rule{At: d.Source, When: when, Do: model.Status(http.StatusNotImplemented)})
 		}
 	}
 	for _, d := range s.all("redirect") {
@@ -280,7 +282,7 @@ func (p *proxy) responseRules(keyword string) (rules []model.Rule) {
 				continue
 			}
 		}
-		p.Listf(d.Source, "%s: not converted: response_headers has only unconditional edits", d)
+		p.Listf(d.Source, "%s %s %s: only unconditional edits with simple values are converted", d.Name, d.Arg(0), d.Arg(1))
 	}
 	slices.Reverse(rules) // the first rule of the model edits the response last
 	return rules

@@ -101,7 +101,8 @@ func compile(regex string) automaton {
 	chars := make([]charSet, len(prog.Inst))
 	for pc := range prog.Inst {
 		inst := &prog.Inst[pc]
-		if inst.Op == syntax.InstEmptyWidth && syntax.EmptyOp(inst.Arg)&(syntax.EmptyWordBoundary|syntax.EmptyNoWordBoundary) != 0 {
+		const boundaries = syntax.EmptyWordBoundary | syntax.EmptyNoWordBoundary
+		if inst.Op == syntax.InstEmptyWidth && syntax.EmptyOp(inst.Arg)&boundaries != 0 {
 			return nil
 		}
 		for c := rune(0); c < 128 && len(inst.Rune) > 0; c++ {
@@ -201,6 +202,27 @@ func product(a, b automaton) (both automaton) {
 	return both
 }
 
+// meets reports whether both accept some text. It errs towards true.
+func (a automaton) meets(b automaton) bool {
+	if a == nil || b == nil {
+		return true
+	}
+	seen := make([]bool, len(a)*len(b))
+	var visit func(x, y int) bool
+	visit = func(x, y int) bool {
+		seen[x*len(b)+y] = true
+		for _, e := range a[x].edges {
+			for _, f := range b[y].edges {
+				if !seen[e.to*len(b)+f.to] && e.chars.and(f.chars) != (charSet{}) && visit(e.to, f.to) {
+					return true
+				}
+			}
+		}
+		return a[x].accepts && b[y].accepts
+	}
+	return visit(0, 0)
+}
+
 // live returns the states from which a text can still be accepted.
 func (a automaton) live() (states []int) {
 	isLive := make([]bool, len(a))
@@ -241,8 +263,12 @@ func (a automaton) includes(b automaton) bool {
 				}
 				rest = rest.minus(alike)
 				item = append(item[:1], sortedSet(item[1:])...)
-				if key := fmt.Sprint(item); !seen[key] {
-					seen[key], queue = true, append(queue, item)
+				var key []byte
+				for _, s := range item {
+					key = append(key, byte(s), byte(s>>8))
+				}
+				if !seen[string(key)] {
+					seen[string(key)], queue = true, append(queue, item)
 				}
 			}
 		}

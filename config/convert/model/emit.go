@@ -97,8 +97,13 @@ func (c *Config) routes(file string) (routes []*route) {
 		routes = append(routes, r)
 	}
 	routes = dropHidden(routes)
+	sections := map[*addressSet]*ipSection{}
 	for _, r := range routes {
-		if r.validate(c); r.why != nil {
+		r.validate(c)
+		if r.denied != nil && sections[r.denied] == nil {
+			sections[r.denied] = r.denied.denying()
+		}
+		if r.ip = sections[r.denied]; r.why != nil {
 			if r.why.File == "" {
 				r.why.File, r.why.Line = file, 1
 			}

@@ -27,7 +27,8 @@ func (c *Config) Listen(s Socket, o SocketOptions) {
 		c.sockets = make(map[Socket]SocketOptions)
 	}
 	if old, ok := c.sockets[s]; ok {
-		o = SocketOptions{old.TLS || o.TLS, old.HTTP3 || o.HTTP3, old.ProxyProtocol || o.ProxyProtocol, old.IPv4Only && o.IPv4Only}
+		o.TLS, o.HTTP3 = old.TLS || o.TLS, old.HTTP3 || o.HTTP3
+		o.ProxyProtocol, o.IPv4Only = old.ProxyProtocol || o.ProxyProtocol, old.IPv4Only && o.IPv4Only
 	}
 	c.sockets[s] = o
 }
@@ -87,7 +88,8 @@ func (c *Config) addListeners(s *server, file string) map[Socket]string {
 	names := map[Socket]string{}
 	for i, at := range c.openSockets() {
 		o := c.sockets[at]
-		l := listener{fmt.Sprintf("port-%d", at.Port), at.Host, at.Port, o.TLS, o.HTTP3 && o.TLS && !o.ProxyProtocol, o.ProxyProtocol}
+		http3 := o.HTTP3 && o.TLS && !o.ProxyProtocol
+		l := listener{fmt.Sprintf("port-%d", at.Port), at.Host, at.Port, o.TLS, http3, o.ProxyProtocol}
 		if at.Host != "" {
 			l.Name = strings.NewReplacer(".", "-", ":", "-").Replace(strings.Trim(at.Host, ":")) + "-" + l.Name
 		} else if o.IPv4Only {

@@ -65,7 +65,9 @@ func (g *generator) cond(depth int) (*Cond, func(request) bool) {
 		return Path(p), func(r request) bool { return e.MatchString(r.path) }
 	case n < 31:
 		host := pick(g, someHosts...)
-		return Hosts(host), func(r request) bool { return r.host == host || host[0] == '*' && strings.HasSuffix(r.host, host[1:]) }
+		return Hosts(host), func(r request) bool {
+			return r.host == host || host[0] == '*' && strings.HasSuffix(r.host, host[1:])
+		}
 	case n < 33:
 		return Methods("POST"), func(r request) bool { return r.method == "POST" }
 	case n < 35:
@@ -181,7 +183,8 @@ func TestRandomRules(t *testing.T) {
 		node := serve(t, resources)
 		for range 200 {
 			r := request{
-				host: pick(g, "a.test", "b.test", "x.a.test", "other"), path: pick(g, somePaths...), method: pick(g, "GET", "POST"),
+				host: pick(g, "a.test", "b.test", "x.a.test", "other"), path: pick(g, somePaths...),
+				method: pick(g, "GET", "POST"),
 				header: pick(g, "", "1", "2"), client: netip.MustParseAddr(pick(g, "10.0.0.1", "10.1.0.1", "::1", "192.0.2.1")),
 				unknown: pick(g, true, false),
 			}

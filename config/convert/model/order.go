@@ -2,6 +2,7 @@ package model
 
 import (
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -47,7 +48,8 @@ func simplify(routes []*route) []*route {
 		return routes
 	}
 	for i, r := range routes {
-		if r.path == nil || r.path.kind != kindPrefix || !strings.HasSuffix(r.path.lead, "/") || strings.HasSuffix(r.path.lead, "//") {
+		if r.path == nil || r.path.kind != kindPrefix || !strings.HasSuffix(r.path.lead, "/") ||
+			strings.HasSuffix(r.path.lead, "//") {
 			continue
 		}
 		bare := r.region
@@ -63,11 +65,12 @@ func simplify(routes []*route) []*route {
 			continue
 		}
 		for _, later := range routes[i+1:] {
-			if later.key == r.key && !later.closed && later.covers(&r.region) {
+			same := later.key == r.key && reflect.DeepEqual(later.ip, r.ip)
+			if same && !later.closed && later.covers(&r.region) {
 				routes = slices.Delete(routes, i, i+1)
 				break
 			}
-			if later.key != r.key && later.overlaps(&r.region) {
+			if !same && later.overlaps(&r.region) {
 				break
 			}
 		}
@@ -98,15 +101,16 @@ func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 			continue
 		}
 		exposed = true
-		if status := r.action.status(); r.action.refuses() && status != http.StatusUnauthorized && status != http.StatusForbidden {
+		status := r.action.status()
+		if r.action.refuses() && status != http.StatusUnauthorized && status != http.StatusForbidden {
 			// Nodes route /a;x like /a, unless the path of the route for /a;x has a semicolon.
 			path := Prefix("/")
 			if r.path != nil {
 				path = r.path
 			}
 			r.path = newPattern(kindRegex, path.lead, path.regex+";?")
-			r.anyIP = decodes && status != http.StatusNotFound && r.denied == nil
-			if r.anyIP {
+			if decodes && status != http.StatusNotFound && r.ip == nil {
+				r.ip = &ipSection{Allow: []string{"0.0.0.0/0", "::/0"}}
 				r.comment = "With ip, nodes also refuse other spellings of these paths."
 			}
 		}

@@ -85,8 +85,7 @@ func (p *Pattern) overlaps(o *Pattern) bool {
 	case p.kind != kindRegex && o.kind != kindRegex:
 		return p.covers(o) || o.covers(p) || p.kind != kindExact && o.kind != kindExact
 	}
-	both := product(p.automaton(), o.automaton())
-	return both == nil || len(both.live()) > 0
+	return p.automaton().meets(o.automaton())
 }
 
 // covers reports whether all matches of o match p. It errs towards false.

@@ -17,13 +17,13 @@ import (
 type route struct {
 	region
 	outcome
-	// key is equal for routes that do the same.
+	// key is equal for routes that do the same, apart from ip.
 	key      string
 	priority int
 	// widened is set if the path gained a match that an earlier route takes.
 	widened bool
-	// anyIP adds an ip section that allows all clients.
-	anyIP   bool
+	// ip is shared by routes with the same clients. It is set after validation, because block lists are long.
+	ip      *ipSection
 	comment string
 	hidden  []*route // by a closed route
 }
@@ -80,8 +80,8 @@ func (r *route) section() *routeSection {
 			s.Headers[http.CanonicalHeaderKey(f.name)] = value
 		}
 	}
-	if r.anyIP {
-		s.Options["ip"] = &ipSection{Allow: []string{"0.0.0.0/0", "::/0"}}
+	if r.ip != nil {
+		s.Options["ip"] = r.ip
 	}
 	if r.action.Backends == nil || s.Match == "regex" || s.Path == "/" && s.Match == "" {
 		return s
@@ -109,9 +109,6 @@ func (o *outcome) section() *routeSection {
 	}
 	if a.Auth != nil {
 		s.Options["auth"] = a.Auth
-	}
-	if o.denied != nil {
-		s.Options["ip"] = o.denied.denying()
 	}
 	if edits := foldEdits(a.Request); edits != nil {
 		s.Options["request_headers"] = edits

@@ -135,7 +135,8 @@ func (p *regexEncoder) encode(e *syntax.Regexp, repeated bool) string {
 	case syntax.OpStar, syntax.OpPlus, syntax.OpQuest, syntax.OpRepeat:
 		operator := *e
 		operator.Sub = []*syntax.Regexp{{Op: syntax.OpLiteral, Rune: []rune{'x'}}}
-		if op := e.Sub[0].Op; op != syntax.OpCapture && op != syntax.OpAlternate && op != syntax.OpCharClass && len(subs[0]) != 1 {
+		op := e.Sub[0].Op
+		if op != syntax.OpCapture && op != syntax.OpAlternate && op != syntax.OpCharClass && len(subs[0]) != 1 {
 			subs[0] = "(?:" + subs[0] + ")"
 		}
 		return subs[0] + operator.String()[1:]

@@ -81,7 +81,8 @@ func (r request) handler() []model.Rule {
 	if try != nil && !strings.HasPrefix(r.block.Arg(0), "@") && r.rewritten == nil {
 		name := try.Arg(len(try.Args) - 1)
 		all := r.server.scope.own("location")
-		if i := slices.IndexFunc(all, func(d *directive) bool { return strings.HasPrefix(name, "@") && d.Arg(0) == name }); i >= 0 {
+		i := slices.IndexFunc(all, func(d *directive) bool { return d.Arg(0) == name })
+		if i >= 0 && strings.HasPrefix(name, "@") {
 			r.Listf(try.Source, "%s: nodes do not serve files, so all requests go to %s", try, name)
 			r.scope = r.server.scope
 			return r.enter(locationOf(all[i])).handle()

@@ -225,12 +225,14 @@ func (c *converter) selectServer() []model.Rule {
 func (c *converter) hasRival(s *server, hosts []string) bool {
 	covers := func(a, b string) bool { return a == b || strings.HasPrefix(a, "*") && strings.HasSuffix(b, a[1:]) }
 	for _, other := range c.servers {
-		if other == s || !slices.ContainsFunc(s.sockets, func(at model.Socket) bool { return slices.Contains(other.sockets, at) }) {
+		shared := func(at model.Socket) bool { return slices.Contains(other.sockets, at) }
+		if other == s || !slices.ContainsFunc(s.sockets, shared) {
 			continue
 		}
 		names, patterns := other.hosts()
 		for _, host := range hosts {
-			if patterns != nil || slices.ContainsFunc(names, func(name string) bool { return covers(name, host) || covers(host, name) }) {
+			overlaps := func(name string) bool { return covers(name, host) || covers(host, name) }
+			if patterns != nil || slices.ContainsFunc(names, overlaps) {
 				return true
 			}
 		}
@@ -261,7 +263,7 @@ func (c *converter) tls(s *server) (rules []model.Rule) {
 	}
 	files, keys := s.scope.all("ssl_certificate"), s.scope.all("ssl_certificate_key")
 	for i, file := range files {
-		if i >= len(keys) || strings.Contains(file.Arg(0)+keys[i].Arg(0), "$") || file.Arg(0) == "" || keys[i].Arg(0) == "" {
+		if i >= len(keys) || !isFileName(file.Arg(0)) || !isFileName(keys[i].Arg(0)) {
 			c.Listf(file.Source, "%s: add the certificate and its key to ssl.certificates", file.Name)
 			continue
 		}
@@ -273,7 +275,8 @@ func (c *converter) tls(s *server) (rules []model.Rule) {
 		}
 	}
 	closeTLS := func(d *directive, message string) {
-		rules = append(rules, model.Rule{When: c.socketsWhere(s, c.IsTLS), Block: []model.Rule{c.Close(d.Source, "%s: %s", d, message)}})
+		closed := []model.Rule{c.Close(d.Source, "%s: %s", d, message)}
+		rules = append(rules, model.Rule{When: c.socketsWhere(s, c.IsTLS), Block: closed})
 	}
 	if d := s.scope.find("ssl_reject_handshake"); d != nil && d.Arg(0) == "on" {
 		closeTLS(d, "nodes complete the handshake with the default certificate")
@@ -287,6 +290,12 @@ func (c *converter) tls(s *server) (rules []model.Rule) {
 		}
 	}
 	return rules
+}
+
+// isFileName reports whether a certificate or key is a fixed file, and not inline data or a variable.
+func isFileName(text string) bool {
+	scheme, _, found := strings.Cut(text, ":")
+	return text != "" && !strings.Contains(text, "$") && !(found && model.OneOf(scheme, "data engine store"))
 }
 
 // trustProxies converts the real_ip module. Nodes have one list of proxies, and read only X-Forwarded-For or the PROXY

@@ -57,7 +57,9 @@ func (r request) proxy(pass *directive) []model.Rule {
 }
 
 func (r request) setsHost() bool {
-	return slices.ContainsFunc(r.scope.all("proxy_set_header"), func(d *directive) bool { return strings.EqualFold(d.Arg(0), "Host") })
+	return slices.ContainsFunc(r.scope.all("proxy_set_header"), func(d *directive) bool {
+		return strings.EqualFold(d.Arg(0), "Host")
+	})
 }
 
 var pathVariable = regexp.MustCompile(`^\$\{?(request_uri|uri)\b`)

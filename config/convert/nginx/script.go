@@ -31,7 +31,7 @@ func (r *request) steps(block []*directive, next func(request) []model.Rule, out
 		switch d.Name {
 		case "set":
 			if model.OneOf(d.Arg(0), "$args $query_string") {
-				return append(rules, r.close(d, "use rewrite.query")...), true
+				return append(rules, r.Close(d.Source, "set %s: use rewrite.query", d.Arg(0))), true
 			}
 			value := r.substitute(d.Arg(1))
 			if r.assign(d.Arg(0), &value); numberedVariable.MatchString(value) { // groups can change before it is used
@@ -147,7 +147,8 @@ func (r request) rewrite(d *directive, next func(request) []model.Rule, isLast b
 	rule := model.Rule{At: d.Source}
 	rule.When, r.groups = r.pathRegex(d, d.Arg(0), false)
 	target, flag := d.Arg(1), d.Arg(2)
-	absolute := strings.HasPrefix(target, "http://") || strings.HasPrefix(target, "https://") || strings.HasPrefix(target, "$scheme")
+	absolute := strings.HasPrefix(target, "http://") || strings.HasPrefix(target, "https://") ||
+		strings.HasPrefix(target, "$scheme")
 	switch {
 	case flag == "permanent" || flag == "redirect" || absolute:
 		status := http.StatusFound
@@ -210,7 +211,7 @@ func (r *request) condition(d *directive) *model.Cond {
 
 // compare returns the condition that a variable equals a value (operator =) or matches a regex (~ and ~*).
 func (r *request) compare(d *directive, variable, operator, value string) *model.Cond {
-	const unsupported = "%s: this condition on %s is not supported"
+	const unsupported = "if: this condition on %s is not supported" // without the value, which may be a secret
 	isRegex, regex := operator != "=", value
 	if isRegex {
 		r.groups = nil
@@ -228,12 +229,12 @@ func (r *request) compare(d *directive, variable, operator, value string) *model
 	}
 	e, err := regexp.Compile(regex)
 	if err != nil || !isRegex && strings.Contains(value, "$") {
-		return r.Unknown(d.Source, unsupported, d, variable)
+		return r.Unknown(d.Source, unsupported, variable)
 	}
 	if assigned, ok := r.variables[name]; ok {
 		switch {
 		case assigned == nil || strings.Contains(*assigned, "$"):
-			return r.Unknown(d.Source, unsupported, d, variable)
+			return r.Unknown(d.Source, unsupported, variable)
 		case e.MatchString(*assigned):
 			return nil
 		}
@@ -264,7 +265,7 @@ func (r *request) compare(d *directive, variable, operator, value string) *model
 			return model.Path(p)
 		}
 	case model.OneOf(name, "host http_host request_uri"):
-		return r.UnknownURL(d.Source, unsupported, d, variable)
+		return r.UnknownURL(d.Source, unsupported, variable)
 	case name == "remote_addr" && !isRegex:
 		if ip, err := netip.ParseAddr(value); err == nil {
 			return r.clients(netip.PrefixFrom(ip, ip.BitLen()))
@@ -280,7 +281,7 @@ func (r *request) compare(d *directive, variable, operator, value string) *model
 		}
 		return model.Header(header, p)
 	}
-	return r.Unknown(d.Source, unsupported, d, variable)
+	return r.Unknown(d.Source, unsupported, variable)
 }
 
 func (c *converter) clients(network netip.Prefix) *model.Cond {
