@@ -7,8 +7,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Select returns the coding for a client: that with the highest quality in Accept-Encoding, and the first of the policy's among equals. It
-// returns 0 if the client does not accept any, or prefers an uncompressed body (RFC 9110 section 12.5.3).
+// Select returns the coding with the highest quality in Accept-Encoding; the policy's order breaks ties. It returns 0
+// if the client accepts none, or prefers an uncompressed body (RFC 9110 section 12.5.3).
 func (p *Policy) Select(r *http1.Request) Coding {
 	if !r.Has(http1.AcceptEncoding) || hasDirective(&r.Head, "no-transform") { // RFC 9111 section 5.2.1.6
 		return 0
@@ -28,10 +28,10 @@ func (p *Policy) Select(r *http1.Request) Coding {
 	return chosen
 }
 
-// identity stands for an uncompressed body among the qualities.
+// identity is the index of the uncompressed coding in qualities.
 const identity Coding = 0
 
-// qualities are those of Accept-Encoding in thousandths, each with 1 added. 0: the coding is not listed.
+// qualities holds the Accept-Encoding weights in thousandths, plus 1. 0 means that the coding is not listed.
 type qualities struct {
 	listed [numCodings]int
 	others int // of "*"
@@ -67,14 +67,16 @@ func (q *qualities) add(element []byte) {
 	}
 }
 
-// qualityOf returns the weight in thousandths (RFC 9110 section 12.4.2). An invalid one is 0: an uncompressed body is always right.
+// qualityOf returns the weight in thousandths (RFC 9110 section 12.4.2). An invalid weight is 0, since an
+// uncompressed body is always safe.
 func qualityOf(parameters []byte) int {
 	name, value, found := bytes.Cut(bytes.TrimSpace(parameters), []byte("="))
 	if len(bytes.TrimSpace(parameters)) == 0 {
 		return 1000
 	}
 	value = bytes.TrimSpace(value)
-	if !found || !http1.EqualFold(bytes.TrimSpace(name), "q") || len(value) == 0 || len(value) > len("0.000") || len(value) > 1 && value[1] != '.' {
+	if !found || !http1.EqualFold(bytes.TrimSpace(name), "q") || len(value) == 0 || len(value) > len("0.000") ||
+		len(value) > 1 && value[1] != '.' {
 		return 0
 	}
 	quality, unit := 0, 1000

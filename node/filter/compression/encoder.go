@@ -12,16 +12,16 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// codec is what the encoders of all libraries have in common.
+// codec is the interface that the libraries' encoders share.
 type codec interface {
 	io.Writer
-	// Flush writes all that was given to Write, so that the client can decode it.
+	// Flush writes out pending data, so that the client can decode it.
 	Flush() error
 	Close() error
 	Reset(io.Writer)
 }
 
-// Encoders has idle encoders for reuse. The zero value is ready to use, also concurrently.
+// Encoders pools idle encoders. The zero value is ready for concurrent use.
 type Encoders struct {
 	idle [numCodings]sync.Pool
 }
@@ -43,13 +43,13 @@ func (e *Encoders) Start(c Coding, w io.Writer) Encoder {
 	return Encoder{idle, pool}
 }
 
-// Release makes the encoder available for another body, whether this one is complete or not. The encoder must not be used afterwards.
+// Release returns the encoder to its pool, even if the body is incomplete. It must not be used afterwards.
 func (e Encoder) Release() {
-	e.Reset(io.Discard) // it must not keep the writer in memory
+	e.Reset(io.Discard) // drop the reference to the writer
 	e.pool.Put(e.codec)
 }
 
-// windowBits is the logarithm of how far zstd and Brotli look back, in bytes. It determines their memory.
+// windowBits is the base 2 logarithm of the zstd and Brotli window size in bytes, which determines their memory use.
 const windowBits = 17
 
 // Memory returns the size of an encoder in bytes.
@@ -60,14 +60,16 @@ func Memory(c Coding) int {
 	return 832 << 10
 }
 
-// newCodec returns an encoder with the fastest settings. Better ones take two to four times as long, to save a tenth.
+// newCodec returns an encoder with the fastest settings. Higher levels take two to four times as long to save a
+// tenth.
 func newCodec(c Coding) codec {
 	switch c {
 	case resourcev1.Coding_CODING_GZIP:
 		w, err := gzip.NewWriterLevel(nil, gzip.BestSpeed)
 		return checked(w, err)
 	case resourcev1.Coding_CODING_ZSTD:
-		w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<windowBits),
+		w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
+			zstd.WithWindowSize(1<<windowBits),
 			zstd.WithLowerEncoderMem(true), zstd.WithEncoderCRC(false))
 		return checked(w, err)
 	case resourcev1.Coding_CODING_BR:

@@ -6,15 +6,16 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// A compressed body is another representation than the backend's, so that it must not have the same strong entity tag (RFC 9110 section 8.8.1).
-// Its tag is weak, and has a mark: "abc" becomes W/"abc~z". When the client sends the tag back, the backend gets "abc" again. Without the
-// mark, backends that compare tags as text would never find an unchanged page, and none would accept the tag in If-Match.
+// A compressed body is a different representation, so it must not share the backend's strong entity tag (RFC 9110
+// section 8.8.1). Its tag is weak and marked: "abc" becomes W/"abc~z", and the backend gets "abc" back in conditional
+// requests. Without the mark, backends that compare tags as text would never respond with 304, and none would accept
+// the tag in If-Match.
 
 const mark = `~z"`
 
 var weak = []byte("W/")
 
-// AppendTag appends the entity tag for the compressed form of a body with this one. A tag that is weak already stays as it is.
+// AppendTag appends the entity tag of the compressed body, given the original's tag. A weak tag is unchanged.
 func AppendTag(out, tag []byte) []byte {
 	if len(tag) < 2 || tag[0] != '"' || tag[len(tag)-1] != '"' {
 		return append(out, tag...)
@@ -22,7 +23,7 @@ func AppendTag(out, tag []byte) []byte {
 	return append(append(append(out, weak...), tag[:len(tag)-1]...), mark...)
 }
 
-// AppendOriginals appends the list of a conditional request with the backend's own tags.
+// AppendOriginals appends a list of entity tags, with the backend's tags in place of marked ones.
 func AppendOriginals(out, list []byte) []byte {
 	for len(list) > 0 {
 		end := endOfTag(list)
@@ -55,7 +56,7 @@ func endOfTag(list []byte) int {
 	return begin + 1 + length + 1
 }
 
-// HasTag reports whether the client has the compressed form of a body with this tag: its request was conditional, and named it.
+// HasTag reports whether If-None-Match names the compressed form of tag.
 func HasTag(r *http1.Request, tag []byte) bool {
 	if len(tag) < 2 || tag[0] != '"' {
 		return false

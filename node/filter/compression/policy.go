@@ -15,18 +15,19 @@ import (
 // Coding is a content coding. The zero value is none.
 type Coding = resourcev1.Coding
 
-// numCodings is the number of values, with that of no coding.
+// numCodings is the number of values, including the zero value.
 const numCodings = resourcev1.Coding_CODING_GZIP + 1
 
 // Name returns the coding's name in Content-Encoding.
 func Name(c Coding) string { return names[c] }
 
-var names = map[Coding]string{resourcev1.Coding_CODING_ZSTD: "zstd", resourcev1.Coding_CODING_BR: "br", resourcev1.Coding_CODING_GZIP: "gzip"}
+var names = map[Coding]string{resourcev1.Coding_CODING_ZSTD: "zstd", resourcev1.Coding_CODING_BR: "br",
+	resourcev1.Coding_CODING_GZIP: "gzip"}
 
 // Policy is the compiled compression section of a route. It is immutable and safe for concurrent use.
 type Policy struct {
 	codings []Coding // in the order of preference
-	types   []string // empty: isText decides
+	types   []string // if empty, isText decides
 	least   int64
 }
 
@@ -35,7 +36,7 @@ func New(c *resourcev1.Compression) *Policy {
 	return &Policy{codings: slices.Clone(c.GetAlgorithms()), types: slices.Clone(c.GetTypes()), least: int64(c.GetMinBytes())}
 }
 
-// IsLong reports whether a body with this length is long enough.
+// IsLong reports whether a body of this length is worth compressing.
 func (p *Policy) IsLong(length int64) bool { return length > 0 && length >= p.least }
 
 // Varies reports whether some clients get the response compressed, so that caches must compare Accept-Encoding. That
@@ -79,11 +80,12 @@ func hasDirective(h *http1.Head, directive string) bool {
 	return false
 }
 
-// covers reports whether bodies of a type are compressed.
+// covers reports whether bodies of a media type are compressed.
 func (p *Policy) covers(kind []byte) bool {
 	kind, _, _ = bytes.Cut(kind, []byte(";"))
 	kind = bytes.ToLower(bytes.TrimSpace(kind))
-	if bytes.HasPrefix(kind, []byte("application/grpc")) || bytes.HasPrefix(kind, []byte("application/connect+")) { // their messages are compressed one by one
+	// These protocols compress each message.
+	if bytes.HasPrefix(kind, []byte("application/grpc")) || bytes.HasPrefix(kind, []byte("application/connect+")) {
 		return false
 	}
 	if len(p.types) == 0 {
@@ -95,12 +97,14 @@ func (p *Policy) covers(kind []byte) bool {
 	})
 }
 
-// isText reports whether a type is compressed by default. Event streams are not: each would keep its encoder for as long as a page is open.
+// isText reports whether a media type is compressed by default. Event streams are not, because each would hold an
+// encoder while its page is open.
 func isText(kind string) bool {
 	switch kind {
 	case "text/event-stream":
 		return false
-	case "application/json", "application/javascript", "application/x-javascript", "application/xml", "application/x-ndjson", "application/wasm",
+	case "application/json", "application/javascript", "application/x-javascript", "application/xml",
+		"application/x-ndjson", "application/wasm",
 		"application/yaml", "application/toml", "application/sql", "application/graphql", "application/x-www-form-urlencoded",
 		"application/vnd.ms-fontobject", "font/ttf", "font/otf", "image/bmp", "image/x-icon", "image/vnd.microsoft.icon":
 		return true

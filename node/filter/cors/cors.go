@@ -1,8 +1,8 @@
-// Package cors decides which web pages may use a route from a browser, and writes the header fields that say so
+// Package cors implements the cors option: it responds to preflights and sets the CORS response headers
 // (https://fetch.spec.whatwg.org/#http-cors-protocol).
 //
-// It does not refuse requests: a browser sends most of them before it reads the fields, and other clients ignore them. WebSockets are not part
-// of the protocol; a backend that authenticates them by cookies has to compare Origin itself.
+// It is not access control: browsers send simple requests before they see the headers, and other clients ignore them.
+// CORS does not cover WebSockets, so a backend that authenticates them by cookie must check Origin itself.
 package cors
 
 import (
@@ -22,14 +22,15 @@ type Policy struct {
 	everyone bool
 	origins  []string
 	sites    []site
-	// The lists are those of the fields; empty: the route has none. "*" stands for whatever the browser asks for.
+	// These are header values, or empty if unset. "*" allows whatever the browser requests.
 	methods, headers, exposed string
 	exposedToRPC              string // exposed and rpcFields
 	credentials               bool
 	maxAge                    string
 }
 
-// site is every origin whose host is below a domain: scheme is "https://", and domain is ".example.com" or ".example.com:8443".
+// site matches every origin below a domain. scheme is like "https://", and domain like ".example.com" or
+// ".example.com:8443".
 type site struct{ scheme, domain string }
 
 const anything = "*"
@@ -37,7 +38,8 @@ const anything = "*"
 // New compiles a policy.
 func New(c *resourcev1.Cors) *Policy {
 	p := &Policy{
-		methods: strings.Join(c.GetMethods(), ", "), headers: strings.Join(c.GetHeaders(), ", "), exposed: strings.Join(c.GetExpose(), ", "),
+		methods: strings.Join(c.GetMethods(), ", "), headers: strings.Join(c.GetHeaders(), ", "),
+		exposed:     strings.Join(c.GetExpose(), ", "),
 		credentials: c.GetCredentials(), maxAge: strconv.FormatInt(int64(c.GetMaxAge().AsDuration().Seconds()), 10),
 	}
 	if p.exposedToRPC = p.exposed; p.exposed != anything {
@@ -57,7 +59,8 @@ func New(c *resourcev1.Cors) *Policy {
 	return p
 }
 
-// Allows reports whether pages of an origin may read responses. Browsers send origins in lower case and without a default port.
+// Allows reports whether pages of an origin may read responses. Browsers send origins in lower case and without a
+// default port.
 func (p *Policy) Allows(origin []byte) bool {
 	if len(origin) == 0 {
 		return false
@@ -72,8 +75,7 @@ func (s site) has(origin []byte) bool {
 	return isScheme && isBelow && len(name) > 0 && bytes.IndexFunc(name, notInName) < 0
 }
 
-// notInName reports whether a character does not occur in the names of a host. An origin of another kind, such as a scheme with a path, must not
-// match because of its end.
+// notInName reports whether c is invalid in a host name. It keeps an origin with a path from matching by its suffix.
 func notInName(c rune) bool {
 	return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' && c != '.' && c != '_'
 }
@@ -83,7 +85,7 @@ const (
 	headersAsked = "access-control-request-headers"
 )
 
-// Announced returns the method that a preflight asks for. It is nil if r is none: an OPTIONS request without this field is for the backend.
+// Announced returns the method that a preflight announces, or nil if r is not a preflight.
 func Announced(r *http1.Request) []byte {
 	if r.Method != http1.OPTIONS || !r.Has(http1.Origin) {
 		return nil
@@ -94,8 +96,9 @@ func Announced(r *http1.Request) []byte {
 	return nil
 }
 
-// AppendPreflight appends the fields of the response to a preflight. It returns false if the page's origin is not allowed. A method or header
-// that is not allowed is no reason to refuse: the browser compares the lists, and names what is missing to the page's developer.
+// AppendPreflight appends the headers of a preflight response, or reports false if the origin is not allowed. A
+// disallowed method or header is not rejected here: the browser compares the lists, and tells the developer what is
+// missing.
 func (p *Policy) AppendPreflight(out []byte, r *http1.Request) (_ []byte, allowed bool) {
 	if !p.Allows(r.Get(http1.Origin)) {
 		return out, false
@@ -107,8 +110,8 @@ func (p *Policy) AppendPreflight(out []byte, r *http1.Request) (_ []byte, allowe
 	return append(out, "\r\nVary: Origin, Access-Control-Request-Method, Access-Control-Request-Headers\r\n"...), true
 }
 
-// appendList appends a field with a list. For "*", it is what the browser asks for: with credentials, browsers take "*" literally, and it never
-// includes Authorization.
+// appendList appends a header with a list. For "*" it echoes what the browser requests, because browsers take "*"
+// literally with credentials, and it never covers Authorization.
 func appendList(out []byte, field, list string, r *http1.Request, asked string) []byte {
 	if list != anything {
 		if list == "" {
@@ -127,7 +130,7 @@ func appendList(out []byte, field, list string, r *http1.Request, asked string) 
 func (p *Policy) appendOrigin(out []byte, r *http1.Request) []byte {
 	out = append(out, "Access-Control-Allow-Origin: "...)
 	if p.everyone {
-		return append(out, "*\r\n"...) // never with credentials: the parser refuses both together
+		return append(out, "*\r\n"...) // the config parser rejects "*" with credentials
 	}
 	out = append(append(out, r.Get(http1.Origin)...), "\r\n"...)
 	if p.credentials {
@@ -142,10 +145,10 @@ func isField(name []byte) bool {
 	return len(name) > len(prefix) && http1.EqualFold(name[:len(prefix)], prefix)
 }
 
-// rpcFields have the result of a gRPC-Web call that fails before its first message. Its clients cannot work without them.
+// rpcFields carry the status of a gRPC-Web call that fails before its first message, so its clients need them.
 const rpcFields = "Grpc-Status, Grpc-Message, Grpc-Status-Details-Bin"
 
-// AppendFields appends the fields of a response that is not one to a preflight. There are none for other origins than the allowed ones.
+// AppendFields appends the headers of a non-preflight response, if the origin is allowed.
 func (p *Policy) AppendFields(out []byte, r *http1.Request) []byte {
 	if !p.everyone && !p.Allows(r.Get(http1.Origin)) {
 		return out

@@ -36,8 +36,8 @@ func AcceptIn(head []byte) string {
 	return strings.Join(list, ",")
 }
 
-// preferred returns the type with the highest quality in accept (RFC 9110 section 12.5.1), or first if the client has no
-// preference. Ties go to a named type over a wildcard, and then to the earlier one: many JSON clients send
+// preferred returns the type with the highest quality in accept (RFC 9110 section 12.5.1), or first if the client has
+// no preference. Ties go to a named type over a wildcard, and then to the earlier one: many JSON clients send
 // "application/json, text/plain, */*".
 func preferred(accept, first string) string {
 	ranges := parseAccept(accept)

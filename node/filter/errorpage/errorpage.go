@@ -13,12 +13,12 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Text is a page as written, cut at its variables. Routes share it.
+// Text is a page template, split at its variables. Routes share it.
 type Text []part
 
 type part struct {
 	literal  string
-	variable variable // behind literal
+	variable variable // follows literal
 }
 
 type variable uint8
@@ -32,7 +32,7 @@ const (
 
 var variables = map[string]variable{"{status}": status, "{reason}": reason, "{request_id}": requestID}
 
-// Parse cuts a page at its variables. Other braces are text: pages have style sheets and scripts.
+// Parse splits a page at its variables. Other braces are literal, since pages contain CSS and scripts.
 func Parse(page string) (t Text) {
 	begin := 0
 	for i := 0; i < len(page); i++ {
@@ -51,14 +51,14 @@ func Parse(page string) (t Text) {
 
 const longestVariable = len("{request_id}")
 
-// Page is the page of a route for some statuses.
+// Page is a custom error page.
 type Page struct {
-	// Type is its media type: text/html, text/plain or application/json.
+	// Type is the media type: text/html, text/plain or application/json.
 	Type string
 	text Text
 }
 
-// Append appends the page. The client may have chosen the ID, so that it is escaped.
+// Append appends the page. The request ID is escaped, because the client may have chosen it.
 func (p *Page) Append(out []byte, code int, id string) []byte {
 	for _, part := range p.text {
 		out = append(out, part.literal...)
@@ -88,15 +88,15 @@ func (p *Page) escape(text string) string {
 	return text
 }
 
-// Set has the pages of a route.
+// Set holds a route's custom error pages.
 type Set struct {
-	// Backend is set if the pages also replace the bodies of the backend's errors.
+	// Backend reports whether the pages also replace the bodies of backend errors.
 	Backend bool
 	pages   map[int]*Page
 	classes map[int]*Page // by the first digit
 }
 
-// New compiles the pages of a route. text returns a text by its name, or nil.
+// New compiles a route's pages. text returns the named template, or nil.
 func New(m *resourcev1.ErrorPages, text func(name string) Text) (*Set, error) {
 	s := &Set{Backend: m.GetBackend(), pages: make(map[int]*Page), classes: make(map[int]*Page)}
 	for _, p := range m.GetPages() {

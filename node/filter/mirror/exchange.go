@@ -13,21 +13,21 @@ import (
 
 // Copy is a copy of a request.
 type Copy struct {
-	// Request is the whole request in HTTP/1.1. It is not changed afterwards.
+	// Request is the whole request in HTTP/1.1 format. It must not be modified.
 	Request []byte
 	Method  http1.Method
 	// Memory is released when the copy has ended or is dropped.
 	Memory budget.Claim
-	// HTTP2 sends it over HTTP/2.
+	// HTTP2 selects HTTP/2 for the connection.
 	HTTP2 bool
-	// Translate changes a new connection to the mirror, for calls of browsers; nil: it stays as it is.
+	// Translate, if not nil, wraps a new connection, to translate gRPC-Web and Connect.
 	Translate func(net.Conn) net.Conn
 }
 
 const (
-	// responseBuffer is for reading responses, in bytes. It grows for a long head.
+	// responseBuffer is the initial size of the response buffer in bytes.
 	responseBuffer = http1.Headroom + 4<<10
-	// maxDropped is how much of a response's body is read so that the connection can be reused.
+	// maxDropped limits the response bytes that are discarded in order to reuse the connection.
 	maxDropped = 1 << 20
 )
 
@@ -71,8 +71,8 @@ func (t *Target) connect(ctx context.Context, c Copy) (*upstream.Conn, error) {
 	return t.backend.Open(ctx)
 }
 
-// drop sends a copy, and reads the response without using it. It reports whether the connection can be reused. The error means that there was no
-// complete response head.
+// drop sends a copy and discards the response. It reports whether the connection can be reused. An error means that
+// no complete response head arrived.
 func drop(conn io.ReadWriter, c Copy) (reusable bool, err error) {
 	if _, err := conn.Write(c.Request); err != nil {
 		return false, fmt.Errorf("send the copy: %w", err)

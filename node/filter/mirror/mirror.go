@@ -1,10 +1,11 @@
-// Package mirror sends copies of requests to a further backend and drops the responses, to try a new version with real traffic.
+// Package mirror sends copies of requests to an additional backend and discards the responses, to test a new version
+// with real traffic.
 //
-// A mirror must not affect the requests that it copies: the caller passes a copy after the original request has ended, Send does not block, and a mirror
-// that is slow or hangs loses copies instead of taking memory. The package does not select requests by their content, and does not write their heads.
+// A mirror must not affect the original requests: the engine builds the copy after the response, Send does not block,
+// and a slow mirror loses copies instead of using memory.
 //
-// Order of calls: NewSender once, and NewTarget for each route with a mirror. Acquire and Release of a target are for the generations that use its route.
-// At the end, Sender.Close.
+// Call NewSender once, and NewTarget for each route with a mirror. Each generation that uses the route calls the
+// target's Acquire and Release. Finally, call Sender.Close.
 package mirror
 
 import (
@@ -25,13 +26,13 @@ const (
 	MaxBody = 64 << 10
 	// Overhead is the memory of a copy in addition to its request: its goroutine, connection and response buffer.
 	Overhead = 16 << 10
-	// maxActive is how many copies a target has at the same time. With their heads, they take at most 8 MiB.
+	// maxActive limits a target's concurrent copies. With their heads, they take at most 8 MiB.
 	maxActive = 64
-	// timeout is for a copy and its whole response.
+	// timeout covers sending a copy and reading its whole response.
 	timeout = 10 * time.Second
 )
 
-// Counts are the copies of a route's requests, since the node started.
+// Counts counts a route's copies since the node started.
 type Counts struct {
 	Sent    uint64 // the mirror has responded, with any status
 	Dropped uint64 // not sent: the body was too long, or too many copies were in progress
@@ -40,7 +41,7 @@ type Counts struct {
 
 type counters struct{ sent, dropped, failed atomic.Uint64 }
 
-// Target is the mirror of a route. Its methods may be called concurrently.
+// Target is a route's mirror. It is safe for concurrent use.
 type Target struct {
 	backend *upstream.Backend
 	percent uint32
@@ -49,7 +50,7 @@ type Target struct {
 	uses    atomic.Int32
 }
 
-// NewTarget returns a target that gets a share of the requests, in percent. It owns the caller's reference to the backend.
+// NewTarget returns a target that gets percent of the requests. It takes over the caller's reference to the backend.
 func NewTarget(b *upstream.Backend, percent uint32) *Target {
 	return &Target{backend: b, percent: percent, counts: &counters{}}
 }
@@ -69,7 +70,7 @@ func (t *Target) FilterForward(_ *filter.Context, h *filter.Header) error {
 	return nil
 }
 
-// Acquire is called by each generation that uses the target, and Release when it has ended. The last one releases the backend.
+// Acquire adds a generation's reference to the target. The last Release releases the backend.
 func (t *Target) Acquire() { t.uses.Add(1) }
 
 // Release undoes one Acquire.
@@ -108,7 +109,7 @@ func NewSender() *Sender {
 	return s
 }
 
-// Close ends all copies and waits for them. After it, Send drops all.
+// Close cancels all copies and waits for them. Later copies are dropped.
 func (s *Sender) Close() {
 	s.mu.Lock()
 	s.end()
@@ -116,7 +117,7 @@ func (s *Sender) Close() {
 	s.running.Wait()
 }
 
-// Send sends a copy in a goroutine of its own, or drops it if the target has too many.
+// Send sends a copy in a new goroutine, or drops it if the target has too many.
 func (s *Sender) Send(t *Target, c Copy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,8 +1,8 @@
-// Package publicurl translates URLs in header fields between the names that clients use and those that a backend uses:
-// Location, Content-Location and the Path of cookies on their way to the client, Destination on its way to the backend.
+// Package publicurl translates URLs in headers between their public form and the backend's: Location,
+// Content-Location and cookie paths in responses, and Destination in requests.
 //
-// It works on the text: only scheme, authority and path prefix change, and what is not the backend's passes unchanged. It does
-// not look into bodies.
+// It works on the text. Only the scheme, authority and path prefix change, and other servers' URLs pass unchanged.
+// Bodies are not examined.
 package publicurl
 
 import (
@@ -13,31 +13,33 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Mapping holds the names of one backend for one request, and those that the client used.
+// Mapping holds the backend's and the client's view of one request's URL.
 type Mapping struct {
 	// The backend's authority, and the Host that it was sent.
 	BackendAddress, BackendHost []byte
-	// The scheme of the connection to the backend. A URL with the other scheme is another server, and often on purpose: a
-	// redirect to https.
+	// BackendScheme is the scheme of the backend connection. A URL with the other scheme refers to another server,
+	// often on purpose, as in a redirect to https.
 	BackendScheme string
-	// The scheme and authority that the client used. PublicHost may be empty; then translated URLs have neither.
+	// The scheme and authority that the client used. If PublicHost is empty, translated URLs are relative.
 	PublicScheme, PublicHost []byte
-	// The prefix that the route removes from the path.
+	// Prefix is the prefix that the route strips from the path.
 	Prefix string
-	// Prefix, behind the prefixes that proxies in front have removed, as in X-Forwarded-Prefix. Empty: there are none.
+	// OuterPrefix is Prefix preceded by the prefixes that upstream proxies stripped, as in X-Forwarded-Prefix. It is
+	// empty if they stripped none.
 	OuterPrefix string
 
-	// The next two are for routes that rewrite paths. BackendPrefix is what the backend's paths have in place of Prefix.
+	// BackendPrefix replaces Prefix in the backend's paths, on a route that rewrites paths.
 	BackendPrefix string
-	// Forward returns the path that the backend gets for a public path, or false if the route does not forward it. Nil: the path without Prefix.
+	// Forward maps a public path to the backend's, or reports false if the route does not forward it. If Forward is
+	// nil, Prefix is stripped.
 	Forward func(path []byte) ([]byte, bool)
 
 	// OtherRoute reports whether a normalized public path belongs to another route. Nil if there are no other routes.
 	OtherRoute func(path []byte) bool
 }
 
-// AppendPublic appends a Location or Content-Location (RFC 9110 sections 10.2.2 and 8.7) for the client. Relative references and
-// URLs of other hosts pass unchanged.
+// AppendPublic appends a Location or Content-Location (RFC 9110 sections 10.2.2 and 8.7) for the client. Relative
+// references and URLs of other hosts pass unchanged.
 func (m *Mapping) AppendPublic(out, ref []byte) []byte {
 	if len(ref) > 0 && ref[0] == '/' && !(len(ref) > 1 && ref[1] == '/') {
 		return m.appendPath(out, ref)
@@ -59,7 +61,8 @@ func (m *Mapping) AppendPublic(out, ref []byte) []byte {
 	return m.appendPath(out, rest)
 }
 
-// appendPath appends rest, which begins with a path that may be empty, and puts Prefix before it unless the backend has done so.
+// appendPath appends rest, which begins with a possibly empty path. It prepends Prefix unless the backend already
+// has.
 func (m *Mapping) appendPath(out, rest []byte) []byte {
 	if m.Forward != nil {
 		return m.appendRewritten(out, rest)
@@ -73,17 +76,18 @@ func (m *Mapping) appendPath(out, rest []byte) []byte {
 	return append(out, rest...)
 }
 
-// appendRewritten is appendPath for a route that rewrites paths. Not every path of the backend has a public one, and it is only known for a path that
-// begins like that of the request. So the public path counts only if the route forwards it as the path in rest; otherwise that stays.
+// appendRewritten is appendPath for a route that rewrites paths. A rewrite cannot be inverted in general, so the
+// public path is guessed from the request's prefix, and used only if the route maps it back to the path in rest.
 func (m *Mapping) appendRewritten(out, rest []byte) []byte {
 	path, err := normalPath(rest)
 	if err == nil && !m.hasPrefix(rest) && isBelow(path, m.BackendPrefix) {
 		public := append([]byte(m.Prefix), path[len(m.BackendPrefix):]...)
-		isRoot := len(public) == 0 // "/app" is forwarded for no path, but "/app/" is for "/"
+		isRoot := len(public) == 0 // the empty path corresponds to "/app", and "/" to "/app/"
 		if isRoot {
 			public = []byte("/")
 		}
-		if forwarded, ok := m.Forward(public); ok && (bytes.Equal(forwarded, path) || isRoot && bytes.Equal(forwarded, append(path, '/'))) {
+		if forwarded, ok := m.Forward(public); ok &&
+			(bytes.Equal(forwarded, path) || isRoot && bytes.Equal(forwarded, append(path, '/'))) {
 			return append(append(out, public...), behindPath(rest)...)
 		}
 	}
@@ -93,8 +97,8 @@ func (m *Mapping) appendRewritten(out, rest []byte) []byte {
 	return append(out, rest...)
 }
 
-// AppendPublicCookie appends a Set-Cookie value with its Path (RFC 6265 section 4.1.2.4) for the client. "/" stays: such a cookie
-// is for the whole host on purpose. So does the path of another route, for which a login service may set cookies.
+// AppendPublicCookie appends a Set-Cookie value with a public Path (RFC 6265 section 4.1.2.4). "/" is kept, since
+// such a cookie is meant for the whole host. So is another route's path, for which a login service may set cookies.
 func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
 	pair, cookie, more := bytes.Cut(cookie, []byte(";"))
 	if out = append(out, pair...); more {
@@ -105,7 +109,8 @@ func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
 		attribute, cookie, more = bytes.Cut(cookie, []byte(";"))
 		name, value, _ := bytes.Cut(attribute, []byte("="))
 		path := bytes.Trim(value, " \t")
-		if http1.EqualFold(bytes.Trim(name, " \t"), "path") && len(path) > 1 && path[0] == '/' && !m.hasPrefix(path) && !m.isOtherRoute(path) {
+		if http1.EqualFold(bytes.Trim(name, " \t"), "path") && len(path) > 1 && path[0] == '/' && !m.hasPrefix(path) &&
+			!m.isOtherRoute(path) {
 			out = append(append(out, name...), '=')
 			attribute = m.appendPath(nil, path)
 		}
@@ -116,7 +121,7 @@ func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
 	return out
 }
 
-// isOtherRoute reports whether a cookie's path is that of another route, with or without the prefixes of proxies in front.
+// isOtherRoute reports whether a cookie's path belongs to another route, with or without the outer prefix.
 func (m *Mapping) isOtherRoute(cookiePath []byte) bool {
 	if m.OtherRoute == nil {
 		return false
@@ -131,7 +136,8 @@ func (m *Mapping) isOtherRoute(cookiePath []byte) bool {
 	return m.OtherRoute(path)
 }
 
-// AppendBackend appends a Destination (RFC 4918 section 10.3) for the backend. A URL that is not below the route passes unchanged.
+// AppendBackend appends a Destination (RFC 4918 section 10.3) for the backend. A URL that is not below the route
+// passes unchanged.
 func (m *Mapping) AppendBackend(out, ref []byte) []byte {
 	rest := ref
 	if scheme, behind, absolute := bytes.Cut(ref, []byte("://")); absolute {
@@ -154,7 +160,7 @@ func (m *Mapping) AppendBackend(out, ref []byte) []byte {
 	return append(append(out, path...), behindPath(rest)...)
 }
 
-// forward returns the backend's path for a public one, or false if it is not below the route.
+// forward maps a public path to the backend's, or reports false if it is outside the route.
 func (m *Mapping) forward(path []byte) ([]byte, bool) {
 	prefix := m.Prefix
 	if m.OuterPrefix != "" && isBelow(path, m.OuterPrefix) { // the proxy in front does not translate Destination
@@ -189,8 +195,8 @@ func (m *Mapping) hasPrefix(rest []byte) bool {
 	return err == nil && (isBelow(path, m.Prefix) || m.OuterPrefix != "" && isBelow(path, m.OuterPrefix))
 }
 
-// isPublic reports whether scheme and authority are the client's. The authority alone suffices if it is the same text: a proxy in
-// front may have ended TLS without saying so.
+// isPublic reports whether scheme and authority are the client's. An identical authority suffices, because a proxy in
+// front may have terminated TLS without saying so.
 func (m *Mapping) isPublic(scheme string, authority []byte) bool {
 	return len(authority) > 0 && (bytes.EqualFold(authority, m.PublicHost) ||
 		strings.EqualFold(withPort(authority, scheme), withPort(m.PublicHost, string(m.PublicScheme))))
@@ -204,7 +210,7 @@ func (m *Mapping) isBackend(scheme, authority []byte) bool {
 	if m.hasBackendPort(scheme, authority) || m.isPreservedHost(scheme, authority) {
 		return true
 	}
-	// One port has one scheme: servers that join their Host and X-Forwarded-Proto write https with the port of plain HTTP.
+	// Servers that combine their Host with X-Forwarded-Proto write https with the plain HTTP port.
 	joined := hasPort(authority) && isScheme(scheme, "https") && http1.EqualFold(m.PublicScheme, "https")
 	if len(scheme) > 0 && !isScheme(scheme, m.BackendScheme) && !joined {
 		return false
@@ -214,8 +220,8 @@ func (m *Mapping) isBackend(scheme, authority []byte) bool {
 		len(m.BackendHost) > 0 && strings.EqualFold(withPort(m.BackendHost, m.BackendScheme), name)
 }
 
-// hasBackendPort reports whether a URL has the client's host with the backend's port: servers write that which join Host and their
-// own port. The scheme may be the backend's or, if the server reads X-Forwarded-Proto, the client's.
+// hasBackendPort reports whether a URL has the client's host and the backend's port, as from servers that combine
+// Host with their own port. The scheme may be the backend's or, if the server reads X-Forwarded-Proto, the client's.
 func (m *Mapping) hasBackendPort(scheme, authority []byte) bool {
 	name, own := http1.WithoutPort(authority), http1.WithoutPort(m.BackendAddress)
 	return len(name) > 0 && bytes.EqualFold(name, http1.WithoutPort(m.BackendHost)) && !bytes.EqualFold(name, own) &&
@@ -223,8 +229,8 @@ func (m *Mapping) hasBackendPort(scheme, authority []byte) bool {
 		(len(scheme) == 0 || isScheme(scheme, m.BackendScheme) || isScheme(scheme, string(m.PublicScheme)))
 }
 
-// isPreservedHost reports whether a URL has the client's scheme and host, if the backend was sent that host: servers write that which
-// read X-Forwarded-Proto.
+// isPreservedHost reports whether a URL has the client's scheme and a preserved Host, as from servers that read
+// X-Forwarded-Proto.
 func (m *Mapping) isPreservedHost(scheme, authority []byte) bool {
 	return isScheme(scheme, string(m.PublicScheme)) && bytes.EqualFold(m.BackendHost, m.PublicHost) &&
 		strings.EqualFold(withPort(authority, string(m.PublicScheme)), withPort(m.BackendHost, string(m.PublicScheme)))
@@ -252,7 +258,7 @@ func withPort(authority []byte, scheme string) string {
 	return host + ":" + port
 }
 
-// splitAuthority splits the text behind "//" where the path, query or fragment begins.
+// splitAuthority splits the text after "//" where the path, query or fragment begins.
 func splitAuthority(s []byte) (authority, rest []byte) {
 	if end := bytes.IndexAny(s, "/?#\\"); end >= 0 {
 		return s[:end], s[end:]
@@ -260,7 +266,7 @@ func splitAuthority(s []byte) (authority, rest []byte) {
 	return s, nil
 }
 
-// normalPath returns the path at the beginning of rest in the form in which routes are matched.
+// normalPath returns the normalized path at the beginning of rest.
 func normalPath(rest []byte) ([]byte, error) {
 	if end := bytes.IndexAny(rest, "?#"); end >= 0 {
 		rest = rest[:end]
@@ -270,5 +276,6 @@ func normalPath(rest []byte) ([]byte, error) {
 
 // isBelow reports whether path is prefix, or continues it with another segment.
 func isBelow(path []byte, prefix string) bool {
-	return len(path) >= len(prefix) && string(path[:len(prefix)]) == prefix && (len(path) == len(prefix) || path[len(prefix)] == '/')
+	return len(path) >= len(prefix) && string(path[:len(prefix)]) == prefix &&
+		(len(path) == len(prefix) || path[len(prefix)] == '/')
 }

@@ -12,11 +12,13 @@ import (
 const SyncInterval = 50 * time.Millisecond
 
 const (
-	// minBurstIntervals is how many sync intervals a full burst lasts at the least: a node must have quota until its next grant.
+	// minBurstIntervals is the minimum number of sync intervals that a full burst lasts, so that a node has quota
+	// until its next grant.
 	minBurstIntervals = 4
-	// A node uses a grant for grantIntervals. The owner reserves it for claimIntervals, which is longer by the time that a call takes.
+	// A node uses a grant for grantIntervals. The owner reserves it for claimIntervals, which allows for the call's
+	// latency.
 	grantIntervals, claimIntervals = 4, 5
-	// maxClaims is how many nodes an owner tracks for one key. Beyond that, it forgets the node whose last request is the oldest.
+	// maxClaims limits the nodes that an owner tracks per key. The least recently heard node is evicted.
 	maxClaims = 64
 )
 
@@ -26,7 +28,8 @@ func (r Rate) shareable() Rate {
 	return r
 }
 
-// maxDebt returns how far a key's theoretical arrival time may be ahead: the burst, and the headroom of all other nodes.
+// maxDebt returns how far a key's theoretical arrival time may be ahead: the burst, and the headroom of all other
+// nodes.
 func maxDebt(fill int64, nodes int) int64 {
 	return fill / 2 * int64(min(max(nodes, 3), 1000)+1) // the upper bound prevents an overflow
 }
@@ -38,11 +41,12 @@ type QuotaRequest struct {
 	Want uint32
 	// Used is how many requests it has allowed since the last one.
 	Used uint32
-	// ResetAfter is the time until the key's full burst is available, by the last grant. A new owner continues from there.
+	// ResetAfter is the time until the key's full burst is available, by the last grant. A new owner continues from
+	// there.
 	ResetAfter time.Duration
 
-	at    time.Duration // when it was made
-	nodes int           // the size of the cluster then
+	at    time.Duration // creation time
+	nodes int           // cluster size at that time
 }
 
 // Grant is an owner's response to a QuotaRequest. It is valid for four sync intervals.
@@ -53,7 +57,7 @@ type Grant struct {
 	ResetAfter time.Duration
 }
 
-// claim is one node's part in a quota.
+// claim is one node's share of a quota.
 type claim struct {
 	node    uint64
 	at      int64 // time of the last request
@@ -68,9 +72,10 @@ type quota struct {
 	claims []claim
 }
 
-// Allocator divides the rate of each key among the nodes that use the key. All grants together stay within the Rate. A grant is reserved
-// until the node reports its usage or the claim expires, so nodes need not return unused quota. If the demand exceeds the rate, nodes get
-// max-min fair shares: what one does not need is divided among the others. Methods are safe for concurrent use.
+// Allocator divides the rate of each key among the nodes that use the key. All grants together stay within the Rate.
+// A grant is reserved until the node reports its usage or the claim expires, so nodes need not return unused quota.
+// If the demand exceeds the rate, nodes get max-min fair shares: what one does not need is divided among the others.
+// Methods are safe for concurrent use.
 type Allocator struct {
 	emission, fill int64
 	maxKeys        int
@@ -88,8 +93,8 @@ func NewAllocator(r Rate, keys int) *Allocator {
 	return &Allocator{emission: int64(r.Emission()), fill: int64(r.Fill()), maxKeys: keys, quotas: make(map[uint64]*quota)}
 }
 
-// Allocate grants quota to a node, whose number is not 0. It returns false if there is no space for another key; the nodes then enforce
-// their own share of the rate.
+// Allocate grants quota to a node, whose number is not 0. It returns false if there is no space for another key; the
+// nodes then enforce their own share of the rate.
 func (a *Allocator) Allocate(node uint64, r QuotaRequest, now time.Duration) (Grant, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -142,8 +147,9 @@ func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int6
 		}
 		c.credit = 0
 	} else {
-		// Each node gets a share of what the rate yields in an interval. Up to two intervals' worth may be unclaimed at any time, since
-		// nodes do not all request at the same moment. Anything above that is burst or unused quota, and is shared as well.
+		// Each node gets a share of what the rate yields in an interval. Up to two intervals' worth may be unclaimed
+		// at any time, since nodes do not all request at the same moment. Anything above that is burst or unused
+		// quota, and is shared as well.
 		yield := float64(SyncInterval) / float64(a.emission)
 		share := k.fairShare(yield + max(0, available-2*math.Floor(yield)))
 		c.credit = min(c.credit+min(share, c.demand)*elapsed, max(c.demand, 1))
@@ -154,8 +160,9 @@ func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int6
 	return c.allowed
 }
 
-// sweep drops idle keys: those with a full burst and no claim. It reports whether there is space for another key. It runs at most once in
-// a sync interval, so that a full allocator is not searched for each new key. The caller holds mu.
+// sweep drops idle keys: those with a full burst and no claim. It reports whether there is space for another key. It
+// runs at most once in a sync interval, so that a full allocator is not searched for each new key. The caller holds
+// mu.
 func (a *Allocator) sweep(now int64) bool {
 	if now-a.lastSweep < int64(SyncInterval) {
 		return false
@@ -189,7 +196,7 @@ func (a *Allocator) Used() uint64 {
 
 func (c claim) live(now int64) bool { return now-c.at <= claimIntervals*int64(SyncInterval) }
 
-// claim returns a node's claim. If there are maxClaims already, it replaces the one with the oldest request.
+// claim returns a node's claim. At maxClaims, it replaces the least recently used one.
 func (k *quota) claim(a *Allocator, node uint64, now int64) *claim {
 	if i := slices.IndexFunc(k.claims, func(c claim) bool { return c.node == node }); i >= 0 {
 		return &k.claims[i]
@@ -219,7 +226,8 @@ func (k *quota) totals() (demand float64, reserved int64) {
 	return demand, reserved
 }
 
-// fairShare returns the max-min fair share of available: the most that any node gets, where nodes that want less get what they want.
+// fairShare returns the max-min fair share of available: the most that any node gets, where nodes that want less get
+// what they want.
 func (k *quota) fairShare(available float64) float64 {
 	var buf [maxClaims]float64
 	demands := buf[:0]

@@ -1,12 +1,14 @@
-// Package ratelimit decides whether a request is within a rate limit. It uses GCRA, the generic cell rate algorithm (ITU-T I.371): a
-// leaky bucket that stores one timestamp for each key. [Filter] is the route option. The limiters below it are pure:
-// the caller passes hashed keys and the time.
+// Package ratelimit decides whether a request is within a rate limit. It uses GCRA, the generic cell rate algorithm
+// (ITU-T I.371): a leaky bucket that stores one timestamp for each key. [Filter] is the route option. The limiters
+// below it are pure: the caller passes hashed keys and the time.
 //
-// Limiter enforces a limit on one node. Call New, then Allow from any number of goroutines, and Tidy every few seconds.
+// Limiter enforces a limit on one node. Call New, then Allow from any number of goroutines, and Tidy every few
+// seconds.
 //
-// Shared enforces one limit on all nodes together. Every key has a quota owner among the nodes (Owners). The owner divides the rate
-// among the nodes that use the key (Allocator), and each node spends the quota it was granted (Quotas). Call NewShared, then Allow as
-// above. Once in a SyncInterval, send what Shared.Requests returns to the owners and pass their grants back. DESIGN.md has the reasons.
+// Shared enforces one limit on all nodes together. Every key has a quota owner among the nodes (Owners). The owner
+// divides the rate among the nodes that use the key (Allocator), and each node spends the quota it was granted
+// (Quotas). Call NewShared, then Allow as above. Once in a SyncInterval, send what Shared.Requests returns to the
+// owners and pass their grants back. DESIGN.md has the reasons.
 package ratelimit
 
 import (
@@ -47,14 +49,14 @@ const (
 	bucketSlots = 8
 	// minBuckets is the initial size of a shard.
 	minBuckets = 2
-	// MaxKeys is the capacity of a Limiter: 32 MiB. A full Limiter evicts the key that has used the least of its rate, among those that
-	// share the new key's buckets.
+	// MaxKeys is the capacity of a Limiter: 32 MiB. A full Limiter evicts the key that has used the least of its
+	// rate, among those that share the new key's buckets.
 	MaxKeys    = 1 << 21
 	maxBuckets = MaxKeys / shards / bucketSlots
 )
 
-// entry holds a key's hash, which is never 0, and the theoretical arrival time (TAT) of its next request. An entry whose TAT has passed
-// carries no information and can be reused.
+// entry holds a key's hash, which is never 0, and the theoretical arrival time (TAT) of its next request. An entry
+// whose TAT has passed carries no information and can be reused.
 type entry struct {
 	hash uint64
 	tat  int64
@@ -83,8 +85,8 @@ func New(r Rate) *Limiter {
 	return &Limiter{rate: r, emission: int64(r.Emission()), fill: int64(r.Fill()), maxBuckets: maxBuckets}
 }
 
-// Allow reports whether a request is allowed, and counts it if so; a rejected request costs its key nothing. now comes from any clock
-// that never goes back. key is a 64-bit hash that clients cannot predict.
+// Allow reports whether a request is allowed, and counts it if so; a rejected request costs its key nothing. now
+// comes from any clock that never goes back. key is a 64-bit hash that clients cannot predict.
 func (l *Limiter) Allow(key uint64, now time.Duration) (Result, bool) {
 	if key == 0 {
 		key = 1
@@ -163,12 +165,13 @@ func (s *shard) find(l *Limiter, key uint64, now int64) *entry {
 	}
 }
 
-// first and second return the two buckets that may hold a key. With two choices, nearly all slots are in use before a key finds none
-// free. The lowest bits of the key have already selected the shard.
+// first and second return the two buckets that may hold a key. With two choices, nearly all slots are in use before a
+// key finds none free. The lowest bits of the key have already selected the shard.
 func (s *shard) first(key uint64) int  { return int(key/shards) & (len(s.buckets) - 1) }
 func (s *shard) second(key uint64) int { return int(key>>40) & (len(s.buckets) - 1) }
 
-// resize moves the active entries to n buckets. Where they no longer fit, the keys that have used the least of their rate are dropped.
+// resize moves the active entries to n buckets. Where they no longer fit, the keys that have used the least of their
+// rate are dropped.
 func (s *shard) resize(n int, now int64) {
 	old := s.buckets
 	s.buckets = make([]bucket, n)

@@ -7,9 +7,10 @@ import (
 	"sync"
 )
 
-// Owners maps each key to its quota owner: the reachable member with the highest score for the key (rendezvous hashing). Nodes that see
-// the same members agree on every owner, and a member that joins or leaves moves only its own keys. A member that does not respond is
-// skipped at once, long before gossip reports that it is dead. Methods are safe for concurrent use.
+// Owners maps each key to its quota owner: the reachable member with the highest score for the key (rendezvous
+// hashing). Nodes that see the same members agree on every owner, and a member that joins or leaves moves only its
+// own keys. A member that does not respond is skipped at once, long before gossip reports that it is dead. Methods
+// are safe for concurrent use.
 type Owners struct {
 	self string
 
@@ -59,7 +60,8 @@ func (o *Owners) SetMembers(names []string) (changed bool) {
 
 // find returns the member of that name, or nil. The caller holds mu.
 func (o *Owners) find(name string) *candidate {
-	if i, ok := slices.BinarySearchFunc(o.members, name, func(m candidate, name string) int { return cmp.Compare(m.name, name) }); ok {
+	if i, ok := slices.BinarySearchFunc(o.members, name,
+		func(m candidate, name string) int { return cmp.Compare(m.name, name) }); ok {
 		return &o.members[i]
 	}
 	return nil
@@ -96,8 +98,8 @@ func (o *Owners) Owner(key uint64) string {
 	return o.owner(key).name
 }
 
-// Owns reports whether this node owns a key for which another node requested quota. If it does not, the owner becomes a suspect: the
-// other node failed to reach it, or sees other members.
+// Owns reports whether this node owns a key for which another node requested quota. If it does not, the owner becomes
+// a suspect: the other node failed to reach it, or sees other members.
 func (o *Owners) Owns(key uint64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -115,8 +117,8 @@ func (o *Owners) SetReachable(name string, reachable bool) {
 	}
 }
 
-// Suspects returns the members that need a test call: those that became suspects since the last call of Suspects, and with all, the
-// unreachable ones as well.
+// Suspects returns the members that need a test call: those that became suspects since the last call of Suspects, and
+// with all, the unreachable ones as well.
 func (o *Owners) Suspects(all bool) (names []string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

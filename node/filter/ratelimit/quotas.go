@@ -8,26 +8,27 @@ import (
 )
 
 const (
-	// requestAhead is for how many sync intervals a node requests quota in advance.
+	// requestAhead is the number of sync intervals for which a node requests quota in advance.
 	requestAhead = 1.5
-	// resetMargin is subtracted from the reset time that is reported to an owner. It covers the delay of the call: without it, each
-	// delayed call would make the owner believe that more was used.
+	// resetMargin is subtracted from the reset time that is reported to an owner. It covers the delay of the call:
+	// without it, each delayed call would make the owner believe that more was used.
 	resetMargin = SyncInterval
-	// busyPeriod is how long a node uses no headroom for a key after the owner reported that more than that is used.
+	// busyPeriod is the time for which a node uses no headroom after the owner reports that a key's usage exceeds it.
 	busyPeriod = time.Second
-	// maxFailures is after how many failed or deferred quota requests in a row a node uses no headroom. It outlasts an owner change.
+	// maxFailures is the number of consecutive failed or deferred quota requests after which a node uses no headroom.
+	// It outlasts an owner change.
 	maxFailures = 10
 )
 
-// Quotas decide requests on one node for the keys that all nodes share. A request never waits for the network: it spends the quota that
-// the key's owner granted. Without a current grant, the node enforces its own share of the rate. Beyond both, it allows requests
-// while it knows of less than half of the burst in use (the headroom), and reports them to the owner like all others. Methods are safe for
-// concurrent use.
+// Quotas decide requests on one node for the keys that all nodes share. A request never waits for the network: it
+// spends the quota that the key's owner granted. Without a current grant, the node enforces its own share of the
+// rate. Beyond both, it allows requests while it knows of less than half of the burst in use (the headroom), and
+// reports them to the owner like all others. Methods are safe for concurrent use.
 type Quotas struct {
 	local          *Limiter // for keys beyond maxKeys
 	emission, fill int64
 	headroom       int64 // the time in which half of the burst refills
-	maxKeys        int   // of each shard
+	maxKeys        int   // per shard
 	seed           maphash.Seed
 	shards         [shards]quotaShard
 }
@@ -42,8 +43,8 @@ type quotaShard struct {
 
 // localQuota is what a node knows of one key. It holds no pointers, so the garbage collector skips the map's contents.
 type localQuota struct {
-	// ownerTAT is the theoretical arrival time of the next request, as the owner last reported it. tat adds the requests allowed by
-	// share since then, and assumes that the other nodes allowed as many.
+	// ownerTAT is the theoretical arrival time of the next request, as the owner last reported it. tat adds the
+	// requests allowed by share since then, and assumes that the other nodes allowed as many.
 	ownerTAT, tat int64
 	knownTAT      int64  // ownerTAT plus the requests that this node has allowed since
 	busyUntil     int64  // when the busyPeriod ends
@@ -52,20 +53,21 @@ type localQuota struct {
 	unreported    uint32 // allowed requests that the owner does not know of yet
 	seen          uint32 // requests since the last sync, allowed or not
 	demand        float32
-	failures      uint8 // of quota requests, in a row
+	failures      uint8 // consecutive failed quota requests
 }
 
 // NewQuotas returns quotas for up to keys keys. Each key beyond that gets the node's share of the rate.
 func NewQuotas(r Rate, keys int) *Quotas {
 	r = r.shareable()
 	return &Quotas{
-		local: New(r), emission: int64(r.Emission()), fill: int64(r.Fill()), headroom: int64(r.Emission()) * int64((r.Burst+1)/2),
-		maxKeys: max(1, keys/shards), seed: maphash.MakeSeed(),
+		local: New(r), emission: int64(r.Emission()), fill: int64(r.Fill()),
+		headroom: int64(r.Emission()) * int64((r.Burst+1)/2),
+		maxKeys:  max(1, keys/shards), seed: maphash.MakeSeed(),
 	}
 }
 
-// Allow reports whether a request is allowed, and counts it if so. key is the same on every node. nodes is the size of the cluster,
-// this node included; a single node allows the whole rate.
+// Allow reports whether a request is allowed, and counts it if so. key is the same on every node. nodes is the size
+// of the cluster, this node included; a single node allows the whole rate.
 func (q *Quotas) Allow(key uint64, nodes int, now time.Duration) (Result, bool) {
 	hash := maphash.Comparable(q.seed, key) // seeded, so that a client cannot choose keys that fill one shard
 	s := &q.shards[hash%shards]
@@ -86,7 +88,8 @@ func (q *Quotas) Allow(key uint64, nodes int, now time.Duration) (Result, bool) 
 		state, passes = k.allowShare(q, int64(nodes), int64(now))
 	}
 	knownTAT := max(k.knownTAT, int64(now)) + q.emission
-	if ahead := knownTAT - int64(now); nodes > 1 && ahead <= q.headroom && int64(now) >= k.busyUntil && k.failures < maxFailures {
+	if ahead := knownTAT - int64(now); nodes > 1 && ahead <= q.headroom && int64(now) >= k.busyUntil &&
+		k.failures < maxFailures {
 		if spare := result(ahead, q.emission, q.headroom); !passes || spare.Remaining > state.Remaining {
 			state = spare
 		}
@@ -137,8 +140,8 @@ func (k *localQuota) allowShare(q *Quotas, nodes, now int64) (Result, bool) {
 	return result(tat-now, emission, fill), passes
 }
 
-// Requests appends to requests one QuotaRequest for each key in use. Call it once in a SyncInterval, send each request to the key's
-// owner, and pass the outcome to Granted, Failed or Deferred.
+// Requests appends to requests one QuotaRequest for each key in use. Call it once in a SyncInterval, send each
+// request to the key's owner, and pass the outcome to Granted, Failed or Deferred.
 func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest) []QuotaRequest {
 	emission := q.emission * int64(max(1, nodes))
 	for i := range q.shards {
@@ -155,7 +158,8 @@ func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest)
 				byShare, known := (k.tat-int64(now)+emission-1)/emission, (k.knownTAT-int64(now)+q.emission-1)/q.emission
 				k.unreported = uint32(min(int64(k.unreported), max(0, byShare, known)))
 			}
-			// A moving average, but a rise counts at once: too little quota would reject requests that are within the limit.
+			// A moving average, but a rise counts at once: too little quota would reject requests that are within the
+			// limit.
 			if k.demand += (float32(k.seen) - k.demand) / 4; float32(k.seen) > k.demand {
 				k.demand = float32(k.seen)
 			}
@@ -200,7 +204,8 @@ func (q *Quotas) Granted(r QuotaRequest, g Grant, now time.Duration) {
 	})
 }
 
-// Failed ends a request that the owner did not grant, and the current grant with it. The next request reports the usage again.
+// Failed ends a request that the owner did not grant, and the current grant with it. The next request reports the
+// usage again.
 func (q *Quotas) Failed(r QuotaRequest) {
 	q.update(r.Key, func(k *localQuota) {
 		k.restore(r)
@@ -238,5 +243,5 @@ func (q *Quotas) Usage(now time.Duration) (Usage, Passed) {
 	return u, passed
 }
 
-// Tidy frees the memory of idle keys beyond the capacity. Requests frees that of the others.
+// Tidy frees the memory of idle overflow keys. Requests frees the others.
 func (q *Quotas) Tidy(now time.Duration) { q.local.Tidy(now) }

@@ -7,8 +7,8 @@ import (
 // sharedKeys is the capacity of a node for each shared limit, as an owner and as a user of quota.
 const sharedKeys = 1 << 16
 
-// Shared is one node's part in a rate limit that all nodes enforce together. It spends quota (Quotas), and allocates the quota of the keys
-// that the node owns (Allocator).
+// Shared is one node's side of a cluster-wide rate limit. It spends quota (Quotas), and allocates the quota of the
+// keys that the node owns (Allocator).
 type Shared struct {
 	*Quotas
 	*Allocator

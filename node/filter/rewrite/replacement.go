@@ -10,7 +10,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// replacement replaces the first match of an expression in the value of a header field.
+// replacement replaces the first match of a regex in a header value.
 type replacement struct {
 	name       string // in lower case
 	expression *regexp.Regexp
@@ -34,7 +34,7 @@ func newReplacements(key string, list []*resourcev1.FieldReplacement) (made []re
 	return made, nil
 }
 
-// replace edits the values of the lines from start on. The lines are copied once, so that the time does not grow with their number squared.
+// replace edits the values of the lines in out[start:]. It copies the lines once, to avoid quadratic time.
 func (e *Edits) replace(out []byte, start int, v *Variables) ([]byte, error) {
 	lines := bytes.Clone(out[start:])
 	out = out[:start]
@@ -69,7 +69,7 @@ func (e *Edits) replace(out []byte, start int, v *Variables) ([]byte, error) {
 	return out, nil
 }
 
-// replacementOf returns the replacement for a field; nil: there is none.
+// replacementOf returns the replacement for a header, or nil.
 func (e *Edits) replacementOf(name []byte) *replacement {
 	for i := range e.replaced {
 		if http1.EqualFold(name, e.replaced[i].name) {

@@ -14,7 +14,7 @@ type Rules struct {
 	Host            Template // replaces the forwarded Host
 }
 
-// New compiles the rules of a route. The error names the key that is invalid.
+// New compiles a route's rules. Errors name the invalid config key.
 func New(r *resourcev1.Route) (rules Rules, err error) {
 	if r.RequestHeaders == nil && r.ResponseHeaders == nil && r.ForwardPath == "" && r.Rewrite == nil {
 		return rules, nil

@@ -11,21 +11,21 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Target rewrites the path and query that are forwarded.
+// Target rewrites the forwarded path and query.
 type Target struct {
-	expression *regexp.Regexp // nil: to replaces the whole path
+	expression *regexp.Regexp // if nil, to replaces the whole path
 	to, prefix Template
 	set        []parameter
-	removed    []string // names of parameters
+	removed    []string // parameter names
 }
 
 type parameter struct {
 	name       string
 	value      Template
-	needsMatch bool // value has a group of expression
+	needsMatch bool // value refers to a group of the regex
 }
 
-// newTarget compiles the rewrite section of a route; nil: there is none.
+// newTarget compiles a route's rewrite section, or returns nil if there is none.
 func newTarget(m *resourcev1.Rewrite, c *compiler) (*Target, error) {
 	if m == nil {
 		return nil, nil
@@ -66,7 +66,7 @@ func (t *Target) ChangesPath() bool { return t.expression != nil || len(t.to)+le
 // ChangesQuery reports whether AppendQuery may change a query.
 func (t *Target) ChangesQuery() bool { return len(t.removed)+len(t.set) > 0 }
 
-// match compares the expression with a path, for the groups of the templates next to it.
+// match runs the regex on a path, and stores the groups for the section's templates.
 func (t *Target) match(path []byte, v *Variables) {
 	if len(path) == 0 {
 		path = rootPath
@@ -79,7 +79,8 @@ func (t *Target) match(path []byte, v *Variables) {
 
 var rootPath = []byte("/")
 
-// AppendPath appends the path to forward in place of path, which may be empty. The result can be empty, or not in normal form.
+// AppendPath appends the path to forward in place of path, which may be empty. The result can be empty, or not in
+// normal form.
 func (t *Target) AppendPath(out, path []byte, v *Variables) []byte {
 	t.match(path, v)
 	out = t.prefix.Append(out, v)
@@ -94,8 +95,8 @@ func (t *Target) AppendPath(out, path []byte, v *Variables) []byte {
 	return append(out, path...)
 }
 
-// AppendQuery appends the query to forward in place of query. Call it after AppendPath, whose groups it uses. Other parameters stay as they
-// are, byte for byte.
+// AppendQuery appends the query to forward in place of query. Call it after AppendPath, whose groups it uses. Other
+// parameters stay as they are, byte for byte.
 func (t *Target) AppendQuery(out, query []byte, v *Variables) []byte {
 	start := len(out)
 	separate := func() {
@@ -139,8 +140,8 @@ func (t *Target) drops(name []byte, v *Variables) bool {
 		slices.ContainsFunc(t.set, func(p parameter) bool { return p.name == text && p.applies(v) })
 }
 
-// appendParameter appends the template as the value of a query parameter. A path and its groups are percent-encoded already, so that only the
-// separators of a query are encoded; the backend reads them decoded.
+// appendParameter appends the template as a query parameter value. A path and its groups are already percent-encoded,
+// so only their query separators are escaped.
 func (t Template) appendParameter(out []byte, v *Variables) []byte {
 	for i := range t {
 		start := len(out)

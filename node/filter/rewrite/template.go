@@ -1,8 +1,7 @@
-// Package rewrite applies what a route changes in the text of requests and responses: header fields that are removed, set or added, the
-// Host and path to forward, and redirects. Values are templates with variables of the request.
+// Package rewrite implements the options that edit requests and responses: rewrite, request_headers and
+// response_headers. It also provides the templates that their values, redirects and fixed responses use.
 //
-// It works on header lines that are already written, those of the proxy included. A route without edits therefore costs nothing. It does
-// not decide which route a request takes, and writes no heads.
+// Header edits run on finished header lines, including the proxy's own, so a route without edits pays nothing.
 package rewrite
 
 import (
@@ -15,15 +14,15 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Variables are the values of a request's variables.
+// Variables holds the values of a request's template variables.
 type Variables struct {
 	Request  *http1.Request
 	Client   *forwarded.Client
 	Path     []byte // in normal form
-	Compared []byte // with the routes: Path, or Path without its parameters
-	groups   []int  // of the route's expression in Compared; nil: it was not matched yet
+	Compared []byte // the path that matched the route
+	groups   []int  // submatches of the route's regex in Compared; nil until needed
 
-	// The text that the last expression of a rewrite or replacement was compared with, and its groups there; nil: it did not match.
+	// The input and submatches of the last rewrite or replacement regex. matches is nil if it did not match.
 	matched []byte
 	matches []int
 }
@@ -35,7 +34,7 @@ func VariablesOf(c *filter.Context) *Variables {
 	return v
 }
 
-// group returns what a group of the route's expression matched. The expression is matched once for a request.
+// group returns a submatch of the route's regex, which runs at most once per request.
 func (v *Variables) group(e *regexp.Regexp, i int) []byte {
 	if v.groups == nil {
 		v.groups = e.FindSubmatchIndex(v.Compared)
@@ -46,7 +45,7 @@ func (v *Variables) group(e *regexp.Regexp, i int) []byte {
 	return v.Compared[v.groups[2*i]:v.groups[2*i+1]]
 }
 
-// adjacent returns what a group of the expression next to the template matched.
+// adjacent returns a submatch of the regex in the template's own section.
 func (v *Variables) adjacent(i int) []byte {
 	if 2*i+1 >= len(v.matches) || v.matches[2*i] < 0 {
 		return nil
@@ -54,15 +53,15 @@ func (v *Variables) adjacent(i int) []byte {
 	return v.matched[v.matches[2*i]:v.matches[2*i+1]]
 }
 
-// Template is a compiled config.Template.
+// Template is a compiled model.Template.
 type Template []templatePart
 
 type templatePart struct {
 	literal    string
 	variable   model.Variable
-	expression *regexp.Regexp // of VariableGroup
+	expression *regexp.Regexp // for VariableGroup
 	group      int
-	adjacent   bool // the group is one of an expression next to the template, not of the route's
+	adjacent   bool // the group belongs to the section's regex, not the route's
 }
 
 // Part returns the text or the variable of part i.
@@ -78,8 +77,8 @@ func (t Template) Literal() (text string, ok bool) {
 	return t[0].literal, true
 }
 
-// Append appends the template with the values of v. No value can end a line: path, groups and query were parsed as parts of a request
-// target, and the host is checked.
+// Append appends the expanded template. No value can contain a line break: the path, groups and query were parsed as
+// parts of a request target, and the host is validated.
 func (t Template) Append(out []byte, v *Variables) []byte {
 	for i := range t {
 		switch p := &t[i]; p.variable {
@@ -111,7 +110,7 @@ func (t Template) Append(out []byte, v *Variables) []byte {
 	return out
 }
 
-// compiler compiles the templates of one route, and its expression if a template needs it.
+// compiler compiles a route's templates, and its regex if a template needs it.
 type compiler struct {
 	path       string
 	regex      bool // path is a regular expression
@@ -150,7 +149,7 @@ func (c *compiler) compileWith(parser parser, text string) (Template, error) {
 	return out, err
 }
 
-// compileNextTo compiles a template with the groups of the expression next to it.
+// compileNextTo compiles a template that may refer to the groups of its section's regex.
 func compileNextTo(expression *regexp.Regexp, text string) (Template, error) {
 	out, groups, err := parse(model.ParseTemplate, text, model.GroupsOf(expression.SubexpNames()))
 	for i, name := range groups {
@@ -161,7 +160,7 @@ func compileNextTo(expression *regexp.Regexp, text string) (Template, error) {
 
 type parser func(text string, groups []string) (model.Template, error)
 
-// parse returns a template, and the name of the group for each part that is one.
+// parse returns a template, and the group names by part index.
 func parse(parser parser, text string, names []string) (out Template, groups map[int]string, err error) {
 	parsed, err := parser(text, names)
 	if err != nil {
