@@ -229,6 +229,9 @@ func (fw *forwarder) use(c *upstream.Conn) *Failure {
 	if fw.webCall != grpcweb.None && c.IsStream() {
 		fw.attempt.web = grpcweb.NewConn(c.Conn, fw.webCall)
 		fw.attempt.web.MayHold = fw.holdWebMessage
+		if e := fw.route.rules.ResponseHeaders; e != nil {
+			fw.attempt.web.Edited = e.Changes
+		}
 		c.Conn = fw.attempt.web
 	}
 	fw.attempt.conn, fw.attempt.private = c, false

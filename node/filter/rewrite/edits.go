@@ -129,6 +129,11 @@ func (e *RequestEdits) FilterForward(c *filter.Context, h *filter.Header) error 
 // ResponseEdits is the response_headers filter.
 type ResponseEdits Edits
 
+// Changes reports whether the filter removes, sets or replaces the named header.
+func (e *ResponseEdits) Changes(name []byte) bool {
+	return (*Edits)(e).removes(name) || (*Edits)(e).replacementOf(name) != nil
+}
+
 // FilterResponse edits the responses of backends and sources. The proxy's other responses are exempt: a Cache-Control
 // that is meant for pages must not make caches store an error.
 func (e *ResponseEdits) FilterResponse(c *filter.Context, r *filter.Response) error {

@@ -17,6 +17,9 @@ type Conn struct {
 	// MayHold reports whether a long unary response message may be buffered until its status and trailers arrive. Otherwise,
 	// or if MayHold is nil, it is streamed without the trailers. Read calls it.
 	MayHold func(size int) bool
+	// Edited reports whether the caller edits a response header. In a trailers-only response, such a header stays in
+	// the head instead of moving to the body. It may be nil.
+	Edited func(name []byte) bool
 
 	request request
 	sent    []byte // reused memory
@@ -33,6 +36,7 @@ func NewConn(to net.Conn, p Protocol) *Conn {
 	c := &Conn{Conn: to, request: request{protocol: p}}
 	c.response.call = &c.request
 	c.response.mayHold = func(size int) bool { return c.MayHold != nil && c.MayHold(size) }
+	c.response.edited = func(name []byte) bool { return c.Edited != nil && c.Edited(name) }
 	return c
 }
 

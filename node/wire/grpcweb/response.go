@@ -11,7 +11,8 @@ import (
 // pass unchanged: clients derive a status from that of HTTP.
 type response struct {
 	call    *request
-	mayHold func(size int) bool // see Conn.MayHold; may be nil
+	mayHold func(size int) bool    // see Conn.MayHold; may be nil
+	edited  func(name []byte) bool // see Conn.Edited; may be nil
 	state   responseState
 	rest    []byte // framing that is not complete
 	head    http1.Response
@@ -128,9 +129,9 @@ func (a *response) appendHead(out []byte) []byte {
 			lines = appendLine(lines, renamed, r.Value(i))
 			continue
 		}
-		isMetadata := trailersOnly && !isTransportHeader(name)
+		isMetadata := trailersOnly && !isTransportHeader(name) && (a.edited == nil || !a.edited(r.Name(i)))
 		if isMetadata {
-			a.trailers = append(a.trailers, metadata{name, string(r.Value(i))})
+			a.addTrailer(name, string(r.Value(i)))
 		}
 		if !isMetadata || f.ID != http1.Other { // browsers act on Set-Cookie and the like only in the head
 			lines = r.AppendLine(lines, i)
@@ -143,6 +144,13 @@ func (a *response) appendHead(out []byte) []byte {
 	out = append(append(out, "HTTP/1.1 200 OK\r\n"...), lines...)
 	out = appendLine(out, "Content-Type", a.call.responseType())
 	return append(out, "Transfer-Encoding: chunked\r\n\r\n"...)
+}
+
+// addTrailer adds trailing metadata. Scripts can read it, so HttpOnly cookies are omitted.
+func (a *response) addTrailer(name, value string) {
+	if name != "set-cookie" || !strings.Contains(strings.ToLower(value), "httponly") {
+		a.trailers = append(a.trailers, metadata{name, value})
+	}
 }
 
 // isTransportHeader reports whether a header, named in lower case, is for the HTTP client rather than call metadata.
@@ -188,7 +196,7 @@ func (a *response) readTrailers(t *http1.Fields) {
 	for i, f := range t.List() {
 		name := strings.ToLower(string(t.Name(i)))
 		if !f.Hop && !a.readStatus(name, t.Value(i)) {
-			a.trailers = append(a.trailers, metadata{name, string(t.Value(i))})
+			a.addTrailer(name, string(t.Value(i)))
 		}
 	}
 	if !a.hasStatus {

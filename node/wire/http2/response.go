@@ -136,6 +136,9 @@ func (s *Stream) reset(code ErrorCode) {
 
 // fail ends the stream. What was received can still be read.
 func (s *Stream) fail(err error) {
+	if s.final && s.conn.client != nil && errors.Is(err, ErrUnprocessed) { // the request must not be repeated
+		err = errors.New("stream refused after the response header")
+	}
 	if s.err == nil {
 		s.err = err
 		if s.gone != nil {
