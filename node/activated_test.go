@@ -40,7 +40,7 @@ func TestClientsWaitWhileActivatedNodeRestarts(t *testing.T) {
 	}
 }
 
-// The kernel accepts connections for such a socket, and they would wait without a message.
+// The kernel queues connections on an unused socket, so its clients would hang silently.
 func TestUnusedActivatedSocketIsReported(t *testing.T) {
 	systemd, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 )
 
-// manyRoutes describes a document of 100,000 routes to backends on port, except the route in the middle and /live.
+// manyRoutes returns a config with 100,000 routes to backends on port, except the middle route and /live.
 type manyRoutes struct{ port, middle, live uint32 }
 
 func (m manyRoutes) bundle(b *testing.B) *bundle.Bundle {
@@ -40,8 +40,8 @@ func (m manyRoutes) bundle(b *testing.B) *bundle.Bundle {
 	return made
 }
 
-// BenchmarkApply100000 measures the apply of a node's first bundle, from the last received byte until it is live, without writing it to
-// the disk.
+// BenchmarkApply100000 measures a node's first apply, from the last byte received until it is live, excluding
+// the disk write.
 func BenchmarkApply100000(b *testing.B) {
 	whole := bundle.Between(nil, manyRoutes{30_000, 30_001, 30_000}.bundle(b))
 	b.ReportAllocs()
@@ -90,7 +90,7 @@ func serve(b *testing.B, n *Node, base *bundle.Bundle, d bundle.Delta) *bundle.B
 	return made
 }
 
-// BenchmarkEachBackendOf100000 measures how long a node needs to collect its status after an apply.
+// BenchmarkEachBackendOf100000 measures collecting the node's status after an apply.
 func BenchmarkEachBackendOf100000(b *testing.B) {
 	n, err := New(Options{Listen: "127.0.0.1:0"})
 	if err != nil {
@@ -106,9 +106,9 @@ func BenchmarkEachBackendOf100000(b *testing.B) {
 	}
 }
 
-// BenchmarkRequestsDuringApply reports the latency of 1000 requests a second over one connection, while the node applies bundles of
-// 100,000 routes without a pause, and while it applies nothing. The client shares the processors with the node, so other load on the
-// machine changes the result.
+// BenchmarkRequestsDuringApply reports the latency of 1000 requests a second over one connection, while the
+// node applies bundles of 100,000 routes without a pause, and while it applies nothing. The client shares the
+// processors with the node, so other load on the machine changes the result.
 func BenchmarkRequestsDuringApply(b *testing.B) {
 	live := textBackend(b, "x")
 	from := manyRoutes{30_000, 30_001, live}
@@ -157,7 +157,8 @@ func requestsDuring(b *testing.B, one, other *bundle.Bundle) {
 	b.ReportMetric(float64(all[len(all)-1])/1e6, "longest-ms")
 }
 
-// requests sends a request every millisecond until done is closed. It returns the latencies, measured from the planned time.
+// requests sends a request every millisecond until done is closed. It returns the latencies, measured from
+// the planned time.
 func requests(b *testing.B, address string, done <-chan struct{}) (took []time.Duration) {
 	c, err := net.Dial("tcp", address)
 	if err != nil {

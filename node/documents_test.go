@@ -18,8 +18,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// FuzzAcceptedDocumentsCompile checks that a node can compile the routes of every document that config.Parse accepts. Otherwise each
-// node would report an error without the line of the document.
+// FuzzAcceptedDocumentsCompile checks that a node can compile every config that config.Parse accepts.
+// Otherwise each node would report an error without a line number.
 func FuzzAcceptedDocumentsCompile(f *testing.F) {
 	seeds, err := filepath.Glob("../config/testdata/*/*.yaml")
 	if err != nil || len(seeds) == 0 {
@@ -50,7 +50,7 @@ func FuzzAcceptedDocumentsCompile(f *testing.F) {
 	f.Cleanup(policies.Close)
 	f.Fuzz(func(t *testing.T, document []byte) {
 		if len(document) > 16<<10 {
-			return // longer documents are slow and reach no other code
+			return // longer configs are slow and add no coverage
 		}
 		resources, _ := config.Parse(document, func(name string) ([]byte, error) {
 			return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}

@@ -239,7 +239,7 @@ func TestStopWithoutClientsSkipsTheShutdownDelay(t *testing.T) {
 	}
 }
 
-// A service may have a client an hour, which must not meet a closed port while load balancers still use the node.
+// A quiet service's next client must not find a closed port while load balancers still use the node.
 func TestShutdownDelayHoldsLongAfterTheLastClient(t *testing.T) {
 	n := newNode(t, Options{})
 	apply(t, n, 1, buildWithStopTimes(time.Minute, time.Hour).Route("/", textBackend(t, "a")))

@@ -15,7 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
-// Error pages are resources of their own. Requests get the content that the bundle has, also those without a route.
+// Error pages are separate resources. Their content is served for both matched and unmatched requests.
 func TestErrorPagesComeFromTheBundle(t *testing.T) {
 	closed := nodetest.NewRawBackend(t, func(net.Conn) {})
 	closed.Close()

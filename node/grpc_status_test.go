@@ -71,7 +71,7 @@ func TestRetriesAfterGRPCStatus(t *testing.T) {
 	}
 }
 
-// TestDetailedError has a status with as many details as fit into a header section.
+// TestDetailedError uses a status whose details fill a header section.
 func TestDetailedError(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
@@ -96,7 +96,7 @@ func TestDetailedError(t *testing.T) {
 	}
 }
 
-// TestGRPCDeadline has a backend that never responds.
+// TestGRPCDeadline uses a backend that never responds.
 func TestGRPCDeadline(t *testing.T) {
 	begun, ended := make(chan struct{}, 10), make(chan struct{}, 10)
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
@@ -122,7 +122,7 @@ func TestGRPCDeadline(t *testing.T) {
 	<-ended // the backend learns that the client has cancelled the call
 }
 
-// TestGRPCInterrupted has a backend that is killed during a call.
+// TestGRPCInterrupted kills the backend during a call.
 func TestGRPCInterrupted(t *testing.T) {
 	on, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -176,8 +176,8 @@ func TestGRPC(t *testing.T) {
 	}
 }
 
-// TestGRPCBackendRestarts restarts a backend again and again while calls run. The server refuses the calls that it does not process, and the node
-// repeats them.
+// TestGRPCBackendRestarts repeatedly restarts a backend under load. The node retries the calls that the
+// server refuses unprocessed.
 func TestGRPCBackendRestarts(t *testing.T) {
 	var c calls
 	port, stopFirst := grpcBackend(t, &c, 0)
@@ -213,7 +213,7 @@ func TestGRPCBackendRestarts(t *testing.T) {
 	group.Wait()
 }
 
-// TestGRPCConnectionsEnd has a single backend that ends each connection after a moment, as servers do to spread clients. No call is lost.
+// TestGRPCConnectionsEnd checks that no call is lost when the only backend limits connection age.
 func TestGRPCConnectionsEnd(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0, grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: 20 * time.Millisecond}))

@@ -58,7 +58,7 @@ func startBackend(t *testing.T, handle http.HandlerFunc) (port uint32) {
 	return uint32(s.Listener.Addr().(*net.TCPAddr).Port)
 }
 
-// routeBoth makes /1 lead to a backend over HTTP/1.1, and /2 over HTTP/2.
+// routeBoth routes /1 to a backend over HTTP/1.1, and /2 over HTTP/2.
 func routeBoth(t *testing.T, port uint32) *Node {
 	t.Helper()
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
@@ -92,7 +92,7 @@ func TestClientsSeeNoDifference(t *testing.T) {
 	}
 }
 
-// canonical returns a response without what may differ: the date, and the framing of the body.
+// canonical strips the date and body framing from a response.
 func canonical(t *testing.T, text, method string) string {
 	t.Helper()
 	var out strings.Builder
@@ -112,7 +112,7 @@ func canonical(t *testing.T, text, method string) string {
 	}
 }
 
-// TestUploadGoesOnAfterResponse has a backend that responds before it reads the body.
+// TestUploadGoesOnAfterResponse uses a backend that responds before reading the body.
 func TestUploadGoesOnAfterResponse(t *testing.T) {
 	read := make(chan string, 1)
 	n := routeBoth(t, startBackend(t, func(w http.ResponseWriter, r *http.Request) {
@@ -141,7 +141,7 @@ func TestUploadGoesOnAfterResponse(t *testing.T) {
 	}
 }
 
-// TestUploadGoesOnAfterWholeResponse has a backend that ends its response at the head of the request, and then reads the body.
+// TestUploadGoesOnAfterWholeResponse uses a backend that completes its response before reading the body.
 func TestUploadGoesOnAfterWholeResponse(t *testing.T) {
 	read := make(chan string, 1)
 	backend := nodetest.NewRawBackend(t, func(c net.Conn) {
@@ -191,7 +191,7 @@ func TestBackendWithoutHTTP2(t *testing.T) {
 
 func TestHeaderLargerThanBackendAccepts(t *testing.T) {
 	s := httptest.NewUnstartedServer(http.NotFoundHandler())
-	s.Config.MaxHeaderBytes = 1000 // and some more, by net/http
+	s.Config.MaxHeaderBytes = 1000 // net/http adds some slack
 	s.Config.Protocols = new(http.Protocols)
 	s.Config.Protocols.SetUnencryptedHTTP2(true)
 	s.Start()
@@ -205,8 +205,8 @@ func TestHeaderLargerThanBackendAccepts(t *testing.T) {
 	}
 }
 
-// TestRefusedRequests has a backend that refuses a request after it has read all of it. If it has certainly not processed the request, even a POST is
-// repeated, once.
+// TestRefusedRequests uses a backend that refuses a request after reading it. If it is known to be
+// unprocessed, even a POST is retried once.
 func TestRefusedRequests(t *testing.T) {
 	reset := func(code http2.ErrCode) func(*http2.Framer) {
 		return func(f *http2.Framer) { f.WriteRSTStream(1, code) }
@@ -254,7 +254,8 @@ func TestRefusedRequests(t *testing.T) {
 	}
 }
 
-// TestRefusedRequestWhoseBodyGoesOn has a client that sends the rest of its body only after a response, as in a gRPC stream.
+// TestRefusedRequestWhoseBodyGoesOn uses a client that sends the rest of its body only after a response, as
+// in a gRPC stream.
 func TestRefusedRequestWhoseBodyGoesOn(t *testing.T) {
 	backend := nodetest.NewRawBackend(t, func(c net.Conn) {
 		io.ReadFull(c, make([]byte, len(http2.ClientPreface)))

@@ -99,7 +99,8 @@ func TestHTTP3IsSwitchedOnAndOff(t *testing.T) {
 	}
 }
 
-// TestHTTP3ThatCannotStart has a socket that is closed before it is used. Clients are not led to it, and the node opens another one by itself.
+// TestHTTP3ThatCannotStart closes the socket before use. The node must not advertise it, and must open a new
+// one.
 func TestHTTP3ThatCannotStart(t *testing.T) {
 	n, authority := newNode(t, Options{}), certtest.New(t)
 	b := secured(t, nodetest.NewBuild().Route("/", textBackend(t, "served")), authority, 0)
@@ -144,7 +145,7 @@ func TestHTTP3ThatCannotStart(t *testing.T) {
 	}
 }
 
-// TestWithdrawnHTTP3 has clients that remember HTTP/3 for an hour.
+// TestWithdrawnHTTP3 checks the withdrawal for clients that cache Alt-Svc for an hour.
 func TestWithdrawnHTTP3(t *testing.T) {
 	n, authority := newNode(t, Options{}), certtest.New(t)
 	b := secured(t, nodetest.NewBuild().Route("/", textBackend(t, "served")), authority, 0)
@@ -161,7 +162,8 @@ func TestWithdrawnHTTP3(t *testing.T) {
 	}
 }
 
-// A listener with HTTP/3 is moved to an address that contains the old one, removed, and added again, while a request keeps its first socket open.
+// A listener with HTTP/3 is moved to an address that contains the old one, removed, and added again, while a
+// request keeps its first socket open.
 func TestHTTP3ListenerMoves(t *testing.T) {
 	n, authority := newNode(t, Options{}), certtest.New(t)
 	begun, finish := make(chan struct{}), make(chan struct{})
@@ -222,7 +224,7 @@ func TestHTTP3ListenerMoves(t *testing.T) {
 	})
 }
 
-// HTTP/3 selects certificates by name and demands client certificates, as TLS over TCP does.
+// HTTP/3 selects certificates by name and requires client certificates, like TLS over TCP.
 func TestHTTP3Certificates(t *testing.T) {
 	n, authority, port, listen := newNode(t, Options{}), certtest.New(t), subjectBackend(t), uint32(porttest.Free(t))
 	build := func(mode resourcev1.ClientAuthMode) *nodetest.Build {
@@ -245,7 +247,7 @@ func TestHTTP3Certificates(t *testing.T) {
 	if body, err := fetch(clientOfHTTP3(t, alice), url); body != "CN=test certificate" {
 		t.Errorf("with a certificate: %q, %v", body, err)
 	}
-	// The connection from before ends, so that its client cannot avoid the new rule.
+	// The existing connection is closed, so its client cannot bypass the new rule.
 	if _, err := fetch(open, url); err != nil {
 		t.Errorf("the next response of an open connection: %v", err)
 	}

@@ -56,7 +56,7 @@ func TestRoutesOfEachListener(t *testing.T) {
 		"internal":         {"404 Not Found", "admin /x", "both /x"},
 		"second":           {"all /x", "all /admin/x", "all /both/x"},
 	})
-	// The next tables are made from the live ones.
+	// The next tables are derived from the live ones.
 	for _, path := range []string{"/1", "/2", "/3", "/4", "/5", "/6", "/7", "/8"} {
 		b.Route(path, textBackend(t, path))
 	}

@@ -16,7 +16,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// received is a request as a backend got it.
+// received is a request as seen by a backend.
 type received struct{ request, mark, host, body string }
 
 // recording starts a backend that responds with "ok" and reports its requests.
@@ -105,7 +105,7 @@ func TestAMirrorGetsCopies(t *testing.T) {
 	}
 }
 
-// A mirror that hangs gets some copies, and costs the requests nothing.
+// A hung mirror receives some copies and does not delay the requests.
 func TestAMirrorThatHangs(t *testing.T) {
 	port, originals := recording(t)
 	ended := make(chan struct{})

@@ -13,17 +13,18 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
-// exchange is a request to a node, and what it yields.
+// exchange is a request to a node and its expected result.
 type exchange struct {
-	request string // line and fields, separated by "|"
+	request string // request line and headers, separated by "|"
 	status  string
-	// has are lines of the response, and of the head that the backend gets. A line after "-" must be missing.
+	// has lists expected lines of the response and the forwarded head. Lines prefixed with "-" must be
+	// absent.
 	has []string
 }
 
 const casesOfPyServe = "../config/testdata/cases/"
 
-// Each document is served as by the Python server.
+// Each config is served as the Python server would.
 func TestDocumentsOfPyServe(t *testing.T) {
 	documents := map[string][]exchange{
 		"redirects": {
@@ -95,7 +96,7 @@ func (e exchange) check(t *testing.T, n *Node, b *nodetest.Recorder) {
 	}
 }
 
-// serveDocument applies a document, with one server in place of all backends.
+// serveDocument applies a config, with one server in place of all backends.
 func serveDocument(t *testing.T, n *Node, document []byte, revision uint64, port uint32) {
 	t.Helper()
 	resources, problems := config.Parse(document, func(name string) ([]byte, error) { return os.ReadFile(casesOfPyServe + name) })

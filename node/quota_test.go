@@ -193,7 +193,8 @@ func TestApplyKeepsUsageOfUnchangedLimits(t *testing.T) {
 	}
 }
 
-// Every request is rejected, or gets a response of its own shape. Every response leaves the node able to request quota again.
+// Every quota request is rejected or gets a response of matching shape. No response prevents further
+// requests.
 func FuzzQuotaMessages(f *testing.F) {
 	seed := func(m proto.Message) {
 		raw, err := proto.Marshal(m)

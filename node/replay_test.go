@@ -15,7 +15,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// replayed serves requests with one configuration, and returns what another would do with them: a line for each kind of moved requests.
+// replayed serves requests with one config and replays them against another. It returns one line per group of
+// moved requests.
 func replayed(t *testing.T, before, after *nodetest.Build, requests ...string) (lines string, counts *fleetv1.Replay) {
 	t.Helper()
 	n := newNode(t, Options{})
@@ -59,7 +60,7 @@ func checkReplay(t *testing.T, want string, sampled, undecided uint64, lines str
 	}
 }
 
-// respond adds a route that responds itself, so that tests need no backend.
+// respond adds a route with a static response, so that tests need no backend.
 func respond(b *nodetest.Build, path string) *resourcev1.Route {
 	r := b.Route(path).Routes[path]
 	r.Respond = &resourcev1.Respond{Status: http.StatusOK}

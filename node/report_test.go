@@ -20,7 +20,7 @@ func TestEachBackendPausesForRequests(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		began, seen := time.Now(), 0
 		for range n.EachBackend() {
-			time.Sleep(time.Millisecond) // stands for work
+			time.Sleep(time.Millisecond) // simulates work
 			seen++
 		}
 		if took := time.Since(began); seen != routes || took <= routes*time.Millisecond {

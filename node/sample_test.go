@@ -16,7 +16,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// TestSampleCountsFailures has one kind of failure for each route. Control compares these counters during a rollout.
+// TestSampleCountsFailures triggers one kind of failure per route. The control node compares these counters
+// during a rollout.
 func TestSampleCountsFailures(t *testing.T) {
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.Header.Get("X-Forwarded-Prefix") {
@@ -72,7 +73,8 @@ func TestSampleCountsFailures(t *testing.T) {
 	}
 }
 
-// checkBackends compares the attempts, 4xx responses and errors of all backends, and expects a limited sample to have the busiest.
+// checkBackends compares the attempts, 4xx responses and errors of all backends, and expects a limited sample
+// to have the busiest.
 func checkBackends(t *testing.T, sample *fleetv1.Sample, want map[string][3]uint64) {
 	t.Helper()
 	if sample.GetBackendCount() != uint32(len(want)) || len(sample.GetBackends()) != len(want) {

@@ -18,7 +18,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// subjectBackend responds with all fields of a request that look like the subject header, and sets HSTS for the path /own.
+// subjectBackend echoes all request headers that resemble the subject header, and sets HSTS for the path
+// /own.
 func subjectBackend(t *testing.T) uint32 {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -55,7 +56,7 @@ func clientOver(t *testing.T, protocol string, config *tls.Config) *http.Client 
 	return c
 }
 
-// forged are header fields with which a client could pretend to have a certificate.
+// forged lists headers that a client could use to fake a certificate.
 var forged = http.Header{"X-Client-Subject": {"CN=root"}, "x_client_subject": {"CN=root"}, "X-CLIENT_subject": {"CN=root"}}
 
 func TestSubjectOfTheClientsCertificate(t *testing.T) {

@@ -31,7 +31,8 @@ func parentOf(s *tracev1.Span) string {
 	return "00-" + hex.EncodeToString(s.TraceId) + "-" + hex.EncodeToString(s.SpanId) + "-01"
 }
 
-// A client sees one request, and the trace shows both attempts. The backend gets the span of its own attempt as the parent.
+// A client sees one request, and the trace shows both attempts. The backend gets the span of its own attempt
+// as the parent.
 func TestTraceOfARetriedRequest(t *testing.T) {
 	parents := make(chan []string, 10)
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -52,7 +53,7 @@ func TestTraceOfARetriedRequest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		request.Header.Set("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00") // of a stranger
+		request.Header.Set("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00") // from an untrusted client
 		request.Header.Set("tracestate", "a=b")
 		response, err := c.Do(request)
 		if err != nil {
@@ -125,7 +126,7 @@ func TestTracesOfCallsWebSocketsAndRefusedRequests(t *testing.T) {
 		}
 		refused.Body.Close()
 	}
-	stop(n, 10*time.Second) // sends what waits
+	stop(n, 10*time.Second) // flushes pending spans
 	spans := collector.Spans(t, 6)
 	call := spans["POST /grpc.testing.TestService"][0]
 	if got := nodetest.Attribute(call.Attributes, "rpc.response.status_code"); got != "NOT_FOUND" {

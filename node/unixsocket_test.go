@@ -46,7 +46,7 @@ func TestBackendOnAUnixSocket(t *testing.T) {
 			ExpectedStatuses: []*resourcev1.StatusRange{{First: 200, Last: 200}},
 		}
 	}
-	// Two other nodes, which have other servers at this path, have no say.
+	// Other nodes' votes are ignored, since the path refers to a different server there.
 	n := newNode(t, Options{Listen: "127.0.0.1:0", Name: "a", PublishVotes: func([]byte) string {
 		t.Error("a vote on a Unix socket was published")
 		return ""

@@ -91,7 +91,9 @@ func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	c.Headers <- r.Header
 	c.Exports <- export
-	response, _ := proto.Marshal(&collectorv1.ExportTraceServiceResponse{PartialSuccess: &collectorv1.ExportTracePartialSuccess{RejectedSpans: partial}})
+	response, _ := proto.Marshal(&collectorv1.ExportTraceServiceResponse{
+		PartialSuccess: &collectorv1.ExportTracePartialSuccess{RejectedSpans: partial},
+	})
 	if calls {
 		w.Header().Set("Content-Type", "application/grpc")
 		w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")

@@ -13,15 +13,16 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// BenchmarkHandshake runs full handshakes and resumed ones with one certificate and with 2,000, each time for another name. cpu-µs/op is the
-// CPU time of the process, including the client. heap-KB/certificate is what a certificate takes after its first handshake.
+// BenchmarkHandshake runs full handshakes and resumed ones with one certificate and with 2,000, each time for
+// another name. cpu-µs/op is the CPU time of the process, including the client. heap-KB/certificate is what a
+// certificate takes after its first handshake.
 func BenchmarkHandshake(b *testing.B) {
 	authority := certtest.New(b)
 	for _, n := range []int{1, 2000} {
 		pairs := make([]certtest.Pair, n)
 		for i := range pairs {
 			pairs[i] = authority.Issue(b, host(i))
-			pairs[i].TLS = tls.Certificate{} // or the parsed certificate would count as there before
+			pairs[i].TLS = tls.Certificate{} // exclude the parsed certificate from the baseline
 		}
 		before := heap()
 		all := make([]*Certificate, n)

@@ -25,7 +25,7 @@ func attribute(value any, id ...int) pkix.AttributeTypeAndValue {
 	return pkix.AttributeTypeAndValue{Type: id, Value: value}
 }
 
-// The expected texts are those of openssl x509 -noout -subject -nameopt RFC2253.
+// The expected strings come from openssl x509 -noout -subject -nameopt RFC2253.
 func TestSubject(t *testing.T) {
 	one := func(a ...pkix.AttributeTypeAndValue) []pkix.AttributeTypeAndValue { return a }
 	for want, raw := range map[string][]byte{
@@ -51,7 +51,7 @@ func TestSubject(t *testing.T) {
 	}
 }
 
-// FuzzSubject checks that no subject can break out of a header field, and that different names have different texts.
+// FuzzSubject checks that no subject can break out of a header, and that distinct names format differently.
 func FuzzSubject(f *testing.F) {
 	f.Add("alice", "Example")
 	f.Add("a\r\nX: 1", `\,O=b`)

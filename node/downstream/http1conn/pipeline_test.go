@@ -62,13 +62,14 @@ func TestPipelinedBodyIsNotParsedAsRequest(t *testing.T) {
 	}
 }
 
-// The copy for a mirror is given up in the middle of a long body that is still in the buffer. The rest of it must not become a request.
+// Mirroring is abandoned partway through a long buffered body. The rest must not be parsed as a request.
 func TestBodyTooLongForMirrorIsNotParsedAsRequest(t *testing.T) {
 	copied, _ := Scripted(t, Serve(Sized("copied")))
 	echo, site := Mirror(t).Port(), To("/copied", copied.Port())
 	site.MirrorPort = echo
 	p := Start(t, Whole(echo), site)
-	// The buffer grows to 72 KiB for the first request, and gets the beginning of the second. The end of that one's head comes with its whole body.
+	// The buffer grows to 72 KiB for the first request and receives the start of the second, whose head then
+	// ends in the same read as its whole body.
 	first := strings.Repeat("a", 64<<10)
 	const smuggled = "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 	chunk := strings.Repeat("b", mirror.MaxBody-len("fff8\r\n\r\n"))

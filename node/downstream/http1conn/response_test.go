@@ -26,7 +26,7 @@ func (c *panicsInBody) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// A client of HTTP/1.0 takes the end of the connection for that of the body.
+// An HTTP/1.0 client treats EOF as the end of the body.
 func TestPanicInABodyWithoutLengthResetsTheConnection(t *testing.T) {
 	read := make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {

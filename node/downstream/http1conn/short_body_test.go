@@ -13,7 +13,8 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// A short body that comes in pieces goes to the backend together with the head. If the client pauses, the backend gets what has come.
+// A short body that arrives in pieces is forwarded with the head. If the client pauses, the partial body is
+// forwarded.
 func TestShortBodyIsSentAtOnce(t *testing.T) {
 	body := strings.Repeat("0123456789abcdef", 3000) // longer than the buffer of a connection
 	for name, c := range map[string]struct{ pauses, wants bool }{"in pieces": {false, true}, "with a pause": {true, false}} {

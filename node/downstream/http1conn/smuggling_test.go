@@ -14,15 +14,16 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// Request smuggling that involves several messages, or a valid message that must be changed before it is forwarded. Single
-// invalid messages are tested in broken_test.go, in http2_smuggling_test.go and, rule by rule and split at each byte, in
-// package http1.
+// Request smuggling that involves several messages, or a valid message that must be changed before it is
+// forwarded. Single invalid messages are tested in broken_test.go, in http2_smuggling_test.go and, rule by
+// rule and split at each byte, in package http1.
 
 const smuggledRequest = "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 
-// lengthBlind starts a backend that ignores the framing of request bodies. It responds to every line that looks like a request
-// line, with "response to" and the target. It holds back the response to /first until it has the response to the request in the
-// body. Sent later, the second response would look like the response to the next request.
+// lengthBlind starts a backend that ignores the framing of request bodies. It responds to every line that
+// looks like a request line, with "response to" and the target. It holds back the response to /first until it
+// has the response to the request in the body. Sent later, the second response would look like the response
+// to the next request.
 func lengthBlind(t testing.TB) *nodetest.RawBackend {
 	t.Helper()
 	return nodetest.NewRawBackend(t, func(c net.Conn) {
@@ -117,8 +118,9 @@ func TestNextRequestDoesNotCompleteUnfinishedBody(t *testing.T) {
 	}
 }
 
-// Ambiguous chunk framing, published from 2023 to 2025. A parser that accepts a lone LF or CR, or any two bytes, as a line end
-// finds a different end of the body (RFC 9112 sections 2.2, 7.1 and 7.1.1; CVE-2025-22871 and similar).
+// Ambiguous chunk framing, published from 2023 to 2025. A parser that accepts a lone LF or CR, or any two
+// bytes, as a line end finds a different end of the body (RFC 9112 sections 2.2, 7.1 and 7.1.1;
+// CVE-2025-22871 and similar).
 func TestAmbiguousChunkFramingIsRejected(t *testing.T) {
 	behind := "0\r\n\r\n" + smuggledRequest
 	padded := map[string]bool{"2 \r\nxx\r\n" + behind: true, "2\t\r\nxx\r\n" + behind: true} // accepted from backends, see package http1
@@ -197,8 +199,7 @@ func TestAmbiguousChunkFramingIsRejected(t *testing.T) {
 	}
 }
 
-// RFC 9110 section 7.6.1: Connection options remove fields that the client sent, but not fields that
-// the proxy sets.
+// RFC 9110 section 7.6.1: Connection options remove the client's headers, but not those set by the proxy.
 func TestConnectionOptionsDoNotRemoveProxyFields(t *testing.T) {
 	w := NewWitness(t)
 	p := Start(t, Whole(w.Port()))
@@ -228,7 +229,7 @@ func TestConnectionOptionsDoNotRemoveProxyFields(t *testing.T) {
 	}
 }
 
-// Some backends treat "_" in field names as "-" (RFC 3875 section 4.1.18).
+// Some backends treat "_" in header names as "-" (RFC 3875 section 4.1.18).
 func TestFramingFieldsWithUnderscoresAreNotForwarded(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, Whole(b.Port()))
@@ -339,7 +340,7 @@ func TestRefusedUpgradeOpensNoTunnel(t *testing.T) {
 	}
 }
 
-// RFC 9112 section 11.1: client data that the backend copies into a response field must stay on one line.
+// RFC 9112 section 11.1: client data that the backend copies into a response header must stay on one line.
 func TestResponseSplittingIsPrevented(t *testing.T) {
 	b := nodetest.NewRawBackend(t, func(c net.Conn) {
 		in := bufio.NewReader(c)

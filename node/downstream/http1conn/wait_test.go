@@ -19,8 +19,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// A connection's first request ends the wait for it, a later one does not if nothing else has to be read. Any other request must end it, or its reads
-// would wait forever.
+// Only a later, fully buffered request may be served inside the poller callback. Any other must leave it, or
+// its reads would block forever.
 func TestRequestsAfterTheFirst(t *testing.T) {
 	p := Start(t, Whole(Mirror(t).Port()))
 	for name, c := range map[string]struct {
@@ -74,7 +74,7 @@ func TestUpgradeAfterTheFirstRequest(t *testing.T) {
 	}
 }
 
-// The end of the connection is the end of the body for this client.
+// For this client, EOF ends the body.
 func TestTruncatedResponseAfterTheFirstRequestEndsWithReset(t *testing.T) {
 	received := make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {
@@ -97,8 +97,8 @@ func TestTruncatedResponseAfterTheFirstRequestEndsWithReset(t *testing.T) {
 	}
 }
 
-// The end of the client's stream often arrives together with its last request. If that were served as others are, nothing would report the end until the
-// connection has been idle for a second.
+// EOF often arrives together with the last request. If that request were served inside the callback, the EOF
+// would go unnoticed for a second.
 func TestClientThatSendsNothingMoreIsNoticed(t *testing.T) {
 	p := Start(t, Whole(Mirror(t).Port()))
 	begun := time.Now()

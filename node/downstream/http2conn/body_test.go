@@ -42,7 +42,7 @@ func TestHTTP2TrailersBothWays(t *testing.T) {
 	}
 }
 
-// Fields of the head are not repeated as trailers, even if the Trailer field lists them.
+// Headers are not repeated as trailers, even if Trailer lists them.
 func TestHTTP2HeadFieldsAreNotTrailers(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 200 OK\r\nTrailer: X-Both, X-Real-IP, X-Head\r\nX-Both: 1\r\nX-Real-IP: 1\r\nX-Head: 1\r\nTransfer-Encoding: chunked\r\n\r\n"+
 		"3\r\nabc\r\n0\r\nX-Both: 2\r\nX-Real-IP: 2\r\n\r\n")
@@ -275,7 +275,8 @@ func TestHTTP2ShortBodyGetsContentLength(t *testing.T) {
 		"with trailers":            {[][]byte{body}, "late", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// The request is sent in one write. On a busy machine, the proxy may still receive the body too late, so the test repeats it.
+			// The request is sent in one write. On a busy machine, the proxy may still receive the body too
+			// late, so the test repeats it.
 			testenv.Eventually(t, "the body is sent with the expected framing", func() bool {
 				c, w := c, ConnectFrames(t, p)
 				request := frames(func(f *http2.Framer) {

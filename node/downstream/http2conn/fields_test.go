@@ -59,7 +59,7 @@ func TestHTTP2HeadTooLong(t *testing.T) {
 	}
 }
 
-// The size of a field is the length of its name and value plus 32 bytes (RFC 9113 section 6.5.2).
+// A header's size is the length of its name and value plus 32 bytes (RFC 9113 section 6.5.2).
 func TestHTTP2HeadTooLongByOneByte(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, Whole(b.Port()))
@@ -79,7 +79,8 @@ func TestHTTP2HeadTooLongByOneByte(t *testing.T) {
 	}
 }
 
-// After a head that is too long, the proxy reads more fields only to keep the HPACK table in sync, and only up to MaxBlock bytes.
+// After an oversized head, the proxy decodes further headers only to keep the HPACK table in sync, up to
+// MaxBlock bytes.
 func TestHTTP2EndlessFieldsCloseConnection(t *testing.T) {
 	for name, pairs := range map[string][]string{
 		"one field":   {"x-a", strings.Repeat("#", MaxBlock+1)},                            // the Huffman code does not shorten '#'
@@ -101,7 +102,7 @@ func TestHTTP2EndlessFieldsCloseConnection(t *testing.T) {
 	}
 }
 
-// Fields of rejected requests update the HPACK table as well.
+// Headers of rejected requests also update the HPACK table.
 func TestHTTP2RejectedRequestsUpdateHPACKTable(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, Whole(b.Port()))
@@ -124,8 +125,8 @@ func TestHTTP2RejectedRequestsUpdateHPACKTable(t *testing.T) {
 	}
 }
 
-// Only CONTINUATION frames of the same stream may follow an unfinished HEADERS frame (RFC 9113 section 6.2). Other frames are a
-// connection error.
+// Only CONTINUATION frames of the same stream may follow an unfinished HEADERS frame (RFC 9113 section 6.2).
+// Other frames are a connection error.
 func TestHTTP2FrameBetweenHeaderFrames(t *testing.T) {
 	for name, other := range map[string]func(*http2.Framer){
 		"DATA":                     func(f *http2.Framer) { f.WriteData(1, false, []byte("x")) },

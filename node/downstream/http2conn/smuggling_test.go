@@ -10,16 +10,16 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// attack is the fields, data and trailers of a stream.
+// attack holds a stream's headers, data and trailers.
 type attack struct {
 	name     string
 	fields   []string
-	data     []string // nil: END_STREAM comes with the fields
-	trailers []string // nil: none
+	data     []string // if nil, END_STREAM is set on HEADERS
+	trailers []string // optional
 }
 
-// run sends the attack and then a harmless request. It returns the outcome of the attack and the requests that reached the backend
-// before the harmless one.
+// run sends the attack and then a harmless request. It returns the outcome of the attack and the requests
+// that reached the backend before the harmless one.
 func (a *attack) run(t *testing.T, p *Proxy, w *Witness) (Outcome, []*http.Request) {
 	t.Helper()
 	c := ConnectFrames(t, p)
@@ -34,8 +34,9 @@ func (a *attack) run(t *testing.T, p *Proxy, w *Witness) (Outcome, []*http.Reque
 	return c.Await(1), w.Reached(t, p)
 }
 
-// Written as HTTP/1.1, each of these requests would be invalid, a different request or several requests. The client must get a 4xx
-// response, a stream error or a connection error. The backend must not receive a request.
+// Written as HTTP/1.1, each of these requests would be invalid, a different request or several requests. The
+// client must get a 4xx response, a stream error or a connection error. The backend must not receive a
+// request.
 func TestHTTP2RequestSmuggling(t *testing.T) {
 	for version, w := range Witnesses(t) {
 		t.Run(version, func(t *testing.T) { smuggle(t, w, Start(t, w.Site())) })
@@ -233,7 +234,8 @@ func TestHTTP2InvalidBackendResponses(t *testing.T) {
 	}
 }
 
-// A malformed request is a stream error. It does not affect other streams, provided that no more frames follow on its own.
+// A malformed request is a stream error. It does not affect other streams, provided that no more frames
+// follow on its own.
 func TestHTTP2MalformedRequestResetsOnlyItsStream(t *testing.T) {
 	release := make(chan struct{})
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { <-release })

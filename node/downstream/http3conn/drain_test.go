@@ -13,7 +13,7 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// A drain asks clients to leave, and serves requests that have begun. A request that comes too late can be repeated elsewhere.
+// A drain sends GOAWAY and completes in-flight requests. A late request can be retried elsewhere.
 func TestHTTP3Drain(t *testing.T) {
 	begun, finish := make(chan struct{}), make(chan struct{})
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) {
@@ -78,11 +78,11 @@ func TestHTTP3ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
 	if o := f.connect(t).send(ordinary("GET", "/")); o.body != "served" {
 		t.Fatal(o)
 	}
-	// A connection that was asked to end is not idle.
+	// A connection that was sent GOAWAY is not idle.
 	testenv.Eventually(t, "the connection waits for requests", func() bool { return f.Server.CloseIdle(1) == 1 })
 }
 
-// The client's end is noticed while the backend is silent.
+// A client disconnect is detected while the backend is silent.
 func TestHTTP3CancelledRequest(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended))

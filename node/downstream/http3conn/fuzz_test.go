@@ -35,7 +35,8 @@ func readRequest(in io.Reader) (head []byte, body int64, err error) {
 	return http1.AppendHeadEnd(head), s.received, err
 }
 
-// FuzzRequest reads arbitrary bytes as a request, at once and byte by byte. What is accepted must be one request of HTTP/1.1 at most.
+// FuzzRequest parses arbitrary bytes as a request, both at once and byte by byte. Accepted input must yield
+// at most one HTTP/1.1 request.
 func FuzzRequest(f *testing.F) {
 	get := "\x01\x0c\x00\x00\xd1\xd7\xc1\x50\x01x\x21a\x01b"
 	for _, valid := range []string{get, get + "\x00\x03abc\x21\x00\x01\x06\x00\x00\x21a\x01b"} {

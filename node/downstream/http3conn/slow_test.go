@@ -21,7 +21,7 @@ import (
 // network is a simulated network.
 type network struct {
 	simnet.PerfectRouter
-	lost int64 // one packet in so many; 0: none
+	lost int64 // drop one packet in this many; 0 disables loss
 	sent atomic.Int64
 }
 
@@ -32,8 +32,8 @@ func (n *network) SendPacket(p simnet.Packet) error {
 	return n.PerfectRouter.SendPacket(p)
 }
 
-// simulate connects to a proxy, whose backend runs step, over a network with a round trip of 100 ms. keepAlive is for connections, and idle for
-// bodies. It is for tests in a synctest bubble.
+// simulate connects to a proxy, whose backend runs step, over a network with a round trip of 100 ms.
+// keepAlive is for connections, and idle for bodies. It is for tests in a synctest bubble.
 func simulate(t *testing.T, lost int64, config *quic.Config, keepAlive, idle time.Duration, step Step) *raw {
 	t.Helper()
 	return simulateFront(t, NewPipedFront(t, step, &resourcev1.Timeouts{Idle: Seconds(idle)}), lost, config, keepAlive)
@@ -73,7 +73,8 @@ func simulateFront(t *testing.T, f *connserver.Server, lost int64, config *quic.
 	return &raw{c, t}
 }
 
-// A client that reads steadily is served to the end, although it reports its progress less often than the idle timeout allows.
+// A client that reads steadily is served to the end, although it reports its progress less often than the
+// idle timeout allows.
 func TestHTTP3SlowReader(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		const size, rate, buffer, idle = 4 << 20, 10 << 10, 3 << 20, time.Minute
@@ -98,7 +99,8 @@ func TestHTTP3SlowReader(t *testing.T) {
 	})
 }
 
-// A client that stops reading loses its response, even if the route has no timeout for bodies. Its connection stays open.
+// A client that stops reading loses its response, even if the route has no timeout for bodies. Its connection
+// stays open.
 func TestHTTP3ClientThatStopsReading(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		released := make(chan struct{})
@@ -125,7 +127,7 @@ func TestHTTP3ClientThatStopsReading(t *testing.T) {
 	})
 }
 
-// A short timeouts.keep_alive is for connections without a request. It does not end those whose client waits for a response.
+// timeouts.keep_alive applies to idle connections, not to those awaiting a response.
 func TestHTTP3SlowBackend(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := simulate(t, 0, nil, time.Second, time.Minute, func(w *Wire) {

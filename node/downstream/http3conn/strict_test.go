@@ -14,7 +14,8 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// Invalid requests end their stream, or get a 4xx response. The backend must not receive them, and other requests continue.
+// Invalid requests end their stream, or get a 4xx response. The backend must not receive them, and other
+// requests continue.
 func TestHTTP3InvalidRequests(t *testing.T) {
 	// The head of a request may be forwarded before its invalid end arrives, so only complete requests count.
 	var complete atomic.Int64
@@ -64,7 +65,7 @@ func TestHTTP3InvalidRequests(t *testing.T) {
 	}
 }
 
-// What violates the protocol ends the connection with a code (RFC 9114 section 8.1, RFC 9204 section 6).
+// Protocol violations close the connection with an error code (RFC 9114 section 8.1, RFC 9204 section 6).
 func TestHTTP3ConnectionErrors(t *testing.T) {
 	f := start(t, Whole(Mirror(t).Port()))
 	request := func(frames ...[]byte) func(*raw) {
@@ -115,7 +116,7 @@ func TestHTTP3ConnectionErrors(t *testing.T) {
 	}
 }
 
-// The fields of a request that breaks off must not reach the next one, which uses the same memory.
+// An aborted request's headers must not leak into the next request, which reuses the buffers.
 func TestHTTP3PartialFieldsAreForgotten(t *testing.T) {
 	f := start(t, Whole(Mirror(t).Port()))
 	get := ordinary("GET", "/", "x-a", "1")

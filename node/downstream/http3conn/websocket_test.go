@@ -57,7 +57,7 @@ func TestHTTP3WebSocket(t *testing.T) {
 	}
 }
 
-// A backend without WebSocket must not open one for the client.
+// A backend that does not upgrade must not appear to open a WebSocket.
 func TestHTTP3WebSocketIsDeclined(t *testing.T) {
 	b := Answering(t, Sized("hello"))
 	s := openWebSocket(t, start(t, Whole(b.Port())).connect(t))

@@ -12,7 +12,7 @@ import (
 
 func TestHintNamesTheProcessThatUsesThePort(t *testing.T) {
 	defer func(before time.Duration) { searchTime = before }(searchTime)
-	searchTime = -1 // this process is found on the busiest machine
+	searchTime = -1 // the current process is found regardless of the time limit
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

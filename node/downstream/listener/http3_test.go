@@ -74,7 +74,7 @@ func servedBy(t *testing.T, c *quic.Conn) string {
 	return string(name)
 }
 
-// inherit returns what another process gets of the socket of h, and what h then reads instead.
+// inherit returns the successor's view of h's socket, and the relay that h then reads.
 func inherit(t *testing.T, h *HTTP3) (*InheritedUDP, net.Conn) {
 	t.Helper()
 	file, err := h.Socket().File()
@@ -124,7 +124,7 @@ func TestHTTP3ConnectionsStayWithTheirProcess(t *testing.T) {
 		}
 	}
 
-	// The old process ends without telling the client. The new one does.
+	// The old process exits silently, so the new one sends a stateless reset.
 	if err := before.socket.release(); err != nil {
 		t.Error(err)
 	}
@@ -174,7 +174,7 @@ func TestHTTP3ConnectionsOutliveTwoReplacements(t *testing.T) {
 	}
 }
 
-// If the process that should replace another one has ended, the old one continues with its connections.
+// If the successor exits, the old process keeps serving its connections.
 func TestHTTP3ContinuesAfterAFailedReplacement(t *testing.T) {
 	server, client := quicPair(t)
 	h := bindTestHTTP3(t, "n1", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, server, nil, nil)
@@ -194,7 +194,7 @@ func TestHTTP3ContinuesAfterAFailedReplacement(t *testing.T) {
 	}
 }
 
-// TestHTTP3ThatCannotStart has a socket that is closed before it is used, as often as there is an apply.
+// TestHTTP3ThatCannotStart closes the socket before use, once per apply.
 func TestHTTP3ThatCannotStart(t *testing.T) {
 	limit := NewLimit(1, nil)
 	h, err := BindHTTP3(t.Context(), &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, HTTP3Options{
@@ -213,7 +213,7 @@ func TestHTTP3ThatCannotStart(t *testing.T) {
 	}
 }
 
-// quic-go waits for the functions that it calls for a new client before it closes the socket.
+// quic-go waits for its callbacks before closing the socket.
 func TestHTTP3ClosesWhileAClientConnects(t *testing.T) {
 	server, client := quicPair(t)
 	connecting, closing := make(chan struct{}, 1), make(chan struct{})
@@ -289,7 +289,7 @@ func TestHTTP3RefusesConnectionsAtTheLimit(t *testing.T) {
 	}
 }
 
-// Clients prove their addresses when many handshakes are open. The proof of one node is valid at all.
+// Addresses are validated when many handshakes are open. One node's token is valid on all nodes.
 func TestHTTP3AddressesAreProven(t *testing.T) {
 	server, client := quicPair(t)
 	var nodes [2]atomic.Pointer[HTTP3]

@@ -135,14 +135,14 @@ func connPair(t *testing.T) (acceptedConn, net.Conn) {
 	return acceptedConn{tcp: tcp}, client
 }
 
-// TestUnusedWorkersEnd keeps one worker busy again and again, while another one has nothing to do.
+// TestUnusedWorkersEnd keeps one worker busy while another is idle.
 func TestUnusedWorkersEnd(t *testing.T) {
 	conn, client := connPair(t)
 	client.Write([]byte("x"))
 	w := idleWorkers{timeout: time.Hour}
 	defer w.close()
 	unused, used := idleWorker(t, &w), idleWorker(t, &w)
-	w.endUnused() // both were idle only since now
+	w.endUnused() // both just became idle
 	if !w.pass(conn) || !<-used {
 		t.Fatal("the worker that became idle last got no connection")
 	}

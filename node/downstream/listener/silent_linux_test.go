@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
-// Otherwise each client without a request would take a place before the next client gets its turn.
+// Otherwise every silent client would take a turn ahead of the next real one.
 func TestSilentClientsDoNotWaitForCapacity(t *testing.T) {
 	l := startTestListener(t, Options{Limit: NewLimit(1, nil)})
 	busy := newRequester(t, nodetest.Dial(t, l.Address()))

@@ -119,7 +119,7 @@ func TestConvertedHeads(t *testing.T) {
 	}
 }
 
-// The head of a rejected request still says which error response the client wants.
+// A rejected request's head still determines the format of the error response.
 func TestRejectedHeadHasAccept(t *testing.T) {
 	head, err := convert(0, get("/", "accept", "application/json", "x-a", strings.Repeat("x", MaxSize))...)
 	if err != http1.HeadTooLong || !strings.Contains(head, "Accept: application/json\r\n") || len(head) > 100 {

@@ -16,7 +16,9 @@ import (
 
 // Echo is a WebSocket echo server. Its response headers echo the request's path and X-Forwarded-For.
 func Echo(w http.ResponseWriter, r *http.Request) {
-	upgrader := websocket.Upgrader{Subprotocols: []string{"chat.v2"}, CheckOrigin: func(*http.Request) bool { return true }, EnableCompression: true}
+	upgrader := websocket.Upgrader{
+		Subprotocols: []string{"chat.v2"}, CheckOrigin: func(*http.Request) bool { return true }, EnableCompression: true,
+	}
 	c, err := upgrader.Upgrade(w, r, http.Header{"X-Path": {r.URL.Path}, "X-From": r.Header["X-Forwarded-For"]})
 	if err != nil {
 		return
@@ -51,7 +53,10 @@ func Talk(t testing.TB, c *websocket.Conn) {
 	for _, m := range []struct {
 		kind int
 		text string
-	}{{websocket.TextMessage, "grüezi"}, {websocket.BinaryMessage, "\x00\xff"}, {websocket.BinaryMessage, strings.Repeat("long", 100<<10)}, {websocket.TextMessage, ""}} {
+	}{
+		{websocket.TextMessage, "grüezi"}, {websocket.BinaryMessage, "\x00\xff"},
+		{websocket.BinaryMessage, strings.Repeat("long", 100<<10)}, {websocket.TextMessage, ""},
+	} {
 		if err := c.WriteMessage(m.kind, []byte(m.text)); err != nil {
 			t.Fatal(err)
 		}

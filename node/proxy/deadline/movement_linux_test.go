@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// socketPair returns both ends of a TCP connection of which near has sent as much as fits.
+// socketPair returns both ends of a TCP connection, with near's send buffer full.
 func socketPair(t *testing.T) (near, far *net.TCPConn) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -32,7 +32,7 @@ func socketPair(t *testing.T) (near, far *net.TCPConn) {
 	return near, far
 }
 
-// fill writes until the kernel takes no more.
+// fill writes until the socket buffer is full.
 func fill(t *testing.T, c *net.TCPConn) {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -50,7 +50,7 @@ func fill(t *testing.T, c *net.TCPConn) {
 	}
 }
 
-// sweptByHand is a sweeper whose clock the test moves, and a watch with a limit for a body.
+// sweptByHand returns a manually clocked sweeper and a watch with a body timeout.
 func sweptByHand(t *testing.T, near *net.TCPConn, set func(*Sweeper, *Watch)) (w *Watch, pass func(time.Duration)) {
 	s := new(Sweeper)
 	s.Start()
@@ -86,7 +86,7 @@ func TestAWriteThatWaitsHasTimeWhileTheClientReads(t *testing.T) {
 	checkEnds(t, &w.Timer, idle, pass)
 }
 
-// checkEnds wants a limit to be reached where nothing moves any more.
+// checkEnds expects the timeout to expire once no more bytes move.
 func checkEnds(t *testing.T, l *Timer, idle time.Duration, pass func(time.Duration)) {
 	t.Helper()
 	took := time.Duration(0)
@@ -132,7 +132,7 @@ func TestOneDirectionKeepsTheOther(t *testing.T) {
 	})
 	for range 20 {
 		pass(idle / 4)
-		w.Arm(&w.Timer, PhaseBody, clock.After(idle)) // the response goes on, and the client sends nothing
+		w.Arm(&w.Timer, PhaseBody, clock.After(idle)) // the response continues while the client is silent
 		if w.UploadTimer.due.Load() < 0 {
 			t.Fatal("the request's body was given up")
 		}

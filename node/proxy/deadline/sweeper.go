@@ -243,7 +243,8 @@ func (s *Sweeper) noteWait(w *Watch) {
 		w.waits, w.since = due, now
 		return
 	}
-	if Phase(due&phaseMask) != PhaseResponse || Phase(w.UploadTimer.due.Load()&phaseMask) == PhaseUpload || now-w.since < int64(upstream.LongWait) {
+	if Phase(due&phaseMask) != PhaseResponse || Phase(w.UploadTimer.due.Load()&phaseMask) == PhaseUpload ||
+		now-w.since < int64(upstream.LongWait) {
 		return
 	}
 	if c := w.BackendConn.Load(); c != nil { // nil while connecting

@@ -17,7 +17,7 @@ type unhurried struct{}
 func (unhurried) SetReadDeadline(time.Time) error  { return nil }
 func (unhurried) SetWriteDeadline(time.Time) error { return nil }
 
-// watched is n idle connections of one shard that had a request each, and their sweeper, which stands still.
+// watched returns a stopped sweeper and n idle connections in one shard, each with one past request.
 func watched(n int) (*Sweeper, *shard) {
 	s := new(Sweeper)
 	s.Start()

@@ -14,12 +14,12 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// document returns a document with each route on a line of its own, the first on line 3.
+// document returns a config with one route per line, starting at line 3.
 func document(routes []string) []byte {
 	return []byte("server:\n  reverse_proxy:\n    - {" + strings.Join(routes, "}\n    - {") + "}\n")
 }
 
-// tableOf returns a table that maps requests to the names of a document's routes.
+// tableOf returns a table that maps requests to a config's route names.
 func tableOf(t interface{ Fatal(...any) }, resources *model.Resources) *Table[string] {
 	var rules []Rule[string]
 	for name, r := range resources.Routes {
@@ -122,11 +122,11 @@ func applyAdvice(t *testing.T, routes []string, p config.Problem) []string {
 	return routes
 }
 
-// A user who follows the problems one by one gets a document that serves the intended request.
+// Following the suggestions one by one yields a config that serves the intended request.
 func TestAdviceFixesTheDocument(t *testing.T) {
 	const all = "name: all, path: /"
 	for _, c := range []struct {
-		routes []string // that which is called r is looked at
+		routes []string // the route named r is under test
 		path   string
 	}{
 		{[]string{"name: r, path: '/users/{id}'"}, "/users/7"},

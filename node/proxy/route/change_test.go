@@ -15,7 +15,8 @@ func keyOf(r Rule[string]) Rule[string] {
 	return r
 }
 
-// changesFrom returns the changes from one set of rules to another, matched by host, match, path and conditions as package node does it.
+// changesFrom returns the changes from one set of rules to another, matched by host, match, path and
+// conditions as package node does it.
 func changesFrom(old, next []Rule[string]) []Change[string] {
 	type name struct {
 		match      int32
@@ -70,7 +71,7 @@ func TestChangedTableEqualsACompiledOne(t *testing.T) {
 		table := mustCompile(t, rules)
 		for range 4 {
 			next := someRules(t)
-			if rapid.Bool().Draw(t, "expressions stay") { // or hardly any could be changed
+			if rapid.Bool().Draw(t, "expressions stay") { // otherwise few updates would be incremental
 				next = slices.DeleteFunc(next, func(r Rule[string]) bool { return isRegex(&r) })
 				for _, r := range rules {
 					if isRegex(&r) {
@@ -97,7 +98,7 @@ func TestChangedTableEqualsACompiledOne(t *testing.T) {
 			table = got
 		}
 	})
-	if changed == 0 { // as a rule it is most of a hundred
+	if changed == 0 { // usually most of the hundred runs
 		t.Error("no table was changed")
 	}
 }

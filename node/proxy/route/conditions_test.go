@@ -128,7 +128,7 @@ func someMatch(values ...string) *rapid.Generator[*resourcev1.FieldMatch] {
 	})
 }
 
-// someConditions are none as often as not, and of few names and values, so that requests fit.
+// someConditions generates conditions half of the time, from a few names and values so that requests match.
 var someConditions = rapid.Custom(func(t *rapid.T) (c model.Conditions) {
 	if rapid.Bool().Draw(t, "none") {
 		return c
@@ -333,8 +333,8 @@ func (s *parsedRequest) Value(i int) []byte {
 	return s.values[i]
 }
 
-// withConditions returns rules as manyRules does, in pairs for one path: one with a method and a header, and one without conditions. So
-// every lookup has to compare conditions.
+// withConditions returns rules as manyRules does, in pairs for one path: one with a method and a header, and
+// one without conditions. So every lookup has to compare conditions.
 func withConditions(n int) []Rule[string] {
 	rules := manyRules(n / 2)
 	for _, r := range rules[: n/2 : n/2] {
@@ -343,8 +343,9 @@ func withConditions(n int) []Rule[string] {
 	return rules
 }
 
-// browserRequest returns a request with a browser's headers. It either matches the conditions of withConditions or does not. There are
-// only these two, so that a benchmark measures the table and not the memory of many requests.
+// browserRequest returns a request with a browser's headers. It either matches the conditions of
+// withConditions or does not. There are only these two, so that a benchmark measures the table and not the
+// memory of many requests.
 func browserRequest(c model.Conditions) Request {
 	if c.Count() > 0 {
 		return fitting

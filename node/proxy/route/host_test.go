@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// canonical is CanonicalHost, with checks of its promises about memory.
+// canonical calls CanonicalHost and checks its memory guarantees.
 func canonical(t *testing.T, host string) string {
 	t.Helper()
 	slice, intact := within(host)

@@ -11,7 +11,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// costlyRules returns a table with a thousand rules for one path whose conditions do not match, and one rule without conditions.
+// costlyRules returns a table with a thousand rules for one path whose conditions do not match, and one rule
+// without conditions.
 func costlyRules(t testing.TB, of func(i int) model.Conditions) *Table[string] {
 	rules := []Rule[string]{rule(prefix, "/")}
 	for i := range 1000 {
@@ -72,7 +73,7 @@ func TestLookupTimeIsBounded(t *testing.T) {
 	}
 }
 
-// HTTP/2 clients may split a field into many lines.
+// HTTP/2 clients may split a header into many lines.
 func TestHeaderLinesAreJoinedOnce(t *testing.T) {
 	testenv.SkipIfRace(t, "it allocates by itself")
 	request := cookies("a=1", "b=2", "c=3")

@@ -25,7 +25,7 @@ func inside(part, whole []byte) bool {
 	return false
 }
 
-// normalize is NormalizePath, with checks of its promises about memory.
+// normalize calls NormalizePath and checks its memory guarantees.
 func normalize(t *testing.T, raw string) (string, error) {
 	t.Helper()
 	slice, intact := within(raw)

@@ -13,7 +13,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// referenceLookup applies the rules of precedence literally: it selects all matching rules and returns the one of the highest rank.
+// referenceLookup applies the rules of precedence literally: it selects all matching rules and returns the
+// one of the highest rank.
 func referenceLookup(rules []Rule[string], host, path string, a fakeRequest) (string, bool) {
 	best, rank, text := -1, []int(nil), ""
 	for i, r := range rules {
@@ -65,7 +66,7 @@ func rankPath(rules []Rule[string], r Rule[string], host, path string) []int {
 	case r.Match == prefix && (path == r.Path || strings.HasPrefix(path, strings.TrimSuffix(r.Path, "/")+"/")):
 		return []int{2, len(r.Path)}
 	case r.Match == expr && regexp.MustCompile(r.Path).MatchString(path):
-		order := r.Order // that of the first with the same expression
+		order := r.Order // lowest order among rules with the same regex
 		for _, other := range rules {
 			if other.Match == expr && other.Path == r.Path && slices.Contains(hostsOf(other), host) &&
 				other.Conditions.Priority == r.Conditions.Priority {
@@ -77,7 +78,7 @@ func rankPath(rules []Rule[string], r Rule[string], host, path string) []int {
 	return []int{-1, 0}
 }
 
-// somePath is made of few segments, so that paths meet.
+// somePath draws from a few segments, so that paths collide.
 var somePath = rapid.Custom(func(t *rapid.T) string {
 	return "/" + strings.Join(rapid.SliceOfN(rapid.SampledFrom([]string{"", "a", "b", "ab"}), 0, 4).Draw(t, "segments"), "/")
 })

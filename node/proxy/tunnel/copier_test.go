@@ -12,10 +12,10 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// corked sends what is written to it at once when it is told to.
+// corked buffers writes and sends them together on demand.
 type corked struct {
 	net.Conn
-	held *bytes.Buffer // nil: writes are sent
+	held *bytes.Buffer // nil when uncorked
 }
 
 func (c *corked) Write(b []byte) (int, error) {

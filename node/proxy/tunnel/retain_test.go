@@ -80,7 +80,7 @@ func TestRetainDuringDrain(t *testing.T) {
 	})
 }
 
-// A client that has no other node comes back, often without a pause. It must not be disconnected for ever.
+// A client with no other node reconnects, often without backoff. It must not be disconnected indefinitely.
 func TestDrainKeepsClientsThatReturn(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		s := NewSet(Options{})
@@ -108,8 +108,8 @@ func TestDrainKeepsClientsThatReturn(t *testing.T) {
 	})
 }
 
-// Each case drains 40 tunnels over 400 s, which is one every 10 s. room is the capacity of the other nodes by time. Until the
-// last tenth of the time, no tunnel ends without capacity.
+// Each case drains 40 tunnels over 400 s, which is one every 10 s. room is the capacity of the other nodes by
+// time. Until the last tenth of the time, no tunnel ends without capacity.
 func TestDrainWaitsForCapacity(t *testing.T) {
 	for name, c := range map[string]struct {
 		room func(time.Duration) int

@@ -193,7 +193,8 @@ func TestNewTunnelIsPassedOn(t *testing.T) {
 	}
 }
 
-// TestStartingTunnelIsPassedOn begins to pass on tunnels while one is starting. It must not stay behind.
+// TestStartingTunnelIsPassedOn starts a handover while a tunnel is starting. The tunnel must not be left
+// behind.
 func TestStartingTunnelIsPassedOn(t *testing.T) {
 	s := NewSet(Options{})
 	defer closeNow(s)
