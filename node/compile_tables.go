@@ -25,7 +25,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 	}
 	c.namesListeners = len(named) > 0
 	c.g.tables = make(map[routeSet]*route.Table[*proxy.Route], 1)
-	asked := make(map[routeSet]*recentrequests.Asked, 1)
+	asked := make(map[routeSet]*recentrequests.SampledFields, 1)
 	for _, s := range c.g.services {
 		if named[s.name] {
 			s.routes.listener = s.name
@@ -36,7 +36,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 			c.g.tables[s.routes] = table
 			if table != nil { // nil after a refusal
 				headers, parameters := table.ConditionNames()
-				asked[s.routes] = &recentrequests.Asked{Headers: headers, Parameters: parameters}
+				asked[s.routes] = &recentrequests.SampledFields{Headers: headers, Parameters: parameters}
 			}
 		}
 		s.asked = asked[s.routes]

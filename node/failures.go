@@ -36,7 +36,7 @@ func failedRequest(r *failurelog.Request) *fleetv1.FailedRequest {
 	m := &fleetv1.FailedRequest{
 		RequestId: text(r.ID), Begun: timestamppb.New(r.Begun), Took: durationpb.New(r.Took),
 		Route: r.Route, Method: r.Method, Host: r.Host, Path: r.Path,
-		Client: r.Client, Status: uint32(r.Status), Class: r.Class, Sentence: r.Sentence, Error: r.Error, Setting: r.Setting,
+		Client: r.Client, Status: uint32(r.Status), Class: r.Class, Sentence: r.Message, Error: r.Error, Setting: r.Setting,
 	}
 	for _, a := range r.Attempts {
 		m.Attempts = append(m.Attempts, &fleetv1.FailedAttempt{

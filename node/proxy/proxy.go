@@ -46,7 +46,7 @@ type Table struct {
 	// ErrorPages, if not nil, apply to requests without a route.
 	ErrorPages *errorpage.Set
 	// Asked lists the headers and parameters whose values are sampled. If it is nil, requests are not sampled.
-	Asked *recentrequests.Asked
+	Asked *recentrequests.SampledFields
 	// Restrictions cover the routes of all listeners.
 	Restrictions Restrictions
 }

@@ -65,7 +65,7 @@ func (fw *forwarder) attemptTook(request time.Duration) time.Duration {
 // recordFailure records the request for `pyservectl why`. Call it before the client can learn the request ID.
 func (rec *recorder) recordFailure(f *Failure) {
 	one := rec.newRecord()
-	one.Class, one.Sentence, one.Setting, one.Status = string(f.Class), f.Message, rec.settingFor(f), f.Status
+	one.Class, one.Message, one.Setting, one.Status = string(f.Class), f.Message, rec.settingFor(f), f.Status
 	if f.Err != nil {
 		one.Error = recorded(errorText(f.Err))
 	}
@@ -75,7 +75,7 @@ func (rec *recorder) recordFailure(f *Failure) {
 // recordBackendError records a request to which the backend responded with an error.
 func (rec *recorder) recordBackendError() {
 	one := rec.newRecord()
-	one.Sentence = fmt.Sprintf("The backend %s itself responded with %d.", rec.backend.attempt.backend.Address(),
+	one.Message = fmt.Sprintf("The backend %s itself responded with %d.", rec.backend.attempt.backend.Address(),
 		rec.result.status)
 	rec.recent.Add(one, false)
 }

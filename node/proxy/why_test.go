@@ -44,7 +44,7 @@ func TestFailedRequestsAreExplained(t *testing.T) {
 			return f != nil
 		})
 		path, _, _ := strings.Cut(c.path, "?")
-		if f.Path != path || f.Status != c.status || len(f.Attempts) != c.attempts || !strings.Contains(f.Sentence, c.sentence) || !strings.HasPrefix(f.Setting, c.setting) || (c.setting == "") != (f.Setting == "") {
+		if f.Path != path || f.Status != c.status || len(f.Attempts) != c.attempts || !strings.Contains(f.Message, c.sentence) || !strings.HasPrefix(f.Setting, c.setting) || (c.setting == "") != (f.Setting == "") {
 			t.Errorf("%s: %+v", c.path, *f)
 		}
 	}

@@ -13,7 +13,7 @@ type Request struct {
 	Route, Method, Host, Path string
 	Client                    string
 	Status                    int // 0 if there was no response
-	Class, Sentence, Error    string
+	Class, Message, Error     string
 	Setting                   string // the relevant config key, if any
 	Attempts                  []Attempt
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// Asked lists the headers and query parameters that a listener's routes match on. Keys store only their
+// SampledFields lists the headers and query parameters that a listener's routes match on. Keys store only their
 // values.
-type Asked struct{ Headers, Parameters []string }
+type SampledFields struct{ Headers, Parameters []string }
 
 // maxValue is the maximum length of a stored value, in bytes.
 const maxValue = 256
@@ -45,7 +45,7 @@ func (k *Key) Reset() {
 
 // AddField adds a header. If no route matches on it, only a hash of its name is stored, which can later prove
 // that a request lacked a given header.
-func (k *Key) AddField(a *Asked, name, value []byte) {
+func (k *Key) AddField(a *SampledFields, name, value []byte) {
 	matches := func(header string) bool { return strings.EqualFold(header, string(name)) }
 	if len(value) > maxValue || !slices.ContainsFunc(a.Headers, matches) {
 		k.otherFields = k.otherFields.add(name)
@@ -55,7 +55,7 @@ func (k *Key) AddField(a *Asked, name, value []byte) {
 }
 
 // AddQuery is like AddField for query parameters.
-func (k *Key) AddQuery(a *Asked, query []byte) {
+func (k *Key) AddQuery(a *SampledFields, query []byte) {
 	for name, pair := range route.Parameters(query) {
 		if len(pair) > maxValue || !slices.Contains(a.Parameters, string(name)) {
 			k.otherParameters = k.otherParameters.add(name)

@@ -3,7 +3,7 @@ package recentrequests
 import "testing"
 
 func TestKeySurvivesEncoding(t *testing.T) {
-	asked := &Asked{Headers: []string{"x-version"}, Parameters: []string{"beta"}}
+	asked := &SampledFields{Headers: []string{"x-version"}, Parameters: []string{"beta"}}
 	in := Key{Listener: []byte("main"), Method: []byte("OPTIONS"), Announced: []byte("PUT"), Host: []byte("a.example.com"), Path: []byte("/x"), Encrypted: true}
 	in.AddField(asked, []byte("X-Version"), []byte("2"))
 	in.AddField(asked, []byte("Cookie"), []byte("session=secret"))
@@ -34,7 +34,7 @@ func TestKeySurvivesEncoding(t *testing.T) {
 }
 
 func TestLongValuesAreNotKept(t *testing.T) {
-	asked := &Asked{Headers: []string{"x-long"}, Parameters: []string{"long"}}
+	asked := &SampledFields{Headers: []string{"x-long"}, Parameters: []string{"long"}}
 	var k Key
 	k.AddField(asked, []byte("x-long"), make([]byte, maxValue+1))
 	k.AddQuery(asked, append([]byte("long="), make([]byte, maxValue)...))
