@@ -14,7 +14,7 @@ import (
 // lookupTimeout bounds a DNS lookup.
 const lookupTimeout = 3 * time.Second
 
-// validateHostPort returns an error if an address cannot be dialled.
+// validateHostPort returns an error if address cannot be dialed.
 func validateHostPort(address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -29,7 +29,7 @@ func validateHostPort(address string) error {
 	return nil
 }
 
-// validateBind checks the options Bind and Advertise.
+// validateBind validates Options.Bind and Options.Advertise.
 func validateBind(bind, advertise string) error {
 	host, port, err := net.SplitHostPort(bind)
 	if err != nil {
@@ -44,11 +44,11 @@ func validateBind(bind, advertise string) error {
 		}
 		return nil
 	}
-	if dialled, _, err := net.SplitHostPort(advertise); err == nil {
+	if advertiseHost, _, err := net.SplitHostPort(advertise); err == nil {
 		if err := validateHostPort(advertise); err != nil {
 			return fmt.Errorf("option Advertise: %w", err)
 		}
-		advertise = dialled
+		advertise = advertiseHost
 	}
 	if unspecified(advertise) {
 		return fmt.Errorf("option Advertise: %q is not an address that others can connect to", advertise)
@@ -61,7 +61,7 @@ func unspecified(host string) bool {
 	return host == "" || err == nil && addr.IsUnspecified()
 }
 
-// resolveBind resolves the host of Bind. memberlist needs an address: it would listen on all of them if it got a name.
+// resolveBind resolves Options.Bind. Given a host name, memberlist would listen on all addresses.
 func resolveBind(o Options) (netip.AddrPort, error) {
 	if o.Transport != nil {
 		return netip.AddrPort{}, nil
@@ -85,7 +85,7 @@ func resolveBind(o Options) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(listen[0], uint16(number)), nil
 }
 
-// resolveAdvertise resolves the host of Advertise. Its port is 0 if it is that of Bind.
+// resolveAdvertise resolves Options.Advertise. Port 0 in the result means the bind port.
 func resolveAdvertise(ctx context.Context, o Options, bind netip.AddrPort) (netip.AddrPort, error) {
 	if o.Transport != nil || o.Advertise == "" {
 		return netip.AddrPortFrom(bind.Addr(), 0), nil
@@ -111,7 +111,7 @@ func resolveAdvertise(ctx context.Context, o Options, bind netip.AddrPort) (neti
 	return netip.AddrPortFrom(found[0], uint16(number)), nil
 }
 
-// lookup returns the addresses of a host, at least one, IPv4 first. It accepts an address too.
+// lookup resolves a host name or IP address to at least one address, IPv4 first.
 func lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return []netip.Addr{addr.Unmap()}, nil

@@ -1,12 +1,11 @@
-// Package cluster makes a process a member of the cluster. It finds the other members, publishes what this one serves, and
-// lists all members with their states.
+// Package cluster implements cluster membership. It finds the other members, publishes what this process
+// serves, and lists all members with their states.
 //
-// It decides when to join which members, remembers peers across restarts, and keeps the list of members. It does not own
-// identity or configuration. Members have the cluster's gossip key and a voucher from control. What they publish is used for
-// display and as a hint. Package cluster/gossip owns the protocol.
+// The package decides when and whom to join, and remembers peers across restarts; package gossip implements
+// the protocol. Members need the gossip key and a voucher from the control plane. Their reports are used only
+// for display and as hints.
 //
-// Order of calls: New and Start; then Update, Publish, SetSeeds and Members, in any order, and Members after each signal of
-// Changed; at the end Stop.
+// Call [New] and [Cluster.Start], then any other methods, and finally [Cluster.Stop].
 package cluster
 
 import (
@@ -23,7 +22,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/state"
 )
 
-// These types of package cluster/state are part of this package's API.
+// Types re-exported from package state.
 type (
 	Role     = state.Role
 	Facts    = state.Facts
@@ -32,20 +31,20 @@ type (
 	Capacity = state.Capacity
 )
 
-// The roles of members.
+// Member roles.
 const (
 	RoleNode    = state.RoleNode
 	RoleControl = state.RoleControl
 )
 
-// Cluster is this process's membership. All methods are safe for concurrent use.
+// Cluster is this process's membership in the cluster. It is safe for concurrent use.
 type Cluster struct {
 	options Options
 	changed chan struct{}
 	// rejoinNow and announceNow wake rejoinLoop and announceLoop.
 	rejoinNow   chan struct{}
 	announceNow chan struct{}
-	// cancel ends the loops, and loops waits for them. Only Start and Stop use them.
+	// cancel stops the loops, and loops waits for them. Only Start and Stop use these.
 	cancel context.CancelFunc
 	loops  sync.WaitGroup
 	// starting waits for startLater.
@@ -55,18 +54,18 @@ type Cluster struct {
 	lifecycle sync.Mutex
 	stopped   bool
 
-	// mu guards the fields below. No function of package gossip is called while it is held.
+	// mu guards the fields below. Never call package gossip while holding it.
 	mu     sync.Mutex
 	gossip *gossip.Gossip // nil until started
-	later  string         // the address while startLater runs
+	later  string         // unresolved advertise address, while startLater runs
 	facts  Facts
-	// seeds are from SetSeeds. The options have their own.
+	// seeds are set by SetSeeds, in addition to Options.Seeds.
 	seeds []string
 	keys  [][]byte
-	// voucher is the current voucher, and sequence the number of the latest metadata.
+	// voucher is the current voucher, and sequence numbers the latest metadata.
 	voucher  []byte
 	sequence uint64
-	// sendsFields: all others read metadata of layout 2, so this member sends it.
+	// sendsFields is set while all other members support metadata layout 2.
 	sendsFields bool
 	roster      *state.Roster
 	peers       *peerList
@@ -75,7 +74,7 @@ type Cluster struct {
 	verifier *verifier
 }
 
-// New validates the options. An error names the option.
+// New validates the options and returns a Cluster. Errors name the invalid option.
 func New(options Options) (*Cluster, error) {
 	if err := options.validate(); err != nil {
 		return nil, fmt.Errorf("cluster: %w", err)
@@ -96,7 +95,7 @@ func New(options Options) (*Cluster, error) {
 	}, nil
 }
 
-// run starts the loops. It cannot fail.
+// run starts the background loops.
 func (c *Cluster) run(ctx context.Context, g *gossip.Gossip) {
 	peers := c.loadPeers()
 	c.mu.Lock()
@@ -110,8 +109,9 @@ func (c *Cluster) run(ctx context.Context, g *gossip.Gossip) {
 	c.loops.Go(func() { c.rejoinLoop(ctx, g, rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))) })
 }
 
-// Stop notifies the other members, closes everything and waits for it. It returns an error if no member could be notified before
-// ctx ended or within four seconds, but closes everything in any case. It does nothing before Start and after another Stop.
+// Stop notifies the other members, closes the sockets and waits for all goroutines. It returns an error if no
+// member could be notified within four seconds or before ctx was done, but always cleans up. It is a no-op
+// before Start and after a previous Stop.
 func (c *Cluster) Stop(ctx context.Context) error {
 	c.lifecycle.Lock()
 	defer c.lifecycle.Unlock()
@@ -126,7 +126,7 @@ func (c *Cluster) Stop(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	// memberlist does not distinguish members that leave from those that die, so the last facts do.
+	// memberlist does not distinguish leaving from dying, so say it in the final facts.
 	facts := c.currentFacts()
 	facts.Leaving = true
 	err := errors.Join(c.leave(ctx, facts), c.gossip.Shutdown())
@@ -135,9 +135,9 @@ func (c *Cluster) Stop(ctx context.Context) error {
 	return err
 }
 
-// Abandon closes the sockets without notifying the other members, because a new process continues as this member. If that
-// starts with the same address within a second, the others do not notice. So Abandon does not wait for running calls; Stop
-// does.
+// Abandon closes the sockets without notifying the other members, so that a new process can take over. They
+// do not notice if it starts on the same address within a second. Abandon therefore does not wait for running
+// calls; Stop does.
 func (c *Cluster) Abandon() error {
 	c.lifecycle.Lock()
 	defer c.lifecycle.Unlock()
@@ -159,7 +159,7 @@ func (c *Cluster) leave(ctx context.Context, facts Facts) error {
 	return c.gossip.Leave(ctx, metadata)
 }
 
-// Address returns the host:port that others connect to, "" before Start. The host is a name until it can be looked up.
+// Address returns the advertised host:port, or "" before Start. The host is a name until it can be resolved.
 func (c *Cluster) Address() string {
 	c.mu.Lock()
 	g, later := c.gossip, c.later
@@ -176,13 +176,13 @@ func (c *Cluster) started() *gossip.Gossip {
 	return c.gossip
 }
 
-// SetSeeds replaces the seeds from control; those of the options stay. A member without others tries them at once. Invalid
-// addresses are logged and skipped.
+// SetSeeds sets the seeds learned from the control plane, in addition to Options.Seeds. A member without
+// peers tries them immediately. Invalid addresses are logged and skipped.
 func (c *Cluster) SetSeeds(seeds []string) {
 	var valid []string
 	for _, seed := range seeds {
 		if err := validateHostPort(seed); err != nil {
-			c.options.Logger.Warn("ignoring an invalid seed address from control", "seed", seed, "reason", err)
+			c.options.Logger.Warn("ignoring an invalid seed address from the control node", "seed", seed, "reason", err)
 			continue
 		}
 		valid = append(valid, seed)
@@ -213,14 +213,14 @@ func (c *Cluster) currentFacts() Facts {
 	return c.facts
 }
 
-// Members returns a copy of the list of members, sorted by name. It includes this member, and for 24 hours members that died or
-// left.
+// Members returns a copy of the member list, sorted by name. It includes this member, and members that died
+// or left within the last hour.
 func (c *Cluster) Members() []Member {
 	c.mu.Lock()
 	members := c.roster.Members()
 	c.mu.Unlock()
 	for i, m := range members {
-		// While memberlist believes that a control is alive at its old address, it ignores announcements from a new one.
+		// memberlist ignores a control node's new address while it still considers the old one alive.
 		if endpoint := c.verifier.endpoint(Origin{Role: m.Role, Name: m.Name}); endpoint != "" {
 			members[i].Facts.Endpoint = endpoint
 		}
@@ -228,10 +228,10 @@ func (c *Cluster) Members() []Member {
 	return members
 }
 
-// Changed signals that Members has changed. One signal can stand for several changes. Only one goroutine may use it.
+// Changed signals changes to Members. Signals are coalesced, and only one goroutine may receive them.
 func (c *Cluster) Changed() <-chan struct{} { return c.changed }
 
-// wake sends a signal to a channel of capacity 1 without blocking.
+// wake signals a channel of capacity 1 without blocking.
 func wake(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:
@@ -257,7 +257,7 @@ func (c *Cluster) announceLoop(ctx context.Context, g *gossip.Gossip) {
 	}
 }
 
-// aliveAddresses returns the addresses of the members that are alive.
+// aliveAddresses returns the addresses of the live members.
 func (c *Cluster) aliveAddresses() []string {
 	var addresses []string
 	for _, m := range c.Members() {

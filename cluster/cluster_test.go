@@ -87,7 +87,7 @@ func TestForeignClusterCannotJoinAndIsLogged(t *testing.T) {
 		if view(a) != "n1 alive" || view(b) != "n2 alive" {
 			t.Errorf("they see %s and %s", view(a), view(b))
 		}
-		if got := w.log.count("cannot join 10.0.0.1:7946: the connection was closed, as a member of another"); got != 1 {
+		if got := w.log.count("cannot join 10.0.0.1:7946: the connection was closed; the member may belong to another"); got != 1 {
 			t.Errorf("logged %d times, want once, in\n%s", got, w.log.buf.String())
 		}
 	})
@@ -262,7 +262,7 @@ func TestCopiedControlIsNotAskedToBeRenamed(t *testing.T) {
 		w.start(2, control, seeds(1))
 		w.start(3, control, seeds(1))
 		time.Sleep(time.Minute)
-		if w.log.count("control's data directory was copied") == 0 || w.log.count("rename") > 0 {
+		if w.log.count("control node's data directory was copied") == 0 || w.log.count("rename") > 0 {
 			t.Errorf("the log does not name the cause:\n%s", w.log.buf.String())
 		}
 	})

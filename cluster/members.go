@@ -10,14 +10,15 @@ import (
 )
 
 const (
-	// tidyInterval is how often the list of members is updated when nothing changes, so that old entries expire.
+	// tidyInterval is the interval for expiring old entries from an otherwise unchanged member list.
 	tidyInterval = 30 * time.Second
-	// conflictEvery is how often the same name conflict is logged, and maxConflicts how many conflicts are remembered.
+	// conflictEvery is the minimum time between logs of the same name conflict. maxConflicts limits the
+	// tracked conflicts.
 	conflictEvery = 10 * time.Minute
 	maxConflicts  = 256
 )
 
-// watchMembers updates the lists of members and peers, and logs changes.
+// watchMembers updates the member and peer lists, and logs changes.
 func (c *Cluster) watchMembers(ctx context.Context, g *gossip.Gossip) {
 	ticker := time.NewTicker(tidyInterval)
 	defer ticker.Stop()
@@ -70,7 +71,7 @@ func (c *Cluster) updateMembers(g *gossip.Gossip) {
 	}
 }
 
-// currentMembers returns memberlist's members that have a valid voucher, and those that are gone.
+// currentMembers returns memberlist's members, omitting live ones without a valid voucher.
 func (c *Cluster) currentMembers(g *gossip.Gossip, now time.Time) []Member {
 	peers := g.Peers()
 	members := make([]Member, 0, len(peers))
@@ -94,7 +95,7 @@ func (c *Cluster) currentMembers(g *gossip.Gossip, now time.Time) []Member {
 	return members
 }
 
-// liveness distinguishes a member that left from one that died, by its last facts.
+// liveness uses a member's final facts to distinguish leaving from dying.
 func liveness(gone bool, facts Facts) Liveness {
 	switch {
 	case !gone:
@@ -107,7 +108,7 @@ func liveness(gone bool, facts Facts) Liveness {
 
 func (c *Cluster) isSelf(m Member) bool { return m.Name == c.options.Name && m.Role == c.options.Role }
 
-// logChange logs a change of another member's state.
+// logChange logs another member's state change.
 func (c *Cluster) logChange(change state.Change) {
 	m := change.Member
 	if c.isSelf(m) || change.Before == m.State {
@@ -123,7 +124,8 @@ func (c *Cluster) logChange(change state.Change) {
 	case state.Dead:
 		level, text = slog.LevelWarn, "member is dead: it stopped responding without leaving"
 		if change.Unreachable {
-			text = "member is dead again, soon after its return: if it runs, others cannot reach it; open its gossip port for UDP and TCP, and behind NAT set its --advertise-gossip"
+			text = "member is dead again, soon after it returned: if it is running, others cannot reach it; " +
+				"open its gossip port for UDP and TCP, and behind NAT set its --advertise-gossip"
 		}
 	case state.Left:
 		text = "member left"
@@ -150,8 +152,9 @@ func (c *Cluster) logConflict(logged map[gossip.Conflict]time.Time, conflict gos
 	if name == c.options.Name && role == c.options.Role {
 		text, advice = "another member has the same name as this one; others may see only one of them: ", "rename one"
 	}
-	if role == state.RoleControl { // a cluster gives each control a name of its own
-		advice = "if both run, a control's data directory was copied, and each accepts changes of its own; stop the copy"
+	if role == state.RoleControl { // control node names are unique within a cluster
+		advice = "if both are running, a control node's data directory was copied and each accepts changes independently; stop the copy"
 	}
-	c.options.Logger.Warn(text+advice, "member", name, "role", role.String(), "first", conflict.Holder, "second", conflict.Claimant)
+	c.options.Logger.Warn(text+advice,
+		"member", name, "role", role.String(), "first", conflict.Holder, "second", conflict.Claimant)
 }

@@ -11,15 +11,15 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
-// Topic and Origin of package cluster/state are part of this package's API.
+// Types re-exported from package state.
 type (
 	Topic  = state.Topic
 	Origin = state.Origin
 )
 
-// The topics. Never reuse a number.
+// Message topics. Never reuse a number.
 const (
-	// TopicHealth is for the results of health checks.
+	// TopicHealth carries health check results.
 	TopicHealth Topic = 1
 )
 
@@ -29,24 +29,24 @@ const (
 	MaxState   = 256 << 10
 )
 
-// ErrNotStarted means that this member does not take part in gossip yet.
+// ErrNotStarted means that gossip has not started yet.
 var ErrNotStarted = errors.New("cluster: not started")
 
 // Message is a message from another member, or from this one before its last restart.
 type Message struct {
 	From  Origin
 	Topic Topic
-	// Payload can be kept and changed.
+	// Payload may be retained and modified.
 	Payload []byte
-	// Age is the minimum age of the message. It is usually 0, except for messages of a full exchange.
+	// Age is the minimum age of the message. It is usually zero, except in a full exchange.
 	Age time.Duration
 	// Signed is the encoded message with its origin's signature, for Options.State.
 	Signed string
 }
 
-// messageLog numbers this member's messages and recognizes repeated ones.
+// messageLog numbers outgoing messages and detects duplicates.
 type messageLog struct {
-	// mu guards the fields below. No function of package gossip is called while it is held.
+	// mu guards the fields below. Never call package gossip while holding it.
 	mu       sync.Mutex
 	sequence uint64
 	dropped  map[string]uint64
@@ -57,7 +57,8 @@ func newMessageLog() *messageLog {
 	return &messageLog{dropped: make(map[string]uint64), seen: state.NewSeenMessages()}
 }
 
-// nextSequence returns a sequence above all earlier ones, also those before a restart unless the clock was set back.
+// nextSequence returns an increasing sequence number. It also increases across restarts, unless the clock was
+// set back.
 func (m *messageLog) nextSequence(now time.Time) uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -71,7 +72,7 @@ func (m *messageLog) countDrop(reason string) {
 	m.dropped[reason]++
 }
 
-// raiseSequence raises the next sequence above one that this member used before its restart.
+// raiseSequence skips past a sequence number that this member used before restarting.
 func (m *messageLog) raiseSequence(sequence uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -84,7 +85,7 @@ func (m *messageLog) isNew(message state.Message) bool {
 	return m.seen.IsNew(message.Origin, message.Sequence)
 }
 
-// add remembers a message and returns its minimum age. claimed is the age according to the sender.
+// add records a message and returns its minimum age. claimed is the age reported by the sender.
 func (m *messageLog) add(message state.Message, claimed time.Duration) time.Duration {
 	now := time.Now()
 	m.mu.Lock()
@@ -100,11 +101,13 @@ func (m *messageLog) forget(o Origin) {
 	m.seen.Forget(o)
 }
 
-// Publish sends a message to all members, which get it through Options.Receive, usually within a second. It does not block, and
-// delivery is not confirmed. Members that miss the message, or join later, get it only through Options.State; signed is the
-// message in that form. Publish returns ErrNotStarted until this member has started, and an error for payloads above MaxPayload.
+// Publish broadcasts a message without blocking or confirming delivery. Members receive it through
+// Options.Receive, usually within a second. Those that miss it or join later get it only through
+// Options.State, for which signed is the encoded form. Publish fails with ErrNotStarted before gossip has
+// started, and if payload exceeds MaxPayload.
 //
-// Every member sends each message about twelve times, and has 120 KB a second for that: keep messages few and small.
+// Each member transmits each message about twelve times, within a budget of 120 KB/s, so keep messages few
+// and small.
 func (c *Cluster) Publish(topic Topic, payload []byte) (signed string, err error) {
 	g := c.started()
 	if g == nil {
@@ -142,7 +145,7 @@ func (c *Cluster) receive(raw []byte) {
 	}
 }
 
-// process verifies a message and delivers it if it is new. relay reports whether to send it to others.
+// process verifies and delivers a new message, and reports whether to relay it.
 func (c *Cluster) process(t state.AgedMessage) (relay bool, err error) {
 	m, unsigned, err := state.DecodeMessage(t.Message)
 	if err != nil {
@@ -166,7 +169,7 @@ func (c *Cluster) verifyMessage(m state.Message, unsigned []byte) error {
 	if m.Origin != c.self() {
 		return c.verifier.verifySignature(m.Origin, signed, m.Signature, time.Now())
 	}
-	// This member sent the message before its restart, perhaps with a clock that was ahead.
+	// This member sent the message before restarting, possibly with a fast clock.
 	if !voucher.VerifySignature(c.options.Key.Public(), signed, m.Signature) {
 		return reject(forged, "the message is not signed by this member")
 	}
@@ -174,7 +177,7 @@ func (c *Cluster) verifyMessage(m state.Message, unsigned []byte) error {
 	return nil
 }
 
-// encodeState encodes as many messages of Options.State as a full exchange can carry.
+// encodeState encodes as many messages from Options.State as fit in a full exchange.
 func (c *Cluster) encodeState() []byte {
 	if c.options.State == nil {
 		return nil
@@ -190,8 +193,8 @@ func (c *Cluster) encodeState() []byte {
 	return exchange
 }
 
-// merge handles the messages of a full exchange. Honest members send only messages that they have verified. So merge stops at the
-// first forged message, and an attack costs only one verification.
+// merge handles the messages of a full exchange. Honest members send only verified messages, so merge stops
+// at the first forgery and an attack costs only one verification.
 func (c *Cluster) merge(raw []byte) {
 	received, err := state.DecodeExchange(raw)
 	if err != nil {
@@ -208,15 +211,15 @@ func (c *Cluster) merge(raw []byte) {
 	}
 }
 
-// Dropped returns how many messages and metadata were rejected or lost since the start, by reason:
-//   - "malformed": they could not be decoded
-//   - "unvouched": their origin has no valid voucher
-//   - "forged": the signature is not from their origin
-//   - "replayed": metadata that was older than the known one
-//   - "oversize": they exceeded a size limit
-//   - "overflow": too many arrived at once, and the oldest were dropped
-//   - "untold": outgoing messages that were dropped before they had been sent often enough
-//   - "connection": connections that were closed because too many were silent, or because they used TLS without a handler
+// Dropped returns the number of messages and metadata rejected or lost since startup, by reason:
+//   - "malformed": could not be decoded
+//   - "unvouched": the origin has no valid voucher
+//   - "forged": not signed by the origin
+//   - "replayed": metadata older than the known version
+//   - "oversize": exceeded a size limit
+//   - "overflow": dropped from a full receive queue
+//   - "untold": dropped from a full send queue
+//   - "connection": connections closed because too many were idle, or because there is no TLS handler
 func (c *Cluster) Dropped() map[string]uint64 {
 	counts := map[string]uint64{malformed: 0, unvouched: 0, forged: 0, replayed: 0}
 	c.messages.mu.Lock()

@@ -18,64 +18,66 @@ import (
 
 // Options configure this member.
 type Options struct {
-	// Name is unique among the members with the same role: 1 to 63 of a-z A-Z 0-9 . _ -, starting with a letter or digit.
+	// Name must be unique within its role: 1 to 63 characters from a-z A-Z 0-9 . _ -, starting with a letter
+	// or digit.
 	Name string
 	Role Role
-	// ClusterID identifies the cluster, 1 to 64 bytes. Packets with another id are dropped.
+	// ClusterID identifies the cluster, in 1 to 64 bytes. Packets with a different ID are dropped.
 	ClusterID string
-	// Bind is the host:port to listen on, UDP and TCP. Port 0 selects one that is free for both. Ignored with a Transport.
+	// Bind is the UDP and TCP listen address. Port 0 selects a port that is free for both. It is ignored if
+	// Transport is set.
 	Bind string
-	// Advertise is the host or host:port that others connect to. Without a port it has Bind's; "": Bind. The member joins as soon
-	// as a name can be looked up.
+	// Advertise is the host or host:port that peers connect to. Missing parts default to Bind. If the host is
+	// a name, gossip starts once it resolves.
 	Advertise string
-	// Keys are AES-256 keys of 32 bytes from control. The first one encrypts, and all decrypt.
+	// Keys are the 32-byte AES-256 gossip keys. The first encrypts; all decrypt.
 	Keys [][]byte
 	// Key is the private key of this member's certificate, ECDSA P-256 or Ed25519. It signs messages and metadata.
 	Key crypto.Signer
-	// Issuers are the Ed25519 public keys that verify vouchers, at least one. SetIssuers replaces them.
+	// Issuers are one or more Ed25519 public keys that verify vouchers. SetIssuers replaces them.
 	Issuers [][]byte
-	// Voucher is control's proof that Key belongs to Name. Without one, other members reject and do not list this member until
-	// SetVoucher. An expired voucher is no error here.
+	// Voucher is the control plane's proof that Key belongs to Name. Without one, peers reject this member
+	// until SetVoucher is called. An expired voucher is accepted here.
 	Voucher []byte
-	// RememberFile stores the addresses of peers, so that a member can start without control. It is replaced atomically, with
-	// mode 0600. Its directory must exist. "": no file.
+	// RememberFile optionally stores peer addresses, so that the member can start without a control node. It
+	// is replaced atomically with mode 0600, and its directory must exist.
 	RememberFile string
-	// Seeds are addresses, host:port, to join in addition to those of SetSeeds.
+	// Seeds are host:port addresses to join, in addition to those passed to SetSeeds.
 	Seeds []string
-	// JoinDelay is how long the first join waits for SetSeeds, because control may deliver newer keys with the seeds. 0: no
-	// delay.
+	// JoinDelay is the maximum time the first join waits for SetSeeds, because newer keys may arrive with the
+	// seeds.
 	JoinDelay time.Duration
-	// Receive gets the messages that members publish, each once, on one goroutine. If it is slow, the oldest queued messages are
-	// dropped. nil: messages are only relayed.
+	// Receive is called once for each published message, from a single goroutine. If it is slow, the oldest
+	// queued messages are dropped. If nil, messages are only relayed.
 	Receive func(Message)
-	// State returns the signed messages, with their ages, that other members should have, most important first. Full exchanges
-	// send up to MaxState bytes of them, to repair lost messages. It is called on several goroutines and must return quickly.
-	// nil: none.
+	// State optionally returns the signed messages that peers should have, with their ages, most important
+	// first. Full exchanges carry up to MaxState bytes of them to repair losses. It is called concurrently
+	// and must return quickly.
 	State func() iter.Seq2[string, time.Duration]
-	// HandleTLS gets the TLS connections to Bind's TCP port. It must not block. It must close them, because Stop does not. nil:
-	// they are closed.
+	// HandleTLS takes ownership of TLS connections to Bind's TCP port; Stop does not close them. It must not
+	// block. If nil, they are closed immediately.
 	HandleTLS func(net.Conn)
-	// Logger logs changes of members; nil: no log.
+	// Logger, if non-nil, receives membership changes.
 	Logger *slog.Logger
-	// RejoinInterval is the time between attempts to join missing members, with a jitter of a quarter. 0: 15 s. A member without
-	// others tries more often at first.
+	// RejoinInterval is the interval between attempts to join missing members, with 25% jitter. Zero means 15
+	// s. A member without peers initially retries faster.
 	RejoinInterval time.Duration
-	// Transport replaces the sockets in tests; nil: UDP and TCP.
+	// Transport, if non-nil, replaces the UDP and TCP sockets in tests.
 	Transport gossip.Transport
-	// Timing is for tests; the zero value has the defaults.
+	// Timing overrides the default timing in tests.
 	Timing gossip.Timing
 
-	lookup func(context.Context, string) ([]netip.Addr, error) // of the host of Advertise, for tests; nil: the system's
+	lookup func(context.Context, string) ([]netip.Addr, error) // test hook that resolves Advertise
 }
 
 const (
 	defaultRejoinInterval = 15 * time.Second
-	// keepGone and maxGone limit how long and how many members are listed after they died or left.
+	// keepGone and maxGone limit the retention time and number of members that died or left.
 	keepGone = time.Hour
 	maxGone  = 4096
-	// leaveTimeout bounds the notification of others in Stop.
+	// leaveTimeout bounds Stop's attempt to notify peers.
 	leaveTimeout = 4 * time.Second
-	// maxClusterID is in bytes, a quarter of memberlist's limit, because every packet contains the id.
+	// maxClusterID is in bytes. It is a quarter of memberlist's limit, because every packet contains the ID.
 	maxClusterID = 64
 )
 

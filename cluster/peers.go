@@ -17,31 +17,31 @@ import (
 )
 
 const (
-	// maxPeers limits the remembered peers, and keepPeers how long they are remembered after they were last seen.
+	// maxPeers limits the remembered peers, and keepPeers is their retention time after they were last seen.
 	maxPeers  = 256
 	keepPeers = 7 * 24 * time.Hour
-	// peerSaveInterval limits how often the file is written only because a peer was seen again.
+	// peerSaveInterval is the minimum time between writes that only refresh a peer's last-seen time.
 	peerSaveInterval = time.Hour
-	// maxPeersFile limits the size of the file, in bytes. 256 peers need a tenth of it.
+	// maxPeersFile limits the file size in bytes. 256 peers need a tenth of it.
 	maxPeersFile = 1 << 20
 )
 
-// peer is a member that was alive and has not left. It is an entry of the file.
+// peer is an entry in the peers file: a member that was seen alive and has not left.
 type peer struct {
 	Name    string    `json:"name"`
 	Address string    `json:"address"`
 	Seen    time.Time `json:"seen"`
 
-	unknown datafile.Unknown // keys of a later version
+	unknown datafile.Unknown // keys added by a later version
 }
 
-// peersVersion is the format of the file: an array. A later format is an object with a version.
+// peersVersion is the file format, a JSON array. Later formats are objects with a version.
 const peersVersion = 1
 
 // peerList contains the remembered peers by wire name.
 type peerList struct {
 	peers map[string]peer
-	// changed: the list differs from the file.
+	// changed is set if the list differs from the file.
 	changed bool
 }
 
@@ -63,7 +63,7 @@ func (r *peerList) observe(m Member, now time.Time) {
 	}
 }
 
-// trim removes old peers, and the oldest ones above the limit.
+// trim removes expired peers, and the oldest beyond the limit.
 func (r *peerList) trim(now time.Time) {
 	for i, p := range r.list() {
 		if i >= maxPeers || now.Sub(p.Seen) > keepPeers {
@@ -72,7 +72,7 @@ func (r *peerList) trim(now time.Time) {
 	}
 }
 
-// list returns the peers, last seen first.
+// list returns the peers, most recently seen first.
 func (r *peerList) list() []peer {
 	peers := make([]peer, 0, len(r.peers))
 	for _, p := range r.peers {
@@ -92,7 +92,7 @@ func (r *peerList) addresses() []string {
 	return addresses
 }
 
-// decodePeers decodes the file. It returns an error if any entry is invalid: the file is always written as a whole.
+// decodePeers decodes the file. Any invalid entry is an error, because the file is always written atomically.
 func decodePeers(data []byte, now time.Time) (*peerList, error) {
 	var later struct{ Version int }
 	if json.Unmarshal(data, &later) == nil {
@@ -124,7 +124,7 @@ func decodePeers(data []byte, now time.Time) (*peerList, error) {
 	return r, nil
 }
 
-// earlier returns the earlier time. It corrects entries from a clock that was ahead, which would never expire.
+// earlier returns the earlier of a and b. It clamps timestamps from a fast clock, which would never expire.
 func earlier(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b
@@ -159,7 +159,7 @@ func (c *Cluster) loadPeers() *peerList {
 		return peers
 	}
 	if errors.As(err, new(*datafile.VersionError)) {
-		c.options.RememberFile = "" // leave the file to the later version
+		c.options.RememberFile = "" // do not overwrite a newer version's file
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		c.options.Logger.Warn("cannot read the remembered peers; starting without them", "error", err)
@@ -187,10 +187,11 @@ func readPeers(path string, now time.Time) (*peerList, error) {
 	return peers, nil
 }
 
-// saveInterval is how soon after a change the file is written.
+// saveInterval is the maximum delay between a change and the file write.
 const saveInterval = time.Second
 
-// savePeersLoop writes the file after changes. It has its own goroutine, so that a slow disk blocks nothing else.
+// savePeersLoop writes the file after changes. It runs in a dedicated goroutine, so that a slow disk blocks
+// nothing else.
 func (c *Cluster) savePeersLoop(ctx context.Context) {
 	ticker := time.NewTicker(saveInterval)
 	defer ticker.Stop()
@@ -204,7 +205,8 @@ func (c *Cluster) savePeersLoop(ctx context.Context) {
 	}
 }
 
-// savePeers writes the file if the list has changed. It logs an error and does not retry until the next change.
+// savePeers writes the file if the list has changed. A failure is logged and not retried until the next
+// change.
 func (c *Cluster) savePeers() {
 	c.mu.Lock()
 	dirty := c.peers.changed

@@ -16,23 +16,24 @@ import (
 )
 
 const (
-	// joinsAtOnce is how many members each round tries to join. A large cluster that is joined through one member takes minutes
-	// to converge, and through three it takes seconds.
+	// joinsAtOnce is the number of members to join per round. A large cluster takes minutes to converge
+	// through one member, but seconds through three.
 	joinsAtOnce = 3
-	// firstRetry is the delay after a first round that found no member. It doubles up to the rejoin interval.
+	// firstRetry is the initial delay after a round that found no member. It doubles up to the rejoin
+	// interval.
 	firstRetry = 250 * time.Millisecond
-	// settleWait is the delay until a second exchange of lists. Members that join at the same moment get lists without each other,
-	// and the messages about them can get lost.
+	// settleWait is the delay before a second list exchange. Members that join simultaneously are missing
+	// from each other's lists, and the gossip about them can be lost.
 	settleWait = 2 * time.Second
 )
 
-// rejoinLoop joins missing members until ctx ends. memberlist itself joins only once: after a partition that lasts longer than it
-// remembers dead members, the two halves would never reconnect.
+// rejoinLoop joins missing members until ctx is done. memberlist joins only once, so after a partition that
+// outlasts its memory of dead members, the halves would never reconnect.
 func (c *Cluster) rejoinLoop(ctx context.Context, g *gossip.Gossip, rng *rand.Rand) {
 	c.awaitSeeds(ctx)
 	failures := joinFailures{logger: c.options.Logger, last: make(map[string]joinFailure)}
 	retry := firstRetry
-	var found []string // by the previous round
+	var found []string // joined in the previous round
 	for ctx.Err() == nil {
 		wait := c.options.RejoinInterval
 		if len(found) > 0 {
@@ -56,7 +57,7 @@ func (c *Cluster) rejoinLoop(ctx context.Context, g *gossip.Gossip, rng *rand.Ra
 		case <-timer.C:
 		}
 		timer.Stop()
-		// Without the limit, the delay would overflow after days.
+		// Cap the delay, which would otherwise overflow.
 		retry = min(retry, c.options.RejoinInterval)
 	}
 }
@@ -88,7 +89,7 @@ func jitter(rng *rand.Rand, wait time.Duration) time.Duration {
 	return wait*3/4 + time.Duration(rng.Int64N(int64(wait/2)+1))
 }
 
-// joinTargets selects addresses of members that are not alive in the list.
+// joinTargets selects known addresses that do not belong to a live member.
 func (c *Cluster) joinTargets(ctx context.Context, g *gossip.Gossip, rng *rand.Rand) []string {
 	c.mu.Lock()
 	control, remembered := slices.Clone(c.seeds), c.peers.addresses()
@@ -97,7 +98,7 @@ func (c *Cluster) joinTargets(ctx context.Context, g *gossip.Gossip, rng *rand.R
 	return pick(rng, joinsAtOnce, present, resolve(ctx, c.options.Seeds), resolve(ctx, control), remembered)
 }
 
-// join exchanges lists with all targets at the same time and returns those that responded.
+// join exchanges lists with all targets concurrently and returns those that responded.
 func (c *Cluster) join(g *gossip.Gossip, targets []string, failures *joinFailures) (joined []string) {
 	results := make([]error, len(targets))
 	var joins sync.WaitGroup
@@ -115,8 +116,8 @@ func (c *Cluster) join(g *gossip.Gossip, targets []string, failures *joinFailure
 	return joined
 }
 
-// pick selects up to n different addresses that are not in present. It takes them from the sources in turn, and at random within
-// each source, so that a source full of dead addresses does not block the others.
+// pick selects up to n distinct addresses that are not in present. It cycles through the sources, choosing
+// randomly within each, so that a source full of dead addresses does not starve the others.
 func pick(rng *rand.Rand, n int, present []string, sources ...[]string) []string {
 	taken := make(map[string]bool)
 	for _, address := range present {
@@ -144,8 +145,8 @@ func pick(rng *rand.Rand, n int, present []string, sources ...[]string) []string
 	return picked
 }
 
-// resolve converts host:port to IP:port, to compare the addresses with those of members. A name can have several addresses.
-// Names that cannot be resolved are skipped until the next round.
+// resolve expands host:port addresses to IP:port for comparison with member addresses. Unresolvable names are
+// skipped until the next round.
 func resolve(ctx context.Context, addresses []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -170,13 +171,14 @@ func resolve(ctx context.Context, addresses []string) []string {
 	return resolved
 }
 
-// joinFailures logs each new kind of failure of an address once. Only rejoinLoop uses it.
+// joinFailures logs each address's failures once per kind. Only rejoinLoop uses it.
 type joinFailures struct {
 	logger *slog.Logger
 	last   map[string]joinFailure
 }
 
-// joinFailure is the kind of a failure. Error texts are not compared, because they can contain changing port numbers.
+// joinFailure classifies a failure. Error strings cannot be compared, because they may contain ephemeral
+// ports.
 type joinFailure uint8
 
 const (
@@ -185,7 +187,7 @@ const (
 	foreignCluster
 )
 
-// maxFailures limits the remembered addresses.
+// maxFailures limits the tracked addresses.
 const maxFailures = 1024
 
 func (f *joinFailures) record(address string, err error, alone bool) {

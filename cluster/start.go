@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/cluster/state"
 )
 
-// Start opens the sockets and begins to join other members, without waiting for them. If it fails, it closes everything and can
-// be called again. It cannot be called after Stop.
+// Start opens the sockets and starts joining other members in the background. On error, nothing is left open
+// and Start may be retried. It must not be called after Stop.
 func (c *Cluster) Start() error {
 	c.lifecycle.Lock()
 	defer c.lifecycle.Unlock()
@@ -32,7 +32,8 @@ func (c *Cluster) Start() error {
 	if err == nil {
 		err = c.startGossip(ctx, bind, advertise)
 	} else {
-		c.options.Logger.Warn("cannot look up the address to advertise for gossip; retrying, and joining gossip later", "address", c.options.Advertise, "error", err)
+		c.options.Logger.Warn("cannot look up the address to advertise for gossip; retrying in the background",
+			"address", c.options.Advertise, "error", err)
 		c.mu.Lock()
 		if _, _, missing := net.SplitHostPort(c.options.Advertise); missing == nil {
 			c.later = c.options.Advertise
@@ -51,10 +52,10 @@ func (c *Cluster) Start() error {
 	return nil
 }
 
-// lookupInterval is the pause between two attempts to look up the address to advertise.
+// lookupInterval is the delay between attempts to resolve the advertise address.
 const lookupInterval = time.Second
 
-// startLater starts gossip as soon as the address to advertise can be looked up. In Kubernetes, the name of a pod is often
+// startLater starts gossip once the advertise address resolves. In Kubernetes, a pod's name is often
 // published only when the pod is ready.
 func (c *Cluster) startLater(ctx context.Context, bind netip.AddrPort) {
 	ticker := time.NewTicker(lookupInterval)
@@ -73,7 +74,7 @@ func (c *Cluster) startLater(ctx context.Context, bind netip.AddrPort) {
 		if err = c.startGossip(ctx, bind, advertise); err == nil {
 			c.options.Logger.Info("joining gossip", "address", c.Address())
 			c.mu.Lock()
-			keys := c.keys // they may have changed meanwhile
+			keys := c.keys // may have changed during startup
 			c.mu.Unlock()
 			if err := c.gossip.SetKeys(keys); err != nil {
 				c.options.Logger.Error("cannot change the gossip keys", "error", err)
@@ -114,7 +115,7 @@ func (c *Cluster) startGossip(ctx context.Context, bind, advertise netip.AddrPor
 	return nil
 }
 
-// endStart ends the loops and startLater. It reports whether gossip has started.
+// endStart stops the loops and startLater, and reports whether gossip had started.
 func (c *Cluster) endStart() bool {
 	c.cancel()
 	c.starting.Wait()

@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
-// Reasons for a rejection, as returned by Dropped.
+// Rejection reasons, as reported by Dropped.
 const (
 	unvouched = "unvouched"
 	forged    = "forged"
@@ -24,7 +24,7 @@ const (
 	replayed  = "replayed"
 )
 
-// rejection is an error with the reason for Dropped.
+// rejection is an error with a reason for Dropped.
 type rejection struct {
 	reason string
 	err    error
@@ -34,12 +34,13 @@ func (d *rejection) Error() string { return d.err.Error() }
 
 func reject(reason, text string) error { return &rejection{reason, errors.New(text)} }
 
-// verifier checks the vouchers and signatures of other members. The gossip key alone proves no identity, because every member has
-// it. Only members with a valid voucher are stored, so others cannot fill the memory.
+// verifier checks other members' vouchers and signatures. The shared gossip key proves no identity. Only
+// members with a valid voucher are stored, so an attacker cannot exhaust memory.
 type verifier struct {
 	cluster string
 
-	// mu guards the fields below. It is taken while memberlist's lock is held, so no function that takes that lock is called under it.
+	// mu guards the fields below. It is acquired under memberlist's lock, so never call memberlist while
+	// holding it.
 	mu      sync.Mutex
 	issuers *[][]byte // replaced, never modified
 	members map[Origin]*verifiedMember
@@ -49,13 +50,13 @@ type verifier struct {
 type verifiedMember struct {
 	raw     []byte // the encoded voucher
 	voucher voucher.Voucher
-	// metadata and address are the latest signed ones.
+	// metadata and address are from the latest signed announcement.
 	metadata []byte
 	address  netip.AddrPort
 	sequence uint64 // of metadata
 }
 
-// outdates reports whether m has replaced the voucher of other, which a member that is behind may still relay. Going back
+// outdates reports whether m's voucher supersedes other's, which a lagging member may still relay. Reverting
 // to it would drop the member when the previous issuer is removed.
 func (m *verifiedMember) outdates(other *verifiedMember) bool {
 	return m.sequence > other.sequence && m.voucher.Key == other.voucher.Key && !bytes.Equal(m.raw, other.raw) &&
@@ -76,10 +77,10 @@ func openVoucher(issuers [][]byte, cluster string, o Origin, raw []byte) (v vouc
 	return v, err
 }
 
-// expired reports whether a voucher has expired. Control's clock and this one may differ.
+// expired reports whether a voucher has expired, allowing for clock skew.
 func expired(v voucher.Voucher, now time.Time) bool { return v.Expired(now.Add(-skew.Tolerance)) }
 
-// setIssuers replaces the issuers, and drops the members whose vouchers have another issuer.
+// setIssuers replaces the issuers and drops members whose vouchers no longer verify.
 func (v *verifier) setIssuers(issuers [][]byte) {
 	v.mu.Lock()
 	removed := slices.ContainsFunc(*v.issuers, func(key []byte) bool {
@@ -91,7 +92,7 @@ func (v *verifier) setIssuers(issuers [][]byte) {
 	if !removed {
 		return
 	}
-	for o, member := range members { // each takes 50 µs, so not under the lock
+	for o, member := range members { // 50 µs each, so done outside the lock
 		if _, err := openVoucher(issuers, v.cluster, o, member.raw); err != nil {
 			v.mu.Lock()
 			if v.members[o] == member {
@@ -102,8 +103,8 @@ func (v *verifier) setIssuers(issuers [][]byte) {
 	}
 }
 
-// verifyMetadata verifies that metadata is from the named member at this address. That takes about 100 µs for new metadata.
-// Repeated metadata, as in full exchanges, is only compared.
+// verifyMetadata verifies that metadata comes from the named member at address. New metadata takes about 100
+// µs; repeated metadata, as in full exchanges, is only compared.
 func (v *verifier) verifyMetadata(o Origin, address netip.AddrPort, metadata []byte, now time.Time) error {
 	v.mu.Lock()
 	known, issuers := v.members[o], v.issuers
@@ -121,19 +122,21 @@ func (v *verifier) verifyMetadata(o Origin, address netip.AddrPort, metadata []b
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.issuers != issuers { // setIssuers may have removed this voucher's issuer
-		return reject(unvouched, "the keys that verify vouchers have changed meanwhile")
+		return reject(unvouched, "the voucher verification keys changed concurrently")
 	}
 	v.members[o] = next
 	return nil
 }
 
-func (v *verifier) verifyNewMetadata(known *verifiedMember, issuers [][]byte, o Origin, address netip.AddrPort, metadata []byte, now time.Time) (*verifiedMember, error) {
+func (v *verifier) verifyNewMetadata(
+	known *verifiedMember, issuers [][]byte, o Origin, address netip.AddrPort, metadata []byte, now time.Time,
+) (*verifiedMember, error) {
 	m, unsigned, err := state.DecodeMetadata(metadata)
 	if err != nil {
 		return nil, &rejection{malformed, err}
 	}
 	if len(m.Voucher) == 0 {
-		return nil, reject(unvouched, "the member has no voucher: it has an older version, or is not part of the cluster")
+		return nil, reject(unvouched, "the member has no voucher: it runs an older version or is not part of the cluster")
 	}
 	next := &verifiedMember{raw: m.Voucher, metadata: metadata, address: address, sequence: m.Sequence}
 	if known != nil && bytes.Equal(known.raw, m.Voucher) {
@@ -146,9 +149,9 @@ func (v *verifier) verifyNewMetadata(known *verifiedMember, issuers [][]byte, o 
 		return nil, reject(unvouched, "the voucher has expired")
 	case known != nil && next.voucher.Expires.Before(known.voucher.Expires):
 		// The name belongs to a newer key, for example because the old one was stolen.
-		return nil, reject(unvouched, "control has issued a newer voucher for this name")
+		return nil, reject(unvouched, "a newer voucher was issued for this name")
 	case !next.voucher.Verify(state.SignedMetadata(v.cluster, o, address, unsigned), m.Signature):
-		return nil, reject(forged, "the signature of the metadata does not match the voucher and address")
+		return nil, reject(forged, "the metadata signature does not match the voucher and address")
 	}
 	return next, nil
 }
@@ -167,7 +170,7 @@ func (v *verifier) verifySignature(o Origin, message, signature []byte, now time
 	return nil
 }
 
-// hasVoucher reports whether the member has a voucher that has not expired.
+// hasVoucher reports whether the member has an unexpired voucher.
 func (v *verifier) hasVoucher(o Origin, now time.Time) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -175,7 +178,7 @@ func (v *verifier) hasVoucher(o Origin, now time.Time) bool {
 	return known != nil && !expired(known.voucher, now)
 }
 
-// endpoint returns the endpoint that a control has announced last, or "".
+// endpoint returns a control node's last announced endpoint, or "".
 func (v *verifier) endpoint(o Origin) string {
 	if o.Role != RoleControl {
 		return ""
@@ -200,7 +203,7 @@ func (v *verifier) forget(o Origin) {
 	delete(v.members, o)
 }
 
-// accept verifies each announcement of a member. memberlist calls it under its lock.
+// accept verifies each member announcement. It runs under memberlist's lock.
 func (c *Cluster) accept(wire string, address netip.AddrPort, metadata []byte) error {
 	role, name, err := state.ParseWireName(wire)
 	if err != nil {
@@ -243,8 +246,8 @@ func (c *Cluster) metadata(facts Facts, address netip.AddrPort) ([]byte, error) 
 	return append(unsigned, signature...), nil
 }
 
-// SetVoucher replaces Options.Voucher after control has renewed it. A voucher for another name or key is an error and changes
-// nothing. It does not block.
+// SetVoucher replaces Options.Voucher after a renewal, without blocking. It rejects a voucher for a different
+// name or key.
 func (c *Cluster) SetVoucher(raw []byte) error {
 	c.verifier.mu.Lock()
 	issuers := *c.verifier.issuers
@@ -262,8 +265,8 @@ func (c *Cluster) SetVoucher(raw []byte) error {
 	return nil
 }
 
-// SetIssuers replaces Options.Issuers while control replaces its key. Members whose vouchers have another issuer are ignored
-// until they send a valid one. It does not block.
+// SetIssuers replaces Options.Issuers during a release key rotation, without blocking. Members whose vouchers
+// no longer verify are ignored until they send a valid one.
 func (c *Cluster) SetIssuers(issuers [][]byte) error {
 	if err := validateIssuers(issuers); err != nil {
 		return fmt.Errorf("cluster: %w", err)
@@ -274,11 +277,11 @@ func (c *Cluster) SetIssuers(issuers [][]byte) error {
 
 func validateIssuers(issuers [][]byte) error {
 	if len(issuers) == 0 {
-		return errors.New("there are no keys that verify vouchers")
+		return errors.New("no voucher verification keys")
 	}
 	for _, key := range issuers {
 		if len(key) != ed25519.PublicKeySize {
-			return fmt.Errorf("a key that verifies vouchers has %d bytes, not %d", len(key), ed25519.PublicKeySize)
+			return fmt.Errorf("a voucher verification key has %d bytes, not %d", len(key), ed25519.PublicKeySize)
 		}
 	}
 	return nil

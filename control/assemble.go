@@ -15,7 +15,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// assemble creates the parts, each after those that it depends on. The store, the identity and the fleet are open.
+// assemble creates the components in dependency order. The store, identity and fleet are already open.
 func (c *Control) assemble(started time.Time) {
 	o := c.options
 
@@ -52,7 +52,7 @@ func (c *Control) assemble(started time.Time) {
 	})
 }
 
-// replicationOptions takes the store as an argument, because the store announces this control node while it is still opening.
+// replicationOptions takes the store as an argument because announcements start before store.Open returns.
 func (c *Control) replicationOptions(s *store.Store) replication.Options {
 	o, r := c.options, c.options.Replication
 	return replication.Options{
@@ -118,7 +118,7 @@ func (c *Control) certsOptions() certs.Options {
 		Store: c.store, Fleet: c.fleet, Presence: c.presence, Revisions: c.Revisions, Journal: c.Journal,
 		Members: o.Members, Version: o.Version, Logger: o.Logger, Now: o.Now,
 	}
-	if o.DNSHook != nil { // a nil *Hook would make a non-nil Provider
+	if o.DNSHook != nil { // a nil *Hook would be a non-nil Provider
 		co.DNSHook = o.DNSHook
 	}
 	return co

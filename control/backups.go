@@ -28,7 +28,7 @@ import (
 // MaxBackupBytes is the maximum size of a backup.
 const MaxBackupBytes = 2 << 30
 
-// maxListedNames bounds each list of nodes or tokens in the plan of a restore.
+// maxListedNames limits each list of nodes or tokens in a restore plan.
 const maxListedNames = 20
 
 // Backups writes and restores backups of the store.
@@ -46,7 +46,7 @@ type Backups struct {
 	logger       *slog.Logger
 }
 
-// Write writes a backup, encrypted with the cluster's key.
+// Write writes a backup, encrypted with the storage encryption key.
 func (b *Backups) Write(ctx context.Context, to io.Writer) error {
 	if b.store.IsLeader() {
 		if err := b.leadership.Confirm(ctx); err != nil {
@@ -61,17 +61,19 @@ func (b *Backups) Write(ctx context.Context, to io.Writer) error {
 	return nil
 }
 
-// TempFile creates a file in the data directory to receive a backup. It is deleted when it is closed.
+// TempFile creates a file in the data directory to receive a backup. It is deleted on close.
 func (b *Backups) TempFile() (*os.File, error) { return store.UnlinkedFile(b.dataDir) }
 
-// Read reads a backup and returns what [Backups.Restore] would do with it. It changes nothing. sealKey is the content of the
-// seal.key that the backup was made with; empty: the current one.
-func (b *Backups) Read(ctx context.Context, from io.ReadSeeker, size int64, sealKey []byte) (*store.Restoration, *operatorv1.RestorePlan, error) {
+// Read reads a backup and previews its restore, without changing anything. sealKey is the content of the
+// backup's seal.key; if empty, the current key is used.
+func (b *Backups) Read(
+	ctx context.Context, from io.ReadSeeker, size int64, sealKey []byte,
+) (*store.Restoration, *operatorv1.RestorePlan, error) {
 	var keys []byte
 	if len(sealKey) > 0 {
 		parsed, err := identity.ParseKeys(sealKey)
 		if err != nil {
-			return nil, nil, fmt.Errorf("%w: the seal.key of the backup: %w", store.ErrInvalid, err)
+			return nil, nil, fmt.Errorf("%w: the backup's seal.key: %w", store.ErrInvalid, err)
 		}
 		keys = slices.Concat(parsed...)
 	}
@@ -141,8 +143,8 @@ func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
 	return warnings
 }
 
-// hasNewerCA reports whether the backup's CA rotation is at least as advanced as the identity directory's. An outdated
-// CA would accept the contexts that the rotation has ended, and reject all newer certificates.
+// hasNewerCA reports whether the backup's CA rotation is at least as far along as the identity directory's.
+// An outdated CA would accept contexts that the rotation invalidated, and reject all newer certificates.
 func (b *Backups) hasNewerCA(r *store.Restoration) bool {
 	if len(r.CAs) == 0 {
 		return false
@@ -155,7 +157,8 @@ func (b *Backups) hasNewerCA(r *store.Restoration) bool {
 	return err == nil && identity.IssuedAt(ca).After(b.ca.Created())
 }
 
-// Restore merges a backup into the store and activates its revision, in a new epoch, so that all nodes follow it.
+// Restore merges a backup into the store and activates its revision in a new epoch, so that all nodes accept
+// it.
 func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv1.RestoreResult, error) {
 	release, err := b.lock.Acquire(ctx)
 	if err != nil {

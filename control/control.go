@@ -1,11 +1,11 @@
-// Package control assembles a control node: the process that stores a cluster's config and applies it to the nodes. It opens
-// the data directory, creates or joins a cluster, connects the parts and runs their loops. It also restores backups, which
-// involves most parts.
+// Package control assembles a control node, the process that stores a cluster's config and deploys it to the
+// nodes. It opens the data directory, creates or joins a cluster, wires the components together and runs
+// their loops. It also restores backups, which involves most components.
 //
-// The parts are in the subpackages deploy, access, nodes, replication, certs, status and store. None of them opens a socket:
-// control/api and control/web do. The caller runs gossip and passes in its members.
+// The components are in the subpackages deploy, access, nodes, replication, certs, status and store. Packages
+// api and web expose them over the network. The caller runs gossip and supplies the member lists.
 //
-// Call [New] and [Control.Start], use the parts from any goroutine, then call [Control.Stop].
+// Call [New] and [Control.Start], use the components from any goroutine, then call [Control.Stop].
 package control
 
 import (
@@ -39,59 +39,60 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Files that the first start creates in the data directory.
+// Files created in the data directory at the first start.
 const (
 	AdminFile        = access.AdminFile
 	JoinTokenFile    = access.JoinTokenFile
 	ControlTokenFile = access.ControlTokenFile
 )
 
-// Member is a node or control node as gossip sees it.
+// Member is a gossip member, either a node or a control node.
 type Member = replication.Member
 
-// Document is a config file with the files that it references.
+// Document is a config file and the files it references.
 type Document = deploy.Document
 
 // Options configure a [Control].
 type Options struct {
 	// DataDir holds all durable state. Required; created if it does not exist.
 	DataDir string
-	// Name is unique among the controls. Required.
+	// Name must be unique among the control nodes. Required.
 	Name string
 	// Endpoint is the host:port that nodes and operators dial. Required.
 	Endpoint string
-	// Members returns the nodes that are members of gossip; nil: gossip does not run.
+	// Members returns the nodes in gossip. It is nil if gossip is disabled.
 	Members func() []Member
-	// Controls returns the other controls that are members of gossip; nil: gossip does not run.
+	// Controls returns the other control nodes in gossip. It is nil if gossip is disabled.
 	Controls func() []Member
-	// Replication makes this control one of several.
+	// Replication configures a cluster with several control nodes.
 	Replication Replication
-	// PresharedToken returns the token of this kind that the user has chosen for the first start; nil, or a nil token: control
-	// creates one. It is called at every start, since the file may be gone later.
+	// PresharedToken optionally returns the pre-shared token of the given kind for the first start. Without
+	// one, a token is generated. It is called at every start, although its file may be gone by then.
 	PresharedToken func(identity.TokenKind) (*preshared.Token, error)
-	// GossipAddress returns the address at which others join this control's gossip; nil or "": there is none.
+	// GossipAddress optionally returns this control node's gossip address, or "".
 	GossipAddress func() string
-	// GossipKeys sets the keys of this control's gossip; the first one encrypts. It is called before gossip starts and
-	// after each change. After an error the keys are not used, and the call is repeated. nil: gossip does not run.
+	// GossipKeys, if non-nil, installs the gossip keys; the first encrypts. It is called before gossip starts
+	// and after each change. An error means that the keys are not in use, and the call is retried.
 	GossipKeys func(keys [][]byte) error
-	// DNSHook changes DNS records; nil: there is no program for it.
+	// DNSHook is an optional program that updates DNS records.
 	DNSHook *dnsrecords.Hook
-	// GossipIssuers sets the keys that verify the vouchers of gossip's members, and the voucher of this control, after each change.
-	// After an error they are not used, and the call is repeated. nil: gossip does not run.
+	// GossipIssuers, if non-nil, installs the voucher verification keys and this control node's voucher after
+	// each change. An error means that they are not in use, and the call is retried.
 	GossipIssuers func(issuers [][]byte, voucher []byte) error
-	// Version is the version that operators see.
+	// Version is the version shown to operators.
 	Version string
-	// ForgetAfter is when a node that is gone leaves the status and no longer counts. 0: an hour.
+	// ForgetAfter is the time after which a disconnected node is dropped from the status. Zero means one
+	// hour.
 	ForgetAfter time.Duration
 	// Logger is required.
 	Logger *slog.Logger
-	// Now is the clock; nil: time.Now.
+	// Now is the clock. If nil, time.Now is used.
 	Now func() time.Time
 
-	instance string // identifies this process to other controls; New sets it
-	// prepareWaves edits the options of the wave runner. Only tests set it.
+	instance string // identifies this process to other control nodes; set by New
+	// prepareWaves is a test hook that edits the wave runner's options.
 	prepareWaves func(*Control, *waves.Options)
-	// beforeWrite is [store.Options.BeforeWrite]. Only tests set it.
+	// beforeWrite is a test hook; see [store.Options.BeforeWrite].
 	beforeWrite func() error
 }
 
@@ -103,42 +104,41 @@ func (o Options) validate() error {
 		return errors.New("--name must not be empty")
 	}
 	if _, _, err := net.SplitHostPort(o.Endpoint); err != nil {
-		return fmt.Errorf("--listen and --advertise make %q, which is not host:port: %w", o.Endpoint, err)
+		return fmt.Errorf("--listen and --advertise result in %q, which is not host:port: %w", o.Endpoint, err)
 	}
 	return nil
 }
 
-// Control is a control with its parts. Start sets the exported fields; their methods are safe for concurrent use until
-// Stop.
+// Control is a control node. Start sets the exported fields, which are safe for concurrent use until Stop.
 type Control struct {
 	Rollouts  *deploy.Rollouts  // apply, rollback
-	Waves     *waves.Runner     // rollouts in waves
-	Revisions *deploy.Revisions // history, documents, diff
+	Waves     *waves.Runner     // wave rollouts
+	Revisions *deploy.Revisions // history, config files, diff
 	Backups   *Backups
 
-	Nodes        *nodes.Registry      // enrolment, streams, revocation
+	Nodes        *nodes.Registry      // enrollment, streams, revocation
 	Drains       *nodes.Drains        // drain, undrain
-	OutOfService *deploy.OutOfService // backends and routes that operators have taken out of service
+	OutOfService *deploy.OutOfService // backend drains and route maintenance
 	Issued       *nodes.Delivery      // sends ACME certificates, challenges, drains and maintenance to nodes
 	Certificates *certs.Inventory     // lists the served certificates
 	Issuer       *certs.Issuer        // obtains and renews ACME certificates
 	Queries      *status.Queries      // explain, counters
-	Status       *status.Status       // of nodes, controls and backends
+	Status       *status.Status       // node and control node status
 	Backends     *status.Backends
 	Commands     nodes.Commands
 
-	Leadership *replication.Leadership // which control leads
-	Replicas   *replication.Replicas   // streams between the controls
-	Membership *replication.Membership // controls join and are removed
+	Leadership *replication.Leadership // leader state
+	Replicas   *replication.Replicas   // streams between control nodes
+	Membership *replication.Membership // control node joins and removals
 
 	Tokens      *access.Tokens
-	Contexts    *access.Contexts    // certificates of users
-	CARotation  *access.CARotation  // rotation of the certificate authority
-	GossipKeys  *access.GossipKeys  // rotation of the gossip key
-	ReleaseKeys *access.ReleaseKeys // rotation of the key that signs revisions and vouchers
-	SealKeys    *access.SealKeys    // rotation of the key that encrypts the store
+	Contexts    *access.Contexts // user certificates
+	CARotation  *access.CARotation
+	GossipKeys  *access.GossipKeys
+	ReleaseKeys *access.ReleaseKeys
+	SealKeys    *access.SealKeys
 	Audit       *access.AuditTrail
-	Journal     *journal.Journal // recent events that this control has seen
+	Journal     *journal.Journal // recent events seen by this control node
 
 	options Options
 	ca      *identity.CA
@@ -157,10 +157,10 @@ type Control struct {
 	loops     sync.WaitGroup
 }
 
-// journalSize is how many events the journal keeps: some hours of a normal day, in at most 2 MB.
+// journalSize is the number of events retained: several hours of normal operation, in at most 2 MB.
 const journalSize = 1000
 
-// New checks the options. It opens nothing.
+// New validates the options and returns a Control. It performs no I/O.
 func New(o Options) (*Control, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -175,7 +175,7 @@ func New(o Options) (*Control, error) {
 	return &Control{options: o, Journal: journal.New(journalSize, o.Now)}, nil
 }
 
-// Start opens the data directory and starts the loops. After an error nothing is open.
+// Start opens the data directory and starts the background loops. On error, nothing is left open.
 func (c *Control) Start(ctx context.Context) (err error) {
 	o, started := c.options, c.options.Now()
 	if err := os.MkdirAll(o.DataDir, 0o700); err != nil {
@@ -187,8 +187,11 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	if err := c.openStore(ctx); err != nil {
 		return err
 	}
-	host, _, _ := net.SplitHostPort(o.Endpoint) // was checked
-	c.fleet = fleet.New(fleet.Options{Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal, CommandVersion: c.store.Replica.CommandVersion(), Replaceable: c.replaceable, Host: host})
+	host, _, _ := net.SplitHostPort(o.Endpoint) // validated by New
+	c.fleet = fleet.New(fleet.Options{
+		Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal,
+		CommandVersion: c.store.Replica.CommandVersion(), Replaceable: c.replaceable, Host: host,
+	})
 	c.assemble(started)
 	changed := c.store.Changed()
 	if err := errors.Join(c.CARotation.Apply(), c.GossipKeys.Apply(), c.ReleaseKeys.Apply()); err != nil {
@@ -229,12 +232,12 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	return nil
 }
 
-// retryInterval is how often FollowStore repeats what failed or needs a leader. A new leader is not always a change of
-// the store.
+// retryInterval is the interval at which followStore retries work that failed or needs a leader. A leader
+// change is not always signaled as a store change.
 const retryInterval = time.Second
 
-// FollowStore updates the fleet, the sessions and the files of the data directory after each change of the store,
-// whichever control made it.
+// followStore updates the fleet, the sessions and the data directory's files after each store change,
+// regardless of which control node made it.
 func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 	var endpoints, seeds []string
 	revoked := c.Contexts.RevokedUntil(access.AdminName)
@@ -266,11 +269,11 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 			if now := c.Contexts.RevokedUntil(access.AdminName); !now.Equal(revoked) {
 				revoked = now
 				if err := c.admin.Ensure(); err != nil {
-					c.options.Logger.Error("cannot replace the revoked admin context; the next start tries again", "error", err)
+					c.options.Logger.Error("cannot replace the revoked admin context; retrying at the next start", "error", err)
 				}
 			}
 			if err := c.CARotation.Apply(); err != nil {
-				c.options.Logger.Error("cannot apply the cluster's certificate authorities; trying again at the next change", "error", err)
+				c.options.Logger.Error("cannot apply the cluster CAs; retrying at the next change", "error", err)
 			}
 		case <-ticker.C:
 			c.Audit.SummarizeRefusals(ctx)
@@ -282,15 +285,15 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 	}
 }
 
-// HandOver makes another control the leader, before this one stops.
+// HandOver transfers leadership to another control node before shutdown.
 func (c *Control) HandOver(ctx context.Context) error { return c.store.Replica.TransferLeadership(ctx) }
 
-// redirectTimeout bounds how long EndStreams sends the nodes to other controls. Then their streams end without a
+// redirectTimeout bounds the time EndStreams spends redirecting nodes. Remaining streams are closed without a
 // redirect.
 const redirectTimeout = time.Second
 
-// EndStreams redirects the nodes to other controls, if there are any, ends their streams and accepts no new ones. Call
-// it before the graceful stop of the server, which waits for every stream.
+// EndStreams redirects the nodes to other control nodes, if any, closes their streams and rejects new
+// streams. Call it before gracefully stopping the server, which waits for all streams.
 func (c *Control) EndStreams() {
 	if len(c.Leadership.Endpoints()) > 1 {
 		ctx, cancel := context.WithTimeout(context.Background(), redirectTimeout)
@@ -300,10 +303,10 @@ func (c *Control) EndStreams() {
 	c.fleet.Close()
 }
 
-// StreamsEnded returns a channel that is closed by EndStreams and Stop. Calls that only watch must end then too.
+// StreamsEnded returns a channel that is closed by EndStreams or Stop. Watch calls must return when it is.
 func (c *Control) StreamsEnded() <-chan struct{} { return c.fleet.Closed() }
 
-// Stop ends all streams and closes the store. Call it once, after a successful Start.
+// Stop closes all streams and the store. Call it once, after a successful Start.
 func (c *Control) Stop() error {
 	c.stopLoops()
 	c.loops.Wait()
@@ -311,39 +314,38 @@ func (c *Control) Stop() error {
 	return c.store.Close()
 }
 
-// Now returns the time of this control's clock.
+// Now returns the current time according to [Options.Now].
 func (c *Control) Now() time.Time { return c.options.Now() }
 
-// ServerTLS returns the configuration of the server for nodes and operators.
+// ServerTLS returns the TLS config for the API server.
 func (c *Control) ServerTLS() (*tls.Config, error) { return c.ca.ServerTLS(c.options.Name) }
 
-// PeerTLS returns the client configuration for connections to other controls.
+// PeerTLS returns the client TLS config for connecting to other control nodes.
 func (c *Control) PeerTLS() (*tls.Config, error) {
 	_, client, err := c.ca.PeerTLS(c.options.Name)
 	return client, err
 }
 
-// Peer returns the identity at the other end of a connection. It fails with [identity.ErrAnonymous] if the peer has no
-// certificate.
+// Peer returns the identity of a connection's peer, or [identity.ErrAnonymous] if it sent no certificate.
 func (c *Control) Peer(state tls.ConnectionState) (identity.Peer, error) {
 	return c.ca.PeerOf(state)
 }
 
-// CAHash returns the hash of the certificate authority, as it is in tokens.
+// CAHash returns the CA hash that tokens pin.
 func (c *Control) CAHash() [32]byte { return c.ca.Hash() }
 
-// Name returns the name of this control.
+// Name returns the control node's name.
 func (c *Control) Name() string { return c.options.Name }
 
-// replaceableAfter is how long a node must be gone before a process with a copy of its identity may replace it. It exceeds the
-// time of a reboot, during which the copy would otherwise take over.
+// replaceableAfter is the time a node must be disconnected before a process with a copy of its identity may
+// replace it. It exceeds a reboot, during which the copy would otherwise take over.
 const replaceableAfter = 10 * time.Minute
 
-// replaceable reports whether a node has been gone for longer than replaceableAfter.
+// replaceable reports whether a node has been disconnected for longer than replaceableAfter.
 func (c *Control) replaceable(name string) bool {
 	node, ok := c.store.Node(name)
 	return ok && !node.DisconnectedSince.IsZero() && c.options.Now().Sub(node.DisconnectedSince) > replaceableAfter
 }
 
-// Collector returns the metrics of this control node.
+// Collector returns the control node's metrics collector.
 func (c *Control) Collector() prometheus.Collector { return c.Status.Collector() }

@@ -41,8 +41,8 @@ func TestDamagedFilesAreReplacedAndSetAside(t *testing.T) {
 		"zeros for a context":   {AdminFile, func(b []byte) []byte { return make([]byte, len(b)) }, "are not a complete context"},
 		"half a token":          {JoinTokenFile, func(b []byte) []byte { return b[:len(b)/2] }, "the token is malformed"},
 		"an empty token":        {ControlTokenFile, func([]byte) []byte { return nil }, "the token is malformed"},
-		"another secret":        {JoinTokenFile, otherSecret, "its secret is not that of token "},
-		"the other kind's file": {JoinTokenFile, func(b []byte) []byte { return []byte(strings.Replace(string(b), "psj1", "psc1", 1)) }, "a join token enrols only nodes"},
+		"another secret":        {JoinTokenFile, otherSecret, "its secret does not match token "},
+		"the other kind's file": {JoinTokenFile, func(b []byte) []byte { return []byte(strings.Replace(string(b), "psj1", "psc1", 1)) }, "a join token enrolls only nodes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var damaged []byte
@@ -61,7 +61,7 @@ func TestDamagedFilesAreReplacedAndSetAside(t *testing.T) {
 				}
 			})
 			path := filepath.Join(dir, tt.file)
-			for _, text := range []string{path, tt.reason, "written anew", path + ".damaged"} {
+			for _, text := range []string{path, tt.reason, "recreating a corrupt file", path + ".damaged"} {
 				if !strings.Contains(warnings, text) {
 					t.Errorf("%q is missing in\n%s", text, warnings)
 				}

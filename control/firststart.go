@@ -17,23 +17,23 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// firstStartFile exists in the data directory until the first start of a new cluster is complete. Only then are tokens
-// registered that the user has chosen: later, a token that the store does not know may be a revoked one.
+// firstStartFile marks the data directory until a new cluster's first start completes. Pre-shared tokens are
+// registered only while it exists, because later an unknown token may be a revoked one.
 const firstStartFile = "first-start"
 
-// Files of a control that was started with [Replication.Bootstrap].
+// Marker files for [Replication.Bootstrap].
 const (
-	// unsettledFile exists until the cluster has been used, or has enough controls to survive the loss of one.
+	// unsettledFile exists until the cluster has been used or can survive the loss of a control node.
 	unsettledFile = "unsettled"
-	// abandonedFile exists when this control has left its cluster, until the next start has moved the files away.
+	// abandonedFile exists from abandoning a cluster until the next start has moved its files aside.
 	abandonedFile = "abandoned"
 )
 
-// ErrAbandoned means that this control has left its cluster, which had lost its majority before anybody used it. Start again: the
-// next start joins or creates another cluster.
-var ErrAbandoned = errors.New("this control's cluster was lost before it was used")
+// ErrAbandoned means that this control node has left a cluster that lost its quorum before it was ever used.
+// The caller should start again to join or create another cluster.
+var ErrAbandoned = errors.New("this control node's cluster was lost before it was used")
 
-// HasCluster reports whether the control with this data directory belongs to a cluster for good.
+// HasCluster reports whether the data directory permanently belongs to a cluster.
 func HasCluster(dataDir string) bool {
 	o := Options{DataDir: dataDir}
 	return store.Exists(storeDir(o)) && !hasMarker(o, joiningFile) && !hasMarker(o, unsettledFile)
@@ -52,8 +52,8 @@ func removeMarker(o Options, name string) error {
 	return err
 }
 
-// beginFirstStart is called before a new cluster is created. It checks the chosen tokens, so that a wrong one is reported
-// before anything exists.
+// beginFirstStart prepares to create a cluster. It validates the pre-shared tokens before anything is
+// written.
 func beginFirstStart(o Options) error {
 	for _, kind := range access.TokenFiles {
 		if o.PresharedToken == nil {
@@ -64,21 +64,21 @@ func beginFirstStart(o Options) error {
 		case err != nil:
 			return err
 		case token != nil && token.Issued:
-			return fmt.Errorf("the %s token was issued by another cluster, and a new cluster needs one that you choose: openssl rand -hex 32", kind)
+			return fmt.Errorf("the %s token was issued by another cluster, "+
+				"but a new cluster needs a pre-shared token: openssl rand -hex 32", kind)
 		}
 	}
 	return datafile.WriteFile(filepath.Join(o.DataDir, firstStartFile), nil)
 }
 
-// prepareBootstrap sets the state that this control reports to the others, and moves away what is left of a cluster that it
-// does not belong to any more.
+// prepareBootstrap sets the state reported to peers and moves aside the remains of a former cluster.
 func prepareBootstrap(o Options) error {
 	b := o.Replication.Bootstrap
 	if b == nil {
 		return nil
 	}
 	exists := store.Exists(storeDir(o))
-	// A join that ended before the store was created has left an identity. The next join may be to another cluster.
+	// An interrupted join may have left an identity, and the next join may be to a different cluster.
 	leftover := !exists && hasMarker(o, joiningFile) && hasMarker(o, identity.DirectoryName)
 	if hasMarker(o, abandonedFile) || leftover {
 		aside, err := moveAway(o)
@@ -88,7 +88,7 @@ func prepareBootstrap(o Options) error {
 		if err != nil {
 			return err
 		}
-		o.Logger.Info("moved the files of a cluster that is gone away", "to", aside)
+		o.Logger.Info("moved the files of a former cluster aside", "to", aside)
 		exists = false
 	}
 	if exists {
@@ -99,7 +99,7 @@ func prepareBootstrap(o Options) error {
 	return datafile.WriteFile(filepath.Join(o.DataDir, unsettledFile), nil)
 }
 
-// findCluster joins the cluster of the other controls, or returns "" if this control must create it.
+// findCluster joins the peers' cluster, or returns "" if this control node must create it.
 func findCluster(ctx context.Context, o Options) (serverID string, err error) {
 	create, err := o.Replication.Bootstrap.Run(ctx, func(ctx context.Context, member bootstrap.Peer) error {
 		at := o
@@ -115,14 +115,15 @@ func findCluster(ctx context.Context, o Options) (serverID string, err error) {
 	if err := removeMarker(o, joiningFile); err != nil {
 		return "", err
 	}
-	o.Logger.Info("all controls are there and none has a cluster; this one creates it")
+	o.Logger.Info("all control nodes are present and none has a cluster; creating it")
 	return "", beginFirstStart(o)
 }
 
-// abandonAfter is how long a cluster must be without a leader before this control leaves it. An election takes a few seconds.
+// abandonAfter is the time without a leader before an unused cluster is abandoned. An election takes a few
+// seconds.
 const abandonAfter = 10 * time.Second
 
-// awaitJoined waits until this control has its vote. It fails with [ErrAbandoned].
+// awaitJoined waits until this control node is a voter. It may return [ErrAbandoned].
 func (c *Control) awaitJoined(ctx context.Context) error {
 	if c.options.Replication.Bootstrap == nil {
 		return c.store.Replica.WaitJoined(ctx)
@@ -141,8 +142,8 @@ func (c *Control) awaitJoined(ctx context.Context) error {
 	}
 }
 
-// abandonIfLost returns [ErrAbandoned] if this control has left its cluster: nothing is stored in it, and no other control
-// belongs to one that works.
+// abandonIfLost leaves the cluster and returns [ErrAbandoned] if the store is unused and no peer belongs to a
+// working cluster.
 func (c *Control) abandonIfLost(ctx context.Context) error {
 	b := c.options.Replication.Bootstrap
 	b.SetState(bootstrap.Joining)
@@ -155,8 +156,8 @@ func (c *Control) abandonIfLost(ctx context.Context) error {
 	return ErrAbandoned
 }
 
-// settle runs until the cluster of a first start has been used or tolerates the loss of a control. Until then, the loss of one
-// disk may take the majority, and this control must be able to start over with the others.
+// settle runs until a new cluster has been used or can survive the loss of a control node. Until then, losing
+// one disk can cost the quorum, and this control node must be able to start over with its peers.
 func (c *Control) settle(ctx context.Context) {
 	b := c.options.Replication.Bootstrap
 	ticker := time.NewTicker(time.Second)
@@ -165,7 +166,7 @@ func (c *Control) settle(ctx context.Context) {
 		if c.describeState() != "" || len(c.store.Replica.Voters()) >= min(3, b.Expect()) {
 			b.SetState(bootstrap.Member)
 			if err := removeMarker(c.options, unsettledFile); err != nil {
-				c.options.Logger.Warn("cannot remove a file of the first start", "error", err)
+				c.options.Logger.Warn("cannot remove the bootstrap marker file", "error", err)
 			}
 			return
 		}
@@ -186,7 +187,7 @@ func (c *Control) settle(ctx context.Context) {
 	}
 }
 
-// BootstrapState returns what this control reports to controls that look for a cluster, and what identifies its process.
+// BootstrapState returns the state and instance ID reported to bootstrapping peers.
 func (c *Control) BootstrapState() (state bootstrap.State, instance string) {
 	if b := c.options.Replication.Bootstrap; b != nil {
 		return b.State(), b.Instance()

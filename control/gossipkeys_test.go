@@ -243,7 +243,7 @@ func TestGossipKeysThatControlCannotApplyAreNotSentToNodes(t *testing.T) {
 	join(t, c, n1.Node)
 	testenv.Eventually(t, "n1 follows", settled(c))
 	refuse.Store(true)
-	if _, _, err := c.GossipKeys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "has begun and waits for this control, which tries again") || !strings.Contains(err.Error(), "not now") {
+	if _, _, err := c.GossipKeys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "has started and is waiting for this control node, which will retry") || !strings.Contains(err.Error(), "not now") {
 		t.Errorf("got %v", err)
 	}
 	checkStageStays(t, c, keyring.Install)
@@ -332,7 +332,7 @@ func TestGossipKeyInUseCannotBeCancelled(t *testing.T) {
 	testenv.Eventually(t, "n1 follows", settled(c))
 	rotateKey(t, c)
 	testenv.Eventually(t, "it is used", func() bool { return c.GossipKeys.Status().Stage == keyring.Use })
-	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) || !strings.Contains(err.Error(), "not used yet") {
+	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) || !strings.Contains(err.Error(), "no unused new") {
 		t.Errorf("got %v", err)
 	}
 	checkStageStays(t, c, keyring.Use)

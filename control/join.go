@@ -22,42 +22,42 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Replication configures a control that is one of several. Its zero value is a control that never has others.
+// Replication configures a control node that may have peers. The zero value disables replication.
 type Replication struct {
-	// Address is the host:port at which other controls reach this one's log; empty: other controls cannot join.
+	// Address is the host:port of the raft listener. If empty, no other control node can join.
 	Address string
-	// Network listens on that address and dials those of other controls, with the given TLS configurations.
+	// Network returns the raft transport for the given TLS configs.
 	Network func(server, client *tls.Config) *store.Network
-	// Peers sends requests to the other controls. Required with Address.
+	// Peers sends requests to other control nodes. Required if Address is set.
 	Peers replication.Peers
-	// Join sends the request to join to a running control, if the data directory is empty; nil: start a new cluster.
+	// Join sends a join request to a running control node when the data directory is empty. If nil, a new
+	// cluster is created.
 	Join func(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error)
-	// Endpoints are addresses of running controls, where this one looks for the others if they have moved.
+	// Endpoints are additional addresses at which to look for control nodes that have moved.
 	Endpoints []string
-	// JoinToken returns the control token that Join sends. Required with Join.
+	// JoinToken returns the control token that Join sends. Required if Join is set.
 	JoinToken func() (string, error)
-	// Bootstrap finds or creates the cluster if the data directory is empty, instead of Join; nil: there is no other control
-	// to wait for.
+	// Bootstrap, if non-nil, is used instead of Join to find or create the cluster when the data directory is
+	// empty.
 	Bootstrap *bootstrap.Bootstrap
-	// JoinMember is Join at the control that Bootstrap has found. Required with Bootstrap.
+	// JoinMember is like Join, for a member found by Bootstrap. Required if Bootstrap is set.
 	JoinMember func(ctx context.Context, member bootstrap.Peer, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error)
-	// ForceSingle removes all other controls from the log, so that this one is the only one.
+	// ForceSingle removes all other control nodes from the cluster.
 	ForceSingle bool
-	// OnDiskHang is called when the disk no longer takes writes; the process must then exit.
+	// OnDiskHang is called when a disk write hangs. The process must then exit.
 	OnDiskHang func(error)
-	// OnBroken is called when the log cannot be applied any further; the process must then end.
+	// OnBroken is called when the log can no longer be applied. The process must then exit.
 	OnBroken func(error)
-	// Seeds is called with the gossip addresses of the other controls, at the start and after each change; nil: not
-	// called.
+	// Seeds, if non-nil, is called with the peers' gossip addresses at startup and after each change.
 	Seeds func(addresses []string)
 }
 
-// joiningFile exists in the data directory while a join is incomplete. Without it, a start without --join would use the
-// files received so far as the identity of a new cluster. It holds the request id of the join.
+// joiningFile marks an incomplete join and holds its request ID. Without it, a start without --join would
+// adopt the received files as a new cluster's identity.
 const joiningFile = "joining"
 
-// joinCluster joins this control to a running one, if Options ask for it and it has not joined yet. It returns the
-// server id that the cluster assigned, or "" if this control did not join now.
+// joinCluster joins a running cluster if the options request it and there is no store yet. It returns the
+// assigned server ID, or "" if no join took place.
 func joinCluster(ctx context.Context, o Options) (serverID string, err error) {
 	marker := filepath.Join(o.DataDir, joiningFile)
 	switch {
@@ -67,19 +67,19 @@ func joinCluster(ctx context.Context, o Options) (serverID string, err error) {
 		return findCluster(ctx, o)
 	case o.Replication.Join == nil:
 		if _, err := os.Stat(marker); err == nil {
-			return "", errors.New("this control began to join a cluster and did not finish: start it with --join and --token-file again, or with an empty --data-dir to create a cluster")
+			return "", errors.New("this control node did not finish joining a cluster: " +
+				"start it with --join and --token-file again, or with an empty --data-dir to create a cluster")
 		}
 		return "", beginFirstStart(o)
 	}
-	// Without a token, nothing is stored, and the data directory can still become that of a new cluster.
+	// Check the token before storing anything, so that the directory can still be used for a new cluster.
 	if _, err := o.Replication.JoinToken(); err != nil {
 		return "", err
 	}
 	return requestJoin(ctx, o, func() error { return finishMove(o) })
 }
 
-// requestJoin joins a cluster and stores its identity. It calls admitted before that, when the cluster has admitted this
-// control.
+// requestJoin joins a cluster, calls admitted, and then stores the cluster's identity.
 func requestJoin(ctx context.Context, o Options, admitted func() error) (serverID string, err error) {
 	request, err := joinRequestID(filepath.Join(o.DataDir, joiningFile))
 	if err != nil {
@@ -106,12 +106,12 @@ func requestJoin(ctx context.Context, o Options, admitted func() error) (serverI
 	return response.GetServerId(), nil
 }
 
-// joinRequestID returns the request id of the join, the same for each attempt: an attempt that failed half way does not
-// use up the token.
+// joinRequestID returns the join's request ID. It is the same for every attempt, so that a failed attempt
+// does not use up the token.
 func joinRequestID(marker string) (store.RequestID, error) {
 	data, err := os.ReadFile(marker)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return store.RequestID{}, fmt.Errorf("look for an earlier attempt to join: %w", err)
+		return store.RequestID{}, fmt.Errorf("check for an earlier join attempt: %w", err)
 	}
 	if raw, err := hex.DecodeString(strings.TrimSpace(string(data))); err == nil {
 		if id, err := store.ParseRequestID(raw); err == nil && len(raw) > 0 {
@@ -124,8 +124,8 @@ func joinRequestID(marker string) (store.RequestID, error) {
 
 func storeDir(o Options) string { return filepath.Join(o.DataDir, "store") }
 
-// storeNetwork returns the network between the controls' logs; nil: this control has none. peerTLS is called at the
-// first use, because the store opens before the identity.
+// storeNetwork returns the raft transport, or nil without replication. peerTLS is called lazily, because the
+// store opens before the identity.
 func storeNetwork(r Replication, peerTLS func() (server, client *tls.Config, err error)) *store.Network {
 	if r.Network == nil || r.Address == "" {
 		return nil

@@ -13,8 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// openStore locks the data directory against a second process, joins the cluster if the options ask for it, and opens
-// the store.
+// openStore locks the data directory, joins a cluster if the options request it, and opens the store.
 func (c *Control) openStore(ctx context.Context) (err error) {
 	o := c.options
 	if err := prepareBootstrap(o); err != nil {
@@ -34,7 +33,7 @@ func (c *Control) openStore(ctx context.Context) (err error) {
 	return c.joinAgain(ctx)
 }
 
-// openStoreAs opens the store. serverID is the id that a cluster has assigned if this control has just joined, or "".
+// openStoreAs opens the store. serverID is the ID assigned by a join that just completed, or "".
 func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID string) (err error) {
 	o := c.options
 	peerTLS := func() (server, client *tls.Config, err error) { return c.ca.PeerTLS(o.Name) }
@@ -56,8 +55,8 @@ func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID st
 	return err
 }
 
-// openIdentity opens the identity of the cluster and returns the keys of the store. It creates an identity if
-// the data directory has neither one nor a store (used is false).
+// openIdentity opens the cluster's identity and returns the storage encryption keys. It creates a missing
+// identity unless used reports an existing store.
 func (c *Control) openIdentity(used bool) (seal []byte, err error) {
 	o := c.options
 	c.ca, err = identity.Open(identity.Options{Dir: o.DataDir, MustExist: used, Now: o.Now, Logger: o.Logger})
@@ -81,7 +80,7 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	if err := c.admin.Init(); err != nil {
 		return err
 	}
-	// A cluster may have no leader for a long time. Without one, the store may not know the tokens in the files yet.
+	// Without a leader, which may last a long time, the store may not know the tokens in the files yet.
 	if len(c.store.Replica.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
 		c.Tokens.DeferFiles()
 		return nil
@@ -92,7 +91,7 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	return removeMarker(c.options, firstStartFile)
 }
 
-// catchUpTimeout bounds how long Start waits for the leader's latest writes.
+// catchUpTimeout bounds Start's wait for the leader's latest writes.
 const catchUpTimeout = 5 * time.Second
 
 // awaitCaughtUp waits until the store holds every committed write. It returns false if there is no leader.

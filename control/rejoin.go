@@ -15,32 +15,34 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// joinAgain handles --join for a control that has a store. Usually it has joined before. But a control that was first
-// started without --join has a cluster of its own: that is replaced if it is empty, and otherwise an error says how to
-// keep what it holds. c.store is open, and is closed after an error.
+// joinAgain handles --join when a store exists. Usually the control node has already joined. If it was first
+// started without --join, it has a standalone cluster, which is replaced if empty; otherwise the error
+// explains how to keep its data. c.store must be open, and is closed on error.
 func (c *Control) joinAgain(ctx context.Context) error {
 	o := c.options
 	if !c.hasOwnCluster() {
-		o.Logger.Info("this control has joined before; --join and --token-file are no longer needed")
+		o.Logger.Info("this control node has joined before; --join and --token-file are no longer needed")
 		return nil
 	}
 	token, err := o.Replication.JoinToken()
 	if err != nil {
-		o.Logger.Warn("--join has no effect: this control has a cluster of its own, and the other cluster is unknown without its control token", "error", err)
+		o.Logger.Warn("--join has no effect: this control node has a cluster of its own, "+
+			"and the other cluster cannot be identified without its control token", "error", err)
 		return nil
 	}
 	id := identity.TokenID(token)
-	if chosen, err := preshared.Parse(preshared.Control, token); err == nil {
-		id = chosen.ID
+	if shared, err := preshared.Parse(preshared.Control, token); err == nil {
+		id = shared.ID
 	}
 	if _, known := c.store.Token(id); known || c.ca.HasPin(token) {
-		o.Logger.Info("--join has no effect: the control token is of this control's own cluster")
+		o.Logger.Info("--join has no effect: the control token belongs to this control node's own cluster")
 		return nil
 	}
 	if state := c.describeState(); state != "" {
-		err := fmt.Errorf("--join: this control has a cluster of its own, with %s, and changed nothing. To keep its configuration, start it without --join, "+
+		err := fmt.Errorf("--join: this control node has a cluster of its own, with %s; nothing was changed. "+
+			"To keep its config, start it without --join, "+
 			"run `pyservectl get config > config.yaml`, and stop it. Then move %s away and start it again with --join and --token-file. "+
-			"Apply config.yaml to the joined cluster, and enrol the nodes there", state, o.DataDir)
+			"Apply config.yaml to the joined cluster, and enroll the nodes there", state, o.DataDir)
 		return errors.Join(err, c.store.Close())
 	}
 	if err := c.store.Close(); err != nil {
@@ -54,7 +56,7 @@ func (c *Control) joinAgain(ctx context.Context) error {
 	serverID, err := requestJoin(ctx, o, func() error {
 		aside, err := moveAway(o)
 		if err == nil {
-			o.Logger.Info("moved this control's own, empty cluster away", "to", aside)
+			o.Logger.Info("moved this control node's empty cluster aside", "to", aside)
 			fresh, err = store.Acquire(storeDir(o))
 		}
 		return err
@@ -69,14 +71,14 @@ func (c *Control) joinAgain(ctx context.Context) error {
 	return c.openStoreAs(ctx, fresh, serverID)
 }
 
-// hasOwnCluster reports whether this control is the only one and was started without --join. The id of a control that
-// has joined contains a slash.
+// hasOwnCluster reports whether this is a sole control node that created its cluster. IDs assigned by a join
+// contain a slash.
 func (c *Control) hasOwnCluster() bool {
 	voters := c.store.Replica.Voters()
 	return len(voters) == 1 && voters[0] == c.store.Replica.ID() && !strings.Contains(c.store.Replica.ID(), "/")
 }
 
-// describeState names what users have stored here; empty: nothing.
+// describeState summarizes the user data in the store, or returns "" if there is none.
 func (c *Control) describeState() string {
 	var parts []string
 	if active := c.store.Active(); active != nil {
@@ -93,11 +95,11 @@ func (c *Control) describeState() string {
 	return strings.Join(parts, ", ")
 }
 
-// asidePattern names the directories in the data directory that hold a control's own cluster after it has joined another.
+// asidePattern matches the subdirectories that hold a former cluster's files.
 const asidePattern = "before-join-*"
 
-// moveAway moves the files of this control's own cluster into a new directory in the data directory. The store is the
-// first, so that finishMove can continue after a crash.
+// moveAway moves the current cluster's files to a new subdirectory. The store moves first, so that finishMove
+// can resume after a crash.
 func moveAway(o Options) (aside string, err error) {
 	aside = filepath.Join(o.DataDir, strings.TrimSuffix(asidePattern, "*")+o.Now().UTC().Format("20060102T150405Z"))
 	if err := os.Mkdir(aside, 0o700); err != nil {
@@ -109,7 +111,7 @@ func moveAway(o Options) (aside string, err error) {
 	return aside, finishMove(o)
 }
 
-// finishMove moves the files that belong to a store that was moved away.
+// finishMove moves the remaining files of a store that was moved aside.
 func finishMove(o Options) error {
 	all, err := filepath.Glob(filepath.Join(o.DataDir, asidePattern))
 	if err != nil {
@@ -122,7 +124,7 @@ func finishMove(o Options) error {
 		for _, name := range []string{JoinTokenFile, ControlTokenFile, AdminFile, "peers.json", identity.DirectoryName} {
 			err := os.Rename(filepath.Join(o.DataDir, name), filepath.Join(aside, name))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("move this control's own cluster away: %w", err)
+				return fmt.Errorf("move the former cluster aside: %w", err)
 			}
 		}
 	}

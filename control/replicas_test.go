@@ -94,7 +94,7 @@ func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
 	o.Logger = slog.New(slog.NewTextHandler(log, nil))
 	c := start(t, o)
 	enrol(t, c, "n1")
-	testenv.Eventually(t, "the control leads", func() bool { return log.has("this control leads") })
+	testenv.Eventually(t, "the control leads", func() bool { return log.has("this control node is now the leader") })
 	defer c.Nodes.Freeze()()
 	send := connectFollower(t, c)
 	send(leftAt("n1"))
@@ -103,5 +103,5 @@ func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
 		t.Fatal(err)
 	}
 	send(leftAt("n1")) // a closed store signals no change
-	testenv.Eventually(t, "the loss of leadership is noticed", func() bool { return log.has("this control is no longer the leader") })
+	testenv.Eventually(t, "the loss of leadership is noticed", func() bool { return log.has("this control node is no longer the leader") })
 }

@@ -118,7 +118,7 @@ func TestBrokenWaveIsRolledBackWithAFullDisk(t *testing.T) {
 			fill(w, t)
 			w.breakWave()
 			awaitReturn(t, w.Control, w.nodes...)
-			const want = "route /p2 fails; this is not recorded yet: control's disk refuses writes"
+			const want = "route /p2 fails; this is not recorded yet: the control node's disk rejects writes"
 			if got := w.Waves.Status().GetReason(); !strings.HasPrefix(got, want) {
 				t.Errorf("reason: got %q, want prefix %q", got, want)
 			}
@@ -135,7 +135,7 @@ func TestOperatorEndsARolloutWithAFullDisk(t *testing.T) {
 			t.Parallel()
 			w := newWaveOnDisk(t)
 			w.fillAndFail(t)
-			const want = "no further wave can begin; control's disk refuses writes"
+			const want = "no further wave can begin; the control node's disk rejects writes"
 			if got := w.Waves.Status().GetReason(); !strings.Contains(got, want) {
 				t.Errorf("reason: got %q, want %q in it", got, want)
 			}

@@ -23,7 +23,7 @@ func TestAuthorityRotation(t *testing.T) {
 		return runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: append([]string{"--context", context}, args...), dir: c.dir}, "")
 	}
 	with(old, "status").expect(t, 0)
-	with(old, "ca", "rotate", "--finish").expect(t, 2, "your context was issued by the old authority", "admin.yaml")
+	with(old, "ca", "rotate", "--finish").expect(t, 2, "your context was issued by the old CA", "admin.yaml")
 	third := launch(t, command{name: "n3", program: programs.pyserve, args: c.nodeArgs("n3", filepath.Join(t.TempDir(), "n3"), oldToken)})
 	c.connected("n3")
 	c.control.stop(t) // the rotation must survive a restart

@@ -68,10 +68,10 @@ func TestOneCommandStartsEveryControl(t *testing.T) {
 	first := controls[1] // c1 is the first by name
 	for _, d := range []*daemon{controls[2], first} {
 		c.start(d)
-		d.logs(t, "waiting for the other controls")
+		d.logs(t, "waiting for the other control nodes")
 	}
 	c.start(controls[0])
-	first.logs(t, "this one creates it")
+	first.logs(t, "none has a cluster; creating it")
 	first.kill()
 	c.start(first)
 	c.oneCluster(controls)

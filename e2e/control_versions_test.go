@@ -134,7 +134,7 @@ func TestControlsOfThreeVersions(t *testing.T) {
 		flags: []string{"--join", c.control.listen, "--token-file", c.controlToken()},
 	}
 	c.start(c4)
-	if code := c4.wait(t); code != 2 || !strings.Contains(c4.stderr.String(), "install the version of the other controls") {
+	if code := c4.wait(t); code != 2 || !strings.Contains(c4.stderr.String(), "upgrade it to match the other control nodes") {
 		t.Errorf("the released control that joins ends with %d:\n%s", code, tail(c4.stderr.String()))
 	}
 	for _, program := range []string{old.pyserve, programs.pyserve} {

@@ -184,7 +184,7 @@ func TestPlannedStopTransfersLeadership(t *testing.T) {
 	// A control that does not return can be removed.
 	c.ctl("control", "remove", "control").must(t, 0, "control")
 	c.controlsShow("c2", "c3")
-	c.ctl("control", "remove", "control").expect(t, 2, "there is no control of that name")
+	c.ctl("control", "remove", "control").expect(t, 2, "there is no such control node")
 }
 
 // TestLostMajority loses two of three controls permanently.
@@ -301,7 +301,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Errorf("the status is %+v", s)
 	}
 	foreign := newCluster(t)
-	foreign.ctl("restore", "--yes", file).expect(t, 2, "the backup of another cluster")
+	foreign.ctl("restore", "--yes", file).expect(t, 2, "the backup belongs to another cluster")
 }
 
 // TestControlChangesItsAddresses restarts a control with other addresses. The other controls and the nodes learn them.

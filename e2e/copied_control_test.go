@@ -38,8 +38,8 @@ func TestCopiedControlIsRefused(t *testing.T) {
 			t.Fatalf("%s did not start", d.name)
 		}
 		c.controlsShow("c2", "c3", "control")
-		pyserve(t, nil, c.arguments(twin)...).expectOneLine(t, "another control with the same identity is running", d.listen)
-		d.logs(t, "refused a control that was started with a copy")
+		pyserve(t, nil, c.arguments(twin)...).expectOneLine(t, "another control node with the same identity is running", d.listen)
+		d.logs(t, "rejected a control node that was started with a copy")
 		c.controlsShow("c2", "c3", "control")
 	}
 
@@ -54,7 +54,7 @@ func TestCopiedControlIsRefused(t *testing.T) {
 	c.start(c3)
 	eventually(t, "one of the two ends", func() string {
 		for _, d := range []*daemon{c3, moved} {
-			if d.hasEnded() && strings.Contains(d.stderr.String(), "another control with the same identity is running") {
+			if d.hasEnded() && strings.Contains(d.stderr.String(), "another control node with the same identity is running") {
 				return ""
 			}
 		}

@@ -104,7 +104,7 @@ func exhaust(t *testing.T, c *cluster, now runs, port int) (_ runs, makeRoom fun
 		case 0:
 			now = runs{document, now.revision + 1}
 		default:
-			r.must(t, 2, "no space left on device", "make room")
+			r.must(t, 2, "no space left on device", "free some space")
 		}
 		r := get(t, newClient(t, nil, false), "http://"+c.control.admin+"/readyz")
 		if r.status == http.StatusServiceUnavailable && strings.Contains(r.body, "no space left on device") {
@@ -125,7 +125,7 @@ func TestControlWithAFullDisk(t *testing.T) {
 	l := startLoad(t, c.listens(), "/a/x", 1, 0)
 	now, makeRoom := exhaust(t, c, runs{route("/a", b.port), 1}, b.port)
 
-	refused := []string{filepath.Join(c.dir, "control"), "no space left on device", "make room there and try again"}
+	refused := []string{filepath.Join(c.dir, "control"), "no space left on device", "free some space and try again"}
 	c.apply(manyRoutes("/b", b.port, 0)).expect(t, 2, refused...)
 	c.ctl("rollback").expect(t, 2, refused...)
 	c.ctl("token", "create").expect(t, 2, refused...)
@@ -172,7 +172,7 @@ func TestControlKilledWithAFullDisk(t *testing.T) {
 	if !c.control.hasEnded() { // the kill has freed a page, which was enough for the start, and perhaps for nothing more
 		now.check(c)
 		c.control.kill()
-	} else if output := c.control.stderr.String(); c.control.wait(t) != 2 || !strings.Contains(output, "no space left on device; make room there") {
+	} else if output := c.control.stderr.String(); c.control.wait(t) != 2 || !strings.Contains(output, "no space left on device; free some space") {
 		t.Errorf("control ended with %d and printed\n%s", c.control.wait(t), tail(output))
 	}
 	l.reaches(t, 100)

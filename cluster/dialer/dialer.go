@@ -1,8 +1,9 @@
-// Package dialer opens TCP connections when some of the known addresses may no longer exist ("happy eyeballs", RFC 8305). A
-// packet to such an address is lost, and the kernel reports that only after two minutes.
+// Package dialer opens TCP connections to a list of addresses, some of which may no longer exist ("Happy
+// Eyeballs", RFC 8305). Packets to such an address are dropped, and the kernel gives up only after two
+// minutes.
 //
-// It owns the order and the timing of the attempts. It races only the TCP handshake, which costs the losing server one or two
-// packets: racing TLS handshakes would multiply the load on the other servers when one with a thousand clients is lost.
+// Only the TCP handshake is raced, which costs each losing server a packet or two. Racing TLS handshakes
+// would multiply the load on the remaining servers when one with a thousand clients fails.
 package dialer
 
 import (
@@ -18,32 +19,34 @@ import (
 )
 
 const (
-	// AttemptDelay is how long an attempt is the only one before the next address is tried too. RFC 8305 recommends 250 ms.
+	// AttemptDelay is the delay before the next address is tried in parallel. RFC 8305 recommends 250 ms.
 	AttemptDelay = 250 * time.Millisecond
-	// Timeout limits the lookup and the TCP handshake of one address. Within it, the kernel sends the first packet three times.
+	// Timeout bounds the lookup and TCP handshake for one address. It allows the kernel three SYN attempts.
 	Timeout = 4 * time.Second
-	// patience is how long the remaining attempts may take after another server has refused: that one may only be restarting, and the
-	// caller should try it again soon.
-	patience = time.Second
+	// refusedGrace bounds the remaining attempts once a server has refused the connection. That server may
+	// just be restarting, so the caller should retry soon.
+	refusedGrace = time.Second
 )
 
 var errNoResponse = errors.New("dial tcp: no response")
 
-// ErrSuperseded is the error of an address that did not respond before another one.
+// ErrSuperseded is the error for an address that lost the race.
 var ErrSuperseded = errors.New("another address responded first")
 
-// Connection is an open connection to one of several addresses. gRPC takes it over: its dialer is Dial.
+// Connection is an open connection to one of several addresses. Pass its Dial method to gRPC as the dialer.
 type Connection struct {
 	// Address is the host:port that responded.
 	Address string
-	conn    atomic.Pointer[net.Conn] // nil: taken over
+	conn    atomic.Pointer[net.Conn] // nil once handed over or closed
 }
 
-// First connects to the first of several host:port addresses that responds. It tries them in their order: the next one after
-// Stagger, or as soon as an attempt fails. errs has the error of each address; nil: not tried, or connected. The caller closes the
-// connection, which is nil if no address responded.
+// First connects to whichever host:port address responds first. Attempts start in order, each after
+// [AttemptDelay] or as soon as an earlier one fails. errs holds each address's error, which is nil for the
+// winner and for untried addresses. c is nil if no address responded; otherwise the caller must close it.
 func First(ctx context.Context, addresses []string) (c *Connection, errs []error) {
-	conn, winner, errs := race(ctx, len(addresses), func(ctx context.Context, i int) (net.Conn, error) { return Dial(ctx, addresses[i]) })
+	conn, winner, errs := race(ctx, len(addresses), func(ctx context.Context, i int) (net.Conn, error) {
+		return Dial(ctx, addresses[i])
+	})
 	if conn == nil {
 		return nil, errs
 	}
@@ -52,7 +55,7 @@ func First(ctx context.Context, addresses []string) (c *Connection, errs []error
 	return c, errs
 }
 
-// Dial returns the connection at the first call, and later opens new ones to Address.
+// Dial returns the open connection on the first call, and dials Address on later calls.
 func (c *Connection) Dial(ctx context.Context, _ string) (net.Conn, error) {
 	if conn := c.conn.Swap(nil); conn != nil {
 		return *conn, nil
@@ -67,7 +70,7 @@ func (c *Connection) Close() {
 	}
 }
 
-// CheckAddress returns an error with a correction if the address of a control is not host:port.
+// CheckAddress returns an error that suggests a correction if a control node address is not host:port.
 func CheckAddress(address string) error {
 	_, host, isURL := strings.Cut(address, "://")
 	if !isURL {
@@ -83,8 +86,8 @@ func CheckAddress(address string) error {
 	return fmt.Errorf("%q is not host:port: write one such as %s", address, host)
 }
 
-// Dial connects to a host:port address. The name is looked up at each call. If it has several addresses, they are raced in random
-// order, so that the clients of a name with several servers spread over them.
+// Dial connects to a host:port address, resolving the name on every call. Multiple addresses are raced in
+// random order, which spreads clients across the servers.
 func Dial(ctx context.Context, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
@@ -109,8 +112,8 @@ func Dial(ctx context.Context, address string) (net.Conn, error) {
 	return conn, nil
 }
 
-// interleave returns addresses in random order, but IPv4 and IPv6 in turn: one of the two may not work at all. The resolver's first
-// address decides which of them comes first.
+// interleave shuffles addresses and alternates between IPv4 and IPv6, since either may be broken. It starts
+// with the family of the resolver's first address.
 func interleave(found []netip.Addr) (hosts []string) {
 	var families [2][]string
 	for _, i := range rand.Perm(len(found)) {
@@ -130,7 +133,7 @@ func interleave(found []netip.Addr) (hosts []string) {
 	return hosts
 }
 
-// race makes n staggered attempts until one succeeds. It returns when all of them have ended.
+// race runs up to n staggered attempts until one succeeds, and waits for all of them to finish.
 func race(ctx context.Context, n int, attempt func(context.Context, int) (net.Conn, error)) (winner net.Conn, at int, errs []error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -156,7 +159,7 @@ func race(ctx context.Context, n int, attempt func(context.Context, int) (net.Co
 			}()
 		}
 		if refused && started == n && giveUp == nil {
-			giveUp = time.After(patience)
+			giveUp = time.After(refusedGrace)
 		}
 		next := timer.C
 		if started == n || winner != nil {

@@ -47,8 +47,8 @@ func TestRace(t *testing.T) {
 		"a silent address costs one stagger":    {[]time.Duration{silent, ms, ms}, 1, AttemptDelay + ms, 2},
 		"a refusal costs no time":               {[]time.Duration{-1, -1, ms}, 2, ms, 3},
 		"a slow address may still be the first": {[]time.Duration{300 * ms, 200 * ms}, 0, 300 * ms, 2},
-		"a refusal makes a silent one shorter":  {[]time.Duration{silent, -1}, -1, AttemptDelay + patience, 2},
-		"in any order":                          {[]time.Duration{-1, silent}, -1, patience, 2},
+		"a refusal makes a silent one shorter":  {[]time.Duration{silent, -1}, -1, AttemptDelay + refusedGrace, 2},
+		"in any order":                          {[]time.Duration{-1, silent}, -1, refusedGrace, 2},
 		"all refuse":                            {[]time.Duration{-1, -1}, -1, 0, 2},
 	} {
 		t.Run(name, func(t *testing.T) {

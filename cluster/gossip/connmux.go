@@ -9,19 +9,21 @@ import (
 )
 
 const (
-	// firstByteTimeout is how long a connection may take to send its first byte. At most maxPending connections wait for it.
+	// firstByteTimeout bounds the wait for a connection's first byte. At most maxPending connections may be
+	// waiting.
 	firstByteTimeout = 5 * time.Second
 	maxPending       = 128
-	// tlsHandshake is the first byte of every TLS connection. A memberlist connection starts with its label marker, 0xf4.
+	// tlsHandshake is the first byte of every TLS connection. A memberlist connection starts with its label
+	// marker, 0xf4.
 	tlsHandshake = 0x16
 )
 
-// connMux distributes the connections of the gossip port by their first byte: TLS to handleTLS, everything else to
-// memberlist, which closes what it does not understand. So a member needs one TCP port.
+// connMux lets gossip and TLS share one TCP port. It routes connections by their first byte: TLS to
+// handleTLS, and everything else to memberlist, which closes anything it does not recognize.
 type connMux struct {
 	accepted  <-chan net.Conn
 	streams   chan net.Conn
-	handleTLS func(net.Conn) // nil: TLS connections are closed
+	handleTLS func(net.Conn) // if nil, TLS connections are closed
 	timeout   time.Duration
 	// pending holds a slot for each connection that has not sent its first byte.
 	pending   chan struct{}
@@ -36,8 +38,8 @@ func newConnMux(accepted <-chan net.Conn, handleTLS func(net.Conn)) *connMux {
 	}
 }
 
-// run distributes connections until stopped is closed. After ctx has ended it closes new ones at once. Close stopped only after
-// the listener, which blocks until each accepted connection is received.
+// run routes connections until stopped is closed. Once ctx is done, it closes new connections immediately.
+// Close stopped only after the listener, which blocks until each accepted connection is received.
 func (m *connMux) run(ctx context.Context, stopped <-chan struct{}) {
 	defer m.detecting.Wait()
 	for {
@@ -59,7 +61,7 @@ func (m *connMux) run(ctx context.Context, stopped <-chan struct{}) {
 	}
 }
 
-// route reads the first byte and passes the connection on.
+// route reads the first byte and dispatches the connection.
 func (m *connMux) route(ctx context.Context, conn net.Conn) {
 	release := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	first := make([]byte, 1)
@@ -91,7 +93,7 @@ func (m *connMux) route(ctx context.Context, conn net.Conn) {
 	}
 }
 
-// peekedConn is a connection whose first byte was read. Read returns that byte again.
+// peekedConn is a connection that replays its already consumed first byte.
 type peekedConn struct {
 	net.Conn
 	first []byte

@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate implements memberlist's callbacks. memberlist holds its lock during most of them, so they do not block, log or
-// call memberlist. All fields are set before memberlist starts.
+// delegate implements memberlist's callbacks. Most run under memberlist's lock, so they must not block, log
+// or call memberlist. All fields are set before memberlist starts.
 type delegate struct {
 	self      string
 	accept    func(name string, address netip.AddrPort, metadata []byte) error
@@ -27,7 +27,7 @@ type delegate struct {
 	members map[string]*record
 }
 
-// record is a copy of memberlist's last report on a member. It is immutable.
+// record is an immutable copy of memberlist's latest report on a member.
 type record struct {
 	name, address string
 	metadata      []byte
@@ -64,7 +64,7 @@ func (d *delegate) records() []*record {
 	return records
 }
 
-// forget removes the record of a member that is gone, unless the member has returned.
+// forget removes a departed member's record, unless the member has returned.
 func (d *delegate) forget(r *record) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -73,7 +73,7 @@ func (d *delegate) forget(r *record) {
 	}
 }
 
-// update stores a copy of a node, because memberlist later writes to its fields.
+// update stores a copy of n, because memberlist later modifies it.
 func (d *delegate) update(n *memberlist.Node, gone bool) {
 	r := &record{name: n.Name, address: n.Address(), metadata: slices.Clone(n.Meta), gone: gone}
 	d.mu.Lock()
@@ -102,8 +102,8 @@ func (d *delegate) NotifyConflict(existing, other *memberlist.Node) {
 	}
 }
 
-// NotifyAlive implements memberlist.AliveDelegate. It rejects invalid or hostile members: memberlist itself accepts names,
-// addresses and metadata of any size.
+// NotifyAlive implements memberlist.AliveDelegate. It rejects invalid or hostile members: memberlist itself
+// accepts names, addresses and metadata of any size.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	if n.Name == d.self {
 		return nil
@@ -132,7 +132,7 @@ func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.outbox.take(overhead, limit)
 }
 
-// memberCount returns the number of members that are alive, including this one.
+// memberCount returns the number of live members, including this one.
 func (d *delegate) memberCount() (n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

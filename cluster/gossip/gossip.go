@@ -1,11 +1,11 @@
-// Package gossip wraps memberlist. It is the only package that imports it.
+// Package gossip wraps memberlist, and is the only package that imports it.
 //
-// It owns memberlist's configuration and the guards around it: callbacks that only copy, limited sizes, mandatory encryption,
-// readable logs, and errors that state what was attempted. It treats metadata and messages as bytes. Package cluster gives them
-// a meaning, decides which members to join and when, and remembers members that are gone.
+// It configures memberlist and adds safeguards: nonblocking callbacks, size limits, mandatory encryption,
+// rate-limited logs and descriptive errors. Metadata and messages are opaque bytes. Package cluster
+// interprets them, decides when and whom to join, and remembers departed members.
 //
-// Order of calls: Start; then Join, Announce, Broadcast, Relay and Peers, in any order, and Peers after each signal of Changed;
-// at the end Leave for a planned stop, and Shutdown. All methods are safe for concurrent use.
+// Call [Start], then any other methods, then [Gossip.Leave] for a graceful stop, and finally
+// [Gossip.Shutdown]. All methods are safe for concurrent use.
 package gossip
 
 import (
@@ -24,63 +24,66 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// MaxMetadata limits metadata, in bytes, in both directions. memberlist panics if a member's own metadata is larger, and
-// accepts any size from others.
+// MaxMetadata limits sent and received metadata, in bytes. memberlist panics if the local metadata is larger,
+// but accepts any size from peers.
 const MaxMetadata = memberlist.MetaMaxSize
 
-// ErrForeignKey means that the member at an address uses another gossip key.
+// ErrForeignKey means that the member at an address uses a different gossip key.
 var ErrForeignKey = errors.New("the member uses another gossip key")
 
-// ErrForeignCluster means that the server at an address closed the connection at once, as members do for another label.
-var ErrForeignCluster = errors.New("the connection was closed, as a member of another cluster does")
+// ErrForeignCluster means that the server closed the connection immediately, as members do for a mismatched
+// label.
+var ErrForeignCluster = errors.New("the connection was closed; the member may belong to another cluster")
 
 // Options configure a member.
 type Options struct {
 	// Name is unique in the cluster.
 	Name string
-	// Label identifies the cluster. Packets with another label are dropped.
+	// Label identifies the cluster. Packets with a different label are dropped.
 	Label string
-	// Keys are one or more AES-256 keys of 32 bytes. The first one encrypts, and all decrypt.
+	// Keys are one or more 32-byte AES-256 keys. The first encrypts; all decrypt.
 	Keys [][]byte
-	// Bind is the UDP and TCP address to listen on; port 0 selects a port that is free for both. Ignored with a Transport.
+	// Bind is the UDP and TCP listen address. Port 0 selects a port that is free for both. It is ignored if
+	// Transport is set.
 	Bind netip.AddrPort
-	// Advertise is the address that others connect to. Port 0 stands for the port that this member listens on. Ignored with a
-	// Transport.
+	// Advertise is the address that peers connect to. Port 0 means the listen port. It is ignored if
+	// Transport is set.
 	Advertise netip.AddrPort
-	// Transport replaces the sockets; nil: UDP and TCP.
+	// Transport, if non-nil, replaces the UDP and TCP sockets.
 	Transport Transport
 	Timing    Timing
-	// Metadata returns the initial metadata for the address that others connect to; nil: no metadata.
+	// Metadata optionally returns the initial metadata, given the advertised address.
 	Metadata func(address netip.AddrPort) ([]byte, error)
-	// Accept returns an error to reject a member with this metadata at this address. It is called under memberlist's lock, so
-	// it must return quickly and must not call this package. It may keep the metadata. nil: all members are accepted.
+	// Accept, if non-nil, rejects a member by returning an error. It runs under memberlist's lock, so it must
+	// return quickly and must not call this package. It may retain the metadata.
 	Accept func(name string, address netip.AddrPort, metadata []byte) error
-	// Receive and Merge get the messages and the states of others, one at a time, on one goroutine. They may keep the bytes. If
-	// they are slow, the oldest queued entries are dropped. nil: entries are counted and dropped.
+	// Receive and Merge are called with peers' messages and states, from a single goroutine, and may retain
+	// the bytes. If they are slow, the oldest queued entries are dropped. If nil, entries are counted and
+	// dropped.
 	Receive, Merge func([]byte)
-	// HandleTLS gets the TLS connections to the TCP port, and must close them. It must not block for long. nil: they are
-	// closed. Ignored with a Transport.
+	// HandleTLS takes ownership of TLS connections to the TCP port, and must return quickly. If nil, they are
+	// closed. It is ignored if Transport is set.
 	HandleTLS func(net.Conn)
-	// State returns the state to send in a full exchange, at most MaxState bytes; nil: no state. It is called on several
-	// goroutines and delays the exchange, so it must return quickly.
+	// State optionally returns up to MaxState bytes to send in a full exchange. It is called concurrently and
+	// must return quickly.
 	State  func() []byte
 	Logger *slog.Logger
 }
 
-// Peer is a member as memberlist reports it, this one included.
+// Peer is a member as reported by memberlist, possibly the local one.
 type Peer struct {
 	Name string
 	// Address is host:port.
 	Address  string
 	Metadata []byte
-	// Gone: the member left or died. memberlist does not distinguish the two.
+	// Gone is set if the member left or died; memberlist does not distinguish the two.
 	Gone bool
 }
 
-// Conflict is a second member with the name of another one.
+// Conflict describes two members with the same name.
 type Conflict struct {
 	Name string
-	// Holder is the address of the member that has the name, and Claimant the address of the member that is ignored.
+	// Holder is the address of the member that has the name, and Claimant the address of the ignored member.
 	Holder, Claimant string
 }
 
@@ -95,27 +98,29 @@ type Gossip struct {
 	keysMu  sync.Mutex
 	address netip.AddrPort
 	log     *logWriter
-	// stop ends the open streams of the socket transport.
+	// stop closes the socket transport's open streams.
 	stop context.CancelFunc
-	// announcing is held by the running announce, as a lock that a context can interrupt: UpdateNode reads this member's entry
+	// announcing is a cancelable lock that serializes announce, because UpdateNode reads the local entry
 	// without memberlist's lock.
 	announcing chan struct{}
 	// interval is the gossip interval.
 	interval time.Duration
-	// joins are started by Leave. Shutdown waits for them.
+	// joins tracks the joins started by Leave. Shutdown waits for them.
 	joins sync.WaitGroup
-	// stopDelivery ends the goroutine that delivers messages, and delivering waits for it.
+	// stopDelivery stops the delivery goroutine, and delivering waits for it.
 	stopDelivery context.CancelFunc
 	delivering   sync.WaitGroup
 }
 
-// Start starts a member that is alone until Join. If it fails, it closes everything that it opened.
+// Start starts a member, which has no peers until Join. On error, nothing is left open.
 func Start(options Options) (*Gossip, error) {
 	ring, err := keyring(options.Keys)
 	if err != nil {
 		return nil, err
 	}
-	g := &Gossip{options: options, delegate: newDelegate(options), log: newLogWriter(options.Logger), announcing: make(chan struct{}, 1)}
+	g := &Gossip{
+		options: options, delegate: newDelegate(options), log: newLogWriter(options.Logger), announcing: make(chan struct{}, 1),
+	}
 	g.ring = ring
 	config := g.config(ring)
 	g.interval = config.GossipInterval
@@ -149,7 +154,7 @@ func (g *Gossip) initMetadata(config *memberlist.Config) (err error) {
 		return err
 	}
 	if len(metadata) > MaxMetadata {
-		return fmt.Errorf("metadata of %d bytes, more than %d", len(metadata), MaxMetadata)
+		return fmt.Errorf("metadata has %d bytes, more than %d", len(metadata), MaxMetadata)
 	}
 	g.delegate.metadata.Store(metadata)
 	return nil
@@ -162,7 +167,7 @@ func (g *Gossip) closeTransport() error {
 	return g.transport.Shutdown()
 }
 
-// keyring copies the keys, because memberlist keeps the slices.
+// keyring validates and copies the keys, because memberlist retains the slices.
 func keyring(keys [][]byte) (*memberlist.Keyring, error) {
 	if len(keys) == 0 {
 		return nil, errors.New("no gossip key: encryption is mandatory")
@@ -181,7 +186,8 @@ func keyring(keys [][]byte) (*memberlist.Keyring, error) {
 	return ring, nil
 }
 
-// SetKeys replaces the keys, see Options.Keys. It adds new keys before it uses the first one, and then removes old ones.
+// SetKeys replaces the keys; see Options.Keys. It adds new keys, switches to the first, and then removes old
+// keys.
 func (g *Gossip) SetKeys(keys [][]byte) error {
 	if _, err := keyring(keys); err != nil {
 		return err
@@ -207,7 +213,7 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 	return nil
 }
 
-// config returns memberlist's LAN configuration with our changes.
+// config returns the memberlist configuration, based on its LAN defaults.
 func (g *Gossip) config(ring *memberlist.Keyring) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	g.options.Timing.apply(c)
@@ -216,21 +222,21 @@ func (g *Gossip) config(ring *memberlist.Keyring) *memberlist.Config {
 	c.Keyring = ring
 	c.Logger = log.New(g.log, "", 0)
 	c.Delegate, c.Events, c.Conflict, c.Alive = g.delegate, g.delegate, g.delegate, g.delegate
-	// Respond only to senders that give their name.
+	// Respond only to senders that identify themselves.
 	c.RequireNodeNames = true
 	// LZW allocates tens of kilobytes for each packet of a few hundred bytes.
 	c.EnableCompression = false
 	return c
 }
 
-// Address returns the host:port that others connect to.
+// Address returns the advertised host:port.
 func (g *Gossip) Address() string { return g.address.String() }
 
 // AddrPort returns Address as a netip.AddrPort.
 func (g *Gossip) AddrPort() netip.AddrPort { return g.address }
 
-// Peers returns all members that are alive and, once, each member that has gone since the last call. Only one goroutine may
-// use it.
+// Peers returns all live members, plus those that departed since the last call. Only one goroutine may call
+// it.
 func (g *Gossip) Peers() []Peer {
 	records := g.delegate.records()
 	peers := make([]Peer, 0, len(records))
@@ -243,17 +249,17 @@ func (g *Gossip) Peers() []Peer {
 	return peers
 }
 
-// Alone reports whether there is no other member.
+// Alone reports whether there are no other members.
 func (g *Gossip) Alone() bool { return g.list.NumMembers() <= 1 }
 
-// Changed signals that a member has joined, left, died or changed its metadata. One signal can stand for several changes.
-// memberlist does not report suspicions.
+// Changed signals that a member joined, left, died or changed its metadata. Signals are coalesced. memberlist
+// does not report suspicions.
 func (g *Gossip) Changed() <-chan struct{} { return g.delegate.changed }
 
-// Conflicts returns name conflicts, repeatedly while they last. Unread ones are dropped.
+// Conflicts delivers name conflicts, repeatedly while they last. Unread conflicts are dropped.
 func (g *Gossip) Conflicts() <-chan Conflict { return g.delegate.conflicts }
 
-// Dropped returns how many messages and states this member has lost.
+// Dropped returns the counts of lost messages and states.
 func (g *Gossip) Dropped() Drops {
 	drops := g.delegate.inbox.dropped()
 	drops.Evicted = g.delegate.outbox.dropped()
@@ -263,8 +269,8 @@ func (g *Gossip) Dropped() Drops {
 	return drops
 }
 
-// Broadcast queues a message of at most MaxMessage bytes. It does not block. A receiver must call Relay for each new message:
-// members do not send to all others directly.
+// Broadcast queues a message of at most MaxMessage bytes without blocking. It is not sent to every member
+// directly, so receivers must Relay each new message.
 func (g *Gossip) Broadcast(message []byte) error {
 	return g.delegate.outbox.broadcast(message, g.delegate.memberCount())
 }
@@ -275,23 +281,24 @@ func (g *Gossip) Relay(message []byte) error {
 }
 
 const (
-	// announceTimeout is how long new metadata takes to be sent in a cluster of any size, and announceTries how often it is
-	// queued. memberlist's queue can lose a message when others of its length are queued at the same time, as when all
-	// members apply a revision (hashicorp/memberlist#322). The next full exchange repairs a second loss.
+	// announceTimeout is enough time to send new metadata in a cluster of any size. It is queued up to
+	// announceTries times, because memberlist's queue can lose a message queued alongside others of the same
+	// length, as when all members apply a revision (hashicorp/memberlist#322). The next full exchange repairs
+	// a second loss.
 	announceTimeout = time.Second
 	announceTries   = 2
 )
 
-// Announce replaces this member's metadata and sends it to others. It blocks until the metadata is sent, usually for less than
-// a second, which limits the rate of its caller. It checks ctx once a second. It rejects metadata above MaxMetadata, for which
-// memberlist would panic.
+// Announce replaces this member's metadata and broadcasts it. It blocks until the metadata is sent, usually
+// under a second, which rate limits the caller. It checks ctx once per second, and rejects metadata larger
+// than MaxMetadata.
 func (g *Gossip) Announce(ctx context.Context, metadata []byte) error {
 	return g.announce(ctx, metadata, announceTimeout, announceTries)
 }
 
 func (g *Gossip) announce(ctx context.Context, metadata []byte, wait time.Duration, tries int) error {
 	if len(metadata) > MaxMetadata {
-		return fmt.Errorf("metadata of %d bytes, more than %d", len(metadata), MaxMetadata)
+		return fmt.Errorf("metadata has %d bytes, more than %d", len(metadata), MaxMetadata)
 	}
 	select {
 	case g.announcing <- struct{}{}:
@@ -301,7 +308,7 @@ func (g *Gossip) announce(ctx context.Context, metadata []byte, wait time.Durati
 	}
 	g.delegate.metadata.Store(slices.Clone(metadata))
 	for range tries {
-		// UpdateNode fails only if the timeout has expired.
+		// UpdateNode fails only on timeout.
 		if g.list.UpdateNode(wait) == nil || ctx.Err() != nil {
 			break
 		}

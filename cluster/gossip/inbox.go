@@ -7,36 +7,36 @@ import (
 )
 
 const (
-	// maxInbox limits the queued messages and maxStates the queued states. Each queue takes up to a mebibyte.
+	// maxInbox and maxStates limit the queued messages and states to about 1 MiB each.
 	maxInbox  = 1024
 	maxStates = 4
 )
 
-// MaxState limits the size of the state in a full exchange, in bytes. The list of members is not included.
+// MaxState limits the state in a full exchange, in bytes, excluding the member list.
 const MaxState = 256<<10 + 512
 
-// Drops counts lost messages since the start.
+// Drops counts losses since startup.
 type Drops struct {
-	// Oversize: messages and states from others that exceeded the size limit.
+	// Oversize counts received messages and states that exceeded the size limit.
 	Oversize uint64
-	// Overflow: the oldest messages and states that were dropped because a queue was full.
+	// Overflow counts messages and states dropped from a full queue.
 	Overflow uint64
-	// NoReceiver: messages and states without a Receive or Merge function.
+	// NoReceiver counts messages and states dropped because Receive or Merge is nil.
 	NoReceiver uint64
-	// Evicted: outgoing messages that were dropped before they had been sent often enough.
+	// Evicted counts outgoing messages dropped before all their transmissions.
 	Evicted uint64
-	// Connections: closed because too many were silent, or because they used TLS without a handler.
+	// Connections counts connections closed because too many were idle, or because there is no TLS handler.
 	Connections uint64
-	// Unsent: states of this member that exceeded MaxState.
+	// Unsent counts local states that exceeded MaxState.
 	Unsent uint64
 }
 
-// inbox queues messages from others until the delivery goroutine takes them. Adding never blocks: a full queue drops its
-// oldest entry.
+// inbox queues received messages for the delivery goroutine. It never blocks; a full queue drops its oldest
+// entry.
 type inbox struct {
 	wake chan struct{}
 
-	// mu guards the fields below. No function is called while it is held.
+	// mu guards the fields below. No callbacks run while it is held.
 	mu       sync.Mutex
 	messages [][]byte
 	states   [][]byte
@@ -85,7 +85,7 @@ func (b *inbox) takeAll() (messages, states [][]byte) {
 	return messages, states
 }
 
-// deliver calls receive and merge for each entry until ctx ends.
+// deliver calls receive or merge for each entry until ctx is done.
 func (b *inbox) deliver(ctx context.Context, receive, merge func([]byte)) {
 	for {
 		select {

@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// joinName is sent as the name of a member whose name is unknown. RequireNodeNames needs a name, but it is not checked.
+// joinName stands in for the name of a member being joined. RequireNodeNames requires one, but does not check
+// it.
 const joinName = "unknown"
 
-// Join exchanges member lists with the member at address, an IP address and port. It blocks for up to two stream timeouts, or
-// until Shutdown.
+// Join exchanges member lists with the member at address, an IP:port. It blocks for up to two stream
+// timeouts, or until Shutdown.
 func (g *Gossip) Join(address string) error {
 	_, err := g.list.Join([]string{joinName + "/" + address})
 	if err == nil {
@@ -20,7 +21,7 @@ func (g *Gossip) Join(address string) error {
 	return fmt.Errorf("cannot join %s: %w", address, joinError(err))
 }
 
-// joinError extracts the reason from memberlist's error text. memberlist does not wrap the original error.
+// joinError extracts the cause from memberlist's error string, which does not wrap the original error.
 func joinError(err error) error {
 	text := err.Error()
 	var many interface{ WrappedErrors() []error }
@@ -58,8 +59,8 @@ func (g *Gossip) joinAny(ctx context.Context, addresses []string) (err error) {
 	return err
 }
 
-// others returns the addresses of the other members that are alive. memberlist's own list must not be read here, because memberlist writes to its
-// elements.
+// others returns the addresses of the other live members. It avoids memberlist's own list, whose elements
+// memberlist modifies concurrently.
 func (g *Gossip) others() []string {
 	var addresses []string
 	for _, r := range g.delegate.records() {

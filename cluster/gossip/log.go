@@ -10,16 +10,16 @@ import (
 	"time"
 )
 
-// logWriter converts memberlist's log lines, "[WARN] memberlist: text", to slog records. Lines contain text from the network
-// and repeat with every packet. So logWriter truncates them, logs routine ones at debug level, and logs the other kinds once
-// a minute. memberlist writes them while it holds its lock.
+// logWriter converts memberlist's log lines, "[WARN] memberlist: text", to slog records. Lines contain
+// untrusted text and can repeat with every packet, so it truncates them, demotes routine lines to debug
+// level, and logs each other kind at most once a minute. memberlist writes while holding its lock.
 type logWriter struct {
 	logger *slog.Logger
 	closed atomic.Bool
 
 	// mu guards last.
 	mu sync.Mutex
-	// last has, for each kind of line, the time of the last logged one and the number suppressed since.
+	// last holds, per kind of line, when one was last logged and the number suppressed since.
 	last map[string]*kindState
 }
 
@@ -30,15 +30,15 @@ type kindState struct {
 
 const (
 	maxLine = 512
-	// kindLength is the length of the prefix that identifies a kind of line. maxKinds limits the remembered kinds, because
-	// some prefixes contain a member's name.
+	// kindLength is the length of the prefix that identifies a kind of line. maxKinds limits the tracked
+	// kinds, because some prefixes contain member names.
 	kindLength  = 28
 	maxKinds    = 256
 	logInterval = time.Minute
 )
 
-// routine are prefixes of warnings and errors that are normal when members stop, start or are slow. Package cluster logs
-// members that join, die or use a name that is taken.
+// routine lists prefixes of warnings and errors that are normal when members stop, start or are slow. Package
+// cluster logs joins, deaths and name conflicts itself.
 var routine = []string{
 	"Conflicting address for",
 	"Error accepting TCP connection: ",
@@ -59,7 +59,7 @@ func newLogWriter(logger *slog.Logger) *logWriter {
 	return &logWriter{logger: logger, last: make(map[string]*kindState)}
 }
 
-// close suppresses what memberlist logs after its shutdown.
+// close suppresses memberlist's output after shutdown.
 func (w *logWriter) close() { w.closed.Store(true) }
 
 // Write logs one line. It never returns an error.
@@ -82,7 +82,7 @@ func (w *logWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// limit reports whether to log a line, and how many lines of its kind were suppressed before it.
+// limit reports whether to log a line, and returns the number of similar lines suppressed before it.
 func (w *logWriter) limit(text string, now time.Time) (suppressed int, allowed bool) {
 	kind := text[:min(len(text), kindLength)]
 	w.mu.Lock()
@@ -111,15 +111,16 @@ func parseLine(line []byte) (slog.Level, string) {
 		}
 	}
 	text := strings.ToValidUTF8(strings.TrimPrefix(string(line), "memberlist: "), "?")
-	for _, beginning := range routine {
-		if strings.HasPrefix(text, beginning) {
+	for _, prefix := range routine {
+		if strings.HasPrefix(text, prefix) {
 			return slog.LevelDebug, text
 		}
 	}
 	return level, text
 }
 
-// levelOf converts memberlist's levels. Errors become warnings: memberlist continues, and no request is affected.
+// levelOf maps memberlist's levels. Errors become warnings, because memberlist recovers and no request is
+// affected.
 func levelOf(name string) slog.Level {
 	switch name {
 	case "WARN", "ERR", "ERROR":

@@ -7,40 +7,40 @@ import (
 	"sync"
 )
 
-// MaxMessage limits the size of a message, in bytes. A message must fit into a packet beside memberlist's own data. memberlist
-// drops larger ones silently.
+// MaxMessage is the maximum message size in bytes. A message must fit in a packet with memberlist's own data;
+// memberlist silently drops larger ones.
 const MaxMessage = 1024
 
 const (
-	// maxOutbox limits the queued messages, own and relayed ones; they take up to four mebibytes. When 5,000 backends fail at
+	// maxOutbox limits the queued local and relayed messages to about 4 MiB. When 5,000 backends fail at
 	// once, about 600 are queued.
 	maxOutbox = 4096
-	// totalSends is how often a member sends a message. Every member that receives the message does the same, so in a cluster
-	// of any size a message misses a member with a probability of e^-12.
+	// totalSends is the number of times each member transmits a message. In a cluster of any size, a message
+	// misses a given member with probability e^-12.
 	totalSends = 12
-	// repairSends is how often a message is sent after the first round if the origin's first round reaches all members. These
-	// sends only repair packet loss.
+	// repairSends is the number of retransmissions if the origin's first round reaches all members. They only
+	// repair packet loss.
 	repairSends = 6
 )
 
-// outbox queues the messages to send. It replaces memberlist's queue, which can store two messages of the same length under
-// one key and lose the first (hashicorp/memberlist#263, #322).
+// outbox queues outgoing messages. It replaces memberlist's queue, which can store two messages of the same
+// length under one key and lose the first (hashicorp/memberlist#263, #322).
 type outbox struct {
-	// mu guards the fields below. No function is called while it is held.
+	// mu guards the fields below. No callbacks run while it is held.
 	mu sync.Mutex
-	// messages are sorted by rank: first rounds in progress, then first rounds that wait, then the others, least sent first.
-	// Within a rank the newest comes first.
+	// messages is sorted by rank: first rounds in progress, first rounds not yet started, then the rest,
+	// least sent first. Within a rank, the newest is first.
 	messages []*outgoing
-	// overflowed counts messages that were dropped before they had been sent often enough.
+	// overflowed counts messages dropped before all their transmissions.
 	overflowed uint64
 }
 
 // outgoing is a queued message. Its bytes are immutable.
 type outgoing struct {
 	bytes []byte
-	// first is how many sends are left in the first round, and later how many are left after it. memberlist sends to members in
-	// turn, so the consecutive sends of a first round reach different members. Random sends would reach some members five
-	// times before the last one.
+	// first and later count the sends remaining in and after the first round. memberlist sends to members in
+	// turn, so the consecutive sends of a first round reach distinct members. Random sends would reach some
+	// members five times before reaching the last.
 	first, later int
 	started      bool
 }
@@ -58,7 +58,7 @@ func (m *outgoing) rank() int {
 
 func newOutbox() *outbox { return &outbox{} }
 
-// broadcast adds a message of this member, in a cluster of that many members.
+// broadcast queues a local message, given the cluster size.
 func (o *outbox) broadcast(message []byte, members int) error {
 	first := firstRound(members)
 	later := totalSends - first
@@ -68,8 +68,8 @@ func (o *outbox) broadcast(message []byte, members int) error {
 	return o.put(&outgoing{bytes: message, first: first, later: later})
 }
 
-// relay adds a message from another member. The origin's first round has reached gossipNodes members, and their first rounds
-// together cover the others.
+// relay queues another member's message. The origin's first round reached gossipNodes members, whose first
+// rounds together cover the rest.
 func (o *outbox) relay(message []byte, members int) error {
 	if reachesAll(members) {
 		return o.put(&outgoing{bytes: message, later: repairSends})
@@ -79,21 +79,23 @@ func (o *outbox) relay(message []byte, members int) error {
 	return o.put(&outgoing{bytes: message, first: first, later: totalSends - first})
 }
 
-// firstRound returns how many members a first round reaches.
+// firstRound returns the number of members that a first round reaches.
 func firstRound(members int) int { return min(max(0, members-1), gossipNodes) }
 
 // reachesAll reports whether a first round reaches all other members.
 func reachesAll(members int) bool { return firstRound(members) >= members-1 }
 
-// put adds a message. If there are too many, it drops one that was sent most often.
+// put queues a message. If the queue is full, it drops the most-sent message.
 func (o *outbox) put(m *outgoing) error {
 	if len(m.bytes) > MaxMessage {
-		return fmt.Errorf("a message of %d bytes, more than %d", len(m.bytes), MaxMessage)
+		return fmt.Errorf("message has %d bytes, more than %d", len(m.bytes), MaxMessage)
 	}
 	m.bytes = slices.Clone(m.bytes)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	at, _ := slices.BinarySearchFunc(o.messages, m.rank(), func(have *outgoing, rank int) int { return cmp.Compare(have.rank(), rank) })
+	at, _ := slices.BinarySearchFunc(o.messages, m.rank(), func(have *outgoing, rank int) int {
+		return cmp.Compare(have.rank(), rank)
+	})
 	o.messages = slices.Insert(o.messages, at, m)
 	if len(o.messages) > maxOutbox {
 		o.messages[maxOutbox] = nil
@@ -103,7 +105,7 @@ func (o *outbox) put(m *outgoing) error {
 	return nil
 }
 
-// take returns messages that fit into a packet of limit bytes. Each takes overhead bytes more than its size.
+// take returns messages that fit in a packet of limit bytes, with overhead extra bytes per message.
 func (o *outbox) take(overhead, limit int) (out [][]byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

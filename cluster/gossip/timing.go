@@ -6,38 +6,41 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Timing sets intervals and timeouts; 0 means the default. All members of a cluster should use the same values.
+// Timing sets intervals and timeouts. Zero values select the defaults. All members should use the same
+// values.
 type Timing struct {
-	// ProbeInterval is the time between two probes, each to the next member in turn. Default 500 ms, half of memberlist's, so
-	// that 128 members notice a killed one within 6 s.
+	// ProbeInterval is the interval between probes, which cycle through the members. The default of 500 ms is
+	// half of memberlist's, so that 128 members detect a crash within 6 s.
 	ProbeInterval time.Duration
-	// ProbeTimeout is how long a member may take to respond before other members probe it too. Default 250 ms.
+	// ProbeTimeout is the time to wait for a response before probing indirectly. The default is 250 ms.
 	ProbeTimeout time.Duration
-	// GossipInterval is the time between two rounds of gossip packets. Default 100 ms, half of memberlist's. A message takes
-	// five rounds to reach 128 members, and the traffic does not depend on the interval.
+	// GossipInterval is the interval between gossip rounds. The default of 100 ms is half of memberlist's. A
+	// message takes five rounds to reach 128 members, and the interval does not affect the traffic.
 	GossipInterval time.Duration
-	// PushPullInterval is the time between two full exchanges with a random member. Above 32 members it grows with the
-	// logarithm of their number. Default 10 s, a third of memberlist's: full exchanges repair lost messages, and one takes
-	// 20 KB among 128 members.
+	// PushPullInterval is the interval between full exchanges with a random member; above 32 members it grows
+	// logarithmically. The default of 10 s is a third of memberlist's, because full exchanges repair lost
+	// messages. With 128 members, each transfers 20 KB.
 	PushPullInterval time.Duration
-	// StreamTimeout bounds first the connecting and then the reading and writing of a full exchange. Default 5 s.
+	// StreamTimeout bounds the dial and, separately, the I/O of a full exchange. The default is 5 s.
 	StreamTimeout time.Duration
-	// DeadNodeReclaim is how long a member must be dead before another address can use its name. Default 5 s.
+	// DeadNodeReclaim is the time a member must be dead before another address can claim its name. The
+	// default is 5 s.
 	DeadNodeReclaim time.Duration
-	// GossipToTheDead is how long a dead member still receives gossip, so that it can refute its death. Default 30 s.
+	// GossipToTheDead is the time a dead member keeps receiving gossip, so that it can refute its death. The
+	// default is 30 s.
 	GossipToTheDead time.Duration
 }
 
-// Suspicion multipliers. In a small cluster a suspect is declared dead after 3 to 9 probe intervals, and after 3 as soon as
-// another member confirms. Above ten members these times grow with the logarithm of their number. They are much shorter than
-// memberlist's: a false verdict does no harm here, and the member refutes it.
+// Suspicion multipliers. In a small cluster, a suspect is declared dead after 3 to 9 probe intervals, or 3
+// once another member confirms; above ten members the times grow logarithmically. They are much shorter than
+// memberlist's defaults, because a false positive is harmless here and the member refutes it.
 const (
 	suspicionMult    = 3
 	suspicionMaxMult = 3
 )
 
-// gossipNodes is how many members receive packets in each round, three times as many as in memberlist. It does not change how
-// often a message is sent, but how much a member can send at once: 90 packets a second.
+// gossipNodes is the fanout per round, three times memberlist's default. It does not change the number of
+// sends per message, but raises throughput to 90 packets per second.
 const gossipNodes = 9
 
 func (t Timing) apply(c *memberlist.Config) {

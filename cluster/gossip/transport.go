@@ -22,20 +22,20 @@ type (
 	Address   = memberlist.Address
 )
 
-// socketTransport is memberlist's transport with two changes: its streams end when it shuts down, and a connMux shares its
-// TCP port.
+// socketTransport extends memberlist's transport to close its streams on shutdown and to share its TCP port
+// through a connMux.
 type socketTransport struct {
 	*memberlist.NetTransport
 	ctx    context.Context
 	cancel context.CancelFunc
 	mux    *connMux
-	// stopped ends mux, and running waits for it.
+	// stopped stops mux, and running waits for it.
 	stopped chan struct{}
 	running sync.WaitGroup
 	once    sync.Once
 }
 
-// openTransport returns the transport of the options or opens sockets. The returned function ends its streams.
+// openTransport returns o.Transport or opens sockets. The returned function closes the transport's streams.
 func openTransport(o Options, logger *log.Logger) (Transport, context.CancelFunc, error) {
 	if o.Transport != nil {
 		return o.Transport, func() {}, nil
@@ -46,13 +46,14 @@ func openTransport(o Options, logger *log.Logger) (Transport, context.CancelFunc
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &socketTransport{
-		NetTransport: sockets, ctx: ctx, cancel: cancel, mux: newConnMux(sockets.StreamCh(), o.HandleTLS), stopped: make(chan struct{}),
+		NetTransport: sockets, ctx: ctx, cancel: cancel,
+		mux: newConnMux(sockets.StreamCh(), o.HandleTLS), stopped: make(chan struct{}),
 	}
 	t.running.Go(func() { t.mux.run(ctx, t.stopped) })
 	return t, cancel, nil
 }
 
-// StreamCh returns the connections of members, without those that use TLS.
+// StreamCh returns the non-TLS connections.
 func (t *socketTransport) StreamCh() <-chan net.Conn { return t.mux.streams }
 
 // Shutdown closes the sockets. The mux stops last, because the listener blocks until its connections are received.
@@ -87,8 +88,8 @@ func listen(o Options, logger *log.Logger) (*memberlist.NetTransport, error) {
 	return nil, failure
 }
 
-// listenReason returns the last part of memberlist's error text, such as "address already in use". memberlist does not wrap
-// the original error.
+// listenReason extracts the cause, such as "address already in use", from memberlist's error string, which
+// does not wrap the original error.
 func listenReason(err error) string {
 	text := err.Error()
 	if i := strings.LastIndex(text, ": "); i >= 0 {
@@ -97,7 +98,7 @@ func listenReason(err error) string {
 	return text
 }
 
-// advertise sets the address that other members connect to. A Transport of the options has its own address.
+// advertise sets and returns the advertised address. A custom Transport supplies its own.
 func advertise(c *memberlist.Config, t Transport, o Options) (netip.AddrPort, error) {
 	sockets, ok := t.(*socketTransport)
 	if !ok {
@@ -115,7 +116,7 @@ func advertise(c *memberlist.Config, t Transport, o Options) (netip.AddrPort, er
 	return netip.AddrPortFrom(o.Advertise.Addr().Unmap(), uint16(port)), nil
 }
 
-// DialAddressTimeout opens a stream that ends at the latest when the transport shuts down.
+// DialAddressTimeout opens a stream that is closed when the transport shuts down.
 func (t *socketTransport) DialAddressTimeout(a Address, timeout time.Duration) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: timeout}
 	conn, err := dialer.DialContext(t.ctx, "tcp", a.Addr)
@@ -131,7 +132,7 @@ func (t *socketTransport) DialTimeout(address string, timeout time.Duration) (ne
 	return t.DialAddressTimeout(Address{Addr: address}, timeout)
 }
 
-// stream removes itself from its transport's shutdown when it is closed.
+// stream is a connection that unregisters its shutdown hook when closed.
 type stream struct {
 	net.Conn
 	forget func() bool

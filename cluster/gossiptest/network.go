@@ -1,7 +1,7 @@
-// Package gossiptest provides an in-memory network for tests of gossip. It can lose and delay packets, and can be partitioned.
-// Under testing/synctest, a hundred members and many minutes take about a second.
+// Package gossiptest provides an in-memory network for gossip tests, with packet loss, latency and
+// partitions. Under testing/synctest, simulating a hundred members for many minutes takes about a second.
 //
-// memberlist's own mock network cannot lose or delay packets, and it blocks senders on a member that has stopped.
+// memberlist's mock network cannot drop or delay packets, and blocks senders to a stopped member.
 package gossiptest
 
 import (
@@ -24,20 +24,20 @@ type Network struct {
 	loss    float64
 	latency time.Duration
 	hosts   map[string]*Transport
-	// side is the partition that a host is in, 0 by default, and sides how many partitions were ever created.
+	// side maps each host to its partition, 0 by default, and sides counts the partitions created.
 	side    map[string]int
 	sides   int
 	traffic Traffic
 }
 
-// Traffic counts what was sent, including lost packets. Bytes are payload, without headers of IP, UDP and TCP.
+// Traffic counts sent data, including lost packets. Byte counts exclude IP, UDP and TCP headers.
 type Traffic struct {
 	Packets, PacketBytes uint64
 	// Each stream counts once. StreamBytes includes both directions.
 	Streams, StreamBytes uint64
 }
 
-// Since returns the traffic after an earlier count.
+// Since returns the traffic since an earlier reading.
 func (t Traffic) Since(earlier Traffic) Traffic {
 	return Traffic{
 		Packets: t.Packets - earlier.Packets, PacketBytes: t.PacketBytes - earlier.PacketBytes,
@@ -45,7 +45,7 @@ func (t Traffic) Since(earlier Traffic) Traffic {
 	}
 }
 
-// Bytes returns the sum of packets and streams.
+// Bytes returns the total of packet and stream bytes.
 func (t Traffic) Bytes() uint64 { return t.PacketBytes + t.StreamBytes }
 
 // NewNetwork returns a network without hosts, loss or latency. The seed determines which packets are lost.
@@ -57,21 +57,21 @@ func NewNetwork(seed uint64) *Network {
 	}
 }
 
-// SetLoss sets the probability that a packet is lost, 0 to 1. Streams lose nothing.
+// SetLoss sets the packet loss probability, from 0 to 1. Streams are lossless.
 func (n *Network) SetLoss(probability float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.loss = probability
 }
 
-// SetLatency sets how long each packet and each opening of a stream takes.
+// SetLatency sets the delay for each packet and each dial.
 func (n *Network) SetLatency(d time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.latency = d
 }
 
-// Partition separates the hosts at these addresses from all others. They still reach each other. Open streams stay open.
+// Partition isolates the given hosts, as a group, from all others. Open streams are unaffected.
 func (n *Network) Partition(addresses ...string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -81,7 +81,7 @@ func (n *Network) Partition(addresses ...string) {
 	}
 }
 
-// Traffic returns what all hosts have sent.
+// Traffic returns the total traffic of all hosts.
 func (n *Network) Traffic() Traffic {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -94,14 +94,14 @@ func (n *Network) count(add func(*Traffic)) {
 	add(&n.traffic)
 }
 
-// Heal ends all partitions.
+// Heal removes all partitions.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.side)
 }
 
-// maxQueued is how many packets a host queues. More are lost, as with a socket's buffer.
+// maxQueued is a host's receive queue length. Excess packets are dropped, as with a socket buffer.
 const maxQueued = 1024
 
 // Listen adds a host at an address such as "10.0.0.1:7946".
@@ -126,7 +126,8 @@ func (n *Network) Listen(address string) (*Transport, error) {
 	return t, nil
 }
 
-// path returns the host at an address, whether it is reachable, and the latency. The host is nil if no host listens there.
+// path returns the host at an address, whether it is reachable, and the latency. The host is nil if no host
+// listens there.
 func (n *Network) path(from, to string) (host *Transport, reachable bool, latency time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -151,7 +152,7 @@ type Transport struct {
 
 var _ gossip.Transport = (*Transport)(nil)
 
-// Address is the host:port of the host.
+// Address returns the host's host:port.
 func (t *Transport) Address() string { return t.addr.String() }
 
 // FinalAdvertiseAddr implements gossip.Transport.
@@ -201,7 +202,8 @@ func (t *Transport) DialTimeout(address string, timeout time.Duration) (net.Conn
 	return t.DialAddressTimeout(gossip.Address{Addr: address}, timeout)
 }
 
-// DialAddressTimeout opens a stream. It fails at once if no host listens, and after the timeout if the host is not reachable.
+// DialAddressTimeout opens a stream. It fails immediately if no host is listening, and times out if the host
+// is unreachable.
 func (t *Transport) DialAddressTimeout(to gossip.Address, timeout time.Duration) (net.Conn, error) {
 	host, reachable, latency := t.network.path(t.Address(), to.Addr)
 	if reachable && host == nil {
@@ -255,7 +257,7 @@ func (t *Transport) wait(d time.Duration, result error) error {
 	}
 }
 
-// Shutdown removes the host. Its address can be used again.
+// Shutdown removes the host and frees its address.
 func (t *Transport) Shutdown() error {
 	t.once.Do(func() {
 		close(t.closed)

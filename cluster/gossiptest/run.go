@@ -7,11 +7,11 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// linger is how long memberlist's goroutines may take to end after its shutdown, in fake time. memberlist does not wait for
-// them, but a synctest bubble must be empty at its end.
+// linger is the virtual time allowed for memberlist's goroutines to exit after shutdown. memberlist does not
+// wait for them, but a synctest bubble must be empty when it ends.
 const linger = time.Minute
 
-// Run is [testenv.Bubble] for members of a Network. It waits for memberlist's last goroutines.
+// Run is like [testenv.Bubble], but also waits for memberlist's remaining goroutines.
 func Run(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	testenv.Bubble(t, func(t *testing.T) {

@@ -2,14 +2,14 @@ package state
 
 import "math/bits"
 
-// Capacity is how many more connections a member can take, as a power of two. It is coarse because every change is sent to
-// all members. Zero means unknown: the member does not report it.
+// Capacity is the number of additional connections a member can accept, rounded to a power of two because
+// every change is broadcast. Zero means unknown.
 type Capacity uint8
 
-// maxCapacity fills the five bits that metadata has for a capacity.
+// maxCapacity is the largest value that fits in the metadata's five bits.
 const maxCapacity Capacity = 31
 
-// AtLeast returns the number of connections. known is false for the zero Capacity.
+// AtLeast returns the lower bound on available connections. known is false for the zero Capacity.
 func (c Capacity) AtLeast() (n int, known bool) {
 	switch c {
 	case 0:
@@ -20,8 +20,8 @@ func (c Capacity) AtLeast() (n int, known bool) {
 	return 1 << (c - 2), true
 }
 
-// Next returns the capacity to report after c, for n more connections. A decrease is reported at once, and an increase only
-// when the number has doubled, so that a member near a power of two does not report changes all the time.
+// Next returns the capacity to report after c, given n available connections. A decrease is reported
+// immediately, but an increase only once the number has doubled, to avoid flapping near a power of two.
 func (c Capacity) Next(n int) Capacity {
 	now := min(Capacity(bits.Len(uint(max(n, 0)))+1), maxCapacity)
 	if c == 0 || now < c || now > c+1 || now == maxCapacity {

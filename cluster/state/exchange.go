@@ -9,17 +9,18 @@ import (
 
 // AgedMessage is a message in a full exchange, with its age.
 type AgedMessage struct {
-	// Message is the encoded message with its origin's signature, see DecodeMessage.
+	// Message is the encoded, signed message; see DecodeMessage.
 	Message []byte
-	// Age is the message's age according to the sender, in whole milliseconds. Ages work without synchronized clocks.
+	// Age is the age reported by the sender, in whole milliseconds. Unlike a timestamp, it needs no
+	// synchronized clocks.
 	Age time.Duration
 }
 
-// The layout of a full exchange: the layout version, 2, then for each message its age in milliseconds and its length, both as
-// unsigned varints, and the message.
+// A full exchange consists of the layout version, 2, followed by the messages, each prefixed with its age in
+// milliseconds and its length as uvarints.
 const (
 	exchangeVersion     = 2
-	maxExchangedMessage = 1 << 10             // bytes of a message
+	maxExchangedMessage = 1 << 10             // in bytes
 	maxAge              = 30 * 24 * time.Hour // ages are capped at this value
 )
 
@@ -33,7 +34,7 @@ func AppendExchange(b []byte, t AgedMessage) []byte {
 	return append(b, t.Message...)
 }
 
-// DecodeExchange decodes an exchange from the network. The messages share memory with b and are not decoded.
+// DecodeExchange splits an untrusted exchange into undecoded messages, which alias b.
 func DecodeExchange(b []byte) ([]AgedMessage, error) {
 	if len(b) == 0 {
 		return nil, errors.New("the exchange is empty")
@@ -45,11 +46,11 @@ func DecodeExchange(b []byte) ([]AgedMessage, error) {
 	for b = b[1:]; len(b) > 0; {
 		age, rest, err := cutNumber(b, uint64(maxAge.Milliseconds()))
 		if err != nil {
-			return nil, fmt.Errorf("a message's age: %w", err)
+			return nil, fmt.Errorf("message age: %w", err)
 		}
 		length, rest, err := cutNumber(rest, maxExchangedMessage)
 		if err != nil {
-			return nil, fmt.Errorf("a message's length: %w", err)
+			return nil, fmt.Errorf("message length: %w", err)
 		}
 		if length > uint64(len(rest)) {
 			return nil, errTruncated
@@ -60,7 +61,7 @@ func DecodeExchange(b []byte) ([]AgedMessage, error) {
 	return messages, nil
 }
 
-// cutNumber splits off an unsigned varint of at most max.
+// cutNumber consumes a uvarint of at most max.
 func cutNumber(b []byte, max uint64) (number uint64, rest []byte, err error) {
 	number, size := binary.Uvarint(b)
 	switch {

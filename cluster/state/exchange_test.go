@@ -36,10 +36,10 @@ func TestDecodeInvalidExchange(t *testing.T) {
 		"empty":                          nil,
 		"version: 1":                     {1},
 		"truncated":                      valid[:len(valid)-1],
-		"message's age: truncated":       {exchangeVersion, 0x80},
-		"message's age: greater than":    bytes.Join([][]byte{{exchangeVersion}, bytes.Repeat([]byte{0xff}, 11)}, nil),
-		"message's length: truncated":    {exchangeVersion, 1},
-		"message's length: greater than": {exchangeVersion, 1, 0xff, 0x7f},
+		"message age: truncated":       {exchangeVersion, 0x80},
+		"message age: greater than":    bytes.Join([][]byte{{exchangeVersion}, bytes.Repeat([]byte{0xff}, 11)}, nil),
+		"message length: truncated":    {exchangeVersion, 1},
+		"message length: greater than": {exchangeVersion, 1, 0xff, 0x7f},
 	} {
 		if got, err := DecodeExchange(b); err == nil || got != nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, %v", want, got, err)

@@ -10,43 +10,44 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
-// MaxMetadata limits the size of a member's metadata, in bytes. It is memberlist's own limit, so that later versions can add
-// fields. Every packet that announces a member contains the metadata, so what a member sends should be much smaller.
+// MaxMetadata limits a member's metadata, in bytes. It matches memberlist's limit, leaving room for future
+// fields. Actual metadata should be much smaller, because every announcement contains it.
 const MaxMetadata = 512
 
-// Facts are what a member reports about itself. Other members use them for display and to select peers for their requests,
-// never to decide what to serve.
+// Facts are a member's report about itself. Other members use them for display and peer selection, never to
+// decide what to serve.
 type Facts struct {
-	// Epoch and Revision identify the release that the member serves; both 0: none.
+	// Epoch and Revision identify the release being served. Both are zero if there is none.
 	Epoch    uint64
 	Revision uint64
 	// DigestPrefix is the first eight bytes of that release's digest.
 	DigestPrefix [8]byte
-	// Draining members finish open requests and should get no new clients.
+	// Draining is set while the member finishes open requests and should get no new clients.
 	Draining bool
-	// Leaving members stop on purpose. It distinguishes a member that left from one that died.
+	// Leaving is set during a graceful shutdown, and distinguishes leaving from dying.
 	Leaving bool
-	// Capacity is how many more client connections the member can take.
+	// Capacity is the number of additional client connections the member can accept.
 	Capacity Capacity
-	// Version is the program's version. It is a field of layout 2: "" while the cluster has a member that reads only layout 1.
+	// Version is the pyserve version. It requires layout 2, so it is empty while any member supports only
+	// layout 1.
 	Version string
-	// Endpoint is a control's host:port for nodes, operators and other controls. It is a field of layout 2 as well.
+	// Endpoint is a control node's API host:port. It also requires layout 2.
 	Endpoint string
 }
 
-// Metadata is a member's signed report about itself. The signature also covers the member's name and address, which gossip
-// carries separately.
+// Metadata is a member's signed report about itself. The signature also covers the member's name and address,
+// which gossip carries separately.
 type Metadata struct {
 	Facts Facts
-	// KeyFingerprint identifies the member's current gossip key, see Member.
+	// KeyFingerprint identifies the member's current gossip key; see Member.
 	KeyFingerprint uint16
-	// Sequence orders reports: the highest is the latest. It is in milliseconds since 1970 and has 48 bits.
+	// Sequence orders a member's reports. It is a 48-bit Unix time in milliseconds.
 	Sequence uint64
-	// ReadsFields: the member reads layout 2.
+	// ReadsFields is set if the member supports layout 2.
 	ReadsFields bool
-	// Fields: this metadata has layout 2. It needs a voucher.
+	// Fields is set if this metadata uses layout 2, which requires a voucher.
 	Fields bool
-	// Voucher is control's certificate for the key that made Signature. Members of older versions have neither.
+	// Voucher certifies the key that produced Signature. Older versions send neither.
 	Voucher   []byte
 	Signature []byte
 }
@@ -61,11 +62,11 @@ type Metadata struct {
 //	26-27    key fingerprint
 //	28-33    sequence
 //	34-134   voucher
-//	135-     only in layout 2: fields, each with its number, its length and its value. Unknown ones are skipped.
-//	the end  signature of 64 bytes over everything before it, see SignedMetadata
+//	135-     layout 2 only: fields as number, length and value; unknown fields are skipped.
+//	last 64  signature over the preceding bytes; see SignedMetadata
 //
-// Metadata of older members ends after 26 bytes, and without a voucher it ends after 34. Members of 0.1.0 reject
-// layout 2, and more than 200 bytes. So a member sends layout 2 only while all others read it.
+// Metadata is 26 bytes long in older versions, and 34 without a voucher. 0.1.0 rejects layout 2 and anything
+// over 200 bytes, so a member sends layout 2 only while all others support it.
 const (
 	layoutFixed   = 1
 	layoutFields  = 2
@@ -79,7 +80,7 @@ const (
 	fullSize      = unsignedSize + voucher.SignatureSize
 )
 
-// The numbers of fields. A number is never reused.
+// Field numbers. Never reuse a number.
 const (
 	fieldVersion  = 1
 	fieldEndpoint = 2
@@ -127,7 +128,7 @@ func (m Metadata) EncodeUnsigned() []byte {
 	return b
 }
 
-// appendField appends a field of up to 255 bytes. An empty one is left out.
+// appendField appends a field of up to 255 bytes, unless it is empty.
 func appendField(b []byte, number byte, value string) []byte {
 	if value == "" {
 		return b
@@ -139,7 +140,7 @@ func appendField(b []byte, number byte, value string) []byte {
 func (f *Facts) decodeFields(b []byte) error {
 	for len(b) > 0 {
 		if len(b) < 2 || len(b) < 2+int(b[1]) {
-			return errors.New("a field of the metadata is cut short")
+			return errors.New("truncated metadata field")
 		}
 		value := b[2 : 2+int(b[1])]
 		switch b[0] {
@@ -153,7 +154,8 @@ func (f *Facts) decodeFields(b []byte) error {
 	return nil
 }
 
-// printable returns a text for terminals and protobuf, or "" if it is too long or has other characters than visible ASCII.
+// printable returns text as a string that is safe for terminals and protobuf, or "" if it is too long or is
+// not all visible ASCII.
 func printable(text []byte, limit int) string {
 	if len(text) > limit || bytes.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return ""
@@ -161,11 +163,11 @@ func printable(text []byte, limit int) string {
 	return string(text)
 }
 
-// metadataMagic separates signatures on metadata from signatures on anything else.
+// metadataMagic is the domain separator for metadata signatures.
 const metadataMagic = "pyserve gossip metadata 1\n"
 
-// SignedMetadata returns the bytes that a member signs. They include the address, so that copied metadata is invalid at any
-// other address.
+// SignedMetadata returns the bytes that a member signs. They include the address, so that copied metadata is
+// invalid at any other address.
 func SignedMetadata(cluster string, o Origin, address netip.AddrPort, unsigned []byte) []byte {
 	b := appendContext(metadataMagic, cluster)
 	name := WireName(o.Role, o.Name)
@@ -176,14 +178,14 @@ func SignedMetadata(cluster string, o Origin, address netip.AddrPort, unsigned [
 	return append(b, unsigned...)
 }
 
-// appendContext returns the start of signed bytes: their purpose and the cluster's id of up to 255 bytes.
+// appendContext returns the prefix of signed data: magic and the cluster ID, which may be up to 255 bytes.
 func appendContext(magic, cluster string) []byte {
 	b := append(make([]byte, 0, 512), magic...)
 	return append(append(b, byte(len(cluster))), cluster...)
 }
 
-// DecodeMetadata decodes metadata from the network. unsigned is the signed part. unsigned, the voucher and the signature
-// share memory with b.
+// DecodeMetadata decodes untrusted metadata. unsigned is the part covered by the signature. unsigned, the
+// voucher and the signature alias b.
 func DecodeMetadata(b []byte) (m Metadata, unsigned []byte, err error) {
 	if len(b) > MaxMetadata {
 		return Metadata{}, nil, fmt.Errorf("metadata has %d bytes, more than %d", len(b), MaxMetadata)

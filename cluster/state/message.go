@@ -8,10 +8,10 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
-// Topic identifies the component that a message is for.
+// Topic identifies a message's recipient component.
 type Topic uint8
 
-// MaxPayload limits a message's payload, in bytes. Two messages of this size fit into a packet.
+// MaxPayload is the maximum payload size in bytes. Two messages of this size fit in a packet.
 const MaxPayload = 560
 
 // Origin identifies the member that created a message. Other members may have relayed it.
@@ -23,12 +23,13 @@ type Origin struct {
 // Message is a small signed message that members relay until all have it.
 type Message struct {
 	Origin Origin
-	// Sequence increases with each message of an origin, also after a restart. It is based on the clock, in microseconds.
+	// Sequence increases with each message from an origin, even across restarts. It is derived from the time
+	// in microseconds.
 	Sequence uint64
 	Topic    Topic
-	// Payload has up to MaxPayload bytes.
+	// Payload is at most MaxPayload bytes.
 	Payload []byte
-	// Signature is the origin's signature, see SignedMessage.
+	// Signature is the origin's signature; see SignedMessage.
 	Signature []byte
 }
 
@@ -64,7 +65,7 @@ func (m Message) EncodeUnsigned() []byte {
 	return append(b, m.Payload...)
 }
 
-// messageMagic separates signatures on messages from signatures on anything else.
+// messageMagic is the domain separator for message signatures.
 const messageMagic = "pyserve gossip message 2\n"
 
 // SignedMessage returns the bytes that the origin signs.
@@ -72,7 +73,7 @@ func SignedMessage(cluster string, unsigned []byte) []byte {
 	return append(appendContext(messageMagic, cluster), unsigned...)
 }
 
-// cutSignature splits off the signature at the end.
+// cutSignature splits off the trailing signature.
 func cutSignature(b []byte) (unsigned, signature []byte, err error) {
 	n := len(b) - voucher.SignatureSize
 	if n < messageHead {
@@ -81,11 +82,10 @@ func cutSignature(b []byte) (unsigned, signature []byte, err error) {
 	return b[:n:n], b[n:], nil
 }
 
-// errTruncated is returned for a message that ends too early.
 var errTruncated = errors.New("truncated")
 
-// DecodeMessage decodes a message from the network. unsigned is the signed part. unsigned, the payload and the signature
-// share memory with b.
+// DecodeMessage decodes an untrusted message. unsigned is the part covered by the signature. unsigned, the
+// payload and the signature alias b.
 func DecodeMessage(b []byte) (m Message, unsigned []byte, err error) {
 	unsigned, signature, err := cutSignature(b)
 	if err != nil {
@@ -115,7 +115,7 @@ func decodeUnsigned(b []byte) (Message, error) {
 	return m, m.Check()
 }
 
-// cutText splits off a text that is preceded by its length in one byte.
+// cutText consumes a string with a one-byte length prefix.
 func cutText(b []byte) (text, rest []byte, err error) {
 	if len(b) == 0 || len(b)-1 < int(b[0]) {
 		return nil, nil, errTruncated

@@ -6,49 +6,53 @@ import (
 	"time"
 )
 
-// Roster is the list of members. It keeps members that are gone for a while, because memberlist forgets them within a
-// minute. It is not safe for concurrent use.
+// Roster is the member list. It retains departed members, which memberlist forgets within a minute. It is not
+// safe for concurrent use.
 type Roster struct {
 	keep    time.Duration
 	limit   int
 	members map[Origin]Member
-	// lower has the members that report a lower sequence than before, and since when.
+	// lower records when a member started reporting a lower sequence number than before.
 	lower   map[Origin]time.Time
 	returns map[Origin]rejoin
 }
 
-// settleTime is how long a member that died repeatedly must stay alive until it is listed as alive.
+// settleTime is the time a flapping member must stay alive before it is listed as alive.
 const settleTime = 30 * time.Second
 
-// rejoin is the return of a dead member at the same address.
+// rejoin tracks a dead member's return at the same address.
 type rejoin struct {
-	at time.Time // zero: it is dead again
-	// failed: it died again within settleTime. A member behind NAT or a firewall can refute its death, but others cannot reach it.
-	// Without settleTime its state would alternate between dead and alive.
+	at time.Time // zero if it died again
+	// failed is set if the member died again within settleTime. A member behind NAT or a firewall can refute
+	// its death while remaining unreachable, and would otherwise flap between dead and alive.
 	failed bool
 }
 
-// refuteTime is enough for a member to replace facts that an attacker replayed in its name.
+// refuteTime is enough time for a member to supersede facts replayed by an attacker.
 const refuteTime = 10 * time.Second
 
-// Change is one difference that a Merge made. Before is the zero Liveness for a new member, and Member.State is the zero
-// Liveness for a member that was removed from the list. The two are equal if only the facts or the address have changed.
+// Change is a difference found by Merge. Before is zero for a new member, and Member.State is zero for a
+// removed one. They are equal if only the facts or the address changed.
 type Change struct {
 	Member Member
 	Before Liveness
-	// Unreachable: the member died again soon after its return, so it can probably reach others, but they cannot reach it.
+	// Unreachable is set if the member died again soon after returning, which suggests one-way connectivity.
 	Unreachable bool
 }
 
-// NewRoster returns an empty roster. It keeps members that are gone for the duration keep, at most limit of them.
+// NewRoster returns an empty roster that retains up to limit departed members for the duration keep.
 func NewRoster(keep time.Duration, limit int) *Roster {
-	return &Roster{keep: keep, limit: limit, members: make(map[Origin]Member), returns: make(map[Origin]rejoin), lower: make(map[Origin]time.Time)}
+	return &Roster{
+		keep: keep, limit: limit,
+		members: make(map[Origin]Member), returns: make(map[Origin]rejoin), lower: make(map[Origin]time.Time),
+	}
 }
 
-// Merge updates the roster with memberlist's complete list of members at the time now. It returns the changes, sorted by name.
-// It ignores Since. A member that is missing from seen is dead, because memberlist forgets only dead members. Facts with a
-// lower sequence than the known ones were replayed: they are ignored and counted in stale. If the member does not replace them,
-// its clock was set back before a restart, and they are accepted.
+// Merge updates the roster from memberlist's complete list, ignoring the Since fields, and returns the
+// changes sorted by name. A member missing from seen is dead, because memberlist forgets only dead members.
+//
+// Facts with a lower sequence number are treated as replays: they are ignored and counted in stale. If the
+// member does not supersede them, it must have restarted with its clock set back, and they are accepted.
 func (r *Roster) Merge(seen []Member, now time.Time) (changes []Change, stale int) {
 	present := make(map[Origin]bool, len(seen))
 	for _, m := range seen {
@@ -70,7 +74,7 @@ func (r *Roster) Merge(seen []Member, now time.Time) (changes []Change, stale in
 	return changes, stale
 }
 
-// replayed reports whether the facts of m are older than the known ones.
+// replayed reports whether m's facts should be ignored as older than the known facts.
 func (r *Roster) replayed(old, m Member, now time.Time) bool {
 	key := Origin{m.Role, m.Name}
 	if m.Sequence >= old.Sequence {
@@ -110,14 +114,14 @@ func (r *Roster) settles(key Origin) bool {
 	return back.failed && !back.at.IsZero() && r.members[key].State == Dead
 }
 
-// settle returns the state to list: a member that died again soon after a return stays dead until it has been alive for settleTime.
+// settle returns the state to list. A flapping member stays dead until it has been alive for settleTime.
 func (r *Roster) settle(key Origin, old, m Member, now time.Time) Liveness {
 	back, known := r.returns[key]
 	switch {
 	case m.State == Left || known && old.Address != m.Address:
 		delete(r.returns, key)
 	case m.State == Alive && old.State == Dead && back.at.IsZero() && m.Sequence > old.Sequence:
-		// A member that refutes its death repeats its metadata. New metadata comes from a restarted process.
+		// A refutation repeats the old metadata, so new metadata means a restart.
 		delete(r.returns, key)
 	case m.State == Alive && old.State == Dead:
 		if back.at.IsZero() {
@@ -137,7 +141,7 @@ func (r *Roster) settle(key Origin, old, m Member, now time.Time) Liveness {
 	return m.State
 }
 
-// forget removes members that have been gone for too long, and the longest gone ones above the limit.
+// forget removes expired departed members, and the oldest beyond the limit.
 func (r *Roster) forget(changes []Change, now time.Time) []Change {
 	var gone []Member
 	for key, m := range r.members {
@@ -162,8 +166,8 @@ func (r *Roster) forget(changes []Change, now time.Time) []Change {
 	return changes
 }
 
-// OthersReadFields reports whether there are other members than self and all read metadata of layout 2. Dead members count,
-// because they may return; those that left do not.
+// OthersReadFields reports whether there are members besides self and all of them support layout 2. Dead
+// members count, because they may return; members that left do not.
 func (r *Roster) OthersReadFields(self Origin) bool {
 	some := false
 	for key, m := range r.members {

@@ -5,27 +5,27 @@ import (
 	"time"
 )
 
-// maxSeenPerOrigin is how many messages of an origin are remembered. It exceeds the number that can be current at one time.
+// maxSeenPerOrigin is the number of messages remembered per origin. It exceeds the number that can be current
+// at once.
 const maxSeenPerOrigin = 2048
 
-// SeenMessages remembers the messages of each origin, to recognize repeated ones and to estimate how old a message is. It is
-// not safe for concurrent use.
+// SeenMessages tracks each origin's messages, to detect duplicates and estimate ages. It is not safe for
+// concurrent use.
 type SeenMessages struct {
 	origins map[Origin]*originMessages
 }
 
-// originMessages are the messages of one origin.
 type originMessages struct {
 	sequences []uint64  // sorted
-	floor     uint64    // the highest sequence that was forgotten
-	at        time.Time // when the latest arrived
+	floor     uint64    // highest evicted sequence number
+	at        time.Time // arrival time of the latest message
 }
 
 // NewSeenMessages returns an empty SeenMessages.
 func NewSeenMessages() *SeenMessages { return &SeenMessages{origins: make(map[Origin]*originMessages)} }
 
-// IsNew reports whether a message has not been added yet. It returns false for messages that are older than all remembered
-// ones.
+// IsNew reports whether a message has not been added yet. Messages older than the remembered window are not
+// new.
 func (s *SeenMessages) IsNew(o Origin, sequence uint64) bool {
 	m := s.origins[o]
 	if m == nil {
@@ -35,7 +35,7 @@ func (s *SeenMessages) IsNew(o Origin, sequence uint64) bool {
 	return !known && sequence > m.floor
 }
 
-// Add remembers a verified message. Above the limit it forgets the oldest one of the origin.
+// Add records a verified message, evicting the origin's oldest if necessary.
 func (s *SeenMessages) Add(o Origin, sequence uint64, now time.Time) {
 	m := s.origins[o]
 	if m == nil {
@@ -56,8 +56,8 @@ func (s *SeenMessages) Add(o Origin, sequence uint64, now time.Time) {
 	}
 }
 
-// Age returns the minimum age of a message, from the time that has passed since later messages of its origin. 0: there is no
-// later message. A member that relays a message cannot make it look younger.
+// Age returns a message's minimum age, derived from later messages of the same origin, or zero if there are
+// none. A relay therefore cannot make a message look newer.
 func (s *SeenMessages) Age(o Origin, sequence uint64, now time.Time) time.Duration {
 	m := s.origins[o]
 	if m == nil {

@@ -1,9 +1,7 @@
-// Package state is the pure part of the cluster lane: the list of members, and the formats of what members exchange.
+// Package state holds the pure logic of package cluster: the [Roster] of members, member names, and the wire
+// formats for metadata, messages and exchanges.
 //
-// It owns the Roster, the layouts of metadata, messages and exchanges, and the names of members in gossip. It has no clock,
-// goroutine, lock or I/O: the caller passes the time and serializes the calls.
-//
-// Order of calls: NewRoster, then Merge with each complete list from memberlist, and Members at any time.
+// It has no clock, goroutines, locks or I/O. The caller passes in the time and serializes calls.
 package state
 
 import (
@@ -14,10 +12,10 @@ import (
 	"time"
 )
 
-// Role is the kind of a member.
+// Role is a member's kind.
 type Role uint8
 
-// The roles. The zero Role is invalid.
+// Member roles. The zero Role is invalid.
 const (
 	RoleNode Role = iota + 1
 	RoleControl
@@ -34,11 +32,11 @@ func (r Role) String() string {
 	return "unknown"
 }
 
-// Liveness is the state of a member according to gossip.
+// Liveness is a member's state according to gossip.
 type Liveness uint8
 
-// An Alive member responds to probes. A Dead one did not respond for several seconds. A Left one announced that it stops. The
-// zero Liveness means that the member is not in the list.
+// An Alive member responds to probes, a Dead member has not responded for several seconds, and a Left member
+// announced its shutdown. The zero Liveness means that the member is not listed.
 const (
 	Alive Liveness = iota + 1
 	Dead
@@ -61,31 +59,31 @@ func (l Liveness) String() string {
 // Gone reports whether the member is dead or has left.
 func (l Liveness) Gone() bool { return l == Dead || l == Left }
 
-// Member is an entry of the roster. It can be copied and compared.
+// Member is a roster entry. It is a comparable value type.
 type Member struct {
-	// Name is unique among the members of one role.
+	// Name is unique within a role.
 	Name string
 	Role Role
 	// Address is the member's gossip address, host:port.
 	Address string
 	State   Liveness
-	// Facts are the latest known ones, also after the member is gone.
+	// Facts are the last known facts, even after the member is gone.
 	Facts Facts
-	// KeyFingerprint is the start of the SHA-256 of the member's current gossip key. It shows the progress of a key rotation.
-	// 0: the member has an older version.
+	// KeyFingerprint is a prefix of the SHA-256 of the member's current gossip key, and shows the progress of
+	// a rotation. It is zero for older versions.
 	KeyFingerprint uint16
-	// ReadsFields: the member reads metadata of layout 2, see Metadata.
+	// ReadsFields is set if the member supports metadata layout 2; see Metadata.
 	ReadsFields bool
-	// Sequence is the sequence of the metadata that contained Facts.
+	// Sequence is the sequence number of the metadata that carried Facts.
 	Sequence uint64
-	// Since is when the member's State last changed, as this roster saw it.
+	// Since is when this roster last saw State change.
 	Since time.Time
 }
 
-// maxName is the maximum length of a name, the same as in enrolment.
+// maxName is the maximum name length, as in enrollment.
 const maxName = 63
 
-// CheckName returns an error that explains why a name is invalid, or nil.
+// CheckName returns an error if name is invalid.
 func CheckName(name string) error {
 	if name == "" {
 		return errors.New("the name is empty")
@@ -109,11 +107,11 @@ func nameByte(b byte, first bool) bool {
 	return !first && (b == '.' || b == '_' || b == '-')
 }
 
-// WireName returns a member's name in gossip, such as "node:n1". It contains the role because names must be unique in gossip,
-// and a node and a control on one host have the same name by default.
+// WireName returns a member's gossip name, such as "node:n1". It includes the role because gossip names must
+// be unique, and a node and a control node on the same host share a default name.
 func WireName(role Role, name string) string { return role.String() + ":" + name }
 
-// ParseWireName parses a name from the network, see WireName.
+// ParseWireName parses an untrusted gossip name; see WireName.
 func ParseWireName(wire string) (Role, string, error) {
 	prefix, name, found := strings.Cut(wire, ":")
 	if !found {

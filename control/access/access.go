@@ -1,5 +1,6 @@
-// Package access manages who may use a cluster: join tokens, user contexts, the audit trail, and the rotation of the CA and of
-// the gossip, release and storage encryption keys. Certificates and key files are in control/access/identity.
+// Package access implements cluster access control: join tokens, user contexts, the audit trail, and rotation
+// of the CA and the gossip, release and storage encryption keys. Package identity handles certificates and
+// key files.
 package access
 
 import (
@@ -15,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Options are shared by all parts of the package.
+// Options are shared by all types in the package.
 type Options struct {
 	// DataDir holds the token files and the admin context.
 	DataDir string
@@ -30,11 +31,11 @@ type Options struct {
 	Presence   *nodes.Presence
 	Journal    *journal.Journal
 
-	// PresharedToken returns the user's pre-shared token of a kind, or nil. The function may be nil.
+	// PresharedToken optionally returns the pre-shared token of the given kind, or nil if there is none.
 	PresharedToken func(identity.TokenKind) (*preshared.Token, error)
 	// FirstStart reports whether the cluster is being created. Pre-shared tokens are registered only then.
 	FirstStart func() bool
-	// GossipKeys and GossipIssuers pass rotated keys to gossip. Both are nil if gossip does not run.
+	// GossipKeys and GossipIssuers pass rotated keys to gossip. Both are nil if gossip is disabled.
 	GossipKeys    func(keys [][]byte) error
 	GossipIssuers func(issuers [][]byte, voucher []byte) error
 

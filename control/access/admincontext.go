@@ -18,13 +18,13 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// AdminFile is the administrator's context in the data directory. The first start creates it.
+// AdminFile is the admin context in the data directory, created at the first start.
 const AdminFile = "admin.yaml"
 
 // AdminName is the name in the certificate of [AdminFile].
 const AdminName = "admin"
 
-// minAdminLifetime is how much longer an admin context must be valid at the start; otherwise it is replaced.
+// minAdminLifetime is the remaining lifetime below which the admin context is replaced at startup.
 const minAdminLifetime = 90 * 24 * time.Hour
 
 // AdminContext keeps [AdminFile] valid.
@@ -44,7 +44,8 @@ func NewAdminContext(o Options, c *Contexts) *AdminContext {
 	return &AdminContext{options: o, store: o.Store, ca: o.CA, leadership: o.Leadership, contexts: c}
 }
 
-// Init is Ensure at startup, when the store may lack the record of an existing file.
+// Init calls Ensure at startup and schedules registration, since the store may have no record of an existing
+// file.
 func (a *AdminContext) Init() error {
 	if err := a.Ensure(); err != nil {
 		return err
@@ -55,29 +56,29 @@ func (a *AdminContext) Init() error {
 
 func (a *AdminContext) path() string { return filepath.Join(a.options.DataDir, AdminFile) }
 
-// Ensure creates the file if it is missing, damaged, revoked, about to expire, or does not match the endpoints or the
-// certificate authority.
+// Ensure recreates the file if it is missing, corrupt, revoked, about to expire, or has outdated endpoints or
+// CAs.
 func (a *AdminContext) Ensure() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	path := a.path()
-	current, damage := identity.LoadContext(path)
-	if damage == nil && a.valid(current) {
+	current, loadErr := identity.LoadContext(path)
+	if loadErr == nil && a.valid(current) {
 		return nil
 	}
-	if errors.As(damage, new(*datafile.VersionError)) {
-		a.options.Logger.Error("the administrator's context is left to the newer version that wrote it", "file", path, "error", damage)
+	if errors.As(loadErr, new(*datafile.VersionError)) {
+		a.options.Logger.Error("not replacing the admin context, which a newer version wrote", "file", path, "error", loadErr)
 		return nil
 	}
 	admin, err := a.ca.NewContext(AdminName, a.leadership.Endpoints(), a.contexts.RevokedUntil(AdminName))
 	if err != nil {
 		return err
 	}
-	if damage == nil {
+	if loadErr == nil {
 		admin.Unknown = current.Unknown
 	}
 	defer a.unlisted.Store(true)
-	if _, missing := os.Lstat(path); damage != nil && !errors.Is(missing, fs.ErrNotExist) {
+	if _, missing := os.Lstat(path); loadErr != nil && !errors.Is(missing, fs.ErrNotExist) {
 		quarantine(a.options.Logger, path, describeCorruption(path))
 	}
 	return admin.Save(path)
@@ -106,14 +107,15 @@ func (a *AdminContext) SetEndpoints(endpoints []string) {
 	}
 }
 
-// Register stores a record of the context, so that it is listed and can be revoked. It does nothing when that is done.
+// Register records the context in the store, so that it can be listed and revoked. It is a no-op once that
+// has succeeded.
 func (a *AdminContext) Register(ctx context.Context) {
 	if !a.unlisted.Load() || !a.store.Replica.CaughtUp() {
 		return
 	}
 	admin, err := identity.LoadContext(a.path())
 	if err != nil {
-		return // the next start creates it anew
+		return // the next start recreates it
 	}
 	expires, err := admin.ExpiresAt()
 	issued, hash, errIssued := admin.Issued()
@@ -125,18 +127,19 @@ func (a *AdminContext) Register(ctx context.Context) {
 		return
 	}
 	record := store.Context{
-		KeyHash: hash, Name: AdminName, Role: identity.RoleAdmin.String(), Issued: issued, Expires: expires, Author: replication.ControlAuthor(a.options.Name),
+		KeyHash: hash, Name: AdminName, Role: identity.RoleAdmin.String(), Issued: issued, Expires: expires,
+		Author: replication.ControlAuthor(a.options.Name),
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	if err := a.store.PutContext(ctx, record); err != nil {
-		a.options.Logger.Debug("cannot list the admin context of the data directory yet; trying again", "error", err)
+		a.options.Logger.Debug("cannot register the admin context yet; retrying", "error", err)
 		return
 	}
 	a.unlisted.Store(false)
 }
 
-// describeCorruption says why a context file cannot be read. It does not use the parser's error, which may quote a part of
+// describeCorruption explains why a context file is unreadable. It avoids the parser's error, which may quote
 // the private key.
 func describeCorruption(path string) string {
 	info, err := os.Stat(path)

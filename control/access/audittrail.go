@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// AuditTrail reads the audit trail, and records the calls that changed nothing. The entry of a change is part of its
-// write.
+// AuditTrail reads the audit trail and records calls that changed nothing. Changes store their entries as
+// part of the write.
 type AuditTrail struct {
 	store   *store.Store
 	now     func() time.Time
@@ -24,19 +24,18 @@ func NewAuditTrail(o Options) *AuditTrail {
 	return &AuditTrail{store: o.Store, now: o.Now, logger: o.Logger}
 }
 
-// Entries returns the entries, oldest first, and the anchor that the first one follows.
+// Entries returns the anchor and the entries, oldest first.
 func (a *AuditTrail) Entries() (audit.Anchor, []audit.Entry) { return a.store.Audit() }
 
-// recordTimeout bounds the write of an entry.
+// recordTimeout bounds an entry write.
 const recordTimeout = 5 * time.Second
 
-// UnknownCaller is the key of all callers without a certificate or token of the cluster.
+// UnknownCaller is the rate limit key for all unauthenticated callers.
 const UnknownCaller = "unknown"
 
-// Record stores an entry for a call that has no entry from a write: because it was refused or failed, or because it changes
-// nothing in the store. reason may be empty if the note has one. Successful calls are always recorded. Of the others, the
-// number of entries for each caller, by key, is limited, and the rest is summarized: otherwise refused calls could push
-// the changes out of the trail.
+// Record stores the entry for a call that was rejected, failed or wrote nothing. reason may be empty if the
+// note has an outcome. Successful calls are always recorded. Others are rate limited per key and the excess
+// is summarized, so that rejected calls cannot push changes out of the trail.
 func (a *AuditTrail) Record(ctx context.Context, n *audit.Note, key, reason string) {
 	now := a.now()
 	entry, wanted := n.PendingEntry(now, reason)
@@ -48,7 +47,8 @@ func (a *AuditTrail) Record(ctx context.Context, n *audit.Note, key, reason stri
 			return
 		}
 		if key == UnknownCaller {
-			a.logger.Warn("refused a caller without a valid certificate or token", "address", entry.Address, "method", entry.Method, "outcome", entry.Outcome)
+			a.logger.Warn("rejected a caller without a valid certificate or token",
+				"address", entry.Address, "method", entry.Method, "outcome", entry.Outcome)
 		}
 	}
 	a.append(ctx, entry)
@@ -58,11 +58,12 @@ func (a *AuditTrail) append(ctx context.Context, entry audit.Entry) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
 	defer cancel()
 	if err := a.store.AppendAudit(ctx, entry); err != nil {
-		a.logger.Warn("cannot record a call in the audit trail", "actor", entry.Actor, "method", entry.Method, "outcome", entry.Outcome, "error", err)
+		a.logger.Warn("cannot record a call in the audit trail",
+			"actor", entry.Actor, "method", entry.Method, "outcome", entry.Outcome, "error", err)
 	}
 }
 
-// SummarizeRefusals records the refusals that were above the limit, one entry for each caller that may have one again.
+// SummarizeRefusals records one summary entry for each rate-limited caller that is below the limit again.
 func (a *AuditTrail) SummarizeRefusals(ctx context.Context) {
 	if !a.store.Replica.CaughtUp() { // there may be no leader
 		return
@@ -73,14 +74,15 @@ func (a *AuditTrail) SummarizeRefusals(ctx context.Context) {
 }
 
 const (
-	// refusalBurst is how many refused calls of a caller are recorded at once, then one every refusalInterval.
+	// A caller's rejected calls are recorded in a burst of refusalBurst, then once per refusalInterval.
 	refusalBurst    = 10
 	refusalInterval = 10 * time.Minute
-	// maxRefusalKeys bounds the number of buckets; all further callers share one.
+	// maxRefusalKeys limits the number of buckets. Additional callers share one.
 	maxRefusalKeys = 10_000
 )
 
-// refusalLimiter limits the recorded refusals of each caller with a leaky bucket. The zero value is ready to use.
+// refusalLimiter rate limits rejection entries with a leaky bucket per caller. The zero value is ready to
+// use.
 type refusalLimiter struct {
 	mu      sync.Mutex // guards buckets
 	buckets map[string]bucket
@@ -90,12 +92,12 @@ type refusalLimiter struct {
 type bucket struct {
 	level float64
 	at    time.Time
-	// omitted counts the refusals without an entry, of which last is the newest.
+	// omitted counts the unrecorded rejections, and last is the most recent.
 	omitted int
 	last    *audit.Entry
 }
 
-// allow reports whether another refusal of the caller may be recorded, and counts it.
+// allow counts a rejection and reports whether it may be recorded.
 func (l *refusalLimiter) allow(key string, e audit.Entry, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -109,7 +111,7 @@ func (l *refusalLimiter) allow(key string, e audit.Entry, now time.Time) bool {
 		}
 	}
 	b := l.buckets[key].leaked(now)
-	allowed := b.level <= refusalBurst-1 && b.omitted == 0 // the summary is next
+	allowed := b.level <= refusalBurst-1 && b.omitted == 0 // a pending summary goes first
 	if allowed {
 		b.level++
 	} else {
@@ -120,7 +122,7 @@ func (l *refusalLimiter) allow(key string, e audit.Entry, now time.Time) bool {
 	return allowed
 }
 
-// summaries returns an entry for each caller that has refusals without an entry, and may have another entry.
+// summaries returns an entry for each caller that has unrecorded rejections and is below the limit.
 func (l *refusalLimiter) summaries(now time.Time) (out []audit.Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

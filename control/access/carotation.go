@@ -20,11 +20,11 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// ErrRotation is returned when the rotation of the certificate authority cannot be finished yet.
+// ErrRotation is returned when a CA rotation cannot be finished yet.
 var ErrRotation = errors.New("the rotation cannot be finished")
 
-// CARotation rotates the certificate authority. During a rotation the store has two: the new one issues certificates
-// to nodes and users, and certificates of both are valid.
+// CARotation rotates the cluster CA. During a rotation both CAs are trusted, and the new CA issues node and
+// user certificates.
 type CARotation struct {
 	store       *store.Store
 	fleet       *fleet.Fleet
@@ -35,8 +35,8 @@ type CARotation struct {
 	rolloutLock *replication.Lock
 	journal     *journal.Journal
 
-	applying  sync.Mutex // held while this control's identity is updated from the store; admin.mu is taken under it
-	onRemoved func()     // guarded by applying; nil: none
+	applying  sync.Mutex // held while the local identity is updated from the store; acquire before admin.mu
+	onRemoved func()     // may be nil; guarded by applying
 }
 
 // NewCARotation returns a CARotation, which also updates the token files and the admin context.
@@ -47,8 +47,8 @@ func NewCARotation(o Options, t *Tokens, admin *AdminContext) *CARotation {
 	}
 }
 
-// OnRemoved sets the function that is called after an authority was removed. It must close the connections that were
-// opened with a certificate of that authority.
+// OnRemoved sets the function called after a CA is removed. It must close connections authenticated by that
+// CA.
 func (a *CARotation) OnRemoved(call func()) {
 	a.applying.Lock()
 	defer a.applying.Unlock()
@@ -57,11 +57,11 @@ func (a *CARotation) OnRemoved(call func()) {
 
 // CAStatus is the state of a rotation.
 type CAStatus struct {
-	// Hash is the SHA-256 of the issuing authority, in hex; Old that of the one being replaced, or "".
+	// Hash and Old are the hexadecimal SHA-256 hashes of the issuing CA and the outgoing CA, if any.
 	Hash, Old string
 	Expires   time.Time
-	// Pending are the connected nodes whose certificate is by another authority. Away are the registered nodes that are
-	// not connected: one with a certificate by the old authority must enrol again after the rotation has finished.
+	// Pending lists connected nodes that still use another CA's certificate. Disconnected lists registered
+	// nodes that are offline; any that hold an old certificate must enroll again after the rotation.
 	Pending, Disconnected []string
 }
 
@@ -88,9 +88,8 @@ func (a *CARotation) Status() CAStatus {
 	return s
 }
 
-// Rotate creates a new authority, which issues certificates from now on. The old one stays valid until
-// [CARotation.Finish], and issues the controls' own certificates, because every client trusts it. Rotate changes
-// nothing during a rotation.
+// Rotate creates a new issuing CA. The old CA remains valid until [CARotation.Finish], and keeps issuing
+// control node certificates because every client trusts it. Rotate is a no-op during a rotation.
 func (a *CARotation) Rotate(ctx context.Context) (CAStatus, error) {
 	current := a.store.CAs()
 	if len(current) > 1 {
@@ -119,50 +118,52 @@ func (a *CARotation) Rotate(ctx context.Context) (CAStatus, error) {
 	return a.Status(), err
 }
 
-// Finish removes the old authority; its certificates are then invalid. It fails with [ErrRotation] if no rotation is
-// under way, and while a connected node or the caller still has a certificate by the old authority, or a control is
-// disconnected.
+// Finish removes the old CA, invalidating its certificates. It returns [ErrRotation] if no rotation is in
+// progress, if the caller or a connected node still uses the old CA, or if a control node is disconnected.
 func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus, error) {
 	status, current := a.Status(), a.store.CAs()
 	audit.Describe(ctx, "old authority %s", status.Old)
 	if len(current) < 2 {
 		return status, fmt.Errorf("%w: none is in progress", ErrRotation)
 	}
-	// A node or control that has not reconnected yet may still need the old authority.
+	// A node or control node that has not reconnected yet may still need the old CA.
 	missing := func() bool {
 		return len(a.presence.DisconnectedNodes()) > 0 || len(a.presence.DisconnectedControls()) > 0
 	}
 	if err := a.presence.Await(ctx, a.presence.NodeWait(), missing); err != nil {
 		return status, fmt.Errorf("nothing was changed: %w", err)
 	}
-	// Connections between controls are replaced afterwards, which would end an apply that a follower has forwarded.
+	// Finishing resets the connections between control nodes, which would abort a forwarded apply.
 	release, err := a.rolloutLock.Acquire(ctx)
 	if err != nil {
 		return status, err
 	}
 	defer release()
 	status = a.Status()
-	// A disconnected control would keep certificates that no other control trusts, and could never learn of the new
-	// authority.
+	// A disconnected control node would be left with untrusted certificates and could never learn the new CA.
 	controls := a.presence.DisconnectedControls()
 	switch {
 	case len(status.Pending) > 0:
-		return status, fmt.Errorf("%w: these nodes still have certificates by the old authority, and renew them automatically: %s", ErrRotation, strings.Join(status.Pending, ", "))
+		return status, fmt.Errorf("%w: these nodes still have certificates from the old CA and will renew them automatically: %s",
+			ErrRotation, strings.Join(status.Pending, ", "))
 	case len(controls) > 0:
-		return status, fmt.Errorf("%w: these controls are disconnected and could not reconnect afterwards: %s; start them, or remove them with pyservectl control remove", ErrRotation, strings.Join(controls, ", "))
+		return status, fmt.Errorf("%w: these control nodes are disconnected and could not reconnect afterwards: %s; "+
+			"start them, or remove them with pyservectl control remove", ErrRotation, strings.Join(controls, ", "))
 	case caller.CAHash != a.ca.Hash():
-		return status, fmt.Errorf("%w: your context was issued by the old authority and would become invalid; finish with %s from a control's data directory, or with a new context (pyservectl context create)", ErrRotation, AdminFile)
+		return status, fmt.Errorf("%w: your context was issued by the old CA and would become invalid; "+
+			"finish with %s from a control node's data directory, or with a new context (pyservectl context create)",
+			ErrRotation, AdminFile)
 	}
 	if err := a.store.SetCAs(ctx, current[:1], current); err != nil {
 		return status, err
 	}
-	a.journal.Add(journal.KeyRotated, identity.CAKeyFile, fmt.Sprintf("authority %.12s has replaced authority %.12s", status.Hash, status.Old))
+	a.journal.Add(journal.KeyRotated, identity.CAKeyFile, fmt.Sprintf("CA %.12s has replaced CA %.12s", status.Hash, status.Old))
 	err = a.Apply()
 	return a.Status(), err
 }
 
-// Apply updates this control's identity to the stored authorities, and with it the token files, which contain the
-// authority's hash, the admin context, and the hash sent to nodes.
+// Apply installs the stored CAs locally, and updates the CA hash in the token files, the admin context and
+// the hash sent to nodes.
 func (a *CARotation) Apply() error {
 	a.applying.Lock()
 	defer a.applying.Unlock()

@@ -18,17 +18,17 @@ import (
 )
 
 // ErrContextRevoked is returned to a user whose certificate was revoked.
-var ErrContextRevoked = errors.New("the context was revoked; an admin can make another one (pyservectl context create)")
+var ErrContextRevoked = errors.New("the context was revoked; an admin can create a new one (pyservectl context create)")
 
-// defaultContextLifetime is the lifetime of a context whose request names none.
+// defaultContextLifetime applies when a request specifies no lifetime.
 const defaultContextLifetime = 90 * 24 * time.Hour
 
-// Contexts issues and revokes the certificates of users. A context file holds such a certificate with its key.
+// Contexts issues and revokes user certificates. A context file holds such a certificate and its key.
 type Contexts struct {
 	store      *store.Store
 	ca         *identity.CA
 	leadership *replication.Leadership
-	calls      identity.Sessions // of users
+	calls      identity.Sessions // user calls in progress
 	now        func() time.Time
 	logger     *slog.Logger
 }
@@ -38,7 +38,7 @@ func NewContexts(o Options) *Contexts {
 	return &Contexts{store: o.Store, ca: o.CA, leadership: o.Leadership, now: o.Now, logger: o.Logger}
 }
 
-// IssuedContext is a context without its private key, which only the caller has.
+// IssuedContext is a context without its private key, which never leaves the caller.
 type IssuedContext struct {
 	Cluster     string
 	Endpoints   []string
@@ -47,14 +47,17 @@ type IssuedContext struct {
 	Expires     time.Time
 }
 
-// Create issues a user's certificate for the key in a certificate request (DER). author is the caller; lifetime 0
-// means 90 days.
-func (c *Contexts) Create(ctx context.Context, author, name string, role identity.Role, request []byte, lifetime time.Duration) (*IssuedContext, error) {
+// Create issues a user certificate for a DER-encoded certificate request. author is the caller. A zero
+// lifetime means 90 days.
+func (c *Contexts) Create(
+	ctx context.Context, author, name string, role identity.Role, request []byte, lifetime time.Duration,
+) (*IssuedContext, error) {
 	if lifetime == 0 {
 		lifetime = defaultContextLifetime
 	}
 	if lifetime < time.Minute || lifetime > identity.MaxContextLifetime {
-		return nil, fmt.Errorf("%w: the lifetime of a context is 1m to %dh, not %s", store.ErrInvalid, int(identity.MaxContextLifetime.Hours()), lifetime)
+		return nil, fmt.Errorf("%w: the context lifetime must be between 1m and %dh, got %s",
+			store.ErrInvalid, int(identity.MaxContextLifetime.Hours()), lifetime)
 	}
 	certificate, err := c.ca.IssueUser(name, role, request, lifetime, c.RevokedUntil(name))
 	if err != nil {
@@ -68,9 +71,9 @@ func (c *Contexts) Create(ctx context.Context, author, name string, role identit
 	if err != nil {
 		return nil, err
 	}
-	// Store the record, with its audit entry, before the certificate is given out: an unlisted one would go
-	// unnoticed.
-	audit.Describe(ctx, "context %s, role %s, until %s, serial %s", name, role, leaf.NotAfter.UTC().Format(time.RFC3339), identity.Serial(leaf))
+	// Store the record and its audit entry first, so that no certificate is handed out unrecorded.
+	audit.Describe(ctx, "context %s, role %s, until %s, serial %s",
+		name, role, leaf.NotAfter.UTC().Format(time.RFC3339), identity.Serial(leaf))
 	err = c.store.PutContext(ctx, store.Context{
 		KeyHash: hash, Name: name, Role: role.String(), Issued: identity.IssuedAt(leaf), Expires: leaf.NotAfter, Author: author,
 	})
@@ -84,18 +87,18 @@ func (c *Contexts) Create(ctx context.Context, author, name string, role identit
 	}, nil
 }
 
-// ContextState is an issued context and whether it can be used.
+// ContextState is an issued context and its validity.
 type ContextState struct {
 	store.Context
 	Revoked bool
-	// Replaced is set if an earlier authority issued the context: no control accepts it, or, during a rotation, until the
-	// rotation is finished.
+	// Replaced is set if an earlier CA issued the context. It is then accepted only until the rotation
+	// finishes.
 	Replaced bool
-	// Rotating is set during a rotation of the authority.
+	// Rotating is set during a CA rotation.
 	Rotating bool
 }
 
-// List returns the contexts that have not expired, sorted by name and time of issue.
+// List returns the unexpired contexts, sorted by name and issue time.
 func (c *Contexts) List() []ContextState {
 	var out []ContextState
 	now, since, authorities := c.now(), c.ca.Created(), len(c.store.CAs())
@@ -120,16 +123,16 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// revocationSkew is the largest expected difference between the clocks of two controls.
+// revocationSkew is the maximum expected clock skew between control nodes.
 const revocationSkew = time.Minute
 
-// Revoke revokes all contexts of a name that were issued until now, and ends the calls made with them. It returns those
-// that were not revoked before. The name need not be known: a context can be newer than the backup that the cluster
-// was rebuilt from.
+// Revoke revokes all contexts issued so far for name and cancels their calls. It returns the newly revoked
+// contexts. The name may be unknown, because a context can be newer than the backup from which the cluster
+// was restored.
 //
-// The admin contexts that controls create for their own data directories can be revoked too. Each control then creates
-// a new one at once: otherwise an operator who revokes every context would have no access left, and a reader of the
-// data directory has the keys of the cluster anyway.
+// Revoking the admin contexts in the data directories is allowed, and each control node immediately issues a
+// new one. Otherwise revoking every context would lock the operator out, and anyone who can read the data
+// directory has the cluster's keys anyway.
 func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextState, known bool, err error) {
 	if err := identity.CheckName(name); err != nil {
 		return nil, false, fmt.Errorf("%w: %w", store.ErrInvalid, err)
@@ -175,14 +178,14 @@ func (c *Contexts) RevokedNames() []string {
 	return names
 }
 
-// RevokedUntil returns the time until which the issued contexts of a name are revoked; zero: none are.
+// RevokedUntil returns the issue time up to which a name's contexts are revoked, or the zero time.
 func (c *Contexts) RevokedUntil(name string) time.Time {
 	r, _ := c.store.Revocation(name)
 	return r.Until
 }
 
-// revoked reports whether a certificate with this name and time of issue is revoked. The zero time, for a call that an
-// older control forwarded without it, counts as revoked if any context of the name is.
+// revoked reports whether a certificate with the given name and issue time is revoked. Older control nodes
+// forward calls without the time; a zero time counts as revoked if the name has any revocation.
 func (c *Contexts) revoked(name string, issued time.Time) bool {
 	r, known := c.store.Revocation(name)
 	return known && !issued.After(r.Until)
@@ -196,14 +199,15 @@ func (c *Contexts) Check(peer identity.Peer) error {
 	return nil
 }
 
-// BeginCall returns a context for a user's call that ends when the user's certificate is revoked. The caller must
-// call end when the call is over.
+// BeginCall returns a context that is canceled when the user's certificate is revoked. The caller must call
+// end when the call completes.
 func (c *Contexts) BeginCall(ctx context.Context, peer identity.Peer) (_ context.Context, end func()) {
 	ctx, end = c.calls.Add(ctx, peer)
-	if c.Check(peer) != nil { // revoked after the caller was checked, before the call was added
+	if c.Check(peer) != nil { // revoked between authentication and Add
 		c.EndRevokedCalls()
 	}
 	return ctx, end
 }
 
+// EndRevokedCalls cancels the calls of users whose certificates are revoked.
 func (c *Contexts) EndRevokedCalls() { c.calls.EndIf(c.Check) }

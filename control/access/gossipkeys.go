@@ -16,12 +16,12 @@ import (
 // ErrGossipKey is returned when the gossip key cannot be rotated now.
 var ErrGossipKey = errors.New("the gossip key was not changed")
 
-// GossipKeys rotates the key that encrypts gossip, which every node and control has.
+// GossipKeys rotates the gossip encryption key, which all nodes and control nodes share.
 type GossipKeys struct {
 	keyRotation
 	ca *identity.CA
 
-	applying sync.Mutex // held while this control's keys are updated from the store
+	applying sync.Mutex // held while the local keys are updated from the store
 }
 
 // NewGossipKeys returns a GossipKeys.
@@ -38,8 +38,8 @@ func NewGossipKeys(o Options) *GossipKeys {
 	return g
 }
 
-// Apply updates this control to the stored keys: first its gossip, then its disk, and last what it sends to nodes and
-// reports to the leader. So it never reports keys that it does not use.
+// Apply installs the stored keys: first in gossip, then on disk, and only then in what it sends to nodes and
+// reports to the leader, so that it never reports keys that are not in use.
 func (g *GossipKeys) Apply() error {
 	g.applying.Lock()
 	defer g.applying.Unlock()
@@ -49,7 +49,7 @@ func (g *GossipKeys) Apply() error {
 	}
 	if use := g.options.GossipKeys; use != nil {
 		if err := use(ring.Keys); err != nil {
-			return fmt.Errorf("set the keys of gossip: %w", err)
+			return fmt.Errorf("set the gossip keys: %w", err)
 		}
 	}
 	if err := g.ca.SetGossipKeys(ring.Keys); err != nil {
@@ -60,12 +60,12 @@ func (g *GossipKeys) Apply() error {
 }
 
 // ApplyOrLog calls Apply and logs a failure once. The caller retries periodically.
-func (g *GossipKeys) ApplyOrLog() { g.logOnce("cannot apply the gossip keys; trying again", g.Apply()) }
+func (g *GossipKeys) ApplyOrLog() { g.logOnce("cannot apply the gossip keys; retrying", g.Apply()) }
 
 // Run advances rotations until ctx is done.
 func (g *GossipKeys) Run(ctx context.Context) { g.run(ctx, g.Advance) }
 
-// Advance stores the next step if every member has applied the last one.
+// Advance stores the next step once every member has applied the current one.
 func (g *GossipKeys) Advance(ctx context.Context) {
 	if ring := g.completed(); ring != nil {
 		g.advance(ctx, ring)

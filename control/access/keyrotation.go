@@ -19,20 +19,21 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// KeyStatus is the state of one of the cluster's keys. Keys are named as by [keyring.KeyID].
+// KeyStatus is the rotation state of a cluster key. Keys are identified by [keyring.KeyID].
 type KeyStatus struct {
-	// Key is in use. Old is the key that it replaces, and New the one that will replace it; empty: none.
+	// Key is the key in use. Old is its predecessor and New its successor, if any.
 	Key, Old, New string
 	Stage         keyring.Stage
-	// Since is zero for the first key of the cluster.
+	// Since is zero for the cluster's initial key.
 	Since time.Time
-	// PendingNodes and PendingControls have not applied the current step, for which the next one waits. DisconnectedNodes
-	// receive the keys when they reconnect. Keys that only controls have list no nodes.
+	// PendingNodes and PendingControls have not applied the current step and block the next.
+	// DisconnectedNodes receive the keys when they reconnect. The node lists are empty for keys that nodes do
+	// not hold.
 	PendingNodes, PendingControls, DisconnectedNodes []string
 }
 
-// keyRotation is the part that the rotations of all keys have in common. The leader stores the next step when every member has
-// applied the last one, so a new leader continues where the previous one stopped. How a member applies a step depends on the key.
+// keyRotation is the logic shared by all key rotations. The leader stores the next step once every member has
+// applied the current one, so a new leader can resume a rotation. Applying a step is specific to each key.
 type keyRotation struct {
 	options    Options
 	store      *store.Store
@@ -41,20 +42,22 @@ type keyRotation struct {
 	presence   *nodes.Presence
 	journal    *journal.Journal
 
-	file    string // that has the key, in events; empty: each control reports the end of the rotation itself
-	name    string // of the key, in messages
-	method  string // of the audit entries of the steps
-	failure error  // wrapped by the errors of Rotate and Cancel, if the key cannot be changed now
+	file    string // key file named in events; if empty, each control node reports completion itself
+	name    string // key name in messages
+	method  string // method in the steps' audit entries
+	failure error  // wrapped by Rotate and Cancel if the key cannot be changed now
 
-	// first returns the keys of the cluster while stored returns nil. replace replaces the stored ones.
+	// first returns the initial keys, which apply while stored returns nil. replace updates the stored keys.
 	first   func() [][]byte
 	stored  func() *keyring.Ring
 	replace func(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error
-	// public returns the part of a key that members report and operators see the hash of. Nil: the key itself.
+	// public returns the part of a key that members report and that is hashed for display. If nil, it is the
+	// key itself.
 	public func(key []byte) []byte
-	// apply updates this control to the stored keys. Nil: another goroutine does.
+	// apply installs the stored keys locally. If nil, another goroutine installs them.
 	apply func() error
-	// What this control, a follower and a node report. ofNode is nil if nodes do not have the key.
+	// These return the key digest reported by this control node, a follower and a node. ofNode is nil if
+	// nodes do not hold the key.
 	ofControl  func() []byte
 	ofFollower func(fleet.Follower) []byte
 	ofNode     func(*fleetv1.Status) []byte
@@ -63,7 +66,9 @@ type keyRotation struct {
 }
 
 func newKeyRotation(o Options) keyRotation {
-	return keyRotation{options: o, store: o.Store, fleet: o.Fleet, leadership: o.Leadership, presence: o.Presence, journal: o.Journal}
+	return keyRotation{
+		options: o, store: o.Store, fleet: o.Fleet, leadership: o.Leadership, presence: o.Presence, journal: o.Journal,
+	}
 }
 
 // logOnce logs err unless the previous attempt failed in the same way.
@@ -76,8 +81,8 @@ func (r *keyRotation) logOnce(message string, err error) {
 	}
 }
 
-// reconnectGrace is how long a rotation waits for a node whose stream has ended. The node may still use its old
-// keys and reconnect: a broken connection takes up to 15 s to be noticed, and the node's next attempt up to 5 s more.
+// reconnectGrace is the time a rotation waits for a disconnected node, which may still be using its old keys.
+// Detecting a broken connection takes up to 15 s, and the node's next attempt up to 5 s more.
 const reconnectGrace = 30 * time.Second
 
 // ring returns the keys that every member should have.
@@ -88,7 +93,7 @@ func (r *keyRotation) ring() keyring.Ring {
 	return keyring.Ring{Keys: r.first()}
 }
 
-// published returns a ring as members report it.
+// published returns ring in the form that members report.
 func (r *keyRotation) published(ring keyring.Ring) keyring.Ring {
 	if r.public == nil {
 		return ring
@@ -105,7 +110,7 @@ func (r *keyRotation) keyID(key []byte) string {
 	return keyring.KeyID(r.published(keyring.Ring{Keys: [][]byte{key}}).Keys[0])
 }
 
-// pending returns the members that have not applied a ring, and those that get it when they return.
+// pending returns the members that have not applied ring, split into blocking and offline members.
 func (r *keyRotation) pending(ring keyring.Ring) (pending, away []keyring.Member) {
 	return r.published(ring).Pending(r.members())
 }
@@ -113,8 +118,8 @@ func (r *keyRotation) pending(ring keyring.Ring) (pending, away []keyring.Member
 // Status returns the state of the rotation.
 func (r *keyRotation) Status() KeyStatus { return r.statusOf(r.ring()) }
 
-// statusOf returns the state of the rotation at a step. A command reports the step that it stored, because the next steps
-// may follow before it returns.
+// statusOf returns the status for a given step. Commands report the step they stored, because the rotation
+// may advance before they return.
 func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 	s := KeyStatus{Key: r.keyID(ring.Keys[0]), Stage: ring.Stage, Since: ring.Since}
 	switch ring.Stage {
@@ -140,7 +145,7 @@ func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 	return s
 }
 
-// members returns all controls, and the registered nodes if they have the key, with the keys that they report.
+// members returns all holders of the key, with their reported digests.
 func (r *keyRotation) members() []keyring.Member {
 	members := []keyring.Member{{Name: r.options.Name, Control: true, Connected: true, Digest: r.ofControl()}}
 	for _, other := range r.store.Replica.OtherServers() {
@@ -174,7 +179,7 @@ func (r *keyRotation) members() []keyring.Member {
 	return members
 }
 
-// unavailable returns the controls that have not reported which keys they use.
+// unavailable returns the control nodes that have not reported their keys.
 func (r *keyRotation) unavailable() (names []string) {
 	for _, m := range r.members() {
 		if m.Control && (!m.Connected || m.Digest == nil) {
@@ -184,10 +189,10 @@ func (r *keyRotation) unavailable() (names []string) {
 	return names
 }
 
-// reportTime is how long a control that has just started may need to report its keys.
+// reportTime is the time a newly started control node may need to report its keys.
 const reportTime = 3 * time.Second
 
-// awaitControls waits, for a limited time, until every control has reported its keys.
+// awaitControls waits briefly for every control node to report its keys.
 func (r *keyRotation) awaitControls(ctx context.Context) error {
 	missing := func() bool { return len(r.unavailable()) > 0 }
 	if err := r.presence.Await(ctx, max(reportTime, r.presence.ControlWait()), missing); err != nil {
@@ -196,8 +201,9 @@ func (r *keyRotation) awaitControls(ctx context.Context) error {
 	return nil
 }
 
-// Rotate creates a new key and begins to distribute it. running reports that a rotation is already under way; then nothing is
-// changed. It fails with the key's error, such as [ErrGossipKey], if a control is disconnected or too old to rotate keys.
+// Rotate creates a new key and starts distributing it. If a rotation is already in progress, it changes
+// nothing and sets running. It returns the key's error, such as [ErrGossipKey], if a control node is
+// disconnected or too old to rotate keys.
 func (r *keyRotation) Rotate(ctx context.Context) (status KeyStatus, running bool, err error) {
 	if err := r.awaitControls(ctx); err != nil {
 		return status, false, err
@@ -210,13 +216,12 @@ func (r *keyRotation) Rotate(ctx context.Context) (status KeyStatus, running boo
 		return status, running, err
 	}
 	if err := r.apply(); err != nil {
-		return status, false, fmt.Errorf("the rotation has begun and waits for this control, which tries again: %w", err)
+		return status, false, fmt.Errorf("the rotation has started and is waiting for this control node, which will retry: %w", err)
 	}
 	return status, false, nil
 }
 
-// begin creates a new key and begins to distribute it. running reports that a rotation is already under way; then nothing is
-// changed. This control has confirmed that it leads.
+// begin stores the first step of a rotation; see Rotate. The caller has confirmed its leadership.
 func (r *keyRotation) begin(ctx context.Context) (status KeyStatus, running bool, err error) {
 	stored, fresh := r.stored(), make([]byte, keyring.KeyBytes)
 	rand.Read(fresh)
@@ -229,7 +234,8 @@ func (r *keyRotation) begin(ctx context.Context) (status KeyStatus, running bool
 	}
 	audit.Describe(ctx, "new key %s is distributed", r.keyID(fresh))
 	if names := r.unavailable(); len(names) > 0 {
-		return status, false, fmt.Errorf("%w: these controls are disconnected, or too old to rotate keys: %s; start or upgrade them, or remove them with pyservectl control remove",
+		return status, false, fmt.Errorf("%w: these control nodes are disconnected or too old to rotate keys: %s; "+
+			"start or upgrade them, or remove them with pyservectl control remove",
 			r.failure, strings.Join(names, ", "))
 	}
 	err = r.replace(ctx, next, stored)
@@ -247,8 +253,9 @@ func (r *keyRotation) watchRunning(ctx context.Context) (KeyStatus, bool, error)
 	return r.Status(), true, nil
 }
 
-// Cancel withdraws a new key that is not used yet, for example because a node must keep a version that cannot apply it. Each
-// member drops the key when the change reaches it. It fails with the key's error, such as [ErrGossipKey], if there is no such key.
+// Cancel withdraws a new key that is not yet in use, for example because a node is pinned to a version that
+// cannot apply it. Members drop the key as the change reaches them. If there is no such key, Cancel returns
+// the key's error, such as [ErrGossipKey].
 func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 	if err := r.leadership.Confirm(ctx); err != nil {
 		return KeyStatus{}, fmt.Errorf("nothing was changed: %w", err)
@@ -256,33 +263,33 @@ func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 	stored, ring := r.stored(), r.ring()
 	next, err := ring.Cancel(r.options.Now())
 	if err != nil {
-		return KeyStatus{}, fmt.Errorf("%w: there is no new %s that is not used yet", r.failure, r.name)
+		return KeyStatus{}, fmt.Errorf("%w: there is no unused new %s", r.failure, r.name)
 	}
 	audit.Describe(ctx, "new key %s is withdrawn", r.keyID(ring.Keys[len(ring.Keys)-1]))
 	err = r.replace(ctx, next, stored)
 	if errors.Is(err, store.ErrConflict) {
-		return KeyStatus{}, fmt.Errorf("%w: all members have the new key now, and begin to use it", r.failure)
+		return KeyStatus{}, fmt.Errorf("%w: all members already have the new key and are starting to use it", r.failure)
 	}
 	if err != nil {
 		return KeyStatus{}, err
 	}
 	if r.apply != nil {
 		if err := r.apply(); err != nil {
-			return r.statusOf(next), fmt.Errorf("the new key is withdrawn, but not yet on this control, which tries again: %w", err)
+			return r.statusOf(next), fmt.Errorf("the new key is withdrawn, but not yet on this control node, which will retry: %w", err)
 		}
 	}
 	return r.statusOf(next), nil
 }
 
 const (
-	// rotationInterval is how often the leader checks whether a disconnected node's grace period is over.
+	// rotationInterval is the interval at which the leader checks for expired grace periods.
 	rotationInterval = time.Second
-	// rotationTimeout bounds the write of a step.
+	// rotationTimeout bounds the write of one step.
 	rotationTimeout = 5 * time.Second
 )
 
-// run calls advance after each change of the store or the fleet, until ctx ends. It has its own goroutine, because a write blocks
-// while most controls are unreachable.
+// run calls advance after each store or fleet change, until ctx is done. It needs a dedicated goroutine,
+// because writes block without a quorum.
 func (r *keyRotation) run(ctx context.Context, advance func(context.Context)) {
 	fleetChanged, stop := r.fleet.Watch()
 	defer stop()
@@ -301,8 +308,8 @@ func (r *keyRotation) run(ctx context.Context, advance func(context.Context)) {
 	}
 }
 
-// completed returns the stored ring if a rotation is in progress, this control leads, and every member has applied the last
-// step. Otherwise it returns nil.
+// completed returns the stored ring if this is the leader and every member has applied the current step of a
+// rotation. Otherwise it returns nil.
 func (r *keyRotation) completed() *keyring.Ring {
 	stored := r.stored()
 	if stored == nil || stored.Stage == keyring.Settled || !r.store.IsLeader() {
@@ -314,7 +321,7 @@ func (r *keyRotation) completed() *keyring.Ring {
 	return stored
 }
 
-// advance stores the step after ring, which every member has applied. It reports whether it did.
+// advance stores the step after ring and reports whether it succeeded.
 func (r *keyRotation) advance(ctx context.Context, ring *keyring.Ring) bool {
 	next, _ := ring.Next(r.options.Now())
 	step := fmt.Sprintf("key %s is in use", r.keyID(next.Keys[0]))
@@ -328,13 +335,14 @@ func (r *keyRotation) advance(ctx context.Context, ring *keyring.Ring) bool {
 	err := r.replace(attempt, next, ring)
 	switch {
 	case err == nil:
-		r.options.Logger.Info("the rotation of a key took a step", "rotation", r.name, "step", step)
+		r.options.Logger.Info("key rotation advanced", "rotation", r.name, "step", step)
 		if next.Stage == keyring.Settled && r.file != "" {
-			r.journal.Add(journal.KeyRotated, r.file, fmt.Sprintf("key %s has replaced key %s", r.keyID(next.Keys[0]), r.keyID(ring.Keys[1])))
+			r.journal.Add(journal.KeyRotated, r.file,
+				fmt.Sprintf("key %s has replaced key %s", r.keyID(next.Keys[0]), r.keyID(ring.Keys[1])))
 		}
 	case errors.Is(err, store.ErrConflict) || ctx.Err() != nil:
 	default:
-		r.options.Logger.Warn("cannot take the next step of the rotation of a key; trying again", "rotation", r.name, "error", err)
+		r.options.Logger.Warn("cannot advance the key rotation; retrying", "rotation", r.name, "error", err)
 	}
 	return err == nil
 }

@@ -21,25 +21,27 @@ import (
 // ErrReleaseKey is returned when the release key cannot be rotated now.
 var ErrReleaseKey = errors.New("the release key was not changed")
 
-// Epochs begins an epoch, in which the active revision is signed with the current release key.
+// Epochs starts a new epoch, re-signing the active revision with the current release key.
 type Epochs interface {
 	Next() uint64
 	Begin(ctx context.Context, epoch uint64) error
 }
 
-// ReleaseKeys rotates the key that signs revisions and vouchers. First every node and control trusts the new key, then controls
-// sign with it, then the old one is no longer trusted. Nodes believe the keys because control's certificate is from the cluster's
-// authority, which does not depend on the release key. So a node that was away learns the new key when it returns.
+// ReleaseKeys rotates the release and voucher signing key. All members first trust the new key, then control
+// nodes sign with it, and finally the old key is dropped. Nodes receive the keys over a connection
+// authenticated by the cluster CA, which is independent of the release key, so an offline node can catch up
+// later.
 type ReleaseKeys struct {
 	keyRotation
 	ca          *identity.CA
 	epochs      Epochs
 	rolloutLock *replication.Lock
 
-	applying  sync.Mutex       // held while this control's keys are updated from the store
-	gossipKey crypto.PublicKey // of this control in gossip; nil: it has not joined yet. Guarded by applying.
+	applying  sync.Mutex       // held while the local keys are updated from the store
+	gossipKey crypto.PublicKey // this control node's gossip signing key, or nil before it joins; guarded by applying
 
-	// allSign is when every member had taken the step that began at useSince; zero: not yet. Only Advance uses both.
+	// allSign is when all members had applied the step that started at useSince, or zero. Only Advance uses
+	// these.
 	allSign, useSince time.Time
 }
 
@@ -53,7 +55,7 @@ func NewReleaseKeys(o Options, e Epochs) *ReleaseKeys {
 	common.stored = func() *keyring.Ring {
 		ring, err := common.store.ReleaseKeys()
 		if err != nil {
-			return nil // apply reports the error, and replace refuses changes
+			return nil // Apply reports the error, and replace rejects changes
 		}
 		return ring
 	}
@@ -66,8 +68,8 @@ func NewReleaseKeys(o Options, e Epochs) *ReleaseKeys {
 	return k
 }
 
-// IssueVoucher returns the keys that verify vouchers, and a voucher for this control's key in gossip. From then on,
-// [Options.GossipIssuers] receives new ones.
+// IssueVoucher returns the voucher verification keys and a voucher for this control node's gossip signing
+// key. Later updates go to [Options.GossipIssuers].
 func (k *ReleaseKeys) IssueVoucher(public crypto.PublicKey) (issuers [][]byte, voucher []byte, err error) {
 	k.applying.Lock()
 	defer k.applying.Unlock()
@@ -76,8 +78,8 @@ func (k *ReleaseKeys) IssueVoucher(public crypto.PublicKey) (issuers [][]byte, v
 	return k.ca.PublicReleaseKeys(), voucher, err
 }
 
-// Apply updates this control to the stored keys: first on disk, then in gossip, and last what it sends to nodes and reports to the
-// leader.
+// Apply installs the stored keys: first on disk, then in gossip, and only then in what it sends to nodes and
+// reports to the leader.
 func (k *ReleaseKeys) Apply() error {
 	k.applying.Lock()
 	defer k.applying.Unlock()
@@ -98,26 +100,26 @@ func (k *ReleaseKeys) Apply() error {
 			err = use(public, voucher)
 		}
 		if err != nil {
-			return fmt.Errorf("set the keys that verify members of gossip: %w", err)
+			return fmt.Errorf("set the gossip voucher keys: %w", err)
 		}
 	}
 	k.fleet.SetReleaseKeys(public)
 	return nil
 }
 
-// voucherTime is how long the vouchers of the new key may need to reach all members of gossip, before the old key is removed.
+// voucherTime is the time allowed for new vouchers to reach all gossip members before the old key is removed.
 const voucherTime = 3 * time.Second
 
 // ApplyOrLog calls Apply and logs a failure once. The caller retries periodically.
 func (k *ReleaseKeys) ApplyOrLog() {
-	k.logOnce("cannot apply the release keys; trying again", k.Apply())
+	k.logOnce("cannot apply the release keys; retrying", k.Apply())
 }
 
 // Run advances rotations until ctx is done.
 func (k *ReleaseKeys) Run(ctx context.Context) { k.run(ctx, k.Advance) }
 
-// Advance stores the next step if every member has applied the last one. It does not interrupt an apply, whose release the
-// old key may have signed.
+// Advance stores the next step once every member has applied the current one. It does not interrupt a config
+// apply, whose release may be signed with the old key.
 func (k *ReleaseKeys) Advance(ctx context.Context) {
 	ring := k.completed()
 	if ring == nil {
@@ -143,11 +145,11 @@ func (k *ReleaseKeys) Advance(ctx context.Context) {
 	if !k.advance(ctx, ring) {
 		return
 	}
-	_ = k.Apply() // before the next apply signs; ApplyOrLog logs and repeats a failure
+	_ = k.Apply() // before the next release is signed; ApplyOrLog logs and retries failures
 }
 
-// resign signs the active revision with the new key, unless that is done. This begins an epoch, so that the nodes receive the
-// new signature, and store it with the bundle on their disks.
+// resign re-signs the active revision with the new key, if necessary. It starts a new epoch, so that nodes
+// receive the new signature and store it with their bundles.
 func (k *ReleaseKeys) resign(ctx context.Context) bool {
 	active := k.store.Active()
 	if active == nil {
@@ -160,7 +162,7 @@ func (k *ReleaseKeys) resign(ctx context.Context) bool {
 	defer cancel()
 	if err := k.epochs.Begin(attempt, k.epochs.Next()); err != nil {
 		if ctx.Err() == nil {
-			k.options.Logger.Warn("cannot sign the active revision with the new key; trying again", "error", err)
+			k.options.Logger.Warn("cannot sign the active revision with the new key; retrying", "error", err)
 		}
 		return false
 	}

@@ -16,11 +16,11 @@ import (
 	"github.com/pyserve/pyserve/control/replication"
 )
 
-// ErrSealKey is returned when the key of the store cannot be rotated now.
-var ErrSealKey = errors.New("the key that encrypts the store was not changed")
+// ErrSealKey is returned when the storage encryption key cannot be rotated now.
+var ErrSealKey = errors.New("the storage encryption key was not changed")
 
-// SealKeys rotates the key that encrypts what controls store. Nodes do not have it. In the last stage, [keyring.Settled], the
-// pending controls still replace what the old key encrypts on their disks.
+// SealKeys rotates the storage encryption key, which only control nodes hold. In the final stage,
+// [keyring.Settled], pending control nodes are still re-encrypting their data.
 type SealKeys struct {
 	keyRotation
 	ca          *identity.CA
@@ -40,12 +40,13 @@ func NewSealKeys(o Options) *SealKeys {
 	return &SealKeys{keyRotation: common, ca: ca, rolloutLock: o.Lock, logger: common.options.Logger}
 }
 
-// Rotate is keyRotation's, except that no control can join meanwhile, and that it waits for the last step of the rotation before.
+// Rotate is like keyRotation.Rotate, but blocks joins meanwhile and treats the previous rotation as running
+// until re-encryption is complete.
 func (k *SealKeys) Rotate(ctx context.Context) (status KeyStatus, running bool, err error) {
 	if err := k.awaitControls(ctx); err != nil {
 		return status, false, err
 	}
-	release, err := k.rolloutLock.Acquire(ctx) // a control that joins has received the keys of before
+	release, err := k.rolloutLock.Acquire(ctx) // a joining control node has received the old keys
 	if err != nil {
 		return status, false, err
 	}
@@ -56,23 +57,25 @@ func (k *SealKeys) Rotate(ctx context.Context) (status KeyStatus, running bool, 
 	return k.begin(ctx)
 }
 
-// rotating reports whether a connected control has not completed the last rotation.
+// rotating reports whether any connected control node has yet to complete the latest rotation.
 func (k *SealKeys) rotating() bool {
 	ring := k.ring()
 	pending, _ := k.pending(ring)
-	return ring.Stage != keyring.Settled || slices.ContainsFunc(pending, func(m keyring.Member) bool { return m.Connected && m.Digest != nil })
+	return ring.Stage != keyring.Settled ||
+		slices.ContainsFunc(pending, func(m keyring.Member) bool { return m.Connected && m.Digest != nil })
 }
 
-// CheckJoin returns [ErrSealKey] during a rotation: a control that joins would miss the next step, or receive data that the
-// old key encrypts.
+// CheckJoin returns [ErrSealKey] during a rotation, when a joining control node would miss the next step or
+// receive data encrypted with the old key.
 func (k *SealKeys) CheckJoin() error {
 	if k.rotating() {
-		return fmt.Errorf("the key that encrypts the store is being replaced; start this control again when pyservectl seal status shows one key: %w", ErrSealKey)
+		return fmt.Errorf("the storage encryption key is being rotated; "+
+			"restart this control node when pyservectl seal status shows one key: %w", ErrSealKey)
 	}
 	return nil
 }
 
-// Run keeps this control's keys as stored, and takes the steps of a rotation while this control leads, until ctx ends.
+// Run keeps the local keys in sync with the store, and advances rotations on the leader, until ctx is done.
 func (k *SealKeys) Run(ctx context.Context) {
 	fleetChanged, stop := k.fleet.Watch()
 	defer stop()
@@ -81,7 +84,7 @@ func (k *SealKeys) Run(ctx context.Context) {
 	for {
 		changed := k.store.Changed()
 		if err := k.apply(ctx); ctx.Err() == nil {
-			k.logOnce("cannot replace the key of the store; trying again", err)
+			k.logOnce("cannot rotate the storage encryption key; retrying", err)
 		}
 		for waiting := true; waiting; {
 			k.advanceRotation(ctx)
@@ -98,8 +101,8 @@ func (k *SealKeys) Run(ctx context.Context) {
 	}
 }
 
-// apply makes this control use the stored keys: first on disk, so that the next start has every key that it needs. A key is
-// dropped only when nothing on this disk is encrypted with it.
+// apply installs the stored keys, persisting them first so that the next start has every key it needs. A key
+// is dropped only once no local data is encrypted with it.
 func (k *SealKeys) apply(ctx context.Context) error {
 	own := k.ca.SealKeys()
 	done := func(ring *keyring.Ring) bool { return ring == nil || slices.EqualFunc(own, ring.Keys, bytes.Equal) }
@@ -107,7 +110,7 @@ func (k *SealKeys) apply(ctx context.Context) error {
 	if done(k.store.SealKeys()) {
 		return nil
 	}
-	// After a start, the state may be older than the keys on disk until the log is applied.
+	// After a restart, the state may be older than the keys on disk until the log is applied.
 	if !k.store.Replica.HasAppliedLog() {
 		return nil
 	}
@@ -116,7 +119,8 @@ func (k *SealKeys) apply(ctx context.Context) error {
 		return nil
 	}
 	if ring.Stage == keyring.Settled {
-		keep := append([][]byte{ring.Keys[0]}, slices.DeleteFunc(slices.Clone(own), func(key []byte) bool { return bytes.Equal(key, ring.Keys[0]) })...)
+		old := slices.DeleteFunc(slices.Clone(own), func(key []byte) bool { return bytes.Equal(key, ring.Keys[0]) })
+		keep := append([][]byte{ring.Keys[0]}, old...)
 		if err := k.use(keep); err != nil {
 			return err
 		}
@@ -128,7 +132,8 @@ func (k *SealKeys) apply(ctx context.Context) error {
 		return err
 	}
 	if ring.Stage == keyring.Settled {
-		k.journal.Add(journal.KeyRotated, identity.SealFile, fmt.Sprintf("control %s stores everything with key %s", k.options.Name, keyring.KeyID(ring.Keys[0])))
+		k.journal.Add(journal.KeyRotated, identity.SealFile,
+			fmt.Sprintf("control %s stores everything with key %s", k.options.Name, keyring.KeyID(ring.Keys[0])))
 		k.logger.Info("everything on this disk is encrypted with the current key", "key", keyring.KeyID(ring.Keys[0]))
 	}
 	k.fleet.SetSealDigest(ring.Digest())
@@ -142,11 +147,11 @@ func (k *SealKeys) use(keys [][]byte) error {
 	return k.store.Replica.UseSealKeys(keys)
 }
 
-// padInterval is how often the leader adds entries to the log for controls that wait for them.
+// padInterval is the interval at which the leader pads the log while control nodes are re-encrypting.
 const padInterval = 5 * time.Second
 
-// Advance stores the next step if this control leads and every control has taken the last one. After the last step it
-// extends the log, so that every control can remove the old entries.
+// advanceRotation stores the next step on the leader once every control node has applied the current one.
+// After the final step it pads the log, so that all replicas can drop their old entries.
 func (k *SealKeys) advanceRotation(ctx context.Context) {
 	if ring := k.completed(); ring != nil {
 		if k.advance(ctx, ring) {
@@ -165,6 +170,6 @@ func (k *SealKeys) advanceRotation(ctx context.Context) {
 	attempt, cancel := context.WithTimeout(ctx, rotationTimeout)
 	defer cancel()
 	if err := k.store.Replica.PadLog(attempt); err != nil && ctx.Err() == nil {
-		k.logger.Warn("cannot extend the log; trying again", "error", err)
+		k.logger.Warn("cannot extend the log; retrying", "error", err)
 	}
 }

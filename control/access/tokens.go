@@ -17,7 +17,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Files in the data directory that hold a token. The first start creates them.
+// Token files in the data directory, created at the first start.
 const (
 	JoinTokenFile    = "join-token"
 	ControlTokenFile = "control-token"
@@ -25,15 +25,15 @@ const (
 
 var TokenFiles = map[string]identity.TokenKind{JoinTokenFile: identity.TokenJoin, ControlTokenFile: identity.TokenControl}
 
-// MaxTokenLifetime is the longest lifetime of a token that expires.
+// MaxTokenLifetime is the maximum lifetime of an expiring token.
 const MaxTokenLifetime = 10 * 365 * 24 * time.Hour
 
-// Tokens manages the tokens with which nodes and controls join the cluster.
+// Tokens manages the tokens that nodes and control nodes use to join the cluster.
 type Tokens struct {
 	options      Options
 	store        *store.Store
 	ca           *identity.CA
-	filesPending atomic.Bool // the token files could not be checked yet, because the cluster had no leader
+	filesPending atomic.Bool // set by DeferFiles
 }
 
 // NewTokens returns a Tokens.
@@ -42,13 +42,13 @@ func NewTokens(o Options) *Tokens { return &Tokens{options: o, store: o.Store, c
 // TokenRequest describes a token to create.
 type TokenRequest struct {
 	Kind identity.TokenKind
-	// TTL is the lifetime; 0: the token does not expire.
+	// TTL is the token's lifetime. Zero means it never expires.
 	TTL time.Duration
-	// Uses is how often the token can be used; 0: without limit.
+	// Uses is the maximum number of uses. Zero means no limit.
 	Uses uint64
-	// Pattern restricts the names that can join, as in "edge-*"; empty: any name.
+	// Pattern, if set, restricts the names that can join, as in "edge-*".
 	Pattern string
-	// Replace lets a node take over the name of a disconnected one.
+	// Replace lets a node take over a disconnected node's name.
 	Replace bool
 	// Author is the name of the caller.
 	Author string
@@ -56,13 +56,14 @@ type TokenRequest struct {
 
 func (r TokenRequest) check() error {
 	if r.TTL < 0 || r.TTL > MaxTokenLifetime || r.TTL > 0 && r.TTL < time.Second {
-		return fmt.Errorf("%w: the lifetime of a token is 1s to %s, or 0 for a token that does not expire", store.ErrInvalid, MaxTokenLifetime)
+		return fmt.Errorf("%w: the token lifetime must be between 1s and %s, or 0 for no expiry",
+			store.ErrInvalid, MaxTokenLifetime)
 	}
 	if err := store.CheckTokenPattern(r.Pattern); err != nil {
 		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
 	if r.Replace && r.Kind != identity.TokenJoin {
-		return fmt.Errorf("%w: only a token for nodes can replace one", store.ErrInvalid)
+		return fmt.Errorf("%w: only a join token can replace a node", store.ErrInvalid)
 	}
 	return nil
 }
@@ -94,7 +95,7 @@ func (t *Tokens) Create(ctx context.Context, r TokenRequest) (string, store.Toke
 	return token, stored, nil
 }
 
-// describeLimits describes the limits of a token for the audit trail.
+// describeLimits describes a token's limits for the audit trail.
 func describeLimits(t store.Token) string {
 	text := "for any name"
 	if t.Pattern != "" {
@@ -109,25 +110,25 @@ func describeLimits(t store.Token) string {
 	return text + ", until " + t.Expires.UTC().Format(time.RFC3339)
 }
 
-// List returns all tokens, sorted by id.
+// List returns all tokens, sorted by ID.
 func (t *Tokens) List() []store.Token { return t.store.Tokens() }
 
-// Valid reports whether a token can still be used, by some name.
+// Valid reports whether a token is still usable, ignoring its name pattern.
 func (t *Tokens) Valid(token store.Token) bool {
 	err := token.Validate(token.Kind, "", t.skewedTime(token, t.options.Now()))
 	return err == nil || errors.Is(err, store.ErrTokenName)
 }
 
-// Exists reports whether there is a token with this id.
+// Exists reports whether a token with the given ID exists.
 func (t *Tokens) Exists(id string) bool {
 	_, known := t.store.Token(id)
 	return known
 }
 
-// Revoke revokes a token. file is the file of this control that holds it, if any; the next start writes a new token
-// there. It fails with [store.ErrTokenNotFound].
+// Revoke revokes a token, or returns [store.ErrTokenNotFound]. file is the local token file that holds it, if
+// any; the next start writes a new token there.
 func (t *Tokens) Revoke(ctx context.Context, id string) (revoked store.Token, file string, err error) {
-	if len(id) > identity.MaxTokenID { // possibly a secret, which must reach neither the error nor the audit trail
+	if len(id) > identity.MaxTokenID { // possibly a secret; keep it out of the error and the audit trail
 		return store.Token{}, "", fmt.Errorf("pass the token's ID, as shown by pyservectl token list: %w", store.ErrTokenNotFound)
 	}
 	audit.Describe(ctx, "token %.80q", id)
@@ -159,9 +160,9 @@ func (t *Tokens) Record(id string) (identity.TokenRecord, bool) {
 	return identity.TokenRecord{ID: stored.ID, Kind: kind, Hash: stored.Hash, Created: stored.Created}, err == nil
 }
 
-// skewedTime returns the time at which to check a token that is used now. With several controls, another clock than this one may
-// have set its expiry, so the last moment before counts for [skew.Tolerance] longer. The time is changed instead of the check,
-// because every control repeats the check, also one of an earlier version.
+// skewedTime returns the time at which to validate a token. With several control nodes, another clock may
+// have set the expiry, so the token stays valid for an extra [skew.Tolerance]. It adjusts the time rather
+// than the check, because every replica repeats the check, including older versions.
 func (t *Tokens) skewedTime(token store.Token, now time.Time) time.Time {
 	expired := !token.Expires.IsZero() && !now.Before(token.Expires)
 	if expired && len(t.store.Replica.OtherServers()) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
@@ -170,8 +171,8 @@ func (t *Tokens) skewedTime(token store.Token, now time.Time) time.Time {
 	return now
 }
 
-// RedeemForNode registers a node and counts the use of its token, whose secret the caller has checked. A token that the
-// store would reject is rejected here, so that it does not cost a write.
+// RedeemForNode registers a node and counts the use of its token, whose secret the caller has verified. It
+// validates the token first, so that a rejection costs no write.
 func (t *Tokens) RedeemForNode(ctx context.Context, token string, n store.Node) error {
 	id, kind := identity.TokenID(token), identity.TokenJoin.String()
 	known, ok := t.store.Node(n.Name)
@@ -185,8 +186,8 @@ func (t *Tokens) RedeemForNode(ctx context.Context, token string, n store.Node) 
 	return t.store.UseToken(ctx, id, kind, n, store.RequestID{})
 }
 
-// RedeemForControl counts the use of a control's token, once for all attempts with the same joinID. A retry is accepted
-// even if the token has no uses left, but not if it has expired or excludes the name.
+// RedeemForControl counts the use of a control token, once per joinID. A retry is accepted even if the token
+// has no uses left, but not if it has expired or excludes the name.
 func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Node, joinID []byte) error {
 	join, err := store.ParseRequestID(joinID)
 	if err != nil {
@@ -200,7 +201,8 @@ func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Nod
 	n.Enrolled = t.skewedTime(stored, n.Enrolled)
 	var request store.RequestID
 	if join != (store.RequestID{}) {
-		// Operators choose the request ids of applies. The token's hash, which they do not know, keeps the two apart.
+		// Operators choose the request IDs of applies. Mixing in the token's hash, which they do not know,
+		// prevents collisions.
 		sum := sha256.Sum256(slices.Concat([]byte("join"), []byte(id), stored.Hash[:], join[:]))
 		copy(request[:], sum[:])
 		if _, retry := t.store.Result(request); retry {
@@ -214,7 +216,7 @@ func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Nod
 	return t.store.UseToken(ctx, id, kind, n, request)
 }
 
-// Prove checks a client's proof that it knows a token, and returns the proof that this control knows it too.
+// Prove verifies a client's proof that it knows a token, and returns the control node's proof in turn.
 func (t *Tokens) Prove(id string, prove func(hash [32]byte) ([]byte, error)) (proof []byte, kind identity.TokenKind, err error) {
 	stored, known := t.store.Token(id)
 	if !known || !t.Valid(stored) {

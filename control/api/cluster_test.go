@@ -340,7 +340,7 @@ func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
 	var leader *member
 	testenv.Eventually(t, "another leads", func() bool {
 		for _, m := range []*member{c2, c3} {
-			if log.Has(`"this control leads" control=` + m.name) {
+			if log.Has(`"this control node is now the leader" control=` + m.name) {
 				leader = m
 			}
 		}

@@ -23,9 +23,9 @@ func TestRefusedJoinReturnsTheReason(t *testing.T) {
 	other := newMember(t, "c9", nil)
 	newMember(t, "c2", c1)
 	for text, try := range map[string]struct{ name, token string }{
-		"a join token enrols only nodes":    {"c4", c1.token(t, control.JoinTokenFile)},
+		"a join token enrolls only nodes":    {"c4", c1.token(t, control.JoinTokenFile)},
 		"belongs to another cluster":        {"c4", other.token(t, control.ControlTokenFile)},
-		"a control of that name is running": {"c2", ""},
+		"a control node with that name is running": {"c2", ""},
 	} {
 		if _, err := startMember(t, try.name, c1, try.token); err == nil || !strings.Contains(err.Error(), text) {
 			t.Errorf("as %s: %v, want %q", try.name, err, text)
@@ -71,7 +71,7 @@ func TestStoppedControlIsRemoved(t *testing.T) {
 		return err == nil
 	})
 	_, err = c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
-	checkCode(t, err, codes.NotFound, "there is no control of that name")
+	checkCode(t, err, codes.NotFound, "there is no such control node")
 	removed := identity.Peer{Role: identity.RoleControl, Name: "c3"}
 	if err := c1.control.Membership.Check(removed); !errors.Is(err, replication.ErrRemoved) {
 		t.Errorf("the leader returns %v", err)

@@ -1,5 +1,5 @@
-// Package journal keeps the latest events of the cluster in memory, for people who want to see or follow them. The
-// journal is bounded and empty after a restart; package store keeps what must not be lost.
+// Package journal keeps recent cluster events in memory, for operators to list or follow. The journal is
+// bounded and does not survive a restart; durable records belong in package store.
 //
 // The package does no I/O and starts no goroutines.
 package journal
@@ -15,21 +15,21 @@ import (
 // Kind is the type of an event.
 type Kind string
 
-// The kinds of events, with their subjects.
+// Event kinds. Each comment describes the event's subject.
 const (
-	ControlStarted     Kind = "control-started"      // a control
-	ControlConnected   Kind = "control-connected"    // a follower of this control
-	ControlGone        Kind = "control-gone"         // a control that disconnected
-	KeyRotated         Kind = "key-rotated"          // a key of the cluster
+	ControlStarted     Kind = "control-started"      // a control node
+	ControlConnected   Kind = "control-connected"    // a follower of this control node
+	ControlGone        Kind = "control-gone"         // a control node that disconnected
+	KeyRotated         Kind = "key-rotated"          // a cluster key
 	NodeEnrolled       Kind = "node-enrolled"        // a node
 	NodeReplaced       Kind = "node-replaced"        // a node whose name another machine took over
 	NodeConnected      Kind = "node-connected"       // a node
-	NodeDisconnected   Kind = "node-disconnected"    // a node that disconnected
-	NodeLeft           Kind = "node-left"            // a node that announced that it stops
-	NodeForgotten      Kind = "node-forgotten"       // an ephemeral node whose registration has ended
+	NodeDisconnected   Kind = "node-disconnected"    // a node
+	NodeLeft           Kind = "node-left"            // a node that announced its shutdown
+	NodeForgotten      Kind = "node-forgotten"       // an ephemeral node that was unregistered
 	NodeRefused        Kind = "node-refused"         // a node that cannot serve a revision
 	NodeNeedsFull      Kind = "node-needs-full"      // a node that could not apply a delta
-	NodeCopied         Kind = "node-copied"          // a node whose identity a second process uses
+	NodeCopied         Kind = "node-copied"          // a node whose identity is used by a second process
 	NodeInTrouble      Kind = "node-in-trouble"      // a node that reports a problem
 	NodeDraining       Kind = "node-draining"        // a node whose clients are being moved to other nodes
 	NodeUndrained      Kind = "node-undrained"       // a node that accepts clients again
@@ -38,24 +38,24 @@ const (
 	RevisionRestored   Kind = "revision-restored"    // the first revision of a new epoch
 	RevisionRefused    Kind = "revision-refused"     // a revision that was not committed
 	RevisionIncomplete Kind = "revision-incomplete"  // a revision that not every connected node served in time
-	RolloutWave        Kind = "rollout-wave"         // a revision that more nodes receive, in a rollout in waves
-	RolloutEnded       Kind = "rollout-ended"        // a revision whose rollout in waves has ended before all nodes had it
-	CertificateIssued  Kind = "certificate-issued"   // a name
-	CertificateFailed  Kind = "certificate-failed"   // a name, or the authority that cannot be used
-	CertificateEnding  Kind = "certificate-ending"   // the first name of a certificate that should have been renewed
+	RolloutWave        Kind = "rollout-wave"         // a revision whose rollout started a wave
+	RolloutEnded       Kind = "rollout-ended"        // a revision whose rollout stopped before reaching all nodes
+	CertificateIssued  Kind = "certificate-issued"   // a domain name
+	CertificateFailed  Kind = "certificate-failed"   // a domain name, or an unusable ACME server
+	CertificateEnding  Kind = "certificate-ending"   // the first name of a certificate overdue for renewal
 	BackendDown        Kind = "backend-down"         // a backend, as reported by one node
 	BackendUp          Kind = "backend-up"           // a backend, as reported by one node
 	BackendDrained     Kind = "backend-drained"      // a backend that an operator has taken out of rotation
-	BackendUndrained   Kind = "backend-undrained"    // a backend that gets requests again
-	MaintenanceBegun   Kind = "maintenance-begun"    // a route that is closed for a while
-	MaintenanceEnded   Kind = "maintenance-ended"    // a route that was opened before its time
+	BackendUndrained   Kind = "backend-undrained"    // a backend that is back in rotation
+	MaintenanceBegun   Kind = "maintenance-begun"    // a route that entered maintenance
+	MaintenanceEnded   Kind = "maintenance-ended"    // a route whose maintenance was ended early
 	DNSUpdated         Kind = "dns-updated"          // a name whose address records were changed
-	DNSFailed          Kind = "dns-failed"           // server.dns, whose records are not up to date
+	DNSFailed          Kind = "dns-failed"           // server.dns, whose records are out of date
 )
 
-// Event is one entry of the journal.
+// Event is a journal entry.
 type Event struct {
-	// Sequence counts the events of a journal from 1, without gaps.
+	// Sequence starts at 1 and has no gaps.
 	Sequence uint64
 	Time     time.Time
 	Kind     Kind
@@ -65,20 +65,20 @@ type Event struct {
 	Message string
 }
 
-// maxText bounds subject and message, in bytes: some contain text from nodes.
+// maxText limits the subject and message length in bytes, since they may contain text from nodes.
 const maxText = 1 << 10
 
-// Journal is safe for concurrent use. A nil Journal drops all events.
+// Journal is a ring buffer of events. It is safe for concurrent use. A nil Journal drops all events.
 type Journal struct {
 	now func() time.Time
 
 	mu      sync.Mutex // guards the fields below; never held during I/O
 	ring    []Event    // the event with sequence n is at (n-1) % len
 	last    uint64
-	changed chan struct{} // closed by the next Add; nil if no reader waits
+	changed chan struct{} // closed by the next Add; nil if no reader is waiting
 }
 
-// New returns a journal for the last size events, at least 1. now is the clock.
+// New returns a journal that keeps the last size events, or at least one.
 func New(size int, now func() time.Time) *Journal {
 	return &Journal{now: now, ring: make([]Event, max(size, 1))}
 }
@@ -99,8 +99,8 @@ func (j *Journal) Add(kind Kind, subject, message string) {
 	}
 }
 
-// Recent returns the newest events, oldest first, and the sequence number of the last one, or 0. limit bounds their
-// number; 0 means all.
+// Recent returns up to limit of the newest events, oldest first, and the last sequence number. A zero limit
+// returns all.
 func (j *Journal) Recent(limit int) (events []Event, last uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -111,7 +111,7 @@ func (j *Journal) Recent(limit int) (events []Event, last uint64) {
 	return j.since(j.last - n), j.last
 }
 
-// After returns the events after a sequence number, oldest first, and how many of them were already dropped.
+// After returns the events after a sequence number, oldest first, and the number already dropped.
 func (j *Journal) After(sequence uint64) (events []Event, missed uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -137,7 +137,7 @@ func (j *Journal) Changed() <-chan struct{} {
 // count returns the number of events in the journal. The caller holds mu.
 func (j *Journal) count() uint64 { return min(j.last, uint64(len(j.ring))) }
 
-// since copies the events after a sequence number, none of which may have been dropped. The caller holds mu.
+// since copies the events after a sequence number, which must all still be in the ring. The caller holds mu.
 func (j *Journal) since(sequence uint64) []Event {
 	events := make([]Event, 0, j.last-sequence)
 	for n := sequence; n < j.last; n++ {
@@ -146,5 +146,5 @@ func (j *Journal) since(sequence uint64) []Event {
 	return events
 }
 
-// Revision returns the subject of a revision's events.
+// Revision returns the event subject for a revision.
 func Revision(number uint64) string { return fmt.Sprintf("revision %d", number) }

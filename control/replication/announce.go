@@ -13,20 +13,20 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// Announcer keeps the addresses of this control up to date in the store, where the other controls read them.
+// Announcer keeps this control node's addresses up to date in the store, where its peers read them.
 type Announcer struct {
 	options Options
 	store   *store.Store
 
 	mu      sync.Mutex
-	checked string    // guarded by mu; the endpoint where checkDuplicate has found no copy
-	at      time.Time // guarded by mu; when
+	checked string    // endpoint last probed by checkDuplicate; guarded by mu
+	at      time.Time // time of that probe; guarded by mu
 }
 
 // NewAnnouncer returns an Announcer. It does not use o.Fleet.
 func NewAnnouncer(o Options) *Announcer { return &Announcer{options: o, store: o.Store} }
 
-// Record returns the record of this control as it should be stored.
+// Record returns this control node's up-to-date record.
 func (a *Announcer) Record() store.Server {
 	o := a.options
 	server, _ := a.store.Replica.Server(a.store.Replica.ID())
@@ -44,7 +44,7 @@ func (a *Announcer) Record() store.Server {
 	return server
 }
 
-// put writes this control's record if it differs from the stored one.
+// put stores this control node's record if it has changed.
 func (a *Announcer) put(ctx context.Context) error {
 	own := a.Record()
 	if known, ok := a.store.Replica.Server(own.ID); ok && known == own || own.RaftAddress == "" {
@@ -54,16 +54,16 @@ func (a *Announcer) put(ctx context.Context) error {
 }
 
 const (
-	// announceInterval is how often the stored record is compared with the current addresses.
+	// announceInterval is the interval for checking the stored record against the current addresses.
 	announceInterval = 2 * time.Second
-	// searchInterval is the same while there is no leader.
+	// searchInterval replaces announceInterval while there is no leader.
 	searchInterval = 500 * time.Millisecond
-	// announceTimeout bounds one announcement. Some addresses may no longer exist.
+	// announceTimeout bounds one announcement, since some addresses may no longer exist.
 	announceTimeout = time.Second
 )
 
-// Run keeps this control's record up to date until ctx ends. After a change of address the leader cannot reach this
-// control, and this control does not find the leader: then the record goes through any other control.
+// Run keeps this control node's record up to date until ctx is done. After an address change, the leader
+// cannot reach this replica, which in turn cannot learn the leader; the record is then sent through any peer.
 func (a *Announcer) Run(ctx context.Context) {
 	logged := false
 	for ctx.Err() == nil {
@@ -71,15 +71,15 @@ func (a *Announcer) Run(ctx context.Context) {
 		if _, led := a.store.Replica.Leader(); !led {
 			interval = searchInterval
 		}
-		if err := a.checkDuplicate(ctx); err != nil { // the other one was started first, after this one had been stopped
+		if err := a.checkDuplicate(ctx); err != nil { // a copy may have started while this process was down
 			a.options.OnBroken(err)
 			return
 		}
 		attempt, cancel := context.WithTimeout(ctx, interval)
 		if err := a.put(attempt); err != nil && ctx.Err() == nil {
-			a.options.Logger.Debug("cannot store the addresses of this control; sending them to another control", "error", err)
+			a.options.Logger.Debug("cannot store this control node's addresses; sending them to its peers", "error", err)
 			if _, err := a.SendToOthers(ctx); err != nil && !logged {
-				a.options.Logger.Error("the other controls reject this control", "error", err)
+				a.options.Logger.Error("the other control nodes reject this control node", "error", err)
 				logged = true
 			}
 		}
@@ -88,9 +88,10 @@ func (a *Announcer) Run(ctx context.Context) {
 	}
 }
 
-// SendToOthers sends this control's addresses to the other controls until one has stored them. The others use the
-// addresses, too, until a leader has stored them. It returns how many responded; all of them if one stored the record,
-// since a majority is then connected. It fails with [ErrRemoved] and [ErrDuplicateIdentity].
+// SendToOthers announces this control node's addresses to all peers until one stores them. Peers use the
+// addresses even before a leader has stored them. It returns the number of peers that responded, or the total
+// if one stored the record, since that implies a quorum. It may return [ErrRemoved] or
+// [ErrDuplicateIdentity].
 func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
 	if err := a.checkDuplicate(ctx); err != nil {
 		return 0, err
@@ -132,8 +133,8 @@ func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
 	return len(responded), nil
 }
 
-// confirm sends this control's addresses to the other controls, although the local record has them. If another process uses this identity, they say so,
-// and this control ends.
+// confirm announces the addresses even though the local record is current. If the peers report a duplicate
+// identity, it calls OnBroken.
 func (a *Announcer) confirm(ctx context.Context) {
 	if _, err := a.SendToOthers(ctx); errors.Is(err, ErrDuplicateIdentity) {
 		a.options.OnBroken(err)
@@ -148,8 +149,9 @@ func (a *Announcer) announcement() *replicav1.AnnounceRequest {
 	}
 }
 
-// checkDuplicate returns [ErrDuplicateIdentity] if a control with this identity runs at the address that is stored for this one. It must be known
-// before the others use the new address. Usually the control has moved, and nothing responds there.
+// checkDuplicate returns [ErrDuplicateIdentity] if a process with this identity is running at the stored
+// address. It must run before peers adopt the new address. Usually the control node has moved and nothing
+// responds.
 func (a *Announcer) checkDuplicate(ctx context.Context) error {
 	stored, ok := a.store.Replica.Server(a.store.Replica.ID())
 	if !ok || stored.Endpoint == "" || stored.Endpoint == a.options.Endpoint {
@@ -163,11 +165,11 @@ func (a *Announcer) checkDuplicate(ctx context.Context) error {
 	if err := a.options.Peers.Announce(ctx, stored.Endpoint, a.announcement()); errors.Is(err, ErrDuplicateIdentity) {
 		return fmt.Errorf("control %q at %s: %w", stored.Name, stored.Endpoint, err)
 	}
-	return nil // a control that responds otherwise has another identity
+	return nil // any other responder has a different identity
 }
 
-// endpointsOf returns where other controls may be, with the name of the control that is expected there: at their last
-// known addresses, and where gossip has seen them. Those of the options have no name.
+// endpointsOf maps candidate peer endpoints to the name expected there. Candidates are the last known
+// addresses, those seen in gossip, and JoinEndpoints, which have no name.
 func (a *Announcer) endpointsOf(others []store.Server) map[string]string {
 	endpoints := map[string]string{}
 	for _, endpoint := range a.options.JoinEndpoints {
@@ -189,8 +191,8 @@ func (a *Announcer) endpointsOf(others []store.Server) map[string]string {
 	return endpoints
 }
 
-// memberEndpoint returns the address that a control has announced in gossip. A control cannot announce it while the
-// cluster has a member of 0.1.0: then it is probably at its gossip host.
+// memberEndpoint returns a control node's endpoint as announced in gossip. Endpoints are not announced while
+// the cluster has a 0.1.0 member; the gossip host is then the best guess.
 func memberEndpoint(member Member, last store.Server) string {
 	host, _, err := net.SplitHostPort(member.Address)
 	_, port, errLast := net.SplitHostPort(last.Endpoint)
@@ -200,8 +202,8 @@ func memberEndpoint(member Member, last store.Server) string {
 	return net.JoinHostPort(host, port)
 }
 
-// checkInterval is how long checkDuplicate does not ask again at an address. A vanished one costs announceTimeout, and after a move of all controls that
-// would delay the election.
+// checkInterval is the minimum time between probes of one address. Probing a vanished address takes
+// announceTimeout, which would delay the election after all control nodes have moved.
 const checkInterval = 30 * time.Second
 
 func (a *Announcer) mayCheck(endpoint string) bool {

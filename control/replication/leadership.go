@@ -11,16 +11,16 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// ErrNotLeader is returned for a write when another control leads, or none does.
-var ErrNotLeader = errors.New("this control is not the leader")
+// ErrNotLeader is returned for a write when another control node is the leader, or there is no leader.
+var ErrNotLeader = errors.New("this control node is not the leader")
 
-// Leadership reports which controls the cluster has, which one leads, and whether this one can write. It is safe for
-// concurrent use.
+// Leadership reports the cluster's control nodes, its leader, and whether this control node can write. It is
+// safe for concurrent use.
 type Leadership struct {
 	store    *store.Store
-	endpoint string // this control's own
+	endpoint string // local API endpoint
 	now      func() time.Time
-	since    atomic.Pointer[time.Time] // when this control became the leader; nil: it follows, or RunLeader has not run yet
+	since    atomic.Pointer[time.Time] // start of leadership; nil on a follower or before RunLeader notices
 }
 
 // NewLeadership returns a Leadership, which [Replicas.RunLeader] keeps up to date.
@@ -28,10 +28,10 @@ func NewLeadership(o Options) *Leadership {
 	return &Leadership{store: o.Store, endpoint: o.Endpoint, now: o.Now}
 }
 
-// IsLeader reports whether this control is the leader, which decides every write.
+// IsLeader reports whether this control node is the leader.
 func (l *Leadership) IsLeader() bool { return l.store.IsLeader() }
 
-// Leader returns the endpoint of the leader. It is empty when there is no leader and when this control leads.
+// Leader returns the leader's endpoint, or "" if there is no leader or this is the leader.
 func (l *Leadership) Leader() string {
 	leader, ok := l.store.Replica.Leader()
 	if !ok || leader.ID == l.store.Replica.ID() {
@@ -40,14 +40,14 @@ func (l *Leadership) Leader() string {
 	return leader.Endpoint
 }
 
-// Changed returns a channel that is closed at the next change of the store; a new leader is one.
+// Changed returns a channel that is closed at the next store or leader change.
 func (l *Leadership) Changed() <-chan struct{} { return l.store.Changed() }
 
-// Replicated reports whether the cluster has other controls.
+// Replicated reports whether the cluster has other control nodes.
 func (l *Leadership) Replicated() bool { return len(l.store.Replica.OtherServers()) > 0 }
 
-// IsStandalone reports whether this is the cluster's only control node. No other can then make a conflicting decision, so it may
-// roll back nodes while its disk keeps it from being the leader.
+// IsStandalone reports whether this is the cluster's only control node. With no peer to make a conflicting
+// decision, it may roll back nodes even while a disk error prevents it from leading.
 func (l *Leadership) IsStandalone() bool {
 	return !l.Replicated() && slices.Equal(l.store.Replica.Voters(), []string{l.store.Replica.ID()})
 }
@@ -55,16 +55,18 @@ func (l *Leadership) IsStandalone() bool {
 // DirectsNodes reports whether this control node decides what the nodes serve. It may be unable to write.
 func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.IsStandalone() }
 
-// IsFollower reports whether this control is a follower: it knows the state of its own nodes only, the leader that of all.
+// IsFollower reports whether this control node is a follower, and so knows only its own nodes' state.
 func (l *Leadership) IsFollower() bool { return l.Replicated() && !l.store.IsLeader() }
 
-// DiskError returns why this control cannot write to its disk, or nil. It still serves nodes, and recovers by itself.
+// DiskError returns the current disk write error, or nil. The control node keeps serving nodes and recovers
+// automatically.
 func (l *Leadership) DiskError() error { return l.store.Replica.DiskError() }
 
-// Stalled reports whether this control is a follower whose disk does not take the leader's writes.
+// Stalled reports whether this is a follower that cannot store the leader's writes.
 func (l *Leadership) Stalled() bool { return l.store.Replica.DiskError() != nil && l.Leader() != "" }
 
-// LeaderSince returns when this control became the leader, or now if RunLeader has not recorded it yet.
+// LeaderSince returns when this control node became the leader, or the current time if RunLeader has not
+// recorded it yet.
 func (l *Leadership) LeaderSince() time.Time {
 	if since := l.since.Load(); since != nil {
 		return *since
@@ -72,7 +74,7 @@ func (l *Leadership) LeaderSince() time.Time {
 	return l.now()
 }
 
-// Confirm returns nil once this control leads and its store holds every committed write.
+// Confirm verifies that this control node is the leader and has applied all committed writes.
 func (l *Leadership) Confirm(ctx context.Context) error {
 	switch {
 	case !l.store.IsLeader():
@@ -86,7 +88,8 @@ func (l *Leadership) Confirm(ctx context.Context) error {
 	return nil
 }
 
-// NotLeaderError returns the reason why this control is not the leader. Without other controls it can only be the disk.
+// NotLeaderError explains why this control node is not the leader. Without peers, the only possible cause is
+// the disk.
 func (l *Leadership) NotLeaderError() error {
 	if problem := l.store.Replica.DiskError(); problem != nil && !l.Replicated() {
 		return problem
@@ -94,7 +97,7 @@ func (l *Leadership) NotLeaderError() error {
 	return ErrNotLeader
 }
 
-// Endpoints returns the endpoints of all controls, this one first.
+// Endpoints returns all control node endpoints, starting with the local one.
 func (l *Leadership) Endpoints() []string {
 	out := []string{l.endpoint}
 	for _, other := range l.store.Replica.OtherServers() {
@@ -105,7 +108,7 @@ func (l *Leadership) Endpoints() []string {
 	return out
 }
 
-// GossipSeeds returns the gossip addresses of the other controls.
+// GossipSeeds returns the gossip addresses of the other control nodes.
 func (l *Leadership) GossipSeeds() (seeds []string) {
 	for _, other := range l.store.Replica.OtherServers() {
 		if other.GossipAddress != "" {

@@ -7,18 +7,19 @@ import (
 	"sync"
 )
 
-// ErrInterrupted ends a dry run because an apply has begun.
-var ErrInterrupted = errors.New("an apply has begun; try again when it has ended")
+// ErrInterrupted is the cause of a dry run's cancellation by an apply.
+var ErrInterrupted = errors.New("an apply has started; try again when it has finished")
 
-// Lock makes applies, restores and joins of controls exclude each other: while one holds it, the active revision
-// does not change under it. A dry run holds it too, because nodes prepare one bundle at a time, but gives way to all others.
+// Lock serializes applies, restores and control node joins, so that the active revision is stable for the
+// holder. Dry runs also hold it, because nodes prepare one bundle at a time, but are preempted by any other
+// caller.
 type Lock struct {
 	held       chan struct{} // capacity 1
 	leadership *Leadership
 
 	mu        sync.Mutex
-	waiting   int                     // how many wait for the lock, apart from dry runs
-	interrupt context.CancelCauseFunc // of the dry run that holds it; nil: there is none
+	waiting   int                     // number of waiters, excluding dry runs
+	interrupt context.CancelCauseFunc // cancels the dry run holding the lock, or nil
 }
 
 // NewLock returns an unlocked Lock.
@@ -26,14 +27,15 @@ func NewLock(l *Leadership) *Lock {
 	return &Lock{held: make(chan struct{}, 1), leadership: l}
 }
 
-// Acquire waits for the lock, and until this control has confirmed that it leads. It ends a dry run. An error means that nothing was changed.
+// Acquire takes the lock, preempting a dry run, and confirms leadership. An error means that nothing was
+// changed.
 func (l *Lock) Acquire(ctx context.Context) (release func(), err error) {
 	l.wait(1)
 	defer l.wait(-1)
 	return l.take(ctx)
 }
 
-// wait counts who waits for the lock, and ends a dry run that holds it.
+// wait adjusts the waiter count and, if it is positive, cancels any dry run that holds the lock.
 func (l *Lock) wait(more int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -42,7 +44,8 @@ func (l *Lock) wait(more int) {
 	}
 }
 
-// AcquireFor is acquire for an apply or its dry run. The context of a dry run ends with ErrInterrupted as soon as another call wants the lock.
+// AcquireFor is Acquire for an apply or a dry run. A dry run's context is canceled with ErrInterrupted as
+// soon as another caller wants the lock.
 func (l *Lock) AcquireFor(ctx context.Context, dryRun bool) (during context.Context, release func(), err error) {
 	if !dryRun {
 		release, err = l.Acquire(ctx)
@@ -59,7 +62,7 @@ func (l *Lock) AcquireFor(ctx context.Context, dryRun bool) (during context.Cont
 		l.interrupt = f
 	}
 	set(interrupt)
-	l.wait(0) // an apply may have come before
+	l.wait(0) // an apply may already be waiting
 	return during, func() {
 		set(nil)
 		interrupt(nil)
@@ -72,7 +75,7 @@ func (l *Lock) take(ctx context.Context) (release func(), err error) {
 	case l.held <- struct{}{}:
 		release = func() { <-l.held }
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for another apply to end: %w", context.Cause(ctx))
+		return nil, fmt.Errorf("wait for another apply to finish: %w", context.Cause(ctx))
 	}
 	if ctx.Err() != nil { // select chooses at random when both are ready
 		release()
@@ -85,7 +88,7 @@ func (l *Lock) take(ctx context.Context) (release func(), err error) {
 	return release, nil
 }
 
-// TryAcquire takes the lock if it is free. It does not confirm that this control leads.
+// TryAcquire takes the lock if it is free. It does not confirm leadership.
 func (l *Lock) TryAcquire() (release func(), ok bool) {
 	select {
 	case l.held <- struct{}{}:

@@ -17,16 +17,16 @@ import (
 )
 
 var (
-	// ErrControlRunning is returned when a connected control has the name.
-	ErrControlRunning = errors.New("a control of that name is running")
-	// ErrControlNotFound is returned for a name that no control has.
-	ErrControlNotFound = errors.New("there is no control of that name")
+	// ErrControlRunning is returned when a connected control node has the name.
+	ErrControlRunning = errors.New("a control node with that name is running")
+	// ErrControlNotFound is returned for an unknown control node name.
+	ErrControlNotFound = errors.New("there is no such control node")
 )
 
 // Presence reports which control nodes are connected.
 type Presence interface {
 	DisconnectedControls() []string
-	// ControlWait returns how much longer a control node may need to reconnect after an election.
+	// ControlWait returns the remaining time for control nodes to reconnect after an election.
 	ControlWait() time.Duration
 	// Await waits up to limit while missing returns true.
 	Await(ctx context.Context, limit time.Duration, missing func() bool) error
@@ -38,7 +38,7 @@ type Tokens interface {
 	RedeemForControl(ctx context.Context, token string, n store.Node, joinID []byte) error
 }
 
-// Membership adds controls to the cluster and removes them.
+// Membership adds and removes control nodes.
 type Membership struct {
 	options     Options
 	store       *store.Store
@@ -51,7 +51,7 @@ type Membership struct {
 	checkJoin   func() error
 }
 
-// NewMembership returns a Membership. checkJoin returns an error while no control node may join.
+// NewMembership returns a Membership. checkJoin returns an error while joins are blocked.
 func NewMembership(
 	o Options, ca *identity.CA, a *Announcer, lock *Lock, p Presence, t Tokens, checkJoin func() error,
 ) *Membership {
@@ -61,7 +61,7 @@ func NewMembership(
 	}
 }
 
-// Join adds a control that has a control token. The response contains the secrets of the cluster.
+// Join admits a control node that presents a control token. The response contains the cluster's secrets.
 func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	if err := identity.CheckToken(r.GetToken(), identity.TokenControl, m.tokens.Record); err != nil {
 		audit.Describe(ctx, "control %.80q, token %.80q", r.GetName(), identity.TokenID(r.GetToken()))
@@ -72,8 +72,7 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	if err := identity.CheckName(r.GetName()); err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
-	// The first control to join interrupts this one's leadership for a moment, which would end an apply or another
-	// join.
+	// The first join briefly interrupts leadership, which would abort an apply or another join.
 	release, err := m.rolloutLock.Acquire(ctx)
 	if err != nil {
 		return nil, err
@@ -92,7 +91,8 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	if err != nil {
 		return nil, err
 	}
-	if err := m.tokens.RedeemForControl(ctx, r.GetToken(), store.Node{Name: r.GetName(), Enrolled: m.options.Now()}, r.GetRequestId()); err != nil {
+	joiner := store.Node{Name: r.GetName(), Enrolled: m.options.Now()}
+	if err := m.tokens.RedeemForControl(ctx, r.GetToken(), joiner, r.GetRequestId()); err != nil {
 		return nil, err
 	}
 	if err := m.announcer.put(ctx); err != nil {
@@ -106,7 +106,7 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	if err != nil {
 		return nil, fmt.Errorf("add control %q: %w", r.GetName(), err)
 	}
-	m.options.Logger.Info("control joins", "control", r.GetName(), "id", id, "token", identity.TokenID(r.GetToken()))
+	m.options.Logger.Info("control node is joining", "control", r.GetName(), "id", id, "token", identity.TokenID(r.GetToken()))
 	response := &fleetv1.JoinResponse{ServerId: id}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		response.Identity = append(response.Identity, &fleetv1.SecretFile{Name: name, Data: files[name]})
@@ -114,16 +114,16 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	return response, nil
 }
 
-// checkNameFree returns [ErrControlRunning] if a connected control has the name; a disconnected one can be replaced.
-// After an election it first waits for the control to reconnect.
+// checkNameFree returns [ErrControlRunning] if a connected control node has the name; a disconnected one can
+// be replaced. After an election, it first allows time to reconnect.
 func (m *Membership) checkNameFree(ctx context.Context, name string) error {
-	taken := fmt.Errorf("%q: %w; give each control a --name of its own", name, ErrControlRunning)
+	taken := fmt.Errorf("%q: %w; give each control node a unique --name", name, ErrControlRunning)
 	if name == m.options.Name {
 		return taken
 	}
 	disconnected := func() bool { return slices.Contains(m.presence.DisconnectedControls(), name) }
 	if err := m.presence.Await(ctx, m.presence.ControlWait(), disconnected); err != nil {
-		return fmt.Errorf("wait for the control that has the name: %w", err)
+		return fmt.Errorf("wait for the control node with that name: %w", err)
 	}
 	for _, f := range m.fleet.Followers() {
 		if server, ok := m.store.Replica.Server(f.ID); ok && server.Name == name {
@@ -133,16 +133,17 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 	return nil
 }
 
-// Remove removes a stopped control from the cluster, and revokes its certificate. It returns the ids of the tokens in its data
-// directory. They stay valid, like the admin context there: operators and machines use copies of them, and with the
-// authority's key in that directory others can be made anyway. Remove fails with [ErrControlNotFound], [ErrControlRunning] and [ErrNotLeader].
+// Remove removes a stopped control node and revokes its certificate. It returns the IDs of the tokens in its
+// data directory. These and its admin context remain valid, because copies are in use elsewhere and the CA
+// key in that directory could issue new credentials anyway. Remove may return [ErrControlNotFound],
+// [ErrControlRunning] or [ErrNotLeader].
 func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, err error) {
 	audit.Describe(ctx, "control %.80q", name)
 	if err := m.checkNameFree(ctx, name); err != nil {
-		return nil, fmt.Errorf("%w: stop it first, and, if it is the leader, wait until another control leads", err)
+		return nil, fmt.Errorf("%w: stop it first and, if it is the leader, wait for a new leader", err)
 	}
 	if slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == name }) {
-		// First, so that a failure in between leaves no valid certificate.
+		// Revoke first, so that a partial failure leaves no valid certificate.
 		if err := m.revokeCertificate(audit.WithoutNote(ctx), name); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of control %q, which was not removed: %w", name, err)
 		}
@@ -159,24 +160,24 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	case errors.Is(err, store.ErrNotLeader):
 		return nil, fmt.Errorf("%w: %w", ErrNotLeader, err)
 	case err == nil:
-		m.options.Logger.Info("removed a control", "control", name)
+		m.options.Logger.Info("removed a control node", "control", name)
 	}
 	return tokens, err
 }
 
-// ControlRevocation is the name of the revocation of a removed control, which cannot be the name of a context. Controls of
-// 0.1.0 store this revocation, too, and have no use for it.
+// ControlRevocation returns the revocation name for a removed control node. It cannot collide with a context
+// name, and 0.1.0 stores and ignores it.
 func ControlRevocation(name string) string { return "control:" + name }
 
 func (m *Membership) revokeCertificate(ctx context.Context, name string) error {
 	now := m.options.Now()
-	// Its copy of the authority's key can issue certificates for as long as that authority is valid.
+	// Its copy of the CA key can issue certificates until the CA expires.
 	r := store.Revocation{Name: ControlRevocation(name), Until: now, Ends: m.ca.Expires()}
 	return m.store.RevokeContext(ctx, r, now)
 }
 
-// Check fails for the certificate of a control that was removed, unless a control of that name has joined since: with
-// [ErrRemoved] at the leader, and with [ErrNotLeader] at a follower.
+// Check rejects the certificate of a removed control node, unless one with the same name has joined since. It
+// returns [ErrRemoved] on the leader and [ErrNotLeader] on a follower.
 func (m *Membership) Check(peer identity.Peer) error {
 	if peer.Role != identity.RoleControl {
 		return nil
@@ -188,29 +189,30 @@ func (m *Membership) Check(peer identity.Peer) error {
 	case m.store.IsLeader():
 		return fmt.Errorf("%q: %w", peer.Name, ErrRemoved)
 	}
-	// A follower may not have applied that the control joined again, and a control ends when it was removed.
-	return fmt.Errorf("%q: %w, and knows only that the control was removed", peer.Name, ErrNotLeader)
+	// A follower may not have applied a rejoin yet, and ErrRemoved would make the peer exit.
+	return fmt.Errorf("%q: %w, and knows only that the peer was removed", peer.Name, ErrNotLeader)
 }
 
-// UpdateAddresses stores the addresses that another control has announced. name is the one in that control's
-// certificate.
+// UpdateAddresses stores the addresses announced by a peer. name comes from the peer's certificate.
 func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replicav1.AnnounceRequest) error {
 	known, ok := m.store.Replica.Server(r.GetServerId())
 	switch {
 	case r.GetServerId() == m.store.Replica.ID() && r.GetInstance() != m.options.Instance && r.GetInstance() != "":
-		m.options.Logger.Error("refused a control that was started with a copy of this one's data directory", "address", r.GetEndpoint())
+		m.options.Logger.Error("rejected a control node that was started with a copy of this data directory",
+			"address", r.GetEndpoint())
 		return ErrDuplicateIdentity
 	case !ok && m.store.IsLeader():
 		return fmt.Errorf("%q: %w", name, ErrRemoved)
 	case !ok: // a follower may not have applied the join yet
-		return fmt.Errorf("%q: %w, and does not know the control", name, ErrNotLeader)
+		return fmt.Errorf("%q: %w, and does not know the peer", name, ErrNotLeader)
 	case known.Name != name:
 		return fmt.Errorf("%q: %w", name, ErrControlNotFound)
 	}
 	if err := m.checkPrevious(ctx, known.Endpoint, r); err != nil {
 		return err
 	}
-	known.RaftAddress, known.Endpoint, known.GossipAddress, known.Version = r.GetRaftAddress(), r.GetEndpoint(), r.GetGossipAddress(), r.GetVersion()
+	known.RaftAddress, known.Endpoint = r.GetRaftAddress(), r.GetEndpoint()
+	known.GossipAddress, known.Version = r.GetGossipAddress(), r.GetVersion()
 	known.CommandVersion = store.ReportedVersion(r.GetCommandVersion())
 	if err := m.store.Membership.OverrideAddresses(known); err != nil {
 		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
@@ -218,13 +220,13 @@ func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replic
 	return m.store.Membership.PutServer(ctx, known)
 }
 
-// checkPrevious returns [ErrDuplicateIdentity] if the control that announces new addresses also runs at the previous one. Usually it has moved, and nothing responds
-// there.
+// checkPrevious returns [ErrDuplicateIdentity] if the announcing control node is also running at its previous
+// endpoint. Usually it has moved and nothing responds.
 func (m *Membership) checkPrevious(ctx context.Context, endpoint string, r *replicav1.AnnounceRequest) error {
 	if endpoint == "" || endpoint == r.GetEndpoint() || endpoint == m.options.Endpoint || r.GetInstance() == "" {
 		return nil
 	}
-	if _, led := m.store.Replica.Leader(); !led { // all may have moved, and an election waits for the new addresses
+	if _, led := m.store.Replica.Leader(); !led { // all may have moved, and the election needs the new addresses
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout/2)
@@ -235,5 +237,5 @@ func (m *Membership) checkPrevious(ctx context.Context, endpoint string, r *repl
 	return nil
 }
 
-// ControlAuthor is the author of the tokens and of the admin context in a control's data directory.
+// ControlAuthor returns the author name for the tokens and admin context in a control node's data directory.
 func ControlAuthor(name string) string { return "control " + name }

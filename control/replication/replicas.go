@@ -11,13 +11,13 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Replicas runs the streams between the controls: each follower keeps one to the leader.
+// Replicas runs the streams from each follower to the leader.
 type Replicas struct {
 	announcer  *Announcer
 	store      *store.Store
 	fleet      *fleet.Fleet
 	leadership *Leadership
-	peers      Peers // nil: this control has no others
+	peers      Peers // nil without replication
 	now        func() time.Time
 	logger     *slog.Logger
 }
@@ -27,8 +27,8 @@ func NewReplicas(o Options, l *Leadership, a *Announcer) *Replicas {
 	return &Replicas{announcer: a, store: o.Store, fleet: o.Fleet, leadership: l, peers: o.Peers, now: o.Now, logger: o.Logger}
 }
 
-// RunLeader notices when this control becomes the leader or stops being it, and gives followers their vote while it
-// leads. It returns when ctx ends.
+// RunLeader tracks leadership changes and, on the leader, promotes followers to voters. It returns when ctx
+// is done.
 func (r *Replicas) RunLeader(ctx context.Context) {
 	fleetChanged, stop := r.fleet.Watch()
 	defer stop()
@@ -40,11 +40,11 @@ func (r *Replicas) RunLeader(ctx context.Context) {
 		case now && !leads:
 			since := r.now()
 			r.leadership.since.Store(&since)
-			r.logger.Info("this control leads")
+			r.logger.Info("this control node is now the leader")
 		case !now && leads:
 			r.leadership.since.Store(nil)
 			r.fleet.DisconnectFollowers()
-			r.logger.Info("this control is no longer the leader")
+			r.logger.Info("this control node is no longer the leader")
 		}
 		if leads = now; leads {
 			r.promoteFollowers(ctx)
@@ -58,10 +58,10 @@ func (r *Replicas) RunLeader(ctx context.Context) {
 	}
 }
 
-// maxVoterLag is how many log entries a follower may lack when it gets its vote.
+// maxVoterLag is the maximum replication lag, in log entries, at which a follower is promoted.
 const maxVoterLag = 16
 
-// promoteFollowers gives a vote to each follower that has joined and caught up.
+// promoteFollowers promotes each nonvoter that has caught up.
 func (r *Replicas) promoteFollowers(ctx context.Context) {
 	applied, _ := r.store.Replica.Applied()
 	voters := r.store.Replica.Voters()
@@ -71,13 +71,13 @@ func (r *Replicas) promoteFollowers(ctx context.Context) {
 			continue
 		}
 		if err := r.store.Membership.Promote(ctx, f.ID); err != nil {
-			r.logger.Warn("cannot give a control its vote yet", "id", f.ID, "error", err)
+			r.logger.Warn("cannot promote a control node to voter yet", "id", f.ID, "error", err)
 		}
 	}
 }
 
-// recordVersion corrects the record of a follower that was upgraded or went back. A control of 0.1.0 neither
-// reports its version nor keeps those of the others in its snapshots.
+// recordVersion updates the record of an upgraded or downgraded follower. 0.1.0 neither reports its version
+// nor preserves its peers' versions in snapshots.
 func (r *Replicas) recordVersion(ctx context.Context, f fleet.Follower) {
 	server, ok := r.store.Replica.Server(f.ID)
 	reads := store.ReportedVersion(f.CommandVersion)
@@ -86,11 +86,11 @@ func (r *Replicas) recordVersion(ctx context.Context, f fleet.Follower) {
 	}
 	server.CommandVersion = reads
 	if err := r.store.Membership.PutServer(ctx, server); err != nil {
-		r.logger.Warn("cannot store the version of a control yet", "control", server.Name, "error", err)
+		r.logger.Warn("cannot store a control node's version yet", "control", server.Name, "error", err)
 	}
 }
 
-// ServeFollower serves a follower's stream while this control leads. name is the one in the follower's certificate.
+// ServeFollower serves a follower's stream on the leader. name comes from the follower's certificate.
 func (r *Replicas) ServeFollower(name string, stream fleet.FollowerStream) error {
 	if !r.store.IsLeader() {
 		return ErrNotLeader
@@ -98,17 +98,17 @@ func (r *Replicas) ServeFollower(name string, stream fleet.FollowerStream) error
 	return r.fleet.ServeFollower(name, stream)
 }
 
-// Write appends a follower's command to the log. It fails with [store.ErrNotLeader].
+// Write appends a follower's command to the log. It may return [store.ErrNotLeader].
 func (r *Replicas) Write(ctx context.Context, command []byte) error {
 	return r.store.Replica.ApplyCommand(ctx, command)
 }
 
-// followPause is the pause before the next attempt to reach the leader.
+// followPause is the delay between attempts to reach the leader.
 const followPause = 20 * time.Millisecond
 
-// FollowLeader keeps a stream to the current leader, if that is another control, until ctx ends.
+// FollowLeader maintains a stream to the leader while this control node is a follower, until ctx is done.
 func (r *Replicas) FollowLeader(ctx context.Context) {
-	short := 0 // streams in succession that ended at once
+	short := 0 // consecutive short-lived streams
 	for ctx.Err() == nil {
 		changed := r.store.Changed()
 		leader, ok := r.store.Replica.Leader()
@@ -126,7 +126,7 @@ func (r *Replicas) FollowLeader(ctx context.Context) {
 		if short++; time.Since(began) > shortStream {
 			short = 0
 		}
-		if short >= maxShortStreams { // a copy of this control may take the stream again and again
+		if short >= maxShortStreams { // a copy of this control node may be stealing the stream
 			r.announcer.confirm(ctx)
 			pause(ctx, shortStream)
 		}
@@ -134,12 +134,12 @@ func (r *Replicas) FollowLeader(ctx context.Context) {
 }
 
 const (
-	// shortStream is how long a stream to the leader lasts at least, unless something is wrong.
+	// shortStream is the minimum lifetime of a healthy stream to the leader.
 	shortStream     = time.Second
 	maxShortStreams = 3
 )
 
-// follow keeps one stream to a leader until it breaks or another control leads.
+// follow runs one stream until it breaks or the leader changes.
 func (r *Replicas) follow(ctx context.Context, leader store.Server) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -153,7 +153,7 @@ func (r *Replicas) follow(ctx context.Context, leader store.Server) error {
 		for ctx.Err() == nil {
 			changed := r.store.Changed()
 			if now, ok := r.store.Replica.Leader(); ok && (now.ID != leader.ID || now.Endpoint != leader.Endpoint) {
-				end(errors.New("another control leads"))
+				end(errors.New("the leader changed"))
 				return
 			}
 			select {
@@ -162,7 +162,11 @@ func (r *Replicas) follow(ctx context.Context, leader store.Server) error {
 			}
 		}
 	}()
-	err = r.fleet.FollowLeader(ctx, r.store.Replica.ID(), func() uint64 { applied, _ := r.store.Replica.Applied(); return applied }, stream)
+	applied := func() uint64 {
+		index, _ := r.store.Replica.Applied()
+		return index
+	}
+	err = r.fleet.FollowLeader(ctx, r.store.Replica.ID(), applied, stream)
 	end(err)
 	<-watching
 	return err

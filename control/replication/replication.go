@@ -1,5 +1,5 @@
-// Package replication coordinates the control nodes of a cluster: which one leads, the follower streams, joins and removals,
-// and address announcements. The replicated log itself is in control/store.
+// Package replication coordinates a cluster's control nodes: leadership, follower streams, joins, removals
+// and address announcements. The replicated log itself is in package store.
 package replication
 
 import (
@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Options describe this control node to the other ones. All parts of the package share them.
+// Options describe the local control node. They are shared by all types in the package.
 type Options struct {
 	Store *store.Store
 	Fleet *fleet.Fleet
@@ -18,9 +18,10 @@ type Options struct {
 	Name, Version string
 	// Instance identifies this process, so that a copy of its data directory is detected.
 	Instance string
-	// Endpoint is the API address, and RaftAddress the address of the log.
+	// Endpoint is the API address, and RaftAddress is the raft listener's address.
 	Endpoint, RaftAddress string
-	// GossipAddress returns this control node's gossip address, and Controls the other control nodes in gossip. Both may be nil.
+	// GossipAddress returns this control node's gossip address, and Controls the other control nodes in
+	// gossip. Both may be nil.
 	GossipAddress func() string
 	Controls      func() []Member
 
@@ -35,13 +36,13 @@ type Options struct {
 	Now    func() time.Time
 }
 
-// Member is a node or control as gossip sees it.
+// Member is a gossip member, either a node or a control node.
 type Member struct {
 	Name    string
 	Address string
 	// State is alive, suspect, dead or left.
 	State string
-	// Endpoint is a control's host:port for nodes, operators and other controls. "": not announced.
+	// Endpoint is a control node's API host:port, or "" if it was not announced.
 	Endpoint string
 }
 

@@ -16,13 +16,13 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// minArchivedBytes is the smallest size in memory at which an old revision is archived. 200 smaller ones take at most 3
-// MiB.
+// minArchivedBytes is the in-memory size at which a past revision is archived. 200 smaller revisions use at
+// most 3 MiB.
 const minArchivedBytes = 16 << 10
 
-// archive moves old revisions from the heap to unlinked files. The files repeat what the log and its snapshots hold and
-// are written again at each start, so a crash cannot leave a wrong one behind. They are encrypted, because they hold
-// private keys; this also detects damage.
+// archive moves past revisions from the heap to unlinked files. The files duplicate the log and its snapshots
+// and are rewritten at every start, so a crash cannot leave a stale file. They contain private keys and are
+// encrypted, which also detects corruption.
 type archive struct {
 	dir  string
 	seal *sealer
@@ -34,25 +34,26 @@ type archiveError struct {
 }
 
 func (e *archiveError) Error() string {
-	return fmt.Sprintf("revision %d cannot be read from this control's disk: %v; restart this control, which reads it from the log again", e.revision, e.err)
+	return fmt.Sprintf("cannot read revision %d from disk: %v; restart this control node to rebuild it from the log",
+		e.revision, e.err)
 }
 
 func (e *archiveError) Unwrap() error { return e.err }
 
-// put returns v with its content in a file. It returns v unchanged if v is small or the disk refuses the file.
+// put returns a copy of v whose content is in a file. It returns v itself if v is small or the write fails.
 func (a *archive) put(v *version) *version {
 	if a == nil || v.file != nil || v.heapBytes() < minArchivedBytes {
 		return v
 	}
-	seal := a.seal.fixed() // the file outlives the keys of the store
+	seal := a.seal.fixed() // the file outlives a key rotation
 	file, err := a.write(v, seal)
 	if err != nil {
-		return v // the next commit tries again
+		return v // retried at the next commit
 	}
 	return &version{Revision: v.Revision, bytes: v.bytes, file: file, seal: seal}
 }
 
-// putAll archives all versions. It does not modify past, which a snapshot may read.
+// putAll archives all versions. It does not modify past, which a snapshot may be reading.
 func (a *archive) putAll(past []*version) []*version {
 	past = slices.Clone(past)
 	for i, v := range past {
@@ -78,10 +79,10 @@ func (a *archive) write(v *version, seal *sealer) (*os.File, error) {
 	if err := pack(file, raw, seal); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	return file, nil // closed by the garbage collector, with the last version that refers to it
+	return file, nil // closed by the garbage collector once no version refers to it
 }
 
-// pack compresses and encrypts. Routes are similar to each other and compress well.
+// pack compresses and encrypts raw. Routes are repetitive and compress well.
 func pack(to io.Writer, raw []byte, seal *sealer) error {
 	sealed, err := seal.newWriter(to)
 	if err != nil {
@@ -97,7 +98,7 @@ func pack(to io.Writer, raw []byte, seal *sealer) error {
 	return errors.Join(packed.Close(), sealed.Close())
 }
 
-// content returns the compressed document of a past version and the delta that leads back to it.
+// content returns a past version's compressed config file and its reverse delta.
 func (v *version) content() (packed []byte, back bundle.Delta, err error) {
 	if v.file == nil {
 		return v.packed, v.reverse, nil
@@ -132,22 +133,22 @@ func (v *version) read() (*storev1.CommitRevision, error) {
 	return m, nil
 }
 
-// heapBytes estimates the memory that the content of a past version takes.
+// heapBytes estimates the memory used by a past version's content.
 func (v *version) heapBytes() int {
-	const perResource = 100 // its key, and slice headers
+	const perResource = 100 // key and slice headers
 	return v.bytes + perResource*(len(v.reverse.Removed)+len(v.reverse.Upserted))
 }
 
-// loadArchivedBodies adds the referenced bodies that only past versions hold to brought. Commands written by the
-// version of 0.1.0 omit them.
-func (s *state) loadArchivedBodies(references []*storev1.ResourceReference, brought map[sum][]byte) error {
+// loadArchivedBodies adds to supplied any referenced bodies found only in past versions. Commands written by
+// 0.1.0 omit them.
+func (s *state) loadArchivedBodies(references []*storev1.ResourceReference, supplied map[sum][]byte) error {
 	missing := map[sum]bool{}
 	for _, r := range references {
 		h, err := hashFrom(r.GetSha256())
 		if err != nil {
 			return err
 		}
-		if s.bodies[h] == nil && brought[h] == nil {
+		if s.bodies[h] == nil && supplied[h] == nil {
 			missing[h] = true
 		}
 	}
@@ -161,7 +162,7 @@ func (s *state) loadArchivedBodies(references []*storev1.ResourceReference, brou
 		}
 		for _, r := range back.Upserted {
 			if h := sha256.Sum256(r.Body); missing[h] {
-				brought[h] = r.Body
+				supplied[h] = r.Body
 				delete(missing, h)
 			}
 		}

@@ -103,7 +103,7 @@ func TestDamagedArchiveIsReportedAndNeverReturned(t *testing.T) {
 	if _, err := file.WriteAt([]byte("damage"), 60); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := s.Get(1); err == nil || !strings.Contains(err.Error(), "revision 1 cannot be read from this control's disk") {
+	if got, err := s.Get(1); err == nil || !strings.Contains(err.Error(), "cannot read revision 1 from disk") {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	if _, err := s.Get(2); err != nil {

@@ -18,7 +18,8 @@ func auditToProto(e *audit.Entry) *storev1.AuditEntry {
 	}
 }
 
-// auditFrom decodes an entry. The hashes in a command are ignored: the position in the log determines them.
+// auditFrom decodes an entry. Hashes in a command are ignored, because they depend on the position in the
+// log.
 func auditFrom(m *storev1.AuditEntry) (e audit.Entry, err error) {
 	e = audit.Entry{
 		Sequence: m.GetSequence(), Actor: m.GetActor(), Role: m.GetRole(), Address: m.GetAddress(),
@@ -28,16 +29,15 @@ func auditFrom(m *storev1.AuditEntry) (e audit.Entry, err error) {
 		return audit.Entry{}, err
 	}
 	if e.Previous, err = hashFrom(m.GetPrevious()); err != nil {
-		return audit.Entry{}, fmt.Errorf("the audit entry: %w", err)
+		return audit.Entry{}, fmt.Errorf("audit entry: %w", err)
 	}
 	if e.Hash, err = hashFrom(m.GetHash()); err != nil {
-		return audit.Entry{}, fmt.Errorf("the audit entry: %w", err)
+		return audit.Entry{}, fmt.Errorf("audit entry: %w", err)
 	}
 	return e, e.Check()
 }
 
-// attachAudit adds the audit entry of the context's caller to a command, if there is one. Call markStored when the
-// command was applied.
+// attachAudit attaches the caller's audit entry from ctx, if any, to c. Call markStored once c is applied.
 func attachAudit(ctx context.Context, c *storev1.Command, now time.Time) (markStored func()) {
 	note := audit.FromContext(ctx)
 	entry, any := note.Entry(now)
@@ -48,8 +48,8 @@ func attachAudit(ctx context.Context, c *storev1.Command, now time.Time) (markSt
 	return note.MarkStored
 }
 
-// appendAudit adds the audit entry of the context's caller to the trail of a state that is about to replace another.
-// Call markStored when it has.
+// appendAudit appends the caller's audit entry from ctx to a state that is about to be installed. Call
+// markStored once it is.
 func (s *state) appendAudit(ctx context.Context, now time.Time) (markStored func()) {
 	note := audit.FromContext(ctx)
 	entry, any := note.Entry(now)
@@ -60,8 +60,8 @@ func (s *state) appendAudit(ctx context.Context, now time.Time) (markStored func
 	return note.MarkStored
 }
 
-// AppendAudit adds an entry to the audit trail, for an action that changes nothing else in the store. Sequence and
-// hashes are set here.
+// AppendAudit records an action that changes nothing else in the store. It assigns the sequence number and
+// hashes.
 func (s *Store) AppendAudit(ctx context.Context, e audit.Entry) error {
 	c := &storev1.Command{
 		Action: &storev1.Command_AppendAudit{AppendAudit: &storev1.AppendAudit{}}, Audit: auditToProto(&e),
@@ -72,7 +72,7 @@ func (s *Store) AppendAudit(ctx context.Context, e audit.Entry) error {
 	return nil
 }
 
-// Audit returns the audit trail, oldest entry first, and the anchor that the first entry follows. Do not modify it.
+// Audit returns the audit trail's anchor and entries, oldest first. The caller must not modify them.
 func (s *Store) Audit() (audit.Anchor, []audit.Entry) {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()

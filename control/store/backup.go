@@ -24,50 +24,52 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// A backup consists of backupMagic, the header after its length (4 bytes), an encrypted snapshot, and the SHA-256 of
-// all this.
+// A backup consists of backupMagic, a header with a 4-byte length prefix, an encrypted snapshot, and a
+// SHA-256 checksum of all the preceding bytes.
 const (
 	backupMagic = "pyserve backup\n"
-	// BackupFormat is the format that this program writes. Format 2 adds the release key's ID to the header.
+	// BackupFormat is the format that this version writes. Format 2 adds the release key ID to the header.
 	BackupFormat = 2
-	// backupVersion is the oldest format that a reader must support.
+	// backupVersion is the minimum format that a reader must support to read new backups.
 	backupVersion = 1
 	maxHeader     = 4 << 10
 )
 
-// Reasons why a backup is not restored. Nothing was changed.
+// Errors for a rejected backup. The store is unchanged.
 var (
-	// ErrInvalidBackup means that a file is not a backup, or a damaged one.
-	ErrInvalidBackup = errors.New("it is not a complete backup")
+	// ErrInvalidBackup means that a file is corrupt or not a backup.
+	ErrInvalidBackup = errors.New("not a complete backup")
 	// ErrForeignBackup means that a backup belongs to another cluster.
-	ErrForeignBackup = errors.New("it is the backup of another cluster")
-	// ErrBackupKey means that a backup is encrypted with another key.
-	ErrBackupKey = errors.New("the backup is encrypted with another key, or is damaged; if it is older than the last change of the key, restore it with --seal-key FILE, the identity/seal.key that was saved with it")
+	ErrForeignBackup = errors.New("the backup belongs to another cluster")
+	// ErrBackupKey means that a backup is encrypted with a different key.
+	ErrBackupKey = errors.New("the backup is corrupt or encrypted with another key; if it predates the last key rotation, " +
+		"restore it with --seal-key FILE, using the identity/seal.key that was saved with it")
 )
 
 // BackupInfo describes a backup.
 type BackupInfo struct {
-	// Cluster is the cluster's id.
+	// Cluster is the cluster ID.
 	Cluster string
 	Created time.Time
-	// Epoch, Revision and Digest are those of the active revision. Revision 0: there was none.
+	// Epoch, Revision and Digest identify the active revision. Revision is zero if there was none.
 	Epoch, Revision uint64
 	Digest          string
 	// Nodes is the number of enrolled nodes.
 	Nodes int
 	// Format is the format version.
 	Format int
-	// ReleaseKeyID is the [keyring.KeyID] of the release key's seed; empty in format 1, or if it was never rotated.
+	// ReleaseKeyID is the [keyring.KeyID] of the release key's seed. It is empty in format 1, or if the key
+	// was never rotated.
 	ReleaseKeyID string
 }
 
-// Backup writes an encrypted copy of the whole state at one moment. cluster is the cluster's id.
+// Backup writes an encrypted point-in-time copy of the state. cluster is the cluster ID.
 func (s *Store) Backup(cluster string, to io.Writer) (BackupInfo, error) {
 	s.machine.mu.RLock()
 	c := s.machine.state.capture()
 	s.machine.mu.RUnlock()
 	c.seal = s.machine.seal
-	c.sealKeys = nil // Restore keeps the current ones; a key must not be readable with the one before
+	c.sealKeys = nil // Restore keeps the current keys, and an old key must not decrypt its successor
 	releaseKeys, err := parseReleaseKeys(c.kept.value(releaseKeysEntry))
 	if err != nil {
 		return BackupInfo{}, err
@@ -110,7 +112,7 @@ func (s *hashingWriter) Write(p []byte) (int, error) {
 func writeBackupHeader(w io.Writer, header *storev1.BackupHeader) error {
 	raw, err := proto.Marshal(header)
 	if err != nil {
-		return fmt.Errorf("encode the backup's header: %w", err)
+		return fmt.Errorf("encode the backup header: %w", err)
 	}
 	head := binary.BigEndian.AppendUint32([]byte(backupMagic), uint32(len(raw)))
 	if _, err := w.Write(append(head, raw...)); err != nil {
@@ -127,11 +129,11 @@ func infoOf(h *storev1.BackupHeader) BackupInfo {
 	}
 }
 
-// CheckBackup reads a backup of a known size to its end and returns its description. It does not need the key. It fails
-// with [ErrInvalidBackup], or if a newer program wrote the backup.
+// CheckBackup verifies a backup of known size and returns its description. It does not need the key. It
+// returns [ErrInvalidBackup] for a corrupt file, and also fails if the format is too new.
 func CheckBackup(from io.Reader, size int64) (BackupInfo, error) {
 	if size < int64(len(backupMagic)+sha256.Size) {
-		return BackupInfo{}, fmt.Errorf("%w: it has %d bytes", ErrInvalidBackup, size)
+		return BackupInfo{}, fmt.Errorf("%w: only %d bytes", ErrInvalidBackup, size)
 	}
 	sum := sha256.New()
 	r := bufio.NewReader(io.TeeReader(io.LimitReader(from, size-sha256.Size), sum))
@@ -144,7 +146,7 @@ func CheckBackup(from io.Reader, size int64) (BackupInfo, error) {
 	}
 	trailer := make([]byte, sha256.Size)
 	if _, err := io.ReadFull(from, trailer); err != nil || !bytes.Equal(trailer, sum.Sum(nil)) {
-		return BackupInfo{}, fmt.Errorf("%w: its checksum does not match", ErrInvalidBackup)
+		return BackupInfo{}, fmt.Errorf("%w: checksum mismatch", ErrInvalidBackup)
 	}
 	return infoOf(header), nil
 }
@@ -152,40 +154,40 @@ func CheckBackup(from io.Reader, size int64) (BackupInfo, error) {
 func readBackupHeader(r io.Reader) (*storev1.BackupHeader, error) {
 	head := make([]byte, len(backupMagic)+4)
 	if _, err := io.ReadFull(r, head); err != nil || string(head[:len(backupMagic)]) != backupMagic {
-		return nil, fmt.Errorf("%w: it has no backup header", ErrInvalidBackup)
+		return nil, fmt.Errorf("%w: no backup header", ErrInvalidBackup)
 	}
 	length := binary.BigEndian.Uint32(head[len(backupMagic):])
 	if length > maxHeader {
-		return nil, fmt.Errorf("%w: its header has %d bytes", ErrInvalidBackup, length)
+		return nil, fmt.Errorf("%w: header too large (%d bytes)", ErrInvalidBackup, length)
 	}
 	raw := make([]byte, length)
 	if _, err := io.ReadFull(r, raw); err != nil {
-		return nil, fmt.Errorf("%w: it is cut short", ErrInvalidBackup)
+		return nil, fmt.Errorf("%w: truncated", ErrInvalidBackup)
 	}
 	header := &storev1.BackupHeader{}
 	if err := proto.Unmarshal(raw, header); err != nil {
-		return nil, fmt.Errorf("%w: its header cannot be read", ErrInvalidBackup)
+		return nil, fmt.Errorf("%w: malformed header", ErrInvalidBackup)
 	}
 	if header.GetVersion() > BackupFormat {
-		return nil, fmt.Errorf("the backup: %w", errTooNew)
+		return nil, fmt.Errorf("read the backup: %w", errTooNew)
 	}
 	if header.GetVersion() == 0 || header.GetCreated().CheckValid() != nil {
-		return nil, fmt.Errorf("%w: its header is empty", ErrInvalidBackup)
+		return nil, fmt.Errorf("%w: empty header", ErrInvalidBackup)
 	}
 	return header, nil
 }
 
-// Restoration is a backup that was read completely and can be restored.
+// Restoration is a fully read backup, ready to be restored.
 type Restoration struct {
 	Info BackupInfo
-	// Merge is what a restore would have changed when the backup was read.
+	// Merge previews the effect of a restore, as of the time the backup was read.
 	Merge
-	// CAs and GossipKeys are the backup's; nil if they were never rotated.
+	// CAs and GossipKeys come from the backup. They are nil if never rotated.
 	CAs        []CA
 	GossipKeys *keyring.Ring
 	// HasEntries reports whether the backed-up store ever held an [Entry].
 	HasEntries bool
-	// UseCAs makes [Store.Restore] replace the current CAs by Authorities.
+	// UseCAs makes [Store.Restore] replace the current CAs with CAs.
 	UseCAs bool
 
 	state *state
@@ -199,15 +201,16 @@ func (r *Restoration) Bundle() *bundle.Bundle {
 	return r.state.active.bundle
 }
 
-// ReadBackup reads a backup of the cluster. It changes nothing. keys are those that the backup was encrypted with, one
-// after the other; nil: the current ones. With another key, it fails with [ErrBackupKey].
+// ReadBackup reads a backup of the cluster without modifying the store. keys holds the backup's encryption
+// keys, concatenated; if nil, the current keys are used. It returns [ErrBackupKey] if none matches.
 func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys []byte) (*Restoration, error) {
 	info, err := CheckBackup(from, size)
 	if err != nil {
 		return nil, err
 	}
 	if info.Cluster != cluster {
-		return nil, fmt.Errorf("%w, %s, and this is %s: start control with a copy of that cluster's identity directory in an empty --data-dir", ErrForeignBackup, info.Cluster, cluster)
+		return nil, fmt.Errorf("%w (%s; this is %s): start a control node with a copy of that cluster's "+
+			"identity directory in an empty --data-dir", ErrForeignBackup, info.Cluster, cluster)
 	}
 	if _, err := from.Seek(0, io.SeekStart); err != nil {
 		return nil, fmt.Errorf("read the backup: %w", err)
@@ -243,17 +246,16 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 	return out, nil
 }
 
-// Restore replaces the revisions by the backup's, in a new epoch that is higher than the current one, the backup's,
-// and served, the highest that a node reports. sign signs the active revision's release for the new epoch, so that
-// nodes follow whatever they serve.
+// Restore replaces the revisions with the backup's. It starts an epoch above the current epoch, the backup's,
+// and served, the highest that any node reports. sign re-signs the active release for that epoch, so that
+// nodes accept it regardless of what they serve.
 //
-// Restore merges nodes, tokens, contexts, revocations, entries and the audit trail: it removes no audit entry, undoes
-// no revocation and lowers no token's use count. It keeps the current keys, controls and request results. The audit
-// entry in the context's audit.Note is stored together with the restored state, or not at all.
+// Nodes, tokens, contexts, revocations, entries and the audit trail are merged: Restore never drops an audit
+// entry, undoes a revocation or lowers a token's use count. The current keys, servers and request results are
+// kept. The audit.Note in ctx is stored atomically with the restored state.
 //
-// It fails with [ErrNotLeader] unless this control is the leader, and with [ErrTooOld] if another control could not read the backup's
-// content. After another error, [Store.Active] shows whether the
-// backup was restored.
+// It returns [ErrNotLeader] on a follower, and [ErrTooOld] if another control node could not read the backup.
+// After any other error, [Store.Active] shows whether the restore took effect.
 func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign func(epoch uint64, active *Snapshot) *fleetv1.Release) error {
 	if err := s.Replica.Sync(ctx); err != nil {
 		return err
@@ -262,7 +264,7 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	if err != nil {
 		return err
 	}
-	// Writes between here and the end would be lost with the replaced state.
+	// Concurrent writes would be lost with the replaced state.
 	resume, err := s.Replica.pauseWrites(e)
 	if err != nil {
 		return fmt.Errorf("restore the backup: %w", err)
@@ -301,10 +303,10 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	return nil
 }
 
-// restoreTimeout bounds the wait until a majority has the restored state.
+// restoreTimeout bounds the wait for a majority to receive the restored state.
 const restoreTimeout = 2 * time.Minute
 
-// carryOver merges s into next, the state of a backup.
+// carryOver merges s into next, the state read from a backup.
 func (s *state) carryOver(next *state) {
 	access, merge := mergeAccess(s, next)
 	next.nodes, next.tokens, next.trail = access.nodes, access.tokens, access.trail
@@ -319,7 +321,7 @@ func (s *state) carryOver(next *state) {
 	s.addEntries(next)
 }
 
-// spool writes a snapshot into an unlinked file.
+// spool writes a snapshot to an unlinked file.
 func spool(dir string, c *capture) (*os.File, int64, error) {
 	file, err := UnlinkedFile(dir)
 	if err != nil {
@@ -339,17 +341,18 @@ func spool(dir string, c *capture) (*os.File, int64, error) {
 	return file, size, nil
 }
 
-// unlinkedPattern matches the names that unlinked files have for a moment. A crash can leave one behind.
+// unlinkedPattern matches the names of files that are about to be unlinked. A crash can leave one behind.
 const unlinkedPattern = ".unnamed-*.tmp"
 
-// UnlinkedFile creates a file, mode 0600, without a name: it disappears when it is closed or the process ends.
+// UnlinkedFile creates an anonymous file with mode 0600, which disappears when it is closed or the process
+// exits.
 func UnlinkedFile(dir string) (*os.File, error) {
 	file, err := os.CreateTemp(dir, unlinkedPattern)
 	if err != nil {
-		return nil, fmt.Errorf("make a file for a backup: %w", err)
+		return nil, fmt.Errorf("create a temporary file: %w", err)
 	}
 	if err := os.Remove(file.Name()); err != nil {
-		return nil, errors.Join(fmt.Errorf("make a file for a backup: %w", err), file.Close())
+		return nil, errors.Join(fmt.Errorf("create a temporary file: %w", err), file.Close())
 	}
 	return file, nil
 }

@@ -11,9 +11,9 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// CA is a certificate authority with its private key. The store does not interpret either.
+// CA is a CA certificate and its private key. Both are opaque to the store.
 type CA struct {
-	// Certificate is DER, Key is PKCS #8 in DER.
+	// Certificate is DER-encoded; Key is DER-encoded PKCS #8.
 	Certificate, Key []byte
 }
 
@@ -24,7 +24,7 @@ const (
 
 func casFrom(all []*storev1.Authority) ([]CA, error) {
 	if len(all) == 0 || len(all) > maxAuthorities {
-		return nil, fmt.Errorf("a cluster has 1 to %d authorities, not %d", maxAuthorities, len(all))
+		return nil, fmt.Errorf("a cluster must have 1 to %d CAs, got %d", maxAuthorities, len(all))
 	}
 	var out []CA
 	for _, m := range all {
@@ -39,7 +39,7 @@ func casFrom(all []*storev1.Authority) ([]CA, error) {
 
 func (a *CA) check() error {
 	if len(a.Certificate) == 0 || len(a.Key) == 0 || len(a.Certificate)+len(a.Key) > maxAuthorityBytes {
-		return errors.New("an authority has a certificate and a key, of 16 KiB together at most")
+		return errors.New("a CA needs a certificate and a key of at most 16 KiB in total")
 	}
 	return nil
 }
@@ -48,7 +48,7 @@ func (a *CA) toProto() *storev1.Authority {
 	return &storev1.Authority{Certificate: a.Certificate, Key: a.Key}
 }
 
-// setCAs replaces the authorities if they are still those that the command expects.
+// setCAs replaces the CAs if they still match the command's precondition.
 func (s *state) setCAs(c *storev1.SetAuthorities) error {
 	next, err := casFrom(c.GetAuthorities())
 	if err != nil {
@@ -60,22 +60,22 @@ func (s *state) setCAs(c *storev1.SetAuthorities) error {
 		current = h[:]
 	}
 	if !bytes.Equal(c.GetReplaces(), current) {
-		return fmt.Errorf("%w: the cluster's authorities were changed meanwhile", ErrConflict)
+		return fmt.Errorf("%w: the cluster CAs were changed concurrently", ErrConflict)
 	}
 	s.cas = next
 	return nil
 }
 
-// CAs returns the authorities that the cluster trusts, newest first. It returns none while the cluster uses its
-// first authority. Do not modify them.
+// CAs returns the trusted CAs, newest first, or nil until the first rotation. The caller must not modify
+// them.
 func (s *Store) CAs() []CA {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
 	return slices.Clone(s.machine.state.cas)
 }
 
-// SetCAs replaces the authorities that [Store.CAs] returned by next, newest first. It fails with
-// [ErrConflict] if they have changed since.
+// SetCAs sets the CAs to next, newest first. It returns [ErrConflict] if they changed since [Store.CAs]
+// returned replaced.
 func (s *Store) SetCAs(ctx context.Context, next, replaced []CA) error {
 	m := &storev1.SetAuthorities{}
 	for _, a := range next {
@@ -86,7 +86,7 @@ func (s *Store) SetCAs(ctx context.Context, next, replaced []CA) error {
 		m.Replaces = h[:]
 	}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetAuthorities{SetAuthorities: m}}); err != nil {
-		return fmt.Errorf("change the cluster's authorities: %w", err)
+		return fmt.Errorf("update the cluster CAs: %w", err)
 	}
 	return nil
 }

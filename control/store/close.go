@@ -30,7 +30,7 @@ func (r *Replica) close() error {
 		problems = append(problems, r.storage.Close())
 	}
 	if r.lock != nil {
-		problems = append(problems, r.lock.Close()) // last: now another process may open the directory
+		problems = append(problems, r.lock.Close()) // last, because it lets another process open the directory
 	}
 	if err := errors.Join(problems...); err != nil {
 		return fmt.Errorf("close the store: %w", err)
@@ -38,8 +38,8 @@ func (r *Replica) close() error {
 	return nil
 }
 
-// awaitWrites waits for writes in progress, because raft never completes some futures once it is shut down. It reports
-// whether all writes ended within closeTimeout.
+// awaitWrites waits for in-flight writes, because raft never completes some futures after shutdown. It
+// reports whether they finished within closeTimeout.
 func (r *Replica) awaitWrites() bool {
 	settled := make(chan struct{})
 	go func() {
@@ -58,6 +58,6 @@ func (r *Replica) awaitWrites() bool {
 
 func (r *Replica) drainWrites() {
 	if !r.awaitWrites() {
-		r.logger.Warn("closing the store although writes are still in progress")
+		r.logger.Warn("closing the store with writes still in progress")
 	}
 }

@@ -15,33 +15,33 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// maxCommandBytes exceeds the size of the largest bundle and document together.
+// maxCommandBytes exceeds the combined size of the largest bundle and config file.
 const maxCommandBytes = 2 * bundle.MaxBytes
 
-// errTooNew means that a newer program wrote the data. Skipping a command instead would make this state differ from
-// that of the other controls.
-var errTooNew = errors.New("it was written by a newer version of this program: install that version and start this control again; its data is complete")
+// errTooNew means that a newer version wrote the data. Skipping the command would make this replica diverge.
+var errTooNew = errors.New("written by a newer version of this program: " +
+	"install that version and restart this control node; its data is intact")
 
-// encodeCommand encodes and encrypts a command, which may hold private keys. The encryption also detects damage:
-// neither raft nor its log on disk has a checksum for entries, and a flipped bit must stop this control rather than
-// look like a refused command.
+// encodeCommand encodes and encrypts a command, which may contain private keys. Encryption also serves as the
+// checksum that raft's log lacks: a flipped bit must halt this replica rather than look like a rejected
+// command.
 func (k *sealer) encodeCommand(c *storev1.Command) ([]byte, error) {
 	c.Version = k.versions.of(c)
-	room := make([]byte, commandHead, commandHead+proto.Size(c)+tagBytes)
-	room, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(room, c)
+	buf := make([]byte, commandHead, commandHead+proto.Size(c)+tagBytes)
+	buf, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(buf, c)
 	if err != nil {
 		return nil, fmt.Errorf("encode the command: %w", err)
 	}
-	if len(room) > maxCommandBytes {
-		return nil, fmt.Errorf("the command has %d MiB, at most %d are taken", len(room)>>20, maxCommandBytes>>20)
+	if len(buf) > maxCommandBytes {
+		return nil, fmt.Errorf("command too large: %d MiB, limit %d MiB", len(buf)>>20, maxCommandBytes>>20)
 	}
-	return k.seal(room), nil
+	return k.seal(buf), nil
 }
 
-// decodeCommand reads what encodeCommand wrote. Any error means that the log cannot be applied any further.
+// decodeCommand is the inverse of encodeCommand. After any error, the log cannot be applied further.
 func (k *sealer) decodeCommand(data []byte) (*storev1.Command, error) {
 	if len(data) > maxCommandBytes+tagBytes {
-		return nil, fmt.Errorf("it is damaged: %d bytes are not a command", len(data))
+		return nil, fmt.Errorf("corrupt command: too large (%d bytes)", len(data))
 	}
 	plain, err := k.open(data)
 	if err != nil {
@@ -53,31 +53,31 @@ func (k *sealer) decodeCommand(data []byte) (*storev1.Command, error) {
 func parseCommand(plain []byte, highest uint32) (*storev1.Command, error) {
 	c := &storev1.Command{}
 	if err := proto.Unmarshal(plain, c); err != nil {
-		return nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, fmt.Errorf("corrupt command: %w", err)
 	}
 	if c.GetVersion() > highest {
-		return nil, fmt.Errorf("%w (a command of version %d, this program reads up to %d)", errTooNew, c.GetVersion(), highest)
+		return nil, fmt.Errorf("%w (command version %d, highest supported %d)", errTooNew, c.GetVersion(), highest)
 	}
 	if c.GetVersion() == 0 || c.GetAction() == nil {
-		return nil, errors.New("it is damaged: it holds no known action")
+		return nil, errors.New("corrupt command: unknown action")
 	}
 	return c, nil
 }
 
-// newCommit makes the command that applies delta to the active bundle. It contains only bodies that the state does not
-// hold yet, so a change of one route is small.
+// newCommit returns the command that applies delta to the active bundle. It omits bodies that the state
+// already holds, which keeps small changes small.
 func newCommit(revision *storev1.Revision, document []byte, delta bundle.Delta, held func(sum) bool) (*storev1.CommitRevision, error) {
 	packed, err := compress(document)
 	if err != nil {
 		return nil, err
 	}
 	c := &storev1.CommitRevision{Revision: revision, Document: packed, Removed: keysTo(delta.Removed)}
-	brought := map[sum]bool{}
+	supplied := map[sum]bool{}
 	for _, r := range delta.Upserted {
 		h := sha256.Sum256(r.Body)
 		c.Upserted = append(c.Upserted, reference(r, h))
-		if !brought[h] && !held(h) {
-			brought[h] = true
+		if !supplied[h] && !held(h) {
+			supplied[h] = true
 			c.Bodies = append(c.Bodies, r.Body)
 		}
 	}
@@ -96,10 +96,10 @@ func keysTo(keys []bundle.Key) []*fleetv1.ResourceKey {
 	return out
 }
 
-// compress shrinks a document to about a tenth, because 200 of them are kept.
+// compress shrinks a config file to about a tenth of its size, which matters because 200 are retained.
 func compress(document []byte) ([]byte, error) {
 	if len(document) > MaxDocumentBytes {
-		return nil, fmt.Errorf("the document has %d bytes, at most %d are kept", len(document), MaxDocumentBytes)
+		return nil, fmt.Errorf("config file too large: %d bytes, limit %d", len(document), MaxDocumentBytes)
 	}
 	if len(document) == 0 {
 		return nil, nil
@@ -125,10 +125,10 @@ func decompress(compressed []byte) ([]byte, error) {
 	r := flate.NewReader(bytes.NewReader(compressed))
 	document, err := io.ReadAll(io.LimitReader(r, MaxDocumentBytes+1))
 	if err != nil {
-		return nil, fmt.Errorf("unpack the document: %w", err)
+		return nil, fmt.Errorf("decompress the config file: %w", err)
 	}
 	if len(document) > MaxDocumentBytes {
-		return nil, fmt.Errorf("the document is longer than %d bytes", MaxDocumentBytes)
+		return nil, fmt.Errorf("the config file is larger than %d bytes", MaxDocumentBytes)
 	}
 	return document, nil
 }

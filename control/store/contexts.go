@@ -12,7 +12,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Context is a certificate that was issued to an operator.
+// Context records a certificate issued to an operator.
 type Context struct {
 	// KeyHash is the SHA-256 of the public key (SPKI, DER).
 	KeyHash         [32]byte
@@ -22,17 +22,18 @@ type Context struct {
 	Author string
 }
 
-// Revocation makes every certificate of a name invalid that was issued up to Until.
+// Revocation invalidates every certificate issued for Name at or before Until.
 type Revocation struct {
 	Name  string
 	Until time.Time
-	// Ends is when the last of these certificates has expired, so that the revocation can be dropped.
+	// Ends is when the last of those certificates expires and the revocation can be dropped.
 	Ends time.Time
 }
 
 func (c *Context) toProto() *storev1.Context {
 	return &storev1.Context{
-		KeyHash: c.KeyHash[:], Name: c.Name, Role: c.Role, Issued: timestamppb.New(c.Issued), Expires: timestamppb.New(c.Expires), Author: c.Author,
+		KeyHash: c.KeyHash[:], Name: c.Name, Role: c.Role,
+		Issued: timestamppb.New(c.Issued), Expires: timestamppb.New(c.Expires), Author: c.Author,
 	}
 }
 
@@ -40,14 +41,14 @@ func contextFrom(m *storev1.Context) (c Context, err error) {
 	c = Context{Name: m.GetName(), Role: m.GetRole(), Author: m.GetAuthor()}
 	var errIssued, errExpires error
 	if c.KeyHash, err = hashFrom(m.GetKeyHash()); err != nil {
-		return Context{}, fmt.Errorf("the context's key hash: %w", err)
+		return Context{}, fmt.Errorf("context key hash: %w", err)
 	}
 	c.Issued, errIssued = timeFrom(m.GetIssued())
 	c.Expires, errExpires = timeFrom(m.GetExpires())
 	if len(c.Author) > maxNameBytes {
-		return Context{}, fmt.Errorf("the name of the context's author is longer than %d bytes", maxNameBytes)
+		return Context{}, fmt.Errorf("context author is longer than %d bytes", maxNameBytes)
 	}
-	return c, errors.Join(errIssued, errExpires, checkName("the context's name", c.Name), checkName("the context's role", c.Role))
+	return c, errors.Join(errIssued, errExpires, checkName("context name", c.Name), checkName("context role", c.Role))
 }
 
 func (r *Revocation) toProto() *storev1.Revocation {
@@ -59,7 +60,7 @@ func revocationFrom(m *storev1.Revocation) (r Revocation, err error) {
 	var errUntil, errEnds error
 	r.Until, errUntil = timeFrom(m.GetUntil())
 	r.Ends, errEnds = timeFrom(m.GetEnds())
-	return r, errors.Join(errUntil, errEnds, checkName("the context's name", r.Name))
+	return r, errors.Join(errUntil, errEnds, checkName("context name", r.Name))
 }
 
 func (s *state) putContext(m *storev1.PutContext) error {
@@ -74,7 +75,7 @@ func (s *state) putContext(m *storev1.PutContext) error {
 	return nil
 }
 
-// revokeContext keeps the later one of two revocations.
+// revokeContext stores a revocation. Of two for the same name, the later wins.
 func (s *state) revokeContext(m *storev1.RevokeContext) error {
 	r, err := revocationFrom(&storev1.Revocation{Name: m.GetName(), Until: m.GetUntil(), Ends: m.GetEnds()})
 	if err != nil {
@@ -102,7 +103,7 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// dropExpiredContexts drops what has expired at the given time, which comes from the command.
+// dropExpiredContexts drops expired contexts and revocations. For determinism, at comes from the command.
 func (s *state) dropExpiredContexts(at time.Time) {
 	maps.DeleteFunc(s.contexts, func(_ string, c Context) bool { return c.Expires.Before(at) })
 	maps.DeleteFunc(s.revocations, func(_ string, r Revocation) bool { return r.Ends.Before(at) })

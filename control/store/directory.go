@@ -11,17 +11,17 @@ import (
 	"syscall"
 )
 
-// The files in the store's directory.
+// Files in the store directory.
 const (
 	lockFile     = "lock"
 	logFile      = "raft.db"
 	snapshotsDir = "snapshots" // raft requires this name
 )
 
-// prepareDirectory creates the directory and removes unfinished files that a crash left behind.
+// prepareDirectory creates the directory and removes temporary files left by a crash.
 func prepareDirectory(dir string) error {
 	snapshots := filepath.Join(dir, snapshotsDir)
-	// raft would create it readable for others, and snapshots hold private keys.
+	// raft would make it world-readable, and snapshots contain private keys.
 	if err := os.MkdirAll(snapshots, 0o700); err != nil {
 		return fmt.Errorf("the data directory %s is not writable: %w", dir, err)
 	}
@@ -36,7 +36,7 @@ func prepareDirectory(dir string) error {
 	}
 	entries, err := os.ReadDir(snapshots)
 	if err != nil {
-		return fmt.Errorf("read the snapshots' directory: %w", err)
+		return fmt.Errorf("read the snapshot directory: %w", err)
 	}
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), ".tmp") {
@@ -48,14 +48,13 @@ func prepareDirectory(dir string) error {
 	return nil
 }
 
-// Lock excludes other processes from a directory until it is closed. It is a kernel lock (flock), which ends with the
-// process, even after a crash.
+// Lock is an exclusive lock on a directory. It uses flock, so it is released even if the process crashes.
 type Lock struct{ file *os.File }
 
-// Close releases the directory.
+// Close releases the lock.
 func (l *Lock) Close() error { return l.file.Close() }
 
-// Acquire locks the directory, which it creates if necessary. It fails if another process holds the lock.
+// Acquire locks dir, creating it if necessary. It fails if another process holds the lock.
 func Acquire(dir string) (*Lock, error) {
 	f, err := lockDirectory(dir)
 	if err != nil {
@@ -64,7 +63,7 @@ func Acquire(dir string) (*Lock, error) {
 	return &Lock{f}, nil
 }
 
-// Exists reports whether the directory holds a store, or the remains of one.
+// Exists reports whether dir contains a store, even an incomplete one.
 func Exists(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, logFile))
 	snapshots, _ := os.ReadDir(filepath.Join(dir, snapshotsDir))
@@ -73,7 +72,7 @@ func Exists(dir string) bool {
 
 func lockDirectory(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("the data directory %s cannot be made: %w", dir, err)
+		return nil, fmt.Errorf("cannot create the data directory %s: %w", dir, err)
 	}
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -87,7 +86,7 @@ func lockDirectory(dir string) (*os.File, error) {
 		holder, _ := io.ReadAll(io.LimitReader(f, 20))
 		return nil, fmt.Errorf("the data directory %s is in use by another process (%s)", dir, strings.TrimSpace(string(holder)))
 	}
-	// Only for the error message above.
+	// The PID is used only in the error message above.
 	if err := f.Truncate(0); err == nil {
 		fmt.Fprintf(f, "pid %d\n", os.Getpid())
 	}

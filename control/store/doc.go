@@ -1,18 +1,14 @@
-// Package store keeps control's durable state: the revisions with their bundles and documents, the enrolled nodes,
-// tokens, operators, keys and the audit trail. The state is the state machine of a raft log (hashicorp/raft) on this
-// control's disk, replicated when the cluster has several controls.
+// Package store holds the control plane's durable state: revisions with their bundles and config files,
+// enrolled nodes, tokens, operator contexts, keys and the audit trail. The state is a Raft state machine
+// (hashicorp/raft), replicated to every control node. A single voter needs no network.
 //
-// The package does not decide what becomes a revision, signs nothing and checks no permissions. A log with a single
-// voter needs no network.
+// The package does not validate configs, sign releases or check permissions.
 //
-// Order of calls: [Open] → [Store.Next] → sign a release → [Store.Commit] → [Store.Active]. A write is on disk when its
-// method returns. Reads are served from memory; returned values are never modified afterwards. [Store.Changed] signals
-// changes. [Store.Close] waits for all goroutines.
+// To commit a revision, call [Store.Next], sign a release, and call [Store.Commit]. Writes are durable when
+// they return. Reads are served from memory, and returned values are immutable. [Store.Changed] signals
+// changes.
 //
-// The path of a write: write.go (into the log, here or at the leader) → machine.go (applies log entries) → state.go.
-// Large revisions take several writes: upload.go.
-// The records: revisions.go, nodes.go, token.go, audit.go, authorities.go, replicas.go. The format on disk: command.go,
-// snapshot.go, seal.go, storage.go.
-//
-// DESIGN.md explains how the history is kept small.
+// A write passes through write.go (append or forward), machine.go and state.go (apply); upload.go splits
+// large revisions. The on-disk format is defined in command.go, snapshot.go and seal.go. See DESIGN.md for
+// the rationale.
 package store

@@ -15,39 +15,37 @@ import (
 )
 
 const (
-	// electionTimeout is raft's only timeout with a single voter. It is short, because no other server takes part in
-	// the election.
+	// electionTimeout is used for all raft timeouts with a single voter. It can be short because the election
+	// is uncontested.
 	electionTimeout = 50 * time.Millisecond
-	// With several voters, a leader without contact is replaced after one to two times heartbeatTimeout. It steps down
-	// itself after leaseTimeout without responses from a majority.
+	// With several voters, an unreachable leader is replaced after one to two heartbeatTimeouts. It steps
+	// down after leaseTimeout without responses from a majority.
 	heartbeatTimeout = 400 * time.Millisecond
 	leaseTimeout     = 400 * time.Millisecond
-	// commitTimeout to twice that is how long a follower may take to learn that an entry is committed, if no other
-	// entry follows.
+	// On an idle log, a follower learns of a commit within one to two commitTimeouts.
 	commitTimeout = 20 * time.Millisecond
-	// rpcTimeout bounds a call to another control, from the last byte that was sent or received. A snapshot gets this
-	// much time for each 256 KiB.
+	// rpcTimeout is the idle timeout for raft RPCs. Snapshots are allowed this long per 256 KiB.
 	rpcTimeout = 10 * time.Second
-	// maxPooledConns is the number of idle connections kept for each other control.
+	// maxPooledConns is the number of idle connections kept per peer.
 	maxPooledConns = 3
 )
 
-// Network connects the stores of a cluster's controls. Both functions must authenticate the peer as a control of this
-// cluster.
+// Network connects the replicas of a store. Both functions must authenticate the peer as a control node of
+// this cluster.
 type Network struct {
-	// Listen opens the address at which other controls reach this control's log.
+	// Listen opens the raft listener.
 	Listen func() (net.Listener, error)
-	// Dial connects to another control's log.
+	// Dial connects to a peer's raft listener.
 	Dial func(address string, timeout time.Duration) (net.Conn, error)
 }
 
-// engine is raft with its transport. It is replaced as a whole when a second control joins, because a single voter uses
-// no network and other timeouts.
+// engine is a raft instance and its transport. It is replaced when a second control node joins, because a
+// single voter uses no network and shorter timeouts.
 type engine struct {
 	raft     *raft.Raft
 	network  bool
-	conns    *raft.NetworkTransport // nil without the network
-	isLeader atomic.Bool            // raft is the leader and has applied everything committed before
+	conns    *raft.NetworkTransport // nil unless network is set
+	isLeader atomic.Bool            // set once the leader has applied all earlier commits
 	stop     chan struct{}
 	group    sync.WaitGroup
 }
@@ -66,7 +64,7 @@ func (s streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (ne
 	return &progressConn{Conn: conn}, nil
 }
 
-// addressProvider looks up the current address of a server, because the raft configuration holds only ids.
+// addressProvider resolves server IDs to current addresses. The raft configuration holds only IDs.
 type addressProvider struct{ machine *machine }
 
 // ServerAddr implements raft.ServerAddressProvider.
@@ -74,7 +72,7 @@ func (a addressProvider) ServerAddr(id raft.ServerID) (raft.ServerAddress, error
 	if server, ok := a.machine.server(string(id)); ok {
 		return raft.ServerAddress(server.RaftAddress), nil
 	}
-	return "", errors.New("its address is unknown")
+	return "", errors.New("unknown server address")
 }
 
 func (r *Replica) raftConfig(network bool) *raft.Config {
@@ -87,8 +85,8 @@ func (r *Replica) raftConfig(network bool) *raft.Config {
 	}
 	conf.CommitTimeout = commitTimeout
 	conf.SnapshotThreshold, conf.TrailingLogs, conf.SnapshotInterval = snapshotEntries, snapshotEntries, snapshotInterval
-	conf.NoSnapshotRestoreOnStart = true // restoreNewest did that
-	conf.ShutdownOnRemove = false        // the process reports it and keeps serving what it can
+	conf.NoSnapshotRestoreOnStart = true // done by restoreNewest
+	conf.ShutdownOnRemove = false        // the process reports its removal and keeps serving
 	conf.NoLegacyTelemetry = true
 	return conf
 }
@@ -130,11 +128,10 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 	return e, nil
 }
 
-// saveCommittedInterval is the time between two writes of the commit index.
 const saveCommittedInterval = time.Second
 
-// saveCommittedLoop stores the commit index until the engine stops. raft does not store it, and a start without a
-// leader would otherwise show no entry after the last snapshot. An older index does no harm.
+// saveCommittedLoop persists the commit index until the engine stops. raft does not, so a replica that starts
+// without a leader would see nothing after the last snapshot. A stale index is harmless.
 func (r *Replica) saveCommittedLoop(e *engine) {
 	ticker := time.NewTicker(saveCommittedInterval)
 	defer ticker.Stop()
@@ -150,8 +147,8 @@ func (r *Replica) saveCommittedLoop(e *engine) {
 	}
 }
 
-// applyCommitted applies the entries after the snapshot that are known to be committed. raft applies them only when
-// there is a leader.
+// applyCommitted applies the entries after the snapshot that are known to be committed. raft would wait for a
+// leader first.
 func (r *Replica) applyCommitted(snapshot uint64) error {
 	committed, err := r.storage.loadCommitted()
 	if err != nil {
@@ -164,16 +161,16 @@ func (r *Replica) applyCommitted(snapshot uint64) error {
 	for i := snapshot + 1; i <= min(committed, last); i++ {
 		var entry raft.Log
 		if err := r.storage.GetLog(i, &entry); err != nil {
-			return fmt.Errorf("read entry %d of the log: %w", i, err)
+			return fmt.Errorf("read log entry %d: %w", i, err)
 		}
 		if entry.Type == raft.LogCommand {
-			r.machine.Apply(&entry) // a refused command needs no action
+			r.machine.Apply(&entry) // rejected commands are ignored
 		}
 	}
 	return r.machine.err()
 }
 
-// watchLeadership tracks whether this server is the leader, and signals every change to readers.
+// watchLeadership tracks whether this server is the leader and notifies readers of changes.
 func (r *Replica) watchLeadership(e *engine, observed <-chan raft.Observation) {
 	for {
 		select {
@@ -187,7 +184,7 @@ func (r *Replica) watchLeadership(e *engine, observed <-chan raft.Observation) {
 	}
 }
 
-// awaitBarrier waits until a new leader has applied everything that was ever committed.
+// awaitBarrier waits until a new leader has applied all committed entries.
 func (r *Replica) awaitBarrier(e *engine) bool {
 	barrier := e.raft.Barrier(0)
 	done := make(chan error, 1)
@@ -196,7 +193,7 @@ func (r *Replica) awaitBarrier(e *engine) bool {
 	case err := <-done:
 		return err == nil
 	case <-e.stop:
-		return false // raft shuts down now, which completes the barrier
+		return false // raft's shutdown completes the barrier
 	}
 }
 
@@ -211,7 +208,7 @@ func (e *engine) shutdown() error {
 	return err
 }
 
-// leaderEngine returns the engine if this control is the leader.
+// leaderEngine returns the engine if this replica is the leader.
 func (r *Replica) leaderEngine() (*engine, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -224,14 +221,14 @@ func (r *Replica) leaderEngine() (*engine, error) {
 	return r.engine, nil
 }
 
-// IsLeader reports whether this control is the leader and has applied everything that was ever committed.
+// IsLeader reports whether this replica is the leader and has applied all committed entries.
 func (r *Replica) IsLeader() bool {
 	_, err := r.leaderEngine()
 	return err == nil
 }
 
-// Leader returns the current leader as far as this control knows. It returns false if there is none, for example during
-// an election or without a majority. Only the ID is set until the leader's record has arrived.
+// Leader returns the last known leader. It returns false if there is none, as during an election or without a
+// quorum. Only the ID is set until the leader's record has been replicated.
 func (r *Replica) Leader() (Server, bool) {
 	r.mu.Lock()
 	e := r.engine
@@ -249,28 +246,28 @@ func (r *Replica) Leader() (Server, bool) {
 	return Server{ID: string(id)}, true
 }
 
-// CaughtUp reports whether there is a leader and this control has applied its whole log. Without a leader it returns
-// false: entries after the last snapshot may not be committed.
+// CaughtUp reports whether there is a leader and this replica has applied its entire log. Without a leader,
+// entries after the last snapshot may be uncommitted.
 func (r *Replica) CaughtUp() bool {
 	_, led := r.Leader()
 	return led && r.HasAppliedLog()
 }
 
-// ID returns this control's id in the raft configuration.
+// ID returns this replica's raft server ID.
 func (r *Replica) ID() string { return r.id }
 
-// Servers returns the records of all controls, ordered by id.
+// Servers returns all control node records, sorted by ID.
 func (r *Replica) Servers() []Server {
 	return sorted(*r.machine.servers.Load())
 }
 
-// Server returns the record of the control with this id.
+// Server returns the control node record with the given ID.
 func (r *Replica) Server(id string) (Server, bool) {
 	return r.machine.server(id)
 }
 
-// Applied returns the index of the last log entry that this control has applied, and of the last that it knows to be
-// committed. Compared with the leader's they show how far it is behind.
+// Applied returns this replica's applied and commit indexes. Comparing them with the leader's gives the
+// replication lag.
 func (r *Replica) Applied() (applied, committed uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -280,20 +277,21 @@ func (r *Replica) Applied() (applied, committed uint64) {
 	return r.engine.raft.AppliedIndex(), r.engine.raft.CommitIndex()
 }
 
-// Sync waits until this control, which must be the leader, has applied every write that returned before the call. Later
-// reads are at least that new. It fails with [ErrNotLeader].
+// Sync waits until this replica has applied every write that completed before the call, so that later reads
+// are up to date. It returns [ErrNotLeader] on a follower.
 func (r *Replica) Sync(ctx context.Context) error {
 	if _, err := r.leaderEngine(); err != nil {
 		return err
 	}
-	// Write a barrier entry rather than use raft's cheaper leadership check: the leader of a new term does not know at
-	// first how far its predecessor had committed.
+	// Use a barrier rather than raft's cheaper leadership check, because a new leader does not yet know its
+	// predecessor's commit index.
 	return r.asNotLeader(r.await(ctx, func(node *raft.Raft) raft.Future { return node.Barrier(0) }))
 }
 
 // asNotLeader maps raft's leadership errors to ErrNotLeader.
 func (r *Replica) asNotLeader(err error) error {
-	if errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipLost) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {
+	if errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipLost) ||
+		errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		return fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
 	return err

@@ -13,37 +13,39 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Entry is a value that controls store for their own work, such as an issued certificate. Entries belong to no revision.
+// Entry is a key-value pair of control plane state, such as an issued certificate. Entries are independent of
+// revisions.
 type Entry struct {
-	// Key is a path: its first part names the kind of entry.
+	// Key is a slash-separated path whose first element is the entry's kind.
 	Key string
-	// Value is never empty. Do not modify it.
+	// Value is never empty and must not be modified.
 	Value []byte
-	// Changed is the number of the change that stored the value; see [EntrySet].
+	// Changed is the sequence number of the change that stored Value; see [EntrySet].
 	Changed uint64
 }
 
-// EntrySet has all entries at one moment.
+// EntrySet is a point-in-time view of all entries.
 type EntrySet struct {
-	// All is ordered by key. Do not modify it: it is shared, and therefore cheap to read after every change of the store.
+	// All is sorted by key. It is shared to keep reads cheap, and must not be modified.
 	All []Entry
-	// Changes is the number of changes to entries. It never falls, except in a new epoch.
+	// Changes counts changes to entries. It is monotonic within an epoch.
 	Epoch, Changes uint64
 	removals       map[string]Removals
 }
 
-// Removals describes the removals of entries of one kind.
+// Removals summarizes the removed entries of one kind.
 type Removals struct {
-	// Last is the number of the change that was the last one; 0: there was none.
+	// Last is the sequence number of the latest removal, or zero.
 	Last uint64
-	// Count is the number of all.
+	// Count is the total number of removals.
 	Count uint64
 }
 
-// Removals returns the removals of a kind, which is the first part of a key.
+// Removals returns the removals for a kind, the first element of a key.
 func (s EntrySet) Removals(kind string) Removals { return s.removals[kind] }
 
-// LastChange returns the number of the last change to an entry. For a removed one, it is that of the last removal of its kind.
+// LastChange returns the sequence number of an entry's latest change. For a missing entry, it returns the
+// latest removal of the same kind.
 func (s EntrySet) LastChange(key string) uint64 {
 	if i, ok := entries(s.All).find(key); ok {
 		return s.All[i].Changed
@@ -51,27 +53,27 @@ func (s EntrySet) LastChange(key string) uint64 {
 	return s.removals[kindOf(key)].Last
 }
 
-// Limits of entries. A write that exceeds one is refused.
+// Entry limits. A write that exceeds them is rejected.
 const (
 	MaxEntryBytes   = 256 << 10
 	maxEntryKey     = 512
 	maxEntries      = 20_000
-	maxEntriesBytes = 64 << 20 // of all values
+	maxEntriesBytes = 64 << 20 // total size of the values
 )
 
-// omittedPrefixes begin the keys of entries that backups omit. An authority no longer knows the order or the challenge
-// after a restore, and would count every request about it as a failure. A backup must not bring back a replaced key, and does not have the
-// content of a rollout.
+// omittedPrefixes lists the key prefixes excluded from backups. By the time of a restore, the ACME server has
+// forgotten orders and challenges and would count requests for them as failures. A backup must not revive a
+// rotated key, and lacks a rollout's staged content.
 var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefix}
 
-// outOfServicePrefixes begin the keys of backend drains and maintenance. Only a lost store takes them from a backup:
-// otherwise an operator has ended them since.
+// outOfServicePrefixes lists the key prefixes for backend drains and maintenance mode. They are restored only
+// if the store was lost; otherwise their absence means that an operator has ended them.
 var outOfServicePrefixes = []string{"drained/", "maintenance/"}
 
-// rolloutPrefix begins the keys of entries about rollouts in waves.
+// rolloutPrefix is the key prefix for wave rollouts.
 const rolloutPrefix = "rollout/"
 
-// entries are sorted by key. The slice is replaced by each change, never modified, so that readers and snapshots share it.
+// entries is sorted by key. It is copy-on-write, so readers and snapshots can share it.
 type entries []Entry
 
 func (all entries) find(key string) (int, bool) {
@@ -85,7 +87,7 @@ func (all entries) value(key string) []byte {
 	return nil
 }
 
-// with returns the entries after next was stored; without a value, next is removed.
+// with returns a copy of all with next stored, or removed if its value is empty.
 func (all entries) with(next Entry) entries {
 	i, known := all.find(next.Key)
 	end := i
@@ -98,14 +100,14 @@ func (all entries) with(next Entry) entries {
 	return slices.Concat(all[:i], entries{next}, all[end:])
 }
 
-// without returns the entries whose key has none of the prefixes.
+// without returns the entries whose keys match none of the prefixes.
 func (all entries) without(prefixes []string) entries {
 	return slices.DeleteFunc(slices.Clone(all), func(e Entry) bool {
 		return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(e.Key, prefix) })
 	})
 }
 
-// kindOf returns the first part of a key.
+// kindOf returns the first element of a key.
 func kindOf(key string) string {
 	kind, _, _ := strings.Cut(key, "/")
 	return kind
@@ -120,10 +122,10 @@ func (s *state) setRemovals(kind string, now Removals) {
 	s.entryRemovals = next
 }
 
-// addEntries adds the entries of s to those of next, and replaces those with the same key.
+// addEntries copies the entries of s into next, overwriting duplicate keys.
 func (s *state) addEntries(next *state) {
 	if s.entryChanges == 0 && next.entryChanges == 0 {
-		return // a counted change would make the snapshot unreadable for 0.1.0
+		return // a nonzero counter would make the snapshot unreadable by 0.1.0
 	}
 	next.entryChanges = max(s.entryChanges, next.entryChanges) + 1
 	out := slices.Clone(s.kept)
@@ -157,14 +159,14 @@ func entryFrom(m *storev1.Entry) (Entry, error) {
 	e := Entry{Key: m.GetKey(), Value: m.GetValue(), Changed: m.GetChanged()}
 	switch {
 	case e.Key == "" || len(e.Key) > maxEntryKey:
-		return Entry{}, fmt.Errorf("the key of an entry has 1 to %d bytes, this one has %d", maxEntryKey, len(e.Key))
+		return Entry{}, fmt.Errorf("entry key must be 1 to %d bytes, got %d", maxEntryKey, len(e.Key))
 	case len(e.Value) > MaxEntryBytes:
-		return Entry{}, fmt.Errorf("the entry %q has %d KiB, at most %d are stored", e.Key, len(e.Value)>>10, MaxEntryBytes>>10)
+		return Entry{}, fmt.Errorf("entry %q is too large: %d KiB, limit %d KiB", e.Key, len(e.Value)>>10, MaxEntryBytes>>10)
 	}
 	return e, nil
 }
 
-// putEntry stores or removes an entry if its current value is the one that the command expects.
+// putEntry stores or removes an entry if its value still matches the command's precondition.
 func (s *state) putEntry(c *storev1.PutEntry) error {
 	e, err := entryFrom(c.GetEntry())
 	if err != nil {
@@ -173,15 +175,16 @@ func (s *state) putEntry(c *storev1.PutEntry) error {
 	e.Changed = s.entryChanges + 1
 	current := s.kept.value(e.Key)
 	if !bytes.Equal(c.GetReplaces(), entryDigest(current)) {
-		return fmt.Errorf("%w: the entry %q was changed meanwhile", ErrConflict, e.Key)
+		return fmt.Errorf("%w: entry %q was changed concurrently", ErrConflict, e.Key)
 	}
 	next := s.kept.with(e)
-	// The limits do not apply to a restored backup, whose entries are added to the current ones. Fewer or smaller ones are always stored.
+	// A restore merges entries and can exceed the limits, so writes that do not grow the set are always
+	// accepted.
 	if len(next) > max(maxEntries, len(s.kept)) {
-		return fmt.Errorf("no more than %d entries are stored", maxEntries)
+		return fmt.Errorf("too many entries (limit %d)", maxEntries)
 	}
 	if len(e.Value) > len(current) && next.size() > maxEntriesBytes {
-		return fmt.Errorf("the entries have no more than %d MiB together", maxEntriesBytes>>20)
+		return fmt.Errorf("entries exceed the total limit of %d MiB", maxEntriesBytes>>20)
 	}
 	if s.kept, s.entryChanges = next, e.Changed; len(e.Value) == 0 {
 		kind := kindOf(e.Key)
@@ -190,7 +193,7 @@ func (s *state) putEntry(c *storev1.PutEntry) error {
 	return nil
 }
 
-// entryDigest returns the SHA-256 of a value, or nil if there is none.
+// entryDigest returns the SHA-256 of value, or nil if it is empty.
 func entryDigest(value []byte) []byte {
 	if len(value) == 0 {
 		return nil
@@ -199,11 +202,11 @@ func entryDigest(value []byte) []byte {
 	return h[:]
 }
 
-// PutEntry stores an entry, replacing the one with the same key. An empty value removes it. previous is the value that the caller
-// has read, or nil if there was none: PutEntry fails with [ErrConflict] if the current value is another one. It fails with
-// [ErrTooOld] while a control has a version without entries.
+// PutEntry sets the value for key; an empty value removes the entry. It is a compare-and-swap: it returns
+// [ErrConflict] unless the current value is previous (nil for a new entry). It returns [ErrTooOld] if any
+// control node lacks support for entries.
 //
-// Backups omit entries whose key begins with "challenge/", "acme/order/", "key/" or "rollout/".
+// Backups omit keys that start with "challenge/", "acme/order/", "key/" or "rollout/".
 func (s *Store) PutEntry(ctx context.Context, key string, value, previous []byte) error {
 	m := &storev1.PutEntry{Entry: Entry{Key: key, Value: value}.toProto(), Replaces: entryDigest(previous)}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_PutEntry{PutEntry: m}}); err != nil {
@@ -212,7 +215,7 @@ func (s *Store) PutEntry(ctx context.Context, key string, value, previous []byte
 	return nil
 }
 
-// Entry returns the value of an entry, or nil. Do not modify it.
+// Entry returns the value for key, or nil. The caller must not modify it.
 func (s *Store) Entry(key string) []byte {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
@@ -227,10 +230,10 @@ func (s *Store) EntrySet() EntrySet {
 	return EntrySet{state.kept, state.epoch, state.entryChanges, state.entryRemovals}
 }
 
-// Entries returns the entries whose key begins with prefix, ordered by key. Do not modify them.
+// Entries returns the entries with the given key prefix, sorted by key. The caller must not modify them.
 func (s *Store) Entries(prefix string) []Entry { return s.EntrySet().WithPrefix(prefix) }
 
-// WithPrefix returns the entries whose key begins with prefix.
+// WithPrefix returns the entries with the given key prefix.
 func (s EntrySet) WithPrefix(prefix string) []Entry {
 	from, _ := entries(s.All).find(prefix)
 	all := s.All[from:]

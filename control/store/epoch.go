@@ -11,10 +11,12 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// epochsPerSecond is how many epochs can begin in one second. It keeps epochs below 2^53, which every JSON reader holds exactly.
+// epochsPerSecond is the number of distinct epochs per second. It keeps epochs below 2^53, so that any JSON
+// parser represents them exactly.
 const epochsPerSecond = 100
 
-// EpochAt returns the lowest epoch that can begin at t: its UTC date and time as digits, followed by two random ones.
+// EpochAt returns the lowest epoch that can start at t. An epoch is the UTC date and time in decimal,
+// followed by two random digits.
 func EpochAt(t time.Time) uint64 {
 	seconds, err := strconv.ParseUint(t.UTC().Format("20060102150405"), 10, 64)
 	if err != nil {
@@ -23,11 +25,11 @@ func EpochAt(t time.Time) uint64 {
 	return seconds * epochsPerSecond
 }
 
-// EpochAfter returns the epoch of a history that begins now and replaces one of the known epoch.
+// EpochAfter returns the epoch for a new history that supersedes the known epoch.
 //
-// A counter would repeat after a loss: a disk that is gone cannot say how far it had counted. The time is newer than what
-// any disk or backup holds; the known epoch corrects a clock that is behind; the random part separates two controls that
-// begin a history in the same second.
+// A counter would repeat after the loss of a disk. The current time exceeds the epoch on any disk or backup,
+// known compensates for a slow clock, and the random part separates control nodes that start a history in the
+// same second.
 func EpochAfter(known uint64, now time.Time) uint64 {
 	return max(EpochAt(now), known+1) + rand.Uint64N(epochsPerSecond)
 }
@@ -35,8 +37,8 @@ func EpochAfter(known uint64, now time.Time) uint64 {
 // BeganLater reports whether epoch a began in a later second than b.
 func BeganLater(a, b uint64) bool { return a/epochsPerSecond > b/epochsPerSecond }
 
-// RaiseEpoch starts a new epoch with the active revision, for which sign signs the release again. Nodes follow a higher
-// epoch whatever revision they serve. [EpochAfter] returns an unused epoch.
+// RaiseEpoch starts a new epoch, calling sign to re-sign the active release. Nodes accept a higher epoch
+// regardless of the revision they serve. Use [EpochAfter] to choose the epoch.
 func (s *Store) RaiseEpoch(ctx context.Context, epoch uint64, sign func(epoch uint64, active *Snapshot) *fleetv1.Release) error {
 	c := &storev1.RaiseEpoch{Epoch: epoch}
 	if active := s.Active(); active != nil {

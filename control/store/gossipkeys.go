@@ -30,7 +30,7 @@ func ringToProto(r *keyring.Ring) *storev1.GossipKeys {
 func ringFrom(m *storev1.GossipKeys) (r keyring.Ring, err error) {
 	stage, known := gossipStages[m.GetStage()]
 	if !known {
-		return keyring.Ring{}, fmt.Errorf("a gossip key rotation has no stage %d", m.GetStage())
+		return keyring.Ring{}, fmt.Errorf("unknown key rotation stage %d", m.GetStage())
 	}
 	r = keyring.Ring{Keys: m.GetKeys(), Stage: stage}
 	if r.Since, err = timeFrom(m.GetSince()); err != nil {
@@ -39,7 +39,7 @@ func ringFrom(m *storev1.GossipKeys) (r keyring.Ring, err error) {
 	return r, r.Check()
 }
 
-// setGossipKeys replaces the gossip keys if they are still those that the command expects.
+// setGossipKeys replaces the gossip keys if they still match the command's precondition.
 func (s *state) setGossipKeys(c *storev1.SetGossipKeys) error {
 	next, err := ringFrom(c.GetKeys())
 	if err != nil {
@@ -50,29 +50,29 @@ func (s *state) setGossipKeys(c *storev1.SetGossipKeys) error {
 		current = s.gossip.Digest()
 	}
 	if !bytes.Equal(c.GetReplaces(), current) {
-		return fmt.Errorf("%w: the gossip keys were changed meanwhile", ErrConflict)
+		return fmt.Errorf("%w: the gossip keys were changed concurrently", ErrConflict)
 	}
 	s.gossip = &next
 	return nil
 }
 
-// GossipKeys returns the gossip keys and the stage of their rotation, or nil while the cluster uses its first keys. Do
-// not modify them.
+// GossipKeys returns the gossip keys and their rotation stage, or nil until the first rotation. The caller
+// must not modify them.
 func (s *Store) GossipKeys() *keyring.Ring {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
 	return s.machine.state.gossip
 }
 
-// SetGossipKeys replaces the keys that [Store.GossipKeys] returned. It fails with [ErrConflict] if they have changed
-// since.
+// SetGossipKeys sets the gossip keys to next. It returns [ErrConflict] if they changed since
+// [Store.GossipKeys] returned replaced.
 func (s *Store) SetGossipKeys(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error {
 	m := &storev1.SetGossipKeys{Keys: ringToProto(&next)}
 	if replaced != nil {
 		m.Replaces = replaced.Digest()
 	}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetGossipKeys{SetGossipKeys: m}}); err != nil {
-		return fmt.Errorf("change the gossip keys: %w", err)
+		return fmt.Errorf("update the gossip keys: %w", err)
 	}
 	return nil
 }

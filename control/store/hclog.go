@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// raftLogger passes raft's log messages to slog. raft logs normal operation at Info, which is Debug for an operator.
+// raftLogger adapts raft's logger to slog. raft logs normal operation at Info, which is demoted to Debug.
 type raftLogger struct {
 	to   *slog.Logger
 	name string
@@ -20,8 +20,8 @@ type raftLogger struct {
 
 var _ hclog.Logger = (*raftLogger)(nil)
 
-// routine lists messages that are logged at Debug: those of every start and of every absent control, and disk errors,
-// which storage reports once while raft repeats them several times a second.
+// routine lists messages demoted to Debug: those logged at every start or for every unreachable peer, and
+// disk errors, which raft repeats several times a second and storage reports once.
 var routine = []string{
 	"failed to commit logs",    // the leader
 	"failed to append to logs", // a follower
@@ -29,7 +29,7 @@ var routine = []string{
 	"heartbeat timeout reached, starting election",
 	"Election timeout reached, restarting election",
 	"no known peers, aborting election",
-	// Repeated several times a second while a control is absent or joining. The fleet logs its disconnection once.
+	// Repeated several times a second while a peer is down or joining. The fleet logs the disconnect once.
 	"failed to appendEntries to",
 	"failed to heartbeat to",
 	"failed to contact",
@@ -39,7 +39,7 @@ var routine = []string{
 	"appendEntries rejected, sending older logs",
 	"unable to get address for server, using fallback address",
 	"not part of stable configuration, aborting election",
-	// Repeated while a control is back, and the leader has not reached it yet: its address may have changed.
+	// Repeated while the leader has not yet reached a restarted peer, whose address may have changed.
 	"rejecting pre-vote request since we have a leader",
 }
 
@@ -53,7 +53,7 @@ func slogLevel(level hclog.Level) slog.Level {
 	return slog.LevelDebug
 }
 
-// Log implements hclog.Logger, like the methods below.
+// Log implements hclog.Logger.
 func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	to := slogLevel(level)
 	if slices.Contains(routine, msg) {
@@ -64,7 +64,7 @@ func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
 	}
 	args = slices.Clone(args)
 	for i, arg := range args {
-		if format, ok := arg.(hclog.Format); ok { // a format and its arguments
+		if format, ok := arg.(hclog.Format); ok {
 			args[i] = fmt.Sprintf(format[0].(string), format[1:]...)
 		}
 	}
@@ -106,7 +106,7 @@ func (l *raftLogger) ResetNamed(name string) hclog.Logger {
 	return &raftLogger{to: l.to, name: name, args: l.args}
 }
 
-// SetLevel does nothing: the slog handler decides the level.
+// SetLevel is a no-op; the slog handler sets the level.
 func (l *raftLogger) SetLevel(hclog.Level) {}
 
 func (l *raftLogger) GetLevel() hclog.Level {

@@ -11,16 +11,16 @@ import (
 
 type version struct {
 	Revision
-	packed []byte // the document, compressed
+	packed []byte // compressed config file
 
-	// Only for the active version.
+	// Set only for the active version.
 	document []byte
 	bundle   *bundle.Bundle
 
-	// Only for past versions.
+	// Set only for past versions.
 	reverse bundle.Delta
 	bytes   int // size of reverse and packed
-	// Only for archived versions, whose reverse and packed are read from file by content.
+	// Set only for archived versions; content reads reverse and packed from file.
 	file *os.File
 	seal *sealer
 }
@@ -28,7 +28,7 @@ type version struct {
 // body is the content of one or more resources.
 type body struct {
 	data []byte
-	refs int // from resources of the active bundle
+	refs int // references from the active bundle
 }
 
 func (v *version) computeSize() {
@@ -41,7 +41,7 @@ func (v *version) computeSize() {
 func (s *state) summarizeOldest() {
 	oldest := s.past[0]
 	s.pastBytes -= oldest.bytes
-	s.past = slices.Clone(s.past[1:]) // a snapshot may still read the old slice
+	s.past = slices.Clone(s.past[1:]) // a snapshot may still be reading the old slice
 	s.summaries = append(s.summaries, oldest.summary())
 	if len(s.summaries) > maxSummaries {
 		s.summaries = s.summaries[1:]
@@ -82,8 +82,8 @@ func (s *state) revisions() []Revision {
 	return out
 }
 
-// find returns the version with this number, and the past versions whose deltas lead from the active bundle to it, in
-// order.
+// find returns the numbered version, and the past versions whose deltas reconstruct it from the active
+// bundle, in order.
 func (s *state) find(number uint64) (*version, []*version, error) {
 	if number == 0 || number > s.activeNumber() {
 		return nil, nil, fmt.Errorf("revision %d: %w", number, ErrNotFound)
@@ -97,7 +97,7 @@ func (s *state) find(number uint64) (*version, []*version, error) {
 		if v.Number == number {
 			return v, steps, nil
 		}
-		if v.Number < number { // it was skipped
+		if v.Number < number { // the number was skipped
 			return nil, nil, fmt.Errorf("revision %d: %w", number, ErrNotFound)
 		}
 	}

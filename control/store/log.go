@@ -19,20 +19,20 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// boltTimeout bounds the wait for bolt's own file lock, which no other process should hold.
+// boltTimeout bounds the wait for bolt's file lock, which no other process should hold.
 const boltTimeout = time.Second
 
-// serverKey is the key under which a log keeps the id of its server. A server's address or host name may change; its id
-// in the raft configuration may not.
+// serverKey is the key of the server ID in the log. Unlike the address or host name, the ID must never
+// change.
 var serverKey = []byte("PyServeServerID")
 
-// openLog opens the log and returns the id of its server. It creates a missing log: with name as the only voter, or
-// empty if admitted holds the id under which a cluster admitted this control.
+// openLog opens the log and returns its server ID. A missing log is bootstrapped with name as the only voter,
+// or created empty if admitted is set to the ID assigned by an existing cluster.
 func openLog(dir, name, admitted string, snapshots raft.SnapshotStore) (log *raftboltdb.BoltStore, id string, err error) {
 	path := filepath.Join(dir, logFile)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		if err := createLog(path, name, admitted, snapshots); err != nil {
-			return nil, "", fmt.Errorf("make the log: %w", err)
+			return nil, "", fmt.Errorf("create the log: %w", err)
 		}
 	}
 	if log, err = openBolt(path); err != nil {
@@ -41,19 +41,19 @@ func openLog(dir, name, admitted string, snapshots raft.SnapshotStore) (log *raf
 	raw, err := log.Get(serverKey)
 	if err != nil {
 		log.Close()
-		return nil, "", fmt.Errorf("the log %s is damaged: it holds no server id", path)
+		return nil, "", fmt.Errorf("the log %s is corrupt: no server ID", path)
 	}
 	return log, string(raw), nil
 }
 
-// createLog creates the log under a temporary name and renames it when it is complete. raft cannot use a log if a crash
-// interrupted the creation between its first two entries.
+// createLog creates the log under a temporary name and renames it when complete. A crash between raft's two
+// bootstrap writes would otherwise leave an unusable log.
 func createLog(path, name, admitted string, snapshots raft.SnapshotStore) error {
 	switch existing, err := snapshots.List(); {
 	case err != nil:
 		return err
 	case len(existing) > 0:
-		return fmt.Errorf("%s is missing though there are snapshots beside it; restore it from a backup", path)
+		return fmt.Errorf("%s is missing but snapshots exist; restore it from a backup", path)
 	}
 	unfinished := path + ".new"
 	if err := os.Remove(unfinished); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -92,7 +92,7 @@ func bootstrap(log *raftboltdb.BoltStore, server string, snapshots raft.Snapshot
 	}})
 }
 
-// openBolt opens a bolt file. Bolt panics on some damaged files; openBolt returns an error instead.
+// openBolt opens a bolt file, converting bolt's panics on corrupt files into errors.
 func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 	if err := checkSize(path); err != nil {
 		return nil, err
@@ -102,7 +102,7 @@ func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 		Path: path,
 		BoltOptions: &bbolt.Options{
 			Timeout: boltTimeout,
-			// With a synced freelist, every commit would write it, and it is large after old entries are deleted.
+			// A synced freelist is written on every commit, and is large after old entries are deleted.
 			NoFreelistSync: true,
 			FreelistType:   bbolt.FreelistMapType,
 		},
@@ -117,9 +117,9 @@ func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 	return log, nil
 }
 
-// checkSize returns an error for a file that is shorter than its header says, such as an incomplete copy. Bolt would
-// read beyond its end in a goroutine of its own and crash the process. The layout is bbolt's common.Meta, twice, each
-// after the 16 bytes of a page header.
+// checkSize detects a truncated file, such as an incomplete copy. bolt would read past its end in a separate
+// goroutine and crash the process. The file starts with two copies of bbolt's common.Meta, each after a
+// 16-byte page header.
 func checkSize(path string) error {
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -135,15 +135,15 @@ func checkSize(path string) error {
 	}
 	page := make([]byte, 16+64)
 	pageSize, pages, transaction := int64(0), int64(0), uint64(0)
-	for range 2 { // the second copy follows one page after the first
+	for range 2 { // the second copy is on the next page
 		if n, _ := f.ReadAt(page, pageSize); n < len(page) {
-			return fmt.Errorf("the log %s is damaged: it is cut short", path)
+			return fmt.Errorf("the log %s is corrupt: truncated", path)
 		}
 		meta, native := page[16:], binary.NativeEndian
 		sum := fnv.New64a()
 		sum.Write(meta[:56])
 		if native.Uint64(meta[56:]) != sum.Sum64() {
-			continue // use the other copy; if neither is valid, bolt returns an error
+			continue // try the other copy; if neither is valid, bolt returns an error
 		}
 		pageSize = int64(native.Uint32(meta[8:]))
 		if id := native.Uint64(meta[48:]); id >= transaction {
@@ -151,7 +151,7 @@ func checkSize(path string) error {
 		}
 	}
 	if size := info.Size(); size/max(pageSize, 1) < pages {
-		return fmt.Errorf("the log %s is damaged: it is cut to %d bytes", path, size)
+		return fmt.Errorf("the log %s is corrupt: truncated to %d bytes", path, size)
 	}
 	return nil
 }
@@ -163,14 +163,14 @@ func recoverCorruption(path string, err *error) func() {
 	return func() {
 		debug.SetPanicOnFault(old)
 		if p := recover(); p != nil {
-			*err = fmt.Errorf("the log %s is damaged: %v", path, p)
+			*err = fmt.Errorf("the log %s is corrupt: %v", path, p)
 		}
 	}
 }
 
-// logSummary holds what the entries of a log say about the controls.
+// logSummary is the membership information found in a log.
 type logSummary struct {
-	members []raft.Server // in the newest configuration; nil if there is none
+	members []raft.Server // from the latest configuration, or nil
 	servers []loggedServer
 }
 
@@ -180,14 +180,14 @@ func (f *logSummary) addCommand(seal *sealer, index uint64, data []byte) error {
 		return err
 	}
 	if put := c.GetPutServer(); put != nil {
-		if server, err := serverFrom(put.GetServer()); err == nil { // an invalid record will be refused when it is applied
+		if server, err := serverFrom(put.GetServer()); err == nil { // an invalid record is rejected when applied
 			f.servers = append(f.servers, loggedServer{index, server})
 		}
 	}
 	return nil
 }
 
-// checkLog reads every entry after the snapshot, because raft panics on a missing or damaged one.
+// checkLog reads every entry after the snapshot, because raft panics on a missing or corrupt entry.
 func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uint64) (found logSummary, err error) {
 	defer recoverCorruption(path, &err)()
 	first, err := log.FirstIndex()
@@ -202,10 +202,11 @@ func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uin
 		return found, nil
 	}
 	if last == 0 && snapshot == 0 {
-		return found, nil // the control was admitted and has received nothing yet
+		return found, nil // admitted, but nothing replicated yet
 	}
 	if first > snapshot+1 || first == 0 {
-		return found, fmt.Errorf("the log %s begins at entry %d, but the newest readable snapshot ends at %d: the entries between them are lost; restore a backup", path, first, snapshot)
+		return found, fmt.Errorf("the log %s starts at entry %d, but the newest readable snapshot ends at %d: "+
+			"the entries in between are lost; restore a backup", path, first, snapshot)
 	}
 	for i := snapshot + 1; i <= last; i++ {
 		var entry raft.Log
@@ -223,9 +224,9 @@ func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uin
 	return found, nil
 }
 
-// restoreNewest loads the newest snapshot, if there is one. It returns the index of the snapshot's last entry and the
-// servers at that time. It does not fall back to an older snapshot: that is correct only if the log still holds every
-// entry since, and the operator should learn that the disk is damaged.
+// restoreNewest loads the newest snapshot, if any, and returns its index and raft configuration. It does not
+// fall back to an older snapshot: that is safe only if the log still holds all later entries, and the
+// operator needs to know about the corruption.
 func restoreNewest(into *machine, snapshots raft.SnapshotStore) (uint64, []raft.Server, error) {
 	all, err := snapshots.List()
 	if err != nil {
@@ -244,7 +245,8 @@ func restoreNewest(into *machine, snapshots raft.SnapshotStore) (uint64, []raft.
 	case errors.Is(err, errTooNew):
 		return 0, nil, fmt.Errorf("the snapshot %s cannot be read: %w", newest.ID, err)
 	case err != nil:
-		return 0, nil, fmt.Errorf("the snapshot %s cannot be read: %w; move it away to continue from the previous one", newest.ID, err)
+		return 0, nil, fmt.Errorf("the snapshot %s cannot be read: %w; move it away to use the previous snapshot",
+			newest.ID, err)
 	}
 	into.mu.Lock()
 	defer into.mu.Unlock()

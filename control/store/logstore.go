@@ -15,8 +15,8 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// logStore is the log on disk. Its file can be rewritten while raft uses it: bolt keeps deleted entries in the file
-// until it needs the space.
+// logStore is the on-disk log. Its file can be rewritten while raft is running, because bolt leaves deleted
+// entries in the file until it reuses the space.
 type logStore struct {
 	path string
 
@@ -24,8 +24,8 @@ type logStore struct {
 	bolt *raftboltdb.BoltStore
 }
 
-// rewrite replaces the file by one that has only the current entries. Other operations wait meanwhile. After an error
-// the file is the old one. If it cannot be opened again, every operation fails until the process restarts.
+// rewrite compacts the file to its live entries, blocking other operations meanwhile. On error, the old file
+// is kept. If the file cannot be reopened, all operations fail until the process restarts.
 func (l *logStore) rewrite() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -56,7 +56,9 @@ func compactBolt(path string) (err error) {
 		return err
 	}
 	defer from.Close()
-	to, err := bbolt.Open(unfinished, 0o600, &bbolt.Options{NoFreelistSync: true, FreelistType: bbolt.FreelistMapType, Timeout: boltTimeout})
+	to, err := bbolt.Open(unfinished, 0o600, &bbolt.Options{
+		NoFreelistSync: true, FreelistType: bbolt.FreelistMapType, Timeout: boltTimeout,
+	})
 	if err != nil {
 		return err
 	}

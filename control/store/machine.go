@@ -11,30 +11,30 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// machine is the state machine behind the raft log. raft calls Apply, Snapshot and Restore from one goroutine; the
-// other methods are safe for concurrent use.
+// machine is the raft state machine. raft calls Apply, Snapshot and Restore from one goroutine; the other
+// methods are safe for concurrent use.
 type machine struct {
 	seal    *sealer
 	archive *archive
-	// onBroken is called once, with mu held, when the log cannot be applied any further; nil: not called.
+	// onBroken, if non-nil, is called once, with mu held, when the log can no longer be applied.
 	onBroken func(error)
 
 	mu        sync.RWMutex // guards the fields below
 	state     *state
-	applied   uint64 // index of the last entry that state contains
-	delivered uint64 // index of the last entry that raft delivered since its start; below applied while raft replays entries
-	// loggedServers are the controls that log entries after the snapshot mention. At a start, the controls need these
+	applied   uint64 // index of the last entry applied to state
+	delivered uint64 // last index delivered since raft started; less than applied during a replay
+	// loggedServers are the server records in log entries after the snapshot. At startup, replicas need these
 	// addresses to find each other before they can agree on what is committed.
 	loggedServers []loggedServer
-	// moved has the controls with other addresses than their records, by id. Without a leader, records cannot be changed.
+	// moved holds address overrides by server ID. Records cannot be updated without a leader.
 	moved   map[string]movedServer
-	broken  error         // why the log cannot be applied any further
+	broken  error         // the error that stopped the log from being applied
 	changed chan struct{} // closed at the next change
 
 	// active mirrors state.active, for readers that must not wait for a write.
 	active atomic.Pointer[Snapshot]
-	// servers has the known controls by id. raft looks up addresses for every heartbeat, and applying a large entry holds
-	// mu for longer than a leader may be silent.
+	// servers holds the known servers by ID. It is read without mu because raft resolves addresses on every
+	// heartbeat, and applying a large entry can hold mu for longer than the heartbeat timeout.
 	servers atomic.Pointer[map[string]Server]
 }
 
@@ -44,7 +44,7 @@ func newMachine(seal *sealer, dir string) *machine {
 	return m
 }
 
-// Apply implements raft.FSM. It returns an error if the command was refused, otherwise nil.
+// Apply implements raft.FSM. It returns an error if the command is rejected, and nil otherwise.
 func (m *machine) Apply(entry *raft.Log) any {
 	c, err := m.seal.decodeCommand(entry.Data)
 	defer m.archivePast() // runs after mu is released
@@ -55,7 +55,7 @@ func (m *machine) Apply(entry *raft.Log) any {
 	}
 	m.delivered = entry.Index
 	if entry.Index <= m.applied {
-		return nil // raft was restarted over this state and replays the entry
+		return nil // replayed after raft was restarted on this state
 	}
 	m.applied = entry.Index
 	if err != nil {
@@ -66,7 +66,7 @@ func (m *machine) Apply(entry *raft.Log) any {
 	m.updateServers()
 	if err != nil {
 		if errors.As(err, new(*archiveError)) {
-			return m.fail(fmt.Errorf("apply entry %d of the log: %w", entry.Index, err)) // the other controls may be able to read it
+			return m.fail(fmt.Errorf("apply log entry %d: %w", entry.Index, err)) // other replicas may succeed
 		}
 		return refused{err}
 	}
@@ -83,8 +83,8 @@ func (m *machine) fail(err error) error {
 	return err
 }
 
-// archivePast moves old revisions out of the heap. Only raft's goroutine replaces them, so that readers do not wait for
-// the disk.
+// archivePast moves past revisions off the heap. Only raft's goroutine replaces them, so it can write the
+// files without blocking readers.
 func (m *machine) archivePast() {
 	m.mu.RLock()
 	s := m.state
@@ -95,15 +95,15 @@ func (m *machine) archivePast() {
 	s.past = past
 }
 
-// refused marks the error of a valid command that the state did not accept.
+// refused wraps the error for a well-formed command that the state rejected.
 type refused struct{ error }
 
 func (r refused) Unwrap() error { return r.error }
 
-// RefusedError returns the error for a command that another control's state refused, with its reason.
+// RefusedError returns the error for a command that another replica rejected.
 func RefusedError(reason string) error { return refused{errors.New(reason)} }
 
-// IsRefused reports whether a write was refused for good, so that a retry cannot succeed.
+// IsRefused reports whether a write was rejected permanently, so that retrying is pointless.
 func IsRefused(err error) bool {
 	var r refused
 	return errors.As(err, &r)
@@ -121,7 +121,7 @@ func (m *machine) publish() {
 	m.changed = make(chan struct{})
 }
 
-// Snapshot implements raft.FSM. It copies little, because values within the state are replaced, never modified.
+// Snapshot implements raft.FSM. It is cheap because the state's values are copy-on-write.
 func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -129,14 +129,15 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 		return nil, m.broken
 	}
 	if m.delivered != 0 && m.delivered < m.applied {
-		return nil, errors.New("raft is still replaying entries that this state contains") // the snapshot would get the wrong index
+		// A snapshot taken now would get the wrong index.
+		return nil, errors.New("raft is still replaying applied entries")
 	}
 	c := m.state.capture()
 	c.seal = m.seal
 	return c, nil
 }
 
-// Restore implements raft.FSM. After an error the state is unchanged.
+// Restore implements raft.FSM. On error, the state is unchanged.
 func (m *machine) Restore(from io.ReadCloser) error {
 	plain, err := m.seal.newReader(from)
 	if err != nil {
@@ -160,16 +161,16 @@ func (m *machine) Restore(from io.ReadCloser) error {
 	return nil
 }
 
-// loggedServer is a control that a log entry mentions. The entry may not be committed.
+// loggedServer is a server record from a log entry that may be uncommitted.
 type loggedServer struct {
 	index  uint64
 	server Server
 }
 
-// movedServer replaces a record, for as long as the record is the same.
+// movedServer overrides a record until the record changes.
 type movedServer struct{ record, current Server }
 
-// updateServers is called after each change of the records, of applied or of moved, before the change is signalled. The
+// updateServers must be called after the records, applied or moved change, before the change is signaled. The
 // caller holds mu.
 func (m *machine) updateServers() {
 	known := maps.Clone(m.recordedServers())
@@ -181,7 +182,7 @@ func (m *machine) updateServers() {
 	m.servers.Store(&known)
 }
 
-// setLoggedServers sets the controls that the log mentions after the snapshot, ordered by index.
+// setLoggedServers sets the server records found after the snapshot, in log order.
 func (m *machine) setLoggedServers(found []loggedServer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -189,7 +190,7 @@ func (m *machine) setLoggedServers(found []loggedServer) {
 	m.updateServers()
 }
 
-// recordedServers returns the records of the log. The caller holds mu.
+// recordedServers returns the server records without overrides. The caller holds mu.
 func (m *machine) recordedServers() map[string]Server {
 	if len(m.loggedServers) == 0 || m.applied >= m.loggedServers[len(m.loggedServers)-1].index {
 		return m.state.servers
@@ -203,12 +204,12 @@ func (m *machine) recordedServers() map[string]Server {
 	return known
 }
 
-// setMoved replaces the record of a known control.
+// setMoved overrides the record of a known server.
 func (m *machine) setMoved(current Server) {
 	m.mu.Lock()
 	record, known := m.recordedServers()[current.ID]
-	news := known && m.moved[current.ID] != movedServer{record, current}
-	if news {
+	updated := known && m.moved[current.ID] != movedServer{record, current}
+	if updated {
 		if m.moved == nil {
 			m.moved = map[string]movedServer{}
 		}
@@ -216,25 +217,25 @@ func (m *machine) setMoved(current Server) {
 		m.updateServers()
 	}
 	m.mu.Unlock()
-	if news {
+	if updated {
 		m.notify()
 	}
 }
 
-// server returns the control with this id. It never blocks.
+// server returns the server with the given ID. It never blocks.
 func (m *machine) server(id string) (Server, bool) {
 	server, ok := (*m.servers.Load())[id]
 	return server, ok
 }
 
-// resetDelivered is called before raft restarts over the current state.
+// resetDelivered must be called before raft restarts on the current state.
 func (m *machine) resetDelivered() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.delivered = 0
 }
 
-// notify signals a change that is not in the state, such as a new leader.
+// notify signals a change outside the state, such as a new leader.
 func (m *machine) notify() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

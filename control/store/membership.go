@@ -13,9 +13,8 @@ import (
 // Membership adds control nodes to the Raft configuration and removes them. It is safe for concurrent use.
 type Membership struct{ replica *Replica }
 
-// Admit adds a control with an empty disk as a replica without a vote. It replaces a control of the same name. Adding
-// the second control of a cluster starts the store's network. Only the leader can do this; others return
-// [ErrNotLeader].
+// Admit adds a control node with an empty disk as a nonvoter, replacing any with the same name. Admitting the
+// second control node starts the network transport. It returns [ErrNotLeader] on a follower.
 func (m Membership) Admit(ctx context.Context, server Server) error {
 	server.Joined = m.replica.now()
 	if err := server.check(); err != nil {
@@ -42,8 +41,8 @@ func (m Membership) Admit(ctx context.Context, server Server) error {
 	})
 }
 
-// Promote gives an admitted control its vote. Call it when the control has caught up. It does nothing if the control
-// already has a vote or is unknown.
+// Promote makes an admitted control node a voter. Call it once the node has caught up. It is a no-op for
+// voters and unknown IDs.
 func (m Membership) Promote(ctx context.Context, id string) error {
 	for _, server := range m.replica.raftServers() {
 		if string(server.ID) == id && server.Suffrage != raft.Voter {
@@ -55,15 +54,15 @@ func (m Membership) Promote(ctx context.Context, id string) error {
 	return nil
 }
 
-// Remove removes the control with this name for good: its vote no longer counts, and its data directory cannot be used
-// again. It fails with [ErrServerNotFound], or with [ErrNotLeader] unless this control is the leader.
+// Remove permanently removes the named control node; its data directory cannot be reused. It may return
+// [ErrServerNotFound] or [ErrNotLeader].
 func (m Membership) Remove(ctx context.Context, name string) error {
 	for _, server := range m.replica.Servers() {
 		if server.Name != name {
 			continue
 		}
 		if server.ID == m.replica.id {
-			return errors.New("the leader cannot remove itself: stop it, and remove it once another control is the leader")
+			return errors.New("the leader cannot remove itself: stop it, and remove it once another control node is the leader")
 		}
 		return m.remove(ctx, server.ID)
 	}
@@ -71,14 +70,16 @@ func (m Membership) Remove(ctx context.Context, name string) error {
 }
 
 func (m Membership) remove(ctx context.Context, id string) error {
-	err := m.changeMembership(ctx, func(r *raft.Raft) raft.Future { return r.RemoveServer(raft.ServerID(id), 0, membershipTimeout) })
+	err := m.changeMembership(ctx, func(r *raft.Raft) raft.Future {
+		return r.RemoveServer(raft.ServerID(id), 0, membershipTimeout)
+	})
 	if err != nil {
 		return err
 	}
 	return m.RemoveServerRecord(ctx, id)
 }
 
-// RemoveServerRecord removes the record of a control that is no longer a member of the raft configuration.
+// RemoveServerRecord deletes the record of a control node that has left the raft configuration.
 func (m Membership) RemoveServerRecord(ctx context.Context, id string) error {
 	return m.replica.write(ctx, &storev1.Command{Action: &storev1.Command_RemoveServer{RemoveServer: &storev1.RemoveServer{Id: id}}})
 }
@@ -88,13 +89,13 @@ func (m Membership) changeMembership(ctx context.Context, begin func(*raft.Raft)
 		return err
 	}
 	if err := m.replica.await(ctx, begin); err != nil {
-		return fmt.Errorf("change the set of controls: %w", m.replica.asNotLeader(err))
+		return fmt.Errorf("change the control plane membership: %w", m.replica.asNotLeader(err))
 	}
 	m.replica.machine.notify()
 	return nil
 }
 
-// PutServer stores a control's addresses, replacing the record with the same id.
+// PutServer stores a control node's record, replacing any with the same ID.
 func (m Membership) PutServer(ctx context.Context, server Server) error {
 	c := &storev1.Command{Action: &storev1.Command_PutServer{PutServer: &storev1.PutServer{Server: server.toProto()}}}
 	if err := m.replica.write(ctx, c); err != nil {
@@ -103,8 +104,8 @@ func (m Membership) PutServer(ctx context.Context, server Server) error {
 	return nil
 }
 
-// OverrideAddresses uses the addresses that a control has announced until its record changes. After all controls have moved, they
-// find each other by it and can elect a leader, which stores the addresses. Unknown controls are ignored.
+// OverrideAddresses uses a control node's announced addresses until its record changes. This lets control
+// nodes that have all moved elect a leader, which then stores the addresses. Unknown servers are ignored.
 func (m Membership) OverrideAddresses(server Server) error {
 	if err := server.check(); err != nil {
 		return err
@@ -113,11 +114,12 @@ func (m Membership) OverrideAddresses(server Server) error {
 	return nil
 }
 
-// CheckJoin returns [ErrTooOld] if a control could not read the commands that this cluster has written. As a voter it
-// would count towards the majority and not follow. announced is the version in its request; 0: it reported none.
+// CheckJoin returns [ErrTooOld] if a joining control node could not read this cluster's log; it would count
+// toward the quorum without replicating. announced is the command version in its request, or zero.
 func (m Membership) CheckJoin(name string, announced uint32) error {
 	if ReportedVersion(announced) < m.replica.machine.usedVersion() {
-		return fmt.Errorf("%w: control %q has an older version of pyserve than this cluster; install the version of the other controls on it, and start it again", ErrTooOld, name)
+		return fmt.Errorf("%w: control %q runs an older version of pyserve than this cluster; "+
+			"upgrade it to match the other control nodes and restart it", ErrTooOld, name)
 	}
 	return nil
 }

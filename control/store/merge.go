@@ -12,25 +12,25 @@ import (
 
 // Merge summarizes how a restore changes access to the cluster.
 type Merge struct {
-	// HistoryLost reports that the backup has audit entries that the store lacks: the store is not the continuation of the
-	// backed-up one, so changes made after the backup may be lost.
+	// HistoryLost reports that the backup has audit entries missing from the store. The store then does not
+	// descend from the backup, and changes made since the backup may be lost.
 	HistoryLost bool
 	// Contexts, Revocations, Tokens and AuditEntries count the records that the backup adds.
 	Contexts, Revocations, Tokens, AuditEntries int
 	// RestoredNodes lists the nodes that the backup adds.
 	RestoredNodes []string
-	// RevokedNodes and RevokedTokens exist in the backup or in the store, but not after the restore.
+	// RevokedNodes and RevokedTokens list the records in the backup or the store that the restore drops.
 	RevokedNodes, RevokedTokens []string
 }
 
-// mergeAccess returns a state with only the merged nodes, tokens, contexts, revocations and audit trail of the live
-// state and a backup. It modifies neither.
+// mergeAccess merges the nodes, tokens, contexts, revocations and audit trails of live and backup into a new
+// state that contains nothing else. It modifies neither argument.
 func mergeAccess(live, backup *state) (*state, Merge) {
 	merged := &state{
 		nodes: maps.Clone(live.nodes), tokens: maps.Clone(live.tokens), contexts: maps.Clone(live.contexts),
 		revocations: maps.Clone(live.revocations), trail: live.trail.With(nil),
 	}
-	// A live state that has seen all of the backup's history lacks only records that were removed on purpose.
+	// If the live state has the backup's entire history, any missing record was removed deliberately.
 	onlyBackup := backup.trail.Without(&live.trail)
 	if len(onlyBackup) > 0 {
 		onlyLive := live.trail.Without(&backup.trail)
@@ -63,7 +63,7 @@ func (s *state) mergeRevocations(backup map[string]Revocation) {
 func (s *state) mergeNodes(backup map[string]Node, byLive, byBackup revoked) {
 	maps.DeleteFunc(s.nodes, func(name string, n Node) bool {
 		at, ok := byBackup.nodes[name]
-		return ok && !at.Before(n.Enrolled) // a revoked name can enrol again
+		return ok && !at.Before(n.Enrolled) // a revoked name can enroll again
 	})
 	for name, n := range backup {
 		_, isRevoked := byLive.nodes[name]
@@ -78,18 +78,19 @@ func (s *state) mergeTokens(backup map[string]Token, byLive, byBackup revoked) {
 		t.Uses = max(t.Uses, s.tokens[id].Uses)
 		s.tokens[id] = t
 	}
-	// Unlike a node's name, an ID stays revoked: the first start after a loss registers a pre-shared token again.
+	// Unlike a node name, a token ID stays revoked, because the first start after data loss registers a
+	// pre-shared token again.
 	maps.DeleteFunc(s.tokens, func(id string, _ Token) bool { return byLive.tokens[id] || byBackup.tokens[id] })
 }
 
-// revoked holds the revocations of nodes and tokens in a part of an audit trail.
+// revoked holds the node and token revocations found in part of an audit trail.
 type revoked struct {
-	nodes  map[string]time.Time // the last revocation, by name
+	nodes  map[string]time.Time // latest revocation, by name
 	tokens map[string]bool      // by ID
 }
 
-// revokedIn parses the entries that all releases write with a revocation: `node "NAME"` and "KIND token ID". They are
-// its only record, because the node or token itself is deleted.
+// revokedIn parses the audit entries that every release writes for a revocation: `node "NAME"` and "KIND
+// token ID". They are the only trace, because the node or token itself is deleted.
 func revokedIn(entries []audit.Entry) revoked {
 	r := revoked{nodes: map[string]time.Time{}, tokens: map[string]bool{}}
 	for _, e := range entries {

@@ -17,19 +17,21 @@ type Node struct {
 	// KeyHash is the SHA-256 of its public key (SPKI, DER).
 	KeyHash  [32]byte
 	Enrolled time.Time
-	// Left is set if the node stopped on purpose.
+	// Left is set if the node shut down cleanly.
 	Left bool
-	// Token is the id of the token that enrolled it.
+	// Token is the ID of the token that enrolled the node.
 	Token string
-	// DisconnectedSince is since when it has been disconnected; zero: it is connected, or was a moment ago.
+	// DisconnectedSince is when the node disconnected. It is zero while the node is connected, and briefly
+	// afterwards.
 	DisconnectedSince time.Time
-	// Ephemeral is set if the registration ends as soon as the node is gone.
+	// Ephemeral is set if the node is unregistered as soon as it disconnects.
 	Ephemeral bool
 }
 
 func (n *Node) toProto() *storev1.Node {
 	m := &storev1.Node{
-		Name: n.Name, KeyHash: n.KeyHash[:], Enrolled: timestamppb.New(n.Enrolled), Left: n.Left, Token: n.Token, Ephemeral: n.Ephemeral,
+		Name: n.Name, KeyHash: n.KeyHash[:], Enrolled: timestamppb.New(n.Enrolled),
+		Left: n.Left, Token: n.Token, Ephemeral: n.Ephemeral,
 	}
 	if !n.DisconnectedSince.IsZero() {
 		m.Gone = timestamppb.New(n.DisconnectedSince)
@@ -40,25 +42,27 @@ func (n *Node) toProto() *storev1.Node {
 func nodeFrom(m *storev1.Node) (Node, error) {
 	hash, err := hashFrom(m.GetKeyHash())
 	if err != nil {
-		return Node{}, fmt.Errorf("the node's key hash: %w", err)
+		return Node{}, fmt.Errorf("node key hash: %w", err)
 	}
 	enrolled, err := timeFrom(m.GetEnrolled())
 	if err != nil {
 		return Node{}, err
 	}
 	if len(m.GetToken()) > maxNameBytes {
-		return Node{}, fmt.Errorf("the id of the node's token is longer than %d bytes", maxNameBytes)
+		return Node{}, fmt.Errorf("node token ID is longer than %d bytes", maxNameBytes)
 	}
-	n := Node{Name: m.GetName(), KeyHash: hash, Enrolled: enrolled, Left: m.GetLeft(), Token: m.GetToken(), Ephemeral: m.GetEphemeral()}
+	n := Node{
+		Name: m.GetName(), KeyHash: hash, Enrolled: enrolled, Left: m.GetLeft(), Token: m.GetToken(), Ephemeral: m.GetEphemeral(),
+	}
 	if m.GetGone() != nil {
 		if n.DisconnectedSince, err = timeFrom(m.GetGone()); err != nil {
 			return Node{}, err
 		}
 	}
-	return n, checkName("the node's name", m.GetName())
+	return n, checkName("node name", m.GetName())
 }
 
-// PutNode stores a node, replacing the one with the same name.
+// PutNode stores a node, replacing any with the same name.
 func (s *Store) PutNode(ctx context.Context, n Node) error {
 	c := &storev1.Command{Action: &storev1.Command_PutNode{PutNode: &storev1.PutNode{Node: n.toProto()}}}
 	if err := s.Replica.write(ctx, c); err != nil {
@@ -67,7 +71,7 @@ func (s *Store) PutNode(ctx context.Context, n Node) error {
 	return nil
 }
 
-// RemoveNode removes a node. Removing an unknown node is no error.
+// RemoveNode removes a node. It is a no-op for an unknown name.
 func (s *Store) RemoveNode(ctx context.Context, name string) error {
 	c := &storev1.Command{Action: &storev1.Command_RemoveNode{RemoveNode: &storev1.RemoveNode{Name: name}}}
 	if err := s.Replica.write(ctx, c); err != nil {
@@ -76,14 +80,14 @@ func (s *Store) RemoveNode(ctx context.Context, name string) error {
 	return nil
 }
 
-// Nodes returns all enrolled nodes, ordered by name.
+// Nodes returns all enrolled nodes, sorted by name.
 func (s *Store) Nodes() []Node {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
 	return sorted(s.machine.state.nodes)
 }
 
-// Node returns the node with this name.
+// Node returns the named node.
 func (s *Store) Node(name string) (Node, bool) {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()

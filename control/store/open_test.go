@@ -260,7 +260,7 @@ func TestDamagedFilesAreAnErrorAndNotAPanic(t *testing.T) {
 				return err
 			}
 			return errors.Join(log.DeleteRange(1, 18), log.Close())
-		}, "the entries between them are lost"},
+		}, "the entries in between are lost"},
 		"entry missing": {func(dir string) error {
 			log, err := openBolt(filepath.Join(dir, logFile))
 			if err != nil {
@@ -271,7 +271,7 @@ func TestDamagedFilesAreAnErrorAndNotAPanic(t *testing.T) {
 		"entry of a newer version": {func(dir string) error {
 			return appendEntry(dir, sealed(t, &storev1.Command{Version: CommandVersion + 1}))
 		}, "newer version"},
-		"entry of garbage": {func(dir string) error { return appendEntry(dir, []byte("garbage")) }, "damaged"},
+		"entry of garbage": {func(dir string) error { return appendEntry(dir, []byte("garbage")) }, "corrupt"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := damaged(t, c.harm)

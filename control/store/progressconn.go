@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// writeChunk is how much progressConn writes at once. A write of this size that takes rpcTimeout means a broken link.
+// writeChunk is the largest single write. If it takes rpcTimeout, the link is considered broken.
 const writeChunk = 64 << 10
 
-// progressConn extends its deadline while bytes move. raft sets one deadline for a whole call, so an entry that takes
-// longer over a slow link would be sent again and again, and no later entry would follow it.
+// progressConn extends its deadline while data is flowing. raft sets one deadline per RPC, so an entry too
+// large for a slow link would otherwise be resent forever and block all later entries.
 type progressConn struct {
 	net.Conn
-	deadline atomic.Pointer[time.Time] // as raft set it, with the monotonic clock: a jump of the wall clock changes nothing
+	deadline atomic.Pointer[time.Time] // as set by raft; monotonic, so unaffected by clock jumps
 }
 
 // SetDeadline implements net.Conn.
@@ -22,7 +22,7 @@ func (c *progressConn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// extend never shortens the deadline: raft allows more time for a snapshot, which the receiver also has to load.
+// extend never shortens the deadline, because raft allows extra time for the receiver to load a snapshot.
 func (c *progressConn) extend() error {
 	set := c.deadline.Load()
 	if set == nil || set.IsZero() {

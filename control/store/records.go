@@ -13,63 +13,64 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Limits of the state. A write that exceeds one is refused.
+// State limits. A write that exceeds them is rejected.
 const (
-	// MaxFullRevisions is how many revisions are kept with bundle and document, including the active one.
+	// MaxFullRevisions is the number of revisions retained with bundle and config file, including the active
+	// one.
 	MaxFullRevisions = 200
-	// maxHistoryBytes bounds the size of the revisions before the active one. Above it, the oldest are reduced to
-	// summaries sooner.
+	// maxHistoryBytes limits the total size of past revisions. Beyond it, the oldest are reduced to summaries
+	// early.
 	maxHistoryBytes = 512 << 20
-	// maxSummaries is how many summaries of older revisions are kept.
+	// maxSummaries is the number of older revisions retained as summaries.
 	maxSummaries = 100_000
 
-	// MaxDocumentBytes is the maximum size of a document.
+	// MaxDocumentBytes is the maximum size of a config file.
 	MaxDocumentBytes = 16 << 20
 	// MaxMessageBytes is the maximum size of a revision's message.
 	MaxMessageBytes = 4 << 10
-	maxNameBytes    = 256 // of an author, a node, a token's id or kind
+	maxNameBytes    = 256 // for authors, node names, token IDs and token kinds
 	maxRecords      = 1_000_000
 )
 
-// Revision is one entry of the history.
+// Revision is an entry in the history.
 type Revision struct {
-	// Number counts from 1.
+	// Number starts at 1.
 	Number uint64
-	// Digest is the digest of its bundle.
+	// Digest is the bundle digest.
 	Digest bundle.Digest
-	// Parent is the revision that was active before, or 0.
+	// Parent is the previously active revision, or zero.
 	Parent  uint64
 	Author  string
 	Message string
 	Created time.Time
-	// Release is what nodes verify. It is nil if only the summary is kept. Do not modify it.
+	// Release is the signed statement that nodes verify. It is nil in a summary and must not be modified.
 	Release *fleetv1.Release
 	// Active is set if this was the newest revision when it was read.
 	Active bool
 }
 
-// Snapshot is a revision with its bundle and document. Do not modify it.
+// Snapshot is a revision with its bundle and config file. It must not be modified.
 type Snapshot struct {
 	Revision
 	Bundle *bundle.Bundle
-	// Document is the YAML that the operator wrote.
+	// Document is the operator's YAML.
 	Document []byte
 }
 
 // Proposal describes the next revision.
 type Proposal struct {
-	// Release has the epoch and number that [Store.Next] returned, and the bundle's digest.
+	// Release contains the epoch and number from [Store.Next], and the bundle digest.
 	Release *fleetv1.Release
 	// Parent is the revision that the caller expects to be active, or 0.
 	Parent uint64
 	// Bundle is the content of the revision.
 	Bundle *bundle.Bundle
-	// Document is the source of the bundle. May be empty.
+	// Document is the bundle's source config, if any.
 	Document []byte
 	Author   string
-	// Message describes the change. May be empty.
+	// Message optionally describes the change.
 	Message string
-	// Request identifies the write, so that a retry does not commit it again. Zero: a random id.
+	// Request makes retries idempotent. If zero, a random ID is used.
 	Request RequestID
 }
 
@@ -120,22 +121,22 @@ func (r Revision) summary() Revision {
 
 func checkName(what, name string) error {
 	if name == "" || len(name) > maxNameBytes {
-		return fmt.Errorf("%s has 1 to %d bytes, this one has %d", what, maxNameBytes, len(name))
+		return fmt.Errorf("%s must be 1 to %d bytes, got %d", what, maxNameBytes, len(name))
 	}
 	return nil
 }
 
 func hashFrom(raw []byte) ([32]byte, error) {
 	if len(raw) != 32 {
-		return [32]byte{}, fmt.Errorf("a SHA-256 has 32 bytes, got %d", len(raw))
+		return [32]byte{}, fmt.Errorf("a SHA-256 hash must be 32 bytes, got %d", len(raw))
 	}
 	return [32]byte(raw), nil
 }
 
-// timeFrom rejects times that cannot be encoded again: what a command brings must fit into a snapshot.
+// timeFrom rejects times that cannot be re-encoded, because everything in a command must fit in a snapshot.
 func timeFrom(m *timestamppb.Timestamp) (time.Time, error) {
 	if err := m.CheckValid(); err != nil {
-		return time.Time{}, fmt.Errorf("the time: %w", err)
+		return time.Time{}, fmt.Errorf("invalid time: %w", err)
 	}
 	return m.AsTime(), nil
 }

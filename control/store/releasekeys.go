@@ -11,11 +11,11 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// releaseKeysEntry has the seeds of the keys that sign releases and vouchers, as an encoded GossipKeys message.
+// releaseKeysEntry holds the seeds of the release and voucher signing keys, encoded as a GossipKeys message.
 const releaseKeysEntry = "key/release"
 
-// ReleaseKeys returns the seeds of the release keys and the stage of their rotation, or nil while the cluster uses its first
-// key. It fails if a later version has stored them in another form.
+// ReleaseKeys returns the release key seeds and their rotation stage, or nil until the first rotation. It
+// fails if a newer version stored them in a different format.
 func (s *Store) ReleaseKeys() (*keyring.Ring, error) {
 	ring, _, err := s.releaseKeys()
 	return ring, err
@@ -42,14 +42,15 @@ func parseReleaseKeys(value []byte) (*keyring.Ring, error) {
 	return &ring, nil
 }
 
-// SetReleaseKeys replaces the keys that [Store.ReleaseKeys] returned. It fails with [ErrConflict] if they have changed since.
+// SetReleaseKeys sets the release keys to next. It returns [ErrConflict] if they changed since
+// [Store.ReleaseKeys] returned replaced.
 func (s *Store) SetReleaseKeys(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error {
 	current, stored, err := s.releaseKeys()
 	if err != nil {
 		return err
 	}
 	if (current == nil) != (replaced == nil) || current != nil && !bytes.Equal(current.Digest(), replaced.Digest()) {
-		return fmt.Errorf("%w: the release keys were changed meanwhile", ErrConflict)
+		return fmt.Errorf("%w: the release keys were changed concurrently", ErrConflict)
 	}
 	value, err := proto.Marshal(ringToProto(&next))
 	if err != nil {

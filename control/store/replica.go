@@ -13,31 +13,32 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Replica is this control node's copy of the replicated log. It runs Raft, appends commands and reports the state of the
-// replication; the state machine gives the commands their meaning. It is safe for concurrent use.
+// Replica is this control node's copy of the replicated log. It runs Raft, appends commands and reports
+// replication status; the state machine interprets the commands. It is safe for concurrent use.
 type Replica struct {
 	options    Options
 	now        func() time.Time
 	logger     *slog.Logger
-	onNoLeader func() (reached int, err error) // nil if Options.OnNoLeader is
+	onNoLeader func() (reached int, err error) // nil if Options.OnNoLeader is nil
 	machine    *machine
 	storage    *storage
-	log        *logStore // below storage
+	log        *logStore // wrapped by storage
 	snapshots  raft.SnapshotStore
 	lock       *Lock
-	id         string // server id in raft's configuration
-	joining    bool   // the log was empty at the start; the leader fills it
+	id         string // raft server ID
+	joining    bool   // the log was empty at startup; the leader fills it
 
-	membershipMu sync.Mutex // serializes Admit, which may replace engine, and Close; locked before mu
+	membershipMu sync.Mutex // serializes Admit, which may replace engine, with Close; acquire before mu
 
 	mu      sync.Mutex     // guards closed, engine and resumed; writes.Add only while not closed
 	closed  bool           // no new writes
-	engine  *engine        // nil: not started, or a restart failed
-	resumed chan struct{}  // while writes are paused: closed when they resume
+	engine  *engine        // nil before startup and after a failed restart
+	resumed chan struct{}  // non-nil while writes are paused; closed on resume
 	writes  sync.WaitGroup // writes in progress
 }
 
-// load reads the snapshot and the log, and returns the Raft configuration. After an error, close releases what it opened.
+// load reads the snapshot and the log, and returns the Raft configuration. On error, the caller must call
+// close.
 func (r *Replica) load() (members []raft.Server, err error) {
 	o := r.options
 	if r.lock == nil {
@@ -65,7 +66,7 @@ func (r *Replica) load() (members []raft.Server, err error) {
 	r.log = &logStore{path: filepath.Join(o.Dir, logFile), bolt: bolt}
 	r.storage = newStorage(r.log, o)
 	if server != o.Name && o.Server == "" {
-		o.Logger.Debug("the store keeps the server id that it was made with", "id", server, "name", o.Name)
+		o.Logger.Debug("keeping the store's original server ID", "id", server, "name", o.Name)
 	}
 	if o.ForceSingle {
 		if err := r.recoverSingle(); err != nil {
@@ -103,8 +104,7 @@ func openSealer(o Options) (*sealer, error) {
 	return seal, err
 }
 
-// startRaft starts raft, with the network unless this control is the only voter, and waits until committed entries are
-// applied.
+// startRaft starts raft and waits for committed entries to be applied. A sole voter does not use the network.
 func (r *Replica) startRaft(ctx context.Context, members []raft.Server) error {
 	r.joining = len(members) == 0
 	alone := len(members) == 1 && string(members[0].ID) == r.id
@@ -126,14 +126,14 @@ func (r *Replica) startRaft(ctx context.Context, members []raft.Server) error {
 	case alone:
 		return r.awaitLeadership(ctx, openTimeout)
 	case r.joining:
-		return nil // empty: see WaitJoined
+		return nil // see WaitJoined
 	}
 	return r.awaitCatchUp(ctx)
 }
 
 func (r *Replica) listen() (net.Listener, error) {
 	if r.options.Network == nil {
-		return nil, errors.New("the cluster has several controls, but this one has no network to reach them")
+		return nil, errors.New("the cluster has several control nodes, but no network is configured")
 	}
 	return r.options.Network.Listen()
 }
@@ -160,8 +160,8 @@ func (r *Replica) awaitLeadership(ctx context.Context, timeout time.Duration) er
 	}
 }
 
-// awaitCatchUp waits until this control has applied what the leader has committed. Without a leader it gives up after a
-// while: the state can still be read and served to nodes.
+// awaitCatchUp waits until this replica has applied the leader's commits. Without a leader it eventually
+// gives up, so that the stored state can still be served to nodes.
 func (r *Replica) awaitCatchUp(ctx context.Context) error {
 	timer := time.NewTimer(openTimeout)
 	defer timer.Stop()
@@ -205,16 +205,16 @@ func (r *Replica) awaitCatchUp(ctx context.Context) error {
 	}
 }
 
-// DiskError returns why this control's disk refuses writes, a [*DiskError], or nil. Reads are not affected, and writes
-// resume when the disk accepts them again.
+// DiskError returns a [*DiskError] if the disk is rejecting writes, or nil. Reads are unaffected, and writes
+// resume when the disk recovers.
 func (r *Replica) DiskError() error { return r.storage.diskError() }
 
 func (r *Replica) warnNoLeader() {
-	r.logger.Warn("no majority of the controls can be reached; serving the stored configuration, changes are refused")
+	r.logger.Warn("no majority of the control nodes is reachable; serving the stored config read-only")
 }
 
-// reportNoLeader calls OnNoLeader if there is no leader. noQuorum reports that too few controls were reached to elect
-// one.
+// reportNoLeader calls OnNoLeader if there is no leader. noQuorum reports that too few peers were reachable
+// for an election.
 func (r *Replica) reportNoLeader() (noQuorum bool, err error) {
 	if _, led := r.Leader(); led || r.onNoLeader == nil {
 		return false, nil
@@ -223,7 +223,7 @@ func (r *Replica) reportNoLeader() (noQuorum bool, err error) {
 	return 1+reached < len(r.Voters())/2+1, err
 }
 
-// withDiskError adds the disk's error to err, if there is one.
+// withDiskError annotates err with the current disk error, if any.
 func (r *Replica) withDiskError(err error) error {
 	if why := r.DiskError(); err != nil && why != nil && !errors.As(err, new(*DiskError)) {
 		return fmt.Errorf("%w (%w)", err, why)

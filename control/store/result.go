@@ -8,35 +8,34 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// maxResults is how many results are kept: far more than there are writes within any client's retry period.
+// maxResults is the number of results retained. It far exceeds the writes within any client's retry period.
 const maxResults = 4096
 
-// RequestID identifies a write, so that retries apply it only once. The zero value is no id.
+// RequestID identifies a write, which makes retries idempotent. The zero value means no ID.
 type RequestID [16]byte
 
-// NewRequestID returns a random id.
+// NewRequestID returns a random ID.
 func NewRequestID() (id RequestID) {
-	rand.Read(id[:]) // never fails: crypto/rand ends the process instead
+	rand.Read(id[:]) // never returns an error
 	return id
 }
 
-// ParseRequestID parses the 16 bytes of an id; no bytes give the zero value.
+// ParseRequestID parses a 16-byte ID. Empty input yields the zero value.
 func ParseRequestID(raw []byte) (id RequestID, err error) {
 	if len(raw) != 0 && len(raw) != len(id) {
-		return id, fmt.Errorf("a request id has %d bytes, this one %d", len(id), len(raw))
+		return id, fmt.Errorf("a request ID must be %d bytes, got %d", len(id), len(raw))
 	}
 	copy(id[:], raw)
 	return id, nil
 }
 
-// result is the outcome of a command: the revision that it committed, or 0.
+// result records an applied command and the revision that it committed, or zero.
 type result struct {
 	id       RequestID
 	revision uint64
 }
 
-// results holds the last maxResults results. The slice is only appended to and resliced, so that a snapshot may share
-// it.
+// results holds the last maxResults results. The slice is append-only, so snapshots can share it.
 type results struct {
 	order []result // oldest first
 	known map[RequestID]uint64
@@ -66,7 +65,8 @@ func resultFrom(m *storev1.Result) (result, error) {
 	return result{id, m.GetRevision()}, err
 }
 
-// Result reports whether the write with this id was applied, and the revision that it committed, if any.
+// Result reports whether the write with the given ID was applied, and returns the revision it committed, if
+// any.
 func (s *Store) Result(id RequestID) (revision uint64, done bool) {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()

@@ -6,12 +6,12 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// gapsVersion is the first version in which revision numbers can have gaps. An older control node would refuse such a
-// commit, and its state would diverge.
+// gapsVersion is the first version that allows gaps in revision numbers. An older control node would reject
+// such a commit and diverge.
 const gapsVersion = 9
 
-// SkipRolledBack returns the first number from next on that is above those of all rolled-back revisions. While a control
-// node requires consecutive numbers, it returns next.
+// SkipRolledBack returns the lowest number that is at least next and above all rolled-back revisions. It
+// returns next while any control node requires consecutive numbers.
 func (s *Store) SkipRolledBack(next uint64) (uint64, error) {
 	if s.Replica.ClusterVersion() < gapsVersion {
 		return next, nil

@@ -23,17 +23,16 @@ func (s *Store) Next() (epoch, revision uint64) {
 	return s.machine.state.epoch, s.machine.state.next()
 }
 
-// Commit makes the proposal the newest revision. The revision is on disk when Commit returns; after a crash either the
-// old or the new revision is active. Commit fails with [ErrConflict] if the active revision is not the proposal's
-// parent. After any other error, such as an expired deadline, the revision may have been committed; a retry with the
-// same request id commits it at most once.
+// Commit makes the proposal the active revision, atomically and durably. It returns [ErrConflict] if the
+// proposal's parent is not the active revision. After any other error, such as a timeout, the revision may
+// have been committed; retrying with the same request ID commits it at most once.
 func (s *Store) Commit(ctx context.Context, p Proposal) (Revision, error) {
 	if p.Request == (RequestID{}) {
 		p.Request = NewRequestID()
 	}
 	if _, done := s.Result(p.Request); !done {
 		if err := s.commit(ctx, &p); err != nil {
-			if _, done = s.Result(p.Request); !done { // otherwise an earlier attempt has committed it meanwhile
+			if _, done = s.Result(p.Request); !done { // an earlier attempt may have committed it
 				return Revision{}, fmt.Errorf("commit revision %d: %w", p.Release.GetRevision(), err)
 			}
 		}
@@ -49,11 +48,13 @@ func (s *Store) commit(ctx context.Context, p *Proposal) error {
 	if s.needsUpload(c) {
 		return s.uploadRevision(ctx, p.Request, c)
 	}
-	return s.Replica.writeLocal(ctx, &storev1.Command{RequestId: p.Request[:], Action: &storev1.Command_CommitRevision{CommitRevision: c}})
+	return s.Replica.writeLocal(ctx, &storev1.Command{
+		RequestId: p.Request[:], Action: &storev1.Command_CommitRevision{CommitRevision: c},
+	})
 }
 
-// committedRevision returns the revision that a request committed. If another control is the leader, the entry may
-// still be on its way to this one.
+// committedRevision returns the revision committed by a request. On a follower, it waits for the entry to be
+// replicated.
 func (s *Store) committedRevision(request RequestID) (Revision, error) {
 	timer := time.NewTimer(writeTimeout)
 	defer timer.Stop()
@@ -65,7 +66,7 @@ func (s *Store) committedRevision(request RequestID) (Revision, error) {
 		select {
 		case <-changed:
 		case <-timer.C:
-			return Revision{}, errors.New("the revision is committed, but has not reached this control yet")
+			return Revision{}, errors.New("the revision is committed, but has not reached this control node yet")
 		}
 	}
 }
@@ -82,10 +83,10 @@ func (s *Store) revision(number uint64) (Revision, error) {
 	return r, nil
 }
 
-// prepare makes the command for a proposal and rejects early what the state would refuse.
+// prepare builds the command for a proposal, failing early if the state would reject it.
 func (s *Store) prepare(p *Proposal) (*storev1.CommitRevision, error) {
 	if p.Release == nil || p.Bundle == nil {
-		return nil, errors.New("a proposal has a release and a bundle")
+		return nil, errors.New("a proposal needs a release and a bundle")
 	}
 	m := &storev1.Revision{
 		Release: proto.CloneOf(p.Release), Parent: p.Parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(s.now()),
@@ -98,7 +99,7 @@ func (s *Store) prepare(p *Proposal) (*storev1.CommitRevision, error) {
 		return nil, err
 	}
 	if revision.Digest != p.Bundle.Digest() {
-		return nil, fmt.Errorf("the bundle's digest is %s, its release says %s", p.Bundle.Digest().Short(), revision.Digest.Short())
+		return nil, fmt.Errorf("bundle digest %s does not match release digest %s", p.Bundle.Digest().Short(), revision.Digest.Short())
 	}
 	return newCommit(m, p.Document, bundle.Between(active, p.Bundle), s.machine.hasBody)
 }
@@ -110,7 +111,7 @@ func (s *Store) Revisions() []Revision {
 	return s.machine.state.revisions()
 }
 
-// OldestBundle returns the number of the first revision that [Store.Get] returns, or 0 if there is none.
+// OldestBundle returns the oldest revision available from [Store.Get], or zero if there is none.
 func (s *Store) OldestBundle() uint64 {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
@@ -120,7 +121,7 @@ func (s *Store) OldestBundle() uint64 {
 	return s.machine.state.activeNumber()
 }
 
-// Get returns a revision with its bundle and document. It fails with [ErrNotFound] or [ErrNotKept].
+// Get returns a revision with its bundle and config file. It may return [ErrNotFound] or [ErrNotKept].
 func (s *Store) Get(number uint64) (*Snapshot, error) {
 	s.machine.mu.RLock()
 	v, steps, err := s.machine.state.find(number)

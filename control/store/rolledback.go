@@ -11,11 +11,11 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// rolledBackPrefix begins the keys of rollouts whose revision never became active. Unlike rolloutPrefix, it is included in
-// backups.
+// rolledBackPrefix is the key prefix for rollouts whose revision never became active. Unlike rolloutPrefix,
+// it is included in backups.
 const rolledBackPrefix = "rolledback/"
 
-// maxRolledBack is how many such rollouts are kept.
+// maxRolledBack is the number of such rollouts retained.
 const maxRolledBack = 200
 
 // IsRolledBack reports whether a rollout has ended without activating its revision.
@@ -23,7 +23,7 @@ func IsRolledBack(r *storev1.Rollout) bool {
 	return r.GetState() == storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK || r.GetState() == storev1.RolloutState_ROLLOUT_STATE_ABORTED
 }
 
-// rolledBackKey sorts by age: each rollout has its own epoch.
+// rolledBackKey returns a key that sorts by age, because each rollout has a distinct epoch.
 func rolledBackKey(r *storev1.Rollout) string {
 	return fmt.Sprintf("%s%020d", rolledBackPrefix, r.GetRevision().GetRelease().GetEpoch())
 }
@@ -60,7 +60,8 @@ func (s *Store) ArchiveRollout(ctx context.Context) error {
 	return nil
 }
 
-// RolledBack returns the revision, state and reason of the rollouts that were rolled back or aborted, highest revision first.
+// RolledBack returns the revision, state and reason of the rollouts that were rolled back or aborted, highest
+// revision first.
 func (s *Store) RolledBack() ([]*storev1.Rollout, error) {
 	var all []*storev1.Rollout
 	latest, err := s.unarchivedRollout()

@@ -15,10 +15,10 @@ import (
 	"sync/atomic"
 )
 
-// SealKeyBytes is the length of the key that encrypts the store.
+// SealKeyBytes is the length of a storage encryption key.
 const SealKeyBytes = 32
 
-// sealVersion is the format version of encrypted commands and snapshots, the only one that is read.
+// sealVersion is the only supported format version for encrypted commands and snapshots.
 const sealVersion = 1
 
 const (
@@ -26,29 +26,28 @@ const (
 	nonceBytes    = 12
 	tagBytes      = 16
 	saltBytes     = 32
-	sealedHead    = 1 + keyIDBytes // version, key id
+	sealedHead    = 1 + keyIDBytes // version, key ID
 	commandHead   = sealedHead + nonceBytes
 	snapshotHead  = sealedHead + saltBytes
-	snapshotChunk = 64 << 10 // plain text; the tag is added
+	snapshotChunk = 64 << 10 // plaintext size, excluding the tag
 )
 
-// sealer encrypts what the store writes with the first of its keys, and decrypts with all of them. It is safe for
-// concurrent use.
+// sealer encrypts with its first key and decrypts with any of its keys. It is safe for concurrent use.
 type sealer struct {
 	keys     atomic.Pointer[[]*sealKey]
-	versions versions // of commands
+	versions versions // command versions
 }
 
-// newSealer returns a sealer with one or more keys of SealKeyBytes each, one after the other.
+// newSealer returns a sealer for one or more concatenated keys of SealKeyBytes each.
 func newSealer(joined []byte) (*sealer, error) {
 	k := &sealer{versions: currentVersions()}
 	return k, k.use(joined)
 }
 
-// use replaces the keys. What is only encrypted with a key that is missing among them becomes unreadable.
+// use replaces the keys. Data encrypted with a dropped key becomes unreadable.
 func (k *sealer) use(joined []byte) error {
 	if len(joined) == 0 || len(joined)%SealKeyBytes != 0 {
-		return fmt.Errorf("the keys that the store is sealed with have %d bytes, want %d for each", len(joined), SealKeyBytes)
+		return fmt.Errorf("invalid storage encryption keys: %d bytes, want %d per key", len(joined), SealKeyBytes)
 	}
 	var keys []*sealKey
 	for raw := range slices.Chunk(joined, SealKeyBytes) {
@@ -62,31 +61,31 @@ func (k *sealer) use(joined []byte) error {
 	return nil
 }
 
-// fixed returns a sealer that keeps the current keys.
+// fixed returns a copy of k that is unaffected by later key changes.
 func (k *sealer) fixed() *sealer {
 	out := &sealer{versions: k.versions}
 	out.keys.Store(k.keys.Load())
 	return out
 }
 
-// current returns the key that encrypts.
+// current returns the encryption key.
 func (k *sealer) current() *sealKey { return (*k.keys.Load())[0] }
 
-// isCurrent reports whether data is encrypted with the key that encrypts now.
+// isCurrent reports whether data is encrypted with the current key.
 func (k *sealer) isCurrent(data []byte) bool {
 	return len(data) >= sealedHead && bytes.Equal(data[1:sealedHead], k.current().id)
 }
 
-// errOtherKey has its own message, because restoring only half of a backup is a likely mistake.
-var errOtherKey = errors.New("it was sealed with another key than the one in identity/seal.key, or is damaged; restore both from one backup")
+// errOtherKey is distinct from errCorrupt because restoring the data without its key is a likely mistake.
+var errOtherKey = errors.New("corrupt, or encrypted with another key than identity/seal.key; restore both from the same backup")
 
 // keyOf validates the header of encrypted data and returns its key.
 func (k *sealer) keyOf(head []byte) (*sealKey, error) {
 	switch {
 	case head[0] > sealVersion:
-		return nil, fmt.Errorf("%w: sealed in format %d, this program knows up to %d", errTooNew, head[0], sealVersion)
+		return nil, fmt.Errorf("%w (encryption format %d, highest supported %d)", errTooNew, head[0], sealVersion)
 	case head[0] != sealVersion:
-		return nil, errors.New("it is damaged: it is not sealed")
+		return nil, errors.New("corrupt data: not encrypted")
 	}
 	for _, key := range *k.keys.Load() {
 		if bytes.Equal(head[1:sealedHead], key.id) {
@@ -96,14 +95,14 @@ func (k *sealer) keyOf(head []byte) (*sealKey, error) {
 	return nil, errOtherKey
 }
 
-// sealKey encrypts with AES-256-GCM, which also detects changes.
+// sealKey encrypts and authenticates with AES-256-GCM.
 //
-// Commands use random nonces. One key is safe for 2^32 of them: a hundred a second for a year. Each snapshot has its
-// own key, derived from a random salt. Its chunks are numbered and the last one is marked, so that none can be removed,
-// moved or cut off.
+// Commands use random nonces, which is safe for 2^32 commands per key: 100 per second for a year. Each
+// snapshot uses a subkey derived from a random salt. Its chunks are numbered and the last is marked, which
+// detects removal, reordering and truncation.
 type sealKey struct {
 	key      []byte
-	id       []byte // identifies the key and reveals nothing about it
+	id       []byte // identifies the key without revealing it
 	commands cipher.AEAD
 }
 
@@ -133,32 +132,32 @@ func (k *sealKey) aead(salt []byte, purpose string) (cipher.AEAD, error) {
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		return nil, fmt.Errorf("make a cipher: %w", err)
+		return nil, fmt.Errorf("create a cipher: %w", err)
 	}
 	return cipher.NewGCM(block)
 }
 
-// head returns the header of encrypted data, with capacity for room bytes.
-func (k *sealKey) head(room int) []byte {
-	return append(append(make([]byte, 0, room), sealVersion), k.id...)
+// head returns the header for encrypted data, in a slice of the given capacity.
+func (k *sealKey) head(capacity int) []byte {
+	return append(append(make([]byte, 0, capacity), sealVersion), k.id...)
 }
 
-// errCorrupt does not say more, so that it reveals nothing to a forger.
-var errCorrupt = errors.New("it is damaged: its seal is not valid")
+// errCorrupt is deliberately vague, so that it reveals nothing to a forger.
+var errCorrupt = errors.New("corrupt data: authentication failed")
 
-// seal encrypts the plain text that follows the first commandHead bytes of room, in place.
-func (k *sealer) seal(room []byte) []byte {
+// seal encrypts buf[commandHead:] in place and fills in the header.
+func (k *sealer) seal(buf []byte) []byte {
 	key := k.current()
-	copy(room, key.head(sealedHead))
-	nonce := room[sealedHead:commandHead]
-	rand.Read(nonce) // never fails: crypto/rand ends the process instead
-	return key.commands.Seal(room[:commandHead], nonce, room[commandHead:], room[:sealedHead])
+	copy(buf, key.head(sealedHead))
+	nonce := buf[sealedHead:commandHead]
+	rand.Read(nonce) // never returns an error
+	return key.commands.Seal(buf[:commandHead], nonce, buf[commandHead:], buf[:sealedHead])
 }
 
-// open decrypts what seal made. It does not modify data.
+// open decrypts the output of seal. It does not modify data.
 func (k *sealer) open(data []byte) ([]byte, error) {
 	if len(data) < commandHead+tagBytes {
-		return nil, fmt.Errorf("it is damaged: %d bytes are too few", len(data))
+		return nil, fmt.Errorf("corrupt data: only %d bytes", len(data))
 	}
 	key, err := k.keyOf(data)
 	if err != nil {
@@ -171,7 +170,7 @@ func (k *sealer) open(data []byte) ([]byte, error) {
 	return plain, nil
 }
 
-// reseal encrypts a command with the current key if it is encrypted with another one.
+// reseal re-encrypts a command with the current key, if necessary.
 func (k *sealer) reseal(data []byte) ([]byte, error) {
 	if k.isCurrent(data) {
 		return data, nil
@@ -180,8 +179,8 @@ func (k *sealer) reseal(data []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	room := make([]byte, commandHead, commandHead+len(plain)+tagBytes)
-	return k.seal(append(room, plain...)), nil
+	buf := make([]byte, commandHead, commandHead+len(plain)+tagBytes)
+	return k.seal(append(buf, plain...)), nil
 }
 
 func chunkNonce(counter uint64, last bool) []byte {
@@ -219,7 +218,8 @@ func (k *sealer) newWriter(to io.Writer) (*sealWriter, error) {
 	}, nil
 }
 
-// Write implements io.Writer. A full chunk is held back until more data follows, because the last chunk is marked.
+// Write implements io.Writer. It buffers a full chunk until more data arrives, because the last chunk must be
+// marked.
 func (w *sealWriter) Write(p []byte) (n int, err error) {
 	for len(p) > 0 && w.err == nil {
 		if len(w.plain) == snapshotChunk {
@@ -247,13 +247,12 @@ func (w *sealWriter) flush(last bool) {
 	w.plain = w.plain[:0]
 }
 
-// sealReader decrypts what a sealWriter wrote. It returns [io.EOF] only after the chunk that was marked as the last
-// one.
+// sealReader decrypts the output of a sealWriter. It returns [io.EOF] only after the chunk marked as last.
 type sealReader struct {
 	from    io.Reader
 	aead    cipher.AEAD
 	counter uint64
-	sealed  []byte // a chunk and the first byte of the next, which shows that there is one
+	sealed  []byte // one chunk plus a lookahead byte
 	held    int    // bytes in sealed
 	opened  []byte
 	plain   []byte // the unread part of opened
@@ -263,7 +262,7 @@ type sealReader struct {
 func (k *sealer) newReader(from io.Reader) (*sealReader, error) {
 	head := make([]byte, snapshotHead)
 	if _, err := io.ReadFull(from, head); err != nil {
-		return nil, fmt.Errorf("it is cut short: %w", err)
+		return nil, fmt.Errorf("truncated: %w", err)
 	}
 	key, err := k.keyOf(head)
 	if err != nil {
@@ -295,7 +294,7 @@ func (r *sealReader) chunk() error {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		r.last = true
 	case err != nil:
-		return fmt.Errorf("read it: %w", err)
+		return fmt.Errorf("read encrypted data: %w", err)
 	}
 	length := min(r.held, snapshotChunk+tagBytes)
 	r.opened, err = r.aead.Open(r.opened[:0], chunkNonce(r.counter, r.last), r.sealed[:length], nil)

@@ -14,7 +14,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// setSealKeys replaces the keys of the store if they are still those that the command expects.
+// setSealKeys replaces the storage encryption keys if they still match the command's precondition.
 func (s *state) setSealKeys(c *storev1.SetSealKeys) error {
 	next, err := ringFrom(c.GetKeys())
 	if err != nil {
@@ -25,39 +25,40 @@ func (s *state) setSealKeys(c *storev1.SetSealKeys) error {
 		current = s.seal.Digest()
 	}
 	if !bytes.Equal(c.GetReplaces(), current) {
-		return fmt.Errorf("%w: the keys of the store were changed meanwhile", ErrConflict)
+		return fmt.Errorf("%w: the storage encryption keys were changed concurrently", ErrConflict)
 	}
 	s.seal = &next
 	return nil
 }
 
-// SealKeys returns the keys that the controls should encrypt their stores with, and the stage of their rotation, or nil
-// while the cluster uses its first key. Do not modify them.
+// SealKeys returns the cluster's storage encryption keys and their rotation stage, or nil until the first
+// rotation. The caller must not modify them.
 func (s *Store) SealKeys() *keyring.Ring {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
 	return s.machine.state.seal
 }
 
-// SetSealKeys replaces the keys that [Store.SealKeys] returned. It fails with [ErrConflict] if they have changed since.
-// It does not change what this store uses: see [Replica.UseSealKeys].
+// SetSealKeys sets the cluster's keys to next. It returns [ErrConflict] if they changed since
+// [Store.SealKeys] returned replaced. The keys take effect only through [Replica.UseSealKeys].
 func (s *Store) SetSealKeys(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error {
 	m := &storev1.SetSealKeys{Keys: ringToProto(&next)}
 	if replaced != nil {
 		m.Replaces = replaced.Digest()
 	}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetSealKeys{SetSealKeys: m}}); err != nil {
-		return fmt.Errorf("change the key of the store: %w", err)
+		return fmt.Errorf("update the storage encryption keys: %w", err)
 	}
 	return nil
 }
 
-// UseSealKeys replaces the keys of this store. The first one encrypts from now on. [Options.Key] must return the same keys
-// at the next start. Before a key is dropped, [Replica.Reseal] must have returned true.
+// UseSealKeys sets this replica's keys; the first is used for encryption. [Options.Key] must return the same
+// keys at the next start. Do not drop a key until [Replica.Reseal] has returned true.
 func (r *Replica) UseSealKeys(keys [][]byte) error { return r.machine.seal.use(slices.Concat(keys...)) }
 
-// Reseal replaces everything in the directory that is not encrypted with the current key, by a new snapshot, and removes
-// deleted entries from the log's file. It returns false if the log must first grow, see [Replica.PadLog]: call it again later.
+// Reseal takes a snapshot to replace all data encrypted with an old key, and purges deleted entries from the
+// log file. It returns false if the log must grow first (see [Replica.PadLog]); the caller should retry
+// later.
 func (r *Replica) Reseal(ctx context.Context) (done bool, err error) {
 	if !r.HasAppliedLog() {
 		return false, nil
@@ -114,7 +115,7 @@ func (r *Replica) lastOldEntry() (uint64, error) {
 		var entry raft.Log
 		err := r.storage.GetLog(i, &entry)
 		if errors.Is(err, raft.ErrLogNotFound) {
-			continue // a snapshot of the leader replaced it, and raft keeps some entries before
+			continue // replaced by the leader's snapshot; raft may retain earlier entries
 		}
 		if err != nil {
 			return 0, err
@@ -126,8 +127,8 @@ func (r *Replica) lastOldEntry() (uint64, error) {
 	return 0, nil
 }
 
-// PadLog adds as many empty entries to the log as raft keeps behind a snapshot, so that [Replica.Reseal] can remove those
-// before, on every control. Only the leader can do this.
+// PadLog appends as many empty entries as raft retains behind a snapshot, so that [Replica.Reseal] can remove
+// the earlier ones on every replica. It must be called on the leader.
 func (r *Replica) PadLog(ctx context.Context) error {
 	err := r.await(ctx, func(node *raft.Raft) raft.Future {
 		for range snapshotEntries {
@@ -138,8 +139,8 @@ func (r *Replica) PadLog(ctx context.Context) error {
 	return r.asNotLeader(err)
 }
 
-// replaceOldEntries takes a snapshot and removes all others. It does nothing while raft would keep old entries behind the
-// snapshot, for followers that lack some.
+// replaceOldEntries takes a snapshot and removes all others. It is a no-op while raft would retain old
+// entries for lagging followers.
 func (r *Replica) replaceOldEntries(ctx context.Context) error {
 	old, err := r.lastOldEntry()
 	if err != nil {

@@ -13,33 +13,33 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// maxServers bounds the number of controls. More than a few voters make every write slower.
+// maxServers limits the number of control nodes. More than a few voters slow down every write.
 const maxServers = 32
 
-// Server is a control that keeps a replica of the store.
+// Server is the record of a control node.
 type Server struct {
-	// ID identifies its disk in the raft configuration. A control that returns with an empty disk gets a new id.
+	// ID is the raft server ID. A control node that rejoins with an empty disk gets a new ID.
 	ID string
 	// Name is unique among the servers.
 	Name string
 	// RaftAddress is the host:port of its raft listener.
 	RaftAddress string
-	// Endpoint is the host:port for nodes, operators and other controls.
+	// Endpoint is the host:port of its gRPC API.
 	Endpoint string
-	// GossipAddress is the host:port for joining gossip. May be empty.
+	// GossipAddress is its gossip host:port, if any.
 	GossipAddress string
-	// Version is the version of the program.
+	// Version is its pyserve version.
 	Version string
 	Joined  time.Time
-	// CommandVersion is the highest version of commands that the control reads.
+	// CommandVersion is the highest command version that it supports.
 	CommandVersion uint32
 }
 
-// NewServerID returns a new id for a control with an empty disk. raft counts votes by id, so a control that lost its
-// vote record must not vote again under the old id.
+// NewServerID returns a new ID for a control node with an empty disk. raft counts votes by ID, so a server
+// that lost its vote record must not vote again under its old ID.
 func NewServerID(name string) string {
 	random := make([]byte, 4)
-	rand.Read(random) // never fails: crypto/rand ends the process instead
+	rand.Read(random) // never returns an error
 	return name + "/" + hex.EncodeToString(random)
 }
 
@@ -55,7 +55,10 @@ func serverFrom(m *storev1.Server) (Server, error) {
 	if err != nil {
 		return Server{}, err
 	}
-	s := Server{m.GetId(), m.GetName(), m.GetRaftAddress(), m.GetEndpoint(), m.GetGossipAddress(), m.GetVersion(), joined, ReportedVersion(m.GetCommandVersion())}
+	s := Server{
+		m.GetId(), m.GetName(), m.GetRaftAddress(), m.GetEndpoint(), m.GetGossipAddress(),
+		m.GetVersion(), joined, ReportedVersion(m.GetCommandVersion()),
+	}
 	return s, s.check()
 }
 
@@ -69,12 +72,12 @@ func (s *Server) check() error {
 		}
 	}
 	if len(s.Version) > maxNameBytes {
-		return errors.New("the control's version is too long")
+		return errors.New("control node version is too long")
 	}
-	return errors.Join(checkName("the control's id", s.ID), checkName("the control's name", s.Name))
+	return errors.Join(checkName("control node ID", s.ID), checkName("control node name", s.Name))
 }
 
-// putServer refuses a second server with the same name: remove the old one first.
+// putServer stores a server record. It rejects a duplicate name; remove the old record first.
 func (s *state) putServer(m *storev1.Server) error {
 	server, err := serverFrom(m)
 	if err != nil {
@@ -82,11 +85,11 @@ func (s *state) putServer(m *storev1.Server) error {
 	}
 	for id, other := range s.servers {
 		if id != server.ID && other.Name == server.Name {
-			return fmt.Errorf("there is a control named %q already", server.Name)
+			return fmt.Errorf("a control node named %q already exists", server.Name)
 		}
 	}
 	if _, known := s.servers[server.ID]; !known && len(s.servers) >= maxServers {
-		return fmt.Errorf("no more than %d controls are kept", maxServers)
+		return fmt.Errorf("too many control nodes (limit %d)", maxServers)
 	}
 	s.servers[server.ID] = server
 	return nil

@@ -20,8 +20,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// snapshotVersion is the highest version that this program reads. Snapshots that need nothing newer are written as
-// oldSnapshotVersion, as with commands.
+// snapshotVersion is the highest supported snapshot version. Like commands, snapshots are written in the
+// lowest version that can represent them, down to oldSnapshotVersion.
 const (
 	snapshotVersion    = CommandVersion
 	entriesVersion     = 6
@@ -35,7 +35,7 @@ func (c *capture) version() uint32 {
 		return max(c.used, gapsVersion)
 	}
 	if c.used >= uploadVersion || c.upload.size > 0 {
-		return max(c.used, uploadVersion) // also after the upload: an earlier control may still receive its parts from the log
+		return max(c.used, uploadVersion) // even after the upload, because its parts may still be in the log
 	}
 	if c.entryChanges > 0 {
 		return entriesVersion
@@ -49,13 +49,13 @@ func (c *capture) version() uint32 {
 	return oldSnapshotVersion
 }
 
-// maxRecordBytes exceeds the longest record: a past revision that replaced a whole bundle.
+// maxRecordBytes exceeds the largest record, a past revision that replaced an entire bundle.
 const maxRecordBytes = 2 * bundle.MaxBytes
 
-// maxSnapshotBodies bounds the size of all bodies together, of the active bundle and of past revisions.
+// maxSnapshotBodies limits the total size of the bodies in the active and past revisions.
 const maxSnapshotBodies = bundle.MaxBytes + maxHistoryBytes
 
-// capture is a copy of the state at one moment, which can be written while the state changes.
+// capture is a point-in-time copy of the state, which can be written while the state changes.
 type capture struct {
 	seal      *sealer // set by the caller of Persist
 	epoch     uint64
@@ -82,7 +82,7 @@ type capture struct {
 	used          uint32
 }
 
-// capture shares the parts that are never modified: versions, and slices that are only appended to or replaced.
+// capture returns a copy of s. Versions and append-only or copy-on-write slices are shared.
 func (s *state) capture() *capture {
 	c := &capture{
 		epoch: s.epoch, active: s.active, past: s.past, summaries: s.summaries, nodes: sorted(s.nodes), tokens: sorted(s.tokens),
@@ -103,7 +103,7 @@ func (c *capture) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-// writeSealed writes the snapshot encrypted, because it holds private keys.
+// writeSealed writes the snapshot encrypted, because it contains private keys.
 func (c *capture) writeSealed(to io.Writer) error {
 	sealed, err := c.seal.newWriter(to)
 	if err != nil {
@@ -115,13 +115,15 @@ func (c *capture) writeSealed(to io.Writer) error {
 // Release implements raft.FSMSnapshot.
 func (*capture) Release() {}
 
-// writeTo writes the snapshot as records, each after its length as a uvarint.
+// writeTo writes the snapshot as a sequence of records with uvarint length prefixes.
 func (c *capture) writeTo(to io.Writer) error {
 	w := &snapshotWriter{to: bufio.NewWriterSize(to, 1<<16), sum: sha256.New(), written: map[sum]bool{}}
 	header := &storev1.SnapshotHeader{Version: c.version(), Epoch: c.epoch, EntryChanges: c.entryChanges}
 	for _, kind := range slices.Sorted(maps.Keys(c.entryRemovals)) {
 		removals := c.entryRemovals[kind]
-		header.EntryRemovals = append(header.EntryRemovals, &storev1.EntryRemovals{Kind: kind, Last: removals.Last, Count: removals.Count})
+		header.EntryRemovals = append(header.EntryRemovals, &storev1.EntryRemovals{
+			Kind: kind, Last: removals.Last, Count: removals.Count,
+		})
 	}
 	w.record(&storev1.SnapshotRecord{Record: &storev1.SnapshotRecord_Header{Header: header}})
 	w.history(c)
@@ -169,11 +171,11 @@ func (c *capture) writeTo(to io.Writer) error {
 	return w.to.Flush()
 }
 
-// snapshotWriter writes records and keeps the first error.
+// snapshotWriter writes records. Its first error is sticky.
 type snapshotWriter struct {
 	to      *bufio.Writer
 	sum     hash.Hash
-	written map[sum]bool // hashes of the bodies that were written
+	written map[sum]bool // hashes of the bodies written so far
 	scratch []byte
 	err     error
 }
@@ -214,7 +216,7 @@ func (w *snapshotWriter) upload(c *capture) {
 	}
 }
 
-// history writes the active version and those before it, newest first. Each body precedes its first use.
+// history writes the active and past versions, newest first. Each body precedes its first use.
 func (w *snapshotWriter) history(c *capture) {
 	if c.active == nil {
 		return
@@ -241,7 +243,7 @@ func (w *snapshotWriter) history(c *capture) {
 	}
 }
 
-// reference returns the reference to a resource. It first writes the body unless that was done already.
+// reference returns a reference to r, first writing its body if necessary.
 func (w *snapshotWriter) reference(r bundle.Resource) *storev1.ResourceReference {
 	h := sha256.Sum256(r.Body)
 	if !w.written[h] {

@@ -19,8 +19,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// readSnapshot reads what writeTo wrote. Any flipped or missing bit is an error. Old revisions go to the archive, or
-// stay in memory if that is nil.
+// readSnapshot reads the output of writeTo and detects any corruption or truncation. Past revisions are moved
+// to archive, or stay in memory if it is nil.
 func readSnapshot(from io.Reader, archive *archive) (*state, error) {
 	r := &snapshotReader{
 		archive: archive,
@@ -61,32 +61,32 @@ func (r *snapshotReader) read() error {
 	}
 }
 
-// next reads one record. raw is the record with its length, as written.
+// next reads one record. raw is its encoding, including the length prefix.
 func (r *snapshotReader) next() (record *storev1.SnapshotRecord, raw []byte, err error) {
 	length, err := binary.ReadUvarint(r.from)
 	if err != nil {
-		return nil, nil, fmt.Errorf("it is cut short: %w", err)
+		return nil, nil, fmt.Errorf("truncated snapshot: %w", err)
 	}
 	if length > maxRecordBytes {
-		return nil, nil, fmt.Errorf("it is damaged: a record of %d bytes", length)
+		return nil, nil, fmt.Errorf("corrupt snapshot: record too large (%d bytes)", length)
 	}
-	// Grow the buffer with the data, not with the announced length.
+	// Grow the buffer as data arrives rather than trusting the length.
 	buffer := bytes.NewBuffer(binary.AppendUvarint(nil, length))
 	head := buffer.Len()
 	if _, err := io.CopyN(buffer, r.from, int64(length)); err != nil {
-		return nil, nil, fmt.Errorf("it is cut short: %w", err)
+		return nil, nil, fmt.Errorf("truncated snapshot: %w", err)
 	}
 	raw = buffer.Bytes()
 	record = &storev1.SnapshotRecord{}
 	if err := proto.Unmarshal(raw[head:], record); err != nil {
-		return nil, nil, fmt.Errorf("it is damaged: %w", err)
+		return nil, nil, fmt.Errorf("corrupt snapshot: %w", err)
 	}
 	return record, raw, nil
 }
 
 func (r *snapshotReader) add(record *storev1.SnapshotRecord) error {
 	if header := record.GetHeader(); r.begun == (header != nil) {
-		return errors.New("it is damaged: it must begin with exactly one header")
+		return errors.New("corrupt snapshot: missing or duplicate header")
 	}
 	switch is := record.GetRecord().(type) {
 	case *storev1.SnapshotRecord_Header:
@@ -149,15 +149,15 @@ func (r *snapshotReader) add(record *storev1.SnapshotRecord) error {
 		}
 		return put(r.state.revocations, revoked.Name, revoked)
 	}
-	return errors.New("it is damaged: a record of an unknown kind")
+	return errors.New("corrupt snapshot: unknown record type")
 }
 
 func (r *snapshotReader) header(m *storev1.SnapshotHeader) error {
 	if m.GetVersion() > snapshotVersion {
-		return fmt.Errorf("%w (version %d, this program reads up to %d)", errTooNew, m.GetVersion(), snapshotVersion)
+		return fmt.Errorf("%w (snapshot version %d, highest supported %d)", errTooNew, m.GetVersion(), snapshotVersion)
 	}
 	if m.GetVersion() == 0 || m.GetEpoch() == 0 {
-		return errors.New("it is damaged: its header is empty")
+		return errors.New("corrupt snapshot: empty header")
 	}
 	for _, removal := range m.GetEntryRemovals() {
 		r.state.setRemovals(removal.GetKind(), Removals{removal.GetLast(), removal.GetCount()})
@@ -169,7 +169,7 @@ func (r *snapshotReader) header(m *storev1.SnapshotHeader) error {
 
 func (r *snapshotReader) body(data []byte) error {
 	if r.bodyBytes += len(data); r.bodyBytes > maxSnapshotBodies {
-		return fmt.Errorf("it holds more than %d MiB of bodies", maxSnapshotBodies>>20)
+		return fmt.Errorf("snapshot contains more than %d MiB of bodies", maxSnapshotBodies>>20)
 	}
 	r.bodies[sha256.Sum256(data)] = data
 	return nil
@@ -182,7 +182,7 @@ func (r *snapshotReader) lookup(h sum) ([]byte, bool) {
 
 func (r *snapshotReader) resource(m *storev1.ResourceReference) error {
 	if r.state.active != nil || len(r.resources) >= bundle.MaxResources {
-		return errors.New("it is damaged: it holds too many resources")
+		return errors.New("corrupt snapshot: too many resources")
 	}
 	found, err := resolve([]*storev1.ResourceReference{m}, r.lookup)
 	r.resources = append(r.resources, found...)
@@ -191,7 +191,7 @@ func (r *snapshotReader) resource(m *storev1.ResourceReference) error {
 
 func (r *snapshotReader) active(m *storev1.ActiveRevision) error {
 	if r.state.active != nil {
-		return errors.New("it is damaged: it holds two active revisions")
+		return errors.New("corrupt snapshot: two active revisions")
 	}
 	revision, err := revisionFrom(m.GetRevision())
 	if err != nil {
@@ -202,7 +202,7 @@ func (r *snapshotReader) active(m *storev1.ActiveRevision) error {
 		return err
 	}
 	if b.Digest() != revision.Digest {
-		return fmt.Errorf("it is damaged: the bundle of revision %d has another digest", revision.Number)
+		return fmt.Errorf("corrupt snapshot: bundle digest mismatch in revision %d", revision.Number)
 	}
 	document, err := decompress(m.GetDocument())
 	if err != nil {
@@ -216,7 +216,7 @@ func (r *snapshotReader) active(m *storev1.ActiveRevision) error {
 	return nil
 }
 
-// past adds the version before the oldest one read so far. finish reverses the order at the end.
+// past adds the next older version. finish reverses the order.
 func (r *snapshotReader) past(m *storev1.PastRevision) error {
 	revision, err := revisionFrom(m.GetRevision())
 	if err != nil {
@@ -227,7 +227,7 @@ func (r *snapshotReader) past(m *storev1.PastRevision) error {
 		after = r.state.past[n-1]
 	}
 	if after == nil || !after.follows(revision) || len(r.state.past) >= MaxFullRevisions-1 {
-		return fmt.Errorf("it is damaged: revision %d is out of order", revision.Number)
+		return fmt.Errorf("corrupt snapshot: revision %d is out of order", revision.Number)
 	}
 	restored, err := resolve(m.GetRestored(), r.lookup)
 	if err != nil {
@@ -247,7 +247,7 @@ func (r *snapshotReader) summary(m *storev1.Revision) error {
 		return err
 	}
 	if n := len(r.state.summaries); n >= maxSummaries || n > 0 && !revision.follows(r.state.summaries[n-1]) {
-		return fmt.Errorf("it is damaged: the summary of revision %d is out of order", revision.Number)
+		return fmt.Errorf("corrupt snapshot: the summary of revision %d is out of order", revision.Number)
 	}
 	r.state.summaries = append(r.state.summaries, revision.summary())
 	return nil
@@ -259,7 +259,7 @@ func (r *snapshotReader) auditAnchor(m *storev1.AuditAnchor) error {
 		return err
 	}
 	if r.anchor.Sequence > 0 || len(r.entries) > 0 || m.GetSequence() == 0 {
-		return errors.New("it is damaged: the audit trail's anchor is out of order")
+		return errors.New("corrupt snapshot: the audit anchor is out of order")
 	}
 	r.anchor = audit.Anchor{Sequence: m.GetSequence(), Hash: h}
 	return nil
@@ -271,7 +271,7 @@ func (r *snapshotReader) auditEntry(m *storev1.AuditEntry) error {
 		return err
 	}
 	if len(r.entries) >= audit.MaxEntries {
-		return errors.New("it is damaged: its audit trail is too long")
+		return errors.New("corrupt snapshot: audit trail too long")
 	}
 	r.entries = append(r.entries, e)
 	return nil
@@ -283,7 +283,7 @@ func (r *snapshotReader) authority(m *storev1.Authority) error {
 		return err
 	}
 	if len(r.state.cas) >= maxAuthorities {
-		return errors.New("it is damaged: it holds too many authorities")
+		return errors.New("corrupt snapshot: too many CAs")
 	}
 	r.state.cas = append(r.state.cas, a)
 	return nil
@@ -295,7 +295,7 @@ func (r *snapshotReader) ring(into **keyring.Ring, m *storev1.GossipKeys) error 
 		return err
 	}
 	if *into != nil {
-		return errors.New("it is damaged: it holds the same keys twice")
+		return errors.New("corrupt snapshot: duplicate key ring")
 	}
 	*into = &ring
 	return nil
@@ -308,7 +308,7 @@ func (r *snapshotReader) entry(m *storev1.Entry) error {
 	}
 	n := len(r.state.kept)
 	if len(e.Value) == 0 || e.Changed == 0 || e.Changed > r.state.entryChanges || n > 0 && r.state.kept[n-1].Key >= e.Key {
-		return fmt.Errorf("it is damaged: the entry %q is incomplete or out of order", e.Key)
+		return fmt.Errorf("corrupt snapshot: the entry %q is incomplete or out of order", e.Key)
 	}
 	r.state.kept = append(r.state.kept, e)
 	return nil
@@ -316,23 +316,23 @@ func (r *snapshotReader) entry(m *storev1.Entry) error {
 
 func (r *snapshotReader) finish(end *storev1.SnapshotEnd) error {
 	if !r.begun || !bytes.Equal(end.GetSha256(), r.sum.Sum(nil)) {
-		return errors.New("it is damaged: its checksum does not fit")
+		return errors.New("corrupt snapshot: checksum mismatch")
 	}
 	switch _, err := r.from.ReadByte(); {
 	case err == nil:
-		return errors.New("it is damaged: it has data after its end")
+		return errors.New("corrupt snapshot: trailing data")
 	case !errors.Is(err, io.EOF):
 		return err
 	}
 	if len(r.resources) > 0 {
-		return errors.New("it is damaged: it holds resources that belong to no revision")
+		return errors.New("corrupt snapshot: resources without a revision")
 	}
 	slices.Reverse(r.state.past)
 	r.state.trail = audit.Restore(r.anchor, r.entries)
 	return r.state.checkSummaries()
 }
 
-// checkSummaries checks that the summaries lead up to the oldest full revision.
+// checkSummaries verifies that the oldest full revision follows the newest summary.
 func (s *state) checkSummaries() error {
 	if len(s.summaries) == 0 {
 		return nil
@@ -342,7 +342,7 @@ func (s *state) checkSummaries() error {
 		oldest = s.past[0]
 	}
 	if oldest == nil || !oldest.follows(s.summaries[len(s.summaries)-1]) {
-		return errors.New("it is damaged: revisions are missing from the history")
+		return errors.New("corrupt snapshot: revisions are missing from the history")
 	}
 	return nil
 }

@@ -10,9 +10,9 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Stage stores the bundle and document of a proposal on all controls, without making them the active revision. The result
-// identifies them for [Store.Staged]. They are kept until another revision is committed or staged. Stage fails with [ErrConflict] if
-// the active revision is not the proposal's parent, and with [ErrTooOld].
+// Stage replicates a proposal's bundle and config file without activating them, and returns an ID for
+// [Store.Staged]. They are kept until another revision is committed or staged. It may return [ErrTooOld], or
+// [ErrConflict] if the proposal's parent is not the active revision.
 func (s *Store) Stage(ctx context.Context, p Proposal) ([]byte, error) {
 	if err := s.CheckRollout(); err != nil {
 		return nil, err
@@ -37,15 +37,15 @@ func (s *Store) Stage(ctx context.Context, p Proposal) ([]byte, error) {
 	}
 	defer end()
 	if err := s.upload(ctx, parts, last.GetSha256()); err != nil {
-		return nil, fmt.Errorf("store the content of a revision: %w", err)
+		return nil, fmt.Errorf("stage the revision: %w", err)
 	}
 	return last.GetSha256(), nil
 }
 
-// CheckRollout fails with [ErrTooOld] while a control has a version without rollouts in waves.
+// CheckRollout returns [ErrTooOld] if any control node lacks support for wave rollouts.
 func (s *Store) CheckRollout() error { return s.Replica.checkVersion(rolloutVersion) }
 
-// Staged returns what [Store.Stage] has stored. It fails if another revision has replaced it.
+// Staged returns the content stored by [Store.Stage]. It fails if another revision has replaced it.
 func (s *Store) Staged(id []byte) (*bundle.Bundle, []byte, error) {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
@@ -61,10 +61,10 @@ func (s *Store) Staged(id []byte) (*bundle.Bundle, []byte, error) {
 	return b, document, err
 }
 
-// rolloutKey is the key of the latest rollout in waves.
+// rolloutKey is the key of the latest wave rollout.
 const rolloutKey = rolloutPrefix + "latest"
 
-// Rollout returns the latest rollout in waves, or nil.
+// Rollout returns the latest wave rollout, or nil.
 func (s *Store) Rollout() (*storev1.Rollout, error) {
 	value := s.Entry(rolloutKey)
 	if value == nil {
@@ -77,8 +77,8 @@ func (s *Store) Rollout() (*storev1.Rollout, error) {
 	return m, nil
 }
 
-// PutRollout replaces the latest rollout. previous is what the caller has read, or nil: PutRollout fails with [ErrConflict] if it was
-// changed meanwhile, and with [ErrTooOld].
+// PutRollout replaces the latest rollout. It returns [ErrConflict] unless the stored rollout is still
+// previous (nil if there was none), and may return [ErrTooOld].
 func (s *Store) PutRollout(ctx context.Context, m, previous *storev1.Rollout) error {
 	encode := proto.MarshalOptions{Deterministic: true}
 	value, err := encode.Marshal(m)

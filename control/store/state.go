@@ -16,47 +16,47 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Reasons why a write is refused or a read finds nothing.
+// Errors for reading and committing revisions.
 var (
 	// ErrConflict means that the active revision is not the expected one.
 	ErrConflict = errors.New("another revision is active")
-	// ErrNotFound means that there never was a revision with this number.
+	// ErrNotFound means that the revision never existed.
 	ErrNotFound = errors.New("there is no such revision")
-	// ErrNotKept means that only the summary of a revision is left, because it is too old.
+	// ErrNotKept means that the revision is too old and only its summary remains.
 	ErrNotKept = errors.New("the revision is too old: only its summary is kept")
 )
 
 type sum = [sha256.Size]byte
 
-// state is the result of applying the log's commands. It uses no clock, no randomness and no I/O, so that every control
-// computes the same state. It is not safe for concurrent use; values within it are replaced, never modified.
+// state is the result of applying the log. It uses no clock, randomness or I/O, so that every replica
+// computes the same state. It is not safe for concurrent use, and its values are copy-on-write.
 type state struct {
 	epoch  uint64
 	active *version // nil before the first commit
-	// past holds the full revisions before the active one, oldest first. Each contains the delta that leads back to it
-	// from its successor.
+	// past holds the full revisions before the active one, oldest first. Each stores a reverse delta from its
+	// successor.
 	past      []*version
 	pastBytes int
-	summaries []Revision // of the revisions before past, oldest first
+	summaries []Revision // revisions before past, oldest first
 	bodies    map[sum]*body
 	nodes     map[string]Node
 	tokens    map[string]Token
-	servers   map[string]Server // by id
+	servers   map[string]Server // by ID
 	results   results
 	trail     audit.Trail
-	// Newest first; empty if the cluster still uses its first authority.
+	// Newest first; empty until the first CA rotation.
 	cas         []CA
 	contexts    map[string]Context // by key hash
 	revocations map[string]Revocation
-	gossip      *keyring.Ring // nil if the cluster still uses its first keys
-	seal        *keyring.Ring // the keys of the stores; nil if the cluster still uses its first one
+	gossip      *keyring.Ring // nil until the first rotation
+	seal        *keyring.Ring // storage encryption keys; nil until the first rotation
 	kept        entries
 	// entryChanges counts the changes to kept.
 	entryChanges uint64
-	// entryRemovals are by kind of entry. The map is replaced, never modified.
+	// entryRemovals is keyed by entry kind. The map is copy-on-write.
 	entryRemovals map[string]Removals
-	upload        upload // of the next revision, which removes it
-	// used is the highest version of commands and snapshots so far. A control that cannot read it stops by itself.
+	upload        upload // parts of the next revision; cleared by any commit
+	// used is the highest command or snapshot version seen so far. A replica that does not support it halts.
 	used uint32
 }
 
@@ -83,9 +83,8 @@ func (s *state) activeBundle() *bundle.Bundle {
 	return s.active.bundle
 }
 
-// apply applies a command of a known version. An error means that the command was refused and nothing changed. The
-// outcome depends only on the commands before it. A command whose request id was already applied succeeds without a
-// change.
+// apply applies a command of a supported version, deterministically. An error means that the command was
+// rejected and nothing changed. A duplicate request ID succeeds as a no-op.
 func (s *state) apply(c *storev1.Command) error {
 	id, err := ParseRequestID(c.GetRequestId())
 	if err != nil {
@@ -161,18 +160,18 @@ func (s *state) dispatch(c *storev1.Command) error {
 	case *storev1.Command_RaiseEpoch:
 		return s.raiseEpoch(action.RaiseEpoch)
 	}
-	return fmt.Errorf("a command of version %d has no action %T", c.GetVersion(), c.GetAction()) // unreachable: decodeCommand checks the action
+	return fmt.Errorf("command version %d: unknown action %T", c.GetVersion(), c.GetAction()) // unreachable
 }
 
 func put[V any](to map[string]V, key string, value V) error {
 	if _, known := to[key]; !known && len(to) >= maxRecords {
-		return fmt.Errorf("no more than %d are kept", maxRecords)
+		return fmt.Errorf("too many records (limit %d)", maxRecords)
 	}
 	to[key] = value
 	return nil
 }
 
-// commit makes the command's bundle the active one. Everything that can fail happens before the first change.
+// commit activates the command's bundle. All checks precede the first change.
 func (s *state) commit(c *storev1.CommitRevision) error {
 	revision, err := s.checkNext(c.GetRevision())
 	if err != nil {
@@ -183,7 +182,7 @@ func (s *state) commit(c *storev1.CommitRevision) error {
 		return err
 	}
 	if b.Digest() != revision.Digest {
-		return fmt.Errorf("the bundle's digest is %s, its release says %s", b.Digest().Short(), revision.Digest.Short())
+		return fmt.Errorf("bundle digest %s does not match release digest %s", b.Digest().Short(), revision.Digest.Short())
 	}
 	document, err := decompress(c.GetDocument())
 	if err != nil {
@@ -193,7 +192,7 @@ func (s *state) commit(c *storev1.CommitRevision) error {
 	return nil
 }
 
-// successor returns the command's bundle, which it describes as a delta against the active one.
+// successor applies the command's delta to the active bundle and returns the result.
 func (s *state) successor(c *storev1.CommitRevision) (*bundle.Bundle, error) {
 	upserted, err := s.resolve(c)
 	if err != nil {
@@ -206,7 +205,7 @@ func (s *state) successor(c *storev1.CommitRevision) (*bundle.Bundle, error) {
 	return delta.Apply(s.activeBundle())
 }
 
-// raiseEpoch starts a new epoch with the active revision, whose release was signed again for it.
+// raiseEpoch starts a new epoch and replaces the active release with the re-signed one.
 func (s *state) raiseEpoch(c *storev1.RaiseEpoch) error {
 	if c.GetEpoch() <= s.epoch {
 		return fmt.Errorf("epoch %d does not follow epoch %d", c.GetEpoch(), s.epoch)
@@ -237,25 +236,25 @@ func (s *state) checkNext(m *storev1.Revision) (Revision, error) {
 	case revision.Number < s.next():
 		return Revision{}, fmt.Errorf("the release is for revision %d, the next one is %d", revision.Number, s.next())
 	case m.GetRelease().GetEpoch() != s.epoch:
-		return Revision{}, fmt.Errorf("the release is of epoch %d, this is epoch %d", m.GetRelease().GetEpoch(), s.epoch)
+		return Revision{}, fmt.Errorf("the release is for epoch %d, the current epoch is %d", m.GetRelease().GetEpoch(), s.epoch)
 	}
 	return revision, nil
 }
 
 // resolve finds the bodies that the command references, in the command itself or in the state.
 func (s *state) resolve(c *storev1.CommitRevision) ([]bundle.Resource, error) {
-	brought := make(map[sum][]byte, len(c.GetBodies()))
+	supplied := make(map[sum][]byte, len(c.GetBodies()))
 	for _, data := range c.GetBodies() {
-		brought[sha256.Sum256(data)] = data
+		supplied[sha256.Sum256(data)] = data
 	}
-	if err := s.loadArchivedBodies(c.GetUpserted(), brought); err != nil {
+	if err := s.loadArchivedBodies(c.GetUpserted(), supplied); err != nil {
 		return nil, err
 	}
 	return resolve(c.GetUpserted(), func(h sum) ([]byte, bool) {
 		if held, ok := s.bodies[h]; ok {
 			return held.data, true
 		}
-		data, ok := brought[h]
+		data, ok := supplied[h]
 		return data, ok
 	})
 }
@@ -304,11 +303,11 @@ func (s *state) activate(next *version) {
 	}
 }
 
-// rebuild returns the bundle and document of the last version in steps. To save memory, it loads one version at a time
-// and keeps only the final value of each resource.
+// rebuild returns the bundle and config file of the last version in steps. To save memory, it loads one
+// version at a time and keeps only the final value of each resource.
 func rebuild(from *bundle.Bundle, steps []*version) (*bundle.Bundle, []byte, error) {
 	var document []byte
-	last := map[bundle.Key]*bundle.Resource{} // nil: removed
+	last := map[bundle.Key]*bundle.Resource{} // nil if removed
 	for _, v := range steps {
 		packed, back, err := v.content()
 		if err != nil {
@@ -335,13 +334,13 @@ func rebuild(from *bundle.Bundle, steps []*version) (*bundle.Bundle, []byte, err
 		return nil, nil, err
 	}
 	if want := steps[len(steps)-1].Digest; b.Digest() != want {
-		return nil, nil, fmt.Errorf("its digest is %s, not %s", b.Digest().Short(), want.Short())
+		return nil, nil, fmt.Errorf("digest is %s, want %s", b.Digest().Short(), want.Short())
 	}
 	document, err = decompress(document)
 	return b, document, err
 }
 
-// sorted returns the values in the order of their keys.
+// sorted returns the values of m, sorted by key.
 func sorted[V any](m map[string]V) []V {
 	out := make([]V, 0, len(m))
 	for _, key := range slices.Sorted(maps.Keys(m)) {

@@ -17,11 +17,11 @@ import (
 // retryPause is the delay after a failed write, for example while the disk is full.
 const retryPause = 200 * time.Millisecond
 
-// minDiskRate is the rate in bytes a second at which a write of entries must progress, beyond the time that any write may
-// take. On a busy machine, 17 MB took 8 s.
+// minDiskRate is the minimum write rate in bytes per second; large writes get proportionally more time before
+// they count as hung. On a busy machine, 17 MB took 8 s.
 const minDiskRate = 1_000_000
 
-// largeEntry is the size from which the newest entry is kept in memory.
+// largeEntry is the minimum size of an entry cached in storage.large.
 const largeEntry = 64 << 10
 
 type disk interface {
@@ -30,25 +30,25 @@ type disk interface {
 	io.Closer
 }
 
-// storage wraps the log for raft. It turns write errors into a state that callers can query, instead of letting raft
-// end the process, and reports writes that hang.
+// storage wraps the log for raft. It records write errors for callers to query instead of letting raft panic,
+// and detects hung writes.
 type storage struct {
 	disk
 	logger   *slog.Logger
 	closing  chan struct{}
-	failure  atomic.Pointer[DiskError] // why entries cannot be written; nil if the last write succeeded
+	failure  atomic.Pointer[DiskError] // nil if the last entry write succeeded
 	clock    func() time.Time          // time.Now, except in tests
 	before   func() error              // Options.BeforeWrite
 	opened   time.Time
-	started  [2]atomic.Int64 // start of the current write by operation, in nanoseconds after opened; 0 if there is none
+	started  [2]atomic.Int64 // per operation: start of the current write in nanoseconds since opened, or 0
 	watching sync.WaitGroup
-	// recent has the sizes of the last writes of entries, stores their number. bolt writes a large entry again with each
-	// of the next four. Only StoreLogs uses them, which raft calls from one goroutine.
+	// recent holds the sizes of the latest entry writes, and stores counts them, because bolt rewrites a
+	// large entry with each of the next four. Only StoreLogs uses them, and raft calls it from one goroutine.
 	recent [5]int
 	stores int
-	// large is the newest large entry. raft reads it once for each follower and to apply it, and as long as no other entry
-	// follows, every 20 to 40 ms for each follower, only for its term. Reading 17 MB from bolt each time, and the garbage
-	// collections that follow, delay heartbeats.
+	// large caches the newest large entry. While it is last in the log, raft rereads it every 20 to 40 ms per
+	// follower just for its term. Reading 17 MB from bolt each time, plus the resulting garbage collection,
+	// delays heartbeats.
 	large atomic.Pointer[raft.Log]
 }
 
@@ -73,7 +73,7 @@ func (s *storage) watchHang(limit time.Duration, hung func(error)) {
 		}
 		now := s.age()
 		if s.hangs(now, limit) && !delayed(now-last, interval) {
-			hung(fmt.Errorf("a write to the disk has not returned for %s: this control can neither lead nor follow", limit))
+			hung(fmt.Errorf("a disk write has not returned for %s: this control node can neither lead nor follow", limit))
 			return
 		}
 		last = now
@@ -90,20 +90,22 @@ func (s *storage) hangs(now, limit time.Duration) bool {
 	return false
 }
 
-// delayed reports whether a check came so late that this process did not run meanwhile, on a busy or suspended machine. The write may have
-// returned, and only its goroutine has not run yet.
+// delayed reports whether a check ran so late that the process must have been starved or suspended. The write
+// may then have completed without its goroutine being scheduled yet.
 func delayed(since, interval time.Duration) bool { return since > 2*interval }
 
-// The operations that raft runs one at a time: appends and terms, and truncation from another goroutine.
+// Classes of disk operations. raft serializes each class: appends and terms in one goroutine, truncation in
+// another.
 const (
 	writeOp = iota
 	truncateOp
 )
 
-// age returns the time since opened. It is monotonic: a jump of the clock must not look like a write that hangs.
+// age returns the time since opened. It is monotonic, so that a clock jump does not look like a hung write.
 func (s *storage) age() time.Duration { return s.clock().Sub(s.opened) }
 
-// timed runs a write of so many bytes. A large one counts as started later.
+// timed runs a write of size bytes under the hang watchdog. The start time is shifted to give large writes
+// longer.
 func (s *storage) timed(what, size int, write func() error) error {
 	if s.before != nil {
 		if err := s.before(); err != nil {
@@ -115,7 +117,7 @@ func (s *storage) timed(what, size int, write func() error) error {
 	return write()
 }
 
-// Close waits for the goroutine of newStorage and closes the disk.
+// Close waits for the watchdog and closes the disk.
 func (s *storage) Close() error {
 	s.watching.Wait()
 	return s.disk.Close()
@@ -149,14 +151,14 @@ func (s *storage) keepLarge(entries []*raft.Log) {
 // DeleteRange implements raft.LogStore.
 func (s *storage) DeleteRange(first, last uint64) error {
 	if large := s.large.Load(); large != nil && first <= large.Index && large.Index <= last {
-		s.large.CompareAndSwap(large, nil) // unless a newer one is stored meanwhile
+		s.large.CompareAndSwap(large, nil) // unless a newer entry was stored concurrently
 	}
 	return s.timed(truncateOp, 0, func() error { return s.disk.DeleteRange(first, last) })
 }
 
 var committedKey = []byte("PyServeCommitted")
 
-// loadCommitted returns the index that saveCommitted stored, or 0.
+// loadCommitted returns the index stored by saveCommitted, or zero.
 func (s *storage) loadCommitted() (uint64, error) {
 	index, err := s.GetUint64(committedKey)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
@@ -167,15 +169,15 @@ func (s *storage) loadCommitted() (uint64, error) {
 
 func (s *storage) saveCommitted(index uint64) error { return s.disk.SetUint64(committedKey, index) }
 
-// DiskError means that the disk of the data directory refuses writes.
+// DiskError reports a failed write to the data directory.
 type DiskError struct{ Err error }
 
 func (e *DiskError) Error() string {
 	advice := "check the disk"
 	if errors.Is(e.Err, syscall.ENOSPC) || errors.Is(e.Err, syscall.EDQUOT) {
-		advice = "make room there and try again"
+		advice = "free some space and try again"
 	}
-	return fmt.Sprintf("control's disk refuses writes: %v; %s", e.Err, advice)
+	return fmt.Sprintf("the control node's disk rejects writes: %v; %s", e.Err, advice)
 }
 
 func (e *DiskError) Unwrap() error { return e.Err }
@@ -190,13 +192,13 @@ func (s *storage) diskError() error {
 func (s *storage) recordFailure(err error) error {
 	failure := &DiskError{err}
 	if s.failure.Swap(failure) == nil {
-		s.logger.Error("changes are refused until the disk accepts writes again", "error", failure)
+		s.logger.Error("changes are rejected until the disk accepts writes again", "error", failure)
 	}
 	return failure
 }
 
-// recordSuccess clears the failure after entries were written. A written term does not count: on a full disk a term may
-// still fit where the entry after it does not, at every attempt to become the leader.
+// recordSuccess clears the failure after a successful entry write. Term writes do not count: on a full disk,
+// each election may store its term and then fail to store the entry that follows.
 func (s *storage) recordSuccess() {
 	if s.failure.Swap(nil) != nil {
 		s.logger.Info("the disk accepts writes again")
@@ -206,7 +208,7 @@ func (s *storage) recordSuccess() {
 // StoreLog implements raft.LogStore.
 func (s *storage) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-// rewritten returns at most how many bytes of entries the next write has.
+// rewritten returns an upper bound on the entry bytes that bolt writes to store entries.
 func (s *storage) rewritten(entries []*raft.Log) (size int) {
 	last := &s.recent[s.stores%len(s.recent)]
 	*last = 0
@@ -220,8 +222,8 @@ func (s *storage) rewritten(entries []*raft.Log) (size int) {
 	return size
 }
 
-// StoreLogs implements raft.LogStore. A leader steps down when a write fails. A single voter is elected again at once
-// and writes a no-op entry, so a failed no-op is followed by a pause.
+// StoreLogs implements raft.LogStore. A leader steps down when a write fails. A sole voter is reelected
+// immediately and writes a no-op entry, so StoreLogs pauses after a failed no-op to avoid spinning.
 func (s *storage) StoreLogs(entries []*raft.Log) error {
 	err := s.timed(writeOp, s.rewritten(entries), func() error { return s.disk.StoreLogs(entries) })
 	if err == nil {
@@ -238,8 +240,8 @@ func (s *storage) StoreLogs(entries []*raft.Log) error {
 
 const termKey = "CurrentTerm"
 
-// SetUint64 implements raft.StableStore. raft panics if it cannot store the term, which it writes at every start and
-// election. So an unchanged value is not written, and a failed write is retried until it succeeds or the store closes.
+// SetUint64 implements raft.StableStore. raft writes the term at every start and election, and panics on
+// failure. Unchanged values are therefore skipped, and a failed term write is retried until the store closes.
 func (s *storage) SetUint64(key []byte, value uint64) error {
 	if current, err := s.GetUint64(key); err == nil && current == value {
 		return nil
@@ -253,7 +255,7 @@ func (s *storage) SetUint64(key []byte, value uint64) error {
 			return err
 		}
 		if !s.pause() {
-			return nil // raft is shutting down and does not vote in this term any more
+			return nil // raft is shutting down and will not vote in this term
 		}
 	}
 }
@@ -270,15 +272,16 @@ func (s *storage) pause() bool {
 	}
 }
 
-// recoverSingle makes this server the only voter of its log. Entries that were not committed count as committed from
-// then on, because no other control can say whether they were.
+// recoverSingle makes this server the only voter. Uncommitted entries become committed, because no peer is
+// left to say otherwise.
 func (r *Replica) recoverSingle() error {
 	_, transport := raft.NewInmemTransport(raft.ServerAddress(r.id))
-	err := raft.RecoverCluster(r.raftConfig(false), newMachine(r.machine.seal, r.options.Dir), r.storage, r.storage, r.snapshots, transport,
+	err := raft.RecoverCluster(r.raftConfig(false), newMachine(r.machine.seal, r.options.Dir),
+		r.storage, r.storage, r.snapshots, transport,
 		raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(r.id), Address: raft.ServerAddress(r.id)}}})
 	if err != nil {
-		return fmt.Errorf("make this control the only voter: %w", err)
+		return fmt.Errorf("make this control node the only voter: %w", err)
 	}
-	r.logger.Warn("this control is the only voter now; changes that only the other controls had stored are lost", "id", r.id)
+	r.logger.Warn("this control node is now the only voter; changes stored only on the others are lost", "id", r.id)
 	return nil
 }

@@ -47,7 +47,7 @@ func TestDiskErrorIsLoggedOnceUntilEntriesAreWritten(t *testing.T) {
 			t.Fatalf("got %v", err)
 		}
 	}
-	const want = "control's disk refuses writes: write store/raft.db: no space left on device; make room there and try again"
+	const want = "the control node's disk rejects writes: write store/raft.db: no space left on device; free some space and try again"
 	if err := s.diskError(); err == nil || err.Error() != want {
 		t.Errorf("the error is %v", err)
 	}
@@ -64,7 +64,7 @@ func TestDiskErrorIsLoggedOnceUntilEntriesAreWritten(t *testing.T) {
 		t.Errorf("the log is\n%s", output)
 	}
 	d.reason = syscall.EIO
-	if err := s.StoreLogs(entries); err == nil || strings.Contains(err.Error(), "make room") {
+	if err := s.StoreLogs(entries); err == nil || strings.Contains(err.Error(), "free some space") {
 		t.Errorf("of a broken disk: %v", err)
 	}
 	if strings.Count(log.String(), "level=ERROR") != 2 {

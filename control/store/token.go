@@ -12,24 +12,24 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Token is the record of a token. The token cannot be derived from it.
+// Token is the stored record of a token. It does not contain the secret.
 type Token struct {
 	ID   string
 	Kind string
 	// Hash is the SHA-256 of its secret.
 	Hash    [32]byte
 	Created time.Time
-	// Expires is when the token expires; zero means never.
+	// Expires is the expiry time. Zero means never.
 	Expires time.Time
-	// MaxUses is how many times the token may be used, 0 for no limit. Uses counts its uses.
+	// MaxUses limits Uses, the use count. Zero means no limit.
 	MaxUses, Uses uint64
-	// Pattern restricts the names that may use the token, in the syntax of [path.Match]. Empty: any name.
+	// Pattern, if set, restricts the token to matching names; see [path.Match].
 	Pattern string
 	// Author is the operator who created it.
 	Author string
 }
 
-// Reasons why a token is not accepted.
+// Errors for a rejected token.
 var (
 	// ErrTokenNotFound means that the token does not exist or was revoked.
 	ErrTokenNotFound = errors.New("there is no such token; it may have been revoked")
@@ -37,32 +37,33 @@ var (
 	ErrTokenExpired = errors.New("the token has expired")
 	// ErrTokenExhausted means that the token has reached its maximum number of uses.
 	ErrTokenExhausted = errors.New("the token is used up")
-	// ErrTokenName means that the token does not match the name.
+	// ErrTokenName means that the name does not match the token's pattern.
 	ErrTokenName = errors.New("the token is not for this name")
 	// ErrTokenKind means that the token is for another purpose.
 	ErrTokenKind = errors.New("the token is of another kind")
 )
 
-// expiredTokenRetention is how long an expired token is kept, so that its users get ErrTokenExpired rather than
+// expiredTokenRetention is the time an expired token is kept, so that clients get ErrTokenExpired rather than
 // ErrTokenNotFound.
 const expiredTokenRetention = 7 * 24 * time.Hour
 
-// Validate checks whether the token may be used for this name at this time. It fails with the errors above.
+// Validate checks that the token is valid for the given kind, name and time. It returns one of the ErrToken
+// errors.
 func (t *Token) Validate(kind, name string, at time.Time) error {
 	if t.Kind != kind {
 		return ErrTokenKind
 	}
 	if !t.Expires.IsZero() && !at.Before(t.Expires) {
-		return fmt.Errorf("%w: it was good until %s", ErrTokenExpired, t.Expires.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: it was valid until %s", ErrTokenExpired, t.Expires.UTC().Format(time.RFC3339))
 	}
 	if t.MaxUses > 0 && t.Uses >= t.MaxUses {
-		return fmt.Errorf("%w: it was for %d", ErrTokenExhausted, t.MaxUses)
+		return fmt.Errorf("%w: its use limit is %d", ErrTokenExhausted, t.MaxUses)
 	}
 	if t.Pattern == "" {
 		return nil
 	}
 	if fits, err := path.Match(t.Pattern, name); err != nil || !fits {
-		return fmt.Errorf("%w: it is for names like %s, not for %.80q", ErrTokenName, t.Pattern, name)
+		return fmt.Errorf("%w: it allows names like %s, not %.80q", ErrTokenName, t.Pattern, name)
 	}
 	return nil
 }
@@ -70,10 +71,10 @@ func (t *Token) Validate(kind, name string, at time.Time) error {
 // CheckTokenPattern checks that a pattern is valid.
 func CheckTokenPattern(pattern string) error {
 	if len(pattern) > maxNameBytes {
-		return fmt.Errorf("a pattern of names has at most %d bytes", maxNameBytes)
+		return fmt.Errorf("a name pattern must be at most %d bytes", maxNameBytes)
 	}
 	if _, err := path.Match(pattern, ""); err != nil {
-		return fmt.Errorf("the pattern %q cannot be read: %w", pattern, err)
+		return fmt.Errorf("invalid pattern %q: %w", pattern, err)
 	}
 	return nil
 }
@@ -94,7 +95,7 @@ func tokenFrom(m *storev1.Token) (t Token, err error) {
 		ID: m.GetId(), Kind: m.GetKind(), MaxUses: m.GetMaxUses(), Uses: m.GetUses(), Pattern: m.GetPattern(), Author: m.GetAuthor(),
 	}
 	if t.Hash, err = hashFrom(m.GetHash()); err != nil {
-		return Token{}, fmt.Errorf("the token's hash: %w", err)
+		return Token{}, fmt.Errorf("token hash: %w", err)
 	}
 	if t.Created, err = timeFrom(m.GetCreated()); err != nil {
 		return Token{}, err
@@ -105,12 +106,12 @@ func tokenFrom(m *storev1.Token) (t Token, err error) {
 		}
 	}
 	if len(t.Author) > maxNameBytes {
-		return Token{}, fmt.Errorf("the name of the token's author is longer than %d bytes", maxNameBytes)
+		return Token{}, fmt.Errorf("token author is longer than %d bytes", maxNameBytes)
 	}
-	return t, errors.Join(checkName("the token's id", t.ID), checkName("the token's kind", t.Kind), CheckTokenPattern(t.Pattern))
+	return t, errors.Join(checkName("token ID", t.ID), checkName("token kind", t.Kind), CheckTokenPattern(t.Pattern))
 }
 
-// putToken stores a token and removes those that expired longer than expiredTokenRetention before.
+// putToken stores a token and prunes tokens that expired more than expiredTokenRetention ago.
 func (s *state) putToken(t Token) error {
 	if err := put(s.tokens, t.ID, t); err != nil {
 		return err
@@ -131,8 +132,8 @@ func (s *state) removeToken(c *storev1.RemoveToken) error {
 	return nil
 }
 
-// useToken counts a use and enrols the node, in one command: of two nodes that use a single-use token at once, only one
-// is admitted.
+// useToken counts a use and enrolls the node atomically, so that a single-use token admits only one of two
+// racing nodes.
 func (s *state) useToken(c *storev1.UseToken) error {
 	at, err := timeFrom(c.GetAt())
 	if err != nil {
@@ -147,7 +148,7 @@ func (s *state) useToken(c *storev1.UseToken) error {
 		return ErrTokenNotFound
 	}
 	if known, ok := s.nodes[newcomer.Name]; ok && known.KeyHash == newcomer.KeyHash && known.Token == t.ID && t.Kind == c.GetKind() {
-		return nil // a retry: the node did not get the first response
+		return nil // a retry after a lost response
 	}
 	if err := t.Validate(c.GetKind(), newcomer.Name, at); err != nil {
 		return err
@@ -162,10 +163,10 @@ func (s *state) useToken(c *storev1.UseToken) error {
 	return nil
 }
 
-// TokenForNodes is the kind of token that enrols a node.
+// TokenForNodes is the kind of token that enrolls a node.
 const TokenForNodes = "join"
 
-// PutToken stores a token, replacing the one with the same id.
+// PutToken stores a token, replacing any with the same ID.
 func (s *Store) PutToken(ctx context.Context, t Token) error {
 	c := &storev1.Command{Action: &storev1.Command_PutToken{PutToken: &storev1.PutToken{Token: t.toProto()}}}
 	if err := s.Replica.write(ctx, c); err != nil {
@@ -174,7 +175,7 @@ func (s *Store) PutToken(ctx context.Context, t Token) error {
 	return nil
 }
 
-// RemoveToken removes a token. It fails with [ErrTokenNotFound] if there is none.
+// RemoveToken removes a token. It returns [ErrTokenNotFound] if there is none.
 func (s *Store) RemoveToken(ctx context.Context, id string) error {
 	c := &storev1.Command{Action: &storev1.Command_RemoveToken{RemoveToken: &storev1.RemoveToken{Id: id}}}
 	if err := s.Replica.write(ctx, c); err != nil {
@@ -183,10 +184,9 @@ func (s *Store) RemoveToken(ctx context.Context, id string) error {
 	return nil
 }
 
-// UseToken counts a use of a token, whose secret the caller has checked. If the token is for nodes, it also enrols the
-// node, replacing the one with the same name. Of two simultaneous uses of a single-use token, one fails. Retries with
-// the same request id count as one use; a zero id means no retries. It fails with the errors of [Token.Validate] and with
-// [ErrTokenNotFound].
+// UseToken atomically counts a use of a token whose secret the caller has verified. For a node token it also
+// enrolls n, replacing any node with the same name. Retries with the same nonzero request ID count as one
+// use. It may return [ErrTokenNotFound] or an error from [Token.Validate].
 func (s *Store) UseToken(ctx context.Context, id, kind string, n Node, request RequestID) error {
 	c := &storev1.Command{Action: &storev1.Command_UseToken{UseToken: &storev1.UseToken{
 		Id: id, Kind: kind, Name: n.Name, KeyHash: n.KeyHash[:], At: timestamppb.New(n.Enrolled),
@@ -200,14 +200,14 @@ func (s *Store) UseToken(ctx context.Context, id, kind string, n Node, request R
 	return nil
 }
 
-// Tokens returns all stored tokens, ordered by id.
+// Tokens returns all stored tokens, sorted by ID.
 func (s *Store) Tokens() []Token {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()
 	return sorted(s.machine.state.tokens)
 }
 
-// Token returns the token with this id.
+// Token returns the token with the given ID.
 func (s *Store) Token(id string) (Token, bool) {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()

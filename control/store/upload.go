@@ -14,25 +14,26 @@ import (
 )
 
 const (
-	// minUploadBytes is the size above which a revision is uploaded in parts. Controls that cannot read uploads continue
-	// to read all smaller revisions.
+	// minUploadBytes is the size above which a revision is uploaded in parts. Smaller revisions remain
+	// readable by versions without upload support.
 	minUploadBytes = 1 << 20
-	// partBytes is the size of a part. Other writes wait for one part at most: a quarter of a second at 1 MB/s.
+	// partBytes is the size of a part. Other writes wait for at most one part, a quarter of a second at 1
+	// MB/s.
 	partBytes = 256 << 10
-	// uploadVersion is the first version of commands and snapshots that has uploads.
+	// uploadVersion is the first command and snapshot version that supports uploads.
 	uploadVersion = 7
 )
 
-// upload holds the parts of the next revision until they are complete. The zero value is none.
+// upload accumulates the parts of the next revision. The zero value means no upload.
 type upload struct {
-	sum   sum      // of all parts together, including those that are missing
-	parts [][]byte // only appended to, so that a snapshot may share it
-	size  int      // of parts
+	sum   sum      // hash of the complete upload
+	parts [][]byte // append-only, so snapshots can share it
+	size  int      // total size of parts
 }
 
 var errPartsMissing = errors.New("parts of the revision are missing")
 
-// addPart stores a part. The first part of another upload replaces the current one, so that only one takes memory.
+// addPart stores a part. The first part of a new upload discards the current one, which bounds memory use.
 func (s *state) addPart(c *storev1.UploadPart) error {
 	h, err := hashFrom(c.GetSha256())
 	if err != nil {
@@ -55,14 +56,14 @@ func (s *state) addPart(c *storev1.UploadPart) error {
 		return nil
 	}
 	if next.size += len(data); next.size > maxCommandBytes {
-		return fmt.Errorf("a revision takes at most %d MiB", maxCommandBytes>>20)
+		return fmt.Errorf("revision too large (limit %d MiB)", maxCommandBytes>>20)
 	}
 	next.parts = append(next.parts, data)
 	s.upload = next
 	return nil
 }
 
-// commitUpload makes the uploaded bundle the active one.
+// commitUpload activates the uploaded revision.
 func (s *state) commitUpload(c *storev1.CommitUpload) error {
 	if _, err := s.checkNext(c.GetRevision()); err != nil {
 		return err
@@ -75,7 +76,7 @@ func (s *state) commitUpload(c *storev1.CommitUpload) error {
 	return s.commit(m)
 }
 
-// revision returns the uploaded revision if it is complete and has this SHA-256.
+// revision returns the uploaded revision if it is complete and its SHA-256 is want.
 func (u upload) revision(want []byte) (*storev1.CommitRevision, error) {
 	encoded := bytes.Join(u.parts, nil)
 	if h := sha256.Sum256(encoded); !bytes.Equal(want, h[:]) {
@@ -88,14 +89,14 @@ func (u upload) revision(want []byte) (*storev1.CommitRevision, error) {
 	return m, nil
 }
 
-// needsUpload reports whether a revision is uploaded in parts. A single control sends nothing over a network, and writes
-// one entry faster than many.
+// needsUpload reports whether a revision should be uploaded in parts. Without replication, a single entry is
+// faster.
 func (s *Store) needsUpload(c *storev1.CommitRevision) bool {
 	return proto.Size(c) > minUploadBytes && s.Replica.replicated() && s.Replica.ClusterVersion() >= uploadVersion
 }
 
-// uploadRevision stores a revision in parts, between which other writes and heartbeats pass, and activates it. It
-// continues an upload of the same revision that was interrupted, for example by the loss of the leader.
+// uploadRevision stores a revision in parts, letting other writes and heartbeats interleave, and activates
+// it. It resumes an interrupted upload of the same revision, for example after a leader change.
 func (s *Store) uploadRevision(ctx context.Context, request RequestID, c *storev1.CommitRevision) error {
 	parts, last, err := splitRevision(c)
 	if err != nil {
@@ -109,10 +110,13 @@ func (s *Store) uploadRevision(ctx context.Context, request RequestID, c *storev
 	if err := s.upload(ctx, parts, last.GetSha256()); err != nil {
 		return err
 	}
-	return s.Replica.writeLocal(ctx, &storev1.Command{RequestId: request[:], Action: &storev1.Command_CommitUpload{CommitUpload: last}})
+	return s.Replica.writeLocal(ctx, &storev1.Command{
+		RequestId: request[:], Action: &storev1.Command_CommitUpload{CommitUpload: last},
+	})
 }
 
-// beginUpload waits until no other upload is running, because it would replace the parts. The caller calls end when it no longer needs them.
+// beginUpload serializes uploads, which would otherwise replace each other's parts. The caller calls end when
+// it no longer needs the parts.
 func (s *Store) beginUpload(ctx context.Context) (end func(), err error) {
 	select {
 	case s.uploading <- struct{}{}:
@@ -122,7 +126,7 @@ func (s *Store) beginUpload(ctx context.Context) (end func(), err error) {
 	}
 }
 
-// upload writes the parts that the state does not hold yet.
+// upload writes the missing parts.
 func (s *Store) upload(ctx context.Context, parts []*storev1.UploadPart, sha256 []byte) error {
 	held := s.machine.uploaded(sha256)
 	for _, part := range parts {
@@ -136,8 +140,8 @@ func (s *Store) upload(ctx context.Context, parts []*storev1.UploadPart, sha256 
 	return nil
 }
 
-// splitRevision returns the parts of a revision, and what activates it. The parts do not depend on the time, the author
-// and the epoch, so that another leader can continue the upload.
+// splitRevision returns a revision's parts and the command that activates them. The parts are independent of
+// time, author and epoch, so that a new leader can resume the upload.
 func splitRevision(c *storev1.CommitRevision) ([]*storev1.UploadPart, *storev1.CommitUpload, error) {
 	revision := c.GetRevision()
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(&storev1.CommitRevision{
@@ -149,12 +153,14 @@ func splitRevision(c *storev1.CommitRevision) ([]*storev1.UploadPart, *storev1.C
 	h := sha256.Sum256(encoded)
 	var parts []*storev1.UploadPart
 	for data := range slices.Chunk(encoded, partBytes) {
-		parts = append(parts, &storev1.UploadPart{Sha256: h[:], Parent: revision.GetParent(), Offset: uint64(len(parts) * partBytes), Data: data})
+		parts = append(parts, &storev1.UploadPart{
+			Sha256: h[:], Parent: revision.GetParent(), Offset: uint64(len(parts) * partBytes), Data: data,
+		})
 	}
 	return parts, &storev1.CommitUpload{Revision: revision, Sha256: h[:]}, nil
 }
 
-// uploaded returns how many bytes of an upload the state holds.
+// uploaded returns the number of bytes stored so far for an upload.
 func (m *machine) uploaded(h []byte) uint64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -10,21 +10,21 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// CommandVersion is the highest version of commands that this program reads.
+// CommandVersion is the highest command version that this binary supports.
 const CommandVersion = 9
 
-// releasedVersion is what the controls of 0.1.0 read. They do not report a version.
+// releasedVersion is the command version of 0.1.0, which does not report one.
 const releasedVersion = 4
 
-// rolloutVersion is the first version that has rollouts in waves. An earlier leader would ignore their entry, and apply another revision
-// in the middle.
+// rolloutVersion is the first version that supports wave rollouts. An older leader would ignore the rollout
+// entry and apply another revision mid-rollout.
 const rolloutVersion = 8
 
-// versions states which version of commands each action needs. Raise the highest version for a new action, and for a
-// new field that an older control must not ignore.
+// versions maps each action to the command version it requires. Raise highest for a new action, or for a new
+// field that older control nodes must not ignore.
 type versions struct {
 	highest uint32
-	actions map[protoreflect.Name]uint32 // by the field of Command
+	actions map[protoreflect.Name]uint32 // by Command field name
 }
 
 func currentVersions() versions {
@@ -50,7 +50,7 @@ func currentVersions() versions {
 	}}
 }
 
-// of returns the lowest version that has the command's action.
+// of returns the lowest version that supports c.
 func (v versions) of(c *storev1.Command) uint32 {
 	if strings.HasPrefix(c.GetPutEntry().GetEntry().GetKey(), rolloutPrefix) {
 		return rolloutVersion
@@ -69,14 +69,14 @@ func (v versions) of(c *storev1.Command) uint32 {
 	return v.highest
 }
 
-// ErrTooOld means that a control must be upgraded first.
-var ErrTooOld = errors.New("upgrade the controls first")
+// ErrTooOld means that a control node must be upgraded first.
+var ErrTooOld = errors.New("upgrade the control nodes first")
 
-// CommandVersion returns the highest version of commands that this control reads.
+// CommandVersion returns the highest command version that this replica supports.
 func (r *Replica) CommandVersion() uint32 { return r.machine.seal.versions.highest }
 
-// ClusterVersion returns the highest version of commands that every control reads. It rises when the last control has
-// been upgraded. Commands of later versions are refused.
+// ClusterVersion returns the highest command version that all control nodes support. Newer commands are
+// rejected.
 func (r *Replica) ClusterVersion() uint32 {
 	version := r.CommandVersion()
 	for _, server := range r.Servers() {
@@ -87,7 +87,7 @@ func (r *Replica) ClusterVersion() uint32 {
 	return max(version, r.machine.usedVersion())
 }
 
-// checkVersion returns [ErrTooOld] with the names of the controls that could not read a command of this version.
+// checkVersion returns [ErrTooOld], naming the control nodes that do not support a command version, if any.
 func (r *Replica) checkVersion(version uint32) error {
 	if version <= r.ClusterVersion() {
 		return nil
@@ -98,11 +98,13 @@ func (r *Replica) checkVersion(version uint32) error {
 			old = append(old, fmt.Sprintf("%s (%s)", server.Name, server.Version))
 		}
 	}
-	return refused{fmt.Errorf("%w: this change needs a newer version of pyserve on %s; a control that is gone for good also counts until pyservectl control remove NAME",
+	return refused{fmt.Errorf("%w: this change needs a newer version of pyserve on %s; "+
+		"if a control node is permanently gone, run pyservectl control remove NAME",
 		ErrTooOld, strings.Join(old, ", "))}
 }
 
-// ReportedVersion returns the highest version of commands that a control reads, from what it has reported; 0: nothing.
+// ReportedVersion returns a control node's highest command version, given its report. Zero means it reported
+// none.
 func ReportedVersion(reported uint32) uint32 {
 	if reported == 0 {
 		return releasedVersion

@@ -9,18 +9,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Reasons why the set of controls is not changed.
+// Errors for membership changes.
 var (
-	// ErrNotLeader means that another control is the leader, or that there is none.
-	ErrNotLeader = errors.New("this control is not the leader")
-	// ErrServerNotFound means that there is no control with this name.
-	ErrServerNotFound = errors.New("there is no control of that name")
+	// ErrNotLeader means that another control node is the leader, or that there is no leader.
+	ErrNotLeader = errors.New("this control node is not the leader")
+	// ErrServerNotFound means that no control node has the given name.
+	ErrServerNotFound = errors.New("there is no such control node")
 )
 
-// membershipTimeout bounds each step of a change to the set of controls.
+// membershipTimeout bounds each step of a membership change.
 const membershipTimeout = 10 * time.Second
 
-// Voters returns the ids of the controls that have a vote, in no particular order.
+// Voters returns the voters' IDs, in no particular order.
 func (r *Replica) Voters() []string {
 	var ids []string
 	for _, server := range r.raftServers() {
@@ -54,8 +54,8 @@ func (r *Replica) isVoter() bool {
 	return false
 }
 
-// hasOwnRecord reports whether this server's own record is applied. The record precedes the vote in the log, but raft
-// reports the vote slightly before it counts the entry as applied.
+// hasOwnRecord reports whether this server's record has been applied. The record precedes the promotion in
+// the log, but raft reports the promotion slightly before the record is applied.
 func (r *Replica) hasOwnRecord() bool {
 	r.machine.mu.RLock()
 	defer r.machine.mu.RUnlock()
@@ -75,13 +75,13 @@ func (r *Replica) HasAppliedLog() bool {
 	return e.raft.AppliedIndex() >= last && r.hasApplied(last)
 }
 
-// hasApplied reports whether the state contains the log up to index. raft's own index also counts entries that are
-// still being applied.
+// hasApplied reports whether the log is applied up to index. raft's applied index also includes entries still
+// in progress.
 func (r *Replica) hasApplied(index uint64) bool {
 	for ; index > 0; index-- {
 		var entry raft.Log
 		if r.storage.GetLog(index, &entry) != nil {
-			return true // the entry came in a snapshot, which raft applies synchronously
+			return true // the entry is in a snapshot, which raft applies synchronously
 		}
 		if entry.Type == raft.LogCommand {
 			r.machine.mu.RLock()
@@ -92,37 +92,37 @@ func (r *Replica) hasApplied(index uint64) bool {
 	return true
 }
 
-// WaitJoined waits until a control that was admitted with an empty disk has caught up and has its vote.
+// WaitJoined waits until a newly admitted control node has caught up and become a voter.
 func (r *Replica) WaitJoined(ctx context.Context) error {
 	if !r.joining && r.isVoter() {
-		return nil // it had its vote before
+		return nil
 	}
 	for {
 		changed := r.machine.nextChange()
 		if r.isVoter() && r.HasAppliedLog() && r.hasOwnRecord() {
 			return nil
 		}
-		// raft does not signal a change of its configuration.
+		// Poll, because raft does not signal configuration changes.
 		timer := time.NewTimer(50 * time.Millisecond)
 		select {
 		case <-changed:
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
-			return fmt.Errorf("this control did not catch up with the others: %w", context.Cause(ctx))
+			return fmt.Errorf("this control node did not catch up with the others: %w", context.Cause(ctx))
 		}
 		timer.Stop()
 	}
 }
 
-// TransferLeadership makes another control the leader before this one stops, so that no election timeout passes. It
-// does nothing if this control is not the leader or is the only one.
+// TransferLeadership hands leadership to another control node before shutdown, avoiding an election timeout.
+// It is a no-op on a follower or a sole voter.
 func (r *Replica) TransferLeadership(ctx context.Context) error {
 	if _, err := r.leaderEngine(); err != nil || len(r.Voters()) < 2 {
 		return nil
 	}
 	err := r.transferTo(ctx, func(node *raft.Raft) raft.Future { return node.LeadershipTransfer() })
-	// raft chooses the control with the longest log, which may have just stopped. Try each of the others.
+	// raft picks the server with the longest log, which may have just stopped. Try each of the others.
 	for _, id := range r.Voters() {
 		if _, leads := r.leaderEngine(); err == nil || leads != nil || ctx.Err() != nil {
 			break
@@ -134,13 +134,13 @@ func (r *Replica) TransferLeadership(ctx context.Context) error {
 		}
 	}
 	if _, leads := r.leaderEngine(); err != nil && leads == nil {
-		return fmt.Errorf("transfer the leadership: %w", r.asNotLeader(err))
+		return fmt.Errorf("transfer leadership: %w", r.asNotLeader(err))
 	}
 	return nil
 }
 
-// transferTo starts a leadership transfer and waits for it. raft reports the end of a failed transfer slightly before
-// it accepts another, so it retries.
+// transferTo starts a leadership transfer and waits for it. It retries because raft reports a failed transfer
+// slightly before it accepts another.
 func (r *Replica) transferTo(ctx context.Context, begin func(*raft.Raft) raft.Future) error {
 	for {
 		err := r.await(ctx, begin)
@@ -157,7 +157,7 @@ func (r *Replica) transferTo(ctx context.Context, begin func(*raft.Raft) raft.Fu
 	}
 }
 
-// enableNetwork restarts raft with the network if it runs as the only voter. Writes wait meanwhile.
+// enableNetwork restarts a sole voter's raft with the network transport. Writes are paused meanwhile.
 func (r *Replica) enableNetwork(ctx context.Context) error {
 	e, err := r.leaderEngine()
 	if err != nil || e.network {
@@ -181,16 +181,16 @@ func (r *Replica) enableNetwork(ctx context.Context) error {
 	r.mu.Unlock()
 	resume()
 	if err != nil {
-		return fmt.Errorf("begin to replicate: %w", err) // the store stays closed until the process restarts
+		return fmt.Errorf("start replication: %w", err) // the store stays closed until the process restarts
 	}
 	return r.awaitLeadership(ctx, membershipTimeout)
 }
 
-// errWritesPaused means that pauseWrites was called while writes were already paused, or the store is closing.
+// errWritesPaused means that writes are already paused or the store is closing.
 var errWritesPaused = errors.New("the store is closing or has paused writes; try again")
 
-// pauseWrites waits for writes in progress and makes new ones wait until resume is called. It fails if e is no longer
-// the running engine, or if a write does not end in time.
+// pauseWrites waits for in-flight writes and blocks new ones until resume is called. It fails if e is no
+// longer the running engine or a write does not finish in time.
 func (r *Replica) pauseWrites(e *engine) (resume func(), err error) {
 	r.mu.Lock()
 	if r.closed || r.engine != e || r.resumed != nil {
@@ -208,7 +208,7 @@ func (r *Replica) pauseWrites(e *engine) (resume func(), err error) {
 	}
 	if !r.awaitWrites() {
 		resume()
-		return nil, r.withDiskError(fmt.Errorf("writes in progress did not end within %s; nothing was changed", closeTimeout))
+		return nil, r.withDiskError(fmt.Errorf("writes in progress did not finish within %s; nothing was changed", closeTimeout))
 	}
 	return resume, nil
 }

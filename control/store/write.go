@@ -12,19 +12,19 @@ import (
 )
 
 const (
-	// writeTimeout bounds a write whose context has no deadline. A large entry gets another second for each
-	// minWriteRate bytes: if it were written again, it would only be further behind.
+	// writeTimeout bounds a write. Large entries get an extra second per minWriteRate bytes, because a retry
+	// would only queue behind the first attempt.
 	writeTimeout = 30 * time.Second
 	minWriteRate = 100_000
-	// leaderTimeout bounds how long a write waits for a leader if this is the only control: there is none while the
-	// disk is full. electionWait is the same bound where another control may be elected.
+	// leaderTimeout bounds a sole voter's wait for leadership, which it cannot gain while the disk is full.
+	// electionWait is the equivalent for a replicated store.
 	leaderTimeout    = 2 * time.Second
 	electionWait     = 5 * time.Second
 	leaderRetryDelay = 20 * time.Millisecond
 )
 
-// write adds a command to the log, through the leader if that is another control. It returns when the command is on
-// disk and applied, or refused. It retries safely: the command has a request id.
+// write appends a command to the log, forwarding it to the leader if necessary. It returns once the command
+// is durable and applied, or rejected. The request ID makes its retries safe.
 func (r *Replica) write(ctx context.Context, c *storev1.Command) (err error) {
 	markStored := attachAudit(ctx, c, r.now())
 	defer func() {
@@ -44,7 +44,7 @@ func (r *Replica) write(ctx context.Context, c *storev1.Command) (err error) {
 	defer cancel()
 	leaderWait := time.NewTimer(r.leaderWait())
 	defer leaderWait.Stop()
-	maybeStored, foundLeader := false, true // whether an attempt may have reached the log; whether the last one found a leader
+	maybeStored, foundLeader := false, true
 	for {
 		if !foundLeader && ctx.Err() != nil {
 			return r.withDiskError(noLeaderError(ctx.Err(), maybeStored))
@@ -69,11 +69,11 @@ func (r *Replica) write(ctx context.Context, c *storev1.Command) (err error) {
 	}
 }
 
-// writeLocal adds a command to this control's log, once and only if it is the leader. A revision must not be forwarded:
-// only the control that proposes it has had the nodes prepare it.
+// writeLocal is like write, but neither forwards nor retries in a replicated store. A revision must be
+// committed by the control node that had the nodes prepare it.
 func (r *Replica) writeLocal(ctx context.Context, c *storev1.Command) error {
 	if !r.replicated() {
-		return r.write(ctx, c) // no other can lead
+		return r.write(ctx, c) // sole voter
 	}
 	markStored := attachAudit(ctx, c, r.now())
 	if err := r.propose(ctx, c); err != nil {
@@ -83,7 +83,7 @@ func (r *Replica) writeLocal(ctx context.Context, c *storev1.Command) error {
 	return nil
 }
 
-// propose makes one attempt to add a command to this control's log.
+// propose makes one attempt to append a command to the local log.
 func (r *Replica) propose(ctx context.Context, c *storev1.Command) error {
 	data, err := r.machine.seal.encodeCommand(c)
 	if err != nil {
@@ -112,14 +112,14 @@ func (r *Replica) leaderWait() time.Duration {
 	return leaderTimeout
 }
 
-// replicated reports whether another control may become the leader.
+// replicated reports whether another control node could become the leader.
 func (r *Replica) replicated() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.engine != nil && r.engine.network
 }
 
-// attempt applies a command here, or forwards it to the leader.
+// attempt applies a command locally or forwards it to the leader.
 func (r *Replica) attempt(ctx context.Context, version uint32, data []byte) error {
 	err := r.ApplyCommand(ctx, data)
 	if !errors.Is(err, raft.ErrNotLeader) || r.options.Forward == nil {
@@ -130,20 +130,20 @@ func (r *Replica) attempt(ctx context.Context, version uint32, data []byte) erro
 		return err
 	}
 	if version > leader.CommandVersion {
-		return r.checkVersion(version) // the leader could not read the command
+		return r.checkVersion(version) // the leader does not support this version
 	}
 	return r.options.Forward(ctx, leader, data)
 }
 
-// ApplyCommand adds an encoded command to the log. It fails with [ErrNotLeader] unless this control is the leader.
-// Other controls forward their writes to it.
+// ApplyCommand appends an encoded command, such as one forwarded by a follower, to the log. It returns
+// [ErrNotLeader] on a follower.
 func (r *Replica) ApplyCommand(ctx context.Context, command []byte) error {
 	c, err := r.machine.seal.decodeCommand(command)
 	if err != nil {
-		return fmt.Errorf("the command cannot be read: %w", err)
+		return fmt.Errorf("decode the command: %w", err)
 	}
 	if c.GetVersion() > releasedVersion {
-		if !r.IsLeader() { // then it may not know every control
+		if !r.IsLeader() { // a follower may not know every server
 			return fmt.Errorf("%w: %w", ErrNotLeader, raft.ErrNotLeader)
 		}
 		if err := r.checkVersion(c.GetVersion()); err != nil {
@@ -152,24 +152,27 @@ func (r *Replica) ApplyCommand(ctx context.Context, command []byte) error {
 	}
 	// A follower may have encrypted the command before it learned of a new key.
 	if command, err = r.machine.seal.reseal(command); err != nil {
-		return fmt.Errorf("the command cannot be read: %w", err)
+		return fmt.Errorf("decode the command: %w", err)
 	}
 	err = r.await(ctx, func(node *raft.Raft) raft.Future { return node.Apply(command, leaderTimeout) })
 	switch {
 	case errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return fmt.Errorf("%w: %w", ErrNotLeader, raft.ErrNotLeader)
 	case errors.As(err, new(*DiskError)) && r.replicated():
-		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err) // another control, whose disk works, will become the leader
+		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err) // a peer with a working disk will take over
 	}
 	return err
 }
 
-// ErrOutcomeUnknown means that a write may or may not have been applied. Retrying with the same request id is safe.
+// ErrOutcomeUnknown means that a write may or may not have been applied. Retrying with the same request ID is
+// safe.
 var ErrOutcomeUnknown = errors.New("it is not known whether the change was applied")
 
-// retryable reports whether a retry may succeed: leadership moved before or after the command reached the log.
+// retryable reports whether err indicates a leader change, before or after the command reached the log.
 func retryable(err error) bool {
-	for _, moved := range []error{ErrNotLeader, raft.ErrNotLeader, raft.ErrLeadershipLost, raft.ErrAbortedByRestore, raft.ErrEnqueueTimeout, ErrOutcomeUnknown} {
+	for _, moved := range []error{
+		ErrNotLeader, raft.ErrNotLeader, raft.ErrLeadershipLost, raft.ErrAbortedByRestore, raft.ErrEnqueueTimeout, ErrOutcomeUnknown,
+	} {
 		if errors.Is(err, moved) {
 			return true
 		}
@@ -177,8 +180,8 @@ func retryable(err error) bool {
 	return false
 }
 
-// await starts a raft operation and waits for its result, or for ctx, after which the outcome is unknown. For a
-// command, the error is also the state machine's refusal.
+// await starts a raft operation and waits for its result, which for a command includes a rejection by the
+// state machine. If ctx is done first, the outcome is unknown.
 func (r *Replica) await(ctx context.Context, begin func(*raft.Raft) raft.Future) error {
 	done := make(chan error, 1)
 	for {
@@ -206,7 +209,8 @@ func (r *Replica) await(ctx context.Context, begin func(*raft.Raft) raft.Future)
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("the disk or a majority of the controls did not respond in time; the change may still be applied: %w", ctx.Err())
+		return fmt.Errorf("the disk or a majority of the control nodes did not respond in time; "+
+			"the change may still be applied: %w", ctx.Err())
 	}
 }
 

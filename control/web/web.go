@@ -1,5 +1,6 @@
-// Package web serves control's open page: a read-only one with the nodes, the routes and the backends, or one that says how to see them. They
-// have no scripts and load nothing from other servers. The live dashboard is that of pyservectl.
+// Package web serves a control node's unauthenticated web page: either a read-only view of the nodes, routes
+// and backends, or instructions for opening pyservectl's live dashboard. Neither page uses scripts or
+// external resources.
 package web
 
 import (
@@ -19,13 +20,13 @@ import (
 //go:embed page.html
 var pageSource string
 
-// maxRows bounds each table. pyservectl lists all rows.
+// maxRows limits each table. pyservectl lists all rows.
 const maxRows = 500
 
-// page is the data of the template.
+// page is the template data.
 type page struct {
 	Status       *operatorv1.GetStatusResponse
-	Partial      bool // this control is a follower and knows only its own nodes
+	Partial      bool // a follower knows only its own nodes
 	Routes       []*operatorv1.RouteSummary
 	Backends     []*operatorv1.BackendSummary
 	MoreRoutes   int
@@ -36,7 +37,7 @@ type page struct {
 	Now              time.Time
 }
 
-// Handler serves the dashboard of a started control at "/".
+// Handler serves the dashboard at "/". c must be started.
 func Handler(c *control.Control, logger *slog.Logger) http.Handler {
 	view := template.Must(template.New("page").Funcs(template.FuncMap{
 		"short":   func(digest string) string { return digest[:min(len(digest), 12)] },
@@ -54,7 +55,7 @@ func Handler(c *control.Control, logger *slog.Logger) http.Handler {
 		}
 		if err != nil {
 			logger.Error("cannot render the dashboard", "error", err)
-			http.Error(w, "the dashboard cannot be rendered; see control's log", http.StatusInternalServerError)
+			http.Error(w, "the dashboard cannot be rendered; see the control node's log", http.StatusInternalServerError)
 			return
 		}
 		setHeader(w.Header())
@@ -62,10 +63,11 @@ func Handler(c *control.Control, logger *slog.Logger) http.Handler {
 	})
 }
 
-// longestName is how many characters of a route's or backend's name are shown: two such columns leave room for the others in a window of 1280 pixels.
+// longestName is the display limit for route and backend names, in characters. Two such columns leave room
+// for the rest in a 1280-pixel window.
 const longestName = 40
 
-// shorten leaves out the middle of a long name. Its end often has what differs from others, such as the port.
+// shorten elides the middle of a long name. The end is often the distinguishing part, such as a port.
 func shorten(name string) string {
 	all := []rune(name)
 	if len(all) <= longestName {
@@ -77,11 +79,11 @@ func shorten(name string) string {
 const loginPage = `<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><meta name="color-scheme" content="light dark"><title>PyServe</title></head>
 <body><h1>PyServe</h1>
-<p>This control is running. To see the dashboard, run <code>pyservectl dashboard</code> with your context.</p>
-<p>To show a page here to everyone who reaches this address, start control with <code>--dashboard open</code>.</p></body></html>
+<p>This control node is running. To see the dashboard, run <code>pyservectl dashboard</code> with your context.</p>
+<p>To show a status page here without authentication, start the control node with <code>--dashboard open</code>.</p></body></html>
 `
 
-// Login serves a page at "/" that says how to see the dashboard.
+// Login serves a page at "/" that explains how to open the dashboard.
 func Login() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if accepts(w, r) {
@@ -91,14 +93,14 @@ func Login() http.Handler {
 	})
 }
 
-// accepts reports whether a request is for the page, and responds otherwise.
+// accepts reports whether r requests the page. If not, it writes an error response.
 func accepts(w http.ResponseWriter, r *http.Request) bool {
 	switch {
 	case r.URL.Path != "/":
 		http.NotFound(w, r)
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", "GET, HEAD")
-		http.Error(w, "the dashboard is read only", http.StatusMethodNotAllowed)
+		http.Error(w, "the dashboard is read-only", http.StatusMethodNotAllowed)
 	default:
 		return true
 	}

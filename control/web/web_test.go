@@ -136,7 +136,7 @@ func TestPageOfANewControl(t *testing.T) {
 	if r.StatusCode != 200 {
 		t.Fatalf("status %d", r.StatusCode)
 	}
-	checkContains(t, page, "Nothing was applied yet", "No node was enrolled yet", "None.", "</html>")
+	checkContains(t, page, "No config has been applied yet", "No node has enrolled yet", "None.", "</html>")
 	for name, want := range map[string]string{
 		"Content-Type": "text/html; charset=utf-8", "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff",
 		"Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'",

@@ -1,16 +1,16 @@
-// Package preshared implements pre-shared tokens: secrets that a user chooses before the cluster exists, so that one file
-// can be given to every control and node.
+// Package preshared implements pre-shared tokens: secrets chosen before the cluster exists, so that the same
+// file can be deployed to every machine.
 //
-// A token that control creates ends with the hash of the cluster's certificate authority, by which a new member recognizes
-// the cluster. A pre-shared token cannot: there is no authority yet. So both sides of a TLS connection first prove that they
-// know the token ([Token.Verify], [Prove]). The control then sends the authority's hash, and [Token.Pinned] makes an
-// ordinary token of the two. Everything after that, such as limits and revocation, is the same for all tokens.
+// An issued token pins the cluster CA's hash, which lets a new member authenticate the cluster. A pre-shared
+// token predates the CA, so both ends of a TLS connection first prove that they know it ([Token.Verify],
+// [Prove]). The control node then sends the CA hash, and [Token.Pinned] combines the two into an ordinary
+// token, with the usual limits and revocation.
 //
-// The proofs are MACs over the connection's exporter value (RFC 9266), so they are worthless over any other connection, and
-// someone in the middle, who has two connections, cannot pass them on. A MAC allows to guess the secret offline. That is
-// hopeless for 32 random bytes, and [Parse] rejects shorter ones, so no password-authenticated key exchange is needed.
+// The proofs are MACs over the connection's exporter value (RFC 9266), so they cannot be replayed or relayed
+// by a man in the middle. A MAC permits offline guessing, but that is infeasible for the 32 random bytes that
+// [Parse] requires, so no password-authenticated key exchange is needed.
 //
-// The package does not store tokens and does not decide who is admitted.
+// The package neither stores tokens nor decides who is admitted.
 package preshared
 
 import (
@@ -26,25 +26,25 @@ import (
 	"strings"
 )
 
-// Kind is what a token admits.
+// Kind specifies what a token admits.
 type Kind string
 
-// The kinds of tokens.
+// Token kinds.
 const (
 	Join    Kind = "join"    // nodes
-	Control Kind = "control" // further controls
+	Control Kind = "control" // control nodes
 )
 
-// prefixes are the first fields of the tokens that control creates.
+// prefixes holds the first field of an issued token, by kind.
 var prefixes = map[Kind]string{Join: "psj1", Control: "psc1"}
 
-// Token is a pre-shared token. Different secrets are derived for the two kinds.
+// Token is a pre-shared token. Each kind derives a different secret.
 type Token struct {
-	// ID names the token in lists and logs. It is not secret.
+	// ID identifies the token in lists and logs. It is not secret.
 	ID string
-	// Secret is the secret of the ordinary token, of which control stores the SHA-256.
+	// Secret is the ordinary token's secret. Control nodes store only its SHA-256.
 	Secret [32]byte
-	// Issued means that a control has created the token, for a cluster that exists.
+	// Issued is set if an existing cluster issued the token.
 	Issued bool
 
 	kind   Kind
@@ -53,44 +53,46 @@ type Token struct {
 
 const (
 	minBytes = 32
-	// minDistinct rejects secrets such as 32 zeros. Of 32 random bytes, about 30 are distinct, and practically never less than 16.
+	// minDistinct rejects secrets such as 32 zeros. 32 random bytes have about 30 distinct values, and
+	// practically never fewer than 16.
 	minDistinct = 16
 )
 
 const advice = "create one with: openssl rand -hex 32"
 
-// Clean returns the text of a token file without what editors and shells add: a byte order mark, UTF-16, line ends, quotes.
+// Clean strips what editors and shells add to a token file: byte order marks, UTF-16 encoding, whitespace and
+// quotes.
 func Clean(data []byte) string {
 	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) || bytes.HasPrefix(data, []byte{0xfe, 0xff}) {
-		data = bytes.ReplaceAll(data[2:], []byte{0}, nil) // UTF-16, as PowerShell writes it; a token is ASCII
+		data = bytes.ReplaceAll(data[2:], []byte{0}, nil) // UTF-16, as written by PowerShell; tokens are ASCII
 	}
 	text := strings.TrimPrefix(string(data), "\ufeff")
 	return strings.Trim(strings.TrimSpace(text), `"'`)
 }
 
-// IsPinned reports whether a text looks like a token that control created, and not like a pre-shared one.
+// IsPinned reports whether text looks like an issued token rather than a pre-shared token.
 func IsPinned(text string) bool { return strings.Contains(text, ".") }
 
-// ParseAny is Parse that also reads a token that a control has created.
+// ParseAny is like Parse, but also accepts an issued token.
 func ParseAny(kind Kind, text string) (Token, error) {
 	if text = Clean([]byte(text)); !IsPinned(text) {
 		return Parse(kind, text)
 	}
 	fields := strings.Split(text, ".")
 	if len(fields) != 4 || fields[0] != prefixes[kind] {
-		return Token{}, fmt.Errorf("this is not a whole %s token", kind)
+		return Token{}, fmt.Errorf("this is not a complete %s token", kind)
 	}
 	secret, err := base64.RawURLEncoding.DecodeString(fields[2])
 	t := Token{ID: fields[1], Issued: true, kind: kind, source: sha256.Sum256(secret)}
 	if err != nil || copy(t.Secret[:], secret) != minBytes {
-		return Token{}, fmt.Errorf("the %s token is damaged", kind)
+		return Token{}, fmt.Errorf("the %s token is malformed", kind)
 	}
 	return t, nil
 }
 
-// Parse reads a pre-shared token from the content of a file: at least 32 random bytes in hexadecimal or base64.
+// Parse parses a pre-shared token: at least 32 random bytes in hexadecimal or base64.
 func Parse(kind Kind, text string) (Token, error) {
-	text = strings.Join(strings.Fields(Clean([]byte(text))), "") // base64 may have several lines
+	text = strings.Join(strings.Fields(Clean([]byte(text))), "") // base64 may be line-wrapped
 	secret, err := hex.DecodeString(text)
 	if err != nil {
 		unpadded := strings.NewReplacer("-", "+", "_", "/").Replace(strings.TrimRight(text, "="))
@@ -98,9 +100,10 @@ func Parse(kind Kind, text string) (Token, error) {
 	}
 	switch {
 	case err != nil:
-		return Token{}, fmt.Errorf("a token that is chosen beforehand must be random bytes in hexadecimal or base64; %s", advice)
+		return Token{}, fmt.Errorf("a pre-shared token must be random bytes in hexadecimal or base64; %s", advice)
 	case len(secret) < minBytes:
-		return Token{}, fmt.Errorf("the token has %d bytes, and a token that is chosen beforehand needs %d random bytes, so that it cannot be guessed; %s", len(secret), minBytes, advice)
+		return Token{}, fmt.Errorf("the token has %d bytes, but a pre-shared token needs %d random bytes to be unguessable; %s",
+			len(secret), minBytes, advice)
 	case !isRandom(secret):
 		return Token{}, fmt.Errorf("the token repeats a few bytes and could be guessed; %s", advice)
 	}
@@ -126,25 +129,25 @@ func derive(secret []byte, purpose string, size int) []byte {
 	return key
 }
 
-// SameSource reports whether two tokens, also of different kinds, were made from one secret.
+// SameSource reports whether two tokens, of any kind, derive from the same secret.
 func (t Token) SameSource(other Token) bool { return t.source == other.source }
 
-// Pinned returns the ordinary token for the cluster whose authority's certificate has this SHA-256.
+// Pinned returns the ordinary token for a cluster, given the SHA-256 of its CA certificate.
 func (t Token) Pinned(authority []byte) string {
 	return strings.Join([]string{
 		prefixes[t.kind], t.ID, base64.RawURLEncoding.EncodeToString(t.Secret[:]), hex.EncodeToString(authority),
 	}, ".")
 }
 
-// Hash returns the SHA-256 of the secret. It is the key of the proofs, because control stores nothing else of a token. It
-// does not admit its holder: for that, the secret itself must be sent.
+// Hash returns the SHA-256 of the secret. It keys the proofs, because it is all that control nodes store. The
+// hash alone does not grant admission, which requires the secret.
 func (t Token) Hash() [32]byte { return sha256.Sum256(t.Secret[:]) }
 
 // ErrNotProved means that the peer does not know the token.
 var ErrNotProved = errors.New("the token does not belong to this cluster, or was revoked")
 
-// Prove checks a client's proof and returns the server's. hash is the SHA-256 of the token's secret. A client without a valid
-// proof gets nothing, so strangers cannot collect material for guesses. It fails with [ErrNotProved].
+// Prove verifies a client's proof and returns the server's, or [ErrNotProved]. hash is the SHA-256 of the
+// token's secret. The client goes first, so that strangers cannot collect material for offline guessing.
 func Prove(hash [32]byte, connection tls.ConnectionState, proof []byte) ([]byte, error) {
 	want, err := mac(hash, connection, clientSide)
 	if err != nil {
@@ -156,7 +159,7 @@ func Prove(hash [32]byte, connection tls.ConnectionState, proof []byte) ([]byte,
 	return mac(hash, connection, serverSide)
 }
 
-// The sides make the two proofs differ, so that none can be sent back to its sender.
+// Each side has a distinct label, which prevents reflecting a proof to its sender.
 const (
 	clientSide = "pyserve client"
 	serverSide = "pyserve server"

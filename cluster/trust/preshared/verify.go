@@ -16,18 +16,20 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ServerName is the name that clients send in the TLS handshake before a proof. A control that has no cluster yet accepts no
-// other: nodes that know their cluster would take its certificate for that of another one.
+// ServerName is the TLS server name for token proofs. A control node without a cluster rejects all other
+// names, because enrolled nodes would mistake its certificate for another cluster's.
 const ServerName = "token.pyserve.internal"
 
-// RefusedError means that a control responded and the token was not accepted. Another attempt there will not help.
+// RefusedError means that a control node responded but did not accept the token. Retrying it will not help.
 type RefusedError struct{ Reason string }
 
 func (e *RefusedError) Error() string { return e.Reason }
 
-// Verify makes sure that the control at address knows the token, and returns what it reports about itself. dial opens the TCP
-// connection. Verify fails with a [*RefusedError] if the control does not know the token.
-func (t Token) Verify(ctx context.Context, address string, dial func(ctx context.Context, address string) (net.Conn, error)) (*fleetv1.ProveTokenResponse, error) {
+// Verify checks that the control node at address knows the token, and returns its self-description. dial
+// opens the TCP connection. If the token is not accepted, the error is a [*RefusedError].
+func (t Token) Verify(
+	ctx context.Context, address string, dial func(ctx context.Context, address string) (net.Conn, error),
+) (*fleetv1.ProveTokenResponse, error) {
 	raw, err := dial(ctx, address)
 	if err != nil {
 		return nil, err
@@ -35,7 +37,7 @@ func (t Token) Verify(ctx context.Context, address string, dial func(ctx context
 	defer raw.Close()
 	conn := tls.Client(raw, &tls.Config{
 		MinVersion: tls.VersionTLS13, ServerName: ServerName, NextProtos: []string{"h2"},
-		InsecureSkipVerify: true, // the proofs replace the certificate
+		InsecureSkipVerify: true, // the proofs authenticate the peer
 	})
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return nil, err
@@ -54,7 +56,8 @@ func (t Token) Verify(ctx context.Context, address string, dial func(ctx context
 	case status.Code(err) == codes.Unauthenticated:
 		return nil, &RefusedError{status.Convert(err).Message()}
 	case status.Code(err) == codes.Unimplemented:
-		return nil, &RefusedError{"its version does not support tokens that are chosen beforehand; use the whole line of its join-token or control-token file"}
+		return nil, &RefusedError{"its version does not support pre-shared tokens; " +
+			"use the whole line of its join-token or control-token file"}
 	case err != nil:
 		return nil, errors.New(status.Convert(err).Message())
 	case !hmac.Equal(response.GetProof(), want):
@@ -63,7 +66,7 @@ func (t Token) Verify(ctx context.Context, address string, dial func(ctx context
 	return response, nil
 }
 
-// call sends the request over a connection that is already encrypted.
+// call sends the request over an established TLS connection.
 func call(ctx context.Context, conn net.Conn, m *fleetv1.ProveTokenRequest) (*fleetv1.ProveTokenResponse, error) {
 	unused := make(chan net.Conn, 1)
 	unused <- conn
@@ -73,8 +76,8 @@ func call(ctx context.Context, conn net.Conn, m *fleetv1.ProveTokenRequest) (*fl
 			select {
 			case c := <-unused:
 				return c, nil
-			default: // the proof is for this connection only
-				return nil, fmt.Errorf("the control closed the connection")
+			default: // the proof is bound to the first connection
+				return nil, fmt.Errorf("the control node closed the connection")
 			}
 		}))
 	if err != nil {

@@ -1,9 +1,8 @@
-// Package skew verifies certificates on machines whose clocks differ. It does not decide who a peer may be: callers check
-// names and roles.
+// Package skew verifies certificates while tolerating clock skew. Callers check names and roles.
 //
-// Authorities of a cluster issue certificates for immediate use only. One that is not valid yet therefore shows that a clock
-// is or was wrong, for example before its first synchronization, and is accepted. One that has expired is accepted for
-// [Tolerance].
+// A cluster's CA issues certificates only for immediate use. A certificate that is not yet valid therefore
+// indicates a wrong clock, for example before its first synchronization, and is accepted. An expired
+// certificate is accepted for [Tolerance].
 package skew
 
 import (
@@ -13,11 +12,11 @@ import (
 	"time"
 )
 
-// Tolerance is by how much the clocks of two machines may differ.
+// Tolerance is the maximum tolerated clock skew.
 const Tolerance = 5 * time.Minute
 
-// VerifyAt returns the time at which to verify a certificate: now, or the closest time at which the certificate is valid if
-// that is tolerated. The same applies to the start of its issuers' validity.
+// VerifyAt returns the time at which to verify c: now, or the nearest valid time if the skew is tolerated.
+// The issuers' start times are tolerated in the same way.
 func VerifyAt(now time.Time, c *x509.Certificate, issuers ...*x509.Certificate) time.Time {
 	if now.After(c.NotAfter) && !now.After(c.NotAfter.Add(Tolerance)) {
 		return c.NotAfter
@@ -33,8 +32,8 @@ func VerifyAt(now time.Time, c *x509.Certificate, issuers ...*x509.Certificate) 
 	return now
 }
 
-// Verify verifies the chain that a peer has sent. name is the DNS name of a server, or "" for a client. now is nil for
-// time.Now.
+// Verify verifies a peer's certificate chain. name is the server's DNS name, or "" for a client. If now is
+// nil, time.Now is used.
 func Verify(sent []*x509.Certificate, roots *x509.CertPool, name string, usage x509.ExtKeyUsage, now func() time.Time) error {
 	if len(sent) == 0 {
 		return errors.New("the peer sent no certificate")
@@ -47,7 +46,8 @@ func Verify(sent []*x509.Certificate, roots *x509.CertPool, name string, usage x
 		intermediates.AddCert(c)
 	}
 	_, err := sent[0].Verify(x509.VerifyOptions{
-		Roots: roots, Intermediates: intermediates, DNSName: name, CurrentTime: VerifyAt(now(), sent[0], sent[1:]...), KeyUsages: []x509.ExtKeyUsage{usage},
+		Roots: roots, Intermediates: intermediates, DNSName: name,
+		CurrentTime: VerifyAt(now(), sent[0], sent[1:]...), KeyUsages: []x509.ExtKeyUsage{usage},
 	})
 	if err != nil {
 		return &tls.CertificateVerificationError{UnverifiedCertificates: sent, Err: err}
@@ -55,8 +55,8 @@ func Verify(sent []*x509.Certificate, roots *x509.CertPool, name string, usage x
 	return nil
 }
 
-// Client makes a client's configuration use [Verify] for RootCAs and ServerName, before its own VerifyConnection. It returns
-// c.
+// Client modifies c to verify RootCAs and ServerName with [Verify] before running its own VerifyConnection,
+// and returns c.
 func Client(c *tls.Config) *tls.Config {
 	roots, name, now, more := c.RootCAs, c.ServerName, c.Time, c.VerifyConnection
 	c.InsecureSkipVerify = true // replaced by Verify

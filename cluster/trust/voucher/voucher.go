@@ -1,14 +1,11 @@
-// Package voucher implements vouchers: control's signed statement that a name belongs to the holder of a key, in a form
-// small enough for gossip. A certificate says the same but is ten times as long.
+// Package voucher implements vouchers: statements, signed by the control plane, that bind a name to a key.
+// They serve the purpose of a certificate at a tenth of the size, which is small enough for gossip.
 //
-// The package defines the layout and the two signatures. It does not decide which vouchers are needed or what their
-// holders may do. Control issues vouchers; the members of the cluster distribute and verify them.
+// Vouchers are public. A copy is useless without the holder's private key, because members trust only
+// messages signed with it.
 //
-// A voucher is public. A copy is useless without the holder's private key, because members believe only messages that
-// this key has signed.
-//
-// Order of calls: [KeyOf] and [Issue] at control; [Sign] at the holder; [Open] once and then [Voucher.Verify] for every
-// message at the receiver.
+// A control node calls [KeyOf] and [Issue], and the holder calls [Sign]. A receiver calls [Open] once, then
+// [Voucher.Verify] for each message.
 package voucher
 
 import (
@@ -33,13 +30,14 @@ const (
 	Size = endSize + KeySize + SignatureSize
 	// KeySize is the size of a [Key].
 	KeySize = 33
-	// SignatureSize is the size of the holder's signatures and of control's.
+	// SignatureSize is the size of both holder and issuer signatures.
 	SignatureSize = 64
 
 	endSize = 4
 )
 
-// Key is a public key: a compressed P-256 point, or markEd25519 and an Ed25519 key. The zero Key is invalid.
+// Key is a public key: a compressed P-256 point, or markEd25519 followed by an Ed25519 key. The zero Key is
+// invalid.
 type Key [KeySize]byte
 
 // markEd25519 cannot start a compressed point, whose first byte is 2 or 3.
@@ -54,7 +52,7 @@ func KeyOf(public crypto.PublicKey) (Key, error) {
 		}
 		point, err := key.Bytes()
 		if err != nil {
-			return Key{}, fmt.Errorf("the key cannot be packed: %w", err)
+			return Key{}, fmt.Errorf("encode the key: %w", err)
 		}
 		// Uncompressed: 4, x, y. The last bit of y selects one of the two points with this x.
 		return Key(append([]byte{2 + point[64]&1}, point[1:33]...)), nil
@@ -85,16 +83,16 @@ func (k Key) public() (crypto.PublicKey, error) {
 type Voucher struct {
 	// Key is the holder's public key.
 	Key Key
-	// Expires is when the voucher expires, in whole seconds.
+	// Expires is the expiry time, in whole seconds.
 	Expires time.Time
 
 	public crypto.PublicKey
 }
 
-// magic starts the signed data, so that the signature of a voucher is not valid for other data.
+// magic is the domain separator for voucher signatures.
 const magic = "pyserve voucher 1\n"
 
-// signedMessage returns the data that control signs. The lengths separate cluster and holder.
+// signedMessage returns the data that the issuer signs. cluster and holder are length-prefixed.
 func signedMessage(cluster, holder string, head []byte) []byte {
 	out := make([]byte, 0, len(magic)+2+len(cluster)+len(holder)+len(head))
 	out = append(out, magic...)
@@ -103,41 +101,41 @@ func signedMessage(cluster, holder string, head []byte) []byte {
 	return append(out, head...)
 }
 
-// maxName is the maximum length of cluster and holder, which is encoded in one byte.
+// maxName limits the cluster and holder names, whose lengths are encoded in one byte.
 const maxName = 255
 
-// Issue creates the voucher for a holder in a cluster. Both names have 1 to 255 bytes. The voucher is valid until ends,
-// rounded down to the second.
+// Issue creates a voucher for holder in cluster. Both names must be 1 to 255 bytes. The voucher expires at
+// ends, truncated to the second.
 func Issue(issuer ed25519.PrivateKey, cluster, holder string, key Key, ends time.Time) ([]byte, error) {
 	if n := len(cluster); n == 0 || n > maxName {
-		return nil, fmt.Errorf("a cluster's name has 1 to %d bytes, this one has %d", maxName, n)
+		return nil, fmt.Errorf("the cluster name must be 1 to %d bytes, got %d", maxName, n)
 	}
 	if n := len(holder); n == 0 || n > maxName {
-		return nil, fmt.Errorf("a holder's name has 1 to %d bytes, this one has %d", maxName, n)
+		return nil, fmt.Errorf("the holder name must be 1 to %d bytes, got %d", maxName, n)
 	}
 	if _, err := key.public(); err != nil {
 		return nil, err
 	}
 	seconds := ends.Unix()
 	if seconds < 0 || seconds > math.MaxUint32 {
-		return nil, fmt.Errorf("a voucher cannot end on %s", ends.Format(time.DateOnly))
+		return nil, fmt.Errorf("a voucher cannot expire on %s", ends.Format(time.DateOnly))
 	}
 	head := append(binary.BigEndian.AppendUint32(nil, uint32(seconds)), key[:]...)
 	return append(head, ed25519.Sign(issuer, signedMessage(cluster, holder, head))...), nil
 }
 
-// Open decodes a voucher and verifies that the issuer made it for this holder and cluster. It does not check the
-// expiry, see [Voucher.Expired].
+// Open decodes a voucher and verifies that issuer signed it for this holder and cluster. It does not check
+// expiry; see [Voucher.Expired].
 func Open(issuer ed25519.PublicKey, cluster, holder string, raw []byte) (Voucher, error) {
 	if len(raw) != Size {
-		return Voucher{}, fmt.Errorf("a voucher has %d bytes, this one has %d", Size, len(raw))
+		return Voucher{}, fmt.Errorf("a voucher must be %d bytes, got %d", Size, len(raw))
 	}
 	if len(issuer) != ed25519.PublicKeySize {
 		return Voucher{}, fmt.Errorf("the issuer's key has %d bytes, not %d", len(issuer), ed25519.PublicKeySize)
 	}
 	head, signature := raw[:endSize+KeySize], raw[endSize+KeySize:]
 	if len(cluster) > maxName || len(holder) > maxName || !ed25519.Verify(issuer, signedMessage(cluster, holder, head), signature) {
-		return Voucher{}, errors.New("control did not issue the voucher for this name")
+		return Voucher{}, errors.New("the voucher was not issued for this name")
 	}
 	v := Voucher{Key: Key(head[endSize:]), Expires: time.Unix(int64(binary.BigEndian.Uint32(head)), 0)}
 	var err error
@@ -153,7 +151,7 @@ func (v Voucher) Verify(message, signature []byte) bool {
 	return VerifySignature(v.public, message, signature)
 }
 
-// VerifySignature reports whether Sign created the signature with the private key of public.
+// VerifySignature reports whether signature is a valid [Sign] signature of message by public.
 func VerifySignature(public crypto.PublicKey, message, signature []byte) bool {
 	if len(signature) != SignatureSize {
 		return false

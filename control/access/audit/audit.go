@@ -1,11 +1,11 @@
-// Package audit defines the audit trail: its entries, the hash chain that links them, and its verification. It also
-// carries the caller's identity in the context of a call.
+// Package audit defines the audit trail's entries, hash chain and verification. It also carries the caller's
+// identity in a call's context.
 //
-// The package stores nothing: package store appends and keeps the entries, and package api begins notes. [Verify]
-// detects entries that were changed, removed or inserted. To detect a completely rewritten chain, compare its head with
-// a hash that was noted elsewhere.
+// Package store persists the entries. [Verify] detects modified, removed or inserted entries. To detect a
+// completely rewritten chain, compare its head with a hash recorded elsewhere.
 //
-// Order of calls: [Begin] → [Describe] during the call → [Note.Entry] for the write that stores the entry.
+// Package api calls [Begin], handlers call [Describe], and the write that stores the entry calls
+// [Note.Entry].
 package audit
 
 import (
@@ -21,27 +21,27 @@ import (
 // MaxEntries is the maximum length of a trail. Older entries are dropped; the last dropped one becomes the anchor.
 const MaxEntries = 100_000
 
-// Entry is one entry of the trail.
+// Entry is an audit trail entry.
 type Entry struct {
-	// Sequence counts from 1, without gaps.
+	// Sequence starts at 1 and has no gaps.
 	Sequence uint64
 	Time     time.Time
-	// Actor is the caller's name, Role its role, and Address its network address.
+	// Actor, Role and Address identify the caller.
 	Actor, Role, Address string
-	// Method is the called method, What describes its arguments, and Outcome is "done" or the reason of the failure. What ends
-	// with the serial number of the caller's certificate: see [Entry.Certificate].
+	// Method is the RPC method, What describes its arguments, and Outcome is "done" or the failure reason.
+	// What ends with the serial number of the caller's certificate; see [Entry.Certificate].
 	Method, What, Outcome string
-	// Previous is the hash of the previous entry, Hash that of this one.
+	// Previous and Hash are the hashes of the previous entry and this entry.
 	Previous, Hash [sha256.Size]byte
 }
 
 // Done is the outcome of a successful call.
 const Done = "done"
 
-// maxText bounds each text of an entry, in bytes.
+// maxText is the maximum length of each string field, in bytes.
 const maxText = 512
 
-// Check reports an entry that is too long.
+// Check returns an error if a field is too long.
 func (e *Entry) Check() error {
 	for name, text := range e.texts() {
 		if len(text) > maxText {
@@ -54,12 +54,11 @@ func (e *Entry) Check() error {
 func (e *Entry) texts() map[string]string {
 	return map[string]string{
 		"the actor": e.Actor, "the role": e.Role, "the address": e.Address,
-		"the method": e.Method, "what": e.What, "the outcome": e.Outcome,
+		"the method": e.Method, "the description": e.What, "the outcome": e.Outcome,
 	}
 }
 
-// sum returns the entry's hash over the previous hash and all fields. Each text follows its length, so that different
-// entries have different input.
+// sum hashes the previous hash and all fields. Strings are length-prefixed to keep the encoding unambiguous.
 func (e *Entry) sum() (out [sha256.Size]byte) {
 	h := sha256.New()
 	h.Write([]byte("pyserve audit 1\n"))
@@ -79,20 +78,21 @@ func writeNumber(h hash.Hash, n uint64) {
 	h.Write(binary.BigEndian.AppendUint64(nil, n))
 }
 
-// Anchor identifies the entry before the first one of a trail: the last dropped entry, or the zero value.
+// Anchor identifies the entry preceding a trail: the last dropped entry, or the zero value.
 type Anchor struct {
 	Sequence uint64
 	Hash     [sha256.Size]byte
 }
 
-// Trail is a chain of entries. Entries are appended and dropped, never modified, so the result of [Trail.Entries] stays
-// valid. It is not safe for concurrent use.
+// Trail is a chain of entries. Entries are never modified, so the result of [Trail.Entries] remains valid. A
+// Trail is not safe for concurrent use.
 type Trail struct {
 	anchor  Anchor
 	entries []Entry
 }
 
-// Restore returns a trail with these entries. It does not verify the chain: a broken trail is kept as evidence.
+// Restore returns a trail with the given entries. It does not verify the chain, so a broken trail is kept as
+// evidence.
 func Restore(anchor Anchor, entries []Entry) Trail { return Trail{anchor, entries} }
 
 // Append adds an entry and sets its sequence and hashes.
@@ -116,7 +116,7 @@ func (t *Trail) Head() Anchor {
 	return Anchor{last.Sequence, last.Hash}
 }
 
-// Entries returns the entries, oldest first, and their anchor. Do not modify them.
+// Entries returns the anchor and the entries, oldest first. The caller must not modify them.
 func (t *Trail) Entries() (Anchor, []Entry) { return t.anchor, t.entries }
 
 // BrokenError describes where a chain is broken.
@@ -130,7 +130,7 @@ func (e *BrokenError) Error() string {
 	return fmt.Sprintf("the audit trail is broken at entry %d: %s", e.Sequence, e.Reason)
 }
 
-// Verify checks that entries are an unbroken chain after the anchor. It fails with a [*BrokenError].
+// Verify checks that entries form an unbroken chain from anchor. Any error is a [*BrokenError].
 func Verify(anchor Anchor, entries []Entry) error {
 	before := anchor
 	for _, e := range entries {
@@ -147,13 +147,14 @@ func Verify(anchor Anchor, entries []Entry) error {
 	return nil
 }
 
-// Summary returns the outcome of an entry that stands for several refused calls, of which the last one had this outcome.
+// Summary returns the outcome for an entry that summarizes several rejected calls. outcome is the last
+// call's.
 func Summary(calls int, outcome string) string {
 	return clip(fmt.Sprintf("%d refused calls, the last one: %s", calls, outcome))
 }
 
-// certificateMark precedes the serial number in What. The number has no field of its own: controls of 0.1.0 would
-// drop it, and compute another hash.
+// certificateMark precedes the serial number in What. A separate field would be dropped by 0.1.0, which would
+// then compute a different hash.
 const certificateMark = "[certificate "
 
 func withCertificate(what, serial string) string {
@@ -167,8 +168,8 @@ func withCertificate(what, serial string) string {
 	return clipTo(what, maxText-len(mark)-1) + " " + mark
 }
 
-// Certificate splits What into the description and the serial number of the caller's certificate, in hexadecimal. The number
-// is empty for callers without a certificate, and in entries of older versions.
+// Certificate splits What into the description and the hexadecimal serial number of the caller's certificate.
+// serial is empty for callers without a certificate and in entries from older versions.
 func (e *Entry) Certificate() (what, serial string) {
 	at := strings.LastIndex(e.What, certificateMark)
 	if at < 0 || !strings.HasSuffix(e.What, "]") {
@@ -181,7 +182,7 @@ func (e *Entry) Certificate() (what, serial string) {
 	return strings.TrimSuffix(e.What[:at], " "), serial
 }
 
-// clip shortens a text and makes it valid UTF-8.
+// clip truncates text and makes it valid UTF-8.
 func clip(text string) string { return clipTo(text, maxText) }
 
 func clipTo(text string, limit int) string {

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// Without returns the entries of t that other has never contained, oldest first. It compares entries by content, because
-// [Trail.With] renumbers them. An entry that predates a truncated other counts as one that other has dropped.
+// Without returns the entries of t that other never contained, oldest first. It compares entries by content,
+// because [Trail.With] renumbers them. If other is truncated, earlier entries are assumed to have been
+// dropped from it.
 func (t *Trail) Without(other *Trail) []Entry {
 	known := make(map[[sha256.Size]byte]int, len(other.entries))
 	for _, e := range other.entries {

@@ -24,13 +24,13 @@ func Begin(ctx context.Context, actor, role, address, method string) (context.Co
 	return context.WithValue(ctx, noteKey{}, n), n
 }
 
-// FromContext returns the context's note, or nil if the work has no caller.
+// FromContext returns the context's note, or nil for background work.
 func FromContext(ctx context.Context) *Note {
 	n, _ := ctx.Value(noteKey{}).(*Note)
 	return n
 }
 
-// WithoutNote returns a context for a write that is only a part of the call, and must not store its entry.
+// WithoutNote returns a context for an intermediate write, which must not store the call's entry.
 func WithoutNote(ctx context.Context) context.Context {
 	return context.WithValue(ctx, noteKey{}, (*Note)(nil))
 }
@@ -48,7 +48,7 @@ func SetActor(ctx context.Context, actor, role string) {
 // SetCertificate sets the serial number of the caller's certificate, in hexadecimal.
 func (n *Note) SetCertificate(serial string) { n.set(func(n *Note) { n.serial = serial }) }
 
-// Skip marks a call that changes nothing, so that it needs no entry.
+// Skip marks a call as a no-op that needs no entry.
 func Skip(ctx context.Context) { FromContext(ctx).set(func(n *Note) { n.skipped = true }) }
 
 // SetOutcome sets the outcome of a call that changed nothing.
@@ -65,8 +65,8 @@ func (n *Note) set(change func(*Note)) {
 	change(n)
 }
 
-// Entry returns the entry for a successful call. The write that completes the call stores it. It returns false if there
-// is no note or the entry is already stored: a call with two writes has one entry, stored with the first.
+// Entry returns the entry for a successful call, to be stored by the write that completes it. It returns
+// false if n is nil or the entry is already stored, so a call with several writes records only the first.
 func (n *Note) Entry(now time.Time) (Entry, bool) {
 	if n == nil {
 		return Entry{}, false
@@ -89,8 +89,8 @@ func (n *Note) Identified() bool {
 // MarkStored records that the entry is in the trail.
 func (n *Note) MarkStored() { n.set(func(n *Note) { n.stored = true }) }
 
-// PendingEntry returns the entry of a finished call that is not in the trail yet, or false if none is needed. reason is the
-// error of the call; empty if the call used [SetOutcome].
+// PendingEntry returns the entry for a finished call, or false if it is already stored or not needed. reason
+// is the call's error, or empty if the call used [SetOutcome].
 func (n *Note) PendingEntry(now time.Time, reason string) (Entry, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -20,41 +20,41 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// ServerName is the DNS name in every control's certificate. Clients verify it whatever address they dial, so controls
-// can move without new certificates.
+// ServerName is the DNS name in every control node certificate. Clients verify it regardless of the address
+// they dial, so control nodes can move without new certificates.
 const ServerName = "control.pyserve.internal"
 
-// Lifetimes of certificates.
+// Certificate lifetimes.
 const (
 	authorityLifetime = 10 * 365 * 24 * time.Hour
 	serverLifetime    = 24 * time.Hour
 	nodeLifetime      = 24 * time.Hour
 	operatorLifetime  = MaxContextLifetime
-	// backdate is how far the clock of a verifier may be behind ours. It never changes, because [IssuedAt] of all versions
-	// relies on it.
+	// backdate allows for verifiers with slow clocks. It must never change, because [IssuedAt] relies on it
+	// in every version.
 	backdate = 5 * time.Minute
 )
 
-// RenewGrace is how long after its expiry a node's certificate can be renewed by the holder of its key, so that a
-// machine that was off for a while returns without help.
+// RenewGrace is the period after expiry during which a node can still renew its certificate, so that a
+// machine that was powered off rejoins unattended.
 const RenewGrace = 30 * 24 * time.Hour
 
 // MaxContextLifetime is the maximum lifetime of an operator's certificate.
 const MaxContextLifetime = 2 * 365 * 24 * time.Hour
 
-// Options configure an Authority.
+// Options configure a CA.
 type Options struct {
-	// Dir is control's data directory. The identity is in its subdirectory "identity". Required.
+	// Dir is the control node's data directory. The identity is in the "identity" subdirectory. Required.
 	Dir string
-	// MustExist makes Open fail if there is no identity. Set it if the store shows that there was one.
+	// MustExist makes Open fail instead of creating an identity. Set it if the store shows that one existed.
 	MustExist bool
-	// Now is the clock; nil means time.Now.
+	// Now is the clock. If nil, time.Now is used.
 	Now func() time.Time
-	// Logger receives what was created and repaired; nil discards it.
+	// Logger receives notices about created and repaired files. If nil, they are discarded.
 	Logger *slog.Logger
 }
 
-// CA is a cluster's certificate authority with its other keys. It is safe for concurrent use.
+// CA holds a cluster's certificate authority and its other keys. It is safe for concurrent use.
 type CA struct {
 	now       func() time.Time
 	logger    *slog.Logger
@@ -64,15 +64,14 @@ type CA struct {
 	mu       sync.RWMutex // guards the fields below
 	ca       *x509.Certificate
 	caKey    *ecdsa.PrivateKey
-	previous *issuer // the authority that ca replaces during a rotation, or nil
+	previous *issuer // the outgoing CA during a rotation, or nil
 	gossip   [][]byte
 	seal     [][]byte
-	release  []ed25519.PrivateKey // the first one signs
+	release  []ed25519.PrivateKey // the first key signs
 }
 
-// Open loads the authority from the directory, or creates one if there is none. If a file is damaged or missing, it
-// returns an error that names the file: replacing a damaged authority would lock out every node. Two processes must not
-// call Open on one directory at once; the store's lock ensures that.
+// Open loads the CA from the directory, or creates one. A corrupt or missing file is an error that names the
+// file, because replacing the CA would lock out every node. The caller must hold the store's directory lock.
 func Open(o Options) (*CA, error) {
 	if o.Dir == "" {
 		return nil, errors.New("identity: Options.Dir is empty")
@@ -94,7 +93,7 @@ func Open(o Options) (*CA, error) {
 	}
 	if !made {
 		if err := a.create(); err != nil {
-			return nil, fmt.Errorf("make the cluster's identity: %w", err)
+			return nil, fmt.Errorf("create the cluster's identity: %w", err)
 		}
 		if err := d.save(a); err != nil {
 			return nil, err
@@ -106,14 +105,14 @@ func Open(o Options) (*CA, error) {
 		return nil, err
 	}
 	if expires := a.ca.NotAfter; a.now().After(expires) {
-		return nil, fmt.Errorf("the cluster's certificate authority in %s expired on %s", d.path(), expires.Format(time.DateOnly))
+		return nil, fmt.Errorf("the cluster CA in %s expired on %s", d.path(), expires.Format(time.DateOnly))
 	}
 	return a, nil
 }
 
 func (a *CA) create() error {
 	id := make([]byte, 6)
-	rand.Read(id) // never fails: crypto/rand ends the process instead
+	rand.Read(id) // never returns an error
 	a.clusterID = hex.EncodeToString(id)
 	made, err := a.makeIssuer(time.Time{})
 	if err != nil {
@@ -136,8 +135,7 @@ func (a *CA) create() error {
 
 func caName(clusterID string) string { return "pyserve " + clusterID }
 
-// template returns the common fields of certificates. The certificate expires at limit at the latest, unless that is
-// zero.
+// template returns the fields common to all certificates. A nonzero limit caps the expiry time.
 func (a *CA) template(subject pkix.Name, lifetime time.Duration, limit time.Time) *x509.Certificate {
 	serial := make([]byte, 16)
 	rand.Read(serial)
@@ -155,29 +153,29 @@ func (a *CA) template(subject pkix.Name, lifetime time.Duration, limit time.Time
 	}
 }
 
-// ClusterID returns the cluster's id: twelve hexadecimal digits.
+// ClusterID returns the cluster ID, twelve hexadecimal digits.
 func (a *CA) ClusterID() string { return a.clusterID }
 
-// SealKeys returns the 32-byte keys of the store on disk, the one for encryption first. There is more than one only while
-// the key is being replaced. All controls of a cluster share them.
+// SealKeys returns the 32-byte storage encryption keys, which all control nodes share. The first encrypts;
+// others exist only during a rotation.
 func (a *CA) SealKeys() [][]byte {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	return cloneKeys(a.seal)
 }
 
-// SetSealKeys replaces the keys of the store, on disk first. After an error nothing has changed.
+// SetSealKeys persists and installs the storage encryption keys. On error, nothing changes.
 func (a *CA) SetSealKeys(keys [][]byte) error {
 	data := encodeKeys(keys)
 	next, err := ParseKeys(data)
 	if err != nil {
-		return fmt.Errorf("use the new key of the store: %w", err)
+		return fmt.Errorf("use the new storage encryption keys: %w", err)
 	}
 	if slices.EqualFunc(next, a.SealKeys(), slices.Equal) {
 		return nil
 	}
 	if err := datafile.WriteFile(filepath.Join(a.directory, SealFile), data); err != nil {
-		return fmt.Errorf("store the key of the store: %w", err)
+		return fmt.Errorf("save the storage encryption keys: %w", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -193,14 +191,14 @@ func cloneKeys(keys [][]byte) [][]byte {
 	return out
 }
 
-// GossipKeys returns the AES-256 keys of the gossip layer, the one for encryption first.
+// GossipKeys returns the AES-256 gossip keys. The first encrypts.
 func (a *CA) GossipKeys() [][]byte {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
 	return cloneKeys(a.gossip)
 }
 
-// SetGossipKeys replaces the gossip keys, on disk first. After an error nothing has changed.
+// SetGossipKeys persists and installs the gossip keys. On error, nothing changes.
 func (a *CA) SetGossipKeys(keys [][]byte) error {
 	data := encodeKeys(keys)
 	next, err := ParseKeys(data)

@@ -18,7 +18,7 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// maxIssuers is the maximum number of authorities: the current one, and its predecessor during a rotation.
+// maxIssuers is the maximum number of CAs: the current CA and, during a rotation, its predecessor.
 const maxIssuers = 2
 
 type issuer struct {
@@ -26,13 +26,13 @@ type issuer struct {
 	key         *ecdsa.PrivateKey
 }
 
-// Issuer is an authority in the form that controls store and exchange. Its key is secret.
+// Issuer is a CA in the form that control nodes store and exchange. Its key is secret.
 type Issuer struct {
-	// Certificate is DER, Key is PKCS #8 in DER.
+	// Certificate is DER-encoded; Key is DER-encoded PKCS #8.
 	Certificate, Key []byte
 }
 
-// issuers returns the authorities, newest first.
+// issuers returns the CAs, newest first.
 func (a *CA) issuers() []issuer {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
@@ -43,32 +43,32 @@ func (a *CA) issuers() []issuer {
 	return all
 }
 
-// newest returns the issuer of the certificates of nodes and users.
+// newest returns the CA that issues node and user certificates.
 func (a *CA) newest() issuer { return a.issuers()[0] }
 
-// oldest returns the authority that issues control's own certificate. Every peer trusts it, including those that do not
-// know a newer one yet.
+// oldest returns the CA that issues control node certificates. All peers trust it, even those that have not
+// learned the new CA yet.
 func (a *CA) oldest() issuer {
 	all := a.issuers()
 	return all[len(all)-1]
 }
 
-// Hash returns the SHA-256 of the issuing authority's certificate, DER.
+// Hash returns the SHA-256 of the issuing CA's DER certificate.
 func (a *CA) Hash() [sha256.Size]byte {
 	return sha256.Sum256(a.newest().certificate.Raw)
 }
 
-// CertificateHash returns the SHA-256 of a certificate, DER.
+// CertificateHash returns the SHA-256 of a DER certificate.
 func CertificateHash(der []byte) [sha256.Size]byte { return sha256.Sum256(der) }
 
-// Expires returns when the issuing authority expires.
+// Expires returns the issuing CA's expiry time.
 func (a *CA) Expires() time.Time { return a.newest().certificate.NotAfter }
 
-// Created returns when the issuing authority was created. All users' certificates by it were issued then or later, and
-// all by its predecessors before.
+// Created returns the issuing CA's creation time. User certificates issued before it are from earlier CAs;
+// all others are from this CA.
 func (a *CA) Created() time.Time { return IssuedAt(a.newest().certificate) }
 
-// Certificates returns the trusted authorities of this cluster, DER, newest first.
+// Certificates returns the trusted CA certificates in DER, newest first.
 func (a *CA) Certificates() [][]byte {
 	var out [][]byte
 	for _, i := range a.issuers() {
@@ -85,12 +85,12 @@ func (a *CA) pool() *x509.CertPool {
 	return pool
 }
 
-// NewIssuer creates a new authority for the cluster. [CA.Install] puts it to use. after is when the last user's
-// certificate was issued: see [CA.Created].
+// NewIssuer creates a CA for the cluster, to be activated with [CA.Install]. after is the issue time of the
+// latest user certificate; see [CA.Created].
 func (a *CA) NewIssuer(after time.Time) (Issuer, error) {
 	made, err := a.makeIssuer(after)
 	if err != nil {
-		return Issuer{}, fmt.Errorf("make an authority: %w", err)
+		return Issuer{}, fmt.Errorf("create a CA: %w", err)
 	}
 	return made.export()
 }
@@ -102,7 +102,7 @@ func (a *CA) makeIssuer(after time.Time) (issuer, error) {
 	}
 	template := a.template(pkix.Name{CommonName: caName(a.clusterID)}, authorityLifetime, time.Time{})
 	if least := after.Add(time.Second - backdate); template.NotBefore.Before(least) {
-		template.NotBefore = least // certificates have whole seconds
+		template.NotBefore = least // certificate times have one-second resolution
 	}
 	template.IsCA = true
 	template.MaxPathLen = 1 // see crossSign
@@ -118,12 +118,12 @@ func (a *CA) makeIssuer(after time.Time) (issuer, error) {
 func (i issuer) export() (Issuer, error) {
 	key, err := x509.MarshalPKCS8PrivateKey(i.key)
 	if err != nil {
-		return Issuer{}, fmt.Errorf("encode the authority's key: %w", err)
+		return Issuer{}, fmt.Errorf("encode the CA key: %w", err)
 	}
 	return Issuer{Certificate: i.certificate.Raw, Key: key}, nil
 }
 
-// Issuers returns the authorities, newest first, for [CA.Install] on another control.
+// Issuers exports the CAs, newest first, for [CA.Install] on another control node.
 func (a *CA) Issuers() ([]Issuer, error) {
 	var out []Issuer
 	for _, i := range a.issuers() {
@@ -136,25 +136,25 @@ func (a *CA) Issuers() ([]Issuer, error) {
 	return out, nil
 }
 
-// Install replaces the authorities, on disk first. all is ordered newest first: one authority, or two during a
-// rotation. After an error nothing has changed.
+// Install persists and installs the CAs, given newest first: one, or two during a rotation. On error, nothing
+// changes.
 func (a *CA) Install(all []Issuer) error {
 	next := make([]issuer, 0, len(all))
 	for _, raw := range all {
 		i, err := parseIssuer(raw, a.clusterID)
 		if err != nil {
-			return fmt.Errorf("install an authority: %w", err)
+			return fmt.Errorf("install CAs: %w", err)
 		}
 		next = append(next, i)
 	}
 	if len(next) == 0 || len(next) > maxIssuers {
-		return fmt.Errorf("install an authority: a cluster has 1 to %d, not %d", maxIssuers, len(next))
+		return fmt.Errorf("install CAs: want 1 to %d, got %d", maxIssuers, len(next))
 	}
 	if err := a.saveIssuers(next); err != nil {
-		return fmt.Errorf("install an authority: %w", err)
+		return fmt.Errorf("install CAs: %w", err)
 	}
 	a.setIssuers(next)
-	a.logger.Info("the cluster's authorities changed", "issues", shortHash(next[0].certificate.Raw), "believed", len(next))
+	a.logger.Info("the cluster CAs changed", "issues", shortHash(next[0].certificate.Raw), "believed", len(next))
 	return nil
 }
 
@@ -172,8 +172,8 @@ func (a *CA) setIssuers(next []issuer) {
 	}
 }
 
-// saveIssuers writes the authorities to their two files. At every moment there is a key for each certificate, so the
-// identity loads even after a crash in between.
+// saveIssuers writes the certificate and key files in an order that keeps a key for every certificate, so the
+// identity loads even after a crash between the writes.
 func (a *CA) saveIssuers(next []issuer) error {
 	for _, step := range []struct {
 		file string
@@ -216,7 +216,7 @@ func parseIssuer(raw Issuer, clusterID string) (issuer, error) {
 		return issuer{}, err
 	}
 	if key.Curve != elliptic.P256() || !key.PublicKey.Equal(certificate.PublicKey) {
-		return issuer{}, errors.New("the key is not the certificate's")
+		return issuer{}, errors.New("the key does not match the certificate")
 	}
 	return issuer{certificate, key}, nil
 }
@@ -227,17 +227,17 @@ func parseCA(der []byte, clusterID string) (*x509.Certificate, error) {
 		return nil, err
 	}
 	if want := caName(clusterID); certificate.Subject.CommonName != want {
-		return nil, fmt.Errorf("it is the certificate of %q, not of %q", certificate.Subject.CommonName, want)
+		return nil, fmt.Errorf("the certificate is for %q, not %q", certificate.Subject.CommonName, want)
 	}
 	if !certificate.IsCA {
-		return nil, errors.New("it is not the certificate of an authority")
+		return nil, errors.New("not a CA certificate")
 	}
 	return certificate, certificate.CheckSignatureFrom(certificate)
 }
 
-// crossSign certifies the key of an authority by another one. During a rotation this is needed both ways. A token made since
-// the rotation began has the hash of the new authority, while control still uses a certificate from the old one. A node
-// already has a certificate from the new authority, while older contexts trust only the old one.
+// crossSign certifies one CA's key with another CA. A rotation needs both directions: new tokens pin the new
+// CA while control nodes still present certificates from the old CA, and nodes get certificates from the new
+// CA while older contexts trust only the old CA.
 func crossSign(subject, by issuer) ([]byte, error) {
 	serial := make([]byte, 16)
 	rand.Read(serial)
@@ -246,15 +246,16 @@ func crossSign(subject, by issuer) ([]byte, error) {
 		until = by.certificate.NotAfter
 	}
 	template := &x509.Certificate{
-		SerialNumber: new(big.Int).SetBytes(serial), Subject: subject.certificate.Subject, SubjectKeyId: subject.certificate.SubjectKeyId,
+		SerialNumber: new(big.Int).SetBytes(serial),
+		Subject:      subject.certificate.Subject, SubjectKeyId: subject.certificate.SubjectKeyId,
 		NotBefore: by.certificate.NotBefore, NotAfter: until,
 		BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
 	}
 	return x509.CreateCertificate(rand.Reader, template, by.certificate, subject.key.Public(), by.key)
 }
 
-// Repin replaces the authority hash in a token by that of the issuing authority, and reports whether the token changed.
-// The secret stays the same, so control accepts both.
+// Repin replaces a token's CA hash with the issuing CA's and reports whether the token changed. The secret is
+// unchanged, so both forms are accepted.
 func (a *CA) Repin(token string) (string, bool) {
 	if _, _, _, err := parseToken(token); err != nil {
 		return token, false

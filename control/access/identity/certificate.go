@@ -27,14 +27,14 @@ import (
 // nodeServerName is the DNS name in every node's certificate, for connections between nodes.
 const nodeServerName = "node.pyserve.internal"
 
-// maxRequest is the maximum size of a certificate request in bytes. Ours have about 250.
+// maxRequest is the maximum size of a certificate request in bytes. A typical request is about 250.
 const maxRequest = 16 << 10
 
-// CheckName checks the name of a node, control or operator: 1 to 63 characters of a-z A-Z 0-9 . _ -, of which the first
-// is a letter or digit.
+// CheckName validates a node, control node or user name: 1 to 63 characters from a-z A-Z 0-9 . _ -, starting
+// with a letter or digit.
 func CheckName(name string) error {
 	if len(name) == 0 || len(name) > 63 {
-		return fmt.Errorf("a name has 1 to 63 characters, this one has %d", len(name))
+		return fmt.Errorf("a name must be 1 to 63 characters, got %d", len(name))
 	}
 	for i, c := range []byte(name) {
 		alphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
@@ -45,34 +45,35 @@ func CheckName(name string) error {
 	return nil
 }
 
-// Peer is the identity of the peer of a connection. Controls of all versions send it to each other as JSON, so its keys stay.
+// Peer is the authenticated identity of a connection's peer. Its JSON keys are exchanged between versions and
+// must not change.
 type Peer struct {
 	Role Role   `json:"Role"`
 	Name string `json:"Name"`
-	// KeyHash is the SHA-256 of the public key (SPKI, DER). It stays the same when the certificate is renewed.
+	// KeyHash is the SHA-256 of the public key (SPKI, DER). It is stable across renewals.
 	KeyHash [32]byte `json:"KeyHash"`
 	// Key is the public key, or zero if vouchers do not support its type.
 	Key voucher.Key `json:"-"`
-	// Expires is when the certificate expires. It may be in the past: see [Peer.Expired].
+	// Expires is the certificate's expiry time. It may be in the past; see [Peer.Expired].
 	Expires time.Time `json:"Until"`
 	// Issued is when the certificate was issued, to the second.
 	Issued time.Time `json:"Issued"`
-	// CAHash is the hash of the issuing authority, as [CA.Hash].
+	// CAHash is the issuing CA's hash; see [CA.Hash].
 	CAHash [32]byte `json:"Authority"`
-	// Serial is the certificate's serial number in hexadecimal. Older controls do not forward it.
+	// Serial is the certificate's hexadecimal serial number. Older control nodes do not forward it.
 	Serial string `json:"Serial,omitempty"`
 }
 
-// Expired reports whether the peer's certificate has expired. The peer has still proved its identity; the caller
+// Expired reports whether the peer's certificate has expired. The peer is still authenticated; the caller
 // decides what it may do.
 func (p Peer) Expired(now time.Time) bool { return now.After(p.Expires) }
 
 // ErrAnonymous means that the peer sent no certificate.
 var ErrAnonymous = errors.New("the client sent no certificate")
 
-// PeerOf returns the identity of the peer of a connection that [CA.ServerTLS] accepted. It fails with
-// [ErrAnonymous] if there is no certificate, and if the certificate does not belong to this cluster. An expired
-// certificate is no error, see [Peer.Expired].
+// PeerOf returns the peer of a connection accepted with [CA.ServerTLS]. It returns [ErrAnonymous] if there is
+// no certificate, and another error if the certificate is not from this cluster. Expiry is not an error; see
+// [Peer.Expired].
 func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 	if len(state.PeerCertificates) == 0 {
 		return Peer{}, ErrAnonymous
@@ -96,14 +97,15 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 	}
 	key, err := voucher.KeyOf(leaf.PublicKey)
 	if err != nil {
-		key = voucher.Key{} // only some callers need the key, and they check it
+		key = voucher.Key{} // callers that need the key check for it
 	}
 	return Peer{
-		Role: role, Name: name, KeyHash: sha256.Sum256(leaf.RawSubjectPublicKeyInfo), Key: key, Expires: leaf.NotAfter, Issued: IssuedAt(leaf), CAHash: sha256.Sum256(by.Raw), Serial: Serial(leaf),
+		Role: role, Name: name, KeyHash: sha256.Sum256(leaf.RawSubjectPublicKeyInfo), Key: key,
+		Expires: leaf.NotAfter, Issued: IssuedAt(leaf), CAHash: sha256.Sum256(by.Raw), Serial: Serial(leaf),
 	}, nil
 }
 
-// Serial returns a certificate's serial number, as openssl prints it but in lower case.
+// Serial returns a certificate's serial number in openssl's format, but lowercase.
 func Serial(leaf *x509.Certificate) string { return hex.EncodeToString(leaf.SerialNumber.Bytes()) }
 
 // IssuedAt returns when a certificate of this cluster was issued, to the second.
@@ -118,8 +120,8 @@ func (a *CA) verifyClient(state tls.ConnectionState) error {
 	return err
 }
 
-// issuerOf returns the authority that issued a client's certificate. It accepts expired certificates: a rejected call
-// has a clearer error than a failed TLS handshake, and a node can renew its certificate.
+// issuerOf returns the CA that issued a client certificate. It accepts expired certificates, because a
+// rejected call gives a clearer error than a failed handshake, and because nodes may still renew.
 func (a *CA) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
 	for _, i := range a.issuers() {
 		if a.now().After(leaf.NotAfter) {
@@ -131,7 +133,8 @@ func (a *CA) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
 		roots := x509.NewCertPool()
 		roots.AddCert(i.certificate)
 		_, err := leaf.Verify(x509.VerifyOptions{
-			Roots: roots, CurrentTime: skew.VerifyAt(a.now(), leaf, i.certificate), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+			Roots: roots, CurrentTime: skew.VerifyAt(a.now(), leaf, i.certificate),
+			KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		})
 		if err == nil {
 			return i.certificate, nil
@@ -144,8 +147,11 @@ func (a *CA) identityURI(role Role, name string) *url.URL {
 	return &url.URL{Scheme: "pyserve", Host: a.clusterID, Path: "/" + role.String() + "/" + name}
 }
 
-// issue signs a certificate that is valid from at. dnsName may be empty.
-func (a *CA) issue(by issuer, at time.Time, public crypto.PublicKey, role Role, name, dnsName string, lifetime time.Duration, usage ...x509.ExtKeyUsage) ([]byte, error) {
+// issue signs a certificate with the issue time at. dnsName may be empty.
+func (a *CA) issue(
+	by issuer, at time.Time, public crypto.PublicKey, role Role, name, dnsName string,
+	lifetime time.Duration, usage ...x509.ExtKeyUsage,
+) ([]byte, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
@@ -164,15 +170,16 @@ func (a *CA) issue(by issuer, at time.Time, public crypto.PublicKey, role Role, 
 	return der, nil
 }
 
-// IssueNode issues the identity of the node with this name. Only the key of the PKCS #10 request is used; it must be
-// ECDSA P-256 or Ed25519, and sign the request. The caller checks that the name is available.
+// IssueNode issues the named node's identity. Only the key of the PKCS #10 request is used; it must be ECDSA
+// P-256 or Ed25519 and must have signed the request. The caller checks that the name is available.
 func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 	public, err := requestedKey(csrDER)
 	if err != nil {
 		return nil, err
 	}
 	by := a.issuers()
-	der, err := a.issue(by[0], a.now(), public, RoleNode, name, nodeServerName, nodeLifetime, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
+	der, err := a.issue(by[0], a.now(), public, RoleNode, name, nodeServerName, nodeLifetime,
+		x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
 	if err != nil {
 		return nil, err
 	}
@@ -190,16 +197,15 @@ func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 	for _, other := range by[1:] {
 		id.OtherCaCertificates = append(id.OtherCaCertificates, other.certificate.Raw)
 		if id.CrossCertificate, err = crossSign(by[0], other); err != nil {
-			return nil, fmt.Errorf("cross-sign the new authority: %w", err)
+			return nil, fmt.Errorf("cross-sign the new CA: %w", err)
 		}
 	}
 	return id, nil
 }
 
-// IssueUser issues a certificate to a user. Only the key of the PKCS #10 request is used, as in [CA.IssueNode].
-// The certificate's issue time is later than after, until which earlier certificates of the name are revoked, whatever
-// the clock says. A zero after means no revocation.
-func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) (certificate []byte, err error) {
+// IssueUser issues a user certificate. As in [CA.IssueNode], only the key of the request is used. after is
+// the name's revocation cutoff, or zero; the issue time is moved past it regardless of the clock.
+func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) ([]byte, error) {
 	if !role.IsUser() {
 		return nil, fmt.Errorf("%s is not a user role", role)
 	}
@@ -209,7 +215,7 @@ func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Dura
 	}
 	at, by := a.now(), a.newest()
 	if least := after.Add(time.Second); !after.IsZero() && at.Before(least) {
-		at = least // a certificate's time has whole seconds
+		at = least // certificate times have one-second resolution
 	}
 	if since := IssuedAt(by.certificate); at.Before(since) {
 		at = since // see Created
@@ -219,7 +225,7 @@ func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Dura
 
 func requestedKey(csrDER []byte) (crypto.PublicKey, error) {
 	if len(csrDER) > maxRequest {
-		return nil, fmt.Errorf("the certificate request has %d bytes, more than %d", len(csrDER), maxRequest)
+		return nil, fmt.Errorf("certificate request too large: %d bytes, limit %d", len(csrDER), maxRequest)
 	}
 	request, err := x509.ParseCertificateRequest(csrDER)
 	if err != nil {
@@ -240,9 +246,10 @@ func requestedKey(csrDER []byte) (crypto.PublicKey, error) {
 	return request.PublicKey, nil
 }
 
-// ServerTLS returns the configuration of control's listener: TLS 1.3 and a certificate for [ServerName] that is renewed
-// automatically. Client certificates are optional but must belong to this cluster; expired ones are accepted, see
-// [Peer.Expired]. The chain includes the authority's certificate, for a node that enrols and knows only its hash.
+// ServerTLS returns the TLS 1.3 config for a control node's listener, with an automatically renewed
+// certificate for [ServerName]. Client certificates are optional but must belong to this cluster; expired
+// ones are accepted (see [Peer.Expired]). The chain includes the CA certificate, because an enrolling node
+// knows only its hash.
 func (a *CA) ServerTLS(controlName string) (*tls.Config, error) {
 	s := &serverCertificate{authority: a, name: controlName}
 	if _, err := s.get(); err != nil {
@@ -253,7 +260,7 @@ func (a *CA) ServerTLS(controlName string) (*tls.Config, error) {
 		Time:       a.now,
 		ClientCAs:  a.pool(), // a hint to clients; verifyClient decides
 		ClientAuth: tls.RequestClientCert,
-		// Replaces the check of crypto/tls, which rejects expired certificates.
+		// Replaces crypto/tls verification, which rejects expired certificates.
 		VerifyConnection: a.verifyClient,
 		GetCertificate:   func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.get() },
 		// A resumed session would keep a client's certificate valid after its revocation.
@@ -261,14 +268,14 @@ func (a *CA) ServerTLS(controlName string) (*tls.Config, error) {
 	}, nil
 }
 
-// serverCertificate is control's certificate. It is renewed after half of its lifetime.
+// serverCertificate is a control node's certificate, renewed halfway through its lifetime.
 type serverCertificate struct {
 	authority *CA
 	name      string
 
 	mu      sync.Mutex // guards the fields below
 	current *tls.Certificate
-	by      []issuer // the authorities at the time of issue
+	by      []issuer // the CAs at the time of issue
 }
 
 func (s *serverCertificate) get() (*tls.Certificate, error) {
@@ -281,7 +288,7 @@ func (s *serverCertificate) get() (*tls.Certificate, error) {
 	next, err := s.authority.issueServer(s.name)
 	if err != nil {
 		if s.current != nil && now.Before(s.current.Leaf.NotAfter) {
-			s.authority.logger.Error("cannot renew control's certificate; still using the current one", "error", err)
+			s.authority.logger.Error("cannot renew the control node's certificate; still using the current one", "error", err)
 			return s.current, nil
 		}
 		return nil, err
@@ -290,8 +297,8 @@ func (s *serverCertificate) get() (*tls.Certificate, error) {
 	return s.current, nil
 }
 
-// isFresh reports whether a certificate is in the first half of its life. It compares with the wall clock, as clients do: after
-// a jump of the clock, or a sleep of the machine, they would reject the certificate.
+// isFresh reports whether a certificate is in the first half of its lifetime. It uses the wall clock, as
+// clients do, so that it notices clock jumps and system suspends.
 func isFresh(leaf *x509.Certificate, now time.Time) bool {
 	middle := leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) / 2)
 	return !now.Before(leaf.NotBefore) && now.Before(middle)
@@ -300,10 +307,11 @@ func isFresh(leaf *x509.Certificate, now time.Time) bool {
 func (a *CA) issueServer(name string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make control's key: %w", err)
+		return nil, fmt.Errorf("generate the control node's key: %w", err)
 	}
 	by := a.oldest()
-	der, err := a.issue(by, a.now(), key.Public(), RoleControl, name, ServerName, serverLifetime, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+	der, err := a.issue(by, a.now(), key.Public(), RoleControl, name, ServerName, serverLifetime,
+		x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 	if err != nil {
 		return nil, err
 	}
@@ -315,7 +323,7 @@ func (a *CA) issueServer(name string) (*tls.Certificate, error) {
 	if newest := a.newest(); newest.certificate != by.certificate {
 		cross, err := crossSign(by, newest)
 		if err != nil {
-			return nil, fmt.Errorf("cross-sign the old authority: %w", err)
+			return nil, fmt.Errorf("cross-sign the old CA: %w", err)
 		}
 		chain = append(chain, cross, newest.certificate.Raw)
 	}

@@ -28,31 +28,32 @@ import (
 
 const maxContext = 1 << 20
 
-// contextVersion is the format of the context file. Programs of 0.1.0 reject every key that they do not know, so only
-// a later format may have the key "version".
+// contextVersion is the context file format. 0.1.0 rejects unknown keys, so only later formats may include a
+// "version" key.
 const contextVersion = 1
 
 const contextHeading = "# Access to a PyServe cluster: anyone with this file has the role of its certificate. Keep it secret.\n"
 
-// Context is what an operator needs to connect to a cluster: endpoints, trusted authorities and a certificate.
+// Context holds what an operator needs to connect to a cluster: endpoints, trusted CAs and a client
+// certificate.
 type Context struct {
-	// Cluster is the cluster's id.
+	// Cluster is the cluster ID.
 	Cluster string `yaml:"cluster"`
-	// Endpoints are the addresses of the controls, host:port.
+	// Endpoints are the control node addresses, as host:port.
 	Endpoints []string `yaml:"endpoints"`
-	// CA, Certificate and Key are PEM. CA has several certificates during a rotation of the authority.
+	// CA, Certificate and Key are PEM-encoded. CA contains several certificates during a rotation.
 	CA          string `yaml:"ca"`
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
-	// Unknown has the keys of a later version's file. They are kept when the file is written again.
+	// Unknown holds keys added by a later version, so that they survive a rewrite.
 	Unknown map[string]any `yaml:",inline"`
 
-	// Warnings are problems with the file that [LoadContext] found, one sentence each.
+	// Warnings lists problems with the file found by [LoadContext].
 	Warnings []string `yaml:"-"`
 }
 
-// NewContext creates an administrator's context with a new key and a certificate for two years. after is that of
-// [CA.IssueUser].
+// NewContext creates an admin context with a new key and a two-year certificate. See [CA.IssueUser] for
+// after.
 func (a *CA) NewContext(name string, endpoints []string, after time.Time) (*Context, error) {
 	request, err := NewContextRequest()
 	if err != nil {
@@ -65,7 +66,7 @@ func (a *CA) NewContext(name string, endpoints []string, after time.Time) (*Cont
 	return request.Context(a.clusterID, endpoints, certificate, a.Certificates())
 }
 
-// ContextRequest is a context without a certificate. It has the only copy of the key.
+// ContextRequest is a context awaiting its certificate. It holds the only copy of the key.
 type ContextRequest struct {
 	// DER is the PKCS #10 certificate request.
 	DER []byte
@@ -76,16 +77,16 @@ type ContextRequest struct {
 func NewContextRequest() (*ContextRequest, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make the context's key: %w", err)
+		return nil, fmt.Errorf("generate the context's key: %w", err)
 	}
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, fmt.Errorf("make the context's certificate request: %w", err)
+		return nil, fmt.Errorf("create the context's certificate request: %w", err)
 	}
 	return &ContextRequest{DER: der, key: key}, nil
 }
 
-// Context completes the context with the issued certificate. certificate and authorities are DER.
+// Context returns the context for the issued certificate. certificate and authorities are DER-encoded.
 func (r *ContextRequest) Context(cluster string, endpoints []string, certificate []byte, authorities [][]byte) (*Context, error) {
 	keyDER, err := x509.MarshalPKCS8PrivateKey(r.key)
 	if err != nil {
@@ -123,12 +124,13 @@ func (c *Context) Save(path string) error {
 	return datafile.WriteFile(path, data)
 }
 
-// LoadContext reads the context file at path, which may be a pipe: the caller must then keep the result, because a
-// pipe can be read only once. Its errors name the file and a remedy.
+// LoadContext reads the context file at path. path may be a pipe, which can be read only once, so callers
+// should keep the result. Errors name the file and a remedy.
 func LoadContext(path string) (*Context, error) {
 	data, warnings, err := readContext(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control's data directory, or name one with --context", path)
+		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control node's data directory, "+
+			"or specify a file with --context", path)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the context file: %w", err)
@@ -138,19 +140,20 @@ func LoadContext(path string) (*Context, error) {
 		return nil, fmt.Errorf("the context file %s cannot be read: %w", path, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the context file %s is damaged: %w; copy admin.yaml from a control's data directory again", path, err)
+		return nil, fmt.Errorf("the context file %s is corrupt: %w; copy admin.yaml from a control node's data directory again", path, err)
 	}
 	c.Warnings = warnings
 	for _, key := range slices.Sorted(maps.Keys(c.Unknown)) {
 		if key != "version" {
-			c.Warnings = append(c.Warnings, fmt.Sprintf("%s has the unknown key %.40q: it is misspelt, or a newer version wrote it", path, key))
+			c.Warnings = append(c.Warnings,
+				fmt.Sprintf("%s has the unknown key %.40q: it is misspelled, or a newer version wrote it", path, key))
 		}
 	}
 	return c, nil
 }
 
-// SaveEndpoints replaces the endpoints in the context file at path. It keeps the rest of the file, including comments, and
-// the file's owner: root may use the context of a control that runs as another user.
+// SaveEndpoints replaces the endpoints in the context file at path. It preserves the other content, including
+// comments, and the owner, because root may be using the context of a control node that runs as another user.
 func SaveEndpoints(path string, endpoints []string) error {
 	before, err := os.Stat(path)
 	if err != nil {
@@ -159,7 +162,7 @@ func SaveEndpoints(path string, endpoints []string) error {
 	if !before.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", path)
 	}
-	if path, err = filepath.EvalSymlinks(path); err != nil { // keep a symbolic link
+	if path, err = filepath.EvalSymlinks(path); err != nil { // preserve a symbolic link
 		return err
 	}
 	data, _, err := readContext(path)
@@ -214,12 +217,13 @@ func readContext(path string) (data []byte, warnings []string, err error) {
 	return data, warnings, err
 }
 
-// parseContext accepts unknown keys, which a later version may have added. No key is optional, so a misspelt one is an error.
+// parseContext accepts unknown keys, which a later version may add. All known keys are required, so typos are
+// still caught.
 func parseContext(data []byte) (*Context, error) {
 	if len(data) > maxContext {
 		return nil, fmt.Errorf("it is longer than %d bytes", maxContext)
 	}
-	// Other keys may have other types in a later format.
+	// Check the version first, because a later format may change the types of other keys.
 	var format struct{ Version int }
 	if yaml.Unmarshal(data, &format) == nil {
 		if err := datafile.Check(format.Version, contextVersion); err != nil {
@@ -245,7 +249,7 @@ func (c *Context) check() error {
 		return errors.New("cluster is missing")
 	}
 	if len(c.Endpoints) == 0 {
-		return errors.New("endpoints is missing: the controls' addresses, host:port")
+		return errors.New("endpoints is missing: list the control node addresses as host:port")
 	}
 	for _, endpoint := range c.Endpoints {
 		if _, port, err := net.SplitHostPort(endpoint); err != nil || port == "" {
@@ -277,8 +281,7 @@ func (c *Context) caCertificates() (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// IsCurrent reports whether the current authority issued the context, and the context trusts exactly the cluster's
-// authorities.
+// IsCurrent reports whether the context was issued by the current CA and trusts exactly the cluster's CAs.
 func (a *CA) IsCurrent(c *Context) bool {
 	pair, err := c.keyPair()
 	if err != nil {
@@ -292,13 +295,13 @@ func (a *CA) IsCurrent(c *Context) bool {
 func (c *Context) keyPair() (tls.Certificate, error) {
 	pair, err := tls.X509KeyPair([]byte(c.Certificate), []byte(c.Key))
 	if err != nil {
-		return tls.Certificate{}, fmt.Errorf("certificate and key do not make a pair: %w", err)
+		return tls.Certificate{}, fmt.Errorf("certificate and key do not match: %w", err)
 	}
 	return pair, nil
 }
 
-// ClientTLS returns the configuration for connections to a control: TLS 1.3, [ServerName], and only this cluster's
-// authorities.
+// ClientTLS returns the TLS 1.3 config for connecting to a control node. It verifies [ServerName] against the
+// cluster's CAs only.
 func (c *Context) ClientTLS() (*tls.Config, error) {
 	roots, err := c.caCertificates()
 	if err != nil {
@@ -316,15 +319,15 @@ func (c *Context) ClientTLS() (*tls.Config, error) {
 	}), nil
 }
 
-// ReaderTLS is ClientTLS for calls that only read and contain no secrets. A node may serve them as well as a control,
-// see [IsNode].
+// ReaderTLS is like ClientTLS, but also accepts a node as the server; see [IsNode]. Use it only for read-only
+// calls without secrets.
 func (c *Context) ReaderTLS() (*tls.Config, error) {
 	config, err := c.ClientTLS()
 	if err != nil {
 		return nil, err
 	}
 	roots := config.RootCAs
-	config.VerifyConnection = func(state tls.ConnectionState) error { // accepts two names
+	config.VerifyConnection = func(state tls.ConnectionState) error {
 		name := ServerName
 		if IsNode(state) {
 			name = nodeServerName
@@ -334,7 +337,7 @@ func (c *Context) ReaderTLS() (*tls.Config, error) {
 	return config, nil
 }
 
-// IsNode reports whether the server of a connection with ReaderTLS is a node rather than a control.
+// IsNode reports whether the server of a ReaderTLS connection is a node rather than a control node.
 func IsNode(state tls.ConnectionState) bool {
 	return len(state.PeerCertificates) > 0 && state.PeerCertificates[0].VerifyHostname(nodeServerName) == nil
 }

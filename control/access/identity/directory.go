@@ -21,39 +21,39 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// The files of an identity.
+// Files in the identity directory.
 const (
 	caFile      = "ca.crt"
 	clusterFile = "cluster-id"
-	// versionFile has the version of the other files' formats. Directories of 0.1.0 have none, which means 1.
+	// versionFile holds the format version of the other files. 0.1.0 did not write it; its absence means 1.
 	versionFile = "version"
 
 	directoryVersion = 1
 )
 
-// Limits for the files.
+// Key file limits.
 const (
 	maxKeyFile = 64 << 10
 	maxKeys    = 16
 )
 
-// CAKeyFile is the file in the identity's directory that has the keys of the authorities.
+// CAKeyFile holds the CA private keys.
 const CAKeyFile = "ca.key"
 
-// GossipFile is the file in the identity's directory that has the keys of gossip.
+// GossipFile holds the gossip keys.
 const GossipFile = "gossip.key"
 
-// ReleaseFile is the file in the identity's directory that has the keys that sign releases and vouchers.
+// ReleaseFile holds the release and voucher signing keys.
 const ReleaseFile = "release.key"
 
-// SealFile is the file in the identity's directory that has the keys of the store. See [ParseKeys].
+// SealFile holds the storage encryption keys. See [ParseKeys].
 const SealFile = "seal.key"
 
-// DirectoryName is the identity's directory in control's data directory.
+// DirectoryName is the name of the identity directory within the data directory.
 const DirectoryName = "identity"
 
-// keyDirectory is the directory "identity" in control's data directory. It is created by one rename, so that a crash
-// during the first start leaves no incomplete identity.
+// keyDirectory is the identity directory. It is created with a single rename, so a crash during the first
+// start cannot leave it incomplete.
 type keyDirectory struct {
 	parent string
 	logger *slog.Logger
@@ -83,7 +83,7 @@ func (d keyDirectory) save(a *CA) error {
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(temporary) // no effect after the rename
+	defer os.RemoveAll(temporary) // no-op after the rename
 	for name, data := range files {
 		if err := datafile.WriteFile(filepath.Join(temporary, name), data); err != nil {
 			return err
@@ -97,17 +97,17 @@ func (d keyDirectory) save(a *CA) error {
 
 const unfinishedPattern = ".identity-*.tmp"
 
-// makeTemporary creates a directory for an identity that is not complete yet. It removes those of earlier attempts.
+// makeTemporary creates a staging directory for a new identity and removes any left by earlier attempts.
 func (d keyDirectory) makeTemporary() (string, error) {
 	if err := os.MkdirAll(d.parent, 0o700); err != nil {
-		return "", fmt.Errorf("make the data directory: %w", err)
+		return "", fmt.Errorf("create the data directory: %w", err)
 	}
 	if err := d.removeUnfinished(); err != nil {
 		return "", err
 	}
 	temporary, err := os.MkdirTemp(d.parent, unfinishedPattern) // mode 0700
 	if err != nil {
-		return "", fmt.Errorf("make the identity directory: %w", err)
+		return "", fmt.Errorf("create the identity directory: %w", err)
 	}
 	return temporary, nil
 }
@@ -149,14 +149,14 @@ func (a *CA) files() (map[string][]byte, error) {
 	}, nil
 }
 
-// load reads all files into the authority. Its error names the first missing or damaged file.
+// load reads all files into a. An error names the first missing or corrupt file.
 func (d keyDirectory) load(a *CA) error {
 	if err := d.checkVersion(); err != nil {
 		return fmt.Errorf("the cluster's identity in %s cannot be read: %w", d.path(), err)
 	}
 	for _, file := range []struct {
 		name string
-		take func(*CA, []byte) error
+		load func(*CA, []byte) error
 	}{
 		{clusterFile, (*CA).loadCluster},
 		{caFile, (*CA).loadCA},
@@ -171,10 +171,10 @@ func (d keyDirectory) load(a *CA) error {
 			return fmt.Errorf("the cluster's identity is incomplete: %s is missing; restore it from a backup", path)
 		}
 		if err == nil {
-			err = file.take(a, data)
+			err = file.load(a, data)
 		}
 		if err != nil {
-			return fmt.Errorf("the cluster's identity is damaged: %s: %w", path, err)
+			return fmt.Errorf("the cluster's identity is corrupt: %s: %w", path, err)
 		}
 	}
 	return nil
@@ -190,12 +190,13 @@ func (d keyDirectory) checkVersion() error {
 	}
 	version, err := strconv.Atoi(strings.TrimSpace(string(data)))
 	if err != nil {
-		return fmt.Errorf("the file %s has no number", versionFile)
+		return fmt.Errorf("the file %s does not contain a number", versionFile)
 	}
 	return datafile.Check(version, directoryVersion)
 }
 
-// read returns the content of a file. It restricts a mode that lets others read the file, as after restoring a backup.
+// read returns a file's content. It tightens the mode if others can read the file, as may happen after
+// restoring a backup.
 func (d keyDirectory) read(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -207,7 +208,7 @@ func (d keyDirectory) read(path string) ([]byte, error) {
 		return nil, err
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 {
-		d.logger.Warn("a secret file could be read by others; its mode is 0600 now", "file", path, "mode", mode.String())
+		d.logger.Warn("a secret file was readable by others; changing its mode to 0600", "file", path, "mode", mode.String())
 		if err := f.Chmod(0o600); err != nil {
 			return nil, err
 		}
@@ -222,7 +223,7 @@ func (d keyDirectory) read(path string) ([]byte, error) {
 func (a *CA) loadCluster(data []byte) error {
 	id := strings.TrimSpace(string(data))
 	if raw, err := hex.DecodeString(id); err != nil || len(raw) < 4 || len(raw) > 32 || id != strings.ToLower(id) {
-		return errors.New("it holds no cluster id")
+		return errors.New("invalid cluster ID")
 	}
 	a.clusterID = id
 	return nil
@@ -246,7 +247,7 @@ func (a *CA) loadCA(data []byte) error {
 	return nil
 }
 
-// loadCAKeys finds the key of every certificate. The file may have more keys, after a crash during a rotation.
+// loadCAKeys finds the key for each certificate. A crash during a rotation may leave extra keys in the file.
 func (a *CA) loadCAKeys(data []byte) error {
 	blocks, err := decodePEMs(privateKeyPEM, data, 2*maxIssuers)
 	if err != nil {
@@ -266,7 +267,7 @@ func (a *CA) loadCAKeys(data []byte) error {
 	}
 	for _, i := range all {
 		if i.key == nil {
-			return fmt.Errorf("it does not hold the key of %s", caFile)
+			return fmt.Errorf("no key matches %s", caFile)
 		}
 	}
 	a.setIssuers(all)
@@ -278,17 +279,17 @@ func (a *CA) loadGossipKeys(data []byte) (err error) {
 	return err
 }
 
-// ParseKeys returns the keys in a gossip.key or seal.key: 32 bytes in base64 on each line.
+// ParseKeys parses gossip.key or seal.key, which hold one base64-encoded 32-byte key per line.
 func ParseKeys(data []byte) (keys [][]byte, err error) {
 	for line := range strings.Lines(strings.TrimSpace(string(data))) {
 		key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(line))
 		if err != nil || len(key) != 32 {
-			return nil, fmt.Errorf("line %d is not a key of 32 bytes in base64", len(keys)+1)
+			return nil, fmt.Errorf("line %d is not a base64-encoded 32-byte key", len(keys)+1)
 		}
 		keys = append(keys, key)
 	}
 	if n := len(keys); n == 0 || n > maxKeys {
-		return nil, fmt.Errorf("it holds %d keys, want 1 to %d", n, maxKeys)
+		return nil, fmt.Errorf("found %d keys, want 1 to %d", n, maxKeys)
 	}
 	return keys, nil
 }
@@ -316,13 +317,13 @@ func encodePEM(blockType string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: blockType, Bytes: der})
 }
 
-// decodePEMs returns the 1 to most blocks in data.
-func decodePEMs(blockType string, data []byte, most int) (blocks [][]byte, err error) {
+// decodePEMs returns the blocks in data. There must be between 1 and limit.
+func decodePEMs(blockType string, data []byte, limit int) (blocks [][]byte, err error) {
 	rest := bytes.TrimSpace(data)
 	for n := 0; n == 0 || len(rest) > 0; n++ {
 		block, after := pem.Decode(rest)
-		if block == nil || block.Type != blockType || n == most {
-			return nil, fmt.Errorf("it does not hold 1 to %d PEM blocks %q and nothing else", most, blockType)
+		if block == nil || block.Type != blockType || n == limit {
+			return nil, fmt.Errorf("want 1 to %d PEM blocks of type %q and nothing else", limit, blockType)
 		}
 		blocks, rest = append(blocks, block.Bytes), bytes.TrimSpace(after)
 	}
@@ -332,11 +333,11 @@ func decodePEMs(blockType string, data []byte, most int) (blocks [][]byte, err e
 func parseKey[K any](der []byte) (key K, err error) {
 	parsed, err := x509.ParsePKCS8PrivateKey(der)
 	if err != nil {
-		return key, errors.New("it holds no private key (PKCS #8)") // the parser's error might contain parts of the key
+		return key, errors.New("not a PKCS #8 private key") // the parser's error might leak key material
 	}
 	key, ok := parsed.(K)
 	if !ok {
-		return key, fmt.Errorf("it holds a key of another type, %T", parsed)
+		return key, fmt.Errorf("unexpected key type %T", parsed)
 	}
 	return key, nil
 }

@@ -1,13 +1,12 @@
-// Package identity manages the identities in a cluster: the certificate authority and signing keys on control's disk,
-// the certificates that it issues with their roles, the tokens for enrolment, the operator's context file, and the key
-// that encrypts the store.
+// Package identity manages a cluster's identities: the CA and other keys on a control node's disk, the
+// certificates and roles that the CA issues, enrollment tokens, and operator context files.
 //
-// The package does not use gRPC, does not store which nodes or tokens exist (package store does), and does not decide
-// what a role may do: it only identifies the owner of a certificate.
+// It only authenticates. Package store records which nodes and tokens exist, and package api decides what
+// each role may do.
 //
-// Order of calls: [Open] → [CA.ServerTLS] for the listener → [CheckToken] and [CA.IssueNode] when a node
-// enrols → [CA.PeerOf] on every later connection. For an operator: [LoadContext] → [Context.ClientTLS].
+// A control node calls [Open] and [CA.ServerTLS], then [CheckToken] and [CA.IssueNode] to enroll a node, and
+// [CA.PeerOf] for each later connection. Clients call [LoadContext] and [Context.ClientTLS].
 //
-// An identity is one URI in a certificate, pyserve://CLUSTER/ROLE/NAME. The common name and the DNS names do not
-// identify anyone.
+// An identity is a single URI in a certificate, pyserve://CLUSTER/ROLE/NAME. The common name and DNS names
+// carry no identity.
 package identity

@@ -4,5 +4,5 @@ package identity
 
 import "os"
 
-// keepOwner does nothing: root, which writes files of other users, is of Unix alone.
+// keepOwner is a no-op outside Unix.
 func keepOwner(string, os.FileInfo) error { return nil }

@@ -16,8 +16,7 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// Export returns all files of the cluster's identity by name, for a new control. They give full control over the
-// cluster.
+// Export returns the identity's files by name, for a new control node. They grant full access to the cluster.
 func (a *CA) Export() (map[string][]byte, error) {
 	files, err := a.files()
 	if err != nil {
@@ -26,8 +25,8 @@ func (a *CA) Export() (map[string][]byte, error) {
 	return files, nil
 }
 
-// Import stores the identity that another control exported, atomically. An existing identity must belong to the same
-// cluster. As for [Open], no other process may use the directory meanwhile.
+// Import atomically stores an identity exported by another control node. An existing identity must belong to
+// the same cluster. As with [Open], the caller must hold the directory lock.
 func Import(o Options, files map[string][]byte) error {
 	d := keyDirectory{parent: o.Dir, logger: o.Logger}
 	temporary, err := d.makeTemporary()
@@ -37,11 +36,11 @@ func Import(o Options, files map[string][]byte) error {
 	defer os.RemoveAll(temporary)
 	next := keyDirectory{parent: temporary, logger: o.Logger}
 	if err := os.Mkdir(next.path(), 0o700); err != nil {
-		return fmt.Errorf("make the identity directory: %w", err)
+		return fmt.Errorf("create the identity directory: %w", err)
 	}
 	for name, data := range files {
 		if name != filepath.Base(name) || strings.HasPrefix(name, ".") || len(data) > maxKeyFile {
-			return fmt.Errorf("the control sent %.80q, which is not a file of an identity", name)
+			return fmt.Errorf("the control node sent an invalid identity file %.80q", name)
 		}
 		if err := datafile.WriteFile(filepath.Join(next.path(), name), data); err != nil {
 			return err
@@ -49,7 +48,7 @@ func Import(o Options, files map[string][]byte) error {
 	}
 	received := &CA{now: o.Now, logger: o.Logger}
 	if err := next.load(received); err != nil {
-		return fmt.Errorf("the control sent an identity that cannot be used: %w", err)
+		return fmt.Errorf("the control node sent an unusable identity: %w", err)
 	}
 	return d.replace(next, received)
 }
@@ -65,7 +64,8 @@ func (d keyDirectory) replace(next keyDirectory, received *CA) error {
 			return err
 		}
 		if own.clusterID != received.clusterID {
-			return fmt.Errorf("%s is the identity of another cluster, %s; give this control a --data-dir of its own", d.path(), own.clusterID)
+			return fmt.Errorf("%s is the identity of another cluster, %s; give this control node a separate --data-dir",
+				d.path(), own.clusterID)
 		}
 		return nil
 	}
@@ -75,10 +75,10 @@ func (d keyDirectory) replace(next keyDirectory, received *CA) error {
 	return datafile.SyncDirectory(d.parent)
 }
 
-var errNotControl = errors.New("the peer is not a control of this cluster")
+var errNotControl = errors.New("the peer is not a control node of this cluster")
 
-// PeerTLS returns the configurations for connections between controls. Both sides must have a valid certificate of a control of
-// this cluster.
+// PeerTLS returns the TLS configs for connections between control nodes. Both sides must present a valid
+// control node certificate from this cluster.
 func (a *CA) PeerTLS(controlName string) (server, client *tls.Config, err error) {
 	if server, err = a.ServerTLS(controlName); err != nil {
 		return nil, nil, err
@@ -89,14 +89,14 @@ func (a *CA) PeerTLS(controlName string) (server, client *tls.Config, err error)
 	client = &tls.Config{
 		MinVersion: tls.VersionTLS13, Time: a.now, ServerName: ServerName,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(nil) },
-		// verifyControl checks more than the server name: the cluster, the trusted authorities and the role.
+		// verifyControl checks the cluster, CA and role instead.
 		InsecureSkipVerify: true,
 		VerifyConnection:   a.verifyControl,
 	}
 	return server, client, nil
 }
 
-// verifyControl runs during the handshake. The handshake fails later if the peer does not hold the certificate's key.
+// verifyControl runs during the handshake, which fails later if the peer does not hold the certificate's key.
 func (a *CA) verifyControl(state tls.ConnectionState) error {
 	state.HandshakeComplete = true
 	peer, err := a.PeerOf(state)
@@ -111,8 +111,8 @@ func (a *CA) verifyControl(state tls.ConnectionState) error {
 	return nil
 }
 
-// JoinTLS returns the configuration for the first connection to a cluster. It trusts the authority whose hash is in the token.
-// It fails for a malformed token or one of another kind.
+// JoinTLS returns the TLS config for a control node's first connection to a cluster. It trusts only the CA
+// pinned in token, which must be a well-formed control token.
 func JoinTLS(token string) (*tls.Config, error) {
 	kind, _, _, err := parseToken(token)
 	if err == nil && kind != TokenControl {
@@ -125,14 +125,14 @@ func JoinTLS(token string) (*tls.Config, error) {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		ServerName: ServerName,
-		// Only the authority's hash is known, so verifyPinned checks the chain.
+		// Only the CA hash is known, so verifyPinned checks the chain.
 		InsecureSkipVerify: true,
 		VerifyConnection:   func(state tls.ConnectionState) error { return verifyPinned(state, pin) },
 	}, nil
 }
 
-// ErrOtherCluster means that a control does not belong to the cluster that issued the token.
-var ErrOtherCluster = errors.New("the control belongs to another cluster than the token")
+// ErrOtherCluster means that a control node does not belong to the cluster that issued the token.
+var ErrOtherCluster = errors.New("the control node belongs to another cluster than the token")
 
 func verifyPinned(state tls.ConnectionState, pin string) error {
 	at := slices.IndexFunc(state.PeerCertificates, func(c *x509.Certificate) bool {
@@ -144,9 +144,9 @@ func verifyPinned(state tls.ConnectionState, pin string) error {
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(state.PeerCertificates[at])
-	// The chain may include a new authority's cross-signature of the old one.
+	// The chain may include the old CA, cross-signed by the new CA.
 	if err := skew.Verify(state.PeerCertificates, roots, ServerName, x509.ExtKeyUsageServerAuth, nil); err != nil {
-		return fmt.Errorf("the control's certificate is invalid: %w", err)
+		return fmt.Errorf("the control node's certificate is invalid: %w", err)
 	}
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// ReleaseKey returns the key that signs releases and vouchers. Do not modify it.
+// ReleaseKey returns the release and voucher signing key. The caller must not modify it.
 func (a *CA) ReleaseKey() ed25519.PrivateKey { return a.releaseKeys()[0] }
 
 func (a *CA) releaseKeys() []ed25519.PrivateKey {
@@ -19,8 +19,8 @@ func (a *CA) releaseKeys() []ed25519.PrivateKey {
 	return a.release
 }
 
-// PublicReleaseKeys returns the Ed25519 public keys that verify releases and vouchers, that of [CA.ReleaseKey] first.
-// There is more than one only while the key is being replaced.
+// PublicReleaseKeys returns the Ed25519 keys that verify releases and vouchers. The first matches
+// [CA.ReleaseKey]; others exist only during a rotation.
 func (a *CA) PublicReleaseKeys() (keys [][]byte) {
 	for _, key := range a.releaseKeys() {
 		keys = append(keys, key.Public().(ed25519.PublicKey))
@@ -28,7 +28,8 @@ func (a *CA) PublicReleaseKeys() (keys [][]byte) {
 	return keys
 }
 
-// ReleaseSeeds returns the seeds of the release keys in the same order, for [CA.SetReleaseKeys] on another control.
+// ReleaseSeeds returns the release key seeds in the same order, for [CA.SetReleaseKeys] on another control
+// node.
 func (a *CA) ReleaseSeeds() (seeds [][]byte) {
 	for _, key := range a.releaseKeys() {
 		seeds = append(seeds, key.Seed())
@@ -36,10 +37,10 @@ func (a *CA) ReleaseSeeds() (seeds [][]byte) {
 	return seeds
 }
 
-// SetReleaseKeys replaces the release keys by those with these seeds, on disk first. After an error nothing has changed.
+// SetReleaseKeys persists and installs the release keys with the given seeds. On error, nothing changes.
 func (a *CA) SetReleaseKeys(seeds [][]byte) error {
 	if len(seeds) == 0 || len(seeds) > maxKeys {
-		return fmt.Errorf("use the new release keys: there are %d, want 1 to %d", len(seeds), maxKeys)
+		return fmt.Errorf("use the new release keys: got %d, want 1 to %d", len(seeds), maxKeys)
 	}
 	if slices.EqualFunc(seeds, a.ReleaseSeeds(), slices.Equal) {
 		return nil

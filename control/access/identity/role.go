@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// Role is the kind of peer that a certificate identifies. The zero value is none.
+// Role is the kind of peer that a certificate identifies. The zero value is invalid.
 type Role uint8
 
-// The roles. Each user role includes the permissions of the ones before it.
+// Each user role includes the permissions of the preceding user roles.
 const (
 	// RoleNode and RoleControl are for machines. Their permissions are not available to users.
 	RoleNode Role = iota + 1
@@ -17,7 +17,7 @@ const (
 	RoleViewer
 	// RoleEditor can also change the configuration.
 	RoleEditor
-	// RoleOperator can also control nodes.
+	// RoleOperator can also manage nodes.
 	RoleOperator
 	// RoleAdmin can also manage access.
 	RoleAdmin
@@ -58,5 +58,5 @@ func ParseUserRole(s string) (Role, error) {
 	if role, ok := parseRole(s); ok && role.IsUser() {
 		return role, nil
 	}
-	return 0, fmt.Errorf("a role is %s, not %.40q", strings.Join(roleNames[RoleViewer:], ", "), s)
+	return 0, fmt.Errorf("the role must be one of %s, not %.40q", strings.Join(roleNames[RoleViewer:], ", "), s)
 }

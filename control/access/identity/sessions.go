@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// Sessions are the running streams or calls of peers that can be revoked. The zero value is empty and ready to use.
+// Sessions tracks active streams and calls so that they can be canceled on revocation. The zero value is
+// ready to use.
 type Sessions struct {
 	mu   sync.Mutex // guards open
 	open map[*session]struct{}
@@ -16,7 +17,7 @@ type session struct {
 	end  context.CancelCauseFunc
 }
 
-// Add returns a context that EndIf can end. The caller must call done when the stream or call is over.
+// Add returns a context that EndIf can cancel. The caller must call done when the stream or call completes.
 func (s *Sessions) Add(ctx context.Context, peer Peer) (_ context.Context, done func()) {
 	added := &session{peer: peer}
 	ctx, added.end = context.WithCancelCause(ctx)
@@ -34,7 +35,7 @@ func (s *Sessions) Add(ctx context.Context, peer Peer) (_ context.Context, done 
 	}
 }
 
-// EndIf ends each session whose peer check rejects; the error becomes the cause of its context.
+// EndIf cancels each session whose peer fails check, with the error as the cause.
 func (s *Sessions) EndIf(check func(Peer) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,14 +13,14 @@ import (
 	"time"
 )
 
-// TokenKind is what a token enrols. The zero value is none.
+// TokenKind specifies what a token enrolls. The zero value is invalid.
 type TokenKind uint8
 
-// The kinds of tokens.
+// Token kinds.
 const (
-	// TokenJoin enrols a node.
+	// TokenJoin enrolls a node.
 	TokenJoin TokenKind = iota + 1
-	// TokenControl enrols another control.
+	// TokenControl enrolls a control node.
 	TokenControl
 )
 
@@ -44,23 +44,23 @@ func ParseTokenKind(s string) (TokenKind, error) {
 			return TokenKind(k), nil
 		}
 	}
-	return 0, fmt.Errorf("%.40q is not a kind of token", s)
+	return 0, fmt.Errorf("%.40q is not a token kind", s)
 }
 
-// TokenRecord is what control stores about a token. The token cannot be derived from it.
+// TokenRecord is the stored form of a token. It does not contain the secret.
 type TokenRecord struct {
 	ID   string
 	Kind TokenKind
-	// Hash is the SHA-256 of the secret's 32 bytes.
+	// Hash is the SHA-256 of the 32-byte secret.
 	Hash    [32]byte
 	Created time.Time
 }
 
-// Reasons why a token is rejected.
+// Errors for a rejected token.
 var (
 	ErrTokenMalformed = errors.New("the token is malformed: it must be the whole line of the join-token or control-token file")
 	ErrTokenUnknown   = errors.New("the token does not belong to this cluster, or was revoked")
-	ErrTokenKind      = errors.New("a join token enrols only nodes, and a control token only controls")
+	ErrTokenKind      = errors.New("a join token enrolls only nodes, and a control token only control nodes")
 )
 
 const (
@@ -68,33 +68,34 @@ const (
 	maxToken    = 256
 )
 
-// MaxTokenID is at least the length of a token's ID, and less than the length of a secret.
+// MaxTokenID separates IDs from secrets by length: no ID is longer, and every secret is.
 const MaxTokenID = 31
 
-// NewToken creates a token, "PREFIX.ID.SECRET.PIN". PREFIX is psj1 for a node and psc1 for a control. PIN is the
-// SHA-256 of the authority's certificate in hexadecimal, which lets the bearer recognize the right cluster.
+// NewToken creates a token of the form "PREFIX.ID.SECRET.PIN". PREFIX is psj1 for nodes and psc1 for control
+// nodes. PIN is the hexadecimal SHA-256 of the CA certificate, which lets the bearer authenticate the
+// cluster.
 func (a *CA) NewToken(kind TokenKind) (string, TokenRecord, error) {
 	return a.newToken(kind, "")
 }
 
-// replacesSuffix ends the id of a token that can replace nodes. It is part of the id because controls of 0.1.0 would
-// drop a field of the stored record that they do not know.
+// replacesSuffix marks the ID of a token that can replace nodes. A field in the stored record would be
+// dropped by 0.1.0.
 const replacesSuffix = "-replace"
 
-// NewReplaceToken creates a token with which a node can take over the name of another node.
+// NewReplaceToken creates a token that lets a node take over another node's name.
 func (a *CA) NewReplaceToken() (string, TokenRecord, error) {
 	return a.newToken(TokenJoin, replacesSuffix)
 }
 
-// TokenReplaces reports whether the token with this id was created by [CA.NewReplaceToken].
+// TokenReplaces reports whether id belongs to a token created by [CA.NewReplaceToken].
 func TokenReplaces(id string) bool { return strings.HasSuffix(id, replacesSuffix) }
 
 func (a *CA) newToken(kind TokenKind, suffix string) (string, TokenRecord, error) {
 	if kind == 0 || int(kind) >= len(tokenPrefixes) {
-		return "", TokenRecord{}, fmt.Errorf("there is no %s", kind)
+		return "", TokenRecord{}, fmt.Errorf("unknown %s", kind)
 	}
 	id, secret := make([]byte, 6), make([]byte, secretBytes)
-	rand.Read(id) // never fails: crypto/rand ends the process instead
+	rand.Read(id) // never returns an error
 	rand.Read(secret)
 	record := TokenRecord{ID: hex.EncodeToString(id) + suffix, Kind: kind, Hash: sha256.Sum256(secret), Created: a.now().UTC()}
 	pin := a.Hash()
@@ -104,8 +105,8 @@ func (a *CA) newToken(kind TokenKind, suffix string) (string, TokenRecord, error
 	return token, record, nil
 }
 
-// CheckToken checks a token of the wanted kind against the record that lookup returns for its id. It fails with
-// [ErrTokenMalformed], [ErrTokenUnknown] or [ErrTokenKind]. The secret is compared in constant time.
+// CheckToken verifies a token of the wanted kind against the record from lookup, comparing the secret in
+// constant time. It returns [ErrTokenMalformed], [ErrTokenUnknown] or [ErrTokenKind].
 func CheckToken(token string, want TokenKind, lookup func(id string) (TokenRecord, bool)) error {
 	kind, id, secret, err := parseToken(token)
 	if err != nil {
@@ -126,7 +127,7 @@ func CheckToken(token string, want TokenKind, lookup func(id string) (TokenRecor
 	return nil
 }
 
-// TokenID returns the id in a token, which is not secret, or "" for a malformed token.
+// TokenID returns a token's ID, which is not secret, or "" if the token is malformed.
 func TokenID(token string) string {
 	_, id, _, err := parseToken(strings.TrimSpace(token))
 	if err != nil {
@@ -135,7 +136,7 @@ func TokenID(token string) string {
 	return id
 }
 
-// HasPin reports whether a token is for a cluster with this authority. It does not check the secret.
+// HasPin reports whether a token pins one of the cluster's CAs. It does not check the secret.
 func (a *CA) HasPin(token string) bool {
 	_, pin, _ := strings.Cut(token, ".")
 	pin = pin[strings.LastIndex(pin, ".")+1:]
@@ -163,7 +164,7 @@ func parseToken(token string) (kind TokenKind, id string, secret []byte, err err
 	return kind, parts[1], secret, nil
 }
 
-// RecordOf returns the record of a token that the operator chose beforehand instead of [CA.NewToken].
+// RecordOf returns the record for a pre-shared token.
 func RecordOf(token string, want TokenKind, created time.Time) (TokenRecord, error) {
 	kind, id, secret, err := parseToken(token)
 	if err == nil && kind != want {

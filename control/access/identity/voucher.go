@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
-// IssueVoucher issues a voucher that binds a name to a key, for use in gossip. It expires RenewGrace after the certificate, so
-// that members can verify each other even if control is away for longer than a certificate's lifetime.
+// IssueVoucher issues a voucher that binds a name to a key in gossip. It outlives the certificate by
+// RenewGrace, so that members can verify each other during a long control plane outage.
 func (a *CA) IssueVoucher(role Role, name string, key voucher.Key, certificateEnds time.Time) ([]byte, error) {
 	raw, err := voucher.Issue(a.ReleaseKey(), a.clusterID, role.String()+":"+name, key, certificateEnds.Add(RenewGrace))
 	if err != nil {
@@ -34,17 +34,17 @@ func (a *CA) issueVoucherFor(role Role, name string, der []byte) ([]byte, error)
 	return a.IssueVoucher(role, name, key, leaf.NotAfter)
 }
 
-// NewGossipKey generates the key that signs a control's gossip messages. It exists only in memory.
+// NewGossipKey generates a control node's gossip signing key, which is never stored.
 func NewGossipKey() (crypto.Signer, error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make control's key for gossip: %w", err)
+		return nil, fmt.Errorf("generate the gossip signing key: %w", err)
 	}
 	return private, nil
 }
 
-// GossipVoucher issues the voucher for a control's gossip key. It is valid as long as the authority: an attacker who can steal
-// the key has the key that issues vouchers too.
+// GossipVoucher issues the voucher for a control node's gossip signing key. It lasts as long as the CA,
+// because anyone who can steal that key also has the key that issues vouchers.
 func (a *CA) GossipVoucher(controlName string, public crypto.PublicKey) ([]byte, error) {
 	key, err := voucher.KeyOf(public)
 	if err != nil {

@@ -1,10 +1,8 @@
-// Package keyring decides how a new gossip key replaces the old one without interrupting gossip: the new key is
-// distributed, then used for encryption, then the old key is removed. Each step waits until every connected member has
-// completed the previous one.
+// Package keyring implements uninterrupted key rotation: a new key is distributed, then used, and then the
+// old key is removed. Each step waits until every connected member has completed the previous step.
 //
-// The package is a pure state machine: it has no connections, no clock and no storage, and generates no keys. The
-// caller starts a rotation with [Ring.Begin], checks with [Ring.Pending] which members the next step waits for, and
-// stores the ring that [Ring.Next] returns.
+// The package is a pure state machine, without I/O, clock or key generation. Start a rotation with
+// [Ring.Begin], wait until [Ring.Pending] reports no members, and store the ring that [Ring.Next] returns.
 package keyring
 
 import (
@@ -17,7 +15,7 @@ import (
 	"time"
 )
 
-// MaxKeys is the maximum number of gossip keys. KeyBytes is the length of each.
+// MaxKeys is the maximum number of keys in a ring, and KeyBytes is the key length.
 const (
 	MaxKeys  = 16
 	KeyBytes = 32
@@ -32,7 +30,7 @@ const (
 	Settled Stage = iota
 	// Install means that the last key is new. Every member must accept it for decryption.
 	Install
-	// Use means that the new key is the first. Every member must encrypt with it; the old keys still decrypt.
+	// Use means that the new key is first. Every member must encrypt with it; the old keys still decrypt.
 	Use
 )
 
@@ -47,17 +45,16 @@ func (s Stage) String() string {
 	return "settled"
 }
 
-// Ring is the state that every member must reach: the ordered keys and the stage of their rotation. Rings are replaced,
-// never modified.
+// Ring is the target state for all members: the ordered keys and their rotation stage. Rings are immutable.
 type Ring struct {
-	// Keys are secrets of KeyBytes. The first encrypts, all decrypt.
+	// Keys are secrets of KeyBytes each. The first encrypts; all decrypt.
 	Keys  [][]byte
 	Stage Stage
-	// Since is when the stage began; zero for the cluster's first keys.
+	// Since is when the stage started. It is zero for the cluster's initial keys.
 	Since time.Time
 }
 
-// Check reports why a ring is not valid.
+// Check returns an error if the ring is invalid.
 func (r Ring) Check() error {
 	if len(r.Keys) == 0 || len(r.Keys) > MaxKeys {
 		return fmt.Errorf("there must be 1 to %d gossip keys, not %d", MaxKeys, len(r.Keys))
@@ -72,7 +69,7 @@ func (r Ring) Check() error {
 	}
 	switch {
 	case r.Stage > Use:
-		return fmt.Errorf("a gossip key rotation has no stage %d", r.Stage)
+		return fmt.Errorf("unknown key rotation stage %d", r.Stage)
 	case r.Stage != Settled && len(r.Keys) < 2:
 		return errors.New("a gossip key rotation needs an old and a new key")
 	}
@@ -85,7 +82,7 @@ func (r Ring) Digest() []byte {
 	return sum[:]
 }
 
-// KeyID returns the start of a key's SHA-256 in hexadecimal. It reveals nothing about the key.
+// KeyID returns a hexadecimal prefix of a key's SHA-256, which is safe to display.
 func KeyID(key []byte) string {
 	sum := sha256.Sum256(key)
 	return hex.EncodeToString(sum[:6])
@@ -94,7 +91,7 @@ func KeyID(key []byte) string {
 // ErrInProgress means that a key rotation is in progress.
 var ErrInProgress = errors.New("a gossip key rotation is already in progress")
 
-// Begin returns the ring that distributes a fresh key. It fails with [ErrInProgress].
+// Begin returns the ring that distributes a fresh key. It returns [ErrInProgress] during a rotation.
 func (r Ring) Begin(fresh []byte, now time.Time) (Ring, error) {
 	if r.Stage != Settled {
 		return Ring{}, ErrInProgress
@@ -103,12 +100,11 @@ func (r Ring) Begin(fresh []byte, now time.Time) (Ring, error) {
 	return next, next.Check()
 }
 
-// ErrNothingToCancel means that there is no new key, or that it is already used for encryption. Then it cannot be removed,
-// because some members still encrypt with it.
-var ErrNothingToCancel = errors.New("there is no new gossip key that is not used yet")
+// ErrNothingToCancel means that there is no new key, or that members may already be encrypting with it.
+var ErrNothingToCancel = errors.New("there is no unused new gossip key")
 
-// Cancel returns the ring without the new key, which no member uses before every member has it. It fails with
-// [ErrNothingToCancel].
+// Cancel returns the ring without the new key. This is safe only in the Install stage, when no member uses
+// the key yet; otherwise it returns [ErrNothingToCancel].
 func (r Ring) Cancel(now time.Time) (Ring, error) {
 	if r.Stage != Install {
 		return Ring{}, ErrNothingToCancel
@@ -117,7 +113,7 @@ func (r Ring) Cancel(now time.Time) (Ring, error) {
 	return Ring{Keys: r.Keys[:last:last], Since: now}, nil
 }
 
-// Next returns the ring of the next stage, or false if there is none.
+// Next returns the ring for the next stage, or false if the ring is settled.
 func (r Ring) Next(now time.Time) (Ring, bool) {
 	switch r.Stage {
 	case Install:
@@ -129,23 +125,23 @@ func (r Ring) Next(now time.Time) (Ring, bool) {
 	return Ring{}, false
 }
 
-// Member is a process that takes part in gossip, as far as this control knows.
+// Member is this control node's view of a process that holds the keys.
 type Member struct {
 	Name string
-	// Control marks a control. The next step always waits for controls: nodes get their keys from them, so a control
-	// that was skipped would distribute keys that no member uses.
+	// Control marks a control node. Rotations never skip control nodes, which would otherwise distribute
+	// outdated keys to their nodes.
 	Control bool
-	// Connected is set if this control has a stream to it.
+	// Connected is set if there is a stream to the member.
 	Connected bool
-	// RecentlyConnected is set for a disconnected member that may still take part in gossip. The next step waits for
+	// RecentlyConnected is set for a disconnected member that may still be gossiping. The next step waits for
 	// it.
 	RecentlyConnected bool
-	// Digest is the digest of the keys that it reported; nil until reported.
+	// Digest is the key digest that the member reported, or nil.
 	Digest []byte
 }
 
-// Pending returns the members that the next step waits for, and those that are skipped because they are away. They get
-// the keys when they return.
+// Pending returns the members that block the next step, and the offline members that are skipped. The latter
+// receive the keys when they reconnect.
 func (r Ring) Pending(members []Member) (pending, away []Member) {
 	want := r.Digest()
 	for _, m := range members {

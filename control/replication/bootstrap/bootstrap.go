@@ -1,9 +1,8 @@
-// Package bootstrap lets several controls that are started by the same command make exactly one cluster. A control without
-// data either finds a cluster and joins it, or is the only one that may create the cluster. DESIGN.md has the rules and why
-// they suffice.
+// Package bootstrap lets control nodes started with the same command form exactly one cluster. A control node
+// without data either joins an existing cluster or is the only one allowed to create it. See ../DESIGN.md for
+// the rules and why they suffice.
 //
-// The package opens no connection and no file: the caller passes in functions for that. Only a control without a cluster uses
-// it.
+// The package does no I/O; the caller supplies functions for that.
 package bootstrap
 
 import (
@@ -19,67 +18,69 @@ import (
 	"time"
 )
 
-// State is what a control has on its disk.
+// State describes a control node's cluster membership on disk.
 type State int32
 
-// The states, in the order in which a control goes through them.
+// The states, in the order in which they occur.
 const (
-	Unknown State = iota // it has not read its disk yet
-	Empty                // it belongs to no cluster
-	Joining              // it is joining a cluster, or its cluster has never been used and has lost its majority
-	Member               // it belongs to a cluster
+	Unknown State = iota // has not read its disk yet
+	Empty                // belongs to no cluster
+	Joining              // is joining, or its cluster lost its quorum before being used
+	Member               // belongs to a cluster
 )
 
-// Peer is the response of one address in a round.
+// Peer is one address's response in a polling round.
 type Peer struct {
 	Address string
-	// Name is the control's name. Instance is random for each process: a control that has lost its disk has another one.
+	// Name is the control node's name. Instance is random per process, so it changes after a restart or disk
+	// loss.
 	Name, Instance string
 	State          State
-	// CAHash is the hash by which a cluster is recognized. Empty: the control does not serve it yet.
+	// CAHash identifies the peer's cluster. It is empty until the peer serves the cluster.
 	CAHash []byte
-	// Err means that the state is unknown. Then only Address is set.
+	// Err is set if the state is unknown. Only Address is then valid.
 	Err error
 }
 
 // Options configure a [Bootstrap].
 type Options struct {
-	// Name and Instance are this control's, as in [Peer].
+	// Name and Instance identify this control node; see [Peer].
 	Name, Instance string
-	// Expect is how many controls, this one included, must respond before one of them creates a cluster.
+	// Expect is the number of control nodes, including this one, that must respond before a cluster is
+	// created.
 	Expect int
-	// JoinOnly: a cluster has issued this control's token, so this control joins that cluster and never creates one.
+	// JoinOnly prevents creating a cluster. Set it if an existing cluster issued the token.
 	JoinOnly bool
-	// Peers requests the state of every address in parallel. It returns after a few seconds at most. It may include this
-	// control.
+	// Peers polls all addresses in parallel and returns within a few seconds. The result may include this
+	// control node.
 	Peers func(ctx context.Context) []Peer
-	// Logger gets each change of what this control waits for.
+	// Logger receives each new reason for waiting.
 	Logger *slog.Logger
 }
 
-// Bootstrap is the search of one control for its cluster. State and Waiting are safe for concurrent use.
+// Bootstrap is one control node's search for its cluster. State and Waiting are safe for concurrent use.
 type Bootstrap struct {
 	options Options
 	state   atomic.Int32
 	waiting atomic.Pointer[string]
 }
 
-// New returns a Bootstrap. Set its state before another control may request it.
+// New returns a Bootstrap. Set its state before peers can query it.
 func New(o Options) *Bootstrap { return &Bootstrap{options: o} }
 
-// State returns what this control reports to the others.
+// State returns the state reported to peers.
 func (b *Bootstrap) State() State { return State(b.state.Load()) }
 
-// Instance returns what identifies this process.
+// Instance returns this process's instance ID.
 func (b *Bootstrap) Instance() string { return b.options.Instance }
 
-// Expect returns how many controls are expected.
+// Expect returns the expected number of control nodes.
 func (b *Bootstrap) Expect() int { return b.options.Expect }
 
-// SetState sets what this control reports to the others. Call it before the disk changes.
+// SetState sets the state reported to peers. Call it before modifying the disk.
 func (b *Bootstrap) SetState(s State) { b.state.Store(int32(s)) }
 
-// Waiting describes what this control waits for. Empty: nothing.
+// Waiting returns the current reason for waiting, or "".
 func (b *Bootstrap) Waiting() string {
 	if text := b.waiting.Load(); text != nil {
 		return *text
@@ -89,16 +90,16 @@ func (b *Bootstrap) Waiting() string {
 
 func (b *Bootstrap) wait(reason string) {
 	if b.Waiting() != reason && reason != "" {
-		b.options.Logger.Info("waiting for the other controls", "reason", reason)
+		b.options.Logger.Info("waiting for the other control nodes", "reason", reason)
 	}
 	b.waiting.Store(&reason)
 }
 
-// roundPause is the pause between two rounds.
+// roundPause is the delay between polling rounds.
 const roundPause = time.Second
 
-// Run returns when this control must create the cluster (create is true) or has joined one. It calls join with each member
-// that it finds, until a call succeeds. It fails only if ctx ends.
+// Run returns once this control node has joined a cluster or must create one. It calls join for each member
+// found until a call succeeds. It fails only if ctx is done.
 func (b *Bootstrap) Run(ctx context.Context, join func(ctx context.Context, member Peer) error) (create bool, err error) {
 	defer b.wait("")
 	for {
@@ -120,8 +121,8 @@ func (b *Bootstrap) Run(ctx context.Context, join func(ctx context.Context, memb
 	}
 }
 
-// join tries the members in turn. Meanwhile this control's state is Joining, not Empty: the cluster may admit it although the
-// response is lost.
+// join tries the members in turn. The state is Joining meanwhile, because the cluster may admit this control
+// node even if the response is lost.
 func (b *Bootstrap) join(ctx context.Context, members []Peer, join func(context.Context, Peer) error) error {
 	b.SetState(Joining)
 	var problems []error
@@ -136,7 +137,8 @@ func (b *Bootstrap) join(ctx context.Context, members []Peer, join func(context.
 	return errors.Join(problems...)
 }
 
-// Abandoned reports whether all expected controls respond and none belongs to a working cluster. Call it in the state Joining.
+// Abandoned reports whether all expected peers respond and none belongs to a working cluster. The state must
+// be Joining.
 func (b *Bootstrap) Abandoned(ctx context.Context) bool { return b.next(ctx).action == abandonJoin }
 
 type action int
@@ -150,12 +152,13 @@ const (
 
 type decision struct {
 	action  action
-	reason  string // of wait
-	members []Peer // of joinCluster
+	reason  string // for wait
+	members []Peer // for joinCluster
 }
 
-// next decides by two rounds. If every control is the same process in the same state in both rounds, these states existed
-// together between the rounds. A single round could combine states of different moments.
+// next returns the next action. Creating or abandoning a cluster takes two rounds: if every peer has the same
+// instance and state in both, those states held simultaneously in between. A single round could mix states
+// from different moments.
 func (b *Bootstrap) next(ctx context.Context) decision {
 	first := b.options.Peers(ctx)
 	d := b.decide(first)
@@ -167,7 +170,7 @@ func (b *Bootstrap) next(ctx context.Context) decision {
 		return again
 	}
 	if !slices.Equal(processes(first), processes(second)) {
-		return decision{reason: "the controls are changing"}
+		return decision{reason: "the control nodes are changing"}
 	}
 	return d
 }
@@ -178,10 +181,10 @@ func processes(peers []Peer) []string {
 		out = append(out, fmt.Sprint(p.Instance, p.State))
 	}
 	slices.Sort(out)
-	return slices.Compact(out) // a control may have several addresses
+	return slices.Compact(out) // a peer may have several addresses
 }
 
-// decide is the rule for one round.
+// decide evaluates a single round.
 func (b *Bootstrap) decide(peers []Peer) decision {
 	o := b.options
 	var members []Peer
@@ -205,7 +208,7 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 			anyJoining = true
 		}
 		if instance, taken := names[p.Name]; taken && instance != p.Instance {
-			missing = append(missing, fmt.Sprintf("two controls have the name %q; give each a --name of its own", p.Name))
+			missing = append(missing, fmt.Sprintf("two control nodes have the name %q; give each a unique --name", p.Name))
 		}
 		names[p.Name] = p.Instance
 	}
@@ -213,21 +216,23 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 	first := slices.Min(keys(names))
 	switch {
 	case len(members) > 0 && slices.ContainsFunc(members, func(m Peer) bool { return !bytes.Equal(m.CAHash, members[0].CAHash) }):
-		return decision{reason: "there are two clusters, and this control cannot know which one to join: move the --data-dir of one of them away"}
+		return decision{reason: "there are two clusters, and this control node cannot tell which to join: " +
+			"move the --data-dir of one of them away"}
 	case len(members) > 0:
 		return decision{action: joinCluster, members: members}
 	case len(missing) > 0:
 		return decision{reason: strings.Join(missing, "; ")}
 	case o.JoinOnly:
-		return decision{reason: "the control token was issued by a cluster, and none of the controls belongs to one. If that cluster is lost, choose another token: openssl rand -hex 32"}
+		return decision{reason: "the control token was issued by a cluster, but no control node belongs to one. " +
+			"If that cluster is lost, choose another token: openssl rand -hex 32"}
 	case len(names) < o.Expect:
-		return decision{reason: fmt.Sprintf("--join leads to %d controls, and --bootstrap-expect is %d", len(names), o.Expect)}
+		return decision{reason: fmt.Sprintf("--join reaches %d control nodes, but --bootstrap-expect is %d", len(names), o.Expect)}
 	case b.State() == Joining:
 		return decision{action: abandonJoin}
 	case anyJoining:
-		return decision{reason: "another control belongs to a cluster that is gone, and is about to leave it"}
+		return decision{reason: "another control node is about to leave a lost cluster"}
 	case first != o.Name:
-		return decision{reason: fmt.Sprintf("%s creates the cluster", first)}
+		return decision{reason: fmt.Sprintf("%s will create the cluster", first)}
 	}
 	return decision{action: createCluster}
 }

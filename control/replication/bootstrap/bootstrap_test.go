@@ -349,7 +349,7 @@ func TestDecide(t *testing.T) {
 		"one member is enough":                             {Empty, []Peer{{Err: errTimeout}, member("c1", "x"), {Err: errTimeout}}, joinCluster, ""},
 		"a member that cannot admit yet":                   {Empty, []Peer{empty("c0"), {Name: "c1", Instance: "i", State: Member}, empty("c2")}, wait, "still starting"},
 		"members of two clusters":                          {Empty, []Peer{member("c1", "x"), member("c2", "y")}, wait, "two clusters"},
-		"two controls with one name":                       {Empty, []Peer{empty("c0"), {Name: "c0", Instance: "other", State: Empty}, empty("c2")}, wait, "--name of its own"},
+		"two controls with one name":                       {Empty, []Peer{empty("c0"), {Name: "c0", Instance: "other", State: Empty}, empty("c2")}, wait, "a unique --name"},
 		"another control joins":                            {Empty, []Peer{empty("c0"), joining, empty("c2")}, wait, "about to leave"},
 		"the cluster that it was joining is gone":          {Joining, []Peer{empty("c0"), joining, empty("c2")}, abandonJoin, ""},
 		"the cluster that it was joining may be elsewhere": {Joining, []Peer{empty("c0"), joining, {Err: errTimeout}}, wait, "timeout"},

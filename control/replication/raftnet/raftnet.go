@@ -1,5 +1,5 @@
-// Package raftnet carries raft's connections between controls: TCP with TLS, where both sides must have a control's
-// certificate. It does not read what they send.
+// Package raftnet is the raft transport between control nodes: TCP with mutual TLS, where both sides must
+// present a control node certificate.
 package raftnet
 
 import (
@@ -21,16 +21,16 @@ import (
 const (
 	// handshakeTimeout bounds a TLS handshake.
 	handshakeTimeout = 5 * time.Second
-	// maxHandshakes bounds the handshakes in progress. A new one above the limit ends the oldest one of the client that has the
-	// most.
+	// maxHandshakes limits concurrent handshakes. At the limit, the busiest client's oldest handshake is
+	// aborted.
 	maxHandshakes = 64
-	// writeBuffer bounds how much of a large entry is in the network's queues. On a slow link, the leader's heartbeats
-	// wait behind it: 160 ms at 1 MB/s, and 320 ms with the kernel's default, of the 400 ms after which the leader is
-	// replaced. In return, one connection transmits only 5 MB/s at a round-trip time of 20 ms.
+	// writeBuffer limits how much of a large entry is queued in the network. On a slow link, heartbeats wait
+	// behind it: 160 ms at 1 MB/s, versus 320 ms with the kernel default, out of a 400 ms heartbeat timeout.
+	// The cost is a limit of 5 MB/s per connection at a 20 ms round-trip time.
 	writeBuffer = 64 << 10
 )
 
-// New returns the network of a store. It listens on address.
+// New returns a store network that listens on address.
 func New(address string, server, client *tls.Config) *store.Network {
 	return &store.Network{
 		Listen: func() (net.Listener, error) {
@@ -61,8 +61,8 @@ func New(address string, server, client *tls.Config) *store.Network {
 	}
 }
 
-// Listener accepts only connections whose TLS handshake is complete. Raft reads from an accepted connection without a
-// deadline, so a client without a certificate must not get that far.
+// Listener returns connections only after their TLS handshake completes. raft reads from accepted connections
+// without a deadline, so unauthenticated clients must never reach it.
 type Listener struct {
 	net.Listener
 	config *tls.Config
@@ -82,7 +82,7 @@ type handshake struct {
 	client netip.Prefix
 }
 
-// conn is an accepted connection. The listener closes it, because raft does not close the connections that it accepted.
+// conn is an accepted connection. The listener tracks and closes it, because raft does not.
 type conn struct {
 	net.Conn
 	listener *Listener
@@ -96,7 +96,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// NewListener accepts connections from l, and closes l when it is closed.
+// NewListener returns a Listener that accepts from l and takes ownership of it.
 func NewListener(l net.Listener, config *tls.Config) *Listener {
 	s := &Listener{
 		Listener: l, config: config, ready: make(chan net.Conn), closed: make(chan struct{}),
@@ -134,7 +134,7 @@ func (l *Listener) accept() {
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
-		case err != nil: // usually there is no free file descriptor
+		case err != nil: // usually out of file descriptors
 			timer := time.NewTimer(50 * time.Millisecond)
 			select {
 			case <-timer.C:
@@ -149,8 +149,8 @@ func (l *Listener) accept() {
 	}
 }
 
-// begin registers a handshake. At the limit it first ends the oldest handshake of the client that has the most. A control is
-// not affected, because its handshake takes only milliseconds.
+// begin registers a handshake, evicting another at the limit. Real peers are unaffected, because their
+// handshakes take milliseconds.
 func (l *Listener) begin(c net.Conn) *handshake {
 	h := &handshake{c, clientOf(c.RemoteAddr())}
 	l.mu.Lock()
@@ -170,8 +170,7 @@ func (l *Listener) end(h *handshake) {
 	l.handshakes = slices.DeleteFunc(l.handshakes, func(other *handshake) bool { return other == h })
 }
 
-// oldestOfBusiest returns the index of the oldest handshake of the client that has the most. Among equals it selects the client
-// whose handshake began first.
+// oldestOfBusiest returns the index of the oldest handshake among the clients with the most handshakes.
 func oldestOfBusiest(all []*handshake) int {
 	counts, most := map[netip.Prefix]int{}, 0
 	for _, h := range all {
@@ -181,7 +180,7 @@ func oldestOfBusiest(all []*handshake) int {
 	return slices.IndexFunc(all, func(h *handshake) bool { return counts[h.client] == most })
 }
 
-// clientOf returns the IPv4 address, or the /64 network of an IPv6 address, because one machine can use all of that network.
+// clientOf returns the IPv4 address or IPv6 /64 prefix of remote. A single machine can use an entire /64.
 func clientOf(remote net.Addr) netip.Prefix {
 	address, err := netip.ParseAddrPort(remote.String())
 	if err != nil {
@@ -203,7 +202,7 @@ func (l *Listener) handshake(h *handshake) {
 	defer cancel()
 	unhook := context.AfterFunc(ctx, func() { plain.Close() })
 	done := make(chan struct{})
-	l.group.Go(func() { // closing the listener ends the handshake
+	l.group.Go(func() { // closing the listener aborts the handshake
 		select {
 		case <-l.closed:
 			cancel()
