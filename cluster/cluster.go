@@ -86,7 +86,7 @@ func New(options Options) (*Cluster, error) {
 		changed:     make(chan struct{}, 1),
 		rejoinNow:   make(chan struct{}, 1),
 		announceNow: make(chan struct{}, 1),
-		roster:      state.NewRoster(keepGone, maxGone),
+		roster:      state.NewRoster(goneRetention, maxGone),
 		peers:       newPeerList(),
 		messages:    newMessageLog(),
 		verifier:    newVerifier(options.Issuers, options.ClusterID),

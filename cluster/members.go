@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// tidyInterval is the interval for expiring old entries from an otherwise unchanged member list.
-	tidyInterval = 30 * time.Second
-	// conflictEvery is the minimum time between logs of the same name conflict. maxConflicts limits the
+	// pruneInterval is the interval for expiring old entries from an otherwise unchanged member list.
+	pruneInterval = 30 * time.Second
+	// conflictLogInterval is the minimum time between logs of the same name conflict. maxConflicts limits the
 	// tracked conflicts.
-	conflictEvery = 10 * time.Minute
-	maxConflicts  = 256
+	conflictLogInterval = 10 * time.Minute
+	maxConflicts        = 256
 )
 
 // watchMembers updates the member and peer lists, and logs changes.
 func (c *Cluster) watchMembers(ctx context.Context, g *gossip.Gossip) {
-	ticker := time.NewTicker(tidyInterval)
+	ticker := time.NewTicker(pruneInterval)
 	defer ticker.Stop()
 	logged := make(map[gossip.Conflict]time.Time)
 	for {
@@ -137,7 +137,7 @@ func (c *Cluster) logChange(change state.Change) {
 
 // logConflict logs a name conflict at most every ten minutes; memberlist reports it with every packet.
 func (c *Cluster) logConflict(logged map[gossip.Conflict]time.Time, conflict gossip.Conflict, now time.Time) {
-	if at, known := logged[conflict]; known && now.Sub(at) < conflictEvery {
+	if at, known := logged[conflict]; known && now.Sub(at) < conflictLogInterval {
 		return
 	}
 	if len(logged) >= maxConflicts {
@@ -153,7 +153,8 @@ func (c *Cluster) logConflict(logged map[gossip.Conflict]time.Time, conflict gos
 		text, advice = "another member has the same name as this one; others may see only one of them: ", "rename one"
 	}
 	if role == state.RoleControl { // control node names are unique within a cluster
-		advice = "if both are running, a control node's data directory was copied and each accepts changes independently; stop the copy"
+		advice = "if both are running, a control node's data directory was copied " +
+			"and each accepts changes independently; stop the copy"
 	}
 	c.options.Logger.Warn(text+advice,
 		"member", name, "role", role.String(), "first", conflict.Holder, "second", conflict.Claimant)

@@ -72,9 +72,9 @@ type Options struct {
 
 const (
 	defaultRejoinInterval = 15 * time.Second
-	// keepGone and maxGone limit the retention time and number of members that died or left.
-	keepGone = time.Hour
-	maxGone  = 4096
+	// goneRetention and maxGone limit the retention time and number of members that died or left.
+	goneRetention = time.Hour
+	maxGone       = 4096
 	// leaveTimeout bounds Stop's attempt to notify peers.
 	leaveTimeout = 4 * time.Second
 	// maxClusterID is in bytes. It is a quarter of memberlist's limit, because every packet contains the ID.

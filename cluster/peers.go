@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// maxPeers limits the remembered peers, and keepPeers is their retention time after they were last seen.
-	maxPeers  = 256
-	keepPeers = 7 * 24 * time.Hour
+	// maxPeers limits the remembered peers, and peerRetention is their retention time after they were last seen.
+	maxPeers      = 256
+	peerRetention = 7 * 24 * time.Hour
 	// peerSaveInterval is the minimum time between writes that only refresh a peer's last-seen time.
 	peerSaveInterval = time.Hour
 	// maxPeersFile limits the file size in bytes. 256 peers need a tenth of it.
@@ -66,7 +66,7 @@ func (r *peerList) observe(m Member, now time.Time) {
 // trim removes expired peers, and the oldest beyond the limit.
 func (r *peerList) trim(now time.Time) {
 	for i, p := range r.list() {
-		if i >= maxPeers || now.Sub(p.Seen) > keepPeers {
+		if i >= maxPeers || now.Sub(p.Seen) > peerRetention {
 			delete(r.peers, p.Name)
 		}
 	}

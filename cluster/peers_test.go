@@ -48,7 +48,7 @@ func TestPeerSeenAgainIsSavedRarely(t *testing.T) {
 func TestPeersAreLimited(t *testing.T) {
 	r := newPeerList()
 	r.observe(member("old", state.Alive), newYear)
-	now := newYear.Add(keepPeers)
+	now := newYear.Add(peerRetention)
 	for i := range maxPeers + 10 {
 		now = now.Add(time.Second)
 		r.observe(member(fmt.Sprint("n", i), state.Alive), now)

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// joinsAtOnce is the number of members to join per round. A large cluster takes minutes to converge
+	// joinsPerRound is the number of members to join per round. A large cluster takes minutes to converge
 	// through one member, but seconds through three.
-	joinsAtOnce = 3
+	joinsPerRound = 3
 	// firstRetry is the initial delay after a round that found no member. It doubles up to the rejoin
 	// interval.
 	firstRetry = 250 * time.Millisecond
@@ -37,7 +37,7 @@ func (c *Cluster) rejoinLoop(ctx context.Context, g *gossip.Gossip, rng *rand.Ra
 	for ctx.Err() == nil {
 		wait := c.options.RejoinInterval
 		if len(found) > 0 {
-			c.join(g, pick(rng, joinsAtOnce, []string{g.Address()}, found, c.aliveAddresses()), &failures)
+			c.join(g, pick(rng, joinsPerRound, []string{g.Address()}, found, c.aliveAddresses()), &failures)
 			found = nil
 		} else if found = c.join(g, c.joinTargets(ctx, g, rng), &failures); len(found) > 0 {
 			wait = min(wait, settleWait)
@@ -95,7 +95,7 @@ func (c *Cluster) joinTargets(ctx context.Context, g *gossip.Gossip, rng *rand.R
 	control, remembered := slices.Clone(c.seeds), c.peers.addresses()
 	c.mu.Unlock()
 	present := append(c.aliveAddresses(), g.Address())
-	return pick(rng, joinsAtOnce, present, resolve(ctx, c.options.Seeds), resolve(ctx, control), remembered)
+	return pick(rng, joinsPerRound, present, resolve(ctx, c.options.Seeds), resolve(ctx, control), remembered)
 }
 
 // join exchanges lists with all targets concurrently and returns those that responded.

@@ -371,7 +371,7 @@ func TestIntruderCannotFillMemory(t *testing.T) {
 func nodeOrigin(name string) Origin { return Origin{Role: RoleNode, Name: name} }
 
 // refuteAndTidy is how long lower sequences are doubted, at most, with a margin.
-const refuteAndTidy = 2*tidyInterval + 15*time.Second
+const refuteAndTidy = 2*pruneInterval + 15*time.Second
 
 // The member's clock was an hour ahead before its restart. The others must still accept its new facts.
 func TestFactsAreAcceptedAfterTheClockWasSetBack(t *testing.T) {

@@ -17,8 +17,8 @@ const (
 	// directly. It suffices unless memberlist's queue lost the message, there are ten or more members, or
 	// there is a single peer, to which it is sent four times.
 	leaveRounds = 2
-	// directAtOnce is the number of concurrent direct notifications.
-	directAtOnce = 3
+	// maxDirectNotifications is the number of concurrent direct notifications.
+	maxDirectNotifications = 3
 )
 
 // Leave announces the final metadata and a graceful departure, and waits until some members are notified or
@@ -60,7 +60,7 @@ func (g *Gossip) announceLeaving(ctx context.Context, metadata []byte) error {
 // notifyDirectly exchanges member lists with a few peers at a time until one exchange succeeds or ctx is
 // done. Shutdown must follow to abort the remaining exchanges.
 func (g *Gossip) notifyDirectly(ctx context.Context) (err error) {
-	for some := range slices.Chunk(g.others(), directAtOnce) {
+	for some := range slices.Chunk(g.others(), maxDirectNotifications) {
 		if err = g.joinAny(ctx, some); err == nil || ctx.Err() != nil {
 			break
 		}

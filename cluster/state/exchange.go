@@ -44,11 +44,11 @@ func DecodeExchange(b []byte) ([]AgedMessage, error) {
 	}
 	var messages []AgedMessage
 	for b = b[1:]; len(b) > 0; {
-		age, rest, err := cutNumber(b, uint64(maxAge.Milliseconds()))
+		age, rest, err := cutUvarint(b, uint64(maxAge.Milliseconds()))
 		if err != nil {
 			return nil, fmt.Errorf("message age: %w", err)
 		}
-		length, rest, err := cutNumber(rest, maxExchangedMessage)
+		length, rest, err := cutUvarint(rest, maxExchangedMessage)
 		if err != nil {
 			return nil, fmt.Errorf("message length: %w", err)
 		}
@@ -61,8 +61,8 @@ func DecodeExchange(b []byte) ([]AgedMessage, error) {
 	return messages, nil
 }
 
-// cutNumber consumes a uvarint of at most max.
-func cutNumber(b []byte, max uint64) (number uint64, rest []byte, err error) {
+// cutUvarint consumes a uvarint of at most max.
+func cutUvarint(b []byte, max uint64) (number uint64, rest []byte, err error) {
 	number, size := binary.Uvarint(b)
 	switch {
 	case size == 0:

@@ -33,9 +33,9 @@ func TestExchangeLimitsAges(t *testing.T) {
 func TestDecodeInvalidExchange(t *testing.T) {
 	valid := AppendExchange(nil, AgedMessage{Message: []byte("message")})
 	for want, b := range map[string][]byte{
-		"empty":                          nil,
-		"version: 1":                     {1},
-		"truncated":                      valid[:len(valid)-1],
+		"empty":                        nil,
+		"version: 1":                   {1},
+		"truncated":                    valid[:len(valid)-1],
 		"message age: truncated":       {exchangeVersion, 0x80},
 		"message age: greater than":    bytes.Join([][]byte{{exchangeVersion}, bytes.Repeat([]byte{0xff}, 11)}, nil),
 		"message length: truncated":    {exchangeVersion, 1},

@@ -101,7 +101,7 @@ func decodeUnsigned(b []byte) (Message, error) {
 		return Message{}, fmt.Errorf("the message has an unknown layout version: %d", b[0])
 	}
 	m := Message{Topic: Topic(b[1]), Sequence: binary.BigEndian.Uint64(b[2:])}
-	origin, rest, err := cutText(b[messageHead:])
+	origin, rest, err := cutString(b[messageHead:])
 	if err != nil {
 		return Message{}, err
 	}
@@ -115,8 +115,8 @@ func decodeUnsigned(b []byte) (Message, error) {
 	return m, m.Check()
 }
 
-// cutText consumes a string with a one-byte length prefix.
-func cutText(b []byte) (text, rest []byte, err error) {
+// cutString consumes a string with a one-byte length prefix.
+func cutString(b []byte) (text, rest []byte, err error) {
 	if len(b) == 0 || len(b)-1 < int(b[0]) {
 		return nil, nil, errTruncated
 	}

@@ -189,13 +189,13 @@ func (r *keyRotation) unavailable() (names []string) {
 	return names
 }
 
-// reportTime is the time a newly started control node may need to report its keys.
-const reportTime = 3 * time.Second
+// reportTimeout is the time a newly started control node may need to report its keys.
+const reportTimeout = 3 * time.Second
 
 // awaitControls waits briefly for every control node to report its keys.
 func (r *keyRotation) awaitControls(ctx context.Context) error {
 	missing := func() bool { return len(r.unavailable()) > 0 }
-	if err := r.presence.Await(ctx, max(reportTime, r.presence.ControlWait()), missing); err != nil {
+	if err := r.presence.Await(ctx, max(reportTimeout, r.presence.ControlWait()), missing); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	return nil
@@ -216,7 +216,8 @@ func (r *keyRotation) Rotate(ctx context.Context) (status KeyStatus, running boo
 		return status, running, err
 	}
 	if err := r.apply(); err != nil {
-		return status, false, fmt.Errorf("the rotation has started and is waiting for this control node, which will retry: %w", err)
+		return status, false, fmt.Errorf("the rotation has started and is waiting for this control node, "+
+			"which will retry: %w", err)
 	}
 	return status, false, nil
 }
@@ -275,7 +276,8 @@ func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 	}
 	if r.apply != nil {
 		if err := r.apply(); err != nil {
-			return r.statusOf(next), fmt.Errorf("the new key is withdrawn, but not yet on this control node, which will retry: %w", err)
+			return r.statusOf(next), fmt.Errorf("the new key is withdrawn, but not yet on this control node, "+
+				"which will retry: %w", err)
 		}
 	}
 	return r.statusOf(next), nil

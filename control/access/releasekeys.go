@@ -40,9 +40,9 @@ type ReleaseKeys struct {
 	applying  sync.Mutex       // held while the local keys are updated from the store
 	gossipKey crypto.PublicKey // this control node's gossip signing key, or nil before it joins; guarded by applying
 
-	// allSign is when all members had applied the step that started at useSince, or zero. Only Advance uses
+	// allAppliedAt is when all members had applied the step that started at stepSince, or zero. Only Advance uses
 	// these.
-	allSign, useSince time.Time
+	allAppliedAt, stepSince time.Time
 }
 
 // NewReleaseKeys returns a ReleaseKeys.
@@ -107,8 +107,8 @@ func (k *ReleaseKeys) Apply() error {
 	return nil
 }
 
-// voucherTime is the time allowed for new vouchers to reach all gossip members before the old key is removed.
-const voucherTime = 3 * time.Second
+// voucherSpreadDelay is the time allowed for new vouchers to reach all gossip members before the old key is removed.
+const voucherSpreadDelay = 3 * time.Second
 
 // ApplyOrLog calls Apply and logs a failure once. The caller retries periodically.
 func (k *ReleaseKeys) ApplyOrLog() {
@@ -123,7 +123,7 @@ func (k *ReleaseKeys) Run(ctx context.Context) { k.run(ctx, k.Advance) }
 func (k *ReleaseKeys) Advance(ctx context.Context) {
 	ring := k.completed()
 	if ring == nil {
-		k.allSign = time.Time{}
+		k.allAppliedAt = time.Time{}
 		return
 	}
 	release, ok := k.rolloutLock.TryAcquire()
@@ -135,10 +135,10 @@ func (k *ReleaseKeys) Advance(ctx context.Context) {
 		if !k.resign(ctx) {
 			return
 		}
-		if k.allSign.IsZero() || !k.useSince.Equal(ring.Since) {
-			k.allSign, k.useSince = time.Now(), ring.Since
+		if k.allAppliedAt.IsZero() || !k.stepSince.Equal(ring.Since) {
+			k.allAppliedAt, k.stepSince = time.Now(), ring.Since
 		}
-		if time.Since(k.allSign) < voucherTime {
+		if time.Since(k.allAppliedAt) < voucherSpreadDelay {
 			return
 		}
 	}

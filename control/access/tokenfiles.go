@@ -72,7 +72,8 @@ func (t *Tokens) quarantineIfCorrupt(path, id string, invalid error) {
 	case known:
 		quarantine(t.options.Logger, path, "its secret does not match token "+id)
 	default:
-		t.options.Logger.Info("a token file in the data directory holds a revoked token; writing a new one", "file", path, "id", id)
+		t.options.Logger.Info("a token file in the data directory holds a revoked token; writing a new one",
+			"file", path, "id", id)
 	}
 }
 

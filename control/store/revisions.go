@@ -99,7 +99,8 @@ func (s *Store) prepare(p *Proposal) (*storev1.CommitRevision, error) {
 		return nil, err
 	}
 	if revision.Digest != p.Bundle.Digest() {
-		return nil, fmt.Errorf("bundle digest %s does not match release digest %s", p.Bundle.Digest().Short(), revision.Digest.Short())
+		return nil, fmt.Errorf("bundle digest %s does not match release digest %s",
+			p.Bundle.Digest().Short(), revision.Digest.Short())
 	}
 	return newCommit(m, p.Document, bundle.Between(active, p.Bundle), s.machine.hasBody)
 }

@@ -282,7 +282,7 @@ func (r *snapshotReader) authority(m *storev1.Authority) error {
 	if err := a.check(); err != nil {
 		return err
 	}
-	if len(r.state.cas) >= maxAuthorities {
+	if len(r.state.cas) >= maxCAs {
 		return errors.New("corrupt snapshot: too many CAs")
 	}
 	r.state.cas = append(r.state.cas, a)

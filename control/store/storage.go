@@ -137,8 +137,8 @@ func (s *storage) GetLog(index uint64, entry *raft.Log) error {
 	return s.disk.GetLog(index, entry)
 }
 
-// keepLarge updates large after entries were stored.
-func (s *storage) keepLarge(entries []*raft.Log) {
+// cacheLarge updates large after entries were stored.
+func (s *storage) cacheLarge(entries []*raft.Log) {
 	for _, entry := range entries {
 		if len(entry.Data) >= largeEntry {
 			s.large.Store(entry)
@@ -227,7 +227,7 @@ func (s *storage) rewritten(entries []*raft.Log) (size int) {
 func (s *storage) StoreLogs(entries []*raft.Log) error {
 	err := s.timed(writeOp, s.rewritten(entries), func() error { return s.disk.StoreLogs(entries) })
 	if err == nil {
-		s.keepLarge(entries)
+		s.cacheLarge(entries)
 		s.recordSuccess()
 		return nil
 	}

@@ -171,7 +171,8 @@ var ErrOutcomeUnknown = errors.New("it is not known whether the change was appli
 // retryable reports whether err indicates a leader change, before or after the command reached the log.
 func retryable(err error) bool {
 	for _, moved := range []error{
-		ErrNotLeader, raft.ErrNotLeader, raft.ErrLeadershipLost, raft.ErrAbortedByRestore, raft.ErrEnqueueTimeout, ErrOutcomeUnknown,
+		ErrNotLeader, raft.ErrNotLeader, raft.ErrLeadershipLost, raft.ErrAbortedByRestore,
+		raft.ErrEnqueueTimeout, ErrOutcomeUnknown,
 	} {
 		if errors.Is(err, moved) {
 			return true

@@ -140,7 +140,8 @@ func LoadContext(path string) (*Context, error) {
 		return nil, fmt.Errorf("the context file %s cannot be read: %w", path, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the context file %s is corrupt: %w; copy admin.yaml from a control node's data directory again", path, err)
+		return nil, fmt.Errorf("the context file %s is corrupt: %w; "+
+			"copy admin.yaml from a control node's data directory again", path, err)
 	}
 	c.Warnings = warnings
 	for _, key := range slices.Sorted(maps.Keys(c.Unknown)) {
