@@ -59,7 +59,7 @@ func newTestNetwork(t *testing.T) *testNetwork {
 	return &testNetwork{t: t, network: gossiptest.NewNetwork(1), log: &logBuffer{}}
 }
 
-// issuer is control's key for vouchers.
+// issuer is the voucher signing key.
 var issuer = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 
 var farFuture = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -207,7 +207,7 @@ func startWithSockets(t *testing.T, options Options) *Cluster {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		// Members that a test started later have stopped just before, so perhaps there is none left to notify.
+		// Members started later have already stopped, so there may be none left to notify.
 		if err := c.Stop(context.Background()); err != nil && !strings.Contains(err.Error(), "connection refused") {
 			t.Error(err)
 		}

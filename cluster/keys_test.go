@@ -53,7 +53,7 @@ func TestKeyRotationKeepsDelivery(t *testing.T) {
 		if countAlive(outsider) != 1 || countAlive(all[0]) != 4 {
 			t.Errorf("a member with only the old key sees %d members, and another one sees %d", countAlive(outsider), countAlive(all[0]))
 		}
-		// The member was disconnected, and gets the new key from control.
+		// The member was disconnected, and gets the new key from a control node.
 		if err := outsider.SetKeys([][]byte{next}); err != nil {
 			t.Fatal(err)
 		}
@@ -72,8 +72,8 @@ func TestSetKeysRejectsInvalidKeys(t *testing.T) {
 	})
 }
 
-// Members of a network with packet loss take each step in random order and at random times. All members must stay alive in all
-// lists.
+// Members of a network with packet loss take each step in random order and at random times. All members must
+// stay alive in all lists.
 func TestKeyRotationLosesNoMember(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		all, _ := startReceivers(w, 10)
@@ -100,8 +100,8 @@ func TestKeyRotationLosesNoMember(t *testing.T) {
 	})
 }
 
-// A member was stopped during a key rotation. It gets the new key shortly after its start. Without a new key, it joins with the
-// stored one after the delay.
+// A member was stopped during a key rotation. It gets the new key shortly after its start. Without a new key,
+// it joins with the stored one after the delay.
 func TestJoinDelayWaitsForNewerKeys(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		a := w.start(1)

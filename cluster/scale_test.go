@@ -12,7 +12,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// The clusters in this file run in fake time, so the results do not depend on the machine. Large ones still take real time.
+// The clusters in this file run in fake time, so the results do not depend on the machine. Large ones still
+// take real time.
 
 // clusterSize returns the number of members: short in the short tier, full otherwise. CLUSTER_SIZE overrides both.
 func clusterSize(t *testing.T, full, short int) int {
@@ -49,7 +50,7 @@ func (w *testNetwork) startMany(n int, change ...func(*Options)) []*Cluster {
 	return all
 }
 
-// trafficPerMember returns what each of n members sends in a second, averaged over a duration.
+// trafficPerMember returns the average per-second traffic of each of n members.
 func (w *testNetwork) trafficPerMember(n int, over time.Duration) (packets, bytes float64) {
 	before := w.network.Traffic()
 	time.Sleep(over)
@@ -58,7 +59,7 @@ func (w *testNetwork) trafficPerMember(n int, over time.Duration) (packets, byte
 	return float64(traffic.Packets) / seconds, float64(traffic.Bytes()) / seconds
 }
 
-// measure returns how long it takes until a condition holds for every member, to a tenth of a second of fake time.
+// measure returns the virtual time, to a tenth of a second, until a condition holds for every member.
 func measure(t *testing.T, within time.Duration, all []*Cluster, what string, holds func(*Cluster) bool) time.Duration {
 	t.Helper()
 	begun := time.Now()
@@ -113,15 +114,15 @@ func TestLargeClusterConverges(t *testing.T) {
 		killed := all[size-1]
 		kill(t, killed)
 		rest := all[:size-1]
-		// 4 s are usual. Members choose at random whom they probe, so it takes over 6 s in one of 200 clusters.
+		// 4 s is typical. Probe targets are random, so one run in 200 takes over 6 s.
 		measure(t, 15*time.Second, rest, "all members report a killed one dead", func(c *Cluster) bool {
 			return findMember(c, killed.options.Name).State == state.Dead
 		})
 	})
 }
 
-// measureChanges changes the facts of n members, one after the other, and measures how long the slowest change takes to reach all. Every
-// member passes a change on to a few random ones. Once in some hundred changes this misses a member, which gets it by a full exchange.
+// measureChanges changes the facts of n members in turn and measures the slowest propagation. Gossip targets
+// are random, so one change in several hundred misses a member and arrives by full exchange.
 func (w *testNetwork) measureChanges(all []*Cluster, n int, rest float64) {
 	w.t.Helper()
 	const over = 5 * time.Second
@@ -158,7 +159,7 @@ func (w *testNetwork) measureChanges(all []*Cluster, n int, rest float64) {
 	}
 }
 
-// measureIdle returns how many bytes a second each member sends while nothing changes.
+// measureIdle returns each member's idle traffic in bytes per second.
 func (w *testNetwork) measureIdle(all []*Cluster) float64 {
 	w.t.Helper()
 	time.Sleep(time.Minute)

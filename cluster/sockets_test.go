@@ -20,7 +20,7 @@ import (
 
 func TestMembersJoinOverSockets(t *testing.T) {
 	first, options := socketOptions(t, "a"), socketOptions(t, "b")
-	// The intervals are long enough for a busy machine: members that take each other for dead do not hear of a leave.
+	// Use intervals long enough for a busy machine; members that consider each other dead miss the leave.
 	first.Timing, options.Timing = gossip.Timing{}, gossip.Timing{}
 	a := startWithSockets(t, first)
 	_, port, err := net.SplitHostPort(a.Address())

@@ -157,7 +157,7 @@ func TestNewerVoucherReplacesOlder(t *testing.T) {
 	})
 }
 
-// n3 misses the change of the issuer. It has no contact to the others until it has a voucher of the new one.
+// n3 misses the issuer change, and is isolated until it has a voucher from the new issuer.
 func TestIssuerOfVouchersIsReplaced(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		a, b, c := w.start(1), w.start(2, seeds(1)), w.start(3, seeds(1))
@@ -294,7 +294,8 @@ func TestReplayedMessageIsIgnoredAndKeepsItsAge(t *testing.T) {
 	})
 }
 
-// A member with a voucher cannot forge messages of another member in a full exchange. The attempt costs one verification.
+// A member with a voucher cannot forge messages of another member in a full exchange. The attempt costs one
+// verification.
 func TestForgedMessagesInExchangeAreCounted(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		box := newReceiver()
@@ -370,7 +371,7 @@ func TestIntruderCannotFillMemory(t *testing.T) {
 
 func nodeOrigin(name string) Origin { return Origin{Role: RoleNode, Name: name} }
 
-// refuteAndTidy is how long lower sequences are doubted, at most, with a margin.
+// refuteAndTidy exceeds the time for which lower sequence numbers are treated as replays.
 const refuteAndTidy = 2*pruneInterval + 15*time.Second
 
 // The member's clock was an hour ahead before its restart. The others must still accept its new facts.

@@ -56,7 +56,7 @@ func TestConnMuxRoutesByFirstByte(t *testing.T) {
 	})
 }
 
-// closedAfter returns how long it takes until the other side closes the connection.
+// closedAfter returns the time until the peer closes the connection.
 func closedAfter(t *testing.T, conn net.Conn) time.Duration {
 	t.Helper()
 	begun := time.Now()

@@ -75,7 +75,7 @@ func TestFirstRoundIsNotInterrupted(t *testing.T) {
 	}
 }
 
-// In a large cluster, members that a first round has reached send first rounds too. These are shorter if few members are left.
+// In a large cluster, relays send first rounds too, shortened if few members remain.
 func TestRelayedMessagesHaveFirstRoundInLargeClusters(t *testing.T) {
 	for members, round := range map[int]int{gossipNodes + 1: 0, gossipNodes + 2: 1, 3 * gossipNodes: 2, 128: gossipNodes} {
 		o := newOutbox()

@@ -61,7 +61,7 @@ func TestOnlyTheLastEventsAreKept(t *testing.T) {
 	}
 }
 
-// The events that a reader gets and the number that it missed always add up, whatever its speed.
+// Received and missed events always add up, regardless of the reader's speed.
 func TestReaderLearnsHowManyEventsItMissed(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		j := New(rapid.IntRange(1, 8).Draw(t, "size"), time.Now)

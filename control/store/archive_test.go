@@ -112,7 +112,7 @@ func TestDamagedArchiveIsReportedAndNeverReturned(t *testing.T) {
 	if _, err := s.Backup("cluster", io.Discard); err == nil {
 		t.Error("a backup was made without revision 1")
 	}
-	mustCommit(t, s, large("four"), "four") // does not need the damaged archive
+	mustCommit(t, s, large("four"), "four") // does not need the corrupt archive
 	if err := file.Truncate(0); err != nil {
 		t.Fatal(err)
 	}
@@ -162,7 +162,7 @@ func TestCommandMayReferenceBodiesOfOldRevisions(t *testing.T) {
 	if err := apply(4, back); err != nil || m.state.active.bundle.Digest() != routes(t, large("one")).Digest() {
 		t.Fatalf("the rollback led to %v", err)
 	}
-	// Refusing a command that another control accepts would create two histories.
+	// Rejecting a command that another replica accepts would fork the history.
 	back = commitOf(t, m.state, routes(t, large("two")), "two")
 	back.GetCommitRevision().Bodies = nil
 	for _, v := range m.state.past {

@@ -49,7 +49,7 @@ func TestAuditEntryIsStoredWithItsWrite(t *testing.T) {
 	check(openIn(t, dir)) // restored from a snapshot
 }
 
-// A control that stops right after the restore has both the restored state and the entry, or neither.
+// A restore and its audit entry are atomic, even if the process stops immediately afterwards.
 func TestAuditEntryOfARestoreIsStoredWithIt(t *testing.T) {
 	dir := t.TempDir()
 	s := openIn(t, dir)

@@ -29,7 +29,7 @@ func textOf(all []Entry) string {
 	return strings.TrimSpace(out.String())
 }
 
-// TestEntriesBehaveLikeAMap compares random writes with a map, and checks that what was read before a write stays the same.
+// TestEntriesBehaveLikeAMap checks random writes against a map, and that writes do not modify earlier reads.
 func TestEntriesBehaveLikeAMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s, want := newState(), map[string]string{}
@@ -196,7 +196,7 @@ func TestFollowerStoresEntriesThroughTheLeader(t *testing.T) {
 	})
 }
 
-// The followers receive a restored state as a snapshot, which one of an older version could not read.
+// Followers receive the restored state as a snapshot, which an older version could not read.
 func TestBackupWithEntriesNeedsUpgradedControls(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		old := openIn(t, t.TempDir())

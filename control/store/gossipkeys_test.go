@@ -42,7 +42,7 @@ func TestGossipKeysReplaceOnlyTheExpectedOnes(t *testing.T) {
 	}
 }
 
-// During an upgrade, some controls still run the older version.
+// During an upgrade, some control nodes still run the older version.
 func TestOlderControlsReadTheLogUntilAGossipKeyChanges(t *testing.T) {
 	version := func(c *storev1.Command) uint32 {
 		data, err := testSeal.encodeCommand(proto.Clone(c).(*storev1.Command))

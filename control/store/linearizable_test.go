@@ -58,7 +58,7 @@ var registerModel = porcupine.Model{
 	DescribeOperation: func(input, output any) string { return fmt.Sprintf("%+v → %+v", input, output) },
 }
 
-// clients call the current leader and record when they called and what it returned.
+// clients call the current leader and record each call's timing and result.
 type clients struct {
 	trio  *trio
 	began time.Time
@@ -79,7 +79,7 @@ func (c *clients) run(ctx context.Context, id int) {
 	}
 }
 
-// do makes one call. While the outcome is unknown, it retries with the same request id, each time with more patience.
+// do makes one call. While the outcome is unknown, it retries with the same request ID and a growing timeout.
 func (c *clients) do(ctx context.Context, id int, in call) (outcome, bool) {
 	called, request := time.Since(c.began).Nanoseconds(), NewRequestID()
 	out, known, timeout := outcome{unknown: true}, false, 2*time.Second
@@ -249,8 +249,8 @@ func checkLinearizable(t *testing.T, clients *clients) {
 	t.Logf("%d calls, %d leaders killed, %d cut off", len(clients.history), kills, cuts)
 }
 
-// hasProgress reports whether a revision was committed since it last returned true. On a slow machine, a large one takes
-// longer than an election.
+// hasProgress reports whether a revision was committed since it last returned true. On a slow machine, a
+// large one takes longer than an election.
 func (c *clients) hasProgress(leader *Store) bool {
 	active := leader.Active()
 	if active == nil || active.Number == c.seen {
@@ -262,7 +262,7 @@ func (c *clients) hasProgress(leader *Store) bool {
 
 func (c *clients) checkAllStored(t *testing.T) {
 	var s *Store
-	testenv.Eventually(t, "a leader has all revisions", func() bool { // one that was cut off may not know yet that it leads no more
+	testenv.Eventually(t, "a leader has all revisions", func() bool { // a partitioned leader may not have stepped down yet
 		s = c.trio.leader()
 		return s.Replica.Sync(t.Context()) == nil
 	})

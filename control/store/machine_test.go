@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestAddressesAreFoundWhileAnEntryIsApplied checks that a large entry does not delay heartbeats, for each of which raft
-// looks up an address.
+// TestAddressesAreFoundWhileAnEntryIsApplied checks that a large entry does not block the address lookups
+// that heartbeats need.
 func TestAddressesAreFoundWhileAnEntryIsApplied(t *testing.T) {
 	m := newMachine(nil, t.TempDir())
 	m.setLoggedServers([]loggedServer{{1, Server{ID: "c1", RaftAddress: "c1:1"}}})

@@ -18,12 +18,12 @@ type fabric struct {
 	listeners map[string]*fabricListener
 	cut       map[string]bool
 	links     map[net.Conn][2]string
-	slow      map[string]*slowLink // by the address that it leads to
+	slow      map[string]*slowLink // by destination address
 }
 
 // slowLink transmits packets of all its connections in turn.
 type slowLink struct {
-	busy      chan struct{} // holds an element during a transmission; a mutex would stop simulated time
+	busy      chan struct{} // semaphore held during a transmission; a mutex would stall virtual time
 	perPacket time.Duration
 }
 
@@ -47,7 +47,7 @@ func (c slowConn) Write(p []byte) (written int, err error) {
 	return written, err
 }
 
-// slowDown limits new connections to an address to so many bytes a second.
+// slowDown limits new connections to an address to rate bytes per second.
 func (f *fabric) slowDown(address string, rate int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -161,9 +161,9 @@ type trio struct {
 	mu     sync.Mutex // guards stores, which forwarding reads
 	stores map[string]*Store
 	dirs   map[string]string
-	// versions of the stores that are opened next; nil: the current ones
+	// versions applies to stores opened later. If nil, the current versions are used.
 	versions *versions
-	sealKey  []byte // of the stores that are opened next; nil: that of testKey
+	sealKey  []byte // for stores opened later; if nil, testKey is used
 }
 
 func (c *trio) key(used bool) ([]byte, error) {

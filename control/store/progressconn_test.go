@@ -76,8 +76,8 @@ func TestLongerDeadlineOfASnapshotIsKept(t *testing.T) {
 	})
 }
 
-// TestLargeRevisionOverSlowLinks commits 2 MB that take twice as long to transmit as a call to another control may. The
-// time is simulated.
+// TestLargeRevisionOverSlowLinks commits 2 MB over links so slow that the transfer takes twice the RPC
+// timeout, in virtual time.
 func TestLargeRevisionOverSlowLinks(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")

@@ -16,7 +16,7 @@ import (
 
 func sealKeyOf(fill byte) []byte { return bytes.Repeat([]byte{fill}, SealKeyBytes) }
 
-// reseal makes a store use the new key alone.
+// reseal switches a store to the new key only.
 func reseal(t *testing.T, s *Store, next, old []byte) {
 	t.Helper()
 	if err := s.Replica.UseSealKeys([][]byte{next, old}); err != nil {
@@ -39,7 +39,7 @@ func reseal(t *testing.T, s *Store, next, old []byte) {
 	}
 }
 
-// checkNothingOld fails the test if a file in the directory has data that a key encrypts.
+// checkNothingOld fails the test if any file in dir contains data encrypted with key.
 func checkNothingOld(t *testing.T, dir string, key []byte) {
 	t.Helper()
 	old, err := newSealKey(key)
@@ -111,7 +111,7 @@ func TestSealKeysAreReplacedOnEveryControlWhileOthersWrite(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// One control after the other encrypts with the new key; every one can write, whichever leads.
+		// The replicas switch to the new key one at a time. All can write, regardless of which leads.
 		for i, name := range names {
 			if err := c.get(name).Replica.UseSealKeys([][]byte{next, old}); err != nil {
 				t.Fatal(err)
@@ -166,7 +166,7 @@ func TestStoredSealKeysSurviveARestartAndAreNotInBackups(t *testing.T) {
 	}
 }
 
-// A control that was away gets a snapshot, which leaves a gap in its log.
+// A replica that was offline receives a snapshot, which leaves a gap in its log.
 func TestControlThatWasAwayReplacesItsSealKey(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {

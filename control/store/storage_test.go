@@ -19,7 +19,7 @@ import (
 // fullDiskFor accepts a term now and then, and entries once reason is nil.
 type fullDiskFor struct {
 	disk
-	reason error // why entries are refused; nil: they are accepted
+	reason error // error for entry writes, or nil
 }
 
 func (d *fullDiskFor) SetUint64([]byte, uint64) error { return nil }
@@ -38,7 +38,7 @@ func TestDiskErrorIsLoggedOnceUntilEntriesAreWritten(t *testing.T) {
 	d := &fullDiskFor{reason: syscall.ENOSPC}
 	s := newStorage(d, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	entries := []*raft.Log{{Type: raft.LogCommand}}
-	for term := range uint64(5) { // as a control does that repeatedly tries to become the leader
+	for term := range uint64(5) { // simulate repeated elections
 		if err := s.SetUint64([]byte(termKey), term+1); err != nil {
 			t.Fatal(err)
 		}
@@ -86,7 +86,7 @@ func TestRaftDoesNotRepeatDiskErrors(t *testing.T) {
 	}
 }
 
-// diskOfRate writes so many bytes a second, and a large entry again with each of the next four, like bolt.
+// diskOfRate writes at a fixed rate and, like bolt, rewrites a large entry with each of the next four.
 type diskOfRate struct {
 	disk
 	rate   int
@@ -129,8 +129,8 @@ func TestLargeEntriesMayTakeLongerOnDisk(t *testing.T) {
 	}
 }
 
-// setAhead returns now as after the wall clock was set an hour ahead. The monotonic clock continues. No function of the
-// package time does this, so it changes the seconds in the first field of time.Time.
+// setAhead returns now with the wall clock an hour ahead and the monotonic clock unchanged. Package time
+// cannot do this, so it modifies the first field of time.Time.
 func setAhead(now time.Time) time.Time {
 	*(*uint64)(unsafe.Pointer(&now)) += 3600 << 30
 	return now
@@ -147,7 +147,7 @@ func (d *checkedDisk) Set([]byte, []byte) error {
 	return nil
 }
 
-// There is no bubble of synctest here, because time has no monotonic clock in one.
+// No synctest bubble, because times in a bubble have no monotonic reading.
 func TestJumpOfTheClockIsNotAHangingDisk(t *testing.T) {
 	if now := time.Now(); setAhead(now).Unix() != now.Unix()+3600 || setAhead(now).Sub(now) != 0 {
 		t.Fatal("time.Time has another layout: adapt setAhead")
@@ -200,7 +200,7 @@ func TestLargeEntryIsReadFromMemoryUntilItIsDeleted(t *testing.T) {
 	if err := s.GetLog(3, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Errorf("the deleted entry: %v", err)
 	}
-	put(3, 10) // of another leader
+	put(3, 10) // from another leader
 	expect(3, 10, false)
 	put(4, largeEntry)
 	put(4, 10)

@@ -253,7 +253,7 @@ func history(t testing.TB, s *Store) []byte {
 	return written(t, s.machine.state)
 }
 
-// A newer control may write such a command while the store runs.
+// A newer control node may write such a command while the store is running.
 func TestUnknownCommandStopsTheMachine(t *testing.T) {
 	s := openIn(t, t.TempDir())
 	mustCommit(t, s, map[string]string{"a": "one"}, "")

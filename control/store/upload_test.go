@@ -44,8 +44,8 @@ func reread(t interface{ Fatal(...any) }, s *state) *state {
 	return out
 }
 
-// TestUploadHasTheResultOfOneCommand cuts the same revision into other parts, sends some of them again, and continues with
-// a snapshot in between.
+// TestUploadHasTheResultOfOneCommand splits a revision at different offsets, resends some parts, and restores
+// from a snapshot midway.
 func TestUploadHasTheResultOfOneCommand(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -136,7 +136,7 @@ func TestOnlyOneUploadIsKept(t *testing.T) {
 	}
 }
 
-// newUploadTrio returns three controls that read uploads.
+// newUploadTrio returns three replicas that support uploads.
 func newUploadTrio(t *testing.T) *trio {
 	c := newTrio(t, "c1", "c2", "c3")
 	c.reportVersions("c1", "c2", "c3")
@@ -170,8 +170,8 @@ func partsInLog(t *testing.T, s *Store) (parts int) {
 	return parts
 }
 
-// beginUpload stores the first parts of a proposal, as a leader that fails during the upload. It returns how many there
-// are in all.
+// beginUpload stores only the first parts of a proposal, like a leader that fails mid-upload. It returns the
+// total number of parts.
 func beginUpload(t *testing.T, s *Store, p Proposal, stored int) (all int) {
 	t.Helper()
 	c, err := s.prepare(&p)
@@ -220,7 +220,7 @@ func TestNewLeaderContinuesAnUpload(t *testing.T) {
 	})
 }
 
-// TestControlJoinsDuringAnUpload lets a control join by a snapshot with the first parts.
+// TestControlJoinsDuringAnUpload joins a replica from a snapshot that contains a partial upload.
 func TestControlJoinsDuringAnUpload(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
@@ -253,7 +253,7 @@ func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
-		c.reportVersions("c1", "c2") // c3 is of 0.1.0
+		c.reportVersions("c1", "c2") // c3 runs 0.1.0
 		c.commit(map[string]string{"a": largeBody("one")}, "one")
 		leader := c.leader()
 		if got := partsInLog(t, leader); got != 0 || leader.Replica.ClusterVersion() >= uploadVersion {
@@ -365,8 +365,8 @@ func TestOneOfConcurrentUploadsSucceeds(t *testing.T) {
 	})
 }
 
-// TestOtherWritesPassALargeRevision uploads an entry of 17 MB, as of a document of 10 MB, over links of 1 MB/s. The time is
-// simulated.
+// TestOtherWritesPassALargeRevision uploads 17 MB, the size of a 10 MB config's revision, over 1 MB/s links
+// in virtual time.
 func TestOtherWritesPassALargeRevision(t *testing.T) {
 	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	testenv.Bubble(t, func(t *testing.T) {

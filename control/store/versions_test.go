@@ -9,7 +9,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// nextVersions is a later program, in which a token needs a newer command.
+// nextVersions simulates a future version in which tokens need a newer command.
 func nextVersions() *versions {
 	v := currentVersions()
 	v.highest++
@@ -30,7 +30,7 @@ func TestEveryActionHasAVersion(t *testing.T) {
 	}
 }
 
-// reportVersions stores what the controls report when they start.
+// reportVersions stores the versions that control nodes report at startup.
 func (c *trio) reportVersions(names ...string) {
 	c.t.Helper()
 	for _, name := range names {
@@ -86,8 +86,8 @@ func TestNewCommandsWaitForTheLastUpgrade(t *testing.T) {
 	})
 }
 
-// TestOldControlReturnsAfterANewCommand starts the old version on a control that was away when a new command was
-// written. It stops, the others go on, and it continues after the upgrade.
+// TestOldControlReturnsAfterANewCommand starts the old version on a replica that missed a newer command. It
+// halts without affecting the others, and resumes after an upgrade.
 func TestOldControlReturnsAfterANewCommand(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
@@ -116,7 +116,7 @@ func TestOldControlReturnsAfterANewCommand(t *testing.T) {
 				t.Fatalf("the old control ends with %v", err)
 			}
 		}
-		// An old record does not stop the functions that are in use.
+		// An outdated record does not disable features already in use.
 		old := c.server("c3", "")
 		for _, server := range c.leader().Replica.Servers() {
 			if server.Name == "c3" {

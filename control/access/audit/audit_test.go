@@ -165,7 +165,7 @@ func TestEntryHasTheCallersCertificate(t *testing.T) {
 			t.Errorf("%.20q: %q, %q, %v", what, got, serial, e.Check())
 		}
 	}
-	for _, what := range []string{"", "revision 3", "node [certificate x]"} { // as older controls write
+	for _, what := range []string{"", "revision 3", "node [certificate x]"} { // as written by older versions
 		if got, serial := (&Entry{What: what}).Certificate(); got != what || serial != "" {
 			t.Errorf("%q: %q, %q", what, got, serial)
 		}

@@ -115,7 +115,7 @@ func TestMissingOrDamagedFileIsReportedAndNotReplaced(t *testing.T) {
 					t.Fatal(err)
 				}
 				_, err := Open(Options{Dir: dir})
-				// The certificate of another cluster does not match the id, which shows first.
+				// Another cluster's certificate is first reported as a cluster ID mismatch.
 				fits := err != nil && (strings.Contains(err.Error(), path) || file == clusterFile && strings.Contains(err.Error(), caFile))
 				if !fits {
 					t.Fatalf("got %v, want an error that names %s", err, path)

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// rotate adds a new authority and returns the old and the new one.
+// rotate adds a new CA and returns both CAs.
 func rotate(t *testing.T, a *CA) (both []Issuer) {
 	t.Helper()
 	old, err := a.Issuers()
@@ -38,7 +38,7 @@ func believing(certificates ...*x509.Certificate) *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, ServerName: ServerName, RootCAs: roots}
 }
 
-// Nodes from before and after the rotation connect, to a control with a certificate from either authority.
+// Nodes enrolled before and after the rotation connect to a control node with a certificate from either CA.
 func TestBothAuthoritiesAreTrustedDuringARotation(t *testing.T) {
 	a := open(t, t.TempDir())
 	server := serverTLS(t, a)
@@ -78,7 +78,7 @@ func TestBothAuthoritiesAreTrustedDuringARotation(t *testing.T) {
 	}
 }
 
-// Tokens are checked as a node does: by the hash of an authority in control's chain.
+// Check tokens as a node does, by the hash of a CA in the server's chain.
 func TestTokensFromBeforeAndAfterARotationWork(t *testing.T) {
 	a := open(t, t.TempDir())
 	before, record, err := a.NewToken(TokenJoin)

@@ -279,7 +279,7 @@ func TestForeignAndMalformedCertificatesAreRejected(t *testing.T) {
 	intruder := issueNode(t, other, "n1")
 	client := nodeClient(a)
 	client.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		return &intruder, nil // ignores the authorities that the server accepts
+		return &intruder, nil // ignores the server's list of acceptable CAs
 	}
 	if _, err := handshake(t, serverTLS(t, a), client); err == nil {
 		t.Error("another cluster's node was let in")

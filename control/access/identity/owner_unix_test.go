@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// pyservectl often runs as root, and the control that the file belongs to does not.
+// pyservectl often runs as root, unlike the control node that owns the file.
 func TestSaveEndpointsKeepsTheOwner(t *testing.T) {
 	testenv.Root(t, "to write a file for another user")
 	path, _ := savedContext(t, open(t, t.TempDir()))

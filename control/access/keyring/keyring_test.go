@@ -115,8 +115,8 @@ func TestInvalidRings(t *testing.T) {
 	}
 }
 
-// TestConnectedMembersAlwaysShareAKey runs rotations among members that follow in any order, disconnect, and return. Two
-// connected members can always decrypt each other's messages.
+// TestConnectedMembersAlwaysShareAKey runs rotations among members that follow in any order, disconnect, and
+// return. Two connected members can always decrypt each other's messages.
 func TestConnectedMembersAlwaysShareAKey(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ring := Ring{Keys: [][]byte{key(0)}}
@@ -171,8 +171,8 @@ func TestConnectedMembersAlwaysShareAKey(t *testing.T) {
 	})
 }
 
-// TestMembersShareAKeyWithALaggingControl runs rotations where nodes get the keys from either of two controls. One
-// control restarts, lags behind and distributes old keys; nodes switch between the controls, so some go back a step.
+// TestMembersShareAKeyWithALaggingControl runs rotations in which nodes switch between two control nodes. One
+// of them restarts, lags and distributes old keys, so some nodes go back a step.
 func TestMembersShareAKeyWithALaggingControl(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const controls, all = 2, 6

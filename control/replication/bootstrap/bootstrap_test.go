@@ -14,8 +14,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// TestOneClusterUnderEveryOrder starts, kills and separates three or five controls at random, some with the loss of their
-// disks. No cluster may be created while another one exists, and in the end all controls must be in one.
+// TestOneClusterUnderEveryOrder randomly starts, kills and partitions three or five control nodes, sometimes
+// wiping their disks. At most one cluster may exist at a time, and all must end up in it.
 func TestOneClusterUnderEveryOrder(t *testing.T) {
 	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	for seed := range uint64(200) {
@@ -25,34 +25,34 @@ func TestOneClusterUnderEveryOrder(t *testing.T) {
 	}
 }
 
-// world is a network of simulated controls. Everything runs in one bubble of fake time; mu is a channel, on which a bubble can
-// wait.
+// world is a network of simulated control nodes in one synctest bubble. mu is a channel so that waiting on it
+// is durably blocking.
 type world struct {
 	t        *testing.T
 	random   *rand.Rand // for the test's own goroutine
-	latency  *rand.Rand // for those of the controls, guarded by mu
+	latency  *rand.Rand // for the control nodes' goroutines; guarded by mu
 	mu       chan struct{}
 	controls []*machine
 	cut      map[[2]int]bool
 	clusters []*simulated
 }
 
-// simulated is a cluster. A voter is a disk: a control that returns without it has no vote.
+// simulated is a cluster. Votes belong to disks, so a control node that loses its disk loses its vote.
 type simulated struct {
-	voters map[int]int // the disk by the control's index
-	used   bool        // it holds something that users made
+	voters map[int]int // disk by control node index
+	used   bool        // contains user data
 }
 
 type machine struct {
 	index     int
-	bootstrap *Bootstrap // nil: the process has never run
+	bootstrap *Bootstrap // nil if the process has never run
 	instance  string
 	kill      context.CancelFunc
 	done      chan struct{}
 	open      bool // the process has opened its store
 	disk      int
-	cluster   *simulated // of the disk; nil: it is empty
-	settled   bool       // of the disk
+	cluster   *simulated // cluster on disk, or nil
+	settled   bool       // stored on disk
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
@@ -120,7 +120,7 @@ func (w *world) String() string {
 	return out.String()
 }
 
-// anyTime is mostly short, so that faults meet the protocol at work, and sometimes an hour.
+// anyTime returns a random delay: usually short, so that faults hit mid-protocol, and sometimes an hour.
 func (w *world) anyTime() (d time.Duration) {
 	w.locked(func() {
 		if d = time.Duration(w.random.IntN(1500)) * time.Millisecond; w.random.IntN(100) == 0 {
@@ -145,7 +145,8 @@ func (w *world) restart(m *machine) {
 	w.start(m)
 }
 
-// mayLose reports whether the cluster survives the loss of this disk, or has never been used. Otherwise a person must decide.
+// mayLose reports whether the cluster is unused or survives the loss of this disk. Otherwise an operator must
+// intervene.
 func (w *world) mayLose(m *machine) bool {
 	if m.cluster == nil || !w.isVoter(m) {
 		return true
@@ -200,7 +201,7 @@ func (w *world) start(m *machine) {
 	}()
 }
 
-// live is what package control does with a Bootstrap. It returns when ctx ends or the control has left its cluster.
+// live simulates package control's use of a Bootstrap, until ctx is done or the cluster is abandoned.
 func (w *world) live(ctx context.Context, m *machine, b *Bootstrap) {
 	if m.cluster == nil {
 		b.SetState(Empty)
@@ -288,7 +289,7 @@ func (w *world) peers(ctx context.Context, from *machine) []Peer {
 	return out
 }
 
-// stateOf is the response of m, or nil.
+// stateOf returns m's response, or nil.
 func (w *world) stateOf(m, from *machine) *Peer {
 	if m.bootstrap == nil || !w.reaches(from, m) {
 		return nil
@@ -314,7 +315,7 @@ func (w *world) join(ctx context.Context, m *machine, member Peer) (err error) {
 		for _, other := range w.controls {
 			if fmt.Sprint("c", other.index) == member.Name && other.open && w.reaches(m, other) && w.hasMajority(other) {
 				admittedTo = other.cluster
-				delete(admittedTo.voters, m.index) // it replaces the control of the same name
+				delete(admittedTo.voters, m.index) // replaces the control node with the same name
 			}
 		}
 	})

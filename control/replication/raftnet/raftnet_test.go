@@ -12,7 +12,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// peerTLS returns the server and client configurations of a control.
+// peerTLS returns a control node's server and client TLS configs.
 func peerTLS(t *testing.T) (server, client *tls.Config) {
 	t.Helper()
 	authority, err := identity.Open(identity.Options{Dir: t.TempDir()})
@@ -62,7 +62,7 @@ func TestBusiestClientLosesItsOldestHandshake(t *testing.T) {
 	add := func(address string) {
 		all = append(all, &handshake{client: clientOf(net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address)))})
 	}
-	add("10.0.0.2:1") // a control, and the oldest of all
+	add("10.0.0.2:1") // a real peer, with the oldest handshake
 	add("[::ffff:10.0.0.2]:2")
 	for _, address := range []string{"[2001:db8::1]:1", "[2001:db8::2]:1", "10.0.0.3:1", "[2001:db8::3]:1", "[2001:db8:0:1::1]:1"} {
 		add(address)
