@@ -67,7 +67,7 @@ func TestProblemsOfDefaultsAreReportedOnce(t *testing.T) {
 		{document("request_headers: {set: {Host: a}}", "{path: /a}", "{path: /b, preserve_host: true}"),
 			"5: server.reverse_proxy[1].preserve_host: cannot be combined with Host in request_headers of server.defaults: write request_headers here too, or delete this key"},
 		{document("request_headers: {set: {A: '{host}'}}", "{path: /a}", "{path: '^/(?P<host>.)', match: regex}"),
-			`5: server.reverse_proxy[1].path: "{host}", which server.defaults uses on line 2: {host} is both a variable and a group of the expression: rename the group`},
+			`5: server.reverse_proxy[1].path: "{host}", which server.defaults uses on line 2: {host} is both a variable and a regex group: rename the group`},
 		{document("sticky: {}", "{path: /a, host: a}", "{path: /b, host: b}", "{path: /c, host: c}"),
 			"2: server.defaults.sticky: warning: the routes on line 4 and line 5 have the same cookie, but different backends, " +
 				"so a client of both routes would lose its backend at each switch: write sticky with another cookie in one of them"},

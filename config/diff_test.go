@@ -32,7 +32,7 @@ func TestDiff(t *testing.T) {
 			"{path: /api, backends: [{host: a}, {host: b}, {host: c, port: 443}]}",
 			"{path: /api, backends: [{host: d, weight: 2, ssl: true, port: 443}, {host: b, weight: 3}, {host: c, port: 443, ssl: true}]}",
 			route + "backends: + d:443 weight 2 ssl\n  backends: b:80 weight 1 → 3\n  backends: c:443 ssl false → true\n  backends: - a:80"},
-		"order of backends": {"{path: /api, backends: [{host: a}, {host: b}]}", "{path: /api, backends: [{host: b}, {host: a}]}", route + "backends: in another order"},
+		"order of backends": {"{path: /api, backends: [{host: a}, {host: b}]}", "{path: /api, backends: [{host: b}, {host: a}]}", route + "backends: reordered"},
 		"options":           {"{path: /api}", "{path: /api, strip_path: false, preserve_host: true}", route + "strip_path: true → false\n  preserve_host: false → true"},
 		"URLs and cookies": {"{path: /api, sticky: {}}", "{path: /api, rewrite_redirects: false, sticky: {same_site: none}, timeouts: {keep_alive: 0s}}",
 			route + "timeouts: keep_alive 1m → 0s\n  rewrite_redirects: true → false\n  sticky: same_site lax → none"},

@@ -47,7 +47,7 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	switch to := s.to.Value; {
 	case r.ErrorCount() > before:
 	case !s.to.IsSet():
-		r.Errorf(v, `to is missing: write the target of the redirect, such as to: "https://example.com{path}"`)
+		r.Errorf(v, `to is missing: write the redirect target, such as to: "https://example.com{path}"`)
 	case len(to) > syntax.MaxRedirectBytes:
 		r.Errorf(s.to.At, "the target has %d bytes: write at most %d", len(to), syntax.MaxRedirectBytes)
 	case backReference.MatchString(to):

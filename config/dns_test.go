@@ -116,7 +116,7 @@ func TestDNSProblems(t *testing.T) {
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}":                             `"text" is not a TSIG key: write the secret in base64, or the whole key as tsig-keygen prints it`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, key: other}}":             `"tsig.key" has "edge": write the same here, or delete the line`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, algorithm: hmac-sha256}}": `"tsig.key" has "hmac-sha512": write the same here, or delete the line`,
-		"{names: [a.example.com], ttl: 0s, hook: true}":                                                                    `"0s" is out of range: write a time from 1s to 24h`,
+		"{names: [a.example.com], ttl: 0s, hook: true}":                                                                    `"0s" is out of range: write a duration from 1s to 24h`,
 	} {
 		_, problems := parse([]byte(dnsDocument(section)), memory(files), today)
 		if len(problems) != 1 || !strings.HasSuffix(problems[0].String(), want) {

@@ -184,7 +184,7 @@ func TestProblemsOfLocations(t *testing.T) {
 		`"~^/v(?P<n>[0-9])": {proxy_pass: "http://b{n}:1"}`:              `"~^/v(?P<n>[0-9])".proxy_pass: "http://b{n}:1" lets the request select the backend: write a location for each`,
 		`"~a": {proxy_pass: "http://b/c"}`:                               `"~a".proxy_pass: the part of the path to replace is ambiguous: begin the expression with ^, or write a group such as (?P<rest>.*) there and {rest} here`,
 		`"/a": {proxy_pass: "http://b/c/../d"}`:                          `"/a".proxy_pass: "/c/../d{rest}": is not a normalized path: write it without . and .. segments, and with percent-encodings`,
-		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`:          `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": {path} is both a variable and a group of the expression: rename the group`,
+		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`:          `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": {path} is both a variable and a regex group: rename the group`,
 		`"/a": {return: OK}`:                                             `"/a".return: "OK" does not begin with a status from 200 to 599: write one such as "200 OK"`,
 		`"/a": {return: 700 x}`:                                          `"/a".return: "700 x" does not begin with a status from 200 to 599: write one such as "200 OK"`,
 		`"/a": {return: 301 Moved Permanently}`:                          `"/a".return: "301 Moved Permanently" has no target for the redirect: write one such as "301 https://example.com/"`,

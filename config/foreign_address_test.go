@@ -14,7 +14,7 @@ func TestAddressKeysOfOtherProxies(t *testing.T) {
 		"url: http://10.0.0.1:8000":             `url` + key + `host and port: "host: 10.0.0.1, port: 8000"`,
 		"proxy_pass: https://user:hunter2@a/":   `proxy_pass` + key + `host and port: "host: a, port: 443, ssl: true"`,
 		"target: a:3000":                        `target` + key + `host and port: "host: a, port: 3000"`,
-		"upstream: http://a:1/v2":               `upstream` + key + `host and port: "host: a, port: 1"; the path "/v2" has no key, and the backend is sent the request's`,
+		"upstream: http://a:1/v2":               `upstream` + key + `host and port: "host: a, port: 1"; the path "/v2" is dropped, because the backend receives the request's path`,
 		"server: '[::1]:80'":                    `server` + key + `host and port: "host: '::1', port: 80"`,
 		"address: localhost:3000":               `address` + key + `host and port: "host: localhost, port: 3000"`,
 		"backend: a:1":                          `backend` + key + `host and port: "host: a, port: 1"`,

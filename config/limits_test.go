@@ -75,7 +75,7 @@ func TestExpressionsLimit(t *testing.T) {
 	for i := range 200 {
 		fmt.Fprintf(&b, "    - {match: regex, path: 'x{999}y{999}z{999}a{999}b{999}c{999}/%d'}\n", i)
 	}
-	const want = ": the expressions up to here have more than 1000000 steps together: write fewer or smaller ones"
+	const want = ": the regexes so far compile to more than 1000000 instructions: use fewer or smaller ones"
 	wantOneProblem(t, []byte(b.String()), nil, want)
 }
 

@@ -129,7 +129,7 @@ func TestConditionProblems(t *testing.T) {
 	long := strings.Repeat("a", 2000)
 	for entry, want := range map[string]string{
 		"methods: []":                                   "methods: the list has no method: write one, or delete methods to match every method",
-		"methods: [get]":                                `methods[0]: "get" is not in upper case, and methods are case-sensitive: write GET`,
+		"methods: [get]":                                `methods[0]: "get" is not uppercase, and methods are case-sensitive: write GET`,
 		"methods: ['G/T']":                              `methods[0]: "G/T" is not a method: write one such as GET`,
 		"methods: [GÉT]":                                `methods[0]: "GÉT" is not a method: write one such as GET`,
 		"methods: [CONNECT]":                            "methods[0]: CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)",

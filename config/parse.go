@@ -82,7 +82,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	}
 	top := value{Node: syntax.Resolve(root)}
 	if syntax.IsNull(top.Node) {
-		r.Errorf(top, "the document is empty: write a server section")
+		r.Errorf(top, "the config is empty: write a server section")
 		return nil, r.Problems()
 	}
 	if !documentSection.Resembles(top.Node) {

@@ -190,7 +190,7 @@ func TestWrongTypes(t *testing.T) {
 		{"server: {host: true}", `1: server.host: "true" is not valid here: write a host name or an IP address`},
 		{"server: {host: }", "1: server.host: the value is missing: write a host name or an IP address, or delete the key"},
 		{"server: {host: {}}", "1: server.host: a mapping is not valid here: write a host name or an IP address"},
-		{"server: {proxy_protocol: 'false'}", `1: server.proxy_protocol: "false" is text: write false, without quotes`},
+		{"server: {proxy_protocol: 'false'}", `1: server.proxy_protocol: "false" is a string: write false without quotes`},
 		{"server: {proxy_protocol: 1}", `1: server.proxy_protocol: "1" is not valid here: write true or false`},
 		{"server: {trusted_proxies: 10.0.0.0/8}", `1: server.trusted_proxies: "10.0.0.0/8" is not valid here: write a list such as [10.0.0.0/8]`},
 		{"server: {reverse_proxy: {path: /}}", `1: server.reverse_proxy: a mapping is not valid here: write a list, in which each route begins with "- "`},

@@ -9,7 +9,7 @@ import (
 
 func TestPoliciesAreToldALineForEachKey(t *testing.T) {
 	const timeouts = "timeouts: connect 5s, response_header 1m, idle 1m, request no limit, websocket_idle 1h, keep_alive 1m"
-	const once = "retries: once, if no part of the response has arrived and the request may be repeated"
+	const once = "retries: once, if the request is safe to repeat and no response has started"
 	for entry, want := range map[string][]string{
 		"port: 1": {timeouts, once},
 		"retries: {attempts: 0}\ntimeouts: {idle: 0s, request: 90s}": {

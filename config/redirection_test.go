@@ -54,8 +54,8 @@ func TestRedirectInstructionProblems(t *testing.T) {
 		"[{old: /new}]":           `[0].old: "old" does not begin with "/": write "/old"`,
 		"[{/old: new}]":           `[0]."/old": "new": the target is not an absolute URL or path: begin with https://, http://, / or {path}`,
 		"[{/old: //example.com}]": `[0]."/old": "//example.com": the target begins with // and has no scheme: write https:// or http://`,
-		"[{/old: }]":              `[0]."/old": the value is missing: write the target of the redirect, such as /old: /new`,
-		"[{/old: /a b}]":          `[0]."/old": "/a b" is not the target of a redirect: write a URL or a path, without spaces`,
+		"[{/old: }]":              `[0]."/old": the value is missing: write the redirect target, such as /old: /new`,
+		"[{/old: /a b}]":          `[0]."/old": "/a b" is not a valid redirect target: write a URL or a path without spaces`,
 		"[/old]":                  `[0]: "/old" is not valid here: write a path and its target, such as /old: /new`,
 		"/old":                    `: "/old" is not valid here: write a list such as [/old: /new]`,
 	} {

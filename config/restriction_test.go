@@ -53,7 +53,7 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 		"http: {admin: {basic_auth: {password: hunter2}}}":                        "http.admin.basic_auth: " + legacy.NoAuthentication,
 		"extensions: [{type: middleware, config: {a: {whitelist: [192.0.2.1]}}}]": "extensions[0].config.a.whitelist: " + noAddressRules,
 		"extensions: [{type: firewall, config: {rules: [a]}}]":                    `extensions[0].type: the cluster does not use the extension "firewall" of PyServe, which restricts access: restrict it on the backend, and delete this`,
-		"locations: {/a: {auth: {type: digest}}}":                                 `locations."/a".auth: PyServe refuses every request without type: basic: write it`,
+		"locations: {/a: {auth: {type: digest}}}":                                 `locations."/a".auth: PyServe rejects every request unless the type is basic: write type: basic`,
 	} {
 		if _, problems := parse([]byte(route+written), nil, today); !strings.HasSuffix(joined(problems), "2: "+want) {
 			t.Errorf("%s: %s", written, joined(problems))
@@ -161,7 +161,7 @@ func TestMissingRestrictionsAreThoseOfEachRoute(t *testing.T) {
 const (
 	noFiles        = "nodes do not serve files: write proxy_pass with the address of a web server"
 	noAddressRules = "the cluster does not use this setting: write ip: {allow: […], deny: […]} below server.defaults, or in its routes, and delete this"
-	noCSRFCheck    = "CSRF tokens stay with the application, which has given them out: let it check them, and delete this"
+	noCSRFCheck    = "nodes do not validate CSRF tokens: validate them in the application, and delete this"
 	noSuchRule     = "nodes do not support this access rule: restrict access on the backend, and delete this"
 	wholeDocument  = "a source file contains only the type and config of its extension"
 )

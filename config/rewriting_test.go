@@ -63,8 +63,8 @@ func TestInvalidTemplates(t *testing.T) {
 		"{pth}":                      `{pth} is not a known variable: did you mean {path}? "{{" is a brace`,
 		"{usr}":                      `{usr} is not a known variable: did you mean {user}? "{{" is a brace`,
 		"{}":                         `{} is not a known variable: write {path}, {host}, {query}, {client_ip}, {user}, {query}, or "{{" for a brace`,
-		"{query}":                    "{query} is both a variable and a group of the expression: rename the group",
-		strings.Repeat("{path}", 17): "the text has more than 16 variables: write fewer",
+		"{query}":                    "{query} is both a variable and a regex group: rename the group",
+		strings.Repeat("{path}", 17): "the template has more than 16 variables: write fewer",
 	} {
 		if _, err := model.ParseTemplate(text, []string{"user", "query"}); err == nil || err.Error() != want {
 			t.Errorf("%s: %v, want %s", text, err, want)
@@ -98,8 +98,8 @@ func TestFieldEditsRefused(t *testing.T) {
 		"request_headers: {set: {A: [b]}}":             at + `request_headers.set.A: a list is not valid here: write a value such as "nosniff"`,
 		"request_headers: {set: {'a b': c}}":           at + `request_headers.set."a b": "a b" is not the name of a header field: write letters, digits and hyphens`,
 		"request_headers: {set: {A: b, a: c}}":         at + "request_headers.set.a: is listed twice, in two spellings: keep one of them",
-		`request_headers: {set: {A: "b\x9b31m"}}`:      at + `request_headers.set.A: warning: "b\u009b31m" has an invisible character, or one that controls how text is shown: delete it`,
-		`response_headers: {add: {A: ["b\u202e"]}}`:    at + `response_headers.add.A[0]: warning: "b\u202e" has an invisible character, or one that controls how text is shown: delete it`,
+		`request_headers: {set: {A: "b\x9b31m"}}`:      at + `request_headers.set.A: warning: "b\u009b31m" contains an invisible or control character: delete it`,
+		`response_headers: {add: {A: ["b\u202e"]}}`:    at + `response_headers.add.A[0]: warning: "b\u202e" contains an invisible or control character: delete it`,
 		`request_headers: {set: {A: "b\r\nX: c"}}`:     at + `request_headers.set.A: "b\r\nX: c" has a control character, such as a line break: delete it`,
 		"request_headers: {set: {A: ' b'}}":            at + `request_headers.set.A: " b" begins or ends with a space, which headers ignore: delete it`,
 		"request_headers: {set: {A: '{hots}'}}":        at + `request_headers.set.A: "{hots}": {hots} is not a known variable: did you mean {host}? "{{" is a brace`,
@@ -146,9 +146,9 @@ func TestResponseProblems(t *testing.T) {
 		"javascript:alert(1)":        first,
 		"{x}":                        first,
 		"{query}":                    first,
-		"https://":                   "the host after // is missing: write one, or {host} for the host of the request",
-		"https:///x":                 "the host after // is missing: write one, or {host} for the host of the request",
-		"https://{path}":             "the host after // is missing: write one, or {host} for the host of the request",
+		"https://":                   "the host after // is missing: write one, or {host} for the request's host",
+		"https:///x":                 "the host after // is missing: write one, or {host} for the request's host",
+		"https://{path}":             "the host after // is missing: write one, or {host} for the request's host",
 		"https://{x}.example.com":    host,
 		"https://example.com{x}":     host,
 		"https://example.com{query}": host,
@@ -158,7 +158,7 @@ func TestResponseProblems(t *testing.T) {
 		wantProblems(t, routeEntry(`{path: "(?P<x>.)", match: regex, redirect: {to: "`+to+`"}}`), nil, at+`redirect.to: "`+to+`": `+why)
 	}
 	for entry, want := range map[string]string{
-		"redirect: {}":                               at + `redirect: to is missing: write the target of the redirect, such as to: "https://example.com{path}"`,
+		"redirect: {}":                               at + `redirect: to is missing: write the redirect target, such as to: "https://example.com{path}"`,
 		"redirect: {to: '/a b'}":                     at + `redirect.to: "/a b" has a character that is not valid in a URL: write it percent-encoded`,
 		`redirect: {to: '/\a'}`:                      at + `redirect.to: "/\\a" has a character that is not valid in a URL: write it percent-encoded`,
 		"redirect: {to: /a, status: 304}":            at + "redirect.status: 304 is not the status of a redirect: write 301, 302, 303, 307 or 308",
@@ -307,11 +307,11 @@ func TestRedundantFieldsOfNginx(t *testing.T) {
 func TestUnsupportedVariablesOfNginx(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].request_headers.set.X-A: "
 	for text, why := range map[string]string{
-		"$http_host":     "write {host} and the port, or, for the Host of requests, preserve_host: true",
-		"$http_x_user":   "the backend is sent it as it came: leave it out",
-		"$server_name":   "write the name itself, or {host} for the one that the client named",
-		"$upstream_addr": "write a text, {path}, {host}, {query} or {client_ip}",
-		"$time_local":    "write a text, {path}, {host}, {query} or {client_ip}",
+		"$http_host":     "write {host} and the port, or preserve_host: true to forward the Host header",
+		"$http_x_user":   "it is forwarded unchanged: omit it",
+		"$server_name":   "write the name, or {host} for the requested host",
+		"$upstream_addr": "write a literal, {path}, {host}, {query} or {client_ip}",
+		"$time_local":    "write a literal, {path}, {host}, {query} or {client_ip}",
 	} {
 		document := routeEntry("request_headers: {set: {X-A: secret" + text + "}}")
 		wantProblems(t, document, nil, at+"warning: "+text+" of nginx is not supported, so it is literal text: "+why)

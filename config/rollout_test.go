@@ -34,7 +34,7 @@ func TestRolloutProblems(t *testing.T) {
 		"{waves: [101%]}":        `"101%" is not the size of a wave`,
 		"{waves: [1, 50%, 10%]}": "10% follows 50%: write each wave larger than the one before",
 		"{waves: []}":            "the list is empty: write the size of each wave, or delete the key",
-		"{max_wait: 1s}":         `"1s" is out of range: write a time from 10s to 24h`,
+		"{max_wait: 1s}":         `"1s" is out of range: write a duration from 10s to 24h`,
 	} {
 		_, problems := Parse([]byte(rolloutDocument(section)), nil)
 		if len(problems) != 1 || !strings.Contains(problems[0].Message, want) {

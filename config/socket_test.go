@@ -33,7 +33,7 @@ func TestUnixSocketProblems(t *testing.T) {
 		"port: 80\nhost: 'unix:/run/a.sock'": "port: a Unix socket has no port: delete port",
 		"host: 'unix:run/a.sock'":            `host: "unix:run/a.sock" has no absolute path: write one such as unix:/run/app.sock`,
 		"host: 'unix:///run/a.sock'":         `host: "unix:///run/a.sock" is not a plain path: write "unix:/run/a.sock"`,
-		"host: 'unix:/'":                     "host: the path is that of a directory: write one such as unix:/run/app.sock",
+		"host: 'unix:/'":                     "host: the path is a directory: write a socket path such as unix:/run/app.sock",
 		"host: /run/a.sock":                  `host: "/run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
 		"host: 'unix//run/a.sock'":           `host: "unix//run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
 		"host: 'http://unix:/run/a.sock:/'":  `host: "http://unix:/run/a.sock:/" is not a host: write "unix:/run/a.sock" for the Unix socket`,

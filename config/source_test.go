@@ -33,7 +33,7 @@ func TestProblemsOfASourceFile(t *testing.T) {
 		location + `"/a": {proxypass: "http://b"}`: `./routes.yaml:4: config.regex_locations."/a".proxypass: unknown key: did you mean proxy_pass?`,
 		location + `"/a": {return: 1}`:             `./routes.yaml:4: config.regex_locations."/a".return: "1" does not begin with a status from 200 to 599: write one such as "200 OK"`,
 		location + `"/web/": {return: 200}`:        `./routes.yaml:4: config.regex_locations."/web/": in PyServe, this location comes before the route on line 1, which would get its requests here: write that route as a location, or delete it`,
-		"type: routing\nsource: ./routes.yaml\n":   "./routes.yaml:2: source: does not belong here: a source file cannot name another one: write the content of that file here",
+		"type: routing\nsource: ./routes.yaml\n":   "./routes.yaml:2: source: does not belong here: source files cannot be nested: inline that file's content",
 		"type: routing\nregex_locations: {}\n":     "./routes.yaml:2: regex_locations: does not belong here: write it below config",
 		"type: routing\nextensions: []\n":          "./routes.yaml:2: extensions: does not belong here: " + wholeDocument,
 		"config: {}":                               "warning: ./routes.yaml:1: has no type: write type: routing",

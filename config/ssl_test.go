@@ -59,7 +59,7 @@ func TestCertificateProblems(t *testing.T) {
 		"both missing":  {nil, nil, []string{certAt + `"./ssl/cert.pem" cannot be read: file does not exist`, keyAt + `"./ssl/key.pem" cannot be read: file does not exist`}},
 		"no PEM":        {[]byte("x"), key, []string{certAt + `"./ssl/cert.pem" contains no certificate in PEM format, which begins with -----BEGIN CERTIFICATE-----`}},
 		"broken":        {broken, key, []string{certAt + `certificate 1 in "./ssl/cert.pem" cannot be read: malformed certificate`}},
-		"swapped":       {key, cert, []string{certAt + `"./ssl/cert.pem" contains a private key, not a certificate: write the name of the certificate's file`, keyAt + `"./ssl/key.pem" contains a certificate, not a private key: write the name of the key's file`}},
+		"swapped":       {key, cert, []string{certAt + `"./ssl/cert.pem" contains a private key, not a certificate: write the certificate file's name`, keyAt + `"./ssl/key.pem" contains a certificate, not a private key: write the key file's name`}},
 		"another's key": {cert, otherKey, []string{keyAt + `"./ssl/key.pem" is not the key of the certificate in "./ssl/cert.pem": write the names of a matching pair`}},
 		"locked key":    {cert, locked, []string{keyAt + `the key in "./ssl/key.pem" is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)`}},
 		"nonsense key":  {cert, nonsense, []string{keyAt + `the key in "./ssl/key.pem" has an unknown format: write a PKCS #8, PKCS #1 or SEC 1 key in PEM`}},
@@ -142,7 +142,7 @@ func TestBackendTLSProblems(t *testing.T) {
 	for written, want := range map[string]string{
 		"port: 443, ssl: true, tls: {cert_file: ./ssl/cert.pem}":                     at + ": a client certificate needs its private key: write both cert_file and key_file, or neither",
 		"port: 443, ssl: true, tls: {ca_file: ./none.pem}":                           at + `.ca_file: "./none.pem" cannot be read: file does not exist`,
-		"port: 443, ssl: true, tls: {ca_file: ./ssl/key.pem}":                        at + `.ca_file: "./ssl/key.pem" contains a private key, not a certificate: write the name of the certificate's file`,
+		"port: 443, ssl: true, tls: {ca_file: ./ssl/key.pem}":                        at + `.ca_file: "./ssl/key.pem" contains a private key, not a certificate: write the certificate file's name`,
 		"port: 443, ssl: true, tls: {server_name: 'a:443'}":                          at + `.server_name: "a:443" is more than a host: write a`,
 		"port: 443, ssl: true, tls: {ca_file: ./ca.pem, insecure_skip_verify: true}": at + ".ca_file: warning: is not used: insecure_skip_verify is true",
 		"tls: {ca_file: ./ca.pem}":                                                   at + ": warning: is not used: no backend of this route has ssl: true",

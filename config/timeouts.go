@@ -63,7 +63,7 @@ func (r timeoutsDecoder) timeLimit(v value, into *time.Duration) {
 	switch {
 	case !ok:
 	case d > 0 && d < model.MinTimeout:
-		r.Errorf(v, "%s is out of range: write a time from %s to %s, or 0s for no limit", quote(v.Node.Value), visible.Duration(model.MinTimeout), visible.Duration(model.MaxTimeout))
+		r.Errorf(v, "%s is out of range: write a duration from %s to %s, or 0s for no limit", quote(v.Node.Value), visible.Duration(model.MinTimeout), visible.Duration(model.MaxTimeout))
 	default:
 		*into = d
 	}

@@ -23,10 +23,10 @@ func TestDurations(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].timeouts.request: "
 	for written, want := range map[string]string{
 		"500":            `500 has no unit: write "500s" for seconds (ms, s, m and h are known)`,
-		"5M":             `"5M" is not a time: write a number and its unit (ms, s, m or h), such as "5s"`,
-		"1:30":           `"1:30" is not a time: write a number and its unit (ms, s, m or h), such as "5s"`,
-		"5 weeks":        `"5 weeks" is not a time: write a number and its unit (ms, s, m or h), such as "5s"`,
-		"999999999 days": `"999999999 days" is out of range: write a time from 0s to 8784h`,
+		"5M":             `"5M" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
+		"1:30":           `"1:30" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
+		"5 weeks":        `"5 weeks" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
+		"999999999 days": `"999999999 days" is out of range: write a duration from 0s to 8784h`,
 	} {
 		wantProblems(t, routeEntry("timeouts: {request: "+written+"}"), nil, at+want)
 	}

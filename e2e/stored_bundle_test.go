@@ -76,7 +76,7 @@ func TestDamagedBundleIsSkipped(t *testing.T) {
 	c.start(n)
 	c.ready(n)
 	n.logs(t, "skipped a bundle on disk")
-	n.logs(t, "its checksum does not match")
+	n.logs(t, "checksum mismatch")
 	get(t, client, "http://"+n.listen+"/old/x").received(t)
 
 	c.restartControl()

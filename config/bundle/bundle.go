@@ -58,7 +58,7 @@ func (d Digest) Short() string {
 // ParseDigest converts 32 raw bytes to a Digest.
 func ParseDigest(raw []byte) (Digest, error) {
 	if len(raw) != len(Digest{}) {
-		return Digest{}, fmt.Errorf("a digest has %d bytes, got %d", len(Digest{}), len(raw))
+		return Digest{}, fmt.Errorf("digest must be %d bytes, got %d", len(Digest{}), len(raw))
 	}
 	return Digest(raw), nil
 }
@@ -108,7 +108,7 @@ func New(resources []Resource) (*Bundle, error) {
 // newSorted is like New, but sorts and retains the slice.
 func newSorted(resources []Resource) (*Bundle, error) {
 	if len(resources) > MaxResources {
-		return nil, fmt.Errorf("a bundle holds at most %d resources, got %d", MaxResources, len(resources))
+		return nil, fmt.Errorf("bundle exceeds %d resources: got %d", MaxResources, len(resources))
 	}
 	b := &Bundle{resources: resources, sums: make([]sum, len(resources))}
 	var pace Pace
@@ -122,10 +122,10 @@ func newSorted(resources []Resource) (*Bundle, error) {
 	for i, r := range b.resources {
 		pace.Step()
 		if i > 0 && b.resources[i-1].Key == r.Key {
-			return nil, fmt.Errorf("the bundle holds two resources %s %q", r.Kind, r.Name)
+			return nil, fmt.Errorf("duplicate resource %s %q in bundle", r.Kind, r.Name)
 		}
 		if len(r.Name) > MaxNameBytes || len(r.Kind) > 64 {
-			return nil, fmt.Errorf("the name of a resource of kind %.64q is longer than %d bytes", r.Kind, MaxNameBytes)
+			return nil, fmt.Errorf("name of %.64q resource exceeds %d bytes", r.Kind, MaxNameBytes)
 		}
 		b.sums[i] = sha256.Sum256(r.Body)
 	}
@@ -138,14 +138,14 @@ func newSorted(resources []Resource) (*Bundle, error) {
 // finish checks the bundle-wide limits and computes the digest. The resources must be sorted.
 func (b *Bundle) finish() error {
 	if len(b.resources) > MaxResources {
-		return fmt.Errorf("a bundle holds at most %d resources, got %d", MaxResources, len(b.resources))
+		return fmt.Errorf("bundle exceeds %d resources: got %d", MaxResources, len(b.resources))
 	}
 	total := 0
 	var pace Pace
 	for _, r := range b.resources {
 		pace.Step()
 		if total += len(r.Body); total > MaxBytes {
-			return fmt.Errorf("the bodies of a bundle hold at most %d MiB", MaxBytes>>20)
+			return fmt.Errorf("bundle exceeds %d MiB", MaxBytes>>20)
 		}
 	}
 	b.digest = b.manifestDigest()
@@ -301,7 +301,7 @@ func (b *Bundle) Decode() (*model.Resources, error) {
 		}
 	}
 	if r.Listener = listeners[model.ListenerName]; r.Listener == nil {
-		return nil, errors.New("the bundle holds no main listener")
+		return nil, errors.New("the bundle has no main listener")
 	}
 	if delete(listeners, model.ListenerName); len(listeners) > 0 {
 		r.FurtherListeners = listeners

@@ -7,7 +7,7 @@ import (
 )
 
 // ErrWrongBase means that a delta has a different base. The sender must send the full bundle.
-var ErrWrongBase = errors.New("the delta is against another bundle")
+var ErrWrongBase = errors.New("delta base mismatch")
 
 // Delta transforms a base bundle into a target. If Base is zero, it contains the full target.
 type Delta struct {
@@ -57,7 +57,7 @@ func (b *Bundle) compareAt(i int, other *Bundle, j int) int {
 func (d Delta) Apply(base *Bundle) (*Bundle, error) {
 	if d.Base == (Digest{}) {
 		if len(d.Removed) > 0 {
-			return nil, fmt.Errorf("a whole bundle removes nothing, this one removes %d resources", len(d.Removed))
+			return nil, fmt.Errorf("delta without a base removes %d resources", len(d.Removed))
 		}
 		return New(d.Upserted)
 	}
@@ -147,7 +147,7 @@ func (b *Bundle) merge(upserted *Bundle, removed []Key) (*Bundle, error) {
 		i++
 	}
 	if len(removed) > 0 {
-		return nil, fmt.Errorf("the delta removes %s %.200q, which its base does not hold", removed[0].Kind, removed[0].Name)
+		return nil, fmt.Errorf("the delta removes %s %.200q, which is not in its base", removed[0].Kind, removed[0].Name)
 	}
 	if err := m.finish(); err != nil {
 		return nil, err

@@ -28,12 +28,12 @@ func TestInvalidDeltaIsRefused(t *testing.T) {
 		delta Delta
 		want  string
 	}{
-		"it removes what sorts before all":  {removed("/a"), `"/a", which its base does not hold`},
-		"it removes what sorts between two": {removed("/b", "/c"), `"/c", which its base does not hold`},
-		"it removes what sorts after all":   {removed("/d", "/e"), `"/e", which its base does not hold`},
-		"it removes one twice":              {removed("/b", "/b"), `"/b", which its base does not hold`},
-		"it brings one twice":               {Delta{Base: base.Digest(), Upserted: []Resource{route("/x", "1"), route("/x", "2")}}, "two resources"},
-		"it brings a name that is too long": {Delta{Base: base.Digest(), Upserted: []Resource{route(strings.Repeat("x", MaxNameBytes+1), "")}}, "longer than"},
+		"it removes what sorts before all":  {removed("/a"), `"/a", which is not in its base`},
+		"it removes what sorts between two": {removed("/b", "/c"), `"/c", which is not in its base`},
+		"it removes what sorts after all":   {removed("/d", "/e"), `"/e", which is not in its base`},
+		"it removes one twice":              {removed("/b", "/b"), `"/b", which is not in its base`},
+		"it brings one twice":               {Delta{Base: base.Digest(), Upserted: []Resource{route("/x", "1"), route("/x", "2")}}, "duplicate resource"},
+		"it brings a name that is too long": {Delta{Base: base.Digest(), Upserted: []Resource{route(strings.Repeat("x", MaxNameBytes+1), "")}}, "exceeds 65536 bytes"},
 	} {
 		if _, err := test.delta.Apply(base); err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: %v, want %q", name, err, test.want)
@@ -49,7 +49,7 @@ func TestLimitsApplyToTheResultOfADelta(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := Delta{Base: base.Digest(), Upserted: []Resource{{Key{model.KindPool, "b"}, make([]byte, half)}}}
-	if _, err := d.Apply(base); err == nil || !strings.Contains(err.Error(), "at most 256 MiB") {
+	if _, err := d.Apply(base); err == nil || !strings.Contains(err.Error(), "bundle exceeds 256 MiB") {
 		t.Errorf("two halves that are too large together: %v", err)
 	}
 	d.Removed = []Key{{model.KindPool, "a"}}

@@ -35,11 +35,11 @@ func openDirectory(path string, disk fsOps) (*Directory, error) {
 	// If the directory cannot be created, there is nothing to load, and Stage reports the error.
 	err := os.MkdirAll(path, 0o700)
 	if err != nil && !errors.Is(err, syscall.EROFS) && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("make the bundle directory: %w", err)
+		return nil, fmt.Errorf("create the bundle directory: %w", err)
 	}
 	left, err := filepath.Glob(filepath.Join(path, temporaryPattern))
 	if err != nil {
-		return nil, fmt.Errorf("look for temporary files: %w", err)
+		return nil, fmt.Errorf("list temporary files: %w", err)
 	}
 	for _, file := range left {
 		disk.remove(file) // best effort: a node must start even from a read-only disk
@@ -246,7 +246,7 @@ func (d *Directory) read(name string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	if info.Size() > limit {
-		return nil, fmt.Errorf("%d bytes are more than such a file has", info.Size())
+		return nil, fmt.Errorf("file too large: %d bytes", info.Size())
 	}
 	return os.ReadFile(path)
 }

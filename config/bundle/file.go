@@ -79,14 +79,14 @@ func unseal(magic string, data []byte) (*reader, error) {
 		if err := checkVersion(magic, data); err != nil {
 			return nil, err
 		}
-		return nil, errors.New("not a file of this kind and version, or damaged at its beginning")
+		return nil, errors.New("unknown file type or corrupt header")
 	}
 	if len(body) < sha256.Size {
-		return nil, errors.New("the file is cut short")
+		return nil, errors.New("the file is truncated")
 	}
 	end := len(data) - sha256.Size
 	if checksum(data[:end]) != sum(data[end:]) {
-		return nil, errors.New("the file is damaged: its checksum does not match")
+		return nil, errors.New("the file is corrupt: checksum mismatch")
 	}
 	return &reader{rest: body[:len(body)-sha256.Size]}, nil
 }
@@ -155,7 +155,7 @@ func (r *reader) uvarint(limit uint64) uint64 {
 func (r *reader) bytes(limit uint64) []byte {
 	n := r.uvarint(limit)
 	if r.err == nil && n > uint64(len(r.rest)) {
-		r.err = errors.New("the file is malformed: a field is cut short")
+		r.err = errors.New("the file is malformed: a field is truncated")
 	}
 	if r.err != nil {
 		return nil
@@ -168,7 +168,7 @@ func (r *reader) bytes(limit uint64) []byte {
 // end returns the first error, or an error if there is trailing data.
 func (r *reader) end() error {
 	if r.err == nil && len(r.rest) > 0 {
-		return fmt.Errorf("the file has %d bytes too many", len(r.rest))
+		return fmt.Errorf("the file has %d trailing bytes", len(r.rest))
 	}
 	return r.err
 }

@@ -34,13 +34,13 @@ type Manifest struct {
 }
 
 // ErrManifest means that a list of entries does not match the expected digest.
-var ErrManifest = errors.New("the manifest is not the one that control signed")
+var ErrManifest = errors.New("the manifest does not match the signed digest")
 
 // NewManifest creates a manifest from sorted entries and retains the slice. It fails if a limit is exceeded,
 // or with [ErrManifest].
 func NewManifest(digest Digest, entries []Entry) (*Manifest, error) {
 	if len(entries) > MaxResources {
-		return nil, fmt.Errorf("a bundle holds at most %d resources, got %d", MaxResources, len(entries))
+		return nil, fmt.Errorf("bundle exceeds %d resources: got %d", MaxResources, len(entries))
 	}
 	// A matching digest also proves that the keys are sorted and unique.
 	b := &Bundle{resources: make([]Resource, len(entries)), sums: make([]Sum, len(entries))}

@@ -13,7 +13,7 @@ import (
 const releaseMagic = "pyserve release 1\n"
 
 // ErrSignature means that the release was not signed by the expected key.
-var ErrSignature = errors.New("the release is not signed by this cluster's control")
+var ErrSignature = errors.New("the release is not signed by this cluster's control node")
 
 // Sign returns a signed release for a bundle digest.
 func Sign(key ed25519.PrivateKey, epoch, revision uint64, digest Digest) *fleetv1.Release {
@@ -35,7 +35,7 @@ func VerifyRelease(keys [][]byte, release *fleetv1.Release) (Digest, error) {
 	message := signed(release.GetEpoch(), release.GetRevision(), digest)
 	for _, key := range keys {
 		if len(key) != ed25519.PublicKeySize {
-			return Digest{}, fmt.Errorf("a release key has %d bytes, this one has %d", ed25519.PublicKeySize, len(key))
+			return Digest{}, fmt.Errorf("release key must be %d bytes, got %d", ed25519.PublicKeySize, len(key))
 		}
 		if ed25519.Verify(key, message, release.GetSignature()) {
 			return digest, nil
@@ -51,7 +51,7 @@ func Verify(keys [][]byte, release *fleetv1.Release, b *Bundle) error {
 		return err
 	}
 	if digest != b.digest {
-		return fmt.Errorf("the bundle's digest is %s, its release says %s", b.digest.Short(), digest.Short())
+		return fmt.Errorf("bundle digest %s does not match release digest %s", b.digest.Short(), digest.Short())
 	}
 	return nil
 }

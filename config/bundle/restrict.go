@@ -71,6 +71,6 @@ func restrict(logger *slog.Logger, path string) error {
 	if err := os.Chmod(path, want); err != nil {
 		return err // contains the path
 	}
-	logger.Warn("a secret file could be read by others; its mode is restricted now", "file", path, "mode", mode.String())
+	logger.Warn("restricted the mode of a secret file that others could read", "file", path, "mode", mode.String())
 	return nil
 }

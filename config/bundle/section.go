@@ -109,7 +109,7 @@ func (b *Bundle) CheckSupported() error {
 		case model.KindRoute, model.KindPool, model.KindCertificate, model.KindListener, model.KindDNS,
 			model.KindRollout, model.KindACME, model.KindFile, model.KindText, model.KindOption:
 		default:
-			return fmt.Errorf("the bundle holds a resource of kind %.64q, %w", r.Kind, model.ErrNewerVersion)
+			return fmt.Errorf("the bundle contains a resource of kind %.64q, %w", r.Kind, model.ErrNewerVersion)
 		}
 	}
 	return nil

@@ -73,11 +73,11 @@ func (d *Directory) SaveTrial(t Trial) error {
 	}
 	file, err := d.writeTemporary(data)
 	if err != nil {
-		return fmt.Errorf("write the mark of a trial: %w", err)
+		return fmt.Errorf("write the trial mark: %w", err)
 	}
 	if err := d.replace(file, trialFile); err != nil {
 		d.fs.remove(file)
-		return fmt.Errorf("write the mark of a trial: %w", err)
+		return fmt.Errorf("write the trial mark: %w", err)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (d *Directory) ClearTrial() error {
 		err = d.fs.sync(d.path)
 	}
 	if err != nil {
-		return fmt.Errorf("remove the mark of a trial: %w", err)
+		return fmt.Errorf("remove the trial mark: %w", err)
 	}
 	return nil
 }

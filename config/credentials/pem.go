@@ -92,7 +92,7 @@ func (b *PEMBlock) decode(body string) {
 	der, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(encoded.String(), "="))
 	switch {
 	case err != nil:
-		b.Problem = "is damaged: copy the file again"
+		b.Problem = "is corrupt: copy the file again"
 	case !b.Encrypted && isTruncated(der):
 		b.Problem = "is truncated: copy the file again"
 	case b.Kind == "TRUSTED CERTIFICATE":
@@ -129,13 +129,13 @@ func DescribeMissing(data []byte, blocks []PEMBlock, wanted, begin string) strin
 	for _, b := range blocks {
 		switch {
 		case b.IsKey():
-			return "contains a private key, not a certificate: write the name of the certificate's file"
+			return "contains a private key, not a certificate: write the certificate file's name"
 		case b.IsCertificate():
-			return "contains a certificate, not a private key: write the name of the key's file"
+			return "contains a certificate, not a private key: write the key file's name"
 		case strings.HasSuffix(b.Kind, "PUBLIC KEY"):
 			return "contains a public key, not a " + wanted + ": write the name of another file"
 		case strings.HasSuffix(b.Kind, "CERTIFICATE REQUEST"):
-			return "contains a certificate request, not a " + wanted + ": write the name of the file that the authority sent back"
+			return "contains a certificate request, not a " + wanted + ": use the certificate file issued by the CA"
 		}
 	}
 	switch {

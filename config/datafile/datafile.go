@@ -21,7 +21,8 @@ type VersionError struct {
 }
 
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("a newer version of PyServe wrote it, in format %d, and this one reads only format %d: start the newer version again", e.Version, e.Known)
+	return fmt.Sprintf("a newer version of PyServe wrote it in format %d, but this version reads only format %d: "+
+		"start the newer version again", e.Version, e.Known)
 }
 
 // Check returns a [VersionError] if version exceeds known. Zero means unversioned.
@@ -44,7 +45,7 @@ func Decode(data []byte, into any, known int) (Unknown, error) {
 		return nil, err
 	}
 	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
-		return nil, errors.New("there is data after the object")
+		return nil, errors.New("unexpected data after the JSON object")
 	}
 	if raw, ok := all["version"]; ok {
 		var version int

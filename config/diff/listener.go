@@ -47,7 +47,7 @@ func certificateDetails(a, b *resourcev1.Certificate) []string {
 	case !bytes.Equal(a.ChainPem, b.ChainPem):
 		return []string{"certificate: changed (" + expiry(b.ChainPem) + ")"}
 	case !bytes.Equal(a.KeyPem, b.KeyPem):
-		return []string{"key: written in another form"} // the same certificate implies the same key
+		return []string{"key: re-encoded"} // the same certificate implies the same key
 	}
 	return nil
 }

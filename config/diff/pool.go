@@ -72,7 +72,7 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 	}
 	details := slices.Concat(added, changed, removed)
 	if details == nil && !slices.Equal(order, stayed) {
-		return []string{"backends: in another order"}
+		return []string{"backends: reordered"}
 	}
 	return details
 }

@@ -19,9 +19,9 @@ type extensionSettings struct {
 var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	Form: "a mapping such as {type: routing, config: {regex_locations: {}}}",
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
-		{Name: "type", Form: "routing", Doc: "other extensions of PyServe are not used and yield a warning, or an error if they restrict access",
+		{Name: "type", Form: "routing", Doc: "other PyServe extensions are ignored with a warning, or rejected if they restrict access",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.kind.Take(v, r.AsText("routing")) }},
-		{Name: "config", Form: "section", Doc: "of type routing: its `regex_locations`",
+		{Name: "config", Form: "section", Doc: "for type routing: the `regex_locations`",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
 				if r.RecordsShape(v, func() syntax.Shape {
 					return syntax.Shape{"anyOf": []syntax.Shape{routingSection.Shape(r), {"type": "object"}}}
@@ -30,7 +30,7 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 				}
 				e.config = syntax.OptionAt(v, v.Where())
 			}},
-		{Name: "source", Form: "file name", Doc: "instead of config: a YAML file with the `type` and `config` of this extension; read next to the document and sent along with it",
+		{Name: "source", Form: "file name", Doc: "instead of `config`: a YAML file with the extension's `type` and `config`, relative to the config file and uploaded with it",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
 				e.source.Take(v, r.AsText("the path of a YAML file"))
 			}},
@@ -39,7 +39,7 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	},
 }
 
-const notSwitchable = "PyServe and the cluster ignore this key: to switch an extension off, delete it"
+const notSwitchable = "PyServe and the cluster ignore this key: to disable an extension, delete it"
 
 var routingSection = syntax.Section[*Decoder, []*Location]{
 	Form: `a mapping such as {regex_locations: {"=/health": {return: "200 OK"}}}`,
@@ -125,7 +125,7 @@ var sourceSection = syntax.Section[*Decoder, extensionSettings]{
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
 		{Name: "type", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.kind.Take(v, r.AsText("routing")) }},
 		{Name: "config", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.config = syntax.OptionAt(v, v.Where()) }},
-		{Name: "source", Use: syntax.Misplaced, Note: "a source file cannot name another one: write the content of that file here"},
+		{Name: "source", Use: syntax.Misplaced, Note: "source files cannot be nested: inline that file's content"},
 		{Name: "regex_locations", Use: syntax.Misplaced, Note: "write it below config"},
 		{Name: "extensions", Use: syntax.Misplaced, Note: wholeDocument},
 		{Name: "server", Use: syntax.Misplaced, Note: wholeDocument},
@@ -147,7 +147,7 @@ func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 		report(e.config.At, "is used instead of source, but PyServe reads only the file: delete one of them")
 		return e.config
 	case e.kind.Value == "routing" && r.Tolerates(WithoutSources):
-		r.Warnf(e.source.At, "%s is not used, because its locations conflict with this document: run pyservectl validate for details", visible.Quote(e.source.Value))
+		r.Warnf(e.source.At, "%s is not used, because its locations conflict with this config: run pyservectl validate for details", visible.Quote(e.source.Value))
 		return syntax.Option[syntax.Value]{}
 	}
 	root := r.sourceTree(e.source)

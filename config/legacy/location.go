@@ -29,11 +29,11 @@ const noFiles = "nodes do not serve files: write proxy_pass with the address of 
 var LocationSection = syntax.Section[*Decoder, Location]{
 	Form: `a mapping such as {proxy_pass: "http://localhost:3000"}`,
 	Keys: []syntax.Key[*Decoder, Location]{
-		{Name: "proxy_pass", Form: "URL", Doc: "the backend; a path in the URL replaces the part that the pattern matched, and may contain groups of the pattern: `http://backend:3000/v{version}/{rest}`",
+		{Name: "proxy_pass", Form: "URL", Doc: "the backend; a path in the URL replaces the matched part and may use the pattern's groups: `http://backend:3000/v{version}/{rest}`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.ProxyPass.Take(v, r.AsText(`a URL such as "http://localhost:3000"`))
 			}},
-		{Name: "return", Form: "status, and a text or the target of a redirect", Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
+		{Name: "return", Form: "status with a text or redirect target", Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.Return.Take(v, r.AsText(`a status and a text such as "200 OK"`))
 			}},
@@ -41,19 +41,19 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Body.Take(v, r.AsText("a text such as OK")) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the type of the response body",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.ContentType.Take(v, r.MediaType) }},
-		{Name: "headers", Form: "list of \"Name: value\"", Doc: "set in the request to the backend; set in the response with `return`, and for fields that only responses have, such as X-Frame-Options; `{group}` is a group of the pattern, `$remote_addr` the client's address",
+		{Name: "headers", Form: "list of \"Name: value\"", Doc: "request headers for the backend; response headers with `return` or if response-only, such as X-Frame-Options; `{group}` is a capture group, `$remote_addr` the client's address",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Headers = r.headerLines(v) }},
-		{Name: "cache_control", Form: "text", Doc: "the Cache-Control of the response",
+		{Name: "cache_control", Form: "text", Doc: "the response's Cache-Control header",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.CacheControl.Take(v, r.AsText("a text such as no-cache"))
 			}},
-		{Name: "timeout", Form: "number of seconds", Doc: "the time limit for the start of the response, and for a transfer without progress",
+		{Name: "timeout", Form: "number of seconds", Doc: "the response header timeout and idle timeout",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Timeout.Take(v, r.seconds) }},
 		{Name: "root", Use: syntax.Unused, Note: noFiles},
 		{Name: "index_file", Use: syntax.Unused, Note: noFiles},
 		{Name: "spa_fallback", Use: syntax.Unused, Note: noFiles},
 		{Name: "exclude_patterns", Use: syntax.Unused, Note: noFiles},
-		{Name: "vibe_serving", Use: syntax.Unused, Note: "nodes do not create pages: write proxy_pass with the address of a server that does"},
+		{Name: "vibe_serving", Use: syntax.Unused, Note: "nodes do not generate pages: write proxy_pass with the address of a server that does"},
 		{Name: "auth", Use: syntax.Misplaced, Note: NoAuthentication},
 		{Name: "auth_basic", Use: syntax.Misplaced, Note: NoAuthentication},
 		{Name: "allow", Use: syntax.Misplaced, Note: noAddressRules},

@@ -48,7 +48,7 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 		}
 		r.Restricting(func() {
 			if auth := r.passwordOf(at, child); auth != nil && r.Tolerates(WithoutPasswords) {
-				r.Restrictf(at, "needs a password, which the version that applied this document did not ask for")
+				r.Restrictf(at, "requires a password, which the version that applied this config did not enforce")
 			} else if auth != nil {
 				*into = append(*into, PasswordLocation{at, path, auth})
 			}
@@ -59,7 +59,7 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 // passwordOf reads a location's auth section. If it is incomplete, the Python server rejects every request.
 func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 	if v.Node.Kind != yaml.MappingNode || !v.Has("auth") {
-		r.Restrictf(at, "PyServe's locations only check passwords: write a route below server.reverse_proxy, or a location below regex_locations of an extension of type routing")
+		r.Restrictf(at, "PyServe's locations only check passwords: write a route below server.reverse_proxy, or a location in a routing extension's regex_locations")
 		return nil
 	}
 	for name, child := range v.Entries() {
@@ -74,11 +74,11 @@ func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 		user, password := s.username.Value, s.password.Value
 		switch {
 		case s.kind.Value != "basic":
-			r.Restrictf(child, "PyServe refuses every request without type: basic: write it")
+			r.Restrictf(child, "PyServe rejects every request unless the type is basic: write type: basic")
 		case user == "" || password == "" || strings.Contains(user, ":"):
 			r.Restrictf(child, "needs a username without a colon, and a password")
 		default:
-			r.Warnf(child, "everyone who can see the configuration can read this password: write a route with auth: {basic: {users_file: htpasswd}}")
+			r.Warnf(child, "this password is visible to anyone who can read the config: write a route with auth: {basic: {users_file: htpasswd}}")
 			file := r.Shared.AddFile(credentials.UserLine(user, password))
 			return &resourcev1.Auth{Method: &resourcev1.Auth_Basic{Basic: &resourcev1.BasicAuth{UsersFile: file, Realm: "Restricted Area"}}}
 		}

@@ -21,7 +21,7 @@ const (
 const (
 	noAddressRules   = "the cluster does not use this setting: write ip: {allow: […], deny: […]} below server.defaults, or in its routes, and delete this"
 	NoAuthentication = "the cluster does not use this setting: write auth below server.defaults, or in its routes, and delete this"
-	noCSRFCheck      = "CSRF tokens stay with the application, which has given them out: let it check them, and delete this"
+	noCSRFCheck      = "nodes do not validate CSRF tokens: validate them in the application, and delete this"
 	noSuchRule       = "nodes do not support this access rule: restrict access on the backend, and delete this"
 )
 

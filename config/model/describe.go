@@ -24,7 +24,7 @@ func FormatErrorPages(p *resourcev1.ErrorPages) string {
 		parts = append(parts, fmt.Sprintf("%s %s #%.8s", statuses, page.GetType(), page.GetText()))
 	}
 	if p.GetBackend() {
-		parts = append(parts, "also for the backend's errors")
+		parts = append(parts, "also for backend errors")
 	}
 	return cmp.Or(strings.Join(parts, ", "), "off")
 }
@@ -125,7 +125,7 @@ func routeOptionText(o *Option, route *resourcev1.Route) (text string, ok bool) 
 		}
 		return strings.Join(parts, ", "), true
 	case o.Name == "retries" && route.GetRetries() == nil:
-		return "once, if no part of the response has arrived and the request may be repeated", true
+		return "once, if the request is safe to repeat and no response has started", true
 	case !o.IsSet(route):
 		return "", false
 	case o.Name == "retries" && route.GetRetries().GetAttempts() == 0:

@@ -91,7 +91,7 @@ func ParseTemplate(text string, groups []string) (Template, error) {
 			return nil, err
 		}
 		if variables++; variables > MaxVariables {
-			return nil, fmt.Errorf("the text has more than %d variables: write fewer", MaxVariables)
+			return nil, fmt.Errorf("the template has more than %d variables: write fewer", MaxVariables)
 		}
 		end()
 		parts, rest = append(parts, part), after
@@ -112,7 +112,7 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 	variable, known := VariableNames[name]
 	switch group := slices.Contains(groups, name); {
 	case known && group && variable.IsReserved():
-		return TemplatePart{}, fmt.Errorf("{%s} is both a variable and a group of the expression: rename the group", name)
+		return TemplatePart{}, fmt.Errorf("{%s} is both a variable and a regex group: rename the group", name)
 	case group:
 		return TemplatePart{Variable: VariableGroup, Group: name}, nil
 	case known:

@@ -36,7 +36,7 @@ func AddressAdvice(name string, v Value) string {
 	}
 	advice := fmt.Sprintf(`unknown key: write host and port: "%s"`, a.keys())
 	if a.Path != "" {
-		advice += fmt.Sprintf("; the path %s has no key, and the backend is sent the request's", visible.Quote(a.Path))
+		advice += fmt.Sprintf("; the path %s is dropped, because the backend receives the request's path", visible.Quote(a.Path))
 	}
 	return advice
 }

@@ -113,7 +113,7 @@ func controlsIn(text string) string {
 	}
 	switch len(escapes) {
 	case 0:
-		return "in double quotes, backslashes make control characters: write single quotes"
+		return "in double quotes, backslashes start escape sequences: write single quotes"
 	case 1:
 		return "in double quotes " + escapes[0] + " is a control character: write single quotes"
 	}

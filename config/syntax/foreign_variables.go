@@ -25,16 +25,16 @@ var NginxTemplates = map[string]string{
 }
 
 const (
-	passesAnyway = "the backend is sent it as it came: leave it out"
-	nameIt       = "write the name itself, or {host} for the one that the client named"
+	passesAnyway = "it is forwarded unchanged: omit it"
+	nameIt       = "write the name, or {host} for the requested host"
 )
 
 // nginxOnly maps unsupported nginx variables to advice. A name ending in "_" is a prefix.
 var nginxOnly = map[string]string{
-	"http_host": "write {host} and the port, or, for the Host of requests, preserve_host: true", "server_name": nameIt, "hostname": nameIt,
+	"http_host": "write {host} and the port, or preserve_host: true to forward the Host header", "server_name": nameIt, "hostname": nameIt,
 	"proxy_host": "write the backend's host itself", "proxy_port": "write the backend's port itself", "server_port": "write the port itself",
-	"proxy_add_x_forwarded_for": "the backend is sent it as X-Forwarded-For: leave it out",
-	"request_id":                "the backend is sent it as X-Request-ID: leave it out",
+	"proxy_add_x_forwarded_for": "it is already sent as X-Forwarded-For: omit it",
+	"request_id":                "it is already sent as X-Request-ID: omit it",
 	"http_":                     passesAnyway, "cookie_": passesAnyway, "arg_": "write {query} for the whole query",
 	"remote_user": "", "remote_port": "", "request": "", "request_method": "", "request_body": "", "request_time": "", "request_length": "",
 	"server_addr": "", "server_protocol": "", "status": "", "time_local": "", "time_iso8601": "", "msec": "", "document_root": "",
@@ -53,5 +53,5 @@ func NginxAdvice(name string) (advice string, ok bool) {
 	for end := len(name); end > 0 && !ok; end = strings.LastIndexByte(name[:end-1], '_') + 1 {
 		advice, ok = nginxOnly[name[:end]]
 	}
-	return cmp.Or(advice, "write a text, {path}, {host}, {query} or {client_ip}"), ok
+	return cmp.Or(advice, "write a literal, {path}, {host}, {query} or {client_ip}"), ok
 }

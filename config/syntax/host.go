@@ -54,7 +54,7 @@ func ParseHost(text string, advise func(Address) string) (string, error) {
 	}
 	if ip, err := netip.ParseAddr(unbracket(text)); err == nil {
 		if ip.Zone() != "" {
-			return "", fmt.Errorf("%s has a zone, which is different on every machine: write the address without %%%s", visible.Quote(text), ip.Zone())
+			return "", fmt.Errorf("%s has a zone, which differs between machines: write the address without %%%s", visible.Quote(text), ip.Zone())
 		}
 		return ip.String(), nil
 	}
@@ -125,7 +125,7 @@ func CheckHostName(name string) error {
 			return errors.New("write at most 63 characters between dots")
 		}
 		if label[0] == '-' || label[len(label)-1] == '-' {
-			return errors.New(`write parts that do not begin or end with "-"`)
+			return errors.New(`write labels that do not start or end with "-"`)
 		}
 		for _, c := range label {
 			if c > 0x7F {
@@ -275,7 +275,7 @@ func (r *Reader) Networks(v Value) ([]netip.Prefix, bool) {
 			return
 		}
 		if out = append(out, network); len(out) == maxNetworks+1 {
-			r.Errorf(item, "the list has more than %d networks: write larger ones", maxNetworks)
+			r.Errorf(item, "the list has more than %d networks: merge them into larger ranges", maxNetworks)
 		}
 	})
 	slices.SortFunc(out, func(a, b netip.Prefix) int {
@@ -301,7 +301,7 @@ func CheckSocket(at string) error {
 	case strings.ContainsFunc(at, func(c rune) bool { return c < ' ' || c == 0x7F }):
 		return fmt.Errorf("%s has a control character: write a path without it", visible.Quote(model.SocketScheme+at))
 	case clean == "/":
-		return errors.New("the path is that of a directory: write one such as unix:/run/app.sock")
+		return errors.New("the path is a directory: write a socket path such as unix:/run/app.sock")
 	case clean != at:
 		return fmt.Errorf("%s is not a plain path: write %s", visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
 	case len(at) > longestSocket:

@@ -15,7 +15,7 @@ func (r *Reader) Token(v Value, form string) (string, bool) {
 		return "", false
 	}
 	if name != "" && !IsToken(name) {
-		r.Errorf(v, "%s is not the name of a header or cookie: write letters, digits, - and _", visible.Quote(name))
+		r.Errorf(v, "%s is not a valid header or cookie name: write letters, digits, - and _", visible.Quote(name))
 		return "", false
 	}
 	if name == "" || len(name) > longest {
@@ -43,7 +43,7 @@ func (r *Reader) MediaType(v Value) (string, bool) {
 // WarnOfInvisible warns about invisible or control characters in a header value.
 func (r *Reader) WarnOfInvisible(v Value, text string) {
 	if !visible.Is(text) {
-		r.Warnf(v, "%s has an invisible character, or one that controls how text is shown: delete it", QuoteUnlessSecret(v, text))
+		r.Warnf(v, "%s contains an invisible or control character: delete it", QuoteUnlessSecret(v, text))
 	}
 }
 
@@ -81,7 +81,7 @@ func (r *Reader) Method(v Value) (string, bool) {
 	case !IsToken(method) || len(method) > longestMethod:
 		r.Errorf(v, "%s is not a method: write one such as GET", visible.Quote(method))
 	case upper != method:
-		r.Errorf(v, "%s is not in upper case, and methods are case-sensitive: write %s", visible.Quote(method), upper)
+		r.Errorf(v, "%s is not uppercase, and methods are case-sensitive: write %s", visible.Quote(method), upper)
 	case method == "CONNECT":
 		r.Errorf(v, "CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)")
 	case strings.ContainsAny(method, "*|!") || method == "ANY" || method == "ALL" || method == "WEBSOCKET":

@@ -38,7 +38,7 @@ func CheckPath(text string, prefix bool) (string, error) {
 		}
 		return "", fmt.Errorf(`%s is a URL: write its path alone, such as "/api"`, visible.Quote(text))
 	case strings.HasPrefix(text, "~"):
-		return "", fmt.Errorf("%s does not begin with \"/\": for a regular expression write match: regex and the expression as path", visible.Quote(text))
+		return "", fmt.Errorf("%s does not begin with \"/\": for a regex, write match: regex and put the regex in path", visible.Quote(text))
 	case text[0] != '/' && hostBefore(text) != "":
 		host := hostBefore(text)
 		return "", fmt.Errorf("%s begins with a host: write hosts: [%s] and path: %s", visible.Quote(text), host, text[len(host):])
@@ -142,9 +142,9 @@ var lookaround = regexp.MustCompile(`\(\?<?[=!]`)
 func checkExpression(text string) (int, error) {
 	switch {
 	case text == "":
-		return 0, errors.New(`the value is missing: write an expression such as "^/v[0-9]+/"`)
+		return 0, errors.New(`the value is missing: write a regex such as "^/v[0-9]+/"`)
 	case len(text) > longestExpression:
-		return 0, fmt.Errorf("the expression has %d bytes: write at most %d", len(text), longestExpression)
+		return 0, fmt.Errorf("the regex has %d bytes: write at most %d", len(text), longestExpression)
 	case strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c == 0x7F }):
 		return 0, fmt.Errorf(`%s has a control character: write it as an escape such as \n`, visible.Quote(text))
 	}
@@ -164,7 +164,7 @@ func checkExpression(text string) (int, error) {
 	}
 	size := expressionSize(parsed)
 	if size > largestExpression {
-		return 0, fmt.Errorf("%s has more than %d steps: write smaller repetitions", visible.Quote(text), largestExpression)
+		return 0, fmt.Errorf("%s compiles to more than %d instructions: use smaller repetitions", visible.Quote(text), largestExpression)
 	}
 	return size, nil
 }
@@ -195,7 +195,7 @@ func (r *Reader) CheckRegex(at Located, text string) bool {
 		return false
 	}
 	if r.expressions += size; r.expressions > largestExpressions && r.expressions-size <= largestExpressions {
-		r.Errorf(at, "the expressions up to here have more than %d steps together: write fewer or smaller ones", largestExpressions)
+		r.Errorf(at, "the regexes so far compile to more than %d instructions: use fewer or smaller ones", largestExpressions)
 		return false
 	}
 	return true

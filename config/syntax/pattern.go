@@ -72,9 +72,9 @@ func PatternAdvice(text string, regex func(string) string) string {
 		path, _ := PlainPrefix(rest)
 		return cmp.Or(PatternAdvice(path, regex), fmt.Sprintf("%s has more than a path: write %s", visible.Quote(text), visible.Quote(path)))
 	case strings.HasPrefix(text, "$") && NginxVariableIn(text) != "":
-		return fmt.Sprintf(`%s is literal text in a path: write the path of the requests, or "/" for all`, visible.Quote(text))
+		return fmt.Sprintf(`%s is literal text in a path: write the request path, or "/" for all`, visible.Quote(text))
 	case strings.HasPrefix(text, "@"):
-		return fmt.Sprintf("%s is a named matcher of Caddy: write its path", visible.Quote(text))
+		return fmt.Sprintf("%s is a Caddy named matcher: write its path", visible.Quote(text))
 	case strings.HasPrefix(text, "!"):
 		return fmt.Sprintf("%s excludes a path: write a route for %s, and one for the rest", visible.Quote(text), visible.Quote(strings.TrimSpace(text[1:])))
 	case strings.HasPrefix(text, "*") && !strings.Contains(text[1:], "*"):
@@ -93,7 +93,7 @@ func PatternAdvice(text string, regex func(string) string) string {
 		return ""
 	}
 	if name := NginxVariableIn(text); name != "" || GroupReference.MatchString(text) {
-		return fmt.Sprintf("%s is literal text in a path: write the path of the requests, or %s for all", visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
+		return fmt.Sprintf("%s is literal text in a path: write the request path, or %s for all", visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
 	}
 	if rest, ok := strings.CutSuffix(text, "/..."); ok {
 		return fmt.Sprintf(`"..." is literal text in a path: write %s for everything below it`, visible.Quote(cmp.Or(rest, "/")))

@@ -94,13 +94,13 @@ func (r *Reader) Bool(v Value) (bool, bool) {
 			if plain {
 				return true, true
 			}
-			r.Errorf(v, "%s is text: write true, without quotes", visible.Quote(v.Node.Value))
+			r.Errorf(v, "%s is a string: write true without quotes", visible.Quote(v.Node.Value))
 			return false, false
 		case "false", "no", "off":
 			if plain {
 				return false, true
 			}
-			r.Errorf(v, "%s is text: write false, without quotes", visible.Quote(v.Node.Value))
+			r.Errorf(v, "%s is a string: write false without quotes", visible.Quote(v.Node.Value))
 			return false, false
 		}
 	}
@@ -155,7 +155,7 @@ func (r *Reader) Duration(v Value, least, most time.Duration) (time.Duration, bo
 	}
 	written := v.Node.Value
 	if v.Node.Kind != yaml.ScalarNode || IsNull(v.Node) {
-		r.WrongValue(v, `write a time with its unit, such as "5s"`)
+		r.WrongValue(v, `write a duration with a unit, such as "5s"`)
 		return 0, false
 	}
 	d, ok := parseTime(written)
@@ -163,9 +163,9 @@ func (r *Reader) Duration(v Value, least, most time.Duration) (time.Duration, bo
 	case bare && written != "0" && written != "":
 		r.Errorf(v, `%s has no unit: write "%ss" for seconds (ms, s, m and h are known)`, visible.ShortWord(written), visible.ShortWord(written))
 	case !ok:
-		r.Errorf(v, `%s is not a time: write a number and its unit (ms, s, m or h), such as "5s"`, visible.Quote(written))
+		r.Errorf(v, `%s is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`, visible.Quote(written))
 	case d < least || d > most:
-		r.Errorf(v, "%s is out of range: write a time from %s to %s", visible.Quote(written), visible.Duration(least), visible.Duration(most))
+		r.Errorf(v, "%s is out of range: write a duration from %s to %s", visible.Quote(written), visible.Duration(least), visible.Duration(most))
 	default:
 		return d, true
 	}

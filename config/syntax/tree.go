@@ -148,7 +148,7 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		written := mapping.Content[i]
 		name := Resolve(written)
 		if name == nil || name.Kind != yaml.ScalarNode {
-			c.errorf(written, "this key is not text: write \"key: value\", with quotes around text that begins with { or [")
+			c.errorf(written, "this key is not a string: write \"key: value\", with quotes around text that begins with { or [")
 			continue
 		}
 		if name.Tag == mergeTag {

@@ -18,14 +18,14 @@ func isUTF32(document []byte) bool {
 // Readable converts a config to text that yaml.v3 accepts, preserving line numbers.
 func Readable(document []byte) ([]byte, *Problem) {
 	if len(document) > MaxBytes {
-		return nil, &Problem{Line: 1, Message: fmt.Sprintf("the document has %d bytes: write at most %d MiB", len(document), MaxBytes>>20)}
+		return nil, &Problem{Line: 1, Message: fmt.Sprintf("the config has %d bytes: write at most %d MiB", len(document), MaxBytes>>20)}
 	}
 	if isUTF32(document) {
-		return nil, &Problem{Line: 1, Column: 1, Message: "the document is UTF-32: save it as UTF-8"}
+		return nil, &Problem{Line: 1, Column: 1, Message: "the file is UTF-32: save it as UTF-8"}
 	}
 	text, complete := DecodeUTF16(document)
 	if !complete {
-		return nil, &Problem{Line: 1, Column: 1, Message: "the document is UTF-16 and ends within a character: save it as UTF-8"}
+		return nil, &Problem{Line: 1, Column: 1, Message: "the file is truncated UTF-16: save it as UTF-8"}
 	}
 	for bytes.HasPrefix(text, byteOrderMark) {
 		text = text[len(byteOrderMark):]
@@ -114,13 +114,13 @@ func checkText(document []byte) *Problem {
 		}
 		c, size := utf8.DecodeRune(document[at:])
 		if c == utf8.RuneError && size == 1 {
-			return problemAt(document, at, "byte 0x%02X is not valid UTF-8%s: save the document as UTF-8", document[at], windows1252Hint(document[at]))
+			return problemAt(document, at, "byte 0x%02X is not valid UTF-8%s: save the file as UTF-8", document[at], windows1252Hint(document[at]))
 		}
 		if c == 0xFEFF {
 			return problemAt(document, at, "invisible byte order mark (U+FEFF): delete it")
 		}
 		if !isPrintable(c) {
-			return problemAt(document, at, "character U+%04X is not allowed in a document: check that this is a text file", c)
+			return problemAt(document, at, "character U+%04X is not allowed in a config: check that this is a text file", c)
 		}
 		at += size
 	}

@@ -22,11 +22,11 @@ func wantProblems(t *testing.T, document, want string) {
 
 func TestDocumentsThatAreNotText(t *testing.T) {
 	for name, test := range map[string]struct{ document, want string }{
-		"zero byte": {"server:\n  a\x00b", "2: character U+0000 is not allowed in a document: check that this is a text file"},
-		"program":   {"\x7fELF\x02\x01", "1: character U+007F is not allowed in a document: check that this is a text file"},
-		"latin 1":   {"server:\n  host: caf\xe9\n", "2: byte 0xE9 is not valid UTF-8 ('é' in Windows-1252): save the document as UTF-8"},
-		"UTF-16":    {"\xff\xfes\x00s", "1: the document is UTF-16 and ends within a character: save it as UTF-8"},
-		"UTF-32":    {"\xff\xfe\x00\x00s\x00\x00\x00", "1: the document is UTF-32: save it as UTF-8"},
+		"zero byte": {"server:\n  a\x00b", "2: character U+0000 is not allowed in a config: check that this is a text file"},
+		"program":   {"\x7fELF\x02\x01", "1: character U+007F is not allowed in a config: check that this is a text file"},
+		"latin 1":   {"server:\n  host: caf\xe9\n", "2: byte 0xE9 is not valid UTF-8 ('é' in Windows-1252): save the file as UTF-8"},
+		"UTF-16":    {"\xff\xfes\x00s", "1: the file is truncated UTF-16: save it as UTF-8"},
+		"UTF-32":    {"\xff\xfe\x00\x00s\x00\x00\x00", "1: the file is UTF-32: save it as UTF-8"},
 		"late BOM":  {"a: \uFEFF", "1: invisible byte order mark (U+FEFF): delete it"},
 	} {
 		t.Run(name, func(t *testing.T) { wantProblems(t, test.document, test.want) })
@@ -35,7 +35,7 @@ func TestDocumentsThatAreNotText(t *testing.T) {
 
 func TestLargestDocument(t *testing.T) {
 	document := bytes.Repeat([]byte("#"), MaxBytes+1)
-	wantProblems(t, string(document), fmt.Sprintf("1: the document has %d bytes: write at most 10 MiB", len(document)))
+	wantProblems(t, string(document), fmt.Sprintf("1: the config has %d bytes: write at most 10 MiB", len(document)))
 }
 
 func TestSyntaxErrors(t *testing.T) {
