@@ -88,11 +88,9 @@ type Resource struct {
 // values.
 type Bundle struct {
 	resources []Resource // sorted by key
-	sums      []sum      // body hashes
+	sums      []Sum      // body hashes
 	digest    Digest
 }
-
-type sum = [sha256.Size]byte
 
 // New creates a bundle from resources in any order. It fails on duplicate keys and exceeded limits.
 func New(resources []Resource) (*Bundle, error) {
@@ -110,7 +108,7 @@ func newSorted(resources []Resource) (*Bundle, error) {
 	if len(resources) > MaxResources {
 		return nil, fmt.Errorf("bundle exceeds %d resources: got %d", MaxResources, len(resources))
 	}
-	b := &Bundle{resources: resources, sums: make([]sum, len(resources))}
+	b := &Bundle{resources: resources, sums: make([]Sum, len(resources))}
 	var pace Pace
 	byKey := func(x, y Resource) int {
 		pace.Step()

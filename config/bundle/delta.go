@@ -121,7 +121,7 @@ func (b *Bundle) has(key Key) bool {
 // bodies.
 func (b *Bundle) merge(upserted *Bundle, removed []Key) (*Bundle, error) {
 	most := len(b.resources) + len(upserted.resources)
-	m := &Bundle{resources: make([]Resource, 0, most), sums: make([]sum, 0, most)}
+	m := &Bundle{resources: make([]Resource, 0, most), sums: make([]Sum, 0, most)}
 	take := func(from *Bundle, at int) {
 		m.resources, m.sums = append(m.resources, from.resources[at]), append(m.sums, from.sums[at])
 	}

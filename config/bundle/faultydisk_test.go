@@ -45,7 +45,7 @@ type faultyDisk struct {
 	at    int      // index of the failing step
 	how   way
 	dead  bool
-	done  func() // called after every step; may be nil
+	done  func()     // called after every step; may be nil
 	model *diskModel // records every effect; may be nil
 	// linkless file systems have no hard links.
 	linkless bool

@@ -61,7 +61,7 @@ func seal(data []byte) []byte {
 
 // checksum returns the SHA-256 of data. It hashes small chunks because hashing is not preemptible, and a
 // stop-the-world pause would otherwise stall requests for the whole bundle.
-func checksum(data []byte) (sum sum) {
+func checksum(data []byte) (sum Sum) {
 	h := sha256.New()
 	var pace Pace
 	for piece := range slices.Chunk(data, 32<<10) {
@@ -85,7 +85,7 @@ func unseal(magic string, data []byte) (*reader, error) {
 		return nil, errors.New("the file is truncated")
 	}
 	end := len(data) - sha256.Size
-	if checksum(data[:end]) != sum(data[end:]) {
+	if checksum(data[:end]) != Sum(data[end:]) {
 		return nil, errors.New("the file is corrupt: checksum mismatch")
 	}
 	return &reader{rest: body[:len(body)-sha256.Size]}, nil

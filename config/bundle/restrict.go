@@ -20,7 +20,8 @@ func Restrict(logger *slog.Logger, dir string, names ...string) error {
 	}
 	failures := []error{err}
 	if info, err := os.Stat(dir); err == nil && writableByOthers(info.Mode()) {
-		logger.Warn("other users can replace files in the data directory: run chmod go-w", "directory", dir, "mode", info.Mode().Perm().String())
+		logger.Warn("other users can replace files in the data directory: run chmod go-w", "directory", dir, "mode",
+			info.Mode().Perm().String())
 	}
 	for _, entry := range entries {
 		if !slices.ContainsFunc(names, func(name string) bool { return isFormOf(entry.Name(), name) }) {

@@ -12,7 +12,7 @@ import (
 // Section contains the resources of one kind, ordered by name. The zero value is empty.
 type Section struct {
 	resources []Resource
-	sums      []sum
+	sums      []Sum
 }
 
 // Section returns the resources of a kind.

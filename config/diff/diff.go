@@ -2,12 +2,15 @@
 package diff
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/pyserve/pyserve/config/model"
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+	"github.com/pyserve/pyserve/config/visible"
 )
 
 // maxDetails limits the details listed per change.
@@ -42,22 +45,13 @@ func Resources(old, new *model.Resources) []Change {
 	if new == nil {
 		new = &model.Resources{}
 	}
-	changes := diffKind(model.KindListener, old.Listeners(), new.Listeners(), func(_ string, a, b *resourcev1.Listener) []string {
-		return listenerDetails(a, b)
-	})
-	changes = append(changes, diffKind(model.KindCertificate, old.Certificates, new.Certificates, func(_ string, a, b *resourcev1.Certificate) []string {
-		return certificateDetails(a, b)
-	})...)
-	changes = append(changes, diffKind(model.KindACME, one(model.ACMEName, old.ACME), one(model.ACMEName, new.ACME), func(_ string, a, b *resourcev1.Acme) []string {
-		return acmeDetails(a, b)
-	})...)
-	changes = append(changes, diffKind(model.KindDNS, one(model.DNSName, old.DNS), one(model.DNSName, new.DNS), func(_ string, a, b *resourcev1.DnsRecords) []string {
-		return dnsDetails(a, b)
-	})...)
-	changes = append(changes, diffKind(model.KindRollout, one(model.RolloutName, old.Rollout), one(model.RolloutName, new.Rollout), func(_ string, a, b *resourcev1.Rollout) []string {
-		return rolloutDetails(a, b)
-	})...)
-	return append(changes, diffRoutes(old, new)...)
+	return slices.Concat(
+		diffKind(model.KindListener, old.Listeners(), new.Listeners(), listenerDetails),
+		diffKind(model.KindCertificate, old.Certificates, new.Certificates, certificateDetails),
+		diffKind(model.KindACME, one(model.ACMEName, old.ACME), one(model.ACMEName, new.ACME), acmeDetails),
+		diffKind(model.KindDNS, one(model.DNSName, old.DNS), one(model.DNSName, new.DNS), dnsDetails),
+		diffKind(model.KindRollout, one(model.RolloutName, old.Rollout), one(model.RolloutName, new.Rollout), rolloutDetails),
+		diffRoutes(old, new))
 }
 
 // one wraps an optional singleton resource in a map.
@@ -70,7 +64,11 @@ func one[T any](name string, resource *T) map[string]*T {
 
 // diffKind compares objects of one kind by name. details returns their differences, or describes b if a is
 // nil.
-func diffKind[T any](kind model.Kind, old, new map[string]*T, details func(name string, a, b *T) []string) []Change {
+func diffKind[T any](kind model.Kind, old, new map[string]*T, details func(a, b *T) []string) []Change {
+	return diffNamed(kind, old, new, func(_ string, a, b *T) []string { return details(a, b) })
+}
+
+func diffNamed[T any](kind model.Kind, old, new map[string]*T, details func(name string, a, b *T) []string) []Change {
 	var changes []Change
 	for name, a := range old {
 		b, ok := new[name]
@@ -134,8 +132,15 @@ func setDetails(name string, a, b []string) []string {
 	return details
 }
 
-// present describes how a file changed.
-func present(a, b []byte) string {
+// fileDetail reports that a file was added, removed or changed.
+func fileDetail(label string, a, b []byte) []string {
+	if bytes.Equal(a, b) {
+		return nil
+	}
+	return []string{label + " " + fileChange(a, b)}
+}
+
+func fileChange(a, b []byte) string {
 	switch {
 	case len(a) == 0:
 		return "added"
@@ -144,3 +149,5 @@ func present(a, b []byte) string {
 	}
 	return "changed"
 }
+
+func duration(d *durationpb.Duration) string { return visible.Duration(d.AsDuration()) }

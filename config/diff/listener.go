@@ -5,11 +5,10 @@ import (
 	"cmp"
 	"crypto/x509"
 	"encoding/pem"
-	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -24,20 +23,21 @@ func listenerDetails(a, b *resourcev1.Listener) []string {
 		}
 		return "on"
 	}
-	details := detail(first, "host/port", address(a), address(b))
-	details = append(details, detailUnless("off", first, "ssl", onOff(a), onOff(b))...)
-	details = append(details, listenerTLSDetails(first, a, b)...)
-	details = append(details, detailUnless(false, first, "proxy_protocol", a.GetProxyProtocol(), b.GetProxyProtocol())...)
-	details = append(details, detailUnless(true, first, "request_sample", !a.GetNoRequestSample(), !b.GetNoRequestSample())...)
-	details = append(details, detailUnless(false, first, "default", a.GetAdditional().GetDefault(), b.GetAdditional().GetDefault())...)
-	details = append(details, detailUnless(0, first, "https_port", a.GetHttpsPort(), b.GetHttpsPort())...)
-	details = append(details, timeoutDetails(first, model.ClientTimeoutsOf(a), model.ClientTimeoutsOf(b))...)
-	details = append(details, tracingDetails(a.GetTracing(), b.GetTracing())...)
 	pages := func(l *resourcev1.Listener) string {
 		return model.FormatErrorPages(&resourcev1.ErrorPages{Pages: l.GetErrorPages()})
 	}
-	details = append(details, detailUnless("off", first, "error_pages without a route", pages(a), pages(b))...)
-	return append(details, setDetails("trusted_proxies", a.GetTrustedProxies(), b.GetTrustedProxies())...)
+	return slices.Concat(
+		detail(first, "host/port", address(a), address(b)),
+		detailUnless("off", first, "ssl", onOff(a), onOff(b)),
+		listenerTLSDetails(first, a, b),
+		detailUnless(false, first, "proxy_protocol", a.GetProxyProtocol(), b.GetProxyProtocol()),
+		detailUnless(true, first, "request_sample", !a.GetNoRequestSample(), !b.GetNoRequestSample()),
+		detailUnless(false, first, "default", a.GetAdditional().GetDefault(), b.GetAdditional().GetDefault()),
+		detailUnless(0, first, "https_port", a.GetHttpsPort(), b.GetHttpsPort()),
+		timeoutDetails(first, model.ClientTimeoutsOf(a), model.ClientTimeoutsOf(b)),
+		tracingDetails(a.GetTracing(), b.GetTracing()),
+		detailUnless("off", first, "error_pages without a route", pages(a), pages(b)),
+		setDetails("trusted_proxies", a.GetTrustedProxies(), b.GetTrustedProxies()))
 }
 
 func certificateDetails(a, b *resourcev1.Certificate) []string {
@@ -65,15 +65,15 @@ func expiry(chain []byte) string {
 // listenerTLSDetails describes the changed TLS settings, or a new listener's non-default settings.
 func listenerTLSDetails(first bool, a, b *resourcev1.Listener) []string {
 	version := func(l *resourcev1.Listener) string { return cmp.Or(l.GetMinVersion(), "1.2") }
-	hsts := func(l *resourcev1.Listener) string { return visible.Duration(l.GetHsts().AsDuration()) }
 	mode := func(l *resourcev1.Listener) string {
 		return cmp.Or(model.ClientAuthModes[l.GetClientAuth().GetMode()], "off")
 	}
 	header := func(l *resourcev1.Listener) string { return cmp.Or(l.GetClientAuth().GetSubjectHeader(), "none") }
-	details := detailUnless("1.2", first, "ssl: min_version", version(a), version(b))
-	details = append(details, detailUnless("0s", first, "ssl: hsts", hsts(a), hsts(b))...)
-	details = append(details, detailUnless("off", first, "ssl: client_auth", mode(a), mode(b))...)
-	details = append(details, detailUnless("none", first, "ssl: client_auth: subject_header", header(a), header(b))...)
+	details := slices.Concat(
+		detailUnless("1.2", first, "ssl: min_version", version(a), version(b)),
+		detailUnless("0s", first, "ssl: hsts", duration(a.GetHsts()), duration(b.GetHsts())),
+		detailUnless("off", first, "ssl: client_auth", mode(a), mode(b)),
+		detailUnless("none", first, "ssl: client_auth: subject_header", header(a), header(b)))
 	if !first && !bytes.Equal(a.GetClientAuth().GetCaPem(), b.GetClientAuth().GetCaPem()) {
 		details = append(details, "ssl: client_auth: ca_file changed")
 	}
@@ -89,33 +89,26 @@ func tracingDetails(a, b *resourcev1.Tracing) []string {
 		return []string{"tracing: off"}
 	}
 	first := a == nil
-	details := detail(first, "tracing: endpoint", a.GetEndpoint(), b.GetEndpoint())
-	details = append(details, detail(first, "tracing: protocol", a.GetProtocol(), b.GetProtocol())...)
-	details = append(details, detail(first, "tracing: percent", a.GetPercent(), b.GetPercent())...)
-	details = append(details,
-		detailUnless(true, first, "tracing: continue_traces", a.GetContinueTraces(), b.GetContinueTraces())...)
-	details = append(details, detailUnless(model.DefaultTracingService, first, "tracing: service", a.GetService(), b.GetService())...)
-	if !bytes.Equal(a.GetCaPem(), b.GetCaPem()) {
-		details = append(details, "tracing: ca_file "+present(a.GetCaPem(), b.GetCaPem()))
-	}
-	values := func(t *resourcev1.Tracing) map[string]string {
-		all := make(map[string]string)
+	headers := func(t *resourcev1.Tracing) (names []string, values map[string]string) {
+		values = make(map[string]string)
 		for _, f := range t.GetHeaders() {
-			all[f.Name] = f.Value
+			names, values[f.Name] = append(names, f.Name), f.Value
 		}
-		return all
+		return names, values
 	}
-	before, after := values(a), values(b)
-	names := func(t *resourcev1.Tracing) (names []string) {
-		for _, f := range t.GetHeaders() {
-			names = append(names, f.Name)
-		}
-		return names
-	}
-	details = append(details, setDetails("tracing: headers", names(a), names(b))...)
-	for _, name := range names(b) {
+	oldNames, before := headers(a)
+	names, after := headers(b)
+	details := slices.Concat(
+		detail(first, "tracing: endpoint", a.GetEndpoint(), b.GetEndpoint()),
+		detail(first, "tracing: protocol", a.GetProtocol(), b.GetProtocol()),
+		detail(first, "tracing: percent", a.GetPercent(), b.GetPercent()),
+		detailUnless(true, first, "tracing: continue_traces", a.GetContinueTraces(), b.GetContinueTraces()),
+		detailUnless(model.DefaultTracingService, first, "tracing: service", a.GetService(), b.GetService()),
+		fileDetail("tracing: ca_file", a.GetCaPem(), b.GetCaPem()),
+		setDetails("tracing: headers", oldNames, names))
+	for _, name := range names {
 		if was, ok := before[name]; ok && was != after[name] {
-			details = append(details, fmt.Sprintf("tracing: headers: %s changed", name))
+			details = append(details, "tracing: headers: "+name+" changed")
 		}
 	}
 	return details

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -113,39 +114,39 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 		return []string{"health_check: " + describeCheck(b)}
 	}
 	var details []string
-	// Format only differences, because a cluster may have many identical checks.
-	compare := func(name string, same bool, text func(*resourcev1.HealthCheck) string) {
-		if !same {
-			details = append(details, fmt.Sprintf("health_check: %s %s → %s", name, cmp.Or(text(a), "none"), cmp.Or(text(b), "none")))
+	compare := func(name, from, to string) {
+		if from != to {
+			details = append(details, "health_check: "+name+" "+cmp.Or(from, "none")+" → "+cmp.Or(to, "none"))
 		}
 	}
-	compare("type", a.GetType() == b.GetType(), checkType)
-	if b.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE || a.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
+	if a.Type != b.Type {
+		compare("type", checkType(a), checkType(b))
+	}
+	if none := resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE; a.Type == none || b.Type == none {
 		return details // the other settings apply only to probes
 	}
-	compare("path", a.GetPath() == b.GetPath(), (*resourcev1.HealthCheck).GetPath)
-	compare("interval", a.GetInterval().AsDuration() == b.GetInterval().AsDuration(), func(c *resourcev1.HealthCheck) string {
-		return visible.Duration(c.GetInterval().AsDuration())
-	})
-	compare("timeout", a.GetTimeout().AsDuration() == b.GetTimeout().AsDuration(), func(c *resourcev1.HealthCheck) string {
-		return visible.Duration(c.GetTimeout().AsDuration())
-	})
-	compare("healthy_threshold", a.GetHealthyThreshold() == b.GetHealthyThreshold(), func(c *resourcev1.HealthCheck) string {
-		return fmt.Sprint(c.GetHealthyThreshold())
-	})
-	compare("unhealthy_threshold", a.GetUnhealthyThreshold() == b.GetUnhealthyThreshold(), func(c *resourcev1.HealthCheck) string {
-		return fmt.Sprint(c.GetUnhealthyThreshold())
-	})
-	compare("expected_status", slices.EqualFunc(a.GetExpectedStatuses(), b.GetExpectedStatuses(), sameRange), func(c *resourcev1.HealthCheck) string {
-		return statusText(c.GetExpectedStatuses())
-	})
-	compare("expected_body", a.GetExpectedBody() == b.GetExpectedBody(), func(c *resourcev1.HealthCheck) string {
-		if c.GetExpectedBody() == "" {
-			return ""
-		}
-		return visible.Quote(c.GetExpectedBody())
-	})
+	compare("path", a.Path, b.Path)
+	// Format only differences, because a cluster may have many identical checks.
+	if a.Interval.AsDuration() != b.Interval.AsDuration() || a.Timeout.AsDuration() != b.Timeout.AsDuration() {
+		compare("interval", duration(a.Interval), duration(b.Interval))
+		compare("timeout", duration(a.Timeout), duration(b.Timeout))
+	}
+	compare("healthy_threshold", strconv.Itoa(int(a.HealthyThreshold)), strconv.Itoa(int(b.HealthyThreshold)))
+	compare("unhealthy_threshold", strconv.Itoa(int(a.UnhealthyThreshold)), strconv.Itoa(int(b.UnhealthyThreshold)))
+	if !slices.EqualFunc(a.ExpectedStatuses, b.ExpectedStatuses, sameRange) {
+		compare("expected_status", statusText(a.ExpectedStatuses), statusText(b.ExpectedStatuses))
+	}
+	if a.ExpectedBody != b.ExpectedBody { // not compare, because Quote truncates
+		details = append(details, "health_check: expected_body "+bodyText(a)+" → "+bodyText(b))
+	}
 	return details
+}
+
+func bodyText(c *resourcev1.HealthCheck) string {
+	if c.ExpectedBody == "" {
+		return "none"
+	}
+	return visible.Quote(c.ExpectedBody)
 }
 
 func sameRange(a, b *resourcev1.StatusRange) bool { return a.First == b.First && a.Last == b.Last }
@@ -177,12 +178,9 @@ func statusText(ranges []*resourcev1.StatusRange) string {
 }
 
 func tlsDetails(a, b *resourcev1.BackendTls) []string {
-	var details []string
-	if !bytes.Equal(a.GetCaPem(), b.GetCaPem()) {
-		details = append(details, "tls: ca_file "+present(a.GetCaPem(), b.GetCaPem()))
-	}
+	details := fileDetail("tls: ca_file", a.GetCaPem(), b.GetCaPem())
 	if !bytes.Equal(a.GetChainPem(), b.GetChainPem()) || !bytes.Equal(a.GetKeyPem(), b.GetKeyPem()) {
-		text := "tls: client certificate " + present(a.GetChainPem(), b.GetChainPem())
+		text := "tls: client certificate " + fileChange(a.GetChainPem(), b.GetChainPem())
 		if len(b.GetChainPem()) > 0 {
 			text += " (" + expiry(b.GetChainPem()) + ")"
 		}

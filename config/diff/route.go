@@ -28,7 +28,7 @@ func diffRoutes(old, new *model.Resources) []Change {
 	before, oldNames := model.IndexRoutes(old.Routes)
 	after, newNames := model.IndexRoutes(new.Routes)
 	moved := movedRegexes(before, after)
-	changes := diffKind(model.KindRoute, before, after, func(key string, a, b *resourcev1.Route) []string {
+	changes := diffNamed(model.KindRoute, before, after, func(key string, a, b *resourcev1.Route) []string {
 		var details []string
 		if a != nil && oldNames[key] != newNames[key] {
 			details = append(details, "name: "+newNames[key]) // omit the old name: earlier releases put values in names
@@ -131,7 +131,8 @@ var routeComparers = map[string]func(a, b *resourcev1.Route) []string{
 	},
 	"respond": respondDetails,
 	"error_pages": func(a, b *resourcev1.Route) []string {
-		return detailUnless("off", a == nil, "error_pages", model.FormatErrorPages(a.GetErrorPages()), model.FormatErrorPages(b.GetErrorPages()))
+		return detailUnless("off", a == nil, "error_pages", model.FormatErrorPages(a.GetErrorPages()),
+			model.FormatErrorPages(b.GetErrorPages()))
 	},
 }
 

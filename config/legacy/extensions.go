@@ -71,7 +71,8 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 			}
 		case kind != "" && (AccessAdvice(kind) != "" || restrictionBy(kind) != "" && restrictionBy(kind) != noSuchRule):
 			if !e.config.IsSet() || r.IsActive(e.config.Value) {
-				r.Restrictf(e.kind.At, "the cluster does not use the extension %s of PyServe, which restricts access: restrict it on the backend, and delete this", visible.Quote(kind))
+				r.Restrictf(e.kind.At, "the cluster does not use the extension %s of PyServe, which restricts access: restrict it on the backend, and delete this",
+					visible.Quote(kind))
 			}
 		case kind != "" && kind != "caching" && kind != "monitoring" && e.config.IsSet() && r.RejectRestrictions(e.config.Value):
 		case kind != "":
@@ -84,7 +85,8 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 func (r *Decoder) extensionKind(e *extensionSettings) string {
 	kind := e.kind.Value
 	guess := visible.Nearest(kind, []string{"routing", "router", "routes", "security", "caching", "monitoring"})
-	if e.config.IsSet() && slices.ContainsFunc([]string{"rate_limiting", "ip_filtering", "csrf_protection", "security_headers"}, e.config.Value.Has) {
+	securityKeys := []string{"rate_limiting", "ip_filtering", "csrf_protection", "security_headers"}
+	if e.config.IsSet() && slices.ContainsFunc(securityKeys, e.config.Value.Has) {
 		guess = "security" // a lookalike type, such as in full-width letters, must not drop the settings
 	}
 	routes := guess == "routing" || guess == "router" || guess == "routes" || e.config.IsSet() && e.config.Value.Has("regex_locations")
@@ -147,7 +149,8 @@ func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 		report(e.config.At, "is used instead of source, but PyServe reads only the file: delete one of them")
 		return e.config
 	case e.kind.Value == "routing" && r.Tolerates(WithoutSources):
-		r.Warnf(e.source.At, "%s is not used, because its locations conflict with this config: run pyservectl validate for details", visible.Quote(e.source.Value))
+		r.Warnf(e.source.At, "%s is not used, because its locations conflict with this config: run pyservectl validate for details",
+			visible.Quote(e.source.Value))
 		return syntax.Option[syntax.Value]{}
 	}
 	root := r.sourceTree(e.source)

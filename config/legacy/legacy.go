@@ -12,7 +12,8 @@ import (
 // ServesFiles reports whether the Python server would serve files with this config.
 func ServesFiles(top syntax.Value) bool {
 	for name, child := range top.Entries() {
-		if name.Value == "http" || name.Value == "extensions" || name.Value == "server" && (child.Has("static_dir") || child.Has("default_root")) {
+		if name.Value == "http" || name.Value == "extensions" ||
+			name.Value == "server" && (child.Has("static_dir") || child.Has("default_root")) {
 			return true
 		}
 	}

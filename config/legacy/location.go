@@ -33,7 +33,8 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.ProxyPass.Take(v, r.AsText(`a URL such as "http://localhost:3000"`))
 			}},
-		{Name: "return", Form: "status with a text or redirect target", Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
+		{Name: "return", Form: "status with a text or redirect target",
+			Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.Return.Take(v, r.AsText(`a status and a text such as "200 OK"`))
 			}},
@@ -41,7 +42,8 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Body.Take(v, r.AsText("a text such as OK")) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the type of the response body",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.ContentType.Take(v, r.MediaType) }},
-		{Name: "headers", Form: "list of \"Name: value\"", Doc: "request headers for the backend; response headers with `return` or if response-only, such as X-Frame-Options; `{group}` is a capture group, `$remote_addr` the client's address",
+		{Name: "headers", Form: "list of \"Name: value\"",
+			Doc:  "request headers for the backend; response headers with `return` or if response-only, such as X-Frame-Options; `{group}` is a capture group, `$remote_addr` the client's address",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Headers = r.headerLines(v) }},
 		{Name: "cache_control", Form: "text", Doc: "the response's Cache-Control header",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
@@ -53,7 +55,8 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 		{Name: "index_file", Use: syntax.Unused, Note: noFiles},
 		{Name: "spa_fallback", Use: syntax.Unused, Note: noFiles},
 		{Name: "exclude_patterns", Use: syntax.Unused, Note: noFiles},
-		{Name: "vibe_serving", Use: syntax.Unused, Note: "nodes do not generate pages: write proxy_pass with the address of a server that does"},
+		{Name: "vibe_serving", Use: syntax.Unused,
+			Note: "nodes do not generate pages: write proxy_pass with the address of a server that does"},
 		{Name: "auth", Use: syntax.Misplaced, Note: NoAuthentication},
 		{Name: "auth_basic", Use: syntax.Misplaced, Note: NoAuthentication},
 		{Name: "allow", Use: syntax.Misplaced, Note: noAddressRules},
@@ -78,7 +81,8 @@ func (r *Decoder) seconds(v syntax.Value) (time.Duration, bool) {
 	}
 	n, err := strconv.ParseFloat(text, 64)
 	if least := model.MinTimeout.Seconds(); err != nil || !(n >= least && n <= model.MaxTimeout.Seconds()) {
-		r.Errorf(v, "%s is not a number of seconds from %v to %v: write one such as 30", visible.Quote(text), least, model.MaxTimeout.Seconds())
+		r.Errorf(v, "%s is not a number of seconds from %v to %v: write one such as 30",
+			visible.Quote(text), least, model.MaxTimeout.Seconds())
 		return 0, false
 	}
 	return time.Duration(n * float64(time.Second)), true
@@ -101,11 +105,13 @@ var pythonOnly = []struct {
 	escapes bool // match against the escape sequences only
 	advice  string
 }{
-	{regexp.MustCompile(`\(\?<?[=!]`), false, "has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others"},
+	{regexp.MustCompile(`\(\?<?[=!]`), false,
+		"has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others"},
 	{regexp.MustCompile(`\\[1-9]`), true, "has a backreference, which RE2 does not support: write out the alternatives"},
 	{regexp.MustCompile(`\(\?P=`), false, "has a backreference, which RE2 does not support: write out the alternatives"},
 	{regexp.MustCompile(`\(\?\(`), false, "has a condition, which RE2 does not support: write a location for each case"},
-	{regexp.MustCompile(`\(\?>|[*+?}]\+`), false, "has a possessive or atomic group, which RE2 does not support: write it without the last + or the ?>"},
+	{regexp.MustCompile(`\(\?>|[*+?}]\+`), false,
+		"has a possessive or atomic group, which RE2 does not support: write it without the last + or the ?>"},
 	{regexp.MustCompile(`\(\?#`), false, "has a comment: delete it"},
 	{regexp.MustCompile(`\(\?[ims]*[aLux]`), false, "has a flag that RE2 does not support: write only i, m and s"},
 	{regexp.MustCompile(`\\Z`), true, `has \Z: write \z`},
@@ -190,5 +196,6 @@ func (h *headerLine) Is(name, value string) bool {
 // IsForUpgrades reports whether the header is nginx boilerplate for WebSockets or keep-alive.
 func (h *headerLine) IsForUpgrades() bool {
 	return h.Is("Upgrade", "$http_upgrade") || h.Is("Connection", "$connection_upgrade") || h.Is("Connection", "$http_connection") ||
-		h.Is("Connection", "") || h.Is("Connection", `""`) || strings.EqualFold(h.Name, "Connection") && strings.EqualFold(strings.Trim(h.Value, `"'`), "upgrade")
+		h.Is("Connection", "") || h.Is("Connection", `""`) ||
+		strings.EqualFold(h.Name, "Connection") && strings.EqualFold(strings.Trim(h.Value, `"'`), "upgrade")
 }

@@ -57,7 +57,8 @@ func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
 		case child.Node.Kind != yaml.ScalarNode || to == "":
 			r.Warnf(at, "is not used: %s", syntax.WrongValueMessage(child.Node, "write the redirect target, such as "+path+": /new"))
 		case strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes:
-			r.Warnf(at, "is not used: %s is not a valid redirect target: write a URL or a path without spaces", visible.Quote(child.Node.Value))
+			r.Warnf(at, "is not used: %s is not a valid redirect target: write a URL or a path without spaces",
+				visible.Quote(child.Node.Value))
 		case len(*into) == maxRedirections:
 			r.Warnf(at, "is not used: the list has more than %d redirects: write the others as routes with redirect", maxRedirections)
 			return

@@ -40,7 +40,8 @@ var restrictionKinds = []struct {
 	{[]string{"auth", "password", "user", "credential", "token", "jwt", "api_key", "login", "secret"}, NoAuthentication},
 	{[]string{"rate", "throttl", "requests_per", "burst"}, "rate"},
 	{[]string{"header", "hsts", "csp", "content_security", "frame_options", "xss", "referrer", "nosniff"}, ""},
-	{[]string{"ip_", "ips", "_ip", "address", "network", "whitelist", "blacklist", "allow", "deny", "block", "geo", "countr"}, noAddressRules},
+	{[]string{"ip_", "ips", "_ip", "address", "network", "whitelist", "blacklist", "allow", "deny", "block", "geo",
+		"countr"}, noAddressRules},
 }
 
 // accessWords matches the names of settings and extensions that restrict access.

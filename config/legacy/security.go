@@ -187,7 +187,8 @@ func translated(v syntax.Value, names map[string]string) syntax.Value {
 			renamed := *name
 			renamed.Value, name = to, &renamed
 		}
-		if child = syntax.Resolve(child); name.Value != "" && !syntax.IsNull(child) && !(child.Kind == yaml.SequenceNode && len(child.Content) == 0) {
+		if child = syntax.Resolve(child); name.Value != "" && !syntax.IsNull(child) &&
+			!(child.Kind == yaml.SequenceNode && len(child.Content) == 0) {
 			node.Content = append(node.Content, name, child)
 		}
 	}
@@ -216,7 +217,8 @@ func (r *Decoder) Security(v syntax.Value, into *Security) {
 		case "":
 			r.Warnf(at, "the cluster does not use this setting: write %s", responseHeadersFor(child))
 		case "rate":
-			r.Restrictf(at, "the cluster does not use this setting: write %s below server.defaults, or in its routes, and delete this", rateLimitFor(child))
+			r.Restrictf(at, "the cluster does not use this setting: write %s below server.defaults, or in its routes, and delete this",
+				rateLimitFor(child))
 		default:
 			r.Restrictf(at, "%s", advice)
 		}

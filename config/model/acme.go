@@ -24,7 +24,8 @@ const (
 
 // privateSuffixes are reserved or private-use suffixes, which no public CA can validate.
 var privateSuffixes = []string{
-	"localhost", "local", "internal", "home.arpa", "test", "example", "invalid", "onion", // RFC 6761, 6762, 7686, 8375, and ICANN for internal
+	"localhost", "local", "internal", "home.arpa", "test", "example", "invalid", "onion",
+	// RFC 6761, 6762, 7686, 8375, and ICANN for internal
 	"lan", "home", "corp", "mail", "intranet", "private", "localdomain",
 }
 

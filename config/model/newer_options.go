@@ -104,7 +104,8 @@ var known = sync.OnceValue(func() knownResources {
 })
 
 // describeMessage describes a message and adds its newer options to found. keyOf returns the config key of a field.
-func describeMessage(m protoreflect.MessageDescriptor, keyOf func(protoreflect.FieldDescriptor) string, found map[string]bool) *knownMessage {
+func describeMessage(m protoreflect.MessageDescriptor, keyOf func(protoreflect.FieldDescriptor) string,
+	found map[string]bool) *knownMessage {
 	known := &knownMessage{m.Name(), make(map[protowire.Number]*knownField)}
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)

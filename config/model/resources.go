@@ -122,7 +122,8 @@ func FilesOf(route *resourcev1.Route) []string {
 		return nil
 	}
 	auth, ip := route.GetAuth(), route.GetIp()
-	return []string{auth.GetBasic().GetUsersFile(), auth.GetJwt().GetJwksFile(), auth.GetApiKey().GetKeysFile(), ip.GetAllowFile(), ip.GetDenyFile()}
+	return []string{auth.GetBasic().GetUsersFile(), auth.GetJwt().GetJwksFile(), auth.GetApiKey().GetKeysFile(),
+		ip.GetAllowFile(), ip.GetDenyFile()}
 }
 
 // SocketScheme is the prefix of a Unix socket address.

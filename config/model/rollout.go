@@ -16,7 +16,8 @@ var DefaultWaves = []string{"1", "10%", "50%", "100%"}
 // DefaultRollout returns the settings that apply without server.rollout.
 func DefaultRollout() *resourcev1.Rollout {
 	return &resourcev1.Rollout{
-		Strategy: RolloutAll, Waves: slices.Clone(DefaultWaves), MaxWait: durationpb.New(DefaultMaxWait), OnLittleTraffic: OnLittleTrafficContinue,
+		Strategy: RolloutAll, Waves: slices.Clone(DefaultWaves), MaxWait: durationpb.New(DefaultMaxWait),
+		OnLittleTraffic: OnLittleTrafficContinue,
 	}
 }
 

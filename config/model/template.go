@@ -119,16 +119,19 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 		return TemplatePart{Variable: variable}, nil
 	}
 	if strings.Trim(name, "0123456789") == "" && name != "" {
-		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}", visible.ShortWord(name))
+		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}",
+			visible.ShortWord(name))
 	}
 	if same := otherNames[strings.ToLower(name)]; same != "" {
 		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: write %s", visible.ShortWord(name), same)
 	}
 	names := append([]string{"path", "host", "query", "client_ip"}, groups...)
 	if guess := visible.Nearest(name, names); guess != "" {
-		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? "{{" is a brace`, visible.ShortWord(name), guess)
+		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? "{{" is a brace`,
+			visible.ShortWord(name), guess)
 	}
-	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: write {%s}, or "{{" for a brace`, visible.ShortWord(name), strings.Join(names, "}, {"))
+	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: write {%s}, or "{{" for a brace`,
+		visible.ShortWord(name), strings.Join(names, "}, {"))
 }
 
 // BracedWord matches a word in braces, including any extra opening braces.

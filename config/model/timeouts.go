@@ -34,39 +34,50 @@ var DefaultTimeouts = Timeouts{
 	KeepAlive:      time.Minute,
 }
 
+// Bounds of a route timeout. A shorter one could be rounded to zero, which means no limit.
+const MinTimeout, MaxTimeout = time.Millisecond, 366 * 24 * time.Hour
+
+// timeoutField pairs a timeout with its field in a resource.
 type timeoutField struct {
-	name     string
-	value    func(*Timeouts) *time.Duration
-	resource func(*resourcev1.Timeouts) **durationpb.Duration
+	key    string
+	value  *time.Duration
+	stored **durationpb.Duration
 }
 
-var timeoutFields = []timeoutField{
-	{"connect", func(t *Timeouts) *time.Duration { return &t.Connect },
-		func(m *resourcev1.Timeouts) **durationpb.Duration { return &m.Connect }},
-	{"response_header", func(t *Timeouts) *time.Duration { return &t.ResponseHeader },
-		func(m *resourcev1.Timeouts) **durationpb.Duration { return &m.ResponseHeader }},
-	{"idle", func(t *Timeouts) *time.Duration { return &t.Idle },
-		func(m *resourcev1.Timeouts) **durationpb.Duration { return &m.Idle }},
-	{"request", func(t *Timeouts) *time.Duration { return &t.Request },
-		func(m *resourcev1.Timeouts) **durationpb.Duration { return &m.Request }},
-	{"websocket_idle", func(t *Timeouts) *time.Duration { return &t.WebSocketIdle },
-		func(m *resourcev1.Timeouts) **durationpb.Duration { return &m.WebsocketIdle }},
-	{"keep_alive", func(t *Timeouts) *time.Duration { return &t.KeepAlive },
-		func(m *resourcev1.Timeouts) **durationpb.Duration { return &m.KeepAlive }},
+func (t *Timeouts) fields(m *resourcev1.Timeouts) []timeoutField {
+	return []timeoutField{
+		{"connect", &t.Connect, &m.Connect},
+		{"response_header", &t.ResponseHeader, &m.ResponseHeader},
+		{"idle", &t.Idle, &m.Idle},
+		{"request", &t.Request, &m.Request},
+		{"websocket_idle", &t.WebSocketIdle, &m.WebsocketIdle},
+		{"keep_alive", &t.KeepAlive, &m.KeepAlive},
+	}
+}
+
+func loadTimeouts(fields []timeoutField) {
+	for _, f := range fields {
+		if *f.stored != nil {
+			*f.value = (*f.stored).AsDuration()
+		}
+	}
+}
+
+func storeTimeouts(fields, defaults []timeoutField) {
+	for i, f := range fields {
+		if *f.value != *defaults[i].value {
+			*f.stored = durationpb.New(*f.value)
+		}
+	}
 }
 
 // TimeoutsOf returns a route's timeouts with defaults filled in. route may be nil. Bounds are not checked.
 func TimeoutsOf(route *resourcev1.Route) Timeouts {
-	message := route.GetTimeouts()
-	if message == nil {
-		return DefaultTimeouts // fast path
+	if route.GetTimeouts() == nil {
+		return DefaultTimeouts // avoid allocating t
 	}
 	t := DefaultTimeouts
-	for _, f := range timeoutFields {
-		if d := *f.resource(message); d != nil {
-			*f.value(&t) = d.AsDuration()
-		}
-	}
+	loadTimeouts(t.fields(route.Timeouts))
 	return t
 }
 
@@ -75,13 +86,9 @@ func (t Timeouts) Resource() *resourcev1.Timeouts {
 	if t == DefaultTimeouts {
 		return nil
 	}
-	own, out := t, new(resourcev1.Timeouts)
-	for _, f := range timeoutFields {
-		if d := *f.value(&own); d != *f.value(&DefaultTimeouts) {
-			*f.resource(out) = durationpb.New(d)
-		}
-	}
-	return out
+	m := new(resourcev1.Timeouts)
+	storeTimeouts(t.fields(m), DefaultTimeouts.fields(m))
+	return m
 }
 
 // Timeout is a timeout's config key and formatted value.
@@ -89,14 +96,68 @@ type Timeout struct{ Key, Value string }
 
 // List returns all timeouts.
 func (t Timeouts) List() (all []Timeout) {
-	for _, f := range timeoutFields {
-		value := visible.Duration(*f.value(&t))
-		if *f.value(&t) == 0 && f.name != "keep_alive" { // a zero keep_alive disables reuse
+	for _, f := range t.fields(new(resourcev1.Timeouts)) {
+		value := visible.Duration(*f.value)
+		if *f.value == 0 && f.key != "keep_alive" {
 			value = "no limit"
 		}
-		all = append(all, Timeout{f.name, value})
+		all = append(all, Timeout{f.key, value})
 	}
 	return all
 }
 
-const MinTimeout, MaxTimeout = time.Millisecond, 366 * 24 * time.Hour
+// ClientTimeouts holds a listener's timeouts; see [ClientTimeoutsOf].
+type ClientTimeouts struct {
+	// RequestHeader limits the time from a request's first byte to the end of its headers. It is positive.
+	RequestHeader time.Duration
+	// KeepAlive is the idle timeout between requests. It is positive.
+	KeepAlive time.Duration
+	// Drain is the grace period for requests and upgraded connections after ShutdownDelay. Zero aborts them.
+	Drain time.Duration
+	// ShutdownDelay is the period after SIGTERM in which a node still accepts clients but /readyz returns
+	// 503.
+	ShutdownDelay time.Duration
+}
+
+var DefaultClientTimeouts = ClientTimeouts{
+	RequestHeader: 30 * time.Second,
+	KeepAlive:     90 * time.Second,
+	Drain:         20 * time.Second,
+	ShutdownDelay: 5 * time.Second,
+}
+
+func (t *ClientTimeouts) fields(m *resourcev1.ClientTimeouts) []timeoutField {
+	return []timeoutField{
+		{"request_header", &t.RequestHeader, &m.RequestHeader},
+		{"keep_alive", &t.KeepAlive, &m.KeepAlive},
+		{"drain", &t.Drain, &m.Drain},
+		{"shutdown_delay", &t.ShutdownDelay, &m.ShutdownDelay},
+	}
+}
+
+// ClientTimeoutsOf returns a listener's timeouts with defaults filled in. listener may be nil.
+func ClientTimeoutsOf(listener *resourcev1.Listener) ClientTimeouts {
+	t := DefaultClientTimeouts
+	if m := listener.GetTimeouts(); m != nil {
+		loadTimeouts(t.fields(m))
+	}
+	return t
+}
+
+// Resource is like [Timeouts.Resource].
+func (t ClientTimeouts) Resource() *resourcev1.ClientTimeouts {
+	if t == DefaultClientTimeouts {
+		return nil
+	}
+	m := new(resourcev1.ClientTimeouts)
+	storeTimeouts(t.fields(m), DefaultClientTimeouts.fields(m))
+	return m
+}
+
+// List returns all timeouts.
+func (t ClientTimeouts) List() (all []Timeout) {
+	for _, f := range t.fields(new(resourcev1.ClientTimeouts)) {
+		all = append(all, Timeout{f.key, visible.Duration(*f.value)})
+	}
+	return all
+}

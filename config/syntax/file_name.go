@@ -53,7 +53,8 @@ func Unreadable(name string, err error) string {
 	if looksLikePath(name) {
 		return fmt.Sprintf("%s cannot be read: %s", visible.Quote(name), err)
 	}
-	return fmt.Sprintf("the file cannot be read: %s; write its path, not its content (the value is not shown, because it may be a secret)", err)
+	return fmt.Sprintf("the file cannot be read: %s; write its path, not its content "+
+		"(the value is not shown, because it may be a secret)", err)
 }
 
 // IsFileKey reports whether a value's key takes a file path.

@@ -51,7 +51,8 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 		r.Suspectf(v, at, "%s", controlsIn(text))
 	case yamltext.IsSmartQuote(first):
 		name, plain, _ := yamltext.OddCharacter(first)
-		r.Suspectf(v, at, "unexpected %s before %s: write a plain one (%s)", name, QuoteUnlessSecret(v, strings.TrimFunc(text, yamltext.IsSmartQuote)), plain)
+		r.Suspectf(v, at, "unexpected %s before %s: write a plain one (%s)",
+			name, QuoteUnlessSecret(v, strings.TrimFunc(text, yamltext.IsSmartQuote)), plain)
 	case space >= 0:
 		c, size := utf8.DecodeRuneInString(text[space:])
 		name, plain, _ := yamltext.OddCharacter(c)
@@ -117,7 +118,8 @@ func controlsIn(text string) string {
 	case 1:
 		return "in double quotes " + escapes[0] + " is a control character: write single quotes"
 	}
-	return "in double quotes " + strings.Join(escapes[:len(escapes)-1], ", ") + " and " + escapes[len(escapes)-1] + " are control characters: write single quotes"
+	return "in double quotes " + strings.Join(escapes[:len(escapes)-1], ", ") + " and " + escapes[len(escapes)-1] +
+		" are control characters: write single quotes"
 }
 
 // oddKey explains an unexpected character in a key, or returns "".

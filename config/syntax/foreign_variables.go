@@ -31,15 +31,24 @@ const (
 
 // nginxOnly maps unsupported nginx variables to advice. A name ending in "_" is a prefix.
 var nginxOnly = map[string]string{
-	"http_host": "write {host} and the port, or preserve_host: true to forward the Host header", "server_name": nameIt, "hostname": nameIt,
-	"proxy_host": "write the backend's host itself", "proxy_port": "write the backend's port itself", "server_port": "write the port itself",
+	"http_host":                 "write {host} and the port, or preserve_host: true to forward the Host header",
+	"server_name":               nameIt,
+	"hostname":                  nameIt,
+	"proxy_host":                "write the backend's host itself",
+	"proxy_port":                "write the backend's port itself",
+	"server_port":               "write the port itself",
 	"proxy_add_x_forwarded_for": "it is already sent as X-Forwarded-For: omit it",
 	"request_id":                "it is already sent as X-Request-ID: omit it",
-	"http_":                     passesAnyway, "cookie_": passesAnyway, "arg_": "write {query} for the whole query",
-	"remote_user": "", "remote_port": "", "request": "", "request_method": "", "request_body": "", "request_time": "", "request_length": "",
-	"server_addr": "", "server_protocol": "", "status": "", "time_local": "", "time_iso8601": "", "msec": "", "document_root": "",
-	"request_filename": "", "binary_remote_addr": "", "content_type": "", "content_length": "", "body_bytes_sent": "", "bytes_sent": "",
-	"connection_upgrade": "", "upstream_": "", "sent_http_": "", "ssl_": "", "geoip_": "", "geoip2_": "", "proxy_protocol_": "",
+	"http_":                     passesAnyway,
+	"cookie_":                   passesAnyway,
+	"arg_":                      "write {query} for the whole query",
+
+	"remote_user": "", "remote_port": "", "request": "", "request_method": "", "request_body": "",
+	"request_time": "", "request_length": "", "server_addr": "", "server_protocol": "", "status": "",
+	"time_local": "", "time_iso8601": "", "msec": "", "document_root": "", "request_filename": "",
+	"binary_remote_addr": "", "content_type": "", "content_length": "", "body_bytes_sent": "", "bytes_sent": "",
+	"connection_upgrade": "", "upstream_": "", "sent_http_": "", "ssl_": "", "geoip_": "", "geoip2_": "",
+	"proxy_protocol_": "",
 }
 
 // NginxVariable matches nginx variables and numbered groups.

@@ -54,7 +54,8 @@ func ParseHost(text string, advise func(Address) string) (string, error) {
 	}
 	if ip, err := netip.ParseAddr(unbracket(text)); err == nil {
 		if ip.Zone() != "" {
-			return "", fmt.Errorf("%s has a zone, which differs between machines: write the address without %%%s", visible.Quote(text), ip.Zone())
+			return "", fmt.Errorf("%s has a zone, which differs between machines: write the address without %%%s",
+				visible.Quote(text), ip.Zone())
 		}
 		return ip.String(), nil
 	}
@@ -92,7 +93,8 @@ func SplitAddress(text string) (Address, bool) {
 	if err != nil {
 		return Address{}, false
 	}
-	a := Address{strings.ToLower(u.Hostname()), u.Port(), u.Scheme == "https" || u.Scheme == "wss", strings.TrimPrefix(u.EscapedPath(), "/")}
+	a := Address{strings.ToLower(u.Hostname()), u.Port(), u.Scheme == "https" || u.Scheme == "wss",
+		strings.TrimPrefix(u.EscapedPath(), "/")}
 	if a.Path != "" {
 		a.Path = "/" + a.Path
 	}
@@ -179,9 +181,11 @@ func hostAdvice(text string) string {
 	case strings.HasPrefix(text, ".") && CheckHostName(strings.ToLower(text[1:])) == nil:
 		return fmt.Sprintf(`%s begins with a dot: write %s, "*.%s" or both`, visible.Quote(text), visible.Quote(text[1:]), text[1:])
 	case hostPlace.MatchString(text) && CheckHostName(strings.ToLower(hostPlace.ReplaceAllString(text, ""))) == nil:
-		return fmt.Sprintf("%s is not a host name: write %s for every name below it", visible.Quote(text), visible.Quote("*."+hostPlace.ReplaceAllString(text, "")))
+		return fmt.Sprintf("%s is not a host name: write %s for every name below it",
+			visible.Quote(text), visible.Quote("*."+hostPlace.ReplaceAllString(text, "")))
 	case hostSigns.MatchString(text):
-		return fmt.Sprintf(`%s is a regular expression, not a host name: write each host, or "*.example.com" for all names below example.com`, visible.Quote(text))
+		return fmt.Sprintf(`%s is a regular expression, not a host name: write each host, or "*.example.com" for all names below example.com`,
+			visible.Quote(text))
 	case below && path != "" && (wild || CheckHostName(strings.ToLower(name)) == nil):
 		return fmt.Sprintf("%s is more than a host: write %s, and the rest as path", visible.Quote(text), hostInList(name))
 	case wild && scheme:
@@ -284,10 +288,8 @@ func (r *Reader) Networks(v Value) ([]netip.Prefix, bool) {
 	return slices.Compact(out), ok
 }
 
-const (
-	// longestSocket is the maximum Unix socket path length on Linux and macOS, in bytes.
-	longestSocket = 103
-)
+// longestSocket is the maximum Unix socket path length on Linux and macOS, in bytes.
+const longestSocket = 103
 
 // SocketPath returns the path of a "unix:" host.
 func SocketPath(host string) (string, bool) { return strings.CutPrefix(host, model.SocketScheme) }
@@ -303,7 +305,8 @@ func CheckSocket(at string) error {
 	case clean == "/":
 		return errors.New("the path is a directory: write a socket path such as unix:/run/app.sock")
 	case clean != at:
-		return fmt.Errorf("%s is not a plain path: write %s", visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
+		return fmt.Errorf("%s is not a plain path: write %s",
+			visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
 	case len(at) > longestSocket:
 		return fmt.Errorf("the path of a Unix socket has at most %d bytes: write a shorter one", longestSocket)
 	}

@@ -51,12 +51,15 @@ func IsControl(c rune) bool { return c < ' ' && c != '\t' || c == 0x7F }
 
 // responseOnly lists the response-only headers in lowercase. A name ending in "-" is a prefix.
 var responseOnly = []string{
-	"access-control-allow-", "access-control-expose-headers", "access-control-max-age", "strict-transport-security", "content-security-policy",
-	"content-security-policy-report-only", "x-frame-options", "x-content-type-options", "x-xss-protection", "referrer-policy", "permissions-policy",
-	"feature-policy", "cross-origin-", "origin-agent-cluster", "clear-site-data", "set-cookie", "server", "x-powered-by", "etag", "expires", "age", "vary",
-	"location", "retry-after", "www-authenticate", "x-robots-tag", "x-download-options", "x-permitted-cross-domain-policies", "x-dns-prefetch-control",
-	"x-ua-compatible", "server-timing", "timing-allow-origin", "alt-svc", "refresh", "report-to", "reporting-endpoints", "nel", "expect-ct", "sourcemap",
-	"accept-ranges", "accept-ch", "x-cache", "x-cache-status", "x-accel-expires", "content-disposition",
+	"access-control-allow-", "access-control-expose-headers", "access-control-max-age", "strict-transport-security",
+	"content-security-policy", "content-security-policy-report-only", "x-frame-options", "x-content-type-options",
+	"x-xss-protection", "referrer-policy", "permissions-policy", "feature-policy", "cross-origin-",
+	"origin-agent-cluster", "clear-site-data", "set-cookie", "server", "x-powered-by", "etag", "expires", "age",
+	"vary", "location", "retry-after", "www-authenticate", "x-robots-tag", "x-download-options",
+	"x-permitted-cross-domain-policies", "x-dns-prefetch-control", "x-ua-compatible", "server-timing",
+	"timing-allow-origin", "alt-svc", "refresh", "report-to", "reporting-endpoints", "nel", "expect-ct",
+	"sourcemap", "accept-ranges", "accept-ch", "x-cache", "x-cache-status", "x-accel-expires",
+	"content-disposition",
 }
 
 // IsResponseHeader reports whether a header occurs only in responses.
@@ -85,7 +88,8 @@ func (r *Reader) Method(v Value) (string, bool) {
 	case method == "CONNECT":
 		r.Errorf(v, "CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)")
 	case strings.ContainsAny(method, "*|!") || method == "ANY" || method == "ALL" || method == "WEBSOCKET":
-		r.Unmatchedf(v, "%s is compared literally: write a list such as [GET, POST], or delete methods to match every method", visible.Quote(method))
+		r.Unmatchedf(v, "%s is compared literally: write a list such as [GET, POST], or delete methods to match every method",
+			visible.Quote(method))
 		return method, true
 	default:
 		return method, true

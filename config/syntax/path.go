@@ -34,11 +34,13 @@ func CheckPath(text string, prefix bool) (string, error) {
 		return "", fmt.Errorf("the path has %d bytes: write at most %d", len(text), MaxPathBytes)
 	case text[0] != '/' && strings.Contains(text, "://"):
 		if u, err := url.Parse(text); err == nil && u.Hostname() != "" {
-			return "", fmt.Errorf("%s is a URL: write hosts: [%s] and path: %s", visible.Quote(text), u.Hostname(), cmp.Or(u.EscapedPath(), "/"))
+			return "", fmt.Errorf("%s is a URL: write hosts: [%s] and path: %s",
+				visible.Quote(text), u.Hostname(), cmp.Or(u.EscapedPath(), "/"))
 		}
 		return "", fmt.Errorf(`%s is a URL: write its path alone, such as "/api"`, visible.Quote(text))
 	case strings.HasPrefix(text, "~"):
-		return "", fmt.Errorf("%s does not begin with \"/\": for a regex, write match: regex and put the regex in path", visible.Quote(text))
+		return "", fmt.Errorf("%s does not begin with \"/\": for a regex, write match: regex and put the regex in path",
+			visible.Quote(text))
 	case text[0] != '/' && hostBefore(text) != "":
 		host := hostBefore(text)
 		return "", fmt.Errorf("%s begins with a host: write hosts: [%s] and path: %s", visible.Quote(text), host, text[len(host):])
@@ -153,7 +155,8 @@ func checkExpression(text string) (int, error) {
 		return 0, fmt.Errorf("%s is a prefix: write match: prefix and path: %s", visible.Quote(text), prefix)
 	}
 	if err != nil && lookaround.MatchString(text) {
-		return 0, fmt.Errorf("%s has a lookaround, which RE2 does not support: write the paths to match, and a route before this one for the others", visible.Quote(text))
+		return 0, fmt.Errorf("%s has a lookaround, which RE2 does not support: write the paths to match, and a route before this one for the others",
+			visible.Quote(text))
 	}
 	if err != nil {
 		reason := err.Error()

@@ -66,17 +66,20 @@ func PatternAdvice(text string, regex func(string) string) string {
 		found := withMethod.FindStringSubmatch(text)
 		methods := strings.FieldsFunc(found[1], func(c rune) bool { return strings.ContainsRune(", |", c) })
 		path, _ := PlainPrefix(found[2])
-		return fmt.Sprintf("%s has a method before the path: write methods: [%s] and path: %s", visible.Quote(text), strings.Join(methods, ", "), path)
+		return fmt.Sprintf("%s has a method before the path: write methods: [%s] and path: %s",
+			visible.Quote(text), strings.Join(methods, ", "), path)
 	case directive.MatchString(text):
 		rest := directive.ReplaceAllString(text, "")
 		path, _ := PlainPrefix(rest)
-		return cmp.Or(PatternAdvice(path, regex), fmt.Sprintf("%s has more than a path: write %s", visible.Quote(text), visible.Quote(path)))
+		return cmp.Or(PatternAdvice(path, regex),
+			fmt.Sprintf("%s has more than a path: write %s", visible.Quote(text), visible.Quote(path)))
 	case strings.HasPrefix(text, "$") && NginxVariableIn(text) != "":
 		return fmt.Sprintf(`%s is literal text in a path: write the request path, or "/" for all`, visible.Quote(text))
 	case strings.HasPrefix(text, "@"):
 		return fmt.Sprintf("%s is a Caddy named matcher: write its path", visible.Quote(text))
 	case strings.HasPrefix(text, "!"):
-		return fmt.Sprintf("%s excludes a path: write a route for %s, and one for the rest", visible.Quote(text), visible.Quote(strings.TrimSpace(text[1:])))
+		return fmt.Sprintf("%s excludes a path: write a route for %s, and one for the rest",
+			visible.Quote(text), visible.Quote(strings.TrimSpace(text[1:])))
 	case strings.HasPrefix(text, "*") && !strings.Contains(text[1:], "*"):
 		return fmt.Sprintf(`"*" is literal text in a path: write %s`, regex(starsOf(text[1:])+"$"))
 	case strings.HasPrefix(text, "^~"):
@@ -93,7 +96,8 @@ func PatternAdvice(text string, regex func(string) string) string {
 		return ""
 	}
 	if name := NginxVariableIn(text); name != "" || GroupReference.MatchString(text) {
-		return fmt.Sprintf("%s is literal text in a path: write the request path, or %s for all", visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
+		return fmt.Sprintf("%s is literal text in a path: write the request path, or %s for all",
+			visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
 	}
 	if rest, ok := strings.CutSuffix(text, "/..."); ok {
 		return fmt.Sprintf(`"..." is literal text in a path: write %s for everything below it`, visible.Quote(cmp.Or(rest, "/")))
@@ -101,8 +105,10 @@ func PatternAdvice(text string, regex func(string) string) string {
 	if paths := severalPaths(text); paths != nil {
 		return fmt.Sprintf("%s is %d paths: write a route for each, %s", visible.Quote(text), len(paths), strings.Join(paths, " and "))
 	}
-	if rest, ok := strings.CutSuffix(text, "*"); ok && !strings.HasSuffix(rest, "/") && !strings.ContainsAny(rest, `*{:<.()\\[`) && startOfSegment.MatchString(text) {
-		return fmt.Sprintf(`"*" is literal text in a path: write %s for it and everything below it, or %s`, visible.Quote(rest), regex("^"+starsOf(rest)))
+	if rest, ok := strings.CutSuffix(text, "*"); ok && !strings.HasSuffix(rest, "/") &&
+		!strings.ContainsAny(rest, `*{:<.()\\[`) && startOfSegment.MatchString(text) {
+		return fmt.Sprintf(`"*" is literal text in a path: write %s for it and everything below it, or %s`,
+			visible.Quote(rest), regex("^"+starsOf(rest)))
 	}
 	if named := parameter.MatchString(text); named || star.MatchString(text) {
 		what := `"*" is literal text in a path`
@@ -117,7 +123,8 @@ func PatternAdvice(text string, regex func(string) string) string {
 			expression += starsOf(rest[:m[0]]) + "(" + strings.ReplaceAll(starsOf(rest[m[2]:m[3]]), ",", "|") + ")"
 			rest = rest[m[1]:]
 		}
-		return fmt.Sprintf("%s is literal text in a path: write %s", visible.Quote(choices.FindString(text)), regex("^"+expression+starsOf(rest)+"(/|$)"))
+		return fmt.Sprintf("%s is literal text in a path: write %s",
+			visible.Quote(choices.FindString(text)), regex("^"+expression+starsOf(rest)+"(/|$)"))
 	}
 	if expressionPart.MatchString(text) {
 		return fmt.Sprintf("%s is a regular expression: write %s", visible.Quote(text), regex("^"+text))
@@ -147,7 +154,8 @@ func ruleAdvice(text string, regex func(string) string) string {
 			case "Host", "HostSNI":
 				hosts = append(hosts, value)
 			case "HostRegexp":
-				return fmt.Sprintf(`%s is a Traefik rule: write hosts, such as "*.example.com" for all names below example.com`, visible.Quote(text))
+				return fmt.Sprintf(`%s is a Traefik rule: write hosts, such as "*.example.com" for all names below example.com`,
+					visible.Quote(text))
 			case "Method":
 				methods = append(methods, value)
 			case "PathPrefix":
@@ -186,7 +194,8 @@ func severalPaths(text string) []string {
 	for i := range paths {
 		paths[i] = strings.TrimSuffix(paths[i], ",")
 	}
-	if len(paths) < 2 || slices.ContainsFunc(paths, func(path string) bool { return !strings.HasPrefix(path, "/") || strings.ContainsAny(path, `()[]{}\`) }) {
+	if len(paths) < 2 || slices.ContainsFunc(paths,
+		func(path string) bool { return !strings.HasPrefix(path, "/") || strings.ContainsAny(path, `()[]{}\`) }) {
 		return nil
 	}
 	return paths
@@ -194,7 +203,8 @@ func severalPaths(text string) []string {
 
 // converters maps path parameter types, such as Starlette's {id:int}, to regexes.
 var converters = map[string]string{
-	"int": "[0-9]+", "long": "[0-9]+", "float": "[0-9.]+", "path": ".*", "str": "[^/]+", "string": "[^/]+", "slug": "[^/]+", "alpha": "[A-Za-z]+",
+	"int": "[0-9]+", "long": "[0-9]+", "float": "[0-9.]+", "path": ".*", "str": "[^/]+", "string": "[^/]+",
+	"slug": "[^/]+", "alpha": "[A-Za-z]+",
 	"uuid": "[0-9A-Fa-f-]+", "guid": "[0-9A-Fa-f-]+",
 }
 

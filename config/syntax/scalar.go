@@ -161,11 +161,13 @@ func (r *Reader) Duration(v Value, least, most time.Duration) (time.Duration, bo
 	d, ok := parseTime(written)
 	switch bare := strings.Trim(written, "0123456789.") == ""; {
 	case bare && written != "0" && written != "":
-		r.Errorf(v, `%s has no unit: write "%ss" for seconds (ms, s, m and h are known)`, visible.ShortWord(written), visible.ShortWord(written))
+		r.Errorf(v, `%s has no unit: write "%ss" for seconds (ms, s, m and h are known)`,
+			visible.ShortWord(written), visible.ShortWord(written))
 	case !ok:
 		r.Errorf(v, `%s is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`, visible.Quote(written))
 	case d < least || d > most:
-		r.Errorf(v, "%s is out of range: write a duration from %s to %s", visible.Quote(written), visible.Duration(least), visible.Duration(most))
+		r.Errorf(v, "%s is out of range: write a duration from %s to %s",
+			visible.Quote(written), visible.Duration(least), visible.Duration(most))
 	default:
 		return d, true
 	}

@@ -125,7 +125,8 @@ func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 		}
 	}
 	if s.AnchorPrefix != "" && v.Node.Anchor != "" {
-		return fmt.Sprintf("unknown key: write %s%s for a section that only holds an anchor", s.AnchorPrefix, strings.TrimLeft(strings.ToLower(name), ".x-_"))
+		return fmt.Sprintf("unknown key: write %s%s for a section that only holds an anchor",
+			s.AnchorPrefix, strings.TrimLeft(strings.ToLower(name), ".x-_"))
 	}
 	if write := foreignKey(name, here); write != "" {
 		return "unknown key: write " + write
@@ -159,7 +160,8 @@ func (s *Section[D, T]) Resembles(top *yaml.Node) bool {
 		known = append(known, k.Name)
 	}
 	for i := 0; i < len(top.Content); i += 2 {
-		if name := top.Content[i].Value; slices.Contains(known, name) || top.Content[i].Tag == mergeTag || visible.Nearest(name, known) != "" {
+		if name := top.Content[i].Value; slices.Contains(known, name) || top.Content[i].Tag == mergeTag ||
+			visible.Nearest(name, known) != "" {
 			return true
 		}
 	}

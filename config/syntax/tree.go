@@ -182,7 +182,8 @@ func (c *treeCheck) orNewItem() string {
 	}
 	item := "item"
 	if last > 0 {
-		item = cmp.Or(map[string]string{"reverse_proxy": "route", "backends": "backend", "extensions": "extension"}[c.path[last-1].Key], item)
+		item = cmp.Or(map[string]string{"reverse_proxy": "route", "backends": "backend",
+			"extensions": "extension"}[c.path[last-1].Key], item)
 	}
 	return ", or begin a new " + item + ` with "- "`
 }

@@ -75,7 +75,8 @@ func meantNumber(text string) (uint64, bool) {
 	} else if m := aroundPort.FindStringSubmatch(text); m != nil {
 		text = strings.ReplaceAll(m[1], "_", "")
 	}
-	if n, err := strconv.ParseUint(text, 0, 64); err == nil && (text[0] != '0' || len(text) > 1 && strings.IndexByte("xXoObB", text[1]) >= 0) {
+	if n, err := strconv.ParseUint(text, 0, 64); err == nil &&
+		(text[0] != '0' || len(text) > 1 && strings.IndexByte("xXoObB", text[1]) >= 0) {
 		return n, true
 	}
 	const exact = 1 << 53 // largest integer that a float64 represents exactly
@@ -96,7 +97,8 @@ var (
 // Bytes reads a size with an optional unit. It rejects 10MB, which may mean 10^7 or 10*2^20 bytes.
 func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 	if r.RecordsShape(v, func() Shape {
-		return Shape{"anyOf": []Shape{NumberShape(least, most), {"type": "string", "pattern": `^[0-9]+ *([Bb]|[Bb]ytes?|[KMGTkmgt][Ii][Bb]?)$`}}}
+		return Shape{"anyOf": []Shape{NumberShape(least, most),
+			{"type": "string", "pattern": `^[0-9]+ *([Bb]|[Bb]ytes?|[KMGTkmgt][Ii][Bb]?)$`}}}
 	}) {
 		return 0, false
 	}
@@ -125,7 +127,8 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 		written := n
 		decimal := times(unit, 1000)
 		n = written
-		r.Errorf(v, `%s can mean %d or %d bytes: write the number, or "%d%siB"`, visible.Quote(v.Node.Value), decimal, times(unit, 1024), written, strings.ToUpper(unit[:1]))
+		r.Errorf(v, `%s can mean %d or %d bytes: write the number, or "%d%siB"`,
+			visible.Quote(v.Node.Value), decimal, times(unit, 1024), written, strings.ToUpper(unit[:1]))
 		return 0, false
 	case !strings.EqualFold(unit, "b") && !strings.EqualFold(unit, "byte") && !strings.EqualFold(unit, "bytes"):
 		r.Errorf(v, `%s is not a number of bytes: write one such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))

@@ -58,7 +58,8 @@ func commentOutMarkers(text []byte) ([]byte, *Problem) {
 			comments = append(comments, at)
 			first = false
 		case bytes.HasPrefix(line, []byte("%YAML")):
-			return nil, &Problem{Line: number, Column: 1, Message: visible.Quote(string(content)) + " is not supported: write %YAML 1.2, or delete the line"}
+			return nil, &Problem{Line: number, Column: 1, Message: visible.Quote(string(content)) +
+				" is not supported: write %YAML 1.2, or delete the line"}
 		case line[0] != '%':
 			at = len(text)
 		}
@@ -114,7 +115,8 @@ func checkText(document []byte) *Problem {
 		}
 		c, size := utf8.DecodeRune(document[at:])
 		if c == utf8.RuneError && size == 1 {
-			return problemAt(document, at, "byte 0x%02X is not valid UTF-8%s: save the file as UTF-8", document[at], windows1252Hint(document[at]))
+			return problemAt(document, at, "byte 0x%02X is not valid UTF-8%s: save the file as UTF-8", document[at],
+				windows1252Hint(document[at]))
 		}
 		if c == 0xFEFF {
 			return problemAt(document, at, "invisible byte order mark (U+FEFF): delete it")

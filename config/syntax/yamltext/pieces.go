@@ -59,11 +59,13 @@ func ParseInPieces(document []byte, size int, outer, inner string) *Pieces {
 		root = parsePart(append(head, tail...))
 	}
 	list := valueOf(valueOf(root, outer), inner)
-	if list == nil || list.Kind != yaml.SequenceNode || len(list.Content) != 1 || list.Column != l.column || list.Line != 1+lines(text[:l.first]) {
+	if list == nil || list.Kind != yaml.SequenceNode || len(list.Content) != 1 || list.Column != l.column ||
+		list.Line != 1+lines(text[:l.first]) {
 		return nil
 	}
 	shift(root, lines(head), lines(text[l.second:l.end]))
-	pieces := &Pieces{Root: root, List: list, outer: outer, inner: inner, rest: text[l.second:l.end], before: lines(head), column: l.column, size: size}
+	pieces := &Pieces{Root: root, List: list, outer: outer, inner: inner, rest: text[l.second:l.end],
+		before: lines(head), column: l.column, size: size}
 	if anchored {
 		pieces.head = head
 	}

@@ -241,7 +241,8 @@ func (r *repairer) odd() {
 		}
 		_, closing := utf8.DecodeRune(line[end:])
 		inner := string(line[:end])
-		r.replace(size+end+closing, "'"+strings.ReplaceAll(inner, "'", "''")+"'", "unexpected "+name+" before "+visible.Quote(inner)+": write a plain one ("+plain+")")
+		r.replace(size+end+closing, "'"+strings.ReplaceAll(inner, "'", "''")+"'",
+			"unexpected "+name+" before "+visible.Quote(inner)+": write a plain one ("+plain+")")
 		r.start = false
 		return
 	}

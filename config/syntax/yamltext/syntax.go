@@ -23,18 +23,22 @@ type syntaxError struct {
 
 var syntaxErrors = []syntaxError{
 	{"did not find expected key", true, true, "this line does not fit into the mapping around it: check its indentation and quotes"},
-	{"did not find expected '-' indicator", true, true, `this line does not fit into the list around it: check its indentation, and begin each item with "- "`},
+	{"did not find expected '-' indicator", true, true,
+		`this line does not fit into the list around it: check its indentation, and begin each item with "- "`},
 	{"did not find expected ',' or ']'", true, false, `this "[" is not closed, or a comma is missing after it`},
 	{"did not find expected ',' or '}'", true, false, `this "{" is not closed, or a comma is missing after it`},
 	{"did not find expected node content", true, false, "a value is missing or begins with a character that needs quotes"},
 	{"did not find expected <document start>", true, true, "this line does not fit the lines before it: check its indentation"},
-	{"mapping values are not allowed in this context", false, false, `unexpected ": ": put quotes around text that contains ": ", or check the indentation`},
+	{"mapping values are not allowed in this context", false, false,
+		`unexpected ": ": put quotes around text that contains ": ", or check the indentation`},
 	{"block sequence entries are not allowed in this context", false, false, `unexpected "- ": begin a list on its own line`},
 	{"could not find expected ':'", false, false, `this key has no colon: write "key: value"`},
-	{"found character that cannot start any token", false, false, "a value begins with a character that needs quotes around it: @, ` or %"},
+	{"found character that cannot start any token", false, false,
+		"a value begins with a character that needs quotes around it: @, ` or %"},
 	{"found unexpected end of stream", false, false, "this quote is not closed"},
 	{"found unknown escape character", false, false, `unknown escape in double quotes: write "\\" for a backslash, or use single quotes`},
-	{"did not find expected alphabetic or numeric character", false, false, `"*" and "&" begin aliases and anchors: put quotes around text that begins with them`},
+	{"did not find expected alphabetic or numeric character", false, false,
+		`"*" and "&" begin aliases and anchors: put quotes around text that begins with them`},
 	{"exceeded max depth", false, false, "nested too deeply"},
 }
 
