@@ -11,6 +11,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pyserve/pyserve/config"
+	configmodel "github.com/pyserve/pyserve/config/model"
 )
 
 var update = flag.Bool("update", false, "write the expected results")
@@ -19,7 +20,7 @@ var update = flag.Bool("update", false, "write the expected results")
 func noFiles(string) ([]File, error) { return nil, nil }
 
 // mustConvert converts a configuration whose format is recognized, and checks that the document is valid.
-func mustConvert(t *testing.T, name, text string, included Included) (*Result, *config.Resources) {
+func mustConvert(t *testing.T, name, text string, included Included) (*Result, *configmodel.Resources) {
 	t.Helper()
 	format, err := Detect(text)
 	if err != nil {

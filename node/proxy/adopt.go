@@ -21,7 +21,7 @@ type TunnelOrigin struct {
 // not changed.
 type TunnelRecord struct {
 	Route     string        `json:"route"`
-	Key       string        `json:"key"`                // the route's config.MatchKey
+	Key       string        `json:"key"`                // the route's model.MatchKey
 	Listener  string        `json:"listener,omitempty"` // empty for the main listener
 	Backend   string        `json:"backend"`            // host:port
 	WebSocket bool          `json:"websocket"`

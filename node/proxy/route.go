@@ -25,7 +25,7 @@ import (
 // Route is a compiled route, shared by its requests.
 type Route struct {
 	name string
-	key  string // config.MatchKey
+	key  string // model.MatchKey
 	selection.Policy
 	path         string
 	match        resourcev1.PathMatch

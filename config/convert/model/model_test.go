@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/config"
+	configmodel "github.com/pyserve/pyserve/config/model"
 	table "github.com/pyserve/pyserve/node/proxy/route"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -122,7 +123,7 @@ func (g *generator) rules(depth int) ([]Rule, func(r request, tag *string) strin
 	}
 }
 
-func emit(t *testing.T, c *Config) (*Result, *config.Resources) {
+func emit(t *testing.T, c *Config) (*Result, *configmodel.Resources) {
 	t.Helper()
 	result, err := c.Emit("a", "test")
 	if err != nil {
@@ -136,11 +137,11 @@ func emit(t *testing.T, c *Config) (*Result, *config.Resources) {
 }
 
 // serve returns a function that routes requests as a node does.
-func serve(t *testing.T, resources *config.Resources) func(request) string {
+func serve(t *testing.T, resources *configmodel.Resources) func(request) string {
 	var rules []table.Rule[*resourcev1.Route]
 	for _, r := range resources.Routes {
 		rules = append(rules, table.Rule[*resourcev1.Route]{
-			Hosts: r.Hosts, Match: r.Match, Path: r.Path, Order: r.Order, Conditions: config.ConditionsOf(r), Value: r,
+			Hosts: r.Hosts, Match: r.Match, Path: r.Path, Order: r.Order, Conditions: configmodel.ConditionsOf(r), Value: r,
 		})
 	}
 	routes, err := table.Compile(rules, nil)
