@@ -9,29 +9,30 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Conn is a connection for one call to a gRPC server. Its user writes the request and reads the response as the client's protocol has them, in HTTP/1.1.
-// One goroutine may write while another one reads, after the head was written.
+// Conn carries a single call to a gRPC server. The caller writes the request and reads the response in the
+// client's protocol, as HTTP/1.1 messages. Once the head is written, one goroutine may write while another
+// reads.
 type Conn struct {
-	net.Conn // takes the gRPC call in HTTP/1.1
+	net.Conn // accepts the gRPC call as HTTP/1.1
 
-	// MayHold reports whether a long unary response message may be buffered until its status and trailers arrive. Otherwise,
-	// or if MayHold is nil, it is streamed without the trailers. Read calls it.
+	// MayHold reports whether a long unary response message may be buffered until its status and trailers
+	// arrive. Otherwise, or if MayHold is nil, it is streamed without the trailers. Read calls it.
 	MayHold func(size int) bool
 	// Edited reports whether the caller edits a response header. In a trailers-only response, such a header stays in
 	// the head instead of moving to the body. It may be nil.
 	Edited func(name []byte) bool
 
-	request request
-	sent    []byte // reused memory
-	refused atomic.Bool
+	request  request
+	sent     []byte // scratch buffer
+	rejected atomic.Bool
 
 	response response
-	ready    []byte // of the response, not read yet
+	ready    []byte // translated response bytes not yet read
 	at       int
-	begun    bool // some of the response was ready
+	begun    bool // part of the response has been translated
 }
 
-// NewConn returns a connection for a call over to, on which nothing was written.
+// NewConn returns a Conn that sends a call over to, which must be unused.
 func NewConn(to net.Conn, p Protocol) *Conn {
 	c := &Conn{Conn: to, request: request{protocol: p}}
 	c.response.call = &c.request
@@ -40,17 +41,18 @@ func NewConn(to net.Conn, p Protocol) *Conn {
 	return c
 }
 
-// Write sends a part of the request. If the client's body is invalid, the call ends, and Read returns an error response.
+// Write sends part of the request. If the client's body is invalid, the call is aborted and Read returns an
+// error response.
 func (c *Conn) Write(p []byte) (int, error) {
-	if c.refused.Load() {
+	if c.rejected.Load() {
 		return len(p), nil
 	}
 	out, err := c.request.translate(c.sent[:0], p)
 	c.sent = out[:0]
 	switch {
 	case err == errBase64:
-		c.refused.Store(true)
-		return len(p), c.Conn.SetReadDeadline(time.Unix(1, 0)) // ends the wait for a response
+		c.rejected.Store(true)
+		return len(p), c.Conn.SetReadDeadline(time.Unix(1, 0)) // unblocks Read
 	case err != nil:
 		return 0, err
 	case len(out) == 0:
@@ -62,19 +64,19 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Read reads a part of the response.
+// Read reads the translated response.
 func (c *Conn) Read(p []byte) (int, error) {
 	for c.at == len(c.ready) {
-		n, err := c.Conn.Read(p) // its result is translated, and takes the same place
+		n, err := c.Conn.Read(p) // p doubles as scratch space
 		c.ready, c.at = c.ready[:0], 0
 		switch {
 		case n > 0:
 			if c.ready, err = c.response.translate(c.ready, p[:n]); err != nil {
 				return 0, err
 			}
-		case c.refused.Load() && !c.begun:
+		case c.rejected.Load() && !c.begun:
 			c.response.status, c.response.hasStatus = status{code: codeInvalidArgument, message: errBase64.Error()}, true
-			c.ready = c.request.appendRefusal(c.ready, c.response.status)
+			c.ready = c.request.appendRejection(c.ready, c.response.status)
 		default:
 			return 0, err
 		}
@@ -85,15 +87,15 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Abort ends a streamed response with an error status: Read returns the rest of the response without waiting for the
-// backend. It reports false if the response is not a stream in progress, or if the client has part of a message. It is for
-// the goroutine that reads.
+// Abort ends a streamed response with an error status: Read returns the remainder without waiting for the
+// backend. It reports false if no stream is in progress or the client has received a partial message. Only
+// the reading goroutine may call it.
 func (c *Conn) Abort(code int, message string) bool {
 	a := &c.response
 	if a.state != inBody || c.request.protocol == Unary || a.stream.left > 0 {
 		return false
 	}
-	if c.refused.Load() {
+	if c.rejected.Load() {
 		code, message = codeInvalidArgument, errBase64.Error()
 	}
 	a.state, a.status, a.hasStatus = ended, status{code: code, message: encodePercent(message)}, true
@@ -101,10 +103,12 @@ func (c *Conn) Abort(code int, message string) bool {
 	return true
 }
 
-// HasMessage reports whether the backend has begun to send a message. It is for the goroutine that reads.
+// HasMessage reports whether the backend has started sending a message. Only the reading goroutine may call
+// it.
 func (c *Conn) HasMessage() bool { return c.response.hasMessage }
 
-// Status returns the status of the call, or -1 if it has not come. It is for the goroutine that reads. A status that gRPC does not define is UNKNOWN.
+// Status returns the gRPC status, or -1 if it has not arrived. Undefined codes map to UNKNOWN. Only the
+// reading goroutine may call it.
 func (c *Conn) Status() int {
 	if !c.response.hasStatus {
 		return -1
@@ -112,16 +116,16 @@ func (c *Conn) Status() int {
 	return c.response.status.known()
 }
 
-// appendRefusal appends the response to a call whose body is invalid.
-func (q *request) appendRefusal(out []byte, s status) []byte {
+// appendRejection appends the response to a call with an invalid body.
+func (q *request) appendRejection(out []byte, s status) []byte {
 	_, kind, body := q.errorResponse(http.StatusBadRequest, s)
 	out = appendLine(append(out, "HTTP/1.1 200 OK\r\n"...), "Content-Type", kind)
-	out = append(out, "Connection: close\r\n"...) // the backend has a part of the call
+	out = append(out, "Connection: close\r\n"...) // the backend has received a partial call
 	return append(http1.AppendHeadEnd(http1.AppendContentLength(out, int64(len(body)))), body...)
 }
 
-// ErrorResponse returns the form of an error for the client of a call: the HTTP status, the Content-Type and the body. proposed is the HTTP status for
-// clients that read it, and code the status of gRPC.
+// ErrorResponse formats an error in the client's protocol and returns the HTTP status, Content-Type and body.
+// proposed is the HTTP status for protocols that use it; code is the gRPC status.
 func ErrorResponse(r *http1.Request, p Protocol, proposed, code int, message string) (httpStatus int, kind string, body []byte) {
 	q := request{protocol: p}
 	q.readTypes(r)

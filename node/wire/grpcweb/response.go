@@ -7,14 +7,14 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// response translates the response of a gRPC server. Both are HTTP/1.1 messages. Responses that are not gRPC, such as an error page of a load balancer,
-// pass unchanged: clients derive a status from that of HTTP.
+// response translates a gRPC response. Input and output are HTTP/1.1 messages. Non-gRPC responses, such as a
+// load balancer's error page, pass through unchanged; clients derive a gRPC status from the HTTP status.
 type response struct {
 	call    *request
 	mayHold func(size int) bool    // see Conn.MayHold; may be nil
 	edited  func(name []byte) bool // see Conn.Edited; may be nil
 	state   responseState
-	rest    []byte // framing that is not complete
+	rest    []byte // incomplete framing
 	head    http1.Response
 	body    http1.Body
 
@@ -37,7 +37,7 @@ const (
 
 type metadata struct{ name, value string }
 
-// translate appends the translation of the next part of the response. After an error, the response is broken.
+// translate appends the translation of the next part of the response. Errors are fatal.
 func (a *response) translate(out, in []byte) ([]byte, error) {
 	if a.state == verbatim {
 		return append(out, in...), nil
@@ -52,7 +52,7 @@ func (a *response) translate(out, in []byte) ([]byte, error) {
 			break
 		}
 		switch {
-		case err != nil, !a.head.Interim() && !a.isTranslated(): // an invalid head is reported by its reader
+		case err != nil, !a.head.Interim() && !a.isTranslated(): // the caller reports an invalid head
 			a.state = verbatim
 			return append(out, in...), nil
 		case a.head.Interim():
@@ -75,8 +75,8 @@ func (a *response) translate(out, in []byte) ([]byte, error) {
 	return out, nil
 }
 
-// isTranslated reports whether the response is gRPC. Intermediaries also send a gRPC status with another HTTP status, or
-// without a Content-Type.
+// isTranslated reports whether the response is gRPC. Intermediaries also send a gRPC status with another HTTP
+// status, or without a Content-Type.
 func (a *response) isTranslated() bool {
 	_, typed := isGRPC(a.head.Get(http1.ContentType))
 	if a.isTrailersOnly() {
@@ -85,10 +85,11 @@ func (a *response) isTranslated() bool {
 	return typed && a.head.Status == http.StatusOK
 }
 
-// isTrailersOnly reports whether the head has the status. gRPC clients then take all its metadata as trailers.
+// isTrailersOnly reports whether the head carries the status. gRPC clients then treat all its metadata as
+// trailers.
 func (a *response) isTrailersOnly() bool { return a.head.Lookup("grpc-status", 0) >= 0 }
 
-// translateBody returns the input that it did not need.
+// translateBody translates as much of the body as possible and returns the unconsumed input.
 func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
 	for !a.body.Done() {
 		data, n, err := a.body.Next(in)
@@ -112,7 +113,7 @@ func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
 // appendHead appends the head, unless it depends on the status of a unary call.
 func (a *response) appendHead(out []byte) []byte {
 	r, lines := &a.head, []byte(nil)
-	trailersOnly := a.isTrailersOnly() && a.call.protocol != Unary // a unary error has its metadata in the head anyway
+	trailersOnly := a.isTrailersOnly() && a.call.protocol != Unary // a unary error carries its metadata in the head anyway
 	for i, f := range r.List() {
 		if f.Hop || f.ID == http1.ContentLength || f.ID == http1.ContentType || f.ID == http1.Trailer {
 			continue
@@ -162,7 +163,7 @@ func isTransportHeader(name string) bool {
 	return strings.HasPrefix(name, "access-control-")
 }
 
-// responseType returns the Content-Type of the responses to a call.
+// responseType returns the response Content-Type for the call.
 func (q *request) responseType() string {
 	switch {
 	case q.protocol == Unary:
@@ -175,7 +176,7 @@ func (q *request) responseType() string {
 	return withCodec(typeWeb, q.codec)
 }
 
-// fieldsFromGRPC are the names that fields of gRPC have for a client, where they differ.
+// fieldsFromGRPC maps gRPC headers to their names in the client's protocol, where they differ.
 var fieldsFromGRPC = map[Protocol]map[string]string{
 	Unary:  {"grpc-accept-encoding": "Accept-Encoding"},
 	Stream: {"grpc-encoding": "Connect-Content-Encoding", "grpc-accept-encoding": "Connect-Accept-Encoding"},
@@ -191,7 +192,7 @@ func (a *response) readStatus(name string, value []byte) bool {
 
 func (a *response) readTrailers(t *http1.Fields) {
 	if a.hasStatus && t.Lookup("grpc-status", 0) >= 0 {
-		a.status = status{} // the message and details in the head belong to the status there
+		a.status = status{} // discard the message and details from the head
 	}
 	for i, f := range t.List() {
 		name := strings.ToLower(string(t.Name(i)))
@@ -204,7 +205,7 @@ func (a *response) readTrailers(t *http1.Fields) {
 	}
 }
 
-// appendData appends a part of the messages.
+// appendData appends the translation of message data.
 func (a *response) appendData(out, data []byte) ([]byte, error) {
 	a.hasMessage = a.hasMessage || len(data) > 0
 	if a.call.protocol == Unary {
@@ -213,7 +214,8 @@ func (a *response) appendData(out, data []byte) ([]byte, error) {
 	return a.stream.appendData(a.call, out, data), nil
 }
 
-// appendStreamed appends a part of a streamed body as a chunk. Each part is encoded in base64 by itself, so that the client can read it at once.
+// appendStreamed appends data as a chunk. Each chunk is base64-encoded separately so that the client can
+// decode it immediately.
 func (q *request) appendStreamed(out, data []byte) []byte {
 	if q.textReply {
 		data = appendText(nil, data)
@@ -221,7 +223,7 @@ func (q *request) appendStreamed(out, data []byte) []byte {
 	return appendChunk(out, data)
 }
 
-// appendEnd appends the status and the trailers, in the place where the client can read them.
+// appendEnd appends the status and trailers in the client's format.
 func (a *response) appendEnd(out []byte) ([]byte, error) {
 	if a.call.protocol == Unary {
 		return a.unary.appendEnd(a, out)
@@ -235,7 +237,8 @@ func (a *response) appendEnd(out []byte) ([]byte, error) {
 	return a.appendLastMessage(out), nil
 }
 
-// appendLastMessage appends the message with the status and the trailers, and the end of the body.
+// appendLastMessage appends the final message, which carries the status and trailers, and terminates the
+// body.
 func (a *response) appendLastMessage(out []byte) []byte {
 	return append(a.call.appendStreamed(out, a.call.lastMessage(&a.status, a.trailers)), "0\r\n\r\n"...)
 }
@@ -253,7 +256,7 @@ func (q *request) lastMessage(s *status, trailers []metadata) []byte {
 	return append(appendPrefix(nil, flagTrailer, len(lines)), lines...)
 }
 
-// endOfStream returns the JSON text with the result of a Connect stream.
+// endOfStream returns the JSON end-of-stream message for Connect.
 func endOfStream(s *status, trailers []metadata) []byte {
 	end := struct {
 		Error    *connectError       `json:"error,omitempty"`

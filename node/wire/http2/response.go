@@ -9,17 +9,17 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxInterims is how many 1xx responses may wait for their reader.
+// maxInterims limits the number of unread 1xx responses.
 const maxInterims = 64
 
-// The functions below handle what the server sends for a stream. They are called with conn.mu held.
+// The functions below handle frames for a stream. The caller holds conn.mu.
 
-// receiveSection takes a header or trailer section. The stream keeps its fields.
+// receiveSection handles a header or trailer section, taking ownership of its fields.
 func (s *Stream) receiveSection(in *section) {
 	status, err := checkResponse(in.fields, s.final)
 	switch {
 	case in.fields.TooLarge:
-		s.abort(Cancel, fmt.Errorf("the response's header is larger than 64 KiB: %w", http1.HeadTooLong))
+		s.abort(Cancel, fmt.Errorf("response headers exceed 64 KiB: %w", http1.HeadTooLong))
 		return
 	case err != nil:
 		s.abort(ProtocolError, err)
@@ -31,7 +31,7 @@ func (s *Stream) receiveSection(in *section) {
 		s.abort(EnhanceYourCalm, errors.New("too many 1xx responses"))
 		return
 	case s.final && (!in.end || s.ended):
-		s.abort(ProtocolError, errors.New("the response has a header section after its beginning"))
+		s.abort(ProtocolError, errors.New("unexpected header section in the response body"))
 		return
 	case s.final:
 		s.trailer = in.fields
@@ -49,7 +49,8 @@ func (s *Stream) receiveSection(in *section) {
 	s.conn.arrived(s)
 }
 
-// contentLength returns the length that a head announces; -1: none, or an invalid one, which the user of the stream rejects.
+// contentLength returns the declared length, or -1 if it is absent or invalid. The stream's user rejects
+// invalid lengths.
 func contentLength(head *Fields) int64 {
 	value, ok := head.find("content-length")
 	if !ok {
@@ -62,22 +63,23 @@ func contentLength(head *Fields) int64 {
 	return n
 }
 
-// receiveData takes data of a frame whose payload has length bytes. A client may end its body early once it receives a response, as curl does with errors:
-// Receive returns an error then, but the response is not lost by a reset.
+// receiveData handles a DATA frame with a payload of length bytes. A client may cut its body short once it
+// has a response, as curl does on errors. Receive then fails, but the stream is not reset, so the response is
+// not lost.
 func (s *Stream) receiveData(data []byte, length int, end bool) {
 	s.window.open -= length
 	switch {
 	case !s.final:
-		s.abort(ProtocolError, errors.New("data before the header"))
+		s.abort(ProtocolError, errors.New("DATA before HEADERS"))
 		return
 	case s.ended:
 		s.abort(StreamClosed, errors.New("data after the end of the body"))
 		return
 	case s.window.open < 0:
-		s.abort(FlowControlError, errors.New("more data than allowed"))
+		s.abort(FlowControlError, errors.New("flow control window exceeded"))
 		return
 	case s.left >= 0 && int64(len(data)) > s.left, s.conn.server != nil && !s.responds && end && int64(len(data)) < s.left:
-		s.abort(ProtocolError, errors.New("the body differs from its Content-Length"))
+		s.abort(ProtocolError, errors.New("body length does not match Content-Length"))
 		return
 	case s.left > 0:
 		s.left -= int64(len(data))
@@ -90,18 +92,18 @@ func (s *Stream) receiveData(data []byte, length int, end bool) {
 	if end {
 		s.end()
 	} else if length > len(data) {
-		s.consume(length - len(data)) // padding needs no reader
+		s.consume(length - len(data)) // padding is consumed immediately
 	}
 	s.conn.arrived(s)
 }
 
-// consume returns n bytes of the window to the server, soon or at once.
+// consume credits n bytes to the receive window, sending WINDOW_UPDATE when due.
 func (s *Stream) consume(n int) {
 	if s.closed {
 		return
 	}
 	roundTrip := s.conn.roundTrip
-	if roundTrip == 0 && s.conn.server != nil { // data may come before it is measured: it is longer than the connection is old
+	if roundTrip == 0 && s.conn.server != nil { // not measured yet, so at least the age of the connection
 		roundTrip = time.Since(s.conn.opened)
 	}
 	if increment := s.window.consume(n, roundTrip, &s.conn.spareWindow); increment > 0 {
@@ -110,7 +112,7 @@ func (s *Stream) consume(n int) {
 	}
 }
 
-// end records the end of what the peer sends.
+// end records the peer's END_STREAM.
 func (s *Stream) end() {
 	s.ended = true
 	if s.sentEnd {
@@ -118,7 +120,8 @@ func (s *Stream) end() {
 	}
 }
 
-// reset handles RST_STREAM. After a complete response, it only means that the server does not need the rest of the request (RFC 9113 section 8.1).
+// reset handles RST_STREAM. After a complete response, it only means that the server does not need the rest
+// of the request (RFC 9113 section 8.1).
 func (s *Stream) reset(code ErrorCode) {
 	if s.ended && s.conn.client != nil {
 		if s.err == nil {
@@ -134,7 +137,7 @@ func (s *Stream) reset(code ErrorCode) {
 	}
 }
 
-// fail ends the stream. What was received can still be read.
+// fail marks the stream as failed. Data already received can still be read.
 func (s *Stream) fail(err error) {
 	if s.final && s.conn.client != nil && errors.Is(err, ErrUnprocessed) { // the request must not be repeated
 		err = errors.New("stream refused after the response header")
@@ -149,7 +152,7 @@ func (s *Stream) fail(err error) {
 	wake(s.writable)
 }
 
-// abort resets the stream, usually because of an error of the peer.
+// abort resets the stream, usually after a peer error.
 func (s *Stream) abort(code ErrorCode, err error) {
 	delete(s.conn.streams, s.id)
 	if s.conn.server != nil {
