@@ -47,12 +47,12 @@ func TestSampleCountsFailures(t *testing.T) {
 	if _, err := callService(t, n.ListenAddress()).UnaryCall(t.Context(), &grpc_testing.SimpleRequest{}); err == nil {
 		t.Fatal("the call has succeeded")
 	}
-	testenv.Eventually(t, "all attempts are counted", func() bool { // after the requests of the routes
+	testenv.Eventually(t, "all attempts and requests are counted", func() bool {
 		var attempts uint64
 		for _, b := range n.Sample(10).GetBackends() {
 			attempts += b.GetCounts().GetRequests()
 		}
-		return attempts == 6
+		return attempts == 6 && n.Sample(10).GetAll().GetRequests() == 6
 	})
 	checkBackends(t, n.Sample(10), map[string][3]uint64{ // attempts, refused, errors
 		fmt.Sprintf("127.0.0.1:%d", port): {4, 1, 2}, fmt.Sprintf("127.0.0.1:%d", closed): {1, 0, 1}, fmt.Sprintf("127.0.0.1:%d", calls): {1, 0, 1},
