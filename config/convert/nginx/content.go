@@ -17,18 +17,21 @@ func (r request) content() []model.Rule {
 	return append(rules, r.handler()...)
 }
 
-// access converts allow, deny and authentication.
-func (r request) access() (rules []model.Rule, refusesAll bool) {
-	// The first matching rule decides.
+// deniedBy returns the clients that a list of allow and deny directives refuses. The first match decides.
+func (c *converter) deniedBy(list []*directive) *model.Cond {
+	denied, ok := c.denied[first(list)]
+	if ok {
+		return denied
+	}
 	denied, allowed := model.Never(), model.Never()
-	for _, d := range r.scope.all("allow deny") {
+	for _, d := range list {
 		var match *model.Cond
 		if network, err := model.ParseNetwork(d.Arg(0)); err == nil {
-			match = r.clients(network)
+			match = c.clients(network)
 		} else if d.Arg(0) == "unix:" {
 			continue
 		} else if d.Arg(0) != "all" {
-			match = r.Unknown(d.Source, "%s: invalid address", d)
+			match = c.Unknown(d.Source, "%s: invalid address", d)
 		}
 		if d.Name == "deny" {
 			denied = model.Or(denied, model.And(match, model.Not(allowed)))
@@ -36,6 +39,13 @@ func (r request) access() (rules []model.Rule, refusesAll bool) {
 			allowed = model.Or(allowed, match)
 		}
 	}
+	c.denied[first(list)] = denied
+	return denied
+}
+
+// access converts allow, deny and authentication.
+func (r request) access() (rules []model.Rule, refusesAll bool) {
+	denied := r.deniedBy(r.scope.all("allow deny"))
 	if d := r.scope.find("auth_request"); d != nil && d.Arg(0) != "off" {
 		rules = r.close(d, "use auth.forward with the URL of the authentication service")
 	}

@@ -23,6 +23,8 @@ type converter struct {
 	zones     map[string]*directive // limit_req_zone by name
 	servers   []*server
 	defaults  map[endpoint]*server
+	// denied caches deniedBy by the list's first directive, since all locations may inherit a long block list.
+	denied map[*directive]*model.Cond
 	// realIP is a real_ip directive that nodes cannot follow, which makes conditions on the client's address unknown.
 	realIP *directive
 }
@@ -44,7 +46,8 @@ type server struct {
 // Read translates a main config, or a file with server or location blocks.
 func Read(file model.File, included model.Included) (*model.Config, error) {
 	c := &converter{
-		included: included, upstreams: map[string]*directive{}, zones: map[string]*directive{}, defaults: map[endpoint]*server{},
+		included: included, upstreams: map[string]*directive{}, zones: map[string]*directive{},
+		defaults: map[endpoint]*server{}, denied: map[*directive]*model.Cond{},
 	}
 	top, err := parse(file)
 	if err == nil {
