@@ -18,8 +18,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// startPublicNodes starts three nodes that listen on one port of 127.0.0.2, 127.0.0.3 and 127.0.0.4, because an authority always connects to
-// the same port.
+// startPublicNodes starts three nodes that listen on the same port of 127.0.0.2, 127.0.0.3 and 127.0.0.4,
+// because an ACME server always connects to one port.
 func (c *cluster) startPublicNodes(port int) {
 	c.t.Helper()
 	for i := range 3 {
@@ -32,13 +32,13 @@ func (c *cluster) startPublicNodes(port int) {
 	}
 }
 
-// acmeDocument is a document whose names get certificates from the authority.
+// acmeDocument returns a config that obtains its certificates from the ACME server.
 func acmeDocument(a *pebble.Authority, b *backend, settings string, hosts ...string) string {
 	return fmt.Sprintf("server: {port: 8443, reverse_proxy: [{path: /, hosts: [%s], host: 127.0.0.1, port: %d}]}\nssl: {enabled: true, acme: {directory: %q, ca_file: %q, %s}}\n",
 		strings.Join(hosts, ", "), b.port, a.Directory, a.CAFile, settings)
 }
 
-// handshake connects to a node as a browser does that trusts the test authority.
+// handshake connects to a node like a browser that trusts the test CA.
 func handshake(ctx context.Context, address, host string, roots *x509.CertPool) (*x509.Certificate, error) {
 	dialer := tls.Dialer{NetDialer: &net.Dialer{}, Config: &tls.Config{ServerName: host, RootCAs: roots}}
 	conn, err := dialer.DialContext(ctx, "tcp", address)
@@ -78,7 +78,7 @@ func TestCertificatesArriveAlthoughTheLeaderDies(t *testing.T) {
 	}
 	c.mustApply(acmeDocument(authority, newBackend(t, "backend"), "challenge: tls-alpn-01", hosts...))
 
-	// The leader fetches the authorization of an order after it has stored the order.
+	// The leader fetches an order's authorization only after storing the order.
 	eventually(t, "all orders are stored", func() string {
 		if log := authority.Log(); strings.Count(log, "POST /authZ/") < len(hosts) {
 			return "got: " + tail(log)
@@ -154,10 +154,10 @@ func TestRenewalUnderLoad(t *testing.T) {
 	}
 }
 
-// hookVariable makes the test binary a program for --dns-hook: it has the address of the challenge server.
+// hookVariable makes the test binary act as a --dns-hook program. It holds the challenge server's address.
 const hookVariable = "E2E_DNS_HOOK"
 
-// dnsHook writes a program that changes the records of the test authority.
+// dnsHook writes a program that updates the test CA's DNS records.
 func dnsHook(t *testing.T, authority *pebble.Authority) string {
 	t.Helper()
 	self, err := os.Executable()
@@ -172,7 +172,7 @@ func dnsHook(t *testing.T, authority *pebble.Authority) string {
 
 func TestWildcardCertificateBehindAFirewall(t *testing.T) {
 	testenv.Long(t, "waits for DNS propagation")
-	authority := pebble.Start(t, pebble.Options{}) // it reaches no node
+	authority := pebble.Start(t, pebble.Options{}) // it cannot reach any node
 	c := &cluster{t: t, dir: t.TempDir()}
 	c.controlFlags = []string{"--dns-hook", dnsHook(t, authority)}
 	c.begin("n1")

@@ -13,13 +13,13 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// TestApplyIsRefusedIfANodeRefuses applies a document with a port that is in use. One node takes its port from the
-// document.
+// TestApplyIsRefusedIfANodeRefuses applies a config whose port is in use. One node takes its port from the
+// config.
 func TestApplyIsRefusedIfANodeRefuses(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
 	n2 := c.addNode("n2")
-	n2.listen = "" // from the document
+	n2.listen = "" // use the config's port
 	c.start(n2)
 	c.connected("n2")
 	b := newBackend(t, "b")
@@ -70,7 +70,7 @@ func TestApplyIsRefusedIfANodeRefuses(t *testing.T) {
 	})
 }
 
-// TestApplySkipsANode has a node whose port is in use. It blocks an apply until --skip excludes it.
+// TestApplySkipsANode checks that a node whose port is in use blocks an apply until --skip excludes it.
 func TestApplySkipsANode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -80,7 +80,7 @@ func TestApplySkipsANode(t *testing.T) {
 	}
 	defer taken.Close()
 	n2 := c.addNode("n2")
-	n2.listen = "" // the node takes its port from the document
+	n2.listen = "" // use the config's port
 	c.start(n2)
 	c.connected("n2")
 	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy: [{path: /, respond: {body: ok}}]\n", taken.Addr().(*net.TCPAddr).Port)
@@ -93,7 +93,7 @@ func TestApplySkipsANode(t *testing.T) {
 	}
 	c.ctl("status").expect(t, 1, "n2")
 
-	// Disconnected nodes do not hold up an apply, even if they are all.
+	// Disconnected nodes do not block an apply, even if no node is connected.
 	for _, n := range c.nodes {
 		n.kill()
 	}
@@ -120,7 +120,8 @@ func TestApplyNamesANodeThatHangs(t *testing.T) {
 	get(t, client, "http://"+c.node("n2").listen+"/two/x").received(t)
 }
 
-// TestConcurrentApplies checks that control runs them one after another and that all nodes serve the last one.
+// TestConcurrentApplies checks that the control node serializes applies and that all nodes serve the last
+// one.
 func TestConcurrentApplies(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -146,7 +147,7 @@ func TestConcurrentApplies(t *testing.T) {
 	}
 }
 
-// TestLargeDocument applies a document that needs several messages, and then adds one route.
+// TestLargeDocument applies a config that spans several messages, then adds one route.
 func TestLargeDocument(t *testing.T) {
 	testenv.Long(t, "applies a very large config")
 	t.Parallel()
@@ -187,7 +188,7 @@ func TestLargeDocument(t *testing.T) {
 		t.Errorf("apply prints %d lines for one additional route", lines)
 	}
 	check("/one-more/x")
-	// The node also loads the large bundle from its disk.
+	// The node also loads the large bundle from disk.
 	n1 := c.node("n1")
 	n1.kill()
 	c.start(n1)

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestAudit checks that the trail contains successful and refused calls, also after a restart.
+// TestAudit checks that the audit trail records successful and rejected calls and survives a restart.
 func TestAudit(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestAuthorityRotation replaces the authority under load. Nodes, contexts and tokens of the old one work until the
-// rotation is finished.
+// TestAuthorityRotation rotates the CA under load. Nodes, contexts and tokens of the old CA work until the
+// rotation finishes.
 func TestAuthorityRotation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -48,8 +48,8 @@ func TestAuthorityRotation(t *testing.T) {
 	fourth.stop(t)
 }
 
-// TestIdentityWithThreeControls checks across controls that a token with one use enrols one node, that a revoked node
-// is disconnected, that the audit trail is shared, and that a rotation of the authority includes every control.
+// TestIdentityWithThreeControls checks across control nodes that a single-use token enrolls only one node, a
+// revoked node is disconnected, the audit trail is shared, and a CA rotation reaches every control node.
 func TestIdentityWithThreeControls(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

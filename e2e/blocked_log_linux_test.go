@@ -19,7 +19,7 @@ func (c *cluster) wrapped(script string) string {
 	return path
 }
 
-// fullPipe returns the path of a FIFO that is full, and whose reader never reads.
+// fullPipe returns the path of a full FIFO that is never read.
 func fullPipe(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "log")

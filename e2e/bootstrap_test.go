@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// newGroup returns a cluster of three controls that one command starts. None runs yet.
+// newGroup returns a cluster of three control nodes that share one command line. It does not start them.
 func newGroup(t *testing.T) (*cluster, []*daemon) {
 	t.Helper()
 	c := &cluster{t: t, dir: t.TempDir()}
@@ -41,7 +41,7 @@ func newSecret() string {
 	return hex.EncodeToString(secret)
 }
 
-// oneCluster waits until all controls are ready, and checks that they have one identity.
+// oneCluster waits until all control nodes are ready and checks that they share one identity.
 func (c *cluster) oneCluster(controls []*daemon) {
 	c.t.Helper()
 	ids := map[string]bool{}
@@ -61,11 +61,12 @@ func (c *cluster) oneCluster(controls []*daemon) {
 	c.controlsShow("c1", "c2", "control")
 }
 
-// TestOneCommandStartsEveryControl kills the control that creates the cluster while it does so. A node joins with the secret.
+// TestOneCommandStartsEveryControl kills a control node while it is creating the cluster. A node then joins
+// with the secret.
 func TestOneCommandStartsEveryControl(t *testing.T) {
 	t.Parallel()
 	c, controls := newGroup(t)
-	first := controls[1] // c1 is the first by name
+	first := controls[1] // c1 sorts first
 	for _, d := range []*daemon{controls[2], first} {
 		c.start(d)
 		d.logs(t, "waiting for the other control nodes")
@@ -81,7 +82,8 @@ func TestOneCommandStartsEveryControl(t *testing.T) {
 	c.connected("n1")
 }
 
-// TestControlReturnsWithAnEmptyDisk starts all controls at once. Later, one loses its disk and returns by the same command.
+// TestControlReturnsWithAnEmptyDisk starts all control nodes at once. One later loses its disk and rejoins
+// with the same command line.
 func TestControlReturnsWithAnEmptyDisk(t *testing.T) {
 	t.Parallel()
 	c, controls := newGroup(t)
@@ -89,7 +91,7 @@ func TestControlReturnsWithAnEmptyDisk(t *testing.T) {
 		c.start(d)
 	}
 	c.oneCluster(controls)
-	lost := controls[1] // it has created the cluster
+	lost := controls[1] // the cluster's creator
 	lost.kill()
 	if err := os.RemoveAll(lost.dataDir); err != nil {
 		t.Fatal(err)

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestNodesGetABundleFromPeersWithoutControl kills control and restarts two nodes that missed the newest revision. One
-// of them has also lost its bundles. Both must get the revision from other nodes.
+// TestNodesGetABundleFromPeersWithoutControl kills the control node and restarts two nodes that missed the
+// latest revision. One of them has also lost its bundles. Both must fetch the revision from their peers.
 func TestNodesGetABundleFromPeersWithoutControl(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3", "n4", "n5")
@@ -24,7 +24,7 @@ func TestNodesGetABundleFromPeersWithoutControl(t *testing.T) {
 		return len(s.Nodes) == 5
 	})
 	n4, n5 := c.node("n4"), c.node("n5")
-	for _, n := range []*daemon{n4, n5} { // later they find the other nodes only by the stored addresses
+	for _, n := range []*daemon{n4, n5} { // later they can find their peers only through stored addresses
 		eventually(t, n.name+" knows the others", func() string {
 			return c.ctl("--control", n.gossip, "get", "nodes", "-o", "name").problem(0, []string{"n1", "n2", "n3"})
 		})
@@ -57,7 +57,7 @@ func TestNodesGetABundleFromPeersWithoutControl(t *testing.T) {
 		n.logs(t, s.Digest[:12])
 	}
 
-	// The restarted control finds that all nodes serve its active revision.
+	// The restarted control node finds all nodes serving its active revision.
 	if err := os.Rename(c.control.dataDir+".away", c.control.dataDir); err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,8 @@ func visit(t *testing.T, address string, config *tls.Config) tlsVisitor {
 	return v
 }
 
-// request sends a request on the open connection. The response also brings the tickets of TLS 1.3.
+// request sends a request on the open connection. Reading the response also processes TLS 1.3 session
+// tickets.
 func (v tlsVisitor) request(t *testing.T) {
 	t.Helper()
 	fmt.Fprintf(v, "GET /x HTTP/1.1\r\nHost: %s\r\n\r\n", v.ConnectionState().ServerName)

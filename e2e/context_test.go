@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestRoles runs commands with a context of each role.
+// TestRoles runs commands with a context for each role.
 func TestRoles(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -47,7 +47,7 @@ func TestRoles(t *testing.T) {
 		}
 	}
 	c.ctl("context", "create", "x", "--role", "king").expect(t, 2, "viewer, editor, operator, admin")
-	// A context that is redirected to a file becomes readable by the owner only.
+	// Redirecting a context to a file restricts the file's permissions to its owner.
 	path := filepath.Join(c.dir, "loose.yaml")
 	shell := fmt.Sprintf("umask 022; %s --context %s context create y --role viewer > %s", programs.pyservectl, c.admin(), path)
 	runToEnd(t, command{name: "sh", program: "/bin/sh", args: []string{"-c", shell}, dir: c.dir}, "").must(t, 0)
@@ -56,8 +56,8 @@ func TestRoles(t *testing.T) {
 	}
 }
 
-// TestRevokedContext checks that control refuses it, also after a restart, and accepts a new context with the same
-// name.
+// TestRevokedContext checks that a revoked context is rejected, even after a restart, and that a new context
+// with the same name is accepted.
 func TestRevokedContext(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -98,8 +98,8 @@ func TestRevokedContext(t *testing.T) {
 	c.ctl("context", "revoke", "alicia").expect(t, 0, `no record of a context named "alicia"`)
 }
 
-// TestCopiedContextWorksWithoutItsControl copies admin.yaml while there is one control. The copy must work after two
-// other controls have joined and the first one has failed.
+// TestCopiedContextWorksWithoutItsControl copies admin.yaml while there is only one control node. The copy
+// must still work after two more have joined and the first has failed.
 func TestCopiedContextWorksWithoutItsControl(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

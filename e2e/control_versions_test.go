@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// laterVersion builds a program whose controls revoke tokens with a command that no earlier version reads.
+// laterVersion builds a binary that revokes tokens with a command unknown to all earlier versions.
 func laterVersion(t *testing.T) (pyserve string) {
 	t.Helper()
 	const file = "../control/store/versions.go"
@@ -55,7 +55,7 @@ func laterVersion(t *testing.T) (pyserve string) {
 	return program
 }
 
-// replaceControl kills a control and starts another program on its data.
+// replaceControl kills a control node and starts another binary on its data directory.
 func (c *cluster) replaceControl(d *daemon, program string) {
 	c.t.Helper()
 	d.kill()
@@ -66,8 +66,8 @@ func (c *cluster) replaceControl(d *daemon, program string) {
 	}
 }
 
-// TestControlsOfThreeVersions upgrades three released controls, the leader first, then to a later version, and returns.
-// All are killed rather than stopped.
+// TestControlsOfThreeVersions upgrades three control nodes from a release, leader first, then upgrades them
+// to a future version and downgrades again. It always kills them rather than stopping them.
 func TestControlsOfThreeVersions(t *testing.T) {
 	t.Parallel()
 	old, later := released(t, "0.1.0"), laterVersion(t)
@@ -118,7 +118,7 @@ func TestControlsOfThreeVersions(t *testing.T) {
 		}
 		c.ctl("status").expect(t, 0, "wait for the upgrade of control")
 	})
-	upgrade(programs.pyserve, func(token string, last bool) { // no later command was written
+	upgrade(programs.pyserve, func(token string, last bool) { // no newer command was written
 		if last {
 			revokes(token, last)
 		}
@@ -126,7 +126,7 @@ func TestControlsOfThreeVersions(t *testing.T) {
 	upgrade(later, func(string, bool) {})
 	c.statusShows("the new cluster version", func(s status) bool { return s.ClusterVersion == store.CommandVersion+1 })
 
-	// After a later command, an earlier control cannot join, and one that returns stops.
+	// Once a newer command is written, an older control node cannot join, and one that restarts exits.
 	c.ctl("token", "revoke", strings.Split(c.ctl("token", "create").must(t, 0).stdout, ".")[1]).must(t, 0)
 	c4 := &daemon{
 		name: "c4", kind: "control", dataDir: filepath.Join(c.dir, "c4"), program: old.pyserve,

@@ -22,13 +22,13 @@ type controlRow struct {
 	Gossip    string `json:"gossip"`
 }
 
-// addControl starts another control, which joins the cluster of a running one, and waits until it is ready.
+// addControl starts a control node that joins a running one, and waits until it is ready.
 func (c *cluster) addControl(name string, joins *daemon) *daemon {
 	c.t.Helper()
 	return c.addControlOf(name, joins, "")
 }
 
-// addControlOf is addControl with the program of another version.
+// addControlOf is like addControl but runs another version's binary.
 func (c *cluster) addControlOf(name string, joins *daemon, program string) *daemon {
 	c.t.Helper()
 	d := &daemon{
@@ -56,7 +56,7 @@ func (c *cluster) controls() (rows []controlRow) {
 	return m.Controls
 }
 
-// leads waits until one of the controls is the leader, and returns it.
+// leads waits until one of the control nodes is the leader and returns it.
 func (c *cluster) leads(controls ...*daemon) *daemon {
 	c.t.Helper()
 	var found *daemon
@@ -74,7 +74,7 @@ func (c *cluster) leads(controls ...*daemon) *daemon {
 	return found
 }
 
-// controlsShow waits until get controls lists exactly the named controls, and all are reachable voters.
+// controlsShow waits until `get controls` lists exactly the named control nodes, all as reachable voters.
 func (c *cluster) controlsShow(names ...string) {
 	c.t.Helper()
 	eventually(c.t, "the controls "+strings.Join(names, ", ")+" are reachable", func() string {
@@ -91,8 +91,9 @@ func (c *cluster) controlsShow(names ...string) {
 	})
 }
 
-// TestLeaderFailuresDuringApplies kills the leader of three controls during applies, under load. No accepted apply is
-// lost and no request fails. A fourth control that joins afterwards catches up.
+// TestLeaderFailuresDuringApplies kills the leader of three control nodes during applies, under load. No
+// accepted apply may be lost and no request may fail. A fourth control node that joins afterwards must catch
+// up.
 func TestLeaderFailuresDuringApplies(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -122,7 +123,7 @@ func TestLeaderFailuresDuringApplies(t *testing.T) {
 		file := c.write(fmt.Sprintf("round-%d.yaml", round), document)
 		applied := make(chan result, 1)
 		go func() { applied <- c.ctl("apply", file, "-o", "json") }()
-		switch round { // another moment of the apply in each
+		switch round { // each round interrupts a different phase of the apply
 		case 3: // the revision is stored
 			killed.logs(t, fmt.Sprintf(`msg="new revision" revision=%d `, revision+1))
 		case 5: // a node serves it
@@ -157,7 +158,8 @@ func TestLeaderFailuresDuringApplies(t *testing.T) {
 	load.reaches(t, 200)
 }
 
-// TestPlannedStopTransfersLeadership sends SIGTERM to the leader. The next apply succeeds at another control.
+// TestPlannedStopTransfersLeadership sends SIGTERM to the leader. The next apply succeeds on another control
+// node.
 func TestPlannedStopTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -176,18 +178,18 @@ func TestPlannedStopTransfersLeadership(t *testing.T) {
 	}
 	c.leads(c2, c3)
 	c.converged()
-	// If the node was connected to the stopped control, it was redirected to another one. In both cases it logs no
+	// If the node was connected to the stopped control node, it was redirected. Either way it logs no
 	// problem.
 	if log := c.node("n1").stderr.String(); strings.Contains(log, "no connection to control") {
 		t.Errorf("the node:\n%s", tail(log))
 	}
-	// A control that does not return can be removed.
+	// A control node that is gone for good can be removed.
 	c.ctl("control", "remove", "control").must(t, 0, "control")
 	c.controlsShow("c2", "c3")
 	c.ctl("control", "remove", "control").expect(t, 2, "there is no such control node")
 }
 
-// TestLostMajority loses two of three controls permanently.
+// TestLostMajority loses two of three control nodes permanently.
 func TestLostMajority(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -221,8 +223,8 @@ func TestLostMajority(t *testing.T) {
 	c.controlsShow("c3")
 }
 
-// TestControlsRestartOneByOne kills all three controls, as in a power failure. The first one that restarts has to wait
-// for the second, since a leader needs a majority.
+// TestControlsRestartOneByOne kills all three control nodes, as in a power failure. The first to restart must
+// wait for the second, since a leader needs a majority.
 func TestControlsRestartOneByOne(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -234,7 +236,7 @@ func TestControlsRestartOneByOne(t *testing.T) {
 	for _, d := range []*daemon{c1, c2, c3} {
 		d.kill()
 	}
-	// A missing token file is created again as soon as there is a leader.
+	// A missing token file is recreated as soon as there is a leader.
 	lost := filepath.Join(c2.dataDir, "join-token")
 	if err := os.Remove(lost); err != nil {
 		t.Fatal(err)
@@ -265,7 +267,8 @@ func TestControlsRestartOneByOne(t *testing.T) {
 	c.converged()
 }
 
-// TestBackupAndRestore restores a backup. The nodes return to its revision, although they have served later ones.
+// TestBackupAndRestore restores a backup. The nodes revert to its revision even though they have served later
+// ones.
 func TestBackupAndRestore(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -304,7 +307,8 @@ func TestBackupAndRestore(t *testing.T) {
 	foreign.ctl("restore", "--yes", file).expect(t, 2, "the backup belongs to another cluster")
 }
 
-// TestControlChangesItsAddresses restarts a control with other addresses. The other controls and the nodes learn them.
+// TestControlChangesItsAddresses restarts a control node on new addresses, which the rest of the cluster must
+// learn.
 func TestControlChangesItsAddresses(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -342,7 +346,8 @@ func TestControlChangesItsAddresses(t *testing.T) {
 	})
 }
 
-// TestControlWithItsOwnClusterJoins starts a control without --join first, as a new user would, and then with it.
+// TestControlWithItsOwnClusterJoins starts a control node first without --join, as a new user would, and then
+// with it.
 func TestControlWithItsOwnClusterJoins(t *testing.T) {
 	t.Parallel()
 	c, other := newCluster(t), newCluster(t)
@@ -372,7 +377,7 @@ func TestControlWithItsOwnClusterJoins(t *testing.T) {
 	third := newCluster(t).control
 	third.stop(t)
 	third.name, third.flags = "third", flags
-	for range 2 { // the flags have no effect at the second start
+	for range 2 { // the flags have no effect on the second start
 		c.start(third)
 		if !c.up(third) {
 			t.Fatalf("an empty control does not join:\n%s", tail(third.stderr.String()))
@@ -386,7 +391,7 @@ func TestControlWithItsOwnClusterJoins(t *testing.T) {
 	}
 }
 
-// TestRevocationWhileTheLeaderHangs checks that the next leader completes it, within seconds.
+// TestRevocationWhileTheLeaderHangs checks that the next leader completes the revocation within seconds.
 func TestRevocationWhileTheLeaderHangs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// copyOf returns a control that starts at other addresses with a copy of the data directory of d, which must be stopped.
+// copyOf returns a control node with new addresses and a copy of d's data directory. d must be stopped.
 func (c *cluster) copyOf(d *daemon, suffix string) *daemon {
 	c.t.Helper()
 	dir := filepath.Join(c.dir, d.name+suffix)
@@ -43,7 +43,7 @@ func TestCopiedControlIsRefused(t *testing.T) {
 		c.controlsShow("c2", "c3", "control")
 	}
 
-	// A directory that has moved is no copy, until the original starts again: then one of the two ends.
+	// A moved directory is not treated as a copy until the original restarts; then one of the two exits.
 	c3.stop(t)
 	moved := c.copyOf(c3, "-moved")
 	c.start(moved)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestCopiedDataDirectory starts nodes from copies of a node's data directory, as machines from one image do.
+// TestCopiedDataDirectory starts nodes from copies of one data directory, like machines cloned from an image.
 func TestCopiedDataDirectory(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -31,7 +31,7 @@ func TestCopiedDataDirectory(t *testing.T) {
 		twin := copied("twin")
 		twin.name = "n1"
 		c.start(twin)
-		c.ready(twin) // it serves what is on its disk until control has refused it for a while
+		c.ready(twin) // it serves its stored bundle until it has been rejected for a while
 		eventually(t, "the copy is not ready", func() string {
 			if probe(twin.admin, "/readyz") == http.StatusServiceUnavailable {
 				return ""
@@ -45,7 +45,7 @@ func TestCopiedDataDirectory(t *testing.T) {
 		}
 		c.ctl("events").must(t, 0, "node-copied")
 
-		// The copy must not become the node while that restarts.
+		// The copy must not take over the identity while the original restarts.
 		n1 := c.node("n1")
 		n1.stop(t)
 		c.start(n1)

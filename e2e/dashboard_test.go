@@ -22,7 +22,8 @@ func openDashboard(t *testing.T, dir string, args ...string) (p *process, addres
 	return p, address
 }
 
-// TestDashboardInABrowser checks that a browser shows live figures and the cause of a failure, and fits the page to a phone.
+// TestDashboardInABrowser checks that the page shows live statistics and the cause of a failure, and fits a
+// phone screen.
 func TestDashboardInABrowser(t *testing.T) {
 	t.Parallel()
 	b := startBrowser(t)

@@ -60,7 +60,8 @@ type accessFixture struct {
 	validToken, usedToken, revokedToken string // paths
 }
 
-// newAccessFixture fills a cluster that has no nodes yet, and backs it up. Afterwards n1 is registered and running.
+// newAccessFixture populates a cluster that has no nodes yet and backs it up. Afterwards n1 is registered and
+// running.
 func newAccessFixture(c *cluster) accessFixture {
 	t := c.t
 	t.Helper()
@@ -177,7 +178,7 @@ func TestRestoreKeepsRevocationsOfRelease(t *testing.T) {
 	})
 }
 
-// An outdated copy of the identity must not revive the contexts that a CA rotation has ended.
+// An outdated copy of the identity must not revive contexts invalidated by a CA rotation.
 func TestRebuildWithIdentityFromBeforeCARotation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

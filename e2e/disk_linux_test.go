@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// newClusterOn is newCluster with a separate file system for the data directory of one daemon. size is in KiB.
+// newClusterOn is like newCluster but puts one daemon's data directory on a separate file system of size KiB.
 func newClusterOn(t *testing.T, daemon string, size int, names ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, dir: t.TempDir()}
@@ -33,7 +33,7 @@ func smallDisk(t *testing.T, dir string, size int) {
 	if err := syscall.Mount("pyserve-e2e", dir, "tmpfs", 0, fmt.Sprintf("size=%dk,mode=0700", size)); err != nil {
 		testenv.Unavailable(t, "cannot mount a tmpfs: %v", err)
 	}
-	t.Cleanup(func() { // runs after the daemons have ended
+	t.Cleanup(func() { // runs after the daemons have exited
 		if err := syscall.Unmount(dir, 0); err != nil {
 			t.Errorf("unmount %s: %v", dir, errors.Join(err, syscall.Unmount(dir, syscall.MNT_DETACH)))
 		}
@@ -62,8 +62,8 @@ func fill(t *testing.T, d *daemon) (makeRoom func()) {
 	}
 }
 
-// manyRoutes returns a document with a route for path and 200 unused routes, which compress badly. Another salt gives
-// other unused routes.
+// manyRoutes returns a config with a route for path and 200 unused routes that compress poorly and vary with
+// salt.
 func manyRoutes(path string, port int, salt int) string {
 	document := strings.Builder{}
 	document.WriteString(route(path, port))
@@ -74,7 +74,7 @@ func manyRoutes(path string, port int, salt int) string {
 	return document.String()
 }
 
-// runs is the expected state of a cluster: its active document and revision.
+// runs is the expected state of a cluster: its active config and revision.
 type runs struct {
 	document string
 	revision uint64
@@ -91,8 +91,8 @@ func (r runs) check(c *cluster) {
 	}
 }
 
-// exhaust fills control's disk and then applies documents until control reports that its disk is full: its log has
-// allocated some space in advance. It returns the state after the last successful apply.
+// exhaust fills the control node's disk, then applies configs until it reports a full disk, since its log
+// preallocates space. It returns the state after the last successful apply.
 func exhaust(t *testing.T, c *cluster, now runs, port int) (_ runs, makeRoom func()) {
 	t.Helper()
 	makeRoom = fill(t, c.control)
@@ -115,8 +115,8 @@ func exhaust(t *testing.T, c *cluster, now runs, port int) (_ runs, makeRoom fun
 	return now, makeRoom
 }
 
-// TestControlWithAFullDisk checks that control refuses changes while its disk is full, and accepts them again without a
-// restart.
+// TestControlWithAFullDisk checks that the control node rejects changes while its disk is full and recovers
+// without a restart.
 func TestControlWithAFullDisk(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "control", 1024, "n1")
@@ -152,8 +152,8 @@ func TestControlWithAFullDisk(t *testing.T) {
 	}
 }
 
-// TestControlKilledWithAFullDisk restarts control while its disk is full. It either serves the old state or exits with
-// the reason. When there is room again it starts with the old state.
+// TestControlKilledWithAFullDisk restarts the control node while its disk is full. It must either serve the
+// old state or exit with the reason. Once space is freed, it starts with the old state.
 func TestControlKilledWithAFullDisk(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "control", 1024, "n1")
@@ -169,7 +169,7 @@ func TestControlKilledWithAFullDisk(t *testing.T) {
 		}
 		return "no response from " + c.control.admin
 	})
-	if !c.control.hasEnded() { // the kill has freed a page, which was enough for the start, and perhaps for nothing more
+	if !c.control.hasEnded() { // the kill freed a page: enough to start, but perhaps no more
 		now.check(c)
 		c.control.kill()
 	} else if output := c.control.stderr.String(); c.control.wait(t) != 2 || !strings.Contains(output, "no space left on device; free some space") {
@@ -188,8 +188,8 @@ func TestControlKilledWithAFullDisk(t *testing.T) {
 	l.finish(t)
 }
 
-// TestNodeWithAFullDiskRefusesARevision checks that this stops the apply for all nodes, also after a restart of the
-// node. When there is room again the apply succeeds.
+// TestNodeWithAFullDiskRefusesARevision checks that one full disk aborts the apply on all nodes, even after
+// that node restarts. Once space is freed, the apply succeeds.
 func TestNodeWithAFullDiskRefusesARevision(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "n1", 256, "n1", "n2")
@@ -234,7 +234,7 @@ func TestNodeWithAFullDiskRefusesARevision(t *testing.T) {
 	l.finish(t)
 }
 
-// TestNodeWithAFullDiskEnrolsLater checks that the node logs the full disk and retries until there is room.
+// TestNodeWithAFullDiskEnrolsLater checks that the node logs the full disk and retries until space is freed.
 func TestNodeWithAFullDiskEnrolsLater(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "n1", 256)
@@ -252,8 +252,8 @@ func TestNodeWithAFullDiskEnrolsLater(t *testing.T) {
 	c.converged()
 }
 
-// TestOneOfThreeControlsHasAFullDisk fills the disk of the leader. Another control takes over, no apply fails, and the
-// old leader catches up when there is room again.
+// TestOneOfThreeControlsHasAFullDisk fills the leader's disk. Another control node takes over, no apply
+// fails, and the old leader catches up once space is freed.
 func TestOneOfThreeControlsHasAFullDisk(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "control", 1024, "n1")

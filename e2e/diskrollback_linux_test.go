@@ -9,8 +9,8 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
-// beginBrokenWave starts a rollout of a config whose backend is down, and returns the node of the first wave. The rollout
-// stays in that wave until there is traffic.
+// beginBrokenWave starts a rollout of a config whose backend is down, and returns the node of the first wave.
+// The rollout stays in that wave until there is traffic.
 func (c *cluster) beginBrokenWave() (first *daemon) {
 	c.t.Helper()
 	c.apply(route("/a", porttest.Closed(c.t).Port), "--strategy", "waves", "--detach").must(c.t, 0)
@@ -43,7 +43,7 @@ func (c *cluster) awaitRollback(state string) {
 	})
 }
 
-// exhaustLog fills the first control node's disk, and then the space that its log has allocated in advance.
+// exhaustLog fills the first control node's disk and then its log's preallocated space.
 func (c *cluster) exhaustLog() (makeRoom func()) {
 	c.t.Helper()
 	makeRoom = fill(c.t, c.control)
@@ -82,7 +82,7 @@ func TestNodesWithFullDisksRollBack(t *testing.T) {
 	c.restartControl()
 	c.converged()
 
-	// Revision 3 is on no disk when the nodes roll back to it.
+	// Revision 3 is not on any disk when the nodes roll back to it.
 	for _, free := range makeRoom {
 		free()
 	}

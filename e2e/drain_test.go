@@ -17,8 +17,9 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// balancer is a client behind a simple round-robin load balancer. It polls the /readyz of every node ten times a second
-// and selects among the ready ones. If a connection is refused it tries the next node. It never repeats a request.
+// balancer is a client behind a simple round-robin load balancer. It polls every node's /readyz ten times a
+// second and selects a ready node. If a connection is refused, it tries the next node. It never retries a
+// request.
 type balancer struct {
 	targets []*target
 	turn    atomic.Uint64
@@ -34,7 +35,7 @@ type balancer struct {
 type target struct {
 	d     *daemon
 	ready atomic.Bool
-	left  atomic.Int64 // how many times it stopped being ready
+	left  atomic.Int64 // number of transitions from ready to not ready
 }
 
 func newBalancer(t *testing.T, nodes []*daemon) *balancer {
@@ -147,7 +148,7 @@ func (b *balancer) visit(conn net.Conn, at *target) {
 			return
 		}
 		conn.SetDeadline(time.Now().Add(patience))
-		fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: x\r\n\r\n") // an error shows when the response is read
+		fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: x\r\n\r\n") // errors surface when the response is read
 		response, err := http.ReadResponse(reader, nil)
 		if err != nil {
 			b.fail("a request to %s: %v", at.d.name, err)
@@ -203,7 +204,7 @@ func (b *balancer) talk(socket *websocket.Conn) error {
 			return nil
 		}
 		socket.SetReadDeadline(time.Now().Add(patience))
-		socket.WriteMessage(websocket.TextMessage, []byte("hello")) // an error shows when the response is read
+		socket.WriteMessage(websocket.TextMessage, []byte("hello")) // errors surface when the response is read
 		if _, _, err := socket.ReadMessage(); err != nil {
 			return err
 		}

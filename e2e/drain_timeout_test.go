@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestStopAfterTheDrainTimeoutIsInOrder stops a node during a request that does not end. Exit code 2 would look like a crash.
+// TestStopAfterTheDrainTimeoutIsInOrder stops a node during a request that never completes. Exit code 2 would
+// look like a crash.
 func TestStopAfterTheDrainTimeoutIsInOrder(t *testing.T) {
 	t.Parallel()
 	began := make(chan struct{})

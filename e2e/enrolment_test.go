@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestNodeWithoutItsDiskEnrolsAgain under its old name, after an operator has typed what the refusal says. After that, control
-// rejects the old key.
+// TestNodeWithoutItsDiskEnrolsAgain checks that a node can re-enroll under its old name once an operator has
+// run the command suggested by the rejection, and that the old key is then rejected.
 func TestNodeWithoutItsDiskEnrolsAgain(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -36,7 +36,7 @@ func TestNodeWithoutItsDiskEnrolsAgain(t *testing.T) {
 	n.dataDir = old
 	c.start(n)
 	n.logs(t, "now belongs to another key")
-	// Control rejects the node with the old key. The node still serves its bundle.
+	// The node with the old key is rejected but still serves its bundle.
 	c.ready(n)
 	get(t, newClient(t, nil, false), "http://"+n.listen+"/x").received(t)
 	if s := c.status(); s.row("n1").State != "left" {
@@ -61,7 +61,8 @@ func TestNodesJoinAfterAnApply(t *testing.T) {
 	}
 }
 
-// TestNodeStartsBeforeControl checks that the node logs its attempts and enrols as soon as control runs.
+// TestNodeStartsBeforeControl checks that the node logs its attempts and enrolls as soon as the control node
+// is up.
 func TestNodeStartsBeforeControl(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -82,7 +83,7 @@ func TestNodeStartsBeforeControl(t *testing.T) {
 	c.ready(n)
 }
 
-// TestRefusedEnrolments checks that the error of the node contains the reason.
+// TestRefusedEnrolments checks that the node's error includes the reason.
 func TestRefusedEnrolments(t *testing.T) {
 	t.Parallel()
 	c, other := newCluster(t, "n1"), newCluster(t)
@@ -91,7 +92,7 @@ func TestRefusedEnrolments(t *testing.T) {
 		t.Fatal(err)
 	}
 	fields := strings.Split(strings.TrimSpace(string(good)), ".")
-	// A well-formed token of this cluster with another secret.
+	// A well-formed token for this cluster with the wrong secret.
 	forged := strings.Join([]string{fields[0], fields[1], strings.Repeat("A", len(fields[2])), fields[3]}, ".")
 
 	for _, test := range []struct {
@@ -159,7 +160,7 @@ type tokenRow struct {
 	Valid   bool   `json:"valid"`
 }
 
-// TestJoinTokens enrols nodes with limited tokens and checks each reason for a refusal.
+// TestJoinTokens enrolls nodes with restricted tokens and checks each reason for rejection.
 func TestJoinTokens(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -214,8 +215,7 @@ func TestJoinTokens(t *testing.T) {
 	second.stop(t)
 }
 
-// TestRevokedNode checks that control disconnects the node immediately, that the node still serves, and that it can
-// enrol again.
+// TestRevokedNode checks that a revoked node is disconnected immediately, keeps serving, and can re-enroll.
 func TestRevokedNode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")

@@ -21,7 +21,7 @@ type clusterEvent struct {
 	Message  string `json:"message"`
 }
 
-// events parses the output of `pyservectl events -o json`, which has one line for each event.
+// events parses the output of `pyservectl events -o json`, one event per line.
 func events(t *testing.T, text string) (all []clusterEvent) {
 	t.Helper()
 	for line := range strings.Lines(text) {
@@ -83,7 +83,7 @@ func TestEvents(t *testing.T) {
 	closeBackend()
 	expectEvent("backend-down", backend, "node n1: connection refused; route /one")
 
-	// This node takes its port from the document, and the port is in use.
+	// This node takes its port from the config, and the port is in use.
 	taken, release := hold(t)
 	defer release()
 	n3 := c.addNode("n3")
@@ -107,7 +107,7 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-// lossyProxy forwards TCP connections to one address. It can lose them without notice, as a load balancer or NAT does.
+// lossyProxy forwards TCP connections to one address. It can drop them silently, like a load balancer or NAT.
 type lossyProxy struct {
 	address string
 	mu      sync.Mutex // guards lost
@@ -158,7 +158,7 @@ func newLossyProxy(t *testing.T, target string) *lossyProxy {
 	return b
 }
 
-// loseConnections drops the data of all current connections. New ones work.
+// loseConnections blackholes all existing connections. New connections are unaffected.
 func (b *lossyProxy) loseConnections() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -174,7 +174,7 @@ func TestEventsContinueAfterASilentlyLostConnection(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// pyservectl must not learn the control's own address from its context.
+	// pyservectl must not learn the control node's direct address from its context.
 	file := c.write("balanced.yaml", strings.ReplaceAll(string(context), c.control.listen, b.address))
 	follow := launch(t, command{name: "events -f", program: programs.pyservectl, args: []string{"--context", file, "events", "-f", "-o", "json"}, dir: c.dir})
 	watch := launch(t, command{name: "status -w", program: programs.pyservectl, args: []string{"--context", file, "status", "-w", "-o", "json"}, dir: c.dir})

@@ -15,11 +15,11 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// examples is the folder with the configurations from PyServe's documentation, unchanged.
+// examples is the directory of unmodified configs from PyServe's documentation.
 const examples = "../config/testdata/pyserve"
 
-// TestExamplesOfPyServesDocumentation applies them with local backends. Each path must behave as documented, for HTTP
-// requests and WebSockets, and with TLS to the backend if the example has it.
+// TestExamplesOfPyServesDocumentation applies the examples with local backends. Each path must behave as
+// documented for HTTP requests and WebSockets, using TLS to the backend where the example does.
 func TestExamplesOfPyServesDocumentation(t *testing.T) {
 	t.Parallel()
 	authority := certtest.New(t)
@@ -36,7 +36,7 @@ func TestExamplesOfPyServesDocumentation(t *testing.T) {
 	c.write("ssl/key.pem", string(pair.KeyPEM))
 
 	type below struct{ backend, forwarded string }
-	all := map[string]map[string]below{ // by file and path: the backend as the example names it, and the path that it receives
+	all := map[string]map[string]below{ // by file and path: the example's backend and the path it receives
 		"overview.yaml":  {"/api/users?x=1": {"localhost:3000", "/users?x=1"}, "/ws/chat": {"localhost:8080", "/chat"}, "/socket.io": {"example.com:443", "/"}},
 		"http.yaml":      {"/api/": {"api.internal:8000", "/"}, "/api/a/b": {"api.internal:8000", "/a/b"}},
 		"websocket.yaml": {"/ws/room": {"ws.example.com:8080", "/room"}},
@@ -86,8 +86,8 @@ func TestExamplesOfPyServesDocumentation(t *testing.T) {
 
 var backendLines = regexp.MustCompile(`(?s)host: (\S+)(.*?)port: (\d+)`)
 
-// withLocalBackends replaces each backend of an example by one in this process, which has the original address as its
-// name.
+// withLocalBackends replaces each backend in an example with an in-process backend named after the original
+// address.
 func withLocalBackends(t *testing.T, example string, certificate tls.Certificate) string {
 	t.Helper()
 	entries := strings.Split(example, "- host:")

@@ -90,7 +90,7 @@ func TestExplainMatchesForwarding(t *testing.T) {
 	c.ctl("explain", "GET", "http://a/", "--node", "n9").expect(t, 2, "node n9 is not connected, and no node of that name is enrolled")
 	c.ctl("explain", "GET", "ftp://a/").expect(t, 2, "neither http:// nor https://")
 
-	// explain reports a node that hangs, and selects a connected node.
+	// explain reports an unresponsive node and selects a connected one.
 	c.node("n1").signal(t, syscall.SIGSTOP)
 	c.ctl("explain", "GET", "http://a/api", "--node", "n1", "--timeout", "1s").expect(t, 2, "in time")
 	c.node("n1").signal(t, syscall.SIGCONT)

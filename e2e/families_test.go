@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// TestDefaultHostIsBothFamilies checks that a document without server.host is served over IPv4 and IPv6, and one with 0.0.0.0 over IPv4 only.
+// TestDefaultHostIsBothFamilies checks that a config without server.host is served over IPv4 and IPv6, and a
+// config with 0.0.0.0 over IPv4 only.
 func TestDefaultHostIsBothFamilies(t *testing.T) {
 	t.Parallel()
 	if l, err := net.Listen("tcp6", "[::1]:0"); err != nil {

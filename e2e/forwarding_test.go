@@ -19,8 +19,7 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// TestThreeNodesForwardAlike applies one document to three nodes and checks the basic features of forwarding on each of
-// them.
+// TestThreeNodesForwardAlike applies one config to three nodes and checks basic forwarding on each.
 func TestThreeNodesForwardAlike(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
@@ -222,7 +221,8 @@ func checkWebSocket(t *testing.T, url string, b *backend) {
 	wantClose(t, b, 4002)
 }
 
-// wantClose waits until the backend has read a close frame with the code. It skips those of earlier connections.
+// wantClose waits until the backend has read a close frame with the given code, skipping frames from earlier
+// connections.
 func wantClose(t *testing.T, b *backend, want int) {
 	t.Helper()
 	for got := []int{}; !slices.Contains(got, want); {
@@ -235,7 +235,7 @@ func wantClose(t *testing.T, b *backend, want int) {
 	}
 }
 
-// exchange sends a message and checks that the backend returns it.
+// exchange sends a message and checks that the backend echoes it.
 func exchange(t *testing.T, conn *websocket.Conn, kind int, message []byte) {
 	t.Helper()
 	if err := conn.WriteMessage(kind, message); err != nil {
@@ -311,7 +311,7 @@ func checkUpload(t *testing.T, client *http.Client, url string, size int64) {
 	}
 }
 
-// progressReader restarts the timer at each read.
+// progressReader resets the timer on each read.
 type progressReader struct {
 	io.Reader
 	stall *time.Timer

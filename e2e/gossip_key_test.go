@@ -43,7 +43,7 @@ func (c *cluster) gossipShows(what string, check func(gossipKey) bool) (k gossip
 	return k
 }
 
-// allAlive waits until the named nodes are alive in control's gossip.
+// allAlive waits until the control node's gossip lists the named nodes as alive.
 func (c *cluster) allAlive(names ...string) {
 	c.t.Helper()
 	c.statusShows("all nodes alive in gossip", func(s status) bool {
@@ -51,7 +51,7 @@ func (c *cluster) allAlive(names ...string) {
 	})
 }
 
-// keysOf returns the keys in a control's file, in base64.
+// keysOf returns the base64-encoded keys in a control node's key file.
 func keysOf(t *testing.T, control *daemon) []string {
 	t.Helper()
 	path := filepath.Join(control.dataDir, "identity", "gossip.key")

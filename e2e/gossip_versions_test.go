@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestGossipWithAReleasedNode checks that new nodes use metadata that can grow among themselves, and that a released node,
-// which cannot read it, still lists them.
+// TestGossipWithAReleasedNode checks that new nodes exchange extensible metadata, and that a released node,
+// which cannot parse it, still lists them.
 func TestGossipWithAReleasedNode(t *testing.T) {
 	t.Parallel()
 	old := released(t, "0.1.0")
@@ -32,13 +32,13 @@ func TestGossipWithAReleasedNode(t *testing.T) {
 	c.memberSeen(n1, "n2", "its version again", func(m memberRow) bool { return m.Version != "" })
 }
 
-// memberRow is what a node knows of another one.
+// memberRow is one node's view of another.
 type memberRow struct {
 	Name, State, Gossip, Version string
 	Revision                     uint64
 }
 
-// memberSeen waits until the node at has a row of another one that check accepts.
+// memberSeen waits until check accepts at's row for the named member.
 func (c *cluster) memberSeen(at *daemon, name, what string, check func(memberRow) bool) {
 	c.t.Helper()
 	eventually(c.t, fmt.Sprintf("%s sees %s: %s", at.name, name, what), func() string {

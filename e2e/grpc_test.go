@@ -17,7 +17,7 @@ var interopCases = []string{
 	"cancel_after_first_response", "custom_metadata", "status_code_and_message", "special_status_message", "unimplemented_method", "unimplemented_service",
 }
 
-// TestGRPCInterop runs the interoperability tests of gRPC through three nodes.
+// TestGRPCInterop runs the gRPC interoperability tests through three nodes.
 func TestGRPCInterop(t *testing.T) {
 	testenv.Long(t, "builds gRPC's interop client and server")
 	t.Parallel()

@@ -48,7 +48,8 @@ func TestHandoverTimeout(t *testing.T) {
 	awaitEnd(t, old)
 }
 
-// The first process keeps its tunnel when the second ends after another SIGUSR2, and closes it when the third is stopped.
+// The first process keeps its tunnel when the second exits after another SIGUSR2, and closes it when the
+// third is stopped.
 func TestStopReachesReplacedProcesses(t *testing.T) {
 	t.Parallel()
 	r, dial := startWithTLS(t)
@@ -86,7 +87,7 @@ func TestReplacedProcessReleasesDataDir(t *testing.T) {
 	c.mustApply(route("/", b.port))
 	held := make(chan reply, 1)
 	go func() {
-		defer close(held) // get ends the goroutine if the request fails
+		defer close(held) // get exits the goroutine if the request fails
 		held <- get(t, newClient(t, nil, false), "http://"+r.listen+"/held")
 	}()
 	b.awaitHeld(t, 1)

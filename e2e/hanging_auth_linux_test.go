@@ -35,7 +35,7 @@ func TestHangingAuthServiceLeavesFilesForOtherRoutes(t *testing.T) {
 	defer clients.Wait()
 	defer close(release)
 	ended := make(chan struct{}, requests)
-	for range requests / 50 { // HTTP/2, or the limit of client connections would bound the requests
+	for range requests / 50 { // use HTTP/2 so that the client connection limit does not cap the requests
 		transport := &http.Transport{Protocols: new(http.Protocols), MaxConnsPerHost: 1}
 		transport.Protocols.SetUnencryptedHTTP2(true)
 		t.Cleanup(transport.CloseIdleConnections)
@@ -48,7 +48,7 @@ func TestHangingAuthServiceLeavesFilesForOtherRoutes(t *testing.T) {
 			})
 		}
 	}
-	<-ended // a request that got no connection to the service
+	<-ended // a request that could not connect to the service
 	if got := probe(n.listen, "/"); got != http.StatusOK {
 		t.Errorf("the other route returns %d, want 200", got)
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// receivedRequest is a request as a backend received it. It is also the default response of the backend, in JSON.
+// receivedRequest is a request as seen by a backend. Its JSON encoding is the backend's default response.
 type receivedRequest struct {
 	Backend    string
 	Method     string
@@ -30,18 +30,18 @@ type receivedRequest struct {
 	Proto      string
 	Header     http.Header
 	TLS        bool
-	ServerName string // of the TLS handshake
+	ServerName string // from the TLS handshake
 }
 
 // backend is an upstream server in the test process.
 type backend struct {
 	name string
 	port int
-	// events are the values that responses to /events send; closing the channel ends the responses.
+	// events supplies the values streamed by /events. Closing it ends the responses.
 	events chan string
 	// streaming is the number of responses that read from events. A response ends when the proxy closes its connection.
 	streaming atomic.Int32
-	// held receives a value for each request to /held. These requests wait for a response until release is closed.
+	// held receives a value for each request to /held. Those requests block until release is closed.
 	held    chan struct{}
 	release chan struct{}
 	// closes receives the close codes of WebSocket clients.
@@ -51,7 +51,7 @@ type backend struct {
 	requests []receivedRequest
 }
 
-// newBackend starts a backend that ends with the test.
+// newBackend starts a backend that stops when the test ends.
 func newBackend(t *testing.T, name string) *backend {
 	t.Helper()
 	return startBackend(t, name, nil)
@@ -76,7 +76,7 @@ func startBackend(t *testing.T, name string, config *tls.Config) *backend {
 	if config != nil {
 		l = tls.NewListener(l, config)
 	}
-	// The log is discarded: health checks that only connect, and handshakes that a test lets fail, would fill it.
+	// Discard the log, which connect-only health checks and deliberately failed handshakes would flood.
 	server := &http.Server{Handler: b, ReadHeaderTimeout: patience, ErrorLog: log.New(io.Discard, "", 0)}
 	done := make(chan struct{})
 	go func() {
@@ -92,7 +92,7 @@ func startBackend(t *testing.T, name string, config *tls.Config) *backend {
 
 func (b *backend) address() string { return local(b.port) }
 
-// ServeHTTP selects the kind of response by the path.
+// ServeHTTP dispatches on the path.
 func (b *backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/healthz" {
 		return
@@ -124,7 +124,7 @@ func (b *backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// respond returns the request as the backend received it.
+// respond replies with the request as the backend received it.
 func respond(w http.ResponseWriter, s receivedRequest) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Backend", s.Backend)
@@ -191,8 +191,7 @@ func (b *backend) stream(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// echo returns every message. It responds to "ping me" with a ping, and to "close N" with a close frame that has this
-// code.
+// echo echoes every message. It answers "ping me" with a ping and "close N" with a close frame with code N.
 func (b *backend) echo(w http.ResponseWriter, r *http.Request) {
 	upgrader := websocket.Upgrader{
 		Subprotocols: []string{"chat.v1"}, EnableCompression: true, CheckOrigin: func(*http.Request) bool { return true },
@@ -230,7 +229,7 @@ func scan(message string, code *int) bool {
 	return n == 1 && err == nil
 }
 
-// With these environment variables the test binary runs as a backend.
+// These environment variables make the test binary run as a backend.
 const (
 	backendNameVariable    = "PYSERVE_E2E_BACKEND_NAME"
 	backendAddressVariable = "PYSERVE_E2E_BACKEND_ADDRESS"

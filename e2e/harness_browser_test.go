@@ -16,17 +16,19 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// browser is a page in headless Chromium, driven over the DevTools protocol (https://chromedevtools.github.io/devtools-protocol/).
+// browser is a page in headless Chromium, driven over the DevTools protocol
+// (https://chromedevtools.github.io/devtools-protocol/).
 type browser struct {
 	t      *testing.T
 	conn   *websocket.Conn
 	calls  int
-	errors []string // of scripts and of the console
+	errors []string // script and console errors
 }
 
 var devTools = regexp.MustCompile(`DevTools listening on ws://([^/\s]+)/`)
 
-// startBrowser opens an empty page in a new Chromium with a profile of its own. It skips the test if there is no Chromium.
+// startBrowser opens a blank page in a new Chromium with a fresh profile. It skips the test if Chromium is
+// not installed.
 func startBrowser(t *testing.T) *browser {
 	t.Helper()
 	program := testenv.Tool(t, "chromium")
@@ -36,11 +38,11 @@ func startBrowser(t *testing.T) *browser {
 		"--remote-debugging-port=0", "--user-data-dir=" + filepath.Join(dir, "profile"),
 	}
 	if os.Geteuid() == 0 {
-		args = append(args, "--no-sandbox") // Chromium does not start as root with it
+		args = append(args, "--no-sandbox") // required to run Chromium as root
 	}
 	p := launch(t, command{name: "chromium", program: program, args: append(args, "about:blank"), dir: dir})
 	var pages []struct{ Type, WebSocketDebuggerURL string }
-	// The first start after an installation reads hundreds of megabytes from the disk.
+	// The first start after installation reads hundreds of megabytes from disk.
 	testenv.Poll(t, 4*patience, maxPoll, "chromium opens a page", func() string {
 		if p.hasEnded() {
 			t.Fatalf("chromium has ended: %s", p.stderr.String())
@@ -74,7 +76,7 @@ func startBrowser(t *testing.T) *browser {
 	return b
 }
 
-// call calls a method and decodes its result, unless result is nil. Meanwhile it collects the errors of the page.
+// call calls a method and decodes its result, unless result is nil. It collects page errors while it waits.
 func (b *browser) call(method string, params map[string]any, result any) {
 	b.t.Helper()
 	b.calls++
@@ -97,7 +99,8 @@ func (b *browser) call(method string, params map[string]any, result any) {
 		case m.ID != b.calls:
 			continue
 		case method == "Runtime.evaluate" && bytes.Contains(m.Error, []byte("navigated")):
-			// The login page has just sent the browser on. The result is empty, and the caller polls again.
+			// The login page has just redirected the browser. The result is empty, and the caller polls
+			// again.
 		case m.Error != nil:
 			b.t.Fatalf("%s: %s", method, m.Error)
 		case result != nil:
@@ -109,11 +112,11 @@ func (b *browser) call(method string, params map[string]any, result any) {
 	}
 }
 
-// collect keeps an event that is about an error.
+// collect records error events.
 func (b *browser) collect(event string, params json.RawMessage) {
 	var m struct {
-		Type  string                 // of a call of the console
-		Entry struct{ Level string } // of the log
+		Type  string                 // for console calls
+		Entry struct{ Level string } // for log entries
 	}
 	if event == "" || json.Unmarshal(params, &m) != nil {
 		return
@@ -123,7 +126,7 @@ func (b *browser) collect(event string, params json.RawMessage) {
 	}
 }
 
-// evaluate returns the value of a JavaScript expression as text.
+// evaluate returns the value of a JavaScript expression as a string.
 func (b *browser) evaluate(expression string) string {
 	b.t.Helper()
 	var r struct {

@@ -18,7 +18,8 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// newClient returns a client with its own connections. It follows no redirects. config is for https.
+// newClient returns a client that has its own connection pool and does not follow redirects. config is used
+// for https.
 func newClient(t *testing.T, config *tls.Config, http2 bool) *http.Client {
 	t.Helper()
 	// Cloned, because net/http adds the offered protocols to the configuration.
@@ -38,8 +39,8 @@ type reply struct {
 	proto  string
 }
 
-// received returns the request as the backend received it. It fails the test unless the response is a backend's, with
-// status 200.
+// received returns the request as seen by the backend. It fails the test unless the response is a 200 from a
+// backend.
 func (r reply) received(t *testing.T) receivedRequest {
 	t.Helper()
 	var s receivedRequest
@@ -52,7 +53,7 @@ func (r reply) received(t *testing.T) receivedRequest {
 	return s
 }
 
-// get sends a GET request. headers are names and values in turn; Host sets the request's Host.
+// get sends a GET request. headers holds alternating names and values; Host sets the request's Host.
 func get(t *testing.T, client *http.Client, url string, headers ...string) reply {
 	t.Helper()
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
@@ -83,7 +84,8 @@ func do(t *testing.T, client *http.Client, request *http.Request) reply {
 	return reply{response.StatusCode, response.Header, string(body), response.Proto}
 }
 
-// dialWebSocket opens a WebSocket that ends with the test. Each read and write on it may take up to patience.
+// dialWebSocket opens a WebSocket that is closed when the test ends. Each read and write times out after
+// patience.
 func dialWebSocket(t *testing.T, url string, config *tls.Config) *websocket.Conn {
 	t.Helper()
 	dialer := websocket.Dialer{
@@ -104,7 +106,7 @@ func dialWebSocket(t *testing.T, url string, config *tls.Config) *websocket.Conn
 	return conn
 }
 
-// timedConn has a new deadline for each read and write, so that a connection may live longer than patience.
+// timedConn resets the deadline on each read and write, so that a connection can outlive patience.
 type timedConn struct{ net.Conn }
 
 func (c *timedConn) Read(p []byte) (int, error) {
@@ -117,14 +119,14 @@ func (c *timedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// load sends GET requests over persistent connections, one at a time on each. Every request either gets a response with
-// status 200 or counts as a failure; none is repeated.
+// load sends GET requests sequentially on each of several persistent connections. Any result other than a 200
+// counts as a failure; requests are never retried.
 type load struct {
 	path   string
-	budget atomic.Int64 // number of requests that are still to be sent
+	budget atomic.Int64 // remaining requests
 	sent   atomic.Int64
 	good   atomic.Int64
-	// untilClosed ends a worker when the node announces that it closes the connection.
+	// untilClosed stops a worker when the node announces that it will close the connection.
 	untilClosed atomic.Bool
 	stopped     chan struct{}
 	once        sync.Once
@@ -159,8 +161,8 @@ func (l *load) stop() {
 	l.workers.Wait()
 }
 
-// reaches waits for n more successful responses. A busy machine may take as long as it needs, but each must arrive
-// within patience.
+// reaches waits for n more successful responses. There is no overall timeout, but each must arrive within
+// patience.
 func (l *load) reaches(t *testing.T, n int64) {
 	t.Helper()
 	goal := l.good.Load() + n
@@ -174,7 +176,7 @@ func (l *load) reaches(t *testing.T, n int64) {
 	}
 }
 
-// finish waits until all requests are sent, or ends a load without a limit, and checks that no request failed.
+// finish waits until all requests are sent, or stops an unlimited load, and checks that no request failed.
 func (l *load) finish(t *testing.T) {
 	t.Helper()
 	if l.budget.Load() > 1<<30 {

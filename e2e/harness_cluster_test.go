@@ -12,32 +12,33 @@ import (
 	"testing"
 )
 
-// daemon is a control or a node. It keeps its addresses when it is restarted.
+// daemon is a control node or a node. It keeps its addresses across restarts.
 type daemon struct {
 	*process
 	name, kind            string
 	dataDir               string
 	listen, admin, gossip string
-	raft                  string   // only for a control
-	flags                 []string // additional ones
+	raft                  string   // control nodes only
+	flags                 []string // extra flags
 	env                   []string
-	program               string // empty: the pyserve under test
+	program               string // if empty, the pyserve under test
 }
 
-// cluster is one control and its nodes.
+// cluster is one control node and its nodes.
 type cluster struct {
 	t       *testing.T
-	dir     string // contains the data directories and documents
+	dir     string // holds the data directories and config files
 	control *daemon
 	nodes   []*daemon
-	applied int // documents written so far
-	// controlFlags are additional ones of the first control.
+	applied int // config files written so far
+	// controlFlags are extra flags for the first control node.
 	controlFlags []string
-	// version has the programs of the control and of ctl; empty: those under test.
+	// version holds the binaries for the control node and ctl. If empty, the binaries under test are used.
 	version binaries
 }
 
-// newCluster starts a control and named nodes, and waits until all are connected. Every node has a --listen.
+// newCluster starts a control node and the named nodes, and waits until all are connected. Every node gets a
+// --listen flag.
 func newCluster(t *testing.T, names ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, dir: t.TempDir()}
@@ -45,7 +46,7 @@ func newCluster(t *testing.T, names ...string) *cluster {
 	return c
 }
 
-// begin is newCluster for an existing directory.
+// begin is like newCluster but uses an existing directory.
 func (c *cluster) begin(names ...string) {
 	c.t.Helper()
 	c.t.Cleanup(c.checkSecrets)
@@ -61,7 +62,7 @@ func (c *cluster) begin(names ...string) {
 	}
 }
 
-// startControl starts the control. It tries other ports if another program has taken one meanwhile.
+// startControl starts the control node. It retries on new ports if another program has taken one.
 func (c *cluster) startControl() {
 	c.t.Helper()
 	for attempt := 0; ; attempt++ {
@@ -111,7 +112,7 @@ func (c *cluster) start(d *daemon) {
 	d.process = launch(c.t, command{name: d.name, program: cmp.Or(d.program, programs.pyserve), args: c.arguments(d), dir: c.dir, env: d.env})
 }
 
-// up waits until the daemon has started or ended, and reports whether it runs.
+// up waits until the daemon has started or exited, and reports whether it is running.
 func (c *cluster) up(d *daemon) bool {
 	c.t.Helper()
 	path := "/healthz"
@@ -127,7 +128,7 @@ func (c *cluster) up(d *daemon) bool {
 	return !d.hasEnded()
 }
 
-// restartControl starts a control that has ended again, with the same addresses and data directory.
+// restartControl restarts a stopped control node with the same addresses and data directory.
 func (c *cluster) restartControl() {
 	c.t.Helper()
 	c.start(c.control)
@@ -145,7 +146,7 @@ func (c *cluster) node(name string) *daemon {
 	return c.nodes[i]
 }
 
-// listens returns the addresses for clients of all nodes.
+// listens returns the client-facing addresses of all nodes.
 func (c *cluster) listens() []string {
 	var out []string
 	for _, n := range c.nodes {
@@ -177,7 +178,7 @@ func (c *cluster) write(name, content string) string {
 	return path
 }
 
-// apply applies a document.
+// apply applies a config.
 func (c *cluster) apply(document string, flags ...string) result {
 	c.t.Helper()
 	c.applied++
@@ -185,7 +186,7 @@ func (c *cluster) apply(document string, flags ...string) result {
 	return c.ctl(append([]string{"apply", file}, flags...)...)
 }
 
-// mustApply applies a document and fails the test unless every node serves it.
+// mustApply applies a config and fails the test unless every node serves it.
 func (c *cluster) mustApply(document string) result {
 	c.t.Helper()
 	return c.apply(document).must(c.t, 0)
@@ -197,7 +198,7 @@ type status struct {
 	Digest    string `json:"digest"`
 	Converged bool   `json:"converged"`
 	Nodes     []row  `json:"nodes"`
-	// ClusterVersion is the highest version of commands that every control reads.
+	// ClusterVersion is the highest command version that every control node supports.
 	ClusterVersion uint32 `json:"cluster_version"`
 }
 
@@ -220,7 +221,7 @@ func (s status) row(name string) row {
 	return row{}
 }
 
-// status runs `pyservectl status`. The exit code must match the field converged.
+// status runs `pyservectl status` and checks that the exit code agrees with the converged field.
 func (c *cluster) status() status {
 	c.t.Helper()
 	r := c.ctl("status", "-o", "json")
@@ -249,7 +250,7 @@ func (c *cluster) statusShows(what string, check func(status) bool) status {
 	return s
 }
 
-// connected waits until a node has a stream.
+// connected waits until a node's stream is open.
 func (c *cluster) connected(name string) {
 	c.t.Helper()
 	c.statusShows(name+" connected", func(s status) bool {
@@ -296,7 +297,7 @@ func (c *cluster) backends() []backendRow {
 	return list.Backends
 }
 
-// backendShows polls until a backend has the state, and returns its row.
+// backendShows polls until a backend reaches the given state and returns its row.
 func (c *cluster) backendShows(address, state string) backendRow {
 	c.t.Helper()
 	var found backendRow
@@ -313,13 +314,13 @@ func (c *cluster) backendShows(address, state string) backendRow {
 	return found
 }
 
-// checkSecrets runs after every test. It checks that the output of the processes contains no token and no private key.
+// checkSecrets runs after every test and checks that no process printed a token or private key.
 func (c *cluster) checkSecrets() {
 	secrets := []string{"PRIVATE KEY"}
 	for _, file := range []string{c.joinToken(), c.controlToken()} {
 		token, err := os.ReadFile(file)
 		if err != nil {
-			continue // the control did not create it
+			continue // the control node did not create it
 		}
 		if fields := strings.Split(strings.TrimSpace(string(token)), "."); len(fields) == 4 {
 			secrets = append(secrets, fields[2])

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// route returns a document with one route.
+// route returns a config with one route.
 func route(path string, port int) string {
 	return fmt.Sprintf("server:\n  host: 127.0.0.1\n  reverse_proxy:\n    - {path: %s, host: 127.0.0.1, port: %d}\n", path, port)
 }

@@ -31,7 +31,7 @@ func port(address string) int {
 	return n
 }
 
-// certificate returns a certificate for localhost, issued by a new authority.
+// certificate returns a certificate for localhost, issued by a new CA.
 func certificate(t *testing.T) certtest.Pair {
 	t.Helper()
 	return certtest.New(t).Issue(t, "127.0.0.1", "localhost")

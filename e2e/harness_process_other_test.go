@@ -4,5 +4,6 @@ package e2e
 
 import "syscall"
 
-// diesWithUs does nothing here: if the test process ends without its clean-ups, its children continue.
+// diesWithUs is a no-op on this platform: children survive if the test process exits without running its
+// cleanups.
 func diesWithUs() *syscall.SysProcAttr { return nil }

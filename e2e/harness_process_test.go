@@ -18,10 +18,11 @@ import (
 )
 
 const (
-	// patience bounds every wait for an event. It is long, so that only a hang exceeds it and not a busy machine.
+	// patience is the timeout for every wait. It is long enough that only a hang, not a busy machine, exceeds
+	// it.
 	patience  = 30 * time.Second
 	pollEvery = 10 * time.Millisecond
-	// Many checks start pyservectl, so polling slows down to maxPoll rather than taking the CPU from the cluster.
+	// Many checks run pyservectl, so polling backs off to maxPoll to avoid starving the cluster of CPU.
 	maxPoll = 200 * time.Millisecond
 )
 
@@ -51,7 +52,7 @@ func (r *registry) remove(p *process) {
 	delete(r.running, p)
 }
 
-// kill ends the remaining processes and returns their names.
+// kill kills the remaining processes and returns their names.
 func (r *registry) kill() []string {
 	r.mu.Lock()
 	var left []*process
@@ -91,7 +92,7 @@ type process struct {
 	name           string
 	cmd            *exec.Cmd
 	stdout, stderr output
-	ended          chan struct{} // closed when the process has ended and its output is complete
+	ended          chan struct{} // closed once the process has exited and its output is complete
 }
 
 // command describes a program to run.
@@ -99,11 +100,11 @@ type command struct {
 	name    string // for messages
 	program string
 	args    []string
-	dir     string   // working directory; empty: a temporary one
+	dir     string   // working directory; a temporary one if empty
 	env     []string // in addition to bareEnvironment
 }
 
-// launch starts a process that ends with the test at the latest.
+// launch starts a process that is killed when the test ends.
 func launch(t *testing.T, c command) *process {
 	t.Helper()
 	testenv.TrackSource(t)
@@ -135,8 +136,8 @@ func launch(t *testing.T, c command) *process {
 	return p
 }
 
-// checkSane searches the output of a program for races and panics. The exit code of a killed program does not show
-// them.
+// checkSane searches a program's output for races and panics, which the exit code of a killed process would
+// hide.
 func checkSane(t *testing.T, name, stderr string) {
 	t.Helper()
 	for _, trace := range []string{"DATA RACE", "panic:", "fatal error:", "goroutine 1 ["} {
@@ -167,9 +168,9 @@ func tail(text string) string {
 	return text
 }
 
-// kill sends SIGKILL and returns when the process has ended.
+// kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
-	p.cmd.Process.Kill() // an error means that the process has ended already
+	p.cmd.Process.Kill() // fails only if the process has already exited
 	<-p.ended
 }
 
@@ -180,7 +181,7 @@ func (p *process) signal(t *testing.T, s syscall.Signal) {
 	}
 }
 
-// wait waits for the end of the process and returns its exit code, or -1 after a signal.
+// wait waits for the process to exit and returns its exit code, or -1 if it was killed by a signal.
 func (p *process) wait(t *testing.T) int {
 	t.Helper()
 	timeout := time.NewTimer(patience + 30*time.Second) // a drain may take 30 s
@@ -211,7 +212,7 @@ func (p *process) hasEnded() bool {
 	}
 }
 
-// logs waits until standard error holds text.
+// logs waits until standard error contains text.
 func (p *process) logs(t *testing.T, text string) {
 	t.Helper()
 	eventually(t, p.name+" logs "+text, func() string {
@@ -231,7 +232,7 @@ type result struct {
 	stdout, stderr string
 }
 
-// runToEnd runs a command and waits for its end.
+// runToEnd runs a command to completion.
 func runToEnd(t *testing.T, c command, stdin string) result {
 	t.Helper()
 	testenv.TrackSource(t)
@@ -268,7 +269,7 @@ func (r result) expect(t *testing.T, code int, texts ...string) result {
 	return r
 }
 
-// must is expect, but ends the test after a failure.
+// must is like expect but stops the test on failure.
 func (r result) must(t *testing.T, code int, texts ...string) result {
 	t.Helper()
 	if problem := r.problem(code, texts); problem != "" {

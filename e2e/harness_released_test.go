@@ -17,7 +17,7 @@ type binaries struct{ pyserve, pyservectl string }
 // releaseBuilds maps a version to a func() (binaries, error) that builds it once.
 var releaseBuilds sync.Map
 
-// released returns the programs of a release, such as "0.1.0", built from the git history.
+// released returns the binaries of a release, such as "0.1.0", built from the git history.
 func released(t *testing.T, version string) binaries {
 	t.Helper()
 	commit := testenv.Commit(t, version)
@@ -43,7 +43,7 @@ func forEachRelease(t *testing.T, test func(t *testing.T, version string, old bi
 	}
 }
 
-// buildRelease builds into bin/releases, where later runs find the programs.
+// buildRelease builds into bin/releases, where later runs reuse the binaries.
 func buildRelease(version, commit string) (binaries, error) {
 	dir, err := filepath.Abs(filepath.Join("..", "bin", "releases", version+"-"+commit))
 	if err != nil {

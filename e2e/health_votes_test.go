@@ -70,7 +70,7 @@ func (c *cluster) why(node, address string) whyRow {
 	return out.Backends[0]
 }
 
-// counted returns how many counted votes have the state.
+// counted returns the number of counted votes with the given state.
 func (w whyRow) counted(state string) (n int) {
 	for _, v := range w.Votes {
 		if v.Counted && v.State == state {
@@ -131,8 +131,8 @@ func TestThreeOfFiveNodesProbeABackend(t *testing.T) {
 	c.ctl("why", "nonsense").expect(t, 1, "no node knows the request", "HOST:PORT")
 }
 
-// threeProbe waits for a period in which three nodes send ten or more probes each, and the other nodes none. On a busy
-// machine another node replaces a prober that is late, so several periods may be needed.
+// threeProbe waits for a period in which three nodes send at least ten probes each and the others send none.
+// On a busy machine a late prober is replaced, so this may take several periods.
 func threeProbe(t *testing.T, c *cluster, bell *doorbell) {
 	before := make(map[string]float64)
 	var rung int64

@@ -105,7 +105,7 @@ func TestHistoryAndRollback(t *testing.T) {
 		t.Errorf("history --limit 2 returns %+v", got)
 	}
 
-	// The history survives a crash of control.
+	// The history survives a control node crash.
 	c.control.kill()
 	c.restartControl()
 	c.converged()

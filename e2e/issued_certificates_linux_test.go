@@ -13,8 +13,9 @@ import (
 	"github.com/pyserve/pyserve/e2e/pebble"
 )
 
-// TestIssuedCertificatesNeedNoControl checks that nodes at different controls serve a certificate that one of them has proved, and still do
-// so after their process was replaced or killed while every control is gone.
+// TestIssuedCertificatesNeedNoControl checks that nodes connected to different control nodes all serve a
+// certificate whose challenge one of them answered. They must still serve it after being replaced or killed
+// while all control nodes are down.
 func TestIssuedCertificatesNeedNoControl(t *testing.T) {
 	t.Parallel()
 	c, backend := newCluster(t), newBackend(t, "b1")
@@ -56,7 +57,7 @@ func TestIssuedCertificatesNeedNoControl(t *testing.T) {
 	killed.kill()
 	c.start(killed)
 	serves("a node that was killed serves it again", killed)
-	t.Cleanup(func() { // the harness knows only the first process
+	t.Cleanup(func() { // the harness tracks only the first process
 		if found := replacedBy.FindStringSubmatch(replaced.stderr.String()); found != nil {
 			if pid, err := strconv.Atoi(found[1]); err == nil {
 				syscall.Kill(pid, syscall.SIGKILL)

@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// Environment variables for more rounds of these tests, and for repeating an earlier run.
+// Environment variables for running more rounds or reproducing an earlier run.
 const (
 	killRoundsVariable = "PYSERVE_E2E_KILLS" // number of rounds
 	killSeedVariable   = "PYSERVE_E2E_SEED"  // seed for the choice of processes and times
@@ -42,21 +42,21 @@ func killRounds(t *testing.T, usual int) (rounds int, random *rand.Rand) {
 	return rounds, rand.New(rand.NewPCG(seed, 0))
 }
 
-// after waits for a random time below most, so that each kill interrupts another step.
+// after sleeps for a random duration below most, so that each kill interrupts a different step.
 func after(random *rand.Rand, most time.Duration) {
 	timer := time.NewTimer(time.Duration(random.Int64N(int64(most))))
 	<-timer.C
 }
 
-// generations makes numbered documents. Document i has the routes /ai and /bi, which must be served together, and
-// /keep.
+// generations creates numbered configs. Config i has the routes /ai and /bi, which must be served together,
+// and /keep.
 type generations struct{ port int }
 
 func (g generations) document(i int) string {
 	return route("/keep", g.port) + fmt.Sprintf("    - {path: /a%[1]d, host: 127.0.0.1, port: %[2]d}\n    - {path: /b%[1]d, host: 127.0.0.1, port: %[2]d}\n", i, g.port)
 }
 
-// served checks that a node serves all of document i, and no route of the document other.
+// served checks that a node serves all of config i and no route of config other.
 func (g generations) served(t *testing.T, client *http.Client, n *daemon, i, other int) {
 	t.Helper()
 	for _, path := range []string{"/keep", fmt.Sprintf("/a%d", i), fmt.Sprintf("/b%d", i)} {
@@ -69,7 +69,7 @@ func (g generations) served(t *testing.T, client *http.Client, n *daemon, i, oth
 	}
 }
 
-// restart starts killed daemons again and waits for them.
+// restart restarts killed daemons and waits for them.
 func (c *cluster) restart(killed []*daemon) {
 	c.t.Helper()
 	for _, d := range killed {
@@ -82,8 +82,9 @@ func (c *cluster) restart(killed []*daemon) {
 	}
 }
 
-// TestKillDuringApply kills control, a node, or both at a random moment of an apply. Afterwards control must have
-// either the complete old or the complete new revision, all nodes must serve it, and the next apply must succeed.
+// TestKillDuringApply kills the control node, a node, or both at a random point in an apply. Afterwards the
+// control node must hold either the complete old or the complete new revision, all nodes must serve it, and
+// the next apply must succeed.
 func TestKillDuringApply(t *testing.T) {
 	testenv.Long(t, "kills processes in many rounds")
 	t.Parallel()
@@ -133,11 +134,11 @@ func TestKillDuringApply(t *testing.T) {
 	t.Logf("%d of %d applies were kept", kept, rounds)
 }
 
-// bootedFrom matches the log line with the revision that a node loads from its disk.
+// bootedFrom matches the log line that names the revision a node loaded from disk.
 var bootedFrom = regexp.MustCompile(`msg="serving the last known good bundle" revision=(\d+) digest=([0-9a-f]+)`)
 
-// TestNodeKilledWhileItWritesABundle kills a node shortly after control has stored a revision. The node must start with
-// the complete old or the complete new bundle, and then serve the new one.
+// TestNodeKilledWhileItWritesABundle kills a node shortly after the control node has stored a revision. The
+// node must start with the complete old or the complete new bundle, and then serve the new one.
 func TestNodeKilledWhileItWritesABundle(t *testing.T) {
 	testenv.Long(t, "kills a node in many rounds")
 	t.Parallel()

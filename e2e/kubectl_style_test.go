@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestKubectlStyleCommands checks the forms that users of kubectl expect.
+// TestKubectlStyleCommands checks the command forms that kubectl users expect.
 func TestKubectlStyleCommands(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -32,7 +32,7 @@ func TestKubectlStyleCommands(t *testing.T) {
 		t.Errorf("--version prints %q", version)
 	}
 
-	// Completion, as a shell requests it.
+	// Shell completion.
 	c.ctl("__complete", "drain", "").expect(t, 0, "n1\nn2\n")
 	c.ctl("__complete", "rollback", "").expect(t, 0, "1\tfirst one\n")
 	c.ctl("__complete", "get", "config", "--revision", "").expect(t, 0, "1\tfirst one\n")

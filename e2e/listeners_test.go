@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// TestListeners adds a listener to three running nodes. A port that another program uses refuses the apply everywhere.
+// TestListeners adds a listener to three running nodes. If another program holds the port, the apply fails on
+// all nodes.
 func TestListeners(t *testing.T) {
 	t.Parallel()
 	c, further := newCluster(t), map[string][2]string{}

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestNodeJoinsAControlThatLostItsData empties the data directory of the only control. Its nodes go on serving, and join the new cluster with
-// its token.
+// TestNodeJoinsAControlThatLostItsData wipes the only control node's data directory. The nodes keep serving
+// and join the new cluster with its token.
 func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")

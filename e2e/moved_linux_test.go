@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// move gives a machine another address, as a container gets when it is started again.
+// move gives a machine a new address, as happens when a container restarts.
 func (l *lab) move(name string) {
 	l.t.Helper()
 	m := l.machines[name]
@@ -19,7 +19,7 @@ func (l *lab) move(name string) {
 	l.must("ip", "-n", m.namespace, "address", "add", m.address+"/24", "dev", "eth0")
 }
 
-// Nothing but the node's gossip connects the controls afterwards.
+// After the move, the control nodes can find each other only through the node's gossip.
 func TestControlsThatAllMovedAreFoundAgain(t *testing.T) {
 	testenv.Long(t, "waits for gossip timeouts")
 	t.Parallel()
@@ -68,7 +68,7 @@ func TestControlsThatAllMovedAreFoundAgain(t *testing.T) {
 	}
 	ready("control")
 	l.shows("n1 is connected again", func(s status) bool { return len(s.Nodes) == 1 && s.Nodes[0].State == "ready" })
-	// A context with old addresses finds the controls through a node, and keeps the new addresses.
+	// A context with stale addresses finds the control nodes through a node and saves their new addresses.
 	eventually(t, "the controls have elected a leader and apply again", func() string {
 		return l.apply(fixedRoute("/b"), "--context", laptop, "--control", l.machines["n1"].address+":7946").problem(0, nil)
 	})

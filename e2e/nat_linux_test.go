@@ -24,7 +24,7 @@ func TestNodeWithAMappedGossipPortIsAlive(t *testing.T) {
 	l.pyserve("node", "n1", "--control", l.machines["control"].address+":7400", "--token-file", filepath.Join(l.dir, "control", "join-token"),
 		"--advertise-gossip", node.address+":17946")
 	l.shows("n1 is alive in gossip", func(s status) bool { return len(s.Nodes) == 1 && s.Nodes[0].Gossip == "alive" })
-	// A member that cannot be reached is dead within five seconds.
+	// An unreachable member is declared dead within five seconds.
 	for joined := time.Now(); time.Since(joined) < 7*time.Second; <-time.After(time.Second) {
 		if s := l.status(); s.row("n1").Gossip != "alive" {
 			t.Fatalf("after %s: %+v", time.Since(joined), s)

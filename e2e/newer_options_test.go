@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// withNewerOption returns a document with one route, which has an option that 0.1.0 ignores.
+// withNewerOption returns a config whose only route has an option that 0.1.0 ignores.
 func withNewerOption(path string, port int) string {
 	return strings.Replace(route(path, port), "}", ", rewrite_redirects: false}", 1)
 }

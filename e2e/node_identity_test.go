@@ -16,8 +16,8 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 )
 
-// TestNodeWithAnExpiredCertificateForwards checks that the node serves its bundle after a restart, although it cannot
-// connect to control, and that its log names the remedy.
+// TestNodeWithAnExpiredCertificateForwards checks that a restarted node serves its bundle even though it
+// cannot connect to the control node, and logs the remedy.
 func TestNodeWithAnExpiredCertificateForwards(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -37,8 +37,8 @@ func TestNodeWithAnExpiredCertificateForwards(t *testing.T) {
 	}
 }
 
-// TestNodeWithADamagedIdentityForwards checks that the node serves the bundle on its disk, logs why it cannot connect,
-// and can enrol again.
+// TestNodeWithADamagedIdentityForwards checks that the node serves its stored bundle, logs why it cannot
+// connect, and can re-enroll.
 func TestNodeWithADamagedIdentityForwards(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -87,7 +87,8 @@ func TestNodeWithADamagedIdentityForwards(t *testing.T) {
 	get(t, client, "http://"+n1.listen+"/new/x").received(t)
 }
 
-// TestNodeRenewsARecentlyExpiredCertificate without a token, as after a weekend offline: the node still has its key.
+// TestNodeRenewsARecentlyExpiredCertificate checks that a node that still has its key needs no token to
+// renew, as after a weekend offline.
 func TestNodeRenewsARecentlyExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -113,7 +114,7 @@ func TestNodeRenewsARecentlyExpiredCertificate(t *testing.T) {
 	}
 }
 
-// expire replaces a node's certificate by one that the cluster's authority would have issued some time ago.
+// expire replaces a node's certificate with a backdated one from the cluster CA.
 func expire(t *testing.T, c *cluster, n *daemon, ago time.Duration) {
 	t.Helper()
 	path := filepath.Join(n.dataDir, "identity.json")

@@ -195,7 +195,7 @@ func checkDashboard(t *testing.T, c *cluster) {
 	p.stop(t)
 }
 
-// next returns the data of the next server-sent event with a name.
+// next returns the data of the next server-sent event with the given name.
 func next(lines *bufio.Scanner, event string) string {
 	for lines.Scan() {
 		if lines.Text() == "event: "+event && lines.Scan() {

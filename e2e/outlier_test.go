@@ -10,8 +10,9 @@ import (
 	"testing"
 )
 
-// TestEjectionIsSharedWithOtherNodes has a backend that fails every request. Two of three nodes eject it because of
-// their own failures. The third node learns that from them and sends the backend no request.
+// TestEjectionIsSharedWithOtherNodes uses a backend that fails every request. Two of three nodes eject it
+// based on their own failures. The third learns of the ejection from them and never sends the backend a
+// request.
 func TestEjectionIsSharedWithOtherNodes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
@@ -54,7 +55,7 @@ func TestEjectionIsSharedWithOtherNodes(t *testing.T) {
 	}
 	eventually(t, "all three nodes report the ejection", func() string {
 		r := c.ctl("get", "backends", "-o", "json").must(t, 0)
-		if !strings.Contains(r.stdout, `"ejected"`) || strings.Contains(r.stdout, `"nodes"`) { // "nodes" lists nodes with another state
+		if !strings.Contains(r.stdout, `"ejected"`) || strings.Contains(r.stdout, `"nodes"`) { // "nodes" lists the nodes that disagree
 			return "got: " + r.stdout
 		}
 		return ""

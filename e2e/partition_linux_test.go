@@ -18,8 +18,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// lab is a private network: one namespace for each machine, connected by a bridge in another namespace. Names and
-// addresses belong to this test, and everything is removed at its end.
+// lab is a private network: one namespace per machine, connected by a bridge in a separate namespace. Its
+// names and addresses are unique to the test, and everything is removed when the test ends.
 type lab struct {
 	t        *testing.T
 	dir      string
@@ -120,7 +120,7 @@ func (l *lab) pyserve(kind, name string, args ...string) *process {
 	return l.start(name, name, programs.pyserve, nil, args...)
 }
 
-// ctl runs pyservectl on control's machine.
+// ctl runs pyservectl on the control node's machine.
 func (l *lab) ctl(args ...string) result {
 	l.t.Helper()
 	return runToEnd(l.t, command{name: "pyservectl", program: "ip", dir: l.dir, args: append([]string{
@@ -157,9 +157,9 @@ func (l *lab) apply(document string, flags ...string) result {
 	return l.ctl(append([]string{"apply", file}, flags...)...)
 }
 
-// statusLine sends a request from one machine to an address and returns the first line of the response, or the error.
-// The goroutine's thread enters the machine's namespace and returns. If the thread ended there, as threads of locked
-// goroutines do, the kernel would kill the processes that were started from it (see diesWithUs).
+// statusLine sends a request from one machine to an address and returns the first line of the response, or
+// the error. The goroutine's thread enters the machine's namespace and then switches back. If the thread
+// exited instead, as locked threads do, the kernel would kill the processes it had started (see diesWithUs).
 func (l *lab) statusLine(on, address, path string) string {
 	l.t.Helper()
 	runtime.LockOSThread()
@@ -206,7 +206,8 @@ func dialHere(address string) (*net.TCPConn, error) {
 	return net.DialTCP("tcp", nil, to)
 }
 
-// fleetOfFive starts a control, a backend on the same machine, and five nodes, and applies a first route.
+// fleetOfFive starts a control node, a backend on the same machine, and five nodes, and applies an initial
+// route.
 func (l *lab) fleetOfFive() (nodes []string) {
 	l.t.Helper()
 	l.pyserve("control", "control")

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestProxyVariablesAreIgnored checks that the parts connect to each other directly. Clients never use a proxy for 127.0.0.1,
-// so the parts dial the same ports at 0.0.0.0.
+// TestProxyVariablesAreIgnored checks that the components connect to each other directly. Clients never use a
+// proxy for 127.0.0.1, so the test dials the same ports at 0.0.0.0.
 func TestProxyVariablesAreIgnored(t *testing.T) {
 	t.Parallel()
 	proxy, err := net.Listen("tcp", "127.0.0.1:0")

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// TestClusterRateLimitAppliesAcrossNodes exceeds a limit of 60 requests at three nodes at once. A node that has not yet
-// heard of a client permits its own share, so up to 100 requests pass. Without sharing it would be 180. Then a node is
-// killed.
+// TestClusterRateLimitAppliesAcrossNodes exceeds a limit of 60 requests on three nodes at once, then kills a
+// node. A node that has no reports about a client yet allows its own share, so up to 100 requests pass,
+// compared with 180 without sharing.
 func TestClusterRateLimitAppliesAcrossNodes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
@@ -31,8 +31,8 @@ func TestClusterRateLimitAppliesAcrossNodes(t *testing.T) {
 			return ""
 		})
 	}
-	// passed sends many more requests than permitted, for each client and to all nodes at once. It returns how many
-	// succeed.
+	// passed sends far more requests than allowed, from each client to all nodes at once, and returns the
+	// number that succeed.
 	passed := func(round string, clients int, nodes ...*daemon) int {
 		t.Helper()
 		var senders sync.WaitGroup

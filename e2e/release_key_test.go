@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// TestReleaseKeyRotation replaces the key under load, while one node is away and leaders are killed. A released node holds the rotation while it
-// is connected, and returns after it.
+// TestReleaseKeyRotation rotates the key under load, while one node is offline and leaders are killed. A node
+// running an old release blocks the rotation while connected, and rejoins after it.
 func TestReleaseKeyRotation(t *testing.T) {
 	t.Parallel()
 	old := released(t, "0.1.0")
@@ -39,10 +39,10 @@ func TestReleaseKeyRotation(t *testing.T) {
 	for _, delay := range []time.Duration{0, 2 * time.Second} {
 		rotated := make(chan result, 1)
 		go func() { rotated <- c.ctl(append([]string{"release", "rotate", "--timeout", "5s"}, everywhere...)...) }()
-		time.Sleep(delay) // the moment of the crash, on purpose not synchronized
+		time.Sleep(delay) // time of the crash, deliberately unsynchronized
 		leader := controls[slices.IndexFunc(controls, func(d *daemon) bool { return d.name == c.leader(everywhere...) })]
 		leader.kill()
-		<-rotated // whatever it reports, the rotation has begun or changed nothing
+		<-rotated // regardless of the result, the rotation has either started or changed nothing
 		c.start(leader)
 		c.controlsShow("c2", "c3", "control")
 		eventually(t, "the rotation is complete", func() string {
@@ -59,7 +59,7 @@ func TestReleaseKeyRotation(t *testing.T) {
 	load.stop()
 	load.finish(t)
 
-	// Both return by themselves, without a new revision.
+	// Both recover without a new revision.
 	c.start(c.node("away"))
 	c.start(n)
 	c.connected("away")
@@ -68,7 +68,7 @@ func TestReleaseKeyRotation(t *testing.T) {
 	c.mustApply(route("/new", b.port))
 	c.converged()
 
-	// Without control, every node starts from its disk.
+	// Without a control node, every node starts from its stored bundle.
 	for _, d := range controls {
 		d.stop(t)
 	}
@@ -89,8 +89,8 @@ func TestReleaseKeyRotation(t *testing.T) {
 	c.converged()
 }
 
-// TestCommandsAfterATheft runs the commands of docs/security.md in their order. Then nothing that the thief has copied from a control is
-// in use.
+// TestCommandsAfterATheft runs the commands in docs/security.md in order. Afterwards nothing stolen from a
+// control node is still in use.
 func TestCommandsAfterATheft(t *testing.T) {
 	testenv.Long(t, "rotates every key")
 	t.Parallel()

@@ -28,24 +28,26 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// replaceable is a node whose process is replaced during a test. Its program is a copy, which tests can replace too.
+// replaceable is a node whose process is replaced during a test. It runs a copy of the binary, which tests
+// can also replace.
 type replaceable struct {
-	dir           string // working directory, with the program and the log
+	dir           string // working directory, holding the binary and the log
 	listen, admin string
-	pid           int // of the current process
+	pid           int // current process
 }
 
 const replacedLog = "a new process has replaced this one"
 
 var replacedBy = regexp.MustCompile(replacedLog + `" pid=(\d+)`)
 
-// startReplaceable starts a node as ./pyserve in a directory of its own.
+// startReplaceable starts a node as ./pyserve in a dedicated directory.
 func startReplaceable(t *testing.T, files map[string]string, flags ...string) *replaceable {
 	t.Helper()
 	return startReplaceableBy(t, exec.Command("./pyserve"), files, flags...)
 }
 
-// startReplaceableBy is startReplaceable with a command that passes the further arguments to ./pyserve.
+// startReplaceableBy is like startReplaceable but uses a command that passes its remaining arguments to
+// ./pyserve.
 func startReplaceableBy(t *testing.T, cmd *exec.Cmd, files map[string]string, flags ...string) *replaceable {
 	t.Helper()
 	testenv.TrackSource(t)
@@ -60,7 +62,7 @@ func startReplaceableBy(t *testing.T, cmd *exec.Cmd, files map[string]string, fl
 	}
 	defer log.Close()
 	cmd.Args = append(append(cmd.Args, "node", "--listen", r.listen, "--admin", r.admin, "--log-level", "debug"), flags...)
-	// A file instead of a pipe, so that the log does not end with the first process.
+	// Use a file rather than a pipe, so that the log outlives the first process.
 	cmd.Dir, cmd.Env, cmd.Stderr = r.dir, bareEnvironment(r.dir), log
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -101,7 +103,7 @@ func (r *replaceable) write(t *testing.T, name, text string) {
 	}
 }
 
-// install replaces the program as a package manager does, by renaming.
+// install replaces the binary by renaming, as a package manager does.
 func (r *replaceable) install(t *testing.T, program string) {
 	t.Helper()
 	data, err := os.ReadFile(program)
@@ -115,7 +117,7 @@ func (r *replaceable) install(t *testing.T, program string) {
 	}
 }
 
-// startAlone is startReplaceable for a node with --config.
+// startAlone is like startReplaceable but starts a node with --config.
 func startAlone(t *testing.T, files map[string]string) *replaceable {
 	t.Helper()
 	r := startReplaceable(t, files, "--config", "config.yaml")
@@ -150,7 +152,7 @@ func (r *replaceable) logs(t *testing.T, text string, times int) {
 	})
 }
 
-// replace sends SIGUSR2 and returns when the new process serves.
+// replace sends SIGUSR2 and waits until the new process is serving.
 func (r *replaceable) replace(t *testing.T) {
 	t.Helper()
 	before := strings.Count(r.log(t), replacedLog)
@@ -158,7 +160,7 @@ func (r *replaceable) replace(t *testing.T) {
 	r.awaitReplaced(t, before+1)
 }
 
-// awaitReplaced waits until a new process has replaced the current one, for the given time in this test.
+// awaitReplaced waits for the test's nth replacement of the process.
 func (r *replaceable) awaitReplaced(t *testing.T, times int) {
 	t.Helper()
 	r.logs(t, replacedLog, times)
@@ -170,7 +172,7 @@ func (r *replaceable) awaitReplaced(t *testing.T, times int) {
 	r.pid = pid
 }
 
-// awaitEnd waits until a process has ended.
+// awaitEnd waits until a process has exited.
 func awaitEnd(t *testing.T, pid int) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("process %d ends", pid), func() string {
@@ -182,7 +184,8 @@ func awaitEnd(t *testing.T, pid int) {
 	})
 }
 
-// TestReplaceUnderLoad replaces the process four times. Requests, uploads and WebSockets continue, busy and idle ones.
+// TestReplaceUnderLoad replaces the process four times without interrupting requests, uploads, or busy and
+// idle WebSockets.
 func TestReplaceUnderLoad(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
@@ -265,7 +268,8 @@ func echoed(conn *websocket.Conn, message []byte) error {
 	return nil
 }
 
-// TestReplaceWithTLS lets the old process finish what cannot move: TLS and QUIC connections, and requests in progress.
+// TestReplaceWithTLS checks that the old process finishes what cannot be handed over: TLS and QUIC
+// connections, and in-flight requests.
 func TestReplaceWithTLS(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
@@ -297,7 +301,7 @@ func TestReplaceWithTLS(t *testing.T) {
 	get(t, newClient(t, trust, false), "https://"+r.listen+"/x").received(t)
 }
 
-// TestFailedReplacement starts programs and configurations that do not work. The node continues with its WebSocket.
+// TestFailedReplacement tries broken binaries and configs. The node keeps running and keeps its WebSocket.
 func TestFailedReplacement(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
@@ -344,7 +348,8 @@ func TestFailedReplacement(t *testing.T) {
 	exchange(t, socket, websocket.TextMessage, []byte("after a hand-over that works"))
 }
 
-// TestReplaceWithoutTheRoute removes a route from the file before the new process reads it. Its WebSocket ends as after an apply.
+// TestReplaceWithoutTheRoute removes a route from the file before the new process reads it. The route's
+// WebSocket is closed, as after an apply.
 func TestReplaceWithoutTheRoute(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
@@ -359,12 +364,12 @@ func TestReplaceWithoutTheRoute(t *testing.T) {
 	exchange(t, kept, websocket.TextMessage, []byte("still open"))
 }
 
-// TestReplaceAndReload changes the configuration after the new process has read it. SIGHUP reaches the old process, which is still the one
-// that users know.
+// TestReplaceAndReload changes the config after the new process has read it. SIGHUP goes to the old process,
+// whose PID is the only one users know so far.
 func TestReplaceAndReload(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
-	document := func(path string) string { // so long that compiling takes a while
+	document := func(path string) string { // large enough to make compilation slow
 		text := strings.Builder{}
 		text.WriteString(route(path, b.port))
 		for i := range 3000 {
@@ -373,7 +378,7 @@ func TestReplaceAndReload(t *testing.T) {
 		return text.String()
 	}
 	r := startAlone(t, map[string]string{"config.yaml": document("/before")})
-	held := make(chan reply, 1) // a request, so that the old process does not end before the signal
+	held := make(chan reply, 1) // an in-flight request keeps the old process alive until the signal
 	go func() { held <- get(t, newClient(t, nil, false), "http://"+r.listen+"/before/held") }()
 	b.awaitHeld(t, 1)
 	old := r.pid
@@ -414,7 +419,8 @@ func TestReplaceWithAnotherHost(t *testing.T) {
 	}
 }
 
-// TestReplaceKeepsSocketsOfSystemd changes server.port to that of a systemd socket unit, which only the first process got from systemd.
+// TestReplaceKeepsSocketsOfSystemd changes server.port to the port of a systemd socket that was passed only
+// to the first process.
 func TestReplaceKeepsSocketsOfSystemd(t *testing.T) {
 	t.Parallel()
 	systemd, err := net.Listen("tcp", "127.0.0.1:0")
@@ -442,7 +448,8 @@ func TestReplaceKeepsSocketsOfSystemd(t *testing.T) {
 	get(t, newClient(t, nil, false), "http://"+systemd.Addr().String()+"/x").received(t)
 }
 
-// TestReplaceWithUnhealthyBackend checks that the new process sends no request to a backend that is known to be unhealthy.
+// TestReplaceWithUnhealthyBackend checks that the new process sends no request to a backend that is known to
+// be unhealthy.
 func TestReplaceWithUnhealthyBackend(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
@@ -462,7 +469,7 @@ func TestReplaceWithUnhealthyBackend(t *testing.T) {
 	requests.finish(t)
 }
 
-// TestReplaceInCluster checks that control and the other members see one node all the time.
+// TestReplaceInCluster checks that the control node and the other members see a single node throughout.
 func TestReplaceInCluster(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
@@ -477,7 +484,7 @@ func TestReplaceInCluster(t *testing.T) {
 	}
 	c.statusShows("n1 is ready and alive", isWhole)
 	socket := dialWebSocket(t, "ws://"+r.listen+"/ws", nil)
-	for range 3 { // more often than a revision may crash while it is on trial
+	for range 3 { // more than the crash limit of a revision on trial
 		old, done := r.pid, make(chan struct{})
 		go func() {
 			defer close(done)

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestControlAndANodeAreKilled kills control and then a node under load, restarts the node without control, and then
-// control.
+// TestControlAndANodeAreKilled kills the control node and then a node under load, and restarts them in
+// reverse order.
 func TestControlAndANodeAreKilled(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
@@ -23,7 +23,7 @@ server:
 	before := c.status()
 	client := newClient(t, nil, false)
 
-	// Without control, none of 10,000 requests through all nodes fails.
+	// With the control node down, 10,000 requests across all nodes succeed.
 	l := startLoad(t, c.listens(), "/api/x", 2, 10_000)
 	l.reaches(t, 2_000)
 	c.control.kill()
@@ -39,7 +39,7 @@ server:
 	}
 	c.ctl("status").expect(t, 2, "cannot reach a control node at "+c.control.listen)
 
-	// Requests to the other nodes succeed while one is dead. After a restart it serves the bundle on its disk.
+	// Requests to the other nodes succeed while one is dead. After a restart it serves its stored bundle.
 	l = startLoad(t, []string{n1.listen, n2.listen}, "/api/x", 2, 0)
 	l.reaches(t, 500)
 	n3.kill()
@@ -51,7 +51,7 @@ server:
 	n3.kill()
 	l.reaches(t, 500)
 
-	// After a restart of control the running nodes reconnect and receive the next revision.
+	// After the control node restarts, the running nodes reconnect and receive the next revision.
 	c.restartControl()
 	c.connected("n1")
 	c.connected("n2")
@@ -84,7 +84,7 @@ server:
 	l.finish(t)
 }
 
-// TestRevisionSurvivesAKillRightAfterApply kills control as soon as apply has returned, four times.
+// TestRevisionSurvivesAKillRightAfterApply kills the control node as soon as apply returns, four times.
 func TestRevisionSurvivesAKillRightAfterApply(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")

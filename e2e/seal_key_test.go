@@ -19,7 +19,7 @@ func sealKeysOf(t *testing.T, control *daemon) []string {
 	return strings.Fields(read(t, filepath.Join(control.dataDir, "identity", "seal.key")))
 }
 
-// TestSealKeyRotationSurvivesKilledLeaders kills the leader at different moments of the rotation, under load.
+// TestSealKeyRotationSurvivesKilledLeaders kills the leader at different points in the rotation, under load.
 func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
 	testenv.Long(t, "kills the leader in several rounds")
 	t.Parallel()
@@ -37,10 +37,10 @@ func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
 	for _, delay := range []time.Duration{0, 600 * time.Millisecond, 2 * time.Second} {
 		rotated := make(chan result, 1)
 		go func() { rotated <- c.ctl(append([]string{"seal", "rotate", "--timeout", "5s"}, everywhere...)...) }()
-		time.Sleep(delay) // the moment of the crash, on purpose not synchronized
+		time.Sleep(delay) // time of the crash, deliberately unsynchronized
 		leader := controls[slices.IndexFunc(controls, func(d *daemon) bool { return d.name == c.leader(everywhere...) })]
 		leader.kill()
-		<-rotated // whatever it reports, the rotation has begun or changed nothing
+		<-rotated // regardless of the result, the rotation has either started or changed nothing
 		c.start(leader)
 		c.controlsShow("c2", "c3", "control")
 		eventually(t, "the rotation is complete", func() string {
@@ -78,7 +78,7 @@ func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
 	}
 }
 
-// leader returns the name of the control that leads.
+// leader returns the leader's name.
 func (c *cluster) leader(flags ...string) (name string) {
 	c.t.Helper()
 	eventually(c.t, "a control leads", func() string {

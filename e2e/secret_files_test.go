@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// TestPrivateKeysAreEncryptedOnControl searches control's files, output and log for the private key of a served
-// certificate, as PEM and DER, after several applies and a restart.
+// TestPrivateKeysAreEncryptedOnControl searches the control node's files, output and log for a served
+// certificate's private key, as PEM and DER, after several applies and a restart.
 func TestPrivateKeysAreEncryptedOnControl(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -51,7 +51,7 @@ func TestPrivateKeysAreEncryptedOnControl(t *testing.T) {
 		}
 		data, err := os.ReadFile(path)
 		if os.IsNotExist(err) {
-			return nil // it was temporary
+			return nil // a temporary file
 		}
 		files++
 		search(path, data)
@@ -66,7 +66,7 @@ func TestPrivateKeysAreEncryptedOnControl(t *testing.T) {
 		r := c.ctl(args...)
 		search(strings.Join(args, " "), []byte(r.stdout+r.stderr))
 	}
-	// The error about an invalid certificate must not quote the key.
+	// The error for an invalid certificate must not quote the key.
 	c.write("cert.pem", "nonsense")
 	r := c.apply(route("/", port) + tls)
 	search("a refused apply", []byte(r.expect(t, 1).stdout+r.stderr))
@@ -82,7 +82,8 @@ func TestPrivateKeysAreEncryptedOnControl(t *testing.T) {
 	c.control.logs(t, "seal.key is missing; restore it from a backup")
 }
 
-// TestSecretFilesAreReadableByTheOwnerOnly checks the files with keys and tokens, and their directories.
+// TestSecretFilesAreReadableByTheOwnerOnly checks the permissions of key and token files and their
+// directories.
 func TestSecretFilesAreReadableByTheOwnerOnly(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")

@@ -12,8 +12,8 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// TestSignalsThatDoNotStopADaemon sends SIGHUP and SIGUSR1 to a control and a node under traffic, SIGUSR2 to the control, and
-// all of them to the node while it drains.
+// TestSignalsThatDoNotStopADaemon sends SIGHUP and SIGUSR1 to a control node and a node under load, SIGUSR2
+// to the control node, and all three to the node while it drains.
 func TestSignalsThatDoNotStopADaemon(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

@@ -18,20 +18,20 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// Header fields by which a request describes itself and the wanted response. The response repeats idField.
+// Headers that describe a request and its desired response. The response echoes idField.
 const (
 	idField     = "X-Id"
-	sizeField   = "X-Size"   // size of the request body; absent: no body
-	wantField   = "X-Want"   // size of the response body
-	delayField  = "X-Delay"  // delay of the response, a time.Duration
-	endField    = "X-End"    // trailer of a chunked message: its id
+	sizeField   = "X-Size"   // request body size; absent if there is no body
+	wantField   = "X-Want"   // response body size
+	delayField  = "X-Delay"  // response delay, as a time.Duration
+	endField    = "X-End"    // trailer that holds a chunked message's ID
 	chunksField = "X-Chunks" // the response is chunked
 	slowField   = "X-Slow"   // the response body is sent in small pieces
 	earlyField  = "X-Early"  // the response does not wait for the request body
 )
 
-// onePiece is the largest response body that a backend sends in one write. If the backend is killed, the node has
-// received either all of such a response or nothing.
+// onePiece is the largest response body that a backend sends in one write. If the backend is killed, the node
+// receives either all of such a response or none of it.
 const onePiece = 1 << 10
 
 // killableBackend is a backend that can be killed and restarted on the same port.
@@ -39,7 +39,7 @@ type killableBackend struct {
 	s    *soak
 	name string
 	port int
-	tls  *tls.Config // nil: plain
+	tls  *tls.Config // nil for plaintext
 
 	mu     sync.Mutex // guards the fields below
 	server *http.Server
@@ -83,7 +83,7 @@ func (l killableListener) Accept() (net.Conn, error) {
 	c := &killableConn{nc.(*net.TCPConn), l.m}
 	l.m.mu.Lock()
 	defer l.m.mu.Unlock()
-	if l.m.conns == nil { // killed meanwhile
+	if l.m.conns == nil { // killed in the meantime
 		c.TCPConn.Close()
 		return nil, net.ErrClosed
 	}
@@ -91,7 +91,7 @@ func (l killableListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// start starts or restarts the backend. If another program has taken the port meanwhile, it waits.
+// start starts or restarts the backend, waiting for the port if another program has taken it.
 func (m *killableBackend) start() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -123,7 +123,7 @@ func (m *killableBackend) start() {
 	}()
 }
 
-// kill stops the backend as the end of its process would: it closes the port and all connections, abruptly by RST.
+// kill simulates a process exit: it closes the listener and all connections, with RST if abruptly is set.
 func (m *killableBackend) kill(abruptly bool) {
 	m.mu.Lock()
 	conns, server, ended := m.conns, m.server, m.ended
@@ -210,7 +210,8 @@ func (m *killableBackend) dribble(w http.ResponseWriter, r *http.Request, body [
 	return body
 }
 
-// receive reads a request body and reports whether it is complete. A body that ends regularly must have all bytes.
+// receive reads a request body and reports whether it is complete. A body that ends normally must not be
+// truncated.
 func (m *killableBackend) receive(r *http.Request, id string) bool {
 	size, err := strconv.Atoi(r.Header.Get(sizeField))
 	if err != nil {
@@ -250,7 +251,7 @@ func (m *killableBackend) stream(w http.ResponseWriter, r *http.Request, id stri
 	}
 }
 
-// echo returns every message.
+// echo echoes every message.
 func (m *killableBackend) echo(w http.ResponseWriter, r *http.Request) {
 	upgrader := websocket.Upgrader{CheckOrigin: func(*http.Request) bool { return true }}
 	conn, err := upgrader.Upgrade(w, r, http.Header{idField: {r.Header.Get(idField)}})
@@ -269,7 +270,8 @@ func (m *killableBackend) echo(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// body returns the body for a request (way "up") or response ("down"). Bodies of different ids almost always differ.
+// body returns the body for a request (way "up") or response ("down"). Different IDs almost always yield
+// different bodies.
 func (s *soak) body(id, way string, size int) []byte {
 	h := fnv.New64a()
 	io.WriteString(h, id)

@@ -45,10 +45,10 @@ func (t *tally) String() string {
 	return strings.Join(texts, ", ")
 }
 
-// exchangePlan is a request with the wanted response.
+// exchangePlan describes a request and its desired response.
 type exchangePlan struct {
 	id, method, path string
-	up, down         int // sizes of the bodies
+	up, down         int // body sizes
 	upChunks         bool
 	downChunks       bool
 	delay            time.Duration
@@ -57,7 +57,7 @@ type exchangePlan struct {
 	expect           bool // the request body waits for 100 Continue
 }
 
-// fields returns the header fields that describe the exchange to the backend.
+// fields returns the headers that describe the exchange to the backend.
 func (o exchangePlan) fields() [][2]string {
 	f := [][2]string{{idField, o.id}, {wantField, strconv.Itoa(o.down)}}
 	if o.up > 0 {
@@ -81,7 +81,7 @@ func (o exchangePlan) fields() [][2]string {
 	return f
 }
 
-// repeatable reports whether a node may repeat the request. It cannot repeat a body.
+// repeatable reports whether a node may retry the request. It cannot replay a body.
 func (o exchangePlan) repeatable() bool {
 	return o.method == http.MethodGet || o.method == http.MethodHead
 }
@@ -116,7 +116,7 @@ func (s *soak) payload(o exchangePlan, r *rand.Rand) []byte {
 	return fmt.Appendf(out, "0\r\n%s: %s\r\n\r\n", endField, o.id)
 }
 
-// wrong is an error that no outage of a backend explains.
+// wrong is an error that a backend outage cannot explain.
 type wrong struct{ error }
 
 func wrongly(format string, args ...any) error { return wrong{fmt.Errorf(format, args...)} }
@@ -152,9 +152,10 @@ func (s *soak) check(response *http.Response, o exchangePlan) error {
 	return nil
 }
 
-// judge records the result of an exchange, and reports a violation if it failed without an excuse. A repeatable request
-// has two attempts at different backends, so its failure needs two outages during the exchange, or one after the
-// response had started. For other requests one outage is enough. There is no excuse on /steady.
+// judge records the result of an exchange and reports a violation if it failed without cause. A retryable
+// request gets two attempts on different backends, so it may fail only after two outages during the exchange,
+// or one after the response has started. For other requests one outage is enough. Requests to /steady must
+// never fail.
 func (s *soak) judge(kind string, o exchangePlan, began time.Time, err error) {
 	_, responding := s.responding.LoadAndDelete(o.id)
 	if err == nil {

@@ -23,7 +23,7 @@ func (s *soak) http2Client() *http.Client {
 	}
 }
 
-// kindsOfHTTP2 returns the kinds of traffic over HTTP/2.
+// kindsOfHTTP2 returns the kinds of HTTP/2 traffic.
 func kindsOfHTTP2() []kind {
 	return []kind{
 		{"small, HTTP/2", 40, func(w *worker, name string) { w.request(name, w.plan(http.MethodGet, 0, w.r.IntN(500))) }},
@@ -68,19 +68,19 @@ func (w *worker) newRequest(ctx context.Context, o exchangePlan, body io.Reader)
 	if body != nil {
 		r.ContentLength = int64(o.up)
 	}
-	if o.upChunks { // in HTTP/2 that is a body of unknown length with a trailer
+	if o.upChunks { // in HTTP/2, a body of unknown length with a trailer
 		r.ContentLength = -1
 		r.Trailer = http.Header{endField: {o.id}}
 	}
 	return r
 }
 
-// request makes one exchange. The end of the test does not interrupt it.
+// request performs one exchange. The end of the test does not interrupt it.
 func (w *worker) request(kind string, o exchangePlan) {
 	began := time.Now()
 	var body io.Reader
 	if o.up > 0 {
-		// The wrapper hides the type of the reader: net/http would repeat a request with a bytes.Reader by itself.
+		// The wrapper hides the reader's type, because net/http would retry a request with a bytes.Reader.
 		body = io.NopCloser(struct{ io.Reader }{bytes.NewReader(w.body(o.id, "up", o.up))})
 	}
 	response, err := w.h2.Do(w.newRequest(context.WithoutCancel(w.ctx), o, body))
@@ -100,7 +100,7 @@ func (w *worker) abandonAfter(kind string, o exchangePlan, most time.Duration) {
 	w.abandon(ctx, kind, o, nil)
 }
 
-// abandon makes an exchange that ctx aborts, unless it completes before.
+// abandon starts an exchange that ctx aborts unless it completes first.
 func (w *worker) abandon(ctx context.Context, kind string, o exchangePlan, body io.Reader) {
 	response, err := w.h2.Do(w.newRequest(ctx, o, body))
 	if err == nil {
@@ -114,7 +114,7 @@ func (w *worker) abandon(ctx context.Context, kind string, o exchangePlan, body 
 	w.done.add(kind)
 }
 
-// cutBody is an incomplete body: at its end it cancels the request.
+// cutBody is a truncated body that cancels the request at EOF.
 type cutBody struct {
 	io.Reader
 	cancel context.CancelFunc

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// narrowSocket gives a socket the segment size of a real network and small buffers. With the defaults of loopback,
-// thousands of stalled connections would use up the machine's memory for TCP.
+// narrowSocket gives a socket a realistic segment size and small buffers. With the loopback defaults,
+// thousands of stalled connections would exhaust the machine's TCP memory.
 func narrowSocket(_, _ string, raw syscall.RawConn) error {
 	return raw.Control(func(fd uintptr) {
 		syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, 1400)
@@ -30,7 +30,7 @@ func narrowSocket(_, _ string, raw syscall.RawConn) error {
 	})
 }
 
-// dialNarrow opens a connection that is closed when ctx ends.
+// dialNarrow opens a connection that is closed when ctx is done.
 func dialNarrow(ctx context.Context, address string) (net.Conn, error) {
 	c, err := (&net.Dialer{Control: narrowSocket, Timeout: patience}).DialContext(ctx, "tcp", address)
 	if err == nil {
@@ -40,7 +40,8 @@ func dialNarrow(ctx context.Context, address string) (net.Conn, error) {
 	return c, err
 }
 
-// stallingBackend responds to GET with endless text. Of other requests it reads 1 MiB, so that windows grow, and stalls.
+// stallingBackend responds to GET with endless text. For other requests it reads 1 MiB, so that windows grow,
+// and then stalls.
 type stallingBackend struct {
 	port    int
 	serving sync.WaitGroup
@@ -136,7 +137,7 @@ func (n *overloadedNode) stallBufferedUpload(ctx context.Context, started func()
 	return nil
 }
 
-// uploadToStalledBackend sends what flow control allows over HTTP/2, as a client that is 100 ms away.
+// uploadToStalledBackend sends as much as HTTP/2 flow control allows, simulating a client 100 ms away.
 func (n *overloadedNode) uploadToStalledBackend(ctx context.Context, started func()) error {
 	raw, err := dialNarrow(ctx, n.secure)
 	if err != nil {

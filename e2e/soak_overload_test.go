@@ -20,14 +20,14 @@ import (
 
 const (
 	overloadLimit = 512 << 20
-	// baselineSlack is how much more memory the node may keep after a load than before. Go never frees the descriptors of
-	// goroutines and sockets, or the metadata of its heap.
+	// baselineSlack is the memory a node may retain above its baseline after a load. Go never frees goroutine
+	// and socket descriptors or heap metadata.
 	baselineSlack = 48 << 20
 )
 
-// TestSoakOverload gives a node with 512 MiB and default settings far more slow clients than fit: each kind alone, then
-// all at once. Its 2,000 routes with one users_file are there throughout. The node must survive, serve a client of
-// another route without a failure, and return to its baseline.
+// TestSoakOverload overloads a node that has 512 MiB and default settings with slow clients: each kind alone,
+// then all at once. The node has 2,000 routes sharing one users_file throughout. It must survive, serve a
+// client of another route without failures, and return to its baseline.
 func TestSoakOverload(t *testing.T) {
 	testenv.Soak(t)
 	if _, err := os.Stat("/proc/self/status"); err != nil {
@@ -45,7 +45,8 @@ func TestSoakOverload(t *testing.T) {
 	t.Run("all", func(t *testing.T) { n.withstand(t, baseline, uploads, downloads, buffered) })
 }
 
-// crowd is a number of equal clients. A client calls started once it is rejected or in its steady state.
+// crowd is a group of identical clients. A client calls started once it is rejected or reaches its steady
+// state.
 type crowd struct {
 	name   string
 	size   int
@@ -123,7 +124,8 @@ server:
 	return n
 }
 
-// newMemoryCgroup creates a cgroup v1 with overloadLimit below that of the test, and returns its list of processes.
+// newMemoryCgroup creates a v1 cgroup limited to overloadLimit under the test's cgroup, and returns the path
+// of its process list.
 func newMemoryCgroup(t *testing.T) (string, error) {
 	m := regexp.MustCompile(`(?m)^\d+:memory:(.*)$`).FindStringSubmatch(read(t, "/proc/self/cgroup"))
 	if m == nil {
@@ -154,7 +156,7 @@ func (n *overloadedNode) status(t *testing.T, key string) int {
 	return kib << 10
 }
 
-// budget returns the sum of the series of a metric of the memory budget, and their text.
+// budget returns the sum and the text of all series of a memory budget metric.
 func (n *overloadedNode) budget(t *testing.T, metric string) (sum float64, text string) {
 	t.Helper()
 	client := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
@@ -171,7 +173,7 @@ func (n *overloadedNode) budget(t *testing.T, metric string) (sum float64, text 
 	return sum, text
 }
 
-// withstand runs the crowds together, next to a well-behaved client.
+// withstand runs the crowds concurrently, alongside a well-behaved client.
 func (n *overloadedNode) withstand(t *testing.T, baseline int, crowds ...crowd) {
 	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", n.cmd.Process.Pid), []byte("5"), 0); err != nil { // resets VmHWM
 		t.Fatal(err)
@@ -213,7 +215,8 @@ func (n *overloadedNode) withstand(t *testing.T, baseline int, crowds ...crowd) 
 	}
 }
 
-// behaveWell sends requests until ctx ends. Each has a new connection, and a body that needs memory from the budget.
+// behaveWell sends requests until ctx is done. Each uses a new connection and has a body that draws on the
+// memory budget.
 func (n *overloadedNode) behaveWell(ctx context.Context, t *testing.T, served *atomic.Int64) {
 	client := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	for body := strings.Repeat("x", 20_000); pause(ctx, 20*time.Millisecond); served.Add(1) {

@@ -18,8 +18,8 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// Environment variables of TestSoak: its duration ("5m"), and the seed of an earlier run. The same seed repeats the
-// random choices, but not their timing.
+// Environment variables for TestSoak: its duration ("5m") and the seed of an earlier run. The same seed
+// reproduces the random choices, but not their timing.
 const (
 	soakVariable     = "SOAK"
 	soakSeedVariable = "SOAK_SEED"
@@ -28,15 +28,16 @@ const (
 // shortSoak is the default duration.
 const shortSoak = 8 * time.Second
 
-// TestSoak runs two clusters, one of them with TLS to clients and backends. Both nodes of each receive every kind of
-// traffic, while clients abort, backends are killed and restarted, and a document is applied every second. It checks
-// that
+// TestSoak runs two clusters, one of them with TLS to clients and backends. Both nodes of each receive every
+// kind of traffic, while clients abort, backends are killed and restarted, and a config is applied every
+// second. It checks that
 //   - every response belongs to its request and has the right bytes,
-//   - no repeatable request fails while a backend is available,
-//   - no tunnel ends unless its route changes,
+//   - no retryable request fails while a backend is available,
+//   - no tunnel closes unless its route changes,
 //   - all connections, goroutines and memory are released afterwards.
 //
-// It does not run in parallel with other tests, since it measures its processes and would slow the others down.
+// It does not run in parallel with other tests, since it measures its processes and would slow the others
+// down.
 func TestSoak(t *testing.T) {
 	length := shortSoak
 	if text := os.Getenv(soakVariable); text != "" {
@@ -53,7 +54,7 @@ func TestSoak(t *testing.T) {
 		}
 	}
 	t.Logf("%s; to repeat the random choices: %s=%d", length, soakSeedVariable, seed)
-	// The two clusters run in parallel with each other only: the group ends after both.
+	// The group makes the two clusters run in parallel only with each other.
 	t.Run("clusters", func(t *testing.T) {
 		t.Run("plain", func(t *testing.T) {
 			t.Parallel()
@@ -72,7 +73,7 @@ type soak struct {
 	seed    uint64
 	length  time.Duration
 	cluster *cluster
-	tls     *tls.Config // of clients; nil: plain
+	tls     *tls.Config // client config; nil for plaintext
 	bytes   []byte      // the source of all bodies
 
 	// The backends of the route /mixed. The first is never killed, so one is always available. A request has two
@@ -81,7 +82,7 @@ type soak struct {
 	steady  *killableBackend // the backend of /steady: it is never killed, and its route never changes
 	outages outages
 
-	serving    atomic.Int32 // number of requests in progress at the backends
+	serving    atomic.Int32 // in-flight requests at the backends
 	incomplete sync.Map     // ids of requests with an incomplete head: no backend may receive them
 	responding sync.Map     // ids of requests whose response has started and needs several writes
 
@@ -120,7 +121,7 @@ func newSoak(t *testing.T, seed uint64, length time.Duration, secure bool) *soak
 	return s
 }
 
-// document returns document number i. The route /steady is the same in all; document 0 has all backends and policies.
+// document returns config number i. The route /steady never changes; config 0 has all backends and policies.
 func (s *soak) document(i int) string {
 	var b strings.Builder
 	b.WriteString("server:\n  host: 127.0.0.1\n  reverse_proxy:\n    - path: /mixed\n      health_check: {type: tcp, interval: 1s}\n")
@@ -130,7 +131,7 @@ func (s *soak) document(i int) string {
 	b.WriteString(mixedPolicies(i))
 	b.WriteString("      backends:\n")
 	for k, m := range s.mixed {
-		if k > 0 && i%5 == k { // some documents omit a backend
+		if k > 0 && i%5 == k { // some configs omit a backend
 			continue
 		}
 		fmt.Fprintf(&b, "        - {host: 127.0.0.1, port: %d, ssl: %t, weight: %d}\n", m.port, s.tls != nil, 1+(i+k)%3)
@@ -143,8 +144,8 @@ func (s *soak) document(i int) string {
 	return b.String()
 }
 
-// mixedPolicies returns the policies of /mixed in document number i: changing combinations of those that clients must
-// not notice.
+// mixedPolicies returns the policies of /mixed in config number i: varying combinations of policies that must
+// be invisible to clients.
 func mixedPolicies(i int) string {
 	ways := []string{"round_robin", "least_request", "random", "p2c_ewma", "ring_hash, hash: {on: path}", "maglev, hash: {on: client_ip}"}
 	text := fmt.Sprintf("      load_balancing: {policy: %s}\n", ways[i%len(ways)])
@@ -190,7 +191,7 @@ func (s *soak) run() {
 	memorySamples.check(s.t, s.length)
 }
 
-// wait waits for the end of the traffic. The longest exchange may take a minute.
+// wait waits for the traffic to finish. The longest exchange may take a minute.
 func (s *soak) wait(running *sync.WaitGroup) {
 	ended := make(chan struct{})
 	go func() {
@@ -206,7 +207,7 @@ func (s *soak) wait(running *sync.WaitGroup) {
 	}
 }
 
-// applyEverySecond applies a new document every second until s.length has passed or ctx ends.
+// applyEverySecond applies a new config every second until s.length has elapsed or ctx is done.
 func (s *soak) applyEverySecond(ctx context.Context) (applied int) {
 	over := time.NewTimer(s.length)
 	defer over.Stop()
@@ -238,7 +239,7 @@ func (s *soak) killAndRestart(ctx context.Context) {
 	}
 }
 
-// violation reports an error that no outage explains. After ten of them it ends the traffic.
+// violation reports an error that no outage explains. It stops the traffic after ten violations.
 func (s *soak) violation(format string, args ...any) {
 	n := s.violations.Add(1)
 	if n <= 10 {
@@ -249,8 +250,8 @@ func (s *soak) violation(format string, args ...any) {
 	}
 }
 
-// missing names the kinds of traffic that were never completed. The choice is random, so a busy machine needs more time for the rare ones.
-// After ten violations, the traffic has ended and nothing more can occur.
+// missing names the kinds of traffic that have not completed yet. Kinds are chosen at random, so rare ones
+// take longer on a busy machine. After ten violations the traffic has stopped, so no more can complete.
 func (s *soak) missing(ctx context.Context) string {
 	if ctx.Err() != nil {
 		return ""
@@ -307,7 +308,7 @@ func (o *outages) count() int {
 	return len(o.list)
 }
 
-// pause waits for d. It returns false if ctx ends first.
+// pause waits for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

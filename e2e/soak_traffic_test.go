@@ -27,7 +27,7 @@ type kind struct {
 	do     func(w *worker, name string)
 }
 
-// worker makes exchanges with one node, one after another.
+// worker performs sequential exchanges with one node.
 type worker struct {
 	*soak
 	ctx    context.Context
@@ -35,11 +35,11 @@ type worker struct {
 	name   string
 	number int
 	node   string // address
-	wire   *wire  // the persistent HTTP/1.1 connection; nil: none
+	wire   *wire  // persistent HTTP/1.1 connection, or nil
 	h2     *http.Client
 }
 
-// traffic starts all workers. They stop when ctx ends.
+// traffic starts all workers. They stop when ctx is done.
 func (s *soak) traffic(ctx context.Context, running *sync.WaitGroup) {
 	http1, http2, tunnels := 5, 3, 4
 	if s.length <= shortSoak {
@@ -62,7 +62,7 @@ func (s *soak) traffic(ctx context.Context, running *sync.WaitGroup) {
 	}
 }
 
-// work makes random exchanges of the given kinds until ctx ends.
+// work performs random exchanges of the given kinds until ctx is done.
 func (w *worker) work(kinds []kind) {
 	total := 0
 	for _, k := range kinds {
@@ -84,7 +84,7 @@ func (w *worker) closeWire() {
 	}
 }
 
-// plan returns a GET, POST or other request with a new id and the given sizes of its bodies.
+// plan returns a request with a new ID and the given method and body sizes.
 func (w *worker) plan(method string, up, down int) exchangePlan {
 	w.number++
 	return exchangePlan{id: fmt.Sprintf("%s-%d", w.name, w.number), method: method, path: mixedRoute + "/x", up: up, down: down}
@@ -97,7 +97,7 @@ func (w *worker) chunky(o exchangePlan) exchangePlan {
 	return o
 }
 
-// kindsOfHTTP1 returns the kinds of traffic over HTTP/1.1.
+// kindsOfHTTP1 returns the kinds of HTTP/1.1 traffic.
 func kindsOfHTTP1() []kind {
 	return []kind{
 		{"small", 40, func(w *worker, name string) { w.exchange(name, w.plan(http.MethodGet, 0, w.r.IntN(500))) }},
@@ -139,11 +139,11 @@ func kindsOfHTTP1() []kind {
 // wire is an HTTP/1.1 connection.
 type wire struct {
 	conn net.Conn
-	raw  *net.TCPConn // conn without its TLS
+	raw  *net.TCPConn // the connection underneath TLS
 	in   *bufio.Reader
 }
 
-// dial opens a connection. Nodes are never killed, so a failure is a violation; then dial returns nil.
+// dial opens a connection. Nodes are never killed, so on failure it reports a violation and returns nil.
 func (w *worker) dial() *wire {
 	nc, err := net.DialTimeout("tcp", w.node, patience)
 	if err != nil {
@@ -165,7 +165,7 @@ func (w *worker) dial() *wire {
 	return &wire{conn, nc.(*net.TCPConn), bufio.NewReader(conn)}
 }
 
-// leave closes a connection as a client that disappears: without a TLS message, by FIN or RST.
+// leave closes a connection abruptly, with FIN or RST and no TLS alert.
 func (w *worker) leave(c *wire) {
 	if w.r.IntN(2) == 0 {
 		c.raw.SetLinger(0)
@@ -173,7 +173,7 @@ func (w *worker) leave(c *wire) {
 	c.raw.Close()
 }
 
-// read reads a response. closes reports whether the connection cannot be used again.
+// read reads a response. closes reports whether the connection cannot be reused.
 func (w *worker) read(c *wire, o exchangePlan) (closes bool, err error) {
 	response, err := http.ReadResponse(c.in, &http.Request{Method: o.method})
 	if err != nil {
@@ -183,10 +183,10 @@ func (w *worker) read(c *wire, o exchangePlan) (closes bool, err error) {
 	return err != nil || response.Close, err
 }
 
-// exchange makes one exchange on the persistent connection.
+// exchange performs one exchange on the persistent connection.
 func (w *worker) exchange(kind string, o exchangePlan) { w.exchanges(kind, []exchangePlan{o}) }
 
-// exchanges sends several requests at once (pipelining) and checks the responses, which must be in the same order.
+// exchanges pipelines several requests and checks that the responses arrive in order.
 func (w *worker) exchanges(kind string, plans []exchangePlan) {
 	if w.wire == nil {
 		if w.wire = w.dial(); w.wire == nil {
@@ -210,7 +210,7 @@ func (w *worker) exchanges(kind string, plans []exchangePlan) {
 		w.judge(kind, o, began, err)
 		if closes {
 			w.closeWire()
-			return // a real client would now repeat the remaining requests
+			return // a real client would now retry the remaining requests
 		}
 	}
 }

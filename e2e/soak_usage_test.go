@@ -15,9 +15,9 @@ import (
 	"time"
 )
 
-// By how much the usage of a process may be higher after the run than before. The numbers of goroutines and sockets
-// vary with gossip, the stream to control and health checks. Idle connections to backends are counted separately. A
-// node keeps up to 32 pipes for splice, with two descriptors each.
+// Allowed growth in a process's resource usage over the run. Goroutine and socket counts vary with gossip,
+// the control stream and health checks. Idle backend connections are counted separately. A node keeps up to
+// 32 splice pipes, with two descriptors each.
 const (
 	goroutineSlack = 8
 	socketSlack    = 8
@@ -25,7 +25,7 @@ const (
 	otherSlack     = 4
 )
 
-// keptFor is longer than a node keeps an idle connection to a backend.
+// keptFor exceeds a node's idle timeout for backend connections.
 const keptFor = 90 * time.Second
 
 // memoryBound is the limit for a node's memory in bytes. In the last quarter of a run, memory may be at most
@@ -40,9 +40,9 @@ const (
 type usage struct {
 	goroutines, memory    int
 	sockets, pipes, other int // file descriptors; 0 on systems without /proc
-	kept, busy            int // idle and used connections to backends
+	kept, busy            int // idle and active backend connections
 	tunnels, inFlight     int
-	permits               int // permits of circuit breakers in use
+	permits               int // circuit breaker permits in use
 }
 
 func (l usage) String() string {
@@ -66,7 +66,7 @@ func (s *soak) usages() map[string]usage {
 	return usages
 }
 
-// usageOf reads a process's /metrics, over a connection that is closed afterwards, and /proc.
+// usageOf reads a process's /metrics, over a one-off connection, and its /proc entries.
 func usageOf(d *daemon) (usage, error) {
 	client := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	response, err := client.Get("http://" + d.admin + "/metrics")
@@ -77,7 +77,7 @@ func usageOf(d *daemon) (usage, error) {
 	var l usage
 	lines := bufio.NewScanner(response.Body)
 	for lines.Scan() {
-		series, text, _ := strings.Cut(lines.Text(), " ") // the labels of the used series contain no spaces
+		series, text, _ := strings.Cut(lines.Text(), " ") // the labels of these series contain no spaces
 		if into := l.series(series); into != nil {
 			value, err := strconv.ParseFloat(text, 64)
 			if err != nil {
@@ -118,7 +118,7 @@ func (l *usage) describe(pid int) {
 	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 	for _, file := range files {
 		switch what, err := os.Readlink(file); {
-		case err != nil: // closed meanwhile
+		case err != nil: // closed in the meantime
 		case strings.HasPrefix(what, "socket:"):
 			l.sockets++
 		case strings.HasPrefix(what, "pipe:"):
@@ -153,7 +153,7 @@ func (s *soak) checkReleased(before map[string]usage) {
 	}
 }
 
-// above returns a description if the usage exceeds that of before by more than the allowance, or "".
+// above describes how the usage exceeds before by more than the allowance, or returns "".
 func (l usage) above(before usage) string {
 	switch {
 	case l.tunnels > 0, l.inFlight > 0, l.busy > 0, l.permits > 0,
@@ -185,13 +185,13 @@ func (s *soak) awaitIdleClosed() {
 	}
 }
 
-// memorySamples holds the memory of each node, one value for each second.
+// memorySamples holds each node's memory usage, sampled once per second.
 type memorySamples struct {
 	mu    sync.Mutex // guards nodes
 	nodes map[string][]int
 }
 
-// sampleMemory measures the nodes until ctx ends.
+// sampleMemory measures the nodes until ctx is done.
 func (s *soak) sampleMemory(ctx context.Context, running *sync.WaitGroup) *memorySamples {
 	w := &memorySamples{nodes: map[string][]int{}}
 	running.Go(func() {

@@ -54,7 +54,7 @@ func (w *worker) dialWebSocket(o exchangePlan) (*websocket.Conn, error) {
 	return conn, nil
 }
 
-// say sends a message of size bytes and checks that the backend returns it.
+// say sends a message of size bytes and checks that the backend echoes it.
 func (w *worker) say(conn *websocket.Conn, id string, size int) error {
 	deadline := time.Now().Add(2 * patience)
 	conn.SetWriteDeadline(deadline)
@@ -73,7 +73,7 @@ func (w *worker) say(conn *websocket.Conn, id string, size int) error {
 	return nil
 }
 
-// talk uses one WebSocket on /steady until ctx ends.
+// talk uses one WebSocket on /steady until ctx is done.
 func (w *worker) talk() {
 	o := w.plan(http.MethodGet, 0, 0)
 	o.path = steadyRoute + "/ws"

@@ -12,13 +12,13 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// standalone is a node that reads its configuration from a file and has no control.
+// standalone is a node that reads its config from a file and has no control node.
 type standalone struct {
 	*process
 	file, admin, listen string
 }
 
-// startStandalone starts a node with --config. The address comes from --listen, not from the document.
+// startStandalone starts a node with --config. The address comes from --listen, not from the config.
 func startStandalone(t *testing.T, document string) *standalone {
 	t.Helper()
 	a := &standalone{file: filepath.Join(t.TempDir(), "config.yaml"), admin: local(freePort(t)), listen: local(freePort(t))}
@@ -79,7 +79,7 @@ func TestStandaloneNodeReloadsItsFile(t *testing.T) {
 	}
 }
 
-// TestStandaloneNodeReportsAnInvalidFile checks that the node does so at its start, and exits.
+// TestStandaloneNodeReportsAnInvalidFile checks that the node reports the error at startup and exits.
 func TestStandaloneNodeReportsAnInvalidFile(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "config.yaml")

@@ -88,11 +88,11 @@ func TestDataDirectories(t *testing.T) {
 		control(dir).expectOneLine(t, dir, "permission denied")
 		node("n2", dir).expectOneLine(t, dir, "permission denied")
 	})
-	// The control still responds. The exit code is 1 because nothing was applied.
+	// The control node still responds. The exit code is 1 because nothing was applied.
 	c.ctl("status").expect(t, 1)
 }
 
-// TestUsageErrors checks that wrong arguments of the daemons result in exit code 2 and one line.
+// TestUsageErrors checks that invalid daemon arguments produce exit code 2 and a one-line error.
 func TestUsageErrors(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{
@@ -104,7 +104,7 @@ func TestUsageErrors(t *testing.T) {
 	}
 }
 
-// TestEnvironmentVariablesSetFlags checks also that the command line takes precedence.
+// TestEnvironmentVariablesSetFlags also checks that the command line takes precedence.
 func TestEnvironmentVariablesSetFlags(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -140,7 +140,8 @@ func TestEnvironmentVariablesSetFlags(t *testing.T) {
 	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, dir: workingDir}, "").expect(t, 0, "converged")
 }
 
-// TestAdminEndpoints checks health, readiness and metrics of both daemons, and control's dashboard.
+// TestAdminEndpoints checks the health, readiness and metrics of both daemons, and the control node's
+// dashboard.
 func TestAdminEndpoints(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -175,7 +176,8 @@ func TestAdminEndpoints(t *testing.T) {
 	}
 }
 
-// checkMetrics checks that the reference has every metric of a daemon, and that names and types follow Prometheus' conventions.
+// checkMetrics checks that all of a daemon's metrics are in the reference and follow Prometheus naming and
+// type conventions.
 func checkMetrics(t *testing.T, metrics string) {
 	t.Helper()
 	reference, err := os.ReadFile("../docs/monitoring/metrics.md")

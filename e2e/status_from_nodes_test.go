@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestNodesServeStatusWithoutControl checks that every node responds to read commands without a control. pyservectl
-// rejects commands that change something before it sends them.
+// TestNodesServeStatusWithoutControl checks that every node answers read-only commands while the control node
+// is down. pyservectl rejects mutating commands without sending them.
 func TestNodesServeStatusWithoutControl(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestNodeChangesBetweenVersions checks that a node keeps its identity and configuration when its program is replaced by the
-// released one, or the released one by this.
+// TestNodeChangesBetweenVersions checks that a node keeps its identity and config across a downgrade to the
+// release and an upgrade from it.
 func TestNodeChangesBetweenVersions(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, _ string, old binaries) {
@@ -33,7 +33,7 @@ func TestNodeChangesBetweenVersions(t *testing.T) {
 			for _, n := range nodes {
 				n.stop(t)
 				c.start(n)
-				c.ready(n) // from its disk, as there is no control
+				c.ready(n) // from disk, since the control node is down
 				get(t, newClient(t, nil, false), "http://"+n.listen+path+"/x").received(t)
 			}
 			c.restartControl()

@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// TestStoppedNodeCompletesItsRequests sends SIGTERM while requests are in progress: all of them succeed.
+// TestStoppedNodeCompletesItsRequests checks that in-flight requests succeed after SIGTERM.
 func TestStoppedNodeCompletesItsRequests(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -53,8 +53,8 @@ func TestStoppedNodeCompletesItsRequests(t *testing.T) {
 	c.apply(route("/", b.port)).expect(t, 0, "served by 1 node")
 }
 
-// TestStopUnderLoadLosesNoRequest stops a node whose clients reuse their connections. The node announces in a response
-// that it closes the connection, so no request is lost.
+// TestStopUnderLoadLosesNoRequest stops a node whose clients reuse their connections. The node announces the
+// close in a response, so no request is lost.
 func TestStopUnderLoadLosesNoRequest(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -67,7 +67,7 @@ func TestStopUnderLoadLosesNoRequest(t *testing.T) {
 	l.finish(t)
 }
 
-// TestSecondSignalStopsImmediately checks that the node does not wait for requests in progress.
+// TestSecondSignalStopsImmediately checks that the node does not wait for in-flight requests.
 func TestSecondSignalStopsImmediately(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -84,8 +84,8 @@ func TestSecondSignalStopsImmediately(t *testing.T) {
 	}
 }
 
-// TestControlStopsDuringAWatch checks that control ends the stream of `status -w` with a reason and does not wait for
-// the client, which connects again when control is back.
+// TestControlStopsDuringAWatch checks that the control node closes the `status -w` stream with a reason and
+// without waiting for the client, and that the client reconnects after the restart.
 func TestControlStopsDuringAWatch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -114,8 +114,8 @@ func TestControlStopsDuringAWatch(t *testing.T) {
 	})
 }
 
-// TestNodeStopsWithAnOpenTunnel has a client that ignores the end of the drain. The node must stop, and still leave
-// gossip in order.
+// TestNodeStopsWithAnOpenTunnel uses a client that ignores the end of the drain. The node must stop anyway
+// and leave gossip gracefully.
 func TestNodeStopsWithAnOpenTunnel(t *testing.T) {
 	testenv.Long(t, "a drain takes 30 s")
 	t.Parallel()
@@ -127,7 +127,7 @@ func TestNodeStopsWithAnOpenTunnel(t *testing.T) {
 	c.statusShows("n1 left in gossip too", func(s status) bool { return s.row("n1").State == "left" && s.row("n1").Gossip == "left" })
 }
 
-// TestNodeStopsWhileItWaitsForControl checks that a node without a control ends without an error.
+// TestNodeStopsWhileItWaitsForControl checks that a node exits cleanly while the control node is unreachable.
 func TestNodeStopsWhileItWaitsForControl(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

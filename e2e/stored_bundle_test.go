@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// TestNodeServesWithinASecondWithoutControl restarts a node without control, after a stop and after a kill. The node
-// must serve the bundle on its disk within a second of its start.
+// TestNodeServesWithinASecondWithoutControl restarts a node after a stop and after a kill, with the control
+// node down. The node must serve its stored bundle within a second of starting.
 func TestNodeServesWithinASecondWithoutControl(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -22,7 +22,7 @@ func TestNodeServesWithinASecondWithoutControl(t *testing.T) {
 	n := c.node("n1")
 	client := newClient(t, nil, false)
 	quickest := time.Hour
-	// On a busy machine a start may take longer, so more attempts follow until one is quick enough.
+	// A start may take longer on a busy machine, so retry until one is fast enough.
 	for i, deadline := 0, time.Now().Add(patience); i < 3 || quickest > time.Second && time.Now().Before(deadline); i++ {
 		if i == 1 { // only once: two crashes within 30 s would make the node reject its bundle
 			n.kill()
@@ -59,8 +59,8 @@ func damageBundle(t *testing.T, n *daemon) {
 	}
 }
 
-// TestDamagedBundleIsSkipped checks that the node serves the previous bundle and reports it, and gets the newest one
-// again from control.
+// TestDamagedBundleIsSkipped checks that the node serves the previous bundle, reports the corruption, and
+// refetches the latest bundle from the control node.
 func TestDamagedBundleIsSkipped(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -87,7 +87,7 @@ func TestDamagedBundleIsSkipped(t *testing.T) {
 	get(t, client, "http://"+n.listen+"/new/x").received(t)
 	c.control.logs(t, "the newest bundle on its disk is not usable")
 
-	// The newest bundle is on the disk again.
+	// The latest bundle is back on disk.
 	c.control.stop(t)
 	n.kill()
 	c.start(n)
@@ -95,8 +95,8 @@ func TestDamagedBundleIsSkipped(t *testing.T) {
 	get(t, client, "http://"+n.listen+"/new/x").received(t)
 }
 
-// TestRevisionThatCrashesANodeTwiceIsRejected checks that the node returns to the previous revision and that status
-// shows the reason. The node tries the revision again after an orderly restart.
+// TestRevisionThatCrashesANodeTwiceIsRejected checks that the node falls back to the previous revision and
+// that status shows the reason. The node retries the revision after a clean restart.
 func TestRevisionThatCrashesANodeTwiceIsRejected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -141,7 +141,7 @@ func TestRevisionThatCrashesANodeTwiceIsRejected(t *testing.T) {
 	}
 	get(t, client, "http://"+n.listen+"/better/x").received(t)
 
-	// After an orderly restart the node tries the rejected revision again.
+	// After a clean restart the node retries the rejected revision.
 	crashTwice()
 	c.statusShows("n1 rejected", func(s status) bool { return s.row("n1").State == "rejected" })
 	n.stop(t)

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// TestDownstreamTLS serves clients over TLS, with certificate files next to the document.
+// TestDownstreamTLS serves clients over TLS, with certificate files next to the config file.
 func TestDownstreamTLS(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -88,13 +88,13 @@ server:
 	})
 }
 
-// TestUpstreamTLS checks that nodes verify the backend's certificate against ca_file or the system's authorities.
+// TestUpstreamTLS checks that nodes verify the backend's certificate against ca_file or the system roots.
 func TestUpstreamTLS(t *testing.T) {
 	t.Parallel()
 	authority := certtest.New(t)
 	c := newCluster(t)
 	n := c.addNode("n1")
-	// Go reads the system's authorities from SSL_CERT_FILE.
+	// Go reads the system roots from SSL_CERT_FILE.
 	system := certtest.New(t)
 	n.env = []string{"SSL_CERT_FILE=" + c.write("system.pem", string(system.PEM)), "SSL_CERT_DIR=" + t.TempDir()}
 	c.start(n)

@@ -175,7 +175,7 @@ func TestUpRefusesForeignDataDirectories(t *testing.T) {
 	u.interrupt(t)
 }
 
-// TestUpReportsAnInvalidFile checks that up does so before it starts anything.
+// TestUpReportsAnInvalidFile checks that up reports the error before starting anything.
 func TestUpReportsAnInvalidFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -194,7 +194,7 @@ func TestUpInterruptedDuringStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	p := launch(t, command{name: "up", program: programs.pyserve, args: []string{"up", "--port", "0", "--log-level", "info"}, dir: dir})
-	p.logs(t, "cluster identity") // control is starting; there are no nodes yet
+	p.logs(t, "cluster identity") // the control node is starting; there are no nodes yet
 	p.signal(t, syscall.SIGINT)
 	if code := p.wait(t); code != 0 {
 		t.Errorf("exit code %d, want 0:\n%s", code, p.stderr.String())

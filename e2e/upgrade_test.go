@@ -14,7 +14,8 @@ type upgrade struct {
 	load     *balancer
 }
 
-// replace restarts each daemon with another program, as docs/upgrading.md describes it. An apply follows each restart.
+// replace restarts each daemon with another binary, as described in docs/upgrading.md, and applies a config
+// after each restart.
 func (u *upgrade) replace(program string, daemons ...*daemon) {
 	t := u.t
 	t.Helper()
@@ -43,8 +44,8 @@ func (u *upgrade) replace(program string, daemons ...*daemon) {
 	}
 }
 
-// TestUpgradeAndBack replaces every process of a release's cluster by this version, and goes back. No request may fail,
-// and WebSockets end with 1001 only.
+// TestUpgradeAndBack upgrades every process in a cluster from a release to this version, then downgrades it.
+// No request may fail, and WebSockets may close only with 1001.
 func TestUpgradeAndBack(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, _ string, old binaries) {
@@ -90,7 +91,7 @@ func TestUpgradeAndBack(t *testing.T) {
 	})
 }
 
-// followersFirst returns the controls, the leader last.
+// followersFirst returns the control nodes with the leader last.
 func (u *upgrade) followersFirst() []*daemon {
 	leader := u.leads(u.controls...)
 	return append(slices.DeleteFunc(slices.Clone(u.controls), func(d *daemon) bool { return d == leader }), leader)

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestInvalidDocumentsAreRejected checks that every problem is reported and that the active revision stays.
+// TestInvalidDocumentsAreRejected checks that every problem is reported and that the active revision is
+// unchanged.
 func TestInvalidDocumentsAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -87,7 +88,7 @@ func TestInvalidDocumentsAreRejected(t *testing.T) {
 	get(t, client, "http://"+c.nodes[0].listen+"/good/x").received(t)
 }
 
-// aliasBomb returns a short document that expands to more values than fit into memory.
+// aliasBomb returns a short config that expands to more values than fit in memory.
 func aliasBomb() string {
 	var b strings.Builder
 	b.WriteString("server: {port: 8080}\na0: &a0 [x, x, x, x, x, x, x, x, x, x]\n")
@@ -97,7 +98,7 @@ func aliasBomb() string {
 	return b.String()
 }
 
-// TestValidateWorksOffline checks a valid file without a control.
+// TestValidateWorksOffline validates a file without a control node.
 func TestValidateWorksOffline(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestVersionsWorkTogether runs nodes and controls of the release and of this version in one cluster, which the
-// pyservectl of either version operates.
+// TestVersionsWorkTogether runs a mixed cluster of the release and this version, operated by either version's
+// pyservectl.
 func TestVersionsWorkTogether(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, _ string, old binaries) {
@@ -28,13 +28,13 @@ func TestVersionsWorkTogether(t *testing.T) {
 				second := c.addControlOf("second", c.control, versions[other].pyserve)
 				c.addControlOf("third", second, versions[other].pyserve)
 				c.controlsShow("control", "second", "third")
-				for version, program := range versions { // the join token is the first control's, the address the second's
+				for version, program := range versions { // use the first control node's join token and the second one's address
 					n := c.addNode(version + "2")
 					n.program, n.flags = program.pyserve, []string{"--control", second.listen}
 					c.start(n)
 				}
 				c.operateWith(t, versions, backend)
-				c.control.stop(t) // a control of the other version leads
+				c.control.stop(t) // a control node of the other version becomes the leader
 				c.statusShows("convergence with the other control", func(s status) bool { return s.Converged && len(s.Nodes) == 4 })
 				c.operateWith(t, versions, backend)
 			})

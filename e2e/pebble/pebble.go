@@ -1,7 +1,8 @@
-// Package pebble runs Let's Encrypt's test authority, pebble, with its DNS and challenge server, for tests. It issues certificates by ACME that
-// no client trusts. Both are built from the module cache through tools.mod and listen on 127.0.0.1.
+// Package pebble runs pebble, Let's Encrypt's test CA, and its DNS and challenge server. It issues untrusted
+// certificates over ACME. Both programs are built from the module cache through tools.mod and listen on
+// 127.0.0.1.
 //
-// Order of calls: [Start], then the methods of [Authority].
+// Call [Start], then the methods of [Authority].
 package pebble
 
 import (
@@ -27,34 +28,38 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
-// Options configure an [Authority]. The zero value is an authority with the profiles "default", of 90 days, and "shortlived", of 6.
+// Options configure an [Authority]. The zero value provides the profiles "default" (90 days) and "shortlived"
+// (6 days).
 type Options struct {
-	// HTTPPort and TLSPort are where it validates http-01 and tls-alpn-01. 0: a port of the challenge server.
+	// HTTPPort and TLSPort are the ports for http-01 and tls-alpn-01 validation. Zero selects the challenge
+	// server's port.
 	HTTPPort, TLSPort int
-	// Profiles are the lifetimes of certificates by profile, in addition to the others.
+	// Profiles maps additional profile names to certificate lifetimes.
 	Profiles map[string]time.Duration
-	// ExternalKeys are the keys of external accounts by their id, in base64url. With any, accounts must be bound to one.
+	// ExternalKeys maps external account IDs to base64url-encoded keys. If non-empty, external account
+	// binding is required.
 	ExternalKeys map[string]string
-	// Environment has variables such as PEBBLE_WFE_NONCEREJECT=50. By default it validates at once and accepts all nonces.
+	// Environment holds variables such as PEBBLE_WFE_NONCEREJECT=50. By default pebble validates immediately
+	// and accepts all nonces.
 	Environment []string
 }
 
 // Authority is a running pebble.
 type Authority struct {
-	// Directory is the URL of the ACME directory, and CAFile a file with the authority of its server's certificate, in PEM.
+	// Directory is the ACME directory URL. CAFile is a PEM file with the CA of the server's certificate.
 	Directory, CAFile string
-	// DNS is the host:port of the DNS server that it uses. Every name has the address 127.0.0.1.
+	// DNS is the host:port of pebble's DNS server, which resolves every name to 127.0.0.1.
 	DNS string
-	// Challenges is the host:port where the challenge server takes commands.
+	// Challenges is the host:port of the challenge server's management API.
 	Challenges string
 
 	t          testing.TB
-	management string // of pebble itself
+	management string // pebble's management API
 	log        string
 	client     *http.Client
 }
 
-// Start starts an authority that ends with the test.
+// Start starts an ACME server that stops when the test ends.
 func Start(t testing.TB, o Options) *Authority {
 	t.Helper()
 	dir, ca := t.TempDir(), certtest.New(t)
@@ -125,7 +130,7 @@ func start(t testing.TB, dir, name string, argv ...string) *proc.Process {
 	return p
 }
 
-// program returns the path of a tool of tools.mod.
+// program returns the path of a tool listed in tools.mod.
 func program(t testing.TB, name string) string {
 	t.Helper()
 	path, err := proc.Tool(name)
@@ -182,7 +187,7 @@ func (a *Authority) Respond(token, keyAuthorization string) {
 	a.post("http://"+a.Challenges+"/add-http01", map[string]string{"token": token, "content": keyAuthorization})
 }
 
-// RespondTLS is Respond for tls-alpn-01.
+// RespondTLS is like Respond but for tls-alpn-01.
 func (a *Authority) RespondTLS(host, keyAuthorization string) {
 	a.t.Helper()
 	if keyAuthorization == "" {
@@ -192,8 +197,8 @@ func (a *Authority) RespondTLS(host, keyAuthorization string) {
 	a.post("http://"+a.Challenges+"/add-tlsalpn01", map[string]string{"host": host, "content": keyAuthorization})
 }
 
-// Hook does what control's --dns-hook is for, with the challenge server: "present NAME VALUE" and "cleanup NAME VALUE". It is for another process
-// than that of the test.
+// Hook implements the --dns-hook commands "present NAME VALUE" and "cleanup NAME VALUE" against the challenge
+// server. It is meant to run outside the test process.
 func Hook(server string, arguments []string) error {
 	if len(arguments) != 3 || arguments[0] != "present" && arguments[0] != "cleanup" {
 		return fmt.Errorf("unexpected arguments: %q", arguments)
@@ -217,7 +222,7 @@ func Hook(server string, arguments []string) error {
 	return nil
 }
 
-// SetRecord adds a TXT record; an empty value removes all of the name.
+// SetRecord adds a TXT record. An empty value removes all of the name's records.
 func (a *Authority) SetRecord(name, value string) {
 	a.t.Helper()
 	name = strings.TrimSuffix(name, ".") + "."
@@ -235,7 +240,7 @@ func (a *Authority) SetAddress(name, address string) {
 	a.post("http://"+a.Challenges+"/add-a", map[string]any{"host": name, "addresses": []string{address}})
 }
 
-// SetRenewalWindow changes what the authority advises about a certificate (RFC 9773).
+// SetRenewalWindow sets a certificate's suggested renewal window (RFC 9773).
 func (a *Authority) SetRenewalWindow(certificate []byte, from, to time.Time) {
 	a.t.Helper()
 	advice, _ := json.Marshal(map[string]any{"suggestedWindow": map[string]time.Time{"start": from, "end": to}})
@@ -252,10 +257,10 @@ func (a *Authority) Log() string {
 	return string(text)
 }
 
-// Orders returns how many orders were created.
+// Orders returns the number of orders created.
 func (a *Authority) Orders() int { return strings.Count(a.Log(), "Added order ") }
 
-// Issuers returns the authorities that sign the certificates.
+// Issuers returns the CAs that sign the certificates.
 func (a *Authority) Issuers() *x509.CertPool {
 	a.t.Helper()
 	response, err := a.client.Get("https://" + a.management + "/roots/0")

@@ -11,14 +11,14 @@ import (
 	"time"
 )
 
-// Process is a child process. It leads a process group that contains all of its own children.
+// Process is a child process. It leads a process group that contains all of its children.
 type Process struct {
-	// Ended is closed when the process has ended.
+	// Ended is closed when the process has exited.
 	Ended <-chan struct{}
 
 	name   string
 	cmd    *exec.Cmd
-	output string // the file with its standard output and standard error
+	output string // file that receives stdout and stderr
 	killed sync.Once
 }
 
@@ -47,8 +47,8 @@ func Start(dir, name string, argv ...string) (*Process, error) {
 	return p, nil
 }
 
-// Environment returns the variables for a measured program. The user's PYSERVE_ and GO variables are left out, since
-// they would change what is measured.
+// Environment returns the environment for a benchmarked program. It omits the user's PYSERVE_ and GO
+// variables, which would skew the results.
 func Environment(home string) []string {
 	return []string{"HOME=" + home, "PATH=" + os.Getenv("PATH")}
 }
@@ -59,19 +59,19 @@ func (p *Process) PID() int { return p.cmd.Process.Pid }
 // Terminate sends SIGTERM to the process. It does not wait.
 func (p *Process) Terminate() error { return p.cmd.Process.Signal(syscall.SIGTERM) }
 
-// Suspend stops the process without ending it: its connections stay open without responses, as if its machine had lost
-// the network. Kill still ends it.
+// Suspend pauses the process. Its connections stay open but unresponsive, as if its machine had lost the
+// network. Kill still works.
 func (p *Process) Suspend() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
 
-// Kill sends SIGKILL to the process group and returns when the process has ended. Further calls do nothing: the system
-// may have reused the id of the group.
+// Kill sends SIGKILL to the process group and waits for the process to exit. Later calls do nothing, because
+// the group ID may have been reused.
 func (p *Process) Kill() {
 	p.killed.Do(func() { syscall.Kill(-p.PID(), syscall.SIGKILL) }) // an error means that the group is empty
 	<-p.Ended
 }
 
-// Await polls until ready returns true. It returns an error with the end of the process's output if the process ends
-// first, or after the timeout. state completes the sentence "the process is not …".
+// Await polls until ready returns true. If the process exits first or the timeout expires, it returns an
+// error with the tail of the process's output. state completes the sentence "the process is not …".
 func (p *Process) Await(ctx context.Context, timeout time.Duration, state string, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -91,7 +91,7 @@ func (p *Process) Await(ctx context.Context, timeout time.Duration, state string
 	}
 }
 
-// Output returns the last 4 KiB that the process wrote, or the error of reading them.
+// Output returns the last 4 KiB of the process's output, or the read error.
 func (p *Process) Output() string {
 	text, err := os.ReadFile(p.output)
 	if err != nil {
@@ -101,8 +101,8 @@ func (p *Process) Output() string {
 	return string(text[max(0, len(text)-most):])
 }
 
-// DescriptorLimit returns how many file descriptors a process may have. It is the hard limit: Go programs, nginx and
-// HAProxy raise their own limit to it.
+// DescriptorLimit returns the hard limit on file descriptors. Go programs, nginx and HAProxy raise their soft
+// limit to it.
 func DescriptorLimit() (uint64, error) {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {

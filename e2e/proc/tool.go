@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// Tool returns the path of a program of tools.mod, and builds it if necessary. name is its import path, or the end of it.
+// Tool returns the path of a program listed in tools.mod, building it if necessary. name is its import path
+// or a suffix of it.
 func Tool(name string) (string, error) {
 	module, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
 	if err != nil {

@@ -18,7 +18,7 @@ const tick = time.Second / 100
 // stat holds the fields of /proc/PID/stat that are used here.
 type stat struct {
 	pid, parent int
-	cpu         time.Duration // user and system time, including children that have ended and were waited for
+	cpu         time.Duration // user and system time, including reaped children
 }
 
 // parseStat parses a line of /proc/PID/stat (proc(5)). The second field is the command name in parentheses; it may
@@ -63,7 +63,7 @@ func tree(all []stat, root int) []stat {
 	}
 	for i := 0; i < len(found); i++ {
 		below := children[found[i].pid]
-		delete(children, found[i].pid) // process ids that were reused during the reading could form a cycle
+		delete(children, found[i].pid) // PIDs reused during the scan could form a cycle
 		found = append(found, below...)
 	}
 	return found
@@ -97,11 +97,11 @@ func readTree(root int) ([]stat, error) {
 	return found, nil
 }
 
-// hasEnded reports whether a file of /proc could not be read because its process has ended.
+// hasEnded reports whether a /proc file could not be read because its process has exited.
 func hasEnded(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) }
 
-// CPU returns the CPU time, user and system, that a process and its descendants have used. Its resolution is 10 ms for
-// each process.
+// CPU returns the user and system CPU time of a process and its descendants. The resolution is 10 ms per
+// process.
 func CPU(root int) (time.Duration, error) {
 	found, err := readTree(root)
 	var sum time.Duration
@@ -111,7 +111,7 @@ func CPU(root int) (time.Duration, error) {
 	return sum, err
 }
 
-// Memory returns the proportional set size of a process and its descendants, in bytes. Memory that they share counts
+// Memory returns the proportional set size of a process and its descendants, in bytes. Shared memory counts
 // once.
 func Memory(root int) (int64, error) {
 	found, err := readTree(root)
@@ -133,7 +133,7 @@ func Memory(root int) (int64, error) {
 	return sum, err
 }
 
-// PeakMemory returns the largest resident set size that a process has had since its start, in bytes.
+// PeakMemory returns the peak resident set size of a process, in bytes.
 func PeakMemory(pid int) (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -142,7 +142,8 @@ func PeakMemory(pid int) (int64, error) {
 	return parseKilobytes(string(text), "VmHWM")
 }
 
-// Switches returns how often the running threads of a process and its descendants have stopped running: to wait, or for others.
+// Switches returns the number of voluntary and involuntary context switches of the live threads of a process
+// and its descendants.
 func Switches(root int) (sum int64, err error) {
 	found, err := readTree(root)
 	for _, s := range found {
@@ -168,7 +169,7 @@ func Switches(root int) (sum int64, err error) {
 	return sum, err
 }
 
-// parseSwitches adds the lines "voluntary_ctxt_switches: 12" and "nonvoluntary_ctxt_switches: 3".
+// parseSwitches sums lines such as "voluntary_ctxt_switches: 12" and "nonvoluntary_ctxt_switches: 3".
 func parseSwitches(text string) (sum int64, err error) {
 	lines := 0
 	for line := range strings.Lines(text) {
@@ -201,7 +202,7 @@ func parseKilobytes(text, name string) (int64, error) {
 	return 0, fmt.Errorf("there is no line %s", name)
 }
 
-// MachineCPU returns the CPU time that all programs and the kernel have used since the machine started.
+// MachineCPU returns the CPU time used by all programs and the kernel since boot.
 func MachineCPU() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/stat")
 	if err != nil {
@@ -210,8 +211,8 @@ func MachineCPU() (time.Duration, error) {
 	return parseMachineCPU(string(text))
 }
 
-// parseMachineCPU parses the first line of /proc/stat (proc(5)): user, nice, system, idle, iowait, irq, softirq. Idle
-// and iowait do not count: the CPU is free meanwhile.
+// parseMachineCPU parses the first line of /proc/stat (proc(5)): user, nice, system, idle, iowait, irq,
+// softirq. It excludes idle and iowait, during which the CPU is free.
 func parseMachineCPU(text string) (sum time.Duration, err error) {
 	line, _, _ := strings.Cut(text, "\n")
 	fields := strings.Fields(line)

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 )
 
-// Bubble is [synctest.Test]. With the race detector, the process has a single processor while any bubble runs: timers of
-// a bubble that fire on two processors at once crash the detector (go.dev/issue/78156).
+// Bubble wraps [synctest.Test]. With the race detector, it sets GOMAXPROCS to 1 while any bubble runs,
+// because bubble timers that fire on two processors at once crash the detector (go.dev/issue/78156).
 func Bubble(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if Race {

@@ -1,7 +1,7 @@
-// Package testenv decides which tests run: it knows the two test tiers, the external tools and the released versions.
+// Package testenv decides which tests run, based on the test tier and the available tools and releases.
 //
-// "make test" runs with -short and needs only Go. "make test-all" also runs the tests that call [Long]. Such a test is
-// skipped on a machine that lacks something it needs, but fails if CI=true.
+// "make test" runs with -short and needs only Go. "make test-all" also runs the tests that call [Long]. Such
+// a test is skipped on a machine that lacks something it needs, but fails if CI=true.
 package testenv
 
 import (
@@ -35,7 +35,8 @@ func SkipIfRace(t testing.TB, reason string) {
 	}
 }
 
-// Unavailable skips the test because the machine lacks something. In the long tier with CI=true, the test fails instead.
+// Unavailable skips the test because the machine lacks something. In the long tier with CI=true, the test
+// fails instead.
 func Unavailable(t testing.TB, format string, args ...any) {
 	t.Helper()
 	reason := fmt.Sprintf(format, args...)
