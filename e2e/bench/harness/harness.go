@@ -1,5 +1,5 @@
-// Package harness holds the code that the benchmarks share: their entry point, statistics and result files.
-// Scenarios, load and tables belong to each benchmark.
+// Package harness provides the entry point, statistics and result files shared by the benchmarks. Each
+// benchmark defines its own scenarios, load and tables.
 package harness
 
 import (
@@ -39,7 +39,8 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// CheckDescriptors returns an error if a process cannot open that many files. hint says how to need fewer.
+// CheckDescriptors returns an error if a process cannot open needed files. hint explains how to reduce the
+// requirement.
 func CheckDescriptors(needed int, hint string) error {
 	limit, err := proc.DescriptorLimit()
 	if err == nil && limit < uint64(needed) {

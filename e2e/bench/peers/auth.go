@@ -8,13 +8,13 @@ import (
 )
 
 const (
-	// benchUsers has the user bench with the password bench.
+	// benchUsers defines the user bench with the password bench.
 	benchUsers = "bench:$2y$10$hg/WpwIZj.dTc6JB.XbcYu3K5tqqbF.x6UlhmVCP1eXMix.B0c8eu\n"
-	// benchSecret signs the token of the measurement.
+	// benchSecret signs the benchmark's token.
 	benchSecret = "0123456789abcdef0123456789abcdef"
 )
 
-// authScenarios compare the small GET with the same one of an authenticated client.
+// authScenarios compare the small GET with and without authentication.
 func authScenarios(s scenario) (all []scenario) {
 	for _, kind := range []struct{ name, option, credentials, file, content string }{
 		{"basic", "auth: {basic: {users_file: users}}", "Basic " + base64.StdEncoding.EncodeToString([]byte("bench:bench")), "users", benchUsers},

@@ -15,11 +15,11 @@ import (
 	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
-// The paths of the backend.
+// Backend paths.
 const (
 	smallPath  = "/small"  // a few bytes
 	uploadPath = "/upload" // the size and checksum of the request body
-	echoPath   = "/echo"   // WebSocket: returns each message
+	echoPath   = "/echo"   // WebSocket echo
 	seenPath   = "/seen"   // the request head as the backend received it
 )
 
@@ -29,7 +29,8 @@ var bodySizes = []int{1 << 10, 16 << 10, 128 << 10, 1 << 20}
 // bodyPath returns the path for a body of one of these sizes.
 func bodyPath(size int) string { return "/bytes/" + strconv.Itoa(size) }
 
-// pattern returns n bytes without a short period: a comparison detects lost, repeated and swapped bytes.
+// pattern returns n bytes with a long period, so that a comparison detects lost, duplicated and reordered
+// bytes.
 func pattern(n int) []byte {
 	b := make([]byte, n)
 	state := uint32(1)
@@ -45,8 +46,8 @@ func receipt(length int64, sum uint32) []byte {
 	return fmt.Appendf(nil, "%d bytes, checksum %08x", length, sum)
 }
 
-// backend is a minimal server for HTTP/1.1, and for HTTP/2 in plain text, so that the proxy is the slowest part of a measurement. It supports only the
-// requests of this program.
+// backend is a minimal HTTP/1.1 and h2c server, so that the proxy is the bottleneck. It supports only this
+// program's requests.
 type backend struct {
 	responses map[string][]byte // head and body by path
 	sums      *crc32.Table
@@ -72,7 +73,7 @@ func appendResponse(to, body []byte) []byte {
 	return append(append(to, "\r\n\r\n"...), body...)
 }
 
-// runBackend serves until ctx ends.
+// runBackend serves until ctx is done.
 func runBackend(ctx context.Context, args []string) error {
 	if len(args) != 1 {
 		return errors.New("backend ADDRESS")
@@ -90,7 +91,7 @@ func runBackend(ctx context.Context, args []string) error {
 		b := &backend{responses: shared.responses, sums: shared.sums, conns: map[net.Conn]struct{}{}}
 		go func() { ended <- b.serve(ctx, l) }()
 	}
-	err := <-ended // one fails, or ctx has ended
+	err := <-ended // a listener failed, or ctx is done
 	cancel()
 	for range len(addresses) - 1 {
 		<-ended
@@ -98,7 +99,7 @@ func runBackend(ctx context.Context, args []string) error {
 	return err
 }
 
-// serve serves the connections of l until ctx ends. Then it closes them and l.
+// serve serves connections from l until ctx is done, then closes them and l.
 func (b *backend) serve(ctx context.Context, l net.Listener) error {
 	defer b.wg.Wait()
 	defer b.closeAll()
@@ -133,7 +134,7 @@ func (b *backend) closeAll() {
 	}
 }
 
-// serveConn serves one connection until it ends.
+// serveConn serves one connection until it is closed.
 func (b *backend) serveConn(conn net.Conn) error {
 	r := bufio.NewReaderSize(conn, 16<<10)
 	if startsHTTP2(r) {
@@ -159,7 +160,7 @@ func (b *backend) serveConn(conn net.Conn) error {
 	}
 }
 
-// respond returns the response to a request: a prepared one, or one that it appends to scratch.
+// respond returns the response to a request, either precomputed or appended to scratch.
 func (b *backend) respond(r *bufio.Reader, h head, scratch []byte) ([]byte, error) {
 	path := pathOf(h.first)
 	if ready, ok := b.responses[string(path)]; ok {
@@ -205,7 +206,7 @@ func (b *backend) receive(r *bufio.Reader, length int64) (sum uint32, err error)
 	return sum, nil
 }
 
-// echo upgrades the connection and returns each message until the client closes.
+// echo upgrades the connection and echoes messages until the client closes it.
 func echo(conn net.Conn, r *bufio.Reader, h head) error {
 	if len(h.key) == 0 {
 		_, err := io.WriteString(conn, "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")

@@ -21,13 +21,13 @@ import (
 // bench is the environment of all measurements. The caller must call close.
 type bench struct {
 	dir         string
-	self        string // the path of this program, which is also the backend and the load
+	self        string // path of this program, which also runs the backend and the load generator
 	certificate certificate
 	backend     *proc.Process
-	address     string        // of the backend
-	idle        int           // number of connections in the scenarios with idle ones
+	address     string        // backend address
+	idle        int           // number of connections in the idle scenarios
 	grace       time.Duration // see job.Grace
-	measured    int           // numbers the folders of the proxies
+	measured    int           // counter for naming the proxies' directories
 }
 
 // newBench starts the backend.
@@ -55,7 +55,7 @@ func newBench(ctx context.Context, dir string) (*bench, error) {
 
 func (b *bench) close() { b.backend.Kill() }
 
-// measure starts a proxy, measures it in one scenario and kills it. If that fails, Failure is the reason.
+// measure starts a proxy, measures it in one scenario and kills it. On error, Failure holds the reason.
 func (b *bench) measure(ctx context.Context, p peer, s scenario, length time.Duration) measurement {
 	m := measurement{Scenario: s.name, Peer: p.name}
 	var err error
@@ -136,7 +136,7 @@ func (b *bench) load(ctx context.Context, j job) (r result, err error) {
 	return r, nil
 }
 
-// awaitListening waits until a process accepts connections. PyServe reads 100,000 routes first.
+// awaitListening waits until a process accepts connections. PyServe may have to load 100,000 routes first.
 func awaitListening(ctx context.Context, p *proc.Process, address string) error {
 	return p.Await(ctx, time.Minute, "listening on "+address, func(ctx context.Context) bool {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)

@@ -22,7 +22,7 @@ type certificate struct {
 	roots                       *x509.CertPool
 }
 
-// newCertificate makes a self-signed ECDSA certificate over P-256 that is valid for a day.
+// newCertificate creates a self-signed ECDSA P-256 certificate that is valid for a day.
 func newCertificate(dir string) (certificate, error) {
 	c := certificate{filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "both.pem"), x509.NewCertPool()}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

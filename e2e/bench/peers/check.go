@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// check sends the scenario's request once by net/http, and checks the forwarding headers that the backend receives. A
-// proxy that responds wrongly, or does less work than the others, is not measured.
+// check sends the scenario's request once with net/http and verifies the forwarding headers that the backend
+// receives. A proxy that responds incorrectly, or does less work than the others, is not measured.
 func check(ctx context.Context, s scenario, address string, roots *x509.CertPool) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -45,7 +45,7 @@ func check(ctx context.Context, s scenario, address string, roots *x509.CertPool
 	return nil
 }
 
-// checkResponse makes the scenario's own exchange.
+// checkResponse performs the scenario's exchange.
 func (s scenario) checkResponse(ctx context.Context, transport *http.Transport, address string) error {
 	if s.path == echoPath {
 		conn, err := openWebSocket(target{address: address, deadline: time.Now().Add(stalled)}, s.exchange)
@@ -68,7 +68,7 @@ func (s scenario) scheme() string {
 	return "http"
 }
 
-// roundTrip makes one exchange and returns the response body.
+// roundTrip performs one exchange and returns the response body.
 func (s scenario) roundTrip(ctx context.Context, transport *http.Transport, e exchange) ([]byte, error) {
 	request, err := http.NewRequestWithContext(ctx, e.method, s.scheme()+"://"+hostName+e.path, bytes.NewReader(e.body))
 	if err != nil {

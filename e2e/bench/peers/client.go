@@ -69,7 +69,7 @@ func (c *client) compare(want []byte) error {
 	return nil
 }
 
-// keepAlive is a worker that sends request after request on one connection.
+// keepAlive is a worker that sends sequential requests on one connection.
 func keepAlive(t target, e exchange, r *recorder) error {
 	conn, err := t.dial()
 	if err != nil {

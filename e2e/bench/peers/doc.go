@@ -1,12 +1,12 @@
-// Command peers measures proxies side by side: nginx, HAProxy, Caddy, Traefik, Go's httputil.ReverseProxy and a PyServe node, in
-// front of the same backend and under the same load. `make bench-peers` runs it; docs/speed.md describes the method and
-// the tables.
+// Command peers benchmarks nginx, HAProxy, Caddy, Traefik, Go's httputil.ReverseProxy and a PyServe node with
+// the same backend and load. `make bench-peers` runs it; docs/speed.md describes the method and the tables.
 //
-// It owns the backend, the load, the configurations of the proxies and the statistics. It uses PyServe as a binary with
-// a configuration file, as any user does. It ends every process that it starts, and uses no address outside of 127.0.0.0/8.
+// It includes the backend, the load generator, the proxy configs and the statistics. It runs PyServe as a
+// user would, as a binary with a config file. It stops every process it starts and uses only addresses in
+// 127.0.0.0/8.
 //
-// Order of a run: main parses the flags and findPeers finds the proxies. For each round, scenario and proxy, measure
-// starts the proxy and check validates its responses. Then a child process generates the load (runLoad) and reads the
-// proxy's CPU time and memory. report prints the tables. Backend, load and ReverseProxy are child processes that run
-// this program, so that the CPU time of each is separate.
+// main parses the flags and findPeers locates the proxies. For each round, scenario and proxy, measure starts
+// the proxy and check validates its responses. A child process then generates the load (runLoad) and reads
+// the proxy's CPU time and memory usage. report prints the tables. The backend, the load generator and
+// ReverseProxy run as child processes of this program, so that their CPU time is accounted separately.
 package main

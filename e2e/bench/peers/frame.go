@@ -44,7 +44,7 @@ func unmask(payload, mask []byte) {
 	}
 }
 
-// maxFrame bounds the payload of a frame, in bytes. The measured ones are smaller.
+// maxFrame is the maximum frame payload, in bytes. The benchmark's frames are smaller.
 const maxFrame = 4 << 10
 
 // readFrame reads a masked frame. The payload is stored in buf, which must hold maxFrame bytes.

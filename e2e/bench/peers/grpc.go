@@ -11,12 +11,12 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// callPath is the path of a gRPC method that returns its message.
+// callPath is the path of a gRPC echo method.
 const callPath = "/bench.Echo/Unary"
 
 // call is a gRPC call with a message of size bytes in both directions.
 func call(size int) exchange {
-	framed := append([]byte{0, 0, 0, byte(size >> 8), byte(size)}, pattern(size)...) // a flag for compression, and the length
+	framed := append([]byte{0, 0, 0, byte(size >> 8), byte(size)}, pattern(size)...) // compression flag and length
 	return exchange{method: http.MethodPost, path: callPath, body: framed, want: framed,
 		header: []field{{"content-type", "application/grpc"}, {"te", "trailers"}, {"user-agent", "grpc-go/1.75.0"}}}
 }
@@ -27,12 +27,13 @@ func startsHTTP2(r *bufio.Reader) bool {
 	return err == nil && string(start) == "PRI"
 }
 
-// http2Server is a connection of the backend that speaks HTTP/2. It returns the body of each request, or the request's header for seenPath.
+// http2Server is the backend's side of an HTTP/2 connection. It echoes each request's body, or its headers
+// for seenPath.
 type http2Server struct {
 	framer *http2.Framer
-	header []byte            // of every response, encoded
+	header []byte            // encoded headers of every response
 	status []byte            // the trailers
-	bodies map[uint32][]byte // of requests that have not ended
+	bodies map[uint32][]byte // bodies of incomplete requests
 	free   [][]byte
 }
 
@@ -46,10 +47,10 @@ func serveHTTP2(conn net.Conn, r *bufio.Reader) error {
 	s.framer.SetReuseFrames()
 	s.header = encode(hpack.HeaderField{Name: ":status", Value: "200"}, hpack.HeaderField{Name: "content-type", Value: "application/grpc", Sensitive: true})
 	s.status = encode(hpack.HeaderField{Name: "grpc-status", Value: "0", Sensitive: true})
-	const window = 1 << 30 // larger than the data of any measurement
+	const window = 1 << 30 // more than any measurement transfers
 	err := errors.Join(s.framer.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1000}), s.framer.WriteWindowUpdate(0, window))
 	for err == nil {
-		if r.Buffered() == 0 { // every received frame is handled
+		if r.Buffered() == 0 { // all received frames have been handled
 			if err := out.Flush(); err != nil {
 				return err
 			}
@@ -62,12 +63,12 @@ func serveHTTP2(conn net.Conn, r *bufio.Reader) error {
 	return err
 }
 
-// encode returns a header section that does not change the dynamic table, so that it can be sent again.
+// encode encodes a header block without changing the dynamic table, so that it can be reused.
 func encode(fields ...hpack.HeaderField) []byte {
 	var block strings.Builder
 	encoder := hpack.NewEncoder(&block)
 	for _, f := range fields {
-		encoder.WriteField(f) // a strings.Builder returns no error
+		encoder.WriteField(f) // writes to a strings.Builder cannot fail
 	}
 	return []byte(block.String())
 }

@@ -13,7 +13,7 @@ import (
 // jsonPath is the path of 16 KiB of JSON.
 const jsonPath = "/json"
 
-// jsonBody returns a list of records as an API sends it, with n bytes.
+// jsonBody returns an n-byte list of records that resembles an API response.
 func jsonBody(n int) []byte {
 	b := []byte("[")
 	for id := uint32(1); len(b) < n; id++ {
@@ -25,8 +25,8 @@ func jsonBody(n int) []byte {
 	return b
 }
 
-// compressed is a worker like keepAlive for responses that the proxy compresses. It only
-// decodes those that differ from the one before: a body can be compressed in pieces that depend on the moment.
+// compressed is like keepAlive but for responses that the proxy compresses. The compressed bytes can vary
+// with timing, so it decodes a response whenever it differs from the previous one.
 func compressed(t target, e exchange, r *recorder) error {
 	conn, err := t.dial()
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 type http2Client struct {
 	exchange
 	scheme   string
-	recorder *recorder // nil: each stream has only one exchange
+	recorder *recorder // if nil, each stream performs only one exchange
 	out      *bufio.Writer
 	in       *bufio.Reader
 	framer   *http2.Framer
@@ -30,7 +30,7 @@ type http2Client struct {
 type http2Stream struct {
 	began time.Time
 	ok    bool // the status is 200
-	got   int  // bytes of the body
+	got   int  // body bytes received
 }
 
 // streams is a worker that keeps all streams of one connection busy.
@@ -75,7 +75,7 @@ func openHTTP2(t target, e exchange) (net.Conn, error) {
 	return conn, nil
 }
 
-// next handles the next frame from the proxy. Before it waits for one, it sends what is in c.out.
+// next handles the next frame from the proxy. It flushes c.out before blocking.
 func (c *http2Client) next() error {
 	if c.in.Buffered() == 0 {
 		if err := c.out.Flush(); err != nil {
@@ -109,7 +109,7 @@ func (c *http2Client) begin(n int) error {
 	if err := c.framer.WriteSettings(http2.Setting{ID: http2.SettingEnablePush, Val: 0}); err != nil {
 		return err
 	}
-	const window = 1 << 30 // larger than the data of any measurement, so no further update is needed
+	const window = 1 << 30 // more than any measurement transfers, so one update is enough
 	if err := c.framer.WriteWindowUpdate(0, window); err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (c *http2Client) begin(n int) error {
 	return nil
 }
 
-// request sends a request on a new stream. It reuses s, the record of a stream that has ended.
+// request sends a request on a new stream, reusing s from a finished stream.
 func (c *http2Client) request(s *http2Stream) error {
 	c.block.Reset()
 	fields := []hpack.HeaderField{
@@ -141,7 +141,7 @@ func (c *http2Client) request(s *http2Stream) error {
 	err := c.framer.WriteHeaders(http2.HeadersFrameParam{
 		StreamID: c.nextID, BlockFragment: c.block.Bytes(), EndStream: len(c.body) == 0, EndHeaders: true,
 	})
-	if err == nil && len(c.body) > 0 { // it is shorter than any window
+	if err == nil && len(c.body) > 0 { // the body fits in any window
 		err = c.framer.WriteData(c.nextID, true, c.body)
 	}
 	c.nextID += 2
@@ -196,7 +196,7 @@ func (c *http2Client) stream(f http2.Frame) (*http2Stream, error) {
 	return nil, errors.New("received a frame for a stream that is not open")
 }
 
-// ended records the exchange if this was its last frame, and starts the next one, if there is one.
+// ended records the exchange if this was its last frame, and starts the next one, if any.
 func (c *http2Client) ended(id uint32, s *http2Stream, last bool) error {
 	if !last {
 		return nil

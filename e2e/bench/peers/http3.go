@@ -13,13 +13,13 @@ import (
 	"github.com/quic-go/quic-go/quicvarint"
 )
 
-// Frame types of HTTP/3.
+// HTTP/3 frame types.
 const (
 	http3Data    = 0
 	http3Headers = 1
 )
 
-// http3 is a worker that sends request after request on one QUIC connection, each on a stream of its own.
+// http3 is a worker that sends sequential requests on one QUIC connection, each on a new stream.
 func http3(t target, e exchange, r *recorder) error {
 	ctx, cancel := context.WithDeadline(context.Background(), t.deadline)
 	defer cancel()
@@ -65,12 +65,12 @@ func (e exchange) http3Request() []byte {
 	var section bytes.Buffer
 	encoder := qpack.NewEncoder(&section)
 	for _, f := range []qpack.HeaderField{{Name: ":method", Value: e.method}, {Name: ":scheme", Value: "https"}, {Name: ":authority", Value: hostName}, {Name: ":path", Value: e.path}} {
-		encoder.WriteField(f) // a buffer accepts everything
+		encoder.WriteField(f) // writes to a buffer cannot fail
 	}
 	return append(quicvarint.Append([]byte{http3Headers}, uint64(section.Len())), section.Bytes()...)
 }
 
-// checkHTTP3 checks the status and the body of a whole response.
+// checkHTTP3 checks the status and body of a complete response.
 func checkHTTP3(response *bytes.Buffer, want []byte) error {
 	got := 0
 	for response.Len() > 0 {

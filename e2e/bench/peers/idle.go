@@ -9,10 +9,10 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// opener makes one exchange on a new connection and leaves it open.
+// opener performs one exchange on a new connection and leaves it open.
 type opener func(t target, e exchange) (net.Conn, error)
 
-// idle opens connections, uses each once, and measures by how much they increase the proxy's memory.
+// idle opens connections, uses each once, and measures the growth in the proxy's memory usage.
 func idle(s scenario, t target, j job) (result, error) {
 	t.deadline = time.Now().Add(time.Minute)
 	before, err := proc.Memory(j.PID)

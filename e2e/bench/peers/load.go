@@ -15,15 +15,15 @@ import (
 // job is the input of the load process.
 type job struct {
 	Scenario string
-	// The proxy's address, and the process id at the root of its process tree.
+	// The proxy's address and the root PID of its process tree.
 	Address string
 	PID     int
-	// The process id of the benchmark itself: its tree contains everything that belongs to the measurement.
+	// The benchmark's own PID. Its process tree contains every process involved in the measurement.
 	Root    int
 	Seconds float64
-	// Number of connections in a scenario with idle ones.
+	// Number of connections in an idle scenario.
 	Idle int
-	// How long after the end of the load an exchange may continue. After that it is an error.
+	// Grace period for in-flight exchanges after the load stops. Slower exchanges count as errors.
 	Grace time.Duration
 }
 
@@ -32,11 +32,11 @@ type result struct {
 	// Exchanges with a correct response.
 	Requests int     `json:"requests,omitempty"`
 	Seconds  float64 `json:"seconds,omitempty"`
-	// CPU time of the proxy's process tree in these seconds.
+	// CPU time of the proxy's process tree during that period.
 	CPUSeconds float64 `json:"cpu_seconds,omitempty"`
-	// How often the proxy's threads have stopped running.
+	// Context switches of the proxy's threads.
 	Switches int64 `json:"context_switches,omitempty"`
-	// CPU time of unrelated programs: how busy the machine was otherwise.
+	// CPU time of unrelated programs, as a measure of background load.
 	OthersSeconds float64 `json:"others_cpu_seconds"`
 	// Microseconds.
 	P50  float64 `json:"p50_us,omitempty"`
@@ -44,15 +44,15 @@ type result struct {
 	P999 float64 `json:"p99.9_us,omitempty"`
 	// The proxy's proportional set size at the end, in bytes.
 	Memory int64 `json:"memory_bytes"`
-	// The proxy's memory for each idle connection, in bytes.
+	// The proxy's memory per idle connection, in bytes.
 	PerIdle float64 `json:"bytes_per_idle_connection,omitempty"`
-	// Errors by their text, including those of the warm-up.
+	// Error counts by message, including errors during warm-up.
 	Errors map[string]int `json:"errors,omitempty"`
 }
 
 const (
 	warmUp = 300 * time.Millisecond
-	// stalled is the Grace of the benchmark, and the timeout of a new connection.
+	// stalled is the benchmark's Grace and the connect timeout.
 	stalled = 5 * time.Second
 	// settle is the pause between opening the idle connections and reading the memory.
 	settle = 500 * time.Millisecond
@@ -90,7 +90,7 @@ func runLoad(ctx context.Context, j job) (result, error) {
 // target is the proxy that receives the load.
 type target struct {
 	address string
-	tls     *tls.Config // nil: no TLS
+	tls     *tls.Config // nil for plaintext
 	// deadline applies to all reads and writes.
 	deadline time.Time
 }
@@ -113,9 +113,9 @@ func (t target) dial() (net.Conn, error) {
 	return secure, nil
 }
 
-// loadTLS makes the handshake equally expensive for every proxy. It offers one curve, since TLS libraries support
-// different ones, and never resumes a session, so that each handshake is a full one. check has already verified the
-// certificate.
+// loadTLS makes the handshake equally expensive for every proxy. It offers a single curve, since TLS
+// libraries support different ones, and never resumes sessions, so every handshake is a full one. check has
+// already verified the certificate.
 func loadTLS(http2 bool) *tls.Config {
 	c := &tls.Config{
 		ServerName: hostName, InsecureSkipVerify: true, MinVersion: tls.VersionTLS13,
@@ -127,7 +127,8 @@ func loadTLS(http2 bool) *tls.Config {
 	return c
 }
 
-// noSessions is a session cache that stores nothing. With it the client requests session tickets, as browsers do.
+// noSessions is a session cache that stores nothing. It makes the client request session tickets, as browsers
+// do.
 type noSessions struct{}
 
 func (noSessions) Get(string) (*tls.ClientSessionState, bool) { return nil, false }

@@ -34,7 +34,7 @@ func TestPercentile(t *testing.T) {
 	}
 }
 
-// loadOn sends a short load to an address. CPU time and memory are those of the test process.
+// loadOn sends a short load to an address. It measures the test process's CPU time and memory.
 func loadOn(t *testing.T, scenario, address string) result {
 	t.Helper()
 	if _, err := proc.Memory(os.Getpid()); err != nil {

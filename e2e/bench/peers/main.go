@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// The first argument of a child process that runs this program.
+// The first argument selects the role of a child process.
 const (
 	backendRole      = "backend"
 	loadRole         = "load"
@@ -47,11 +47,11 @@ func run(ctx context.Context, args []string) error {
 type options struct {
 	rounds  int
 	seconds time.Duration
-	// Select by name.
+	// Name filters.
 	scenario, proxy *regexp.Regexp
-	// The path of another version of PyServe to measure; empty: none.
+	// Optional path of another PyServe version to measure.
 	before string
-	// Files for every measurement and for the tables; empty: none.
+	// Optional output files for the raw measurements and the tables.
 	json, markdown string
 }
 
@@ -134,7 +134,7 @@ func checkDescriptors(o options) error {
 	if !slices.ContainsFunc(o.selected(), func(s scenario) bool { return s.open != nil }) {
 		return nil
 	}
-	const needed = 2*idleConnections + 1000 // two for each connection, and some for the proxy itself
+	const needed = 2*idleConnections + 1000 // two per connection, plus some for the proxy itself
 	return harness.CheckDescriptors(needed, "select scenarios without idle connections")
 }
 
@@ -143,13 +143,13 @@ func (o options) selected() []scenario {
 	return slices.DeleteFunc(scenarios(), func(s scenario) bool { return !o.scenario.MatchString(s.name) })
 }
 
-// rounds measures every proxy in every scenario, o.rounds times. Each round starts with another proxy.
+// rounds measures every proxy in every scenario, o.rounds times. Each round starts with a different proxy.
 func (b *bench) rounds(ctx context.Context, o options, peers []peer) (*report, error) {
 	selected := slices.DeleteFunc(o.selected(), func(s scenario) bool { return !slices.ContainsFunc(peers, s.measures) })
 	if len(selected) == 0 {
 		return nil, errors.New("the flags select no scenario or no proxy")
 	}
-	const overhead = 900 * time.Millisecond // start, check, warm-up, end
+	const overhead = 900 * time.Millisecond // startup, check, warm-up and shutdown
 	total := time.Duration(o.rounds*len(selected)*len(peers)) * (o.seconds + overhead)
 	fmt.Fprintf(os.Stderr, "%d scenarios × %d proxies × %d rounds: at most about %v\n", len(selected), len(peers), o.rounds, total.Round(time.Second))
 	r := b.newReport(o, selected, peers)

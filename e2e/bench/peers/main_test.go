@@ -40,7 +40,7 @@ func TestFlags(t *testing.T) {
 	}
 }
 
-// workloads returns the name of one scenario of each workload that all proxies have.
+// workloads returns one scenario name for each workload that all proxies support.
 func workloads() (names []string) {
 	last := ""
 	for _, s := range scenarios() {
@@ -113,11 +113,11 @@ func TestScenarioForOneProxyExcludesOthers(t *testing.T) {
 	}
 }
 
-// TestDocuments checks PyServe's document for each scenario.
+// TestDocuments checks PyServe's config for each scenario.
 func TestDocuments(t *testing.T) {
 	for _, sc := range scenarios() {
 		if sc.tls || sc.routes > 10_000 {
-			continue // needs a certificate, or takes long
+			continue // needs a certificate, or is slow
 		}
 		s := setup{Dir: t.TempDir(), Backend: "127.0.0.1:1", Routes: sc.routes, Policies: sc.policies, Option: sc.option, More: furtherBackends("127.0.0.1:1", sc.backends)}
 		file, err := s.configure("pyserve.yaml")

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// routeOptions are the options whose cost is measured, as a document has them. The limits are higher than the load.
+// routeOptions are the route options to benchmark, in YAML. The load never reaches their limits.
 var routeOptions = []string{
 	"preserve_host: true",
 	"load_balancing: {policy: least_request}",
@@ -23,7 +23,8 @@ var routeOptions = []string{
 	"compression: true",
 }
 
-// pyserveScenarios compare PyServe with itself: the small GET with an option of its route, with an access log, and with many routes.
+// pyserveScenarios compare the small GET across PyServe configs: with each route option, with an access log,
+// and with many routes.
 func pyserveScenarios(small exchange) (all []scenario) {
 	s := scenario{exchange: small, workers: 64, work: keepAlive, only: []string{pyservePeer}, like: plain}
 	for _, n := range []int{10_000, 100_000} {

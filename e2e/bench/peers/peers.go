@@ -30,7 +30,7 @@ const (
 // caddyIsMissing recommends go install, since distributions have old versions.
 const caddyIsMissing = "Caddy is left out: it is not on PATH (go install github.com/caddyserver/caddy/v2/cmd/caddy@latest)"
 
-// traefikIsMissing cannot recommend go install, which refuses Traefik's module.
+// traefikIsMissing cannot recommend go install, which rejects Traefik's module.
 const traefikIsMissing = "Traefik is left out: it is not on PATH (https://github.com/traefik/traefik/releases)"
 
 // peer is a proxy to measure.
@@ -38,7 +38,7 @@ type peer struct {
 	name, version string
 	// command writes the proxy's configuration and returns its command line.
 	command func(s setup) (argv []string, err error)
-	// The port is open before the proxy knows its routes.
+	// The proxy opens its port before it has loaded its routes.
 	opensEarly bool
 }
 
@@ -49,21 +49,21 @@ type setup struct {
 	// host:port
 	Listen, Backend string
 	Workers         int
-	Root            bool // the user is root
+	Root            bool // running as root
 	TLS, HTTP3      bool
-	GRPC            bool // clients and backend speak HTTP/2 in plain text
-	// Number of PyServe's routes in addition to the one for all paths. The first is for smallPath; the others receive
-	// no requests.
+	GRPC            bool // clients and backend speak h2c
+	// Number of PyServe routes besides the catch-all. The first matches smallPath; the others receive no
+	// requests.
 	Routes int
-	// Use least_request balancing, header operations and a rate limit, which is higher than the rate of the load.
+	// Use least_request balancing, header operations and a rate limit that the load never reaches.
 	Policies bool
-	// Compress responses with gzip. PyServe has an Option for it.
+	// Compress responses with gzip. PyServe uses Option instead.
 	Gzip bool
-	// An option of PyServe's route, in YAML.
+	// A PyServe route option, in YAML.
 	Option string
 	// PyServe writes an access log.
 	AccessLog bool
-	// Addresses of further backends.
+	// Addresses of additional backends.
 	More []string
 	certificate
 }
@@ -77,7 +77,7 @@ func furtherBackends(address string, n int) (all []string) {
 	return all
 }
 
-// Idle is how many unused connections to the backends a proxy keeps.
+// Idle returns the number of idle backend connections that a proxy keeps.
 func (s setup) Idle() int { return 256 + 2*len(s.More) }
 
 func (s setup) ListenHost() string  { host, _, _ := net.SplitHostPort(s.Listen); return host }

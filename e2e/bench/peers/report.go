@@ -29,15 +29,15 @@ type peerNote struct {
 type scenarioNote struct {
 	Name  string `json:"name"`
 	About string `json:"about"`
-	// The row of the first table, which scenarios with other parameters share.
+	// The row in the first table, shared by all parameter variants of a workload.
 	Row string `json:"row"`
-	// Exchanges each second. 0: as many as possible.
+	// Exchanges per second. Zero means as many as possible.
 	Rate int `json:"rate,omitempty"`
 	// Idle scenarios measure memory, not CPU time.
 	Idle bool `json:"idle,omitempty"`
-	// The measured proxies; empty: all.
+	// The proxies to measure. Empty means all.
 	Only []string `json:"only,omitempty"`
-	// The scenario that should cost the same.
+	// The baseline scenario, which should cost the same.
 	Like string `json:"like,omitempty"`
 }
 
@@ -46,12 +46,12 @@ type measurement struct {
 	Round    int    `json:"round"`
 	Scenario string `json:"scenario"`
 	Peer     string `json:"peer"`
-	// The reason if there is no result.
+	// The reason for a missing result.
 	Failure string `json:"failure,omitempty"`
 	result
 }
 
-// cost returns the CPU time for each request in microseconds, or 0 if it is unknown.
+// cost returns the CPU time per request in microseconds, or 0 if it is unknown.
 func (m measurement) cost() float64 {
 	if m.Requests == 0 {
 		return 0
@@ -59,7 +59,7 @@ func (m measurement) cost() float64 {
 	return m.CPUSeconds * 1e6 / float64(m.Requests)
 }
 
-// switches returns the context switches of the proxy for each request.
+// switches returns the proxy's context switches per request.
 func (m measurement) switches() float64 { return float64(m.Switches) / float64(max(m.Requests, 1)) }
 
 func (m measurement) rate() float64 {
@@ -138,8 +138,9 @@ func (r *report) summarize(scenario, peer string) summary {
 	return s
 }
 
-// ratio returns the cost of a proxy divided by the lowest cost of the others. It is the median of the ratios within
-// each round, because other programs disturb all proxies of a round alike. 0: there is nothing to compare.
+// ratio returns a proxy's cost divided by the lowest cost of the others, or 0 if there is nothing to compare.
+// It takes the median of the per-round ratios, because background load affects all proxies in a round
+// equally.
 func (r *report) ratio(scenario, peer string, others ...string) float64 {
 	return median(r.ratios(scenario, peer, others...))
 }
@@ -159,8 +160,8 @@ func (r *report) ratios(scenario, peer string, others ...string) (ratios []float
 	return ratios
 }
 
-// scenarioRatio returns the cost of a scenario divided by that of another, for the same proxy: the median of the ratios
-// within each round. 0: there is nothing to compare.
+// scenarioRatio returns the median per-round ratio of one proxy's costs in two scenarios, or 0 if there is
+// nothing to compare.
 func (r *report) scenarioRatio(peer, scenario, other string) float64 {
 	var ratios []float64
 	for round := range r.Rounds {
@@ -182,7 +183,7 @@ func (r *report) costIn(round int, scenario, peer string) float64 {
 	return 0
 }
 
-// lower returns the smaller cost; 0 stands for an unknown one.
+// lower returns the smaller cost, treating 0 as unknown.
 func lower(a, b float64) float64 {
 	if a == 0 || b == 0 {
 		return max(a, b)
@@ -190,7 +191,7 @@ func lower(a, b float64) float64 {
 	return min(a, b)
 }
 
-// others returns the share of the cores that unrelated programs used.
+// others returns the fraction of CPU capacity used by unrelated programs.
 func (r *report) others() float64 {
 	var used, had float64
 	for _, m := range r.Measurements {

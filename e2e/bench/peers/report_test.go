@@ -79,7 +79,7 @@ func TestTables(t *testing.T) {
 	}
 }
 
-// TestSeveralParameters has no nginx; HAProxy remains to compare with.
+// TestSeveralParameters omits nginx, leaving HAProxy as the reference.
 func TestSeveralParameters(t *testing.T) {
 	large := func(m measurement) measurement { m.Scenario = "large"; return m }
 	r := &report{

@@ -10,7 +10,7 @@ import (
 	"sync"
 )
 
-// runReverseProxy serves an httputil.ReverseProxy with the usual tuning: it keeps connections to the backend and reuses
+// runReverseProxy serves an httputil.ReverseProxy with the usual tuning: pooled backend connections and
 // buffers.
 func runReverseProxy(args []string) error {
 	if len(args) != 2 && len(args) != 4 {

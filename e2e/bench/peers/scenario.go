@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	// idleConnections is how many connections are open in an idle scenario.
+	// idleConnections is the number of open connections in an idle scenario.
 	idleConnections = 5000
-	// http2Streams is how many exchanges are in progress on each HTTP/2 connection.
+	// http2Streams is the number of concurrent exchanges per HTTP/2 connection.
 	http2Streams = 4
-	// manyBackends is how many backends the route has in the scenario backends. In the others it has one.
+	// manyBackends is the number of backends in the "backends" scenario. Other scenarios have one.
 	manyBackends = 1000
 
 	// hostName is the Host of every request. The certificate is valid for it and for 127.0.0.1.
@@ -23,25 +23,26 @@ const (
 
 func smallBody() []byte { return []byte("hello, world\n") }
 
-// scenario is one kind of traffic with certain parameters.
+// scenario is a workload with specific parameters.
 type scenario struct {
-	// name is that of the workload, followed by the parameters if it is measured with several.
+	// name is the workload's name, followed by the parameters if there are several variants.
 	name string
 	// workload is the row of the first table, and about describes it.
 	workload, about string
-	// What clients use.
+	// Client protocols.
 	tls, http2, http3 bool
-	// Exchanges that start each second, evenly spaced. 0: a closed loop, in which each starts when the last one has ended.
+	// Exchanges started per second, evenly spaced. Zero means a closed loop: each exchange starts when the
+	// previous one completes.
 	rate int
 	// gRPC calls: the proxy also speaks HTTP/2 to the backend.
 	grpc bool
-	// Number of PyServe's routes in addition to the one for all paths.
+	// Number of PyServe routes besides the catch-all.
 	routes int
 	// Number of backends in addition to the first.
 	backends int
-	// An option of PyServe's route, in YAML.
+	// A PyServe route option, in YAML.
 	option string
-	// Files beside PyServe's configuration, by name.
+	// Files next to PyServe's config, by name.
 	files map[string]string
 	// PyServe writes an access log.
 	accessLog bool
@@ -49,9 +50,9 @@ type scenario struct {
 	policies bool
 	// The proxy compresses responses with gzip.
 	gzip bool
-	// The measured proxies; empty: all.
+	// The proxies to measure. Empty means all.
 	only []string
-	// The scenario that should cost the same; empty: none.
+	// The optional baseline scenario, which should cost the same.
 	like string
 	exchange
 	// Number of connections. Each has one exchange at a time, or http2Streams.
@@ -85,7 +86,7 @@ func upload(size int) exchange {
 
 func message(size int) exchange { return exchange{path: echoPath, body: pattern(size)} }
 
-// plain is the scenario that those for one option or for growth are compared with.
+// plain is the baseline for the option and scaling scenarios.
 const plain = "small-64"
 
 // scenarios returns all scenarios, in the order of the measurements and tables.
@@ -130,7 +131,7 @@ func scenarios() []scenario {
 	)
 }
 
-// overConnections returns the scenario with each number of connections.
+// overConnections returns a variant of the scenario for each connection count.
 func overConnections(s scenario, numbers ...int) (all []scenario) {
 	for _, n := range numbers {
 		s.name, s.workers = fmt.Sprintf("%s-%d", s.workload, n), n
@@ -158,8 +159,8 @@ func (s scenario) measures(p peer) bool {
 	return len(s.only) == 0 || slices.Contains(s.only, name)
 }
 
-// browserHeader returns the fields that a browser sends after a click on a link within a site: 20 with the Host, 1.2
-// KiB.
+// browserHeader returns the headers that a browser sends for a same-site navigation: 20 including Host, 1.2
+// KiB in total.
 func browserHeader() []field {
 	return []field{
 		{"Connection", "keep-alive"},

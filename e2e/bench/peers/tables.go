@@ -18,7 +18,7 @@ func (s summary) mark() string {
 	return ""
 }
 
-// times formats a ratio. A dash stands for none.
+// times formats a ratio, or a dash if there is none.
 func times(ratio float64) string {
 	if ratio == 0 {
 		return "–"
@@ -26,7 +26,7 @@ func times(ratio float64) string {
 	return fmt.Sprintf("%.2f", ratio)
 }
 
-// figure formats a number with about three digits. A dash stands for none.
+// figure formats a number to about three significant digits, or a dash if there is none.
 func figure(v float64) string {
 	switch {
 	case v == 0:
@@ -37,7 +37,7 @@ func figure(v float64) string {
 	return fmt.Sprintf("%.0f", v)
 }
 
-// writeTables writes the tables in Markdown, as docs/speed.md contains them.
+// writeTables writes the Markdown tables for docs/speed.md.
 func (r *report) writeTables(w io.Writer) error {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%s, rounds: %d, %g s each, medians. Other programs used %.0f %% of the cores meanwhile.\n\n",
@@ -59,13 +59,13 @@ func (r *report) writeTables(w io.Writer) error {
 	return err
 }
 
-// selected returns the scenarios that measure work, or idle connections, and for which match returns true.
+// selected returns the idle or non-idle scenarios for which match returns true.
 func (r *report) selected(idle bool, match func(scenarioNote) bool) []scenarioNote {
 	return slices.DeleteFunc(slices.Clone(r.Scenarios), func(s scenarioNote) bool { return s.Idle != idle || !match(s) })
 }
 
-// summaryTable has a row for each workload and a column for each proxy. A workload that was measured with several parameters has the median,
-// and PyServe's highest ratio beside it.
+// summaryTable writes a row per workload and a column per proxy. A workload with several variants shows the
+// median and PyServe's worst ratio.
 func (r *report) summaryTable(b *bytes.Buffer) {
 	rows := r.selected(false, func(s scenarioNote) bool { return len(s.Only) != 1 })
 	if len(rows) == 0 {
@@ -112,7 +112,7 @@ func (r *report) summaryRow(b *bytes.Buffer, scenarios []scenarioNote) {
 	fmt.Fprintf(b, " %s (%s) |\n", times(highest), with)
 }
 
-// beforeTable compares the versions, if the flag -before was given.
+// beforeTable compares the two versions if -before is set.
 func (r *report) beforeTable(b *bytes.Buffer) {
 	head := "\nCPU time for each request, divided by that of the version of -before in the same round:\n\n| scenario | median | lowest–highest |\n|---|---:|---:|\n"
 	for _, sc := range r.selected(false, func(scenarioNote) bool { return true }) {
@@ -139,7 +139,7 @@ func (s scenarioNote) measures(p peerNote) bool {
 	return len(s.Only) == 0 || slices.Contains(s.Only, p.Name)
 }
 
-// workTable has a row for each proxy in each scenario for which match returns true, with all figures.
+// workTable writes a detailed row for each proxy in each scenario for which match returns true.
 func (r *report) workTable(b *bytes.Buffer, title string, match func(scenarioNote) bool) {
 	scenarios := r.selected(false, match)
 	if len(scenarios) == 0 {
@@ -161,7 +161,7 @@ func (r *report) workTable(b *bytes.Buffer, title string, match func(scenarioNot
 	}
 }
 
-// errorCell returns the content of the column "errors".
+// errorCell returns the contents of the "errors" column.
 func (s summary) errorCell() string {
 	if s.failures > 0 {
 		return fmt.Sprintf("%d, failed in %d rounds", s.errors, s.failures)
@@ -169,7 +169,7 @@ func (s summary) errorCell() string {
 	return fmt.Sprint(s.errors)
 }
 
-// idleTable has a row for each proxy.
+// idleTable writes a row per proxy.
 func (r *report) idleTable(b *bytes.Buffer) {
 	scenarios := r.selected(true, func(scenarioNote) bool { return true })
 	if len(scenarios) == 0 {

@@ -24,7 +24,7 @@ func dialWebSocket(t target, path string) (*client, error) {
 }
 
 func (c *client) upgrade(path string) error {
-	const key = "dGhlIHNhbXBsZSBub25jZQ==" // the example of RFC 6455
+	const key = "dGhlIHNhbXBsZSBub25jZQ==" // the example from RFC 6455
 	_, err := fmt.Fprintf(c.conn, "GET %s HTTP/1.1\r\nHost: %s\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"+
 		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: %s\r\n\r\n", path, hostName, key)
 	if err != nil {
@@ -40,7 +40,7 @@ func (c *client) upgrade(path string) error {
 	return nil
 }
 
-// echo sends a masked frame and checks that the server returns its payload.
+// echo sends a masked frame and checks that the server echoes its payload.
 func (c *client) echo(frame, want []byte) error {
 	if _, err := c.conn.Write(frame); err != nil {
 		return err
@@ -60,7 +60,7 @@ func (e exchange) echoFrames() (sent, want []byte) {
 	return appendFrame(nil, binaryFrame, []byte{0x5a, 0x17, 0xc3, 0x88}, e.body), appendFrame(nil, binaryFrame, nil, e.body)
 }
 
-// echoes is a worker that sends one message after another over a WebSocket.
+// echoes is a worker that sends sequential messages over a WebSocket.
 func echoes(t target, e exchange, r *recorder) error {
 	c, err := dialWebSocket(t, e.path)
 	if err != nil {

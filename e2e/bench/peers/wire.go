@@ -8,11 +8,11 @@ import (
 	"strconv"
 )
 
-// head holds the fields that backend and load need from the head of a request or response. It is valid until the next
-// readHead with the same reader. The parser supports only the messages of the benchmark, not those of arbitrary peers.
+// head holds the parts of a request or response head that the backend and the load generator need. It is
+// valid until the next readHead on the same reader. The parser supports only the benchmark's own messages.
 type head struct {
 	first  []byte // the first line, without CRLF
-	length int64  // Content-Length; -1: none
+	length int64  // Content-Length, or -1
 	close  bool   // Connection: close
 	key    []byte // Sec-WebSocket-Key
 	accept []byte // Sec-WebSocket-Accept
@@ -45,7 +45,7 @@ func readHead(r *bufio.Reader) (head, error) {
 }
 
 func (h *head) field(name, value []byte) (err error) {
-	switch len(name) { // rejects most fields without a comparison
+	switch len(name) { // skips most headers without a comparison
 	case len("Connection"):
 		if bytes.EqualFold(name, []byte("Connection")) {
 			h.close = bytes.EqualFold(value, []byte("close"))

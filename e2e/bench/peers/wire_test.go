@@ -68,7 +68,7 @@ func TestFrames(t *testing.T) {
 	}
 }
 
-// TestAccept is the example of RFC 6455, section 1.3.
+// TestAccept checks the example from RFC 6455, section 1.3.
 func TestAccept(t *testing.T) {
 	if got := harness.WebSocketAccept([]byte("dGhlIHNhbXBsZSBub25jZQ==")); got != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" {
 		t.Error(got)

@@ -14,8 +14,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// worker makes exchanges, one at a time on each connection or stream, until r.running returns false. After an error the
-// worker is called again, with a new connection.
+// worker performs exchanges, one at a time per connection or stream, until r.running returns false. After an
+// error it is called again and opens a new connection.
 type worker func(t target, e exchange, r *recorder) error
 
 // The phases of a load.
@@ -25,7 +25,7 @@ const (
 	over
 )
 
-// window is shared by the workers of one load. Only exchanges that end in the phase measuring count.
+// window is shared by the workers of one load. Only exchanges that complete in the measuring phase count.
 type window struct {
 	phase  atomic.Int32
 	errors errorCount
@@ -34,16 +34,16 @@ type window struct {
 // recorder holds the measurements of one worker.
 type recorder struct {
 	*window
-	taken []time.Duration // for each exchange that counts
+	taken []time.Duration // latency of each counted exchange
 
-	every time.Duration // the time between the starts of two exchanges; 0: each starts when the last one has ended
+	every time.Duration // interval between exchange starts; zero for a closed loop
 	due   time.Time     // when the next exchange starts
 }
 
 func (r *recorder) running() bool { return r.phase.Load() != over }
 
-// begin returns when the next exchange starts, and waits for that moment. An exchange that starts late because the last one took too long
-// counts from the planned moment, as a user would see it.
+// begin waits for the next exchange's start time and returns it. An exchange delayed by a slow predecessor is
+// timed from its scheduled start, as a user would experience it.
 func (r *recorder) begin() time.Time {
 	if r.every == 0 {
 		return time.Now()
@@ -57,14 +57,14 @@ func (r *recorder) begin() time.Time {
 	return due
 }
 
-// done records an exchange that ended now.
+// done records an exchange that has just completed.
 func (r *recorder) done(began time.Time) {
 	if r.phase.Load() == measuring {
 		r.taken = append(r.taken, time.Since(began))
 	}
 }
 
-// errorCount counts errors by their text.
+// errorCount counts errors by message.
 type errorCount struct {
 	mu    sync.Mutex // guards count
 	count map[string]int
@@ -72,7 +72,7 @@ type errorCount struct {
 
 func (c *errorCount) add(err error) {
 	text := err.Error()
-	if op := (*net.OpError)(nil); errors.As(err, &op) { // without the addresses, which differ for each connection
+	if op := (*net.OpError)(nil); errors.As(err, &op) { // strip the addresses, which differ per connection
 		text = op.Op + ": " + op.Err.Error()
 	}
 	c.mu.Lock()
@@ -83,7 +83,7 @@ func (c *errorCount) add(err error) {
 	c.count[text]++
 }
 
-// work runs the workers for a warm-up, which does not count, and then for the job's time.
+// work runs the workers for an unmeasured warm-up and then for the job's duration.
 func work(ctx context.Context, s scenario, t target, j job) (result, error) {
 	length := time.Duration(j.Seconds * float64(time.Second))
 	t.deadline = time.Now().Add(warmUp + length + j.Grace)
@@ -114,13 +114,13 @@ func keepWorking(s scenario, t target, r *recorder) {
 	for r.running() {
 		if err := s.work(t, s.exchange, r); err != nil {
 			r.errors.add(err)
-			time.Sleep(time.Millisecond) // limits the errors of a proxy that refuses every connection
+			time.Sleep(time.Millisecond) // throttles errors if the proxy refuses every connection
 		}
 	}
 }
 
-// measure reads the CPU times right before the window opens and closes. An exchange in progress at the start counts as
-// a whole, one in progress at the end does not count: on average they compensate each other.
+// measure reads the CPU times just before the window opens and closes. An exchange in flight at the start
+// counts in full and one in flight at the end does not count, which cancels out on average.
 func (w *window) measure(ctx context.Context, j job, length time.Duration) (result, error) {
 	defer w.phase.Store(over)
 	if err := harness.Sleep(ctx, warmUp); err != nil {
@@ -140,7 +140,7 @@ func (w *window) measure(ctx context.Context, j job, length time.Duration) (resu
 	return r, cmp.Or(errBefore, errWait, errAfter, errMemory)
 }
 
-// usage is the CPU time of the proxy and of unrelated programs, and how often the proxy's threads have stopped running.
+// usage holds the CPU time of the proxy and of unrelated programs, and the proxy's context switches.
 type usage struct {
 	proxy, others time.Duration
 	switches      int64

@@ -18,7 +18,8 @@ import (
 // routes is the number of routes. One of them is broken.
 const routes = 10
 
-// document writes a configuration and returns the path of the file. change may replace the port or add options of a route; nil: it changes nothing.
+// document writes a config file and returns its path. If non-nil, change may replace a route's port or add
+// options.
 func (c *cluster) document(name string, change func(route int) (port int, options string)) (string, error) {
 	var b bytes.Buffer
 	b.WriteString("server:\n  reverse_proxy:\n")
@@ -40,7 +41,7 @@ func (c *cluster) pyservectl(ctx context.Context, args ...string) (string, error
 	return string(out), err
 }
 
-// listening returns the addresses of the nodes that serve.
+// listening returns the addresses of the serving nodes.
 func (c *cluster) listening(ctx context.Context) ([]string, error) {
 	out, err := c.pyservectl(ctx, "status", "-o", "json")
 	if err != nil {
@@ -64,7 +65,8 @@ func (c *cluster) listening(ctx context.Context) ([]string, error) {
 // rolloutTimeout bounds a rollout.
 const rolloutTimeout = 5 * time.Minute
 
-// rollOut applies a file in waves. It reports whether the revision was rolled back, and what pyservectl printed last.
+// rollOut applies a file in waves. It returns whether the revision was rolled back and pyservectl's final
+// output.
 func (c *cluster) rollOut(ctx context.Context, file string) (rolledBack bool, last string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rolloutTimeout)
 	defer cancel()

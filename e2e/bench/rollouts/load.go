@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
-// harmedHeader marks the responses of backends that a route should not have.
+// harmedHeader marks responses from the wrong backend.
 const harmedHeader = "X-Harmed"
 
 // backends are the servers behind the routes, by port.
@@ -57,7 +57,7 @@ func (b *backends) close() {
 	}
 }
 
-// serve responds like an application: after 20 ms in the median, sometimes much later, and with an error or a 404 now and then.
+// serve simulates an application: a median latency of 20 ms, a long tail, and occasional errors and 404s.
 func serve(w http.ResponseWriter, slower float64) {
 	time.Sleep(time.Duration(slower * 20e6 * math.Exp(0.6*rand.NormFloat64())))
 	switch n := rand.IntN(1000); {
@@ -70,14 +70,14 @@ func serve(w http.ResponseWriter, slower float64) {
 	}
 }
 
-// load sends requests to all nodes. Each client has pauses of random length, so the traffic of a node comes in bursts.
+// load sends requests to all nodes. Each client pauses at random, so a node's traffic is bursty.
 type load struct {
 	cancel      context.CancelFunc
 	clients     sync.WaitGroup
 	all, harmed atomic.Int64
 }
 
-// clientsPerNode keep their connection.
+// clientsPerNode is the number of clients per node, each with a persistent connection.
 const clientsPerNode = 4
 
 func startLoad(addresses []string, rate float64) *load {
@@ -107,7 +107,7 @@ func (l *load) send(ctx context.Context, address string, pause float64) {
 	}
 }
 
-// get reports whether a request got something else than the response of a good backend.
+// get reports whether a request got anything other than a good backend's response.
 func get(client *http.Client, url string) (harmed bool) {
 	response, err := client.Get(url)
 	if err != nil {

@@ -1,5 +1,6 @@
-// Package main measures rollouts in waves: how many requests a revision harms that breaks one route of ten, how long it takes until it is rolled
-// back, and how many harmless revisions are rolled back by mistake. The cluster is `pyserve up`, on free ports of 127.0.0.1.
+// Command rollouts benchmarks rollouts in waves. For a revision that breaks one route in ten, it measures the
+// number of affected requests and the time to rollback. It also counts false rollbacks of harmless revisions.
+// The cluster is a `pyserve up` on free ports of 127.0.0.1.
 package main
 
 import (
@@ -20,7 +21,7 @@ func main() { harness.Main("rollouts", run) }
 // options are the parsed flags.
 type options struct {
 	nodes, rounds, harmless int
-	rate                    float64 // requests per second, over all nodes
+	rate                    float64 // total requests per second across all nodes
 	programs                string
 	markdown                string
 }
@@ -67,13 +68,13 @@ func run(ctx context.Context, args []string) error {
 	return harness.WriteMarkdown(o.markdown, r.write)
 }
 
-// cluster is a `pyserve up` with its operator's tool.
+// cluster is a running `pyserve up` and its pyservectl.
 type cluster struct {
 	dir       string
 	programs  string // the directory of pyserve and pyservectl
 	process   *proc.Process
 	backends  *backends
-	addresses []string // of the nodes
+	addresses []string // node addresses
 }
 
 // readyTimeout bounds the start of all nodes, which share this machine.

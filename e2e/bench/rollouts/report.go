@@ -18,12 +18,12 @@ const (
 	warmUp     = 10 * time.Second
 )
 
-// report has the measured rollouts.
+// report holds the rollout measurements.
 type report struct {
 	options  options
 	rate     float64 // measured requests per second
 	broken   []*breakage
-	mistakes []string // what pyservectl printed about harmless revisions that were rolled back
+	mistakes []string // pyservectl's output for each false rollback
 	harmless int
 }
 
@@ -31,7 +31,7 @@ type report struct {
 type breakage struct {
 	name   string
 	port   func(*backends) int
-	harmed []float64       // share of all requests between the apply and its end, for each round
+	harmed []float64       // fraction of requests affected during the apply, per round
 	took   []time.Duration // until pyservectl returned
 	missed int             // rollouts that reached all nodes
 }

@@ -13,15 +13,15 @@ type applies struct {
 	Nodes  int           `json:"nodes"`
 	Routes int           `json:"routes"`
 	Rounds []applyRound  `json:"rounds"`
-	CPU    time.Duration `json:"cpu"` // of control, for each apply
-	// Size of the document in bytes.
+	CPU    time.Duration `json:"cpu"` // control node CPU time per apply
+	// Config size in bytes.
 	Document int `json:"document_bytes"`
 }
 
 // applyRound is one apply.
 type applyRound struct {
 	phases
-	// Time from the call of the apply until the first and the last node served the revision.
+	// Time from the apply call until the first and the last node served the revision.
 	First     time.Duration `json:"first"`
 	Committed time.Duration `json:"committed"`
 	// Bytes sent to all nodes.
@@ -89,7 +89,7 @@ func (c *cluster) measureApplies(ctx context.Context, nodes, routes int, change 
 	return a, err
 }
 
-// applyOnce applies a document and checks that every node serves it.
+// applyOnce applies a config and checks that every node serves it.
 func (c *cluster) applyOnce(ctx context.Context, document []byte) (applyRound, error) {
 	f := c.fleet
 	f.resetCommitTimes()
@@ -105,7 +105,7 @@ func (c *cluster) applyOnce(ctx context.Context, document []byte) (applyRound, e
 	return round, c.checkServed()
 }
 
-// checkServed returns an error if a node serves another revision than the first node, or has received an invalid
+// checkServed returns an error if the nodes serve different revisions or any node has received an invalid
 // bundle.
 func (c *cluster) checkServed() error {
 	want, _ := c.fleet.nodes[0].serving()

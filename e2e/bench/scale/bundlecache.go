@@ -16,10 +16,10 @@ import (
 type bundleCache struct {
 	mu         sync.Mutex // guards the fields below
 	releaseKey ed25519.PublicKey
-	entries    []*cacheEntry // the newest last
+	entries    []*cacheEntry // oldest first
 }
 
-// maxCached is the number of bundles in the cache. Nodes also refer to the bundle that they serve.
+// maxCached is the cache's capacity in bundles. Nodes also hold a reference to the bundle they serve.
 const maxCached = 3
 
 // bundleKey identifies the data that a bundle is built from.
@@ -48,14 +48,14 @@ func (c *bundleCache) get(key bundleKey, base *bundle.Bundle, delta bundle.Delta
 	return e.bundle, e.err
 }
 
-// setReleaseKey sets the cluster's key, which signs releases.
+// setReleaseKey sets the cluster's release signing key.
 func (c *bundleCache) setReleaseKey(key ed25519.PublicKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.releaseKey = key
 }
 
-// entry returns the entry of a key, and the release key. It replaces the oldest entry if the key is new.
+// entry returns the entry for key, and the release key. A new key evicts the oldest entry.
 func (c *bundleCache) entry(key bundleKey) (*cacheEntry, ed25519.PublicKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,7 +71,7 @@ func (c *bundleCache) entry(key bundleKey) (*cacheEntry, ed25519.PublicKey) {
 	return e, c.releaseKey
 }
 
-// digester hashes the resources of an offer's parts. Equal hashes mean that two nodes received the same.
+// digester hashes the resources in an offer's parts. Equal hashes mean that two nodes received the same data.
 type digester struct{ hash hash.Hash }
 
 func newDigester() digester { return digester{sha256.New()} }

@@ -14,45 +14,48 @@ import (
 
 // churns holds the measurement of a fleet whose nodes come and go.
 type churns struct {
-	Nodes    int           `json:"nodes"` // that run at the same time
+	Nodes    int           `json:"nodes"` // concurrently running nodes
 	Duration time.Duration `json:"duration"`
-	// Stopped nodes, by the way in which they stopped.
+	// Number of stopped nodes, by stop method.
 	Terminated int `json:"terminated"`
 	Killed     int `json:"killed"`
 	Vanished   int `json:"vanished"`
-	// Applies holds the time of each apply during the churn. Failed has a sentence for each that did not reach every connected node.
+	// Applies holds the duration of each apply during the churn. Failed describes each apply that missed a
+	// connected node.
 	Applies []time.Duration `json:"applies"`
 	Failed  []string        `json:"failed"`
-	// Settled is the time from the last stop until status listed the running nodes only, all of them with the active revision.
+	// Settled is the time from the last stop until status listed only the running nodes, all on the active
+	// revision.
 	Settled time.Duration `json:"settled"`
 	// Rows is the number of nodes in status when churnRest is over.
 	Rows int `json:"rows"`
-	// Before, Halfway and After have the usage of control and of the nodes that never stopped.
+	// Before, Halfway and After hold the resource usage of the control node and the steady nodes.
 	Before  []usage `json:"before"`
 	Halfway []usage `json:"halfway"`
 	After   []usage `json:"after"`
 }
 
 const (
-	// churnNodes is the highest number of nodes that run at the same time.
+	// churnNodes is the maximum number of concurrently running nodes.
 	churnNodes = 50
 	// steadyNodes never stop.
 	steadyNodes = 2
-	// stopEvery is the time between two stops.
+	// stopEvery is the interval between stops.
 	stopEvery = time.Second
 	// applyEvery is the pause between two applies.
 	applyEvery = 3 * time.Second
-	// vanishedFor is how long a node without network still runs: longer than the cluster needs to notice.
+	// vanishedFor is how long an unreachable node keeps running. It exceeds the cluster's detection time.
 	vanishedFor = 20 * time.Second
 	// churnRest is the time after the last stop within which status must be correct.
 	churnRest = time.Minute
-	// churnForgetAfter is control's --forget-after. Nodes that are not ephemeral leave status when it is over.
+	// churnForgetAfter is the control node's --forget-after, after which non-ephemeral nodes disappear from
+	// status.
 	churnForgetAfter = 30 * time.Second
 	// churnRoutes is the number of routes.
 	churnRoutes = 10
 )
 
-// measureChurn stops a node each second and starts another one, while revisions are applied.
+// measureChurn replaces one node per second while applying revisions.
 func (b *bench) measureChurn(ctx context.Context, r *report) error {
 	c, err := b.startCluster(ctx, "churn", "env", "PYSERVE_FORGET_AFTER="+churnForgetAfter.String())
 	if err != nil {
@@ -72,7 +75,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 		if err := fleet.add(); err != nil {
 			return err
 		}
-		if err := c.awaitNode(ctx, fleet.running[len(fleet.running)-1].realNode); err != nil { // one by one: they share this machine
+		if err := c.awaitNode(ctx, fleet.running[len(fleet.running)-1].realNode); err != nil { // one at a time, since they share this machine
 			return err
 		}
 	}
@@ -110,7 +113,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 	return err
 }
 
-// run stops and starts nodes for the whole duration, and applies revisions meanwhile.
+// run stops and starts nodes for the whole duration while applying revisions.
 func (r *churns) run(ctx context.Context, fleet *changingFleet) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -143,7 +146,7 @@ func (r *churns) run(ctx context.Context, fleet *changingFleet) error {
 	return nil
 }
 
-// apply applies one revision after the other until ctx ends.
+// apply applies successive revisions until ctx is done.
 func (r *churns) apply(ctx context.Context, o *operator) {
 	for i := 1; ctx.Err() == nil; i++ {
 		began := time.Now()
@@ -156,7 +159,7 @@ func (r *churns) apply(ctx context.Context, o *operator) {
 			r.Failed = append(r.Failed, err.Error())
 			note("apply %d: %v", i, err)
 		}
-		harness.Sleep(ctx, applyEvery) // the loop ends if ctx has
+		harness.Sleep(ctx, applyEvery) // the loop checks ctx
 	}
 }
 
@@ -164,7 +167,7 @@ func (r *churns) apply(ctx context.Context, o *operator) {
 type changingFleet struct {
 	cluster *cluster
 	steady  []*realNode
-	running []*changingNode // in the order in which they were started
+	running []*changingNode // in start order
 	leaving []*changingNode // stopped, but their processes may still run
 	started int             // number of names in use so far
 }
@@ -172,13 +175,16 @@ type changingFleet struct {
 // changingNode is a node that will be stopped.
 type changingNode struct {
 	*realNode
-	// returns is set for a machine that restarts with its name and its disk. The others are replaced by nodes with new names.
+	// returns is set for a node that restarts with the same name and disk. Others are replaced under new
+	// names.
 	returns bool
-	// killAt is when a vanished node's process is killed; zero: the process ends by itself.
+	// killAt is the time at which a vanished node's process is killed. It is zero if the process exits on its
+	// own.
 	killAt time.Time
 }
 
-// add starts a new node. Of three nodes one is ephemeral, one returns after it has stopped, and one does neither.
+// add starts a new node. Of every three nodes, one is ephemeral, one restarts after stopping, and one does
+// neither.
 func (f *changingFleet) add() error {
 	f.started++
 	var flags []string
@@ -196,7 +202,7 @@ func (f *changingFleet) add() error {
 	return nil
 }
 
-// replaceOne stops the node that has run for longest, and starts its replacement. The way of stopping depends on i.
+// replaceOne stops the oldest node and starts its replacement. i selects the stop method.
 func (f *changingFleet) replaceOne(r *churns, i int) error {
 	if len(f.running) == 0 { // a small fleet whose nodes are all restarting
 		return f.restartStopped()
@@ -205,7 +211,7 @@ func (f *changingFleet) replaceOne(r *churns, i int) error {
 	f.running = f.running[1:]
 	f.leaving = append(f.leaving, n)
 	var err error
-	switch i / 3 % 3 { // each way for each of three kinds
+	switch i / 3 % 3 { // every stop method for each of the three kinds
 	case 0:
 		r.Terminated++
 		err = n.process.Terminate()
@@ -228,7 +234,7 @@ func (f *changingFleet) replaceOne(r *churns, i int) error {
 	return f.restartStopped()
 }
 
-// restartStopped starts the nodes that return, once their processes have ended.
+// restartStopped restarts the returning nodes once their processes have exited.
 func (f *changingFleet) restartStopped() error {
 	var errs []error
 	f.leaving = slices.DeleteFunc(f.leaving, func(n *changingNode) bool {
@@ -282,7 +288,7 @@ func (f *changingFleet) matches(m *operatorv1.GetStatusResponse) bool {
 	return slices.Equal(listed, running) && (m.GetConverged() || m.GetRevision() == 0)
 }
 
-// usage returns the usage of control and of each steady node.
+// usage returns the resource usage of the control node and each steady node.
 func (f *changingFleet) usage(ctx context.Context) ([]usage, error) {
 	control, err := usageOf(ctx, "control", f.cluster.control.PID(), f.cluster.admin)
 	all := []usage{control}

@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// usage holds the resources of a process.
+// usage is the resource usage of a process.
 type usage struct {
 	Name        string `json:"name"`
 	Memory      int64  `json:"memory"` // proportional set size, in bytes

@@ -21,16 +21,16 @@ import (
 type cluster struct {
 	bench    *bench
 	dir      string
-	name     string   // of the control node
-	args     []string // the command line of control
-	admin    string   // the admin address of control
+	name     string   // control node name
+	args     []string // control node command line
+	admin    string   // control node admin address
 	control  *proc.Process
 	operator *operator
 	fleet    *lightFleet
 }
 
-// startCluster starts a control node without nodes. prefix precedes its command line, as in "nice". The caller
-// must call close.
+// startCluster starts a control node with no nodes. prefix, such as "nice", is prepended to its command line.
+// The caller must call close.
 func (b *bench) startCluster(ctx context.Context, name string, prefix ...string) (*cluster, error) {
 	c := &cluster{bench: b, dir: filepath.Join(b.dir, name), name: "c1"}
 	if err := os.Mkdir(c.dir, 0o700); err != nil {
@@ -84,7 +84,7 @@ func (c *cluster) context() (*identity.Context, error) {
 	return identity.LoadContext(filepath.Join(c.data(), "admin.yaml"))
 }
 
-// start starts or restarts control and waits until it is ready.
+// start starts or restarts the control node and waits until it is ready.
 func (c *cluster) start(ctx context.Context) (err error) {
 	if c.control, err = proc.Start(c.dir, c.name, c.args...); err != nil {
 		return err
@@ -92,7 +92,7 @@ func (c *cluster) start(ctx context.Context) (err error) {
 	return awaitReady(ctx, c.control, c.admin)
 }
 
-// close ends the processes and connections.
+// close kills the processes and closes the connections.
 func (c *cluster) close() {
 	if c.fleet != nil {
 		c.fleet.close()
@@ -105,7 +105,7 @@ func (c *cluster) close() {
 	}
 }
 
-// grow enrols light nodes until the cluster has the given number.
+// grow enrolls light nodes until the cluster reaches the given size.
 func (c *cluster) grow(ctx context.Context, nodes int) error {
 	token, err := os.ReadFile(filepath.Join(c.data(), "join-token"))
 	if err != nil {
@@ -119,12 +119,13 @@ func (c *cluster) grow(ctx context.Context, nodes int) error {
 	if err != nil {
 		return err
 	}
-	trust.Certificates = nil // a node has no certificate before it enrols
+	trust.Certificates = nil // a node has no certificate before it enrolls
 	return c.fleet.grow(ctx, nodes, strings.TrimSpace(string(token)), trust)
 }
 
-// settle makes all nodes serve a new document. Only the first node receives the bundle from control. The others connect
-// with a copy, as if they had it on disk: sending a thousand whole bundles takes long and is not measured.
+// settle makes all nodes serve a new config. Only the first node receives the bundle from the control node.
+// The others connect with a copy, as if they had it on disk, because sending a thousand full bundles is slow
+// and is not measured.
 func (c *cluster) settle(ctx context.Context, document []byte) error {
 	if len(c.fleet.nodes) == 0 {
 		return errors.New("no node is enrolled")
@@ -154,7 +155,7 @@ func (c *cluster) settle(ctx context.Context, document []byte) error {
 	return c.converge(ctx)
 }
 
-// converge connects all nodes and waits until control reports that they serve the active revision.
+// converge connects all nodes and waits until the control node reports that they serve the active revision.
 func (c *cluster) converge(ctx context.Context) error {
 	if err := c.fleet.connect(ctx); err != nil {
 		return err

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// document returns a configuration with the given number of routes. All have the same backend, host:port, except the
-// one in the middle, which has the port middle: the benchmark changes that one.
+// document returns a config with the given number of routes. All use the backend host:port, except the middle
+// route, which uses the port middle and is the one the benchmark changes.
 func document(routes, middle int, host string, port int) []byte {
 	var b bytes.Buffer
 	b.WriteString("server:\n  reverse_proxy:\n")

@@ -15,21 +15,22 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// failovers holds the measurements of leader changes among three controls.
+// failovers holds the measurements of leader changes among three control nodes.
 type failovers struct {
 	Nodes int `json:"nodes"`
-	// Time from kill -9 (Killed) or SIGTERM (Handed) until another control has accepted a write. Then every node has
-	// prepared it and a majority of the controls has stored it.
+	// Time from kill -9 (Killed) or SIGTERM (Handed) until another control node accepts a write, meaning that
+	// every node has prepared it and a majority of control nodes has stored it.
 	Killed []time.Duration `json:"killed"`
 	Handed []time.Duration `json:"handed"`
-	// Written counts the accepted writes. Half of them were in progress when the leader stopped, and were repeated with
-	// the same request id. Lost counts those missing in the history, Twice those that it contains more than once.
+	// Written counts the accepted writes. Half of them were in flight when the leader stopped and were
+	// retried with the same request ID. Lost counts writes missing from the history, and Twice counts
+	// duplicates.
 	Written int `json:"written"`
 	Lost    int `json:"lost"`
 	Twice   int `json:"twice"`
 }
 
-// write is a document to apply. Its message is unique; a repeated write has the same request id.
+// write is a config to apply. Its message is unique; a retry reuses the request ID.
 type write struct {
 	text    []byte
 	message string
@@ -42,13 +43,13 @@ func newWrite(message string, middle int) write {
 	return w
 }
 
-// maxHeadStart is the longest time between the start of a write and the end of the leader.
+// maxHeadStart is the maximum delay between starting a write and stopping the leader.
 const maxHeadStart = 20 * time.Millisecond
 
-// failoverRoutes is the number of routes in the documents.
+// failoverRoutes is the number of routes in each config.
 const failoverRoutes = 10
 
-// measureFailovers ends the leader during a write, by SIGKILL and SIGTERM in turn.
+// measureFailovers stops the leader during a write, alternating between SIGKILL and SIGTERM.
 func (b *bench) measureFailovers(ctx context.Context, r *report) error {
 	first, err := b.startCluster(ctx, "failover")
 	if err != nil {
@@ -96,7 +97,7 @@ func (b *bench) measureFailovers(ctx context.Context, r *report) error {
 	return result.check(ctx, leader.operator, 2*b.options.rounds)
 }
 
-// check counts how often the history contains each accepted write.
+// check counts the occurrences of each accepted write in the history.
 func (f *failovers) check(ctx context.Context, o *operator, rounds int) error {
 	stream, err := o.client.ListRevisions(ctx, &operatorv1.ListRevisionsRequest{})
 	if err != nil {
@@ -129,11 +130,12 @@ func (f *failovers) check(ctx context.Context, o *operator, rounds int) error {
 	return nil
 }
 
-// The messages of the two writes of a round.
+// The messages of a round's two writes.
 func duringFailover(round int) string { return fmt.Sprintf("round %d, during the failover", round) }
 func afterFailover(round int) string  { return fmt.Sprintf("round %d, after the failover", round) }
 
-// failover ends the leader, measures the time until another control accepts a write, and restarts the old leader.
+// failover stops the leader, measures the time until another control node accepts a write, and restarts the
+// old leader.
 func failover(ctx context.Context, controls []*cluster, round int, kill bool) (time.Duration, error) {
 	leader, err := awaitControls(ctx, controls)
 	if err != nil {
@@ -149,9 +151,9 @@ func failover(ctx context.Context, controls []*cluster, round int, kill bool) (t
 	stored := make(chan struct{})
 	go func() {
 		defer close(stored)
-		leader.operator.store(ctx, interrupted) // with any result: the write is repeated below
+		leader.operator.store(ctx, interrupted) // the result is ignored; the write is retried below
 	}()
-	defer func() { <-stored }() // ends with the leader, or after the timeout of store
+	defer func() { <-stored }() // returns when the leader exits or store times out
 	if err := harness.Sleep(ctx, mathrand.N(maxHeadStart)); err != nil {
 		return 0, err
 	}
@@ -176,8 +178,7 @@ func failover(ctx context.Context, controls []*cluster, round int, kill bool) (t
 	return took, leader.start(ctx)
 }
 
-// storeAtNewLeader tries the controls in turn until another control than the old leader leads and the write is
-// accepted.
+// storeAtNewLeader tries the control nodes in turn until there is a new leader and the write is accepted.
 func storeAtNewLeader(ctx context.Context, controls []*cluster, old string, w write) error {
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		c := controls[attempt%len(controls)]
@@ -198,12 +199,12 @@ func storeAtNewLeader(ctx context.Context, controls []*cluster, old string, w wr
 	return context.Cause(ctx)
 }
 
-// awaitControls waits until all controls are connected and up to date, and returns the leader.
+// awaitControls waits until all control nodes are connected and up to date, and returns the leader.
 func awaitControls(ctx context.Context, controls []*cluster) (leader *cluster, err error) {
 	err = poll(ctx, 20*time.Millisecond, func() (bool, error) {
 		m, err := controls[0].operator.client.ListControls(ctx, &operatorv1.ListControlsRequest{})
 		if err != nil {
-			return false, nil // the control is still starting
+			return false, nil // the control node is still starting
 		}
 		leader = nil
 		ready := 0
@@ -228,7 +229,7 @@ func awaitControls(ctx context.Context, controls []*cluster) (leader *cluster, e
 	return leader, nil
 }
 
-// leader returns the name of the leader that this control knows, or "".
+// leader returns the leader's name according to this control node, or "".
 func (o *operator) leader(ctx context.Context) (string, error) {
 	m, err := o.client.ListControls(ctx, &operatorv1.ListControlsRequest{Local: true})
 	if err != nil {
@@ -242,7 +243,7 @@ func (o *operator) leader(ctx context.Context) (string, error) {
 	return "", nil
 }
 
-// errRefused means that control has rejected a write. Repeating it does not help.
+// errRefused means that the control node rejected a write. Retrying does not help.
 var errRefused = errors.New("the write was refused")
 
 // store applies a write and returns once it is stored, without waiting until the nodes serve it.
@@ -272,7 +273,7 @@ func (o *operator) store(ctx context.Context, w write) error {
 			return err
 		}
 		if r := event.GetResult(); r != nil {
-			// A repeated write returns APPLIED if it was stored the first time and a newer revision is active.
+			// A retried write returns APPLIED if the first attempt stored it and a newer revision is active.
 			if r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED && r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED {
 				return fmt.Errorf("%w: %s: %s", errRefused, r.GetOutcome(), r.GetReason())
 			}

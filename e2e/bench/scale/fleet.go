@@ -23,24 +23,25 @@ import (
 
 // lightFleet holds the light nodes of a cluster.
 type lightFleet struct {
-	addresses []string // of the controls
+	addresses []string // control node addresses
 	bundles   *bundleCache
 	nodes     []*lightNode
 
 	received  counter
 	connected atomic.Int64 // number of nodes that have received a Welcome
-	// When the first and the last node committed a bundle since resetCommitTimes, in Unix nanoseconds; 0: none has.
+	// Times of the first and last commit since resetCommitTimes, in Unix nanoseconds, or zero if there was
+	// none.
 	first, last atomic.Int64
 
 	mu      sync.Mutex     // guards the fields below
-	invalid []error        // for each bundle that failed verification
+	invalid []error        // one per bundle that failed verification
 	breaks  map[string]int // broken streams by reason
-	// When nodes have received a Welcome since resetWelcomes, in order.
+	// Times at which nodes received a Welcome since resetWelcomes, in order.
 	welcomes []time.Time
 }
 
-// counter implements [stats.Handler]. It counts the bytes of received messages with gRPC's prefix of five bytes each,
-// but without the overhead of HTTP/2 and TLS.
+// counter implements [stats.Handler]. It counts received message bytes, including gRPC's five-byte prefix but
+// excluding HTTP/2 and TLS overhead.
 type counter struct{ bytes atomic.Int64 }
 
 func (c *counter) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
@@ -54,7 +55,7 @@ func (c *counter) HandleRPC(_ context.Context, s stats.RPCStats) {
 	}
 }
 
-// committed records that a node has committed a bundle now.
+// committed records that a node has just committed a bundle.
 func (f *lightFleet) committed() {
 	now := time.Now().UnixNano()
 	f.first.CompareAndSwap(0, now)
@@ -72,7 +73,7 @@ func (f *lightFleet) resetCommitTimes() {
 	f.last.Store(0)
 }
 
-// welcomed records that a node has connected now.
+// welcomed records that a node has just connected.
 func (f *lightFleet) welcomed() {
 	f.connected.Add(1)
 	f.mu.Lock()
@@ -93,7 +94,7 @@ func (f *lightFleet) busiestSecond() int {
 	return mostWithin(f.welcomes, time.Second)
 }
 
-// mostWithin returns how many of the times, which are in order, are at most within a period of length d.
+// mostWithin returns the maximum number of the sorted times that fall within any period of length d.
 func mostWithin(times []time.Time, d time.Duration) (most int) {
 	first := 0
 	for i, t := range times {
@@ -130,7 +131,7 @@ func (f *lightFleet) invalidBundles() error {
 	return fmt.Errorf("%d bundles failed verification; the first: %w", len(f.invalid), f.invalid[0])
 }
 
-// close ends every stream.
+// close closes every stream.
 func (f *lightFleet) close() { f.each(f.nodes, (*lightNode).disconnect) }
 
 func (f *lightFleet) each(nodes []*lightNode, do func(*lightNode)) {
@@ -183,10 +184,10 @@ func poll(ctx context.Context, every time.Duration, check func() (bool, error)) 
 	}
 }
 
-// enrolAtOnce is how many nodes enrol concurrently.
+// enrolAtOnce is the number of concurrent enrollments.
 const enrolAtOnce = 16
 
-// grow enrols nodes until the fleet has count of them. trust verifies control's certificate.
+// grow enrolls nodes until the fleet has count of them. trust verifies the control node's certificate.
 func (f *lightFleet) grow(ctx context.Context, count int, token string, trust *tls.Config) error {
 	conn, err := grpc.NewClient("passthrough:///"+f.addresses[0], grpc.WithTransportCredentials(credentials.NewTLS(trust)))
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
-// http2Dialer opens WebSockets over HTTP/2 (RFC 8441). They are streams of one connection, so they need no file
-// descriptor each.
+// http2Dialer opens WebSockets over HTTP/2 (RFC 8441). They are streams on one connection and so share a file
+// descriptor.
 type http2Dialer struct {
 	transport *http2.Transport
 	ctx       context.Context
@@ -27,7 +27,7 @@ type http2Dialer struct {
 	group     sync.WaitGroup
 }
 
-// newHTTP2Dialer opens no connection yet. The caller must call close.
+// newHTTP2Dialer returns a dialer that connects lazily. The caller must call close.
 func newHTTP2Dialer() *http2Dialer {
 	d := &http2Dialer{transport: &http2.Transport{
 		AllowHTTP: true, DisableCompression: true,
@@ -39,7 +39,7 @@ func newHTTP2Dialer() *http2Dialer {
 	return d
 }
 
-// close ends all streams.
+// close closes all streams.
 func (d *http2Dialer) close() {
 	d.cancel()
 	d.group.Wait()
@@ -56,7 +56,7 @@ func (d *http2Dialer) dial(_ context.Context, _, address string) (net.Conn, erro
 	return client, nil
 }
 
-// translate reads a handshake of HTTP/1.1, sends it as an extended CONNECT, and copies the data in both directions.
+// translate converts an HTTP/1.1 handshake to an extended CONNECT and copies data in both directions.
 func (d *http2Dialer) translate(client net.Conn, address string) {
 	in := bufio.NewReaderSize(client, 512)
 	handshake, err := http.ReadRequest(in)

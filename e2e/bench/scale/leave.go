@@ -20,13 +20,13 @@ import (
 // leaves holds the measurements of draining a node with many WebSockets.
 type leaves struct {
 	Sockets int `json:"sockets"`
-	// OverHTTP2 is how many of them are streams of HTTP/2.
+	// OverHTTP2 is the number of WebSockets that are HTTP/2 streams.
 	OverHTTP2 int `json:"over_http2"`
-	// ByApply is how many were closed by an apply that did not change their route.
+	// ByApply is the number closed by an apply that did not change their route.
 	ByApply int           `json:"by_apply"`
-	Drain   time.Duration `json:"drain"` // the timeout of the drain
-	// InOrder counts WebSockets that were closed with 1001 and reopened at another node, Refused those that could not
-	// be reopened, and Broken those that ended in another way.
+	Drain   time.Duration `json:"drain"` // drain timeout
+	// InOrder counts WebSockets that were closed with 1001 and reopened on another node, Refused those that
+	// could not be reopened, and Broken those that closed in any other way.
 	InOrder, Broken, Refused int
 	// Seconds counts the closed WebSockets in each second of the drain.
 	Seconds []int         `json:"seconds"`
@@ -42,9 +42,9 @@ const (
 	// spareDescriptors are reserved for everything except open WebSockets. A WebSocket needs more of them during its
 	// handshake.
 	spareDescriptors = 500
-	// afterApply is the pause after an apply in which its effect on WebSockets would show.
+	// afterApply is the time allowed for an apply's effect on WebSockets to appear.
 	afterApply = 2 * time.Second
-	// dialAtOnce is how many handshakes run concurrently.
+	// dialAtOnce is the number of concurrent handshakes.
 	dialAtOnce = 64
 )
 
@@ -101,7 +101,7 @@ func (b *bench) measureLeave(ctx context.Context, r *report) error {
 	return nil
 }
 
-// planLeave chooses the number of WebSockets by the limit of file descriptors.
+// planLeave derives the number of WebSockets from the file descriptor limit.
 func (b *bench) planLeave() (*leaves, error) {
 	if b.options.rounds == 1 { // a quick test
 		return &leaves{Sockets: 50, OverHTTP2: 10, Drain: 2 * time.Second}, nil
@@ -115,9 +115,9 @@ func (b *bench) planLeave() (*leaves, error) {
 	return l, nil
 }
 
-// socketsFor returns for how many WebSockets a process has file descriptors, and how many of them must use HTTP/2. Over
-// HTTP/1.1 a WebSocket needs two descriptors, over HTTP/2 one. That holds for the node and for this process, which is
-// both client and backend.
+// socketsFor returns the number of WebSockets that fit in a descriptor limit, and how many of them must use
+// HTTP/2. A WebSocket needs two descriptors over HTTP/1.1 and one over HTTP/2, both in the node and in this
+// process, which is client and backend.
 func socketsFor(descriptors uint64) (all, overHTTP2 int) {
 	free := int(min(descriptors, 10*leaveSockets)) - spareDescriptors
 	all = max(0, min(leaveSockets, free))

@@ -52,9 +52,9 @@ func (b *backend) close() {
 	<-b.done
 }
 
-// Requests are sent at a fixed rate, also if earlier ones are delayed.
+// Requests are sent at a fixed rate, even if earlier ones are delayed.
 const (
-	loadRate    = 250 // requests a second
+	loadRate    = 250 // requests per second
 	loadWorkers = 4   // connections
 )
 
@@ -84,8 +84,8 @@ func startLoad(url string) *load {
 	return l
 }
 
-// work sends a request every loadWorkers/loadRate seconds. If the previous response delays a request, its time counts
-// from when it was due. A delay in waking up this goroutine does not count.
+// work sends a request every loadWorkers/loadRate seconds. A request delayed by the previous response is
+// timed from when it was due. Goroutine wakeup latency does not count.
 func (l *load) work(ctx context.Context, next time.Time) {
 	const every = loadWorkers * time.Second / loadRate
 	for ; ctx.Err() == nil; next = next.Add(every) {
@@ -124,7 +124,7 @@ func (l *load) record(s sample, err error) {
 	}
 }
 
-// stop ends the load and returns its samples. It returns an error if any response was wrong or missing.
+// stop stops the load and returns its samples. It returns an error if any response was wrong or missing.
 func (l *load) stop() ([]sample, error) {
 	l.cancel()
 	l.group.Wait()
@@ -147,10 +147,10 @@ type latencies struct {
 	all []time.Duration
 }
 
-// slowRequest is the goal for the longest request during a swap.
+// slowRequest is the target for the maximum latency during a swap.
 const slowRequest = 10 * time.Millisecond
 
-// add includes the requests that were in progress between two moments.
+// add adds the requests that were in flight between from and until.
 func (l *latencies) add(samples []sample, from, until time.Time) {
 	for _, s := range samples {
 		if s.from.Before(until) && s.until.After(from) {

@@ -51,13 +51,13 @@ type options struct {
 	// Numbers of nodes and routes, in ascending order.
 	nodes, routes []int
 	rounds        int
-	churn         time.Duration // how long nodes come and go
+	churn         time.Duration // duration of the churn scenario
 	only          *regexp.Regexp
-	// Files for every measurement and for the tables; empty: none.
+	// Optional output files for the raw measurements and the tables.
 	json, markdown string
 }
 
-// maxNodes is bounded by file descriptors: control and this process need one for each node.
+// maxNodes is bounded by file descriptors: the control node and this process each need one per node.
 const maxNodes = 5000
 
 func parseFlags(args []string) (options, error) {
@@ -104,7 +104,7 @@ func parseFlags(args []string) (options, error) {
 	return o, nil
 }
 
-// unlessSet returns the value of a flag, or the default of -short if the flag was not given.
+// unlessSet returns the value of a flag, or its -short default if the flag was not set.
 func unlessSet[T any](given bool, value, short T) T {
 	if given {
 		return value
@@ -112,7 +112,7 @@ func unlessSet[T any](given bool, value, short T) T {
 	return short
 }
 
-// parseCounts reads a list of numbers and sorts it.
+// parseCounts parses and sorts a list of numbers.
 func parseCounts(list string, most int) ([]int, error) {
 	var counts []int
 	for text := range strings.SplitSeq(list, ",") {
@@ -130,7 +130,7 @@ func parseCounts(list string, most int) ([]int, error) {
 type bench struct {
 	options options
 	dir     string
-	pyserve string // the path of the program
+	pyserve string // path of the binary
 }
 
 // scenarios are listed in the order in which they run.
@@ -181,8 +181,8 @@ func (b *bench) measure(ctx context.Context) (*report, error) {
 	return r, err
 }
 
-// othersSince returns the share of the cores that unrelated programs have used since began. The child processes of this
-// program must have ended.
+// othersSince returns the fraction of CPU capacity used by unrelated programs since began. All child
+// processes must have exited.
 func othersSince(before time.Duration, began time.Time) (float64, error) {
 	after, err := proc.MachineCPU()
 	if err != nil {

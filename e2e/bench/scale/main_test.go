@@ -34,7 +34,7 @@ func TestFlags(t *testing.T) {
 	}
 }
 
-// TestEveryScenario runs each scenario once with built programs and few nodes, and checks that every figure is
+// TestEveryScenario runs each scenario once with real binaries and few nodes, and checks that every figure is
 // measured.
 func TestEveryScenario(t *testing.T) {
 	testenv.Long(t, "runs every benchmark of the cluster")
@@ -48,7 +48,7 @@ func TestEveryScenario(t *testing.T) {
 	}
 	b := &bench{options: o, dir: t.TempDir()}
 	b.pyserve = filepath.Join(b.dir, "pyserve")
-	// Without the flags of a release, this build reuses the packages that were compiled for the tests.
+	// Without the release flags, this build reuses the packages compiled for the tests.
 	if out, err := exec.Command("go", "build", "-o", b.pyserve, "../../../cmd/pyserve").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
@@ -86,7 +86,7 @@ func TestEveryScenario(t *testing.T) {
 	}
 }
 
-// checkApplies checks that the steps of the one apply are in order, and that control sent only the change.
+// checkApplies checks that the apply's phases are in order and that the control node sent only the delta.
 func checkApplies(t *testing.T, r *report) {
 	t.Helper()
 	if len(r.Applies) != 1 || len(r.Applies[0].Rounds) != 1 {

@@ -20,21 +20,21 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// The intervals of a real node's agent, so that a light node causes the same work for control.
+// The real agent's intervals, so that a light node puts the same load on the control node.
 const (
 	statusInterval = time.Second
 	shortestPause  = 250 * time.Millisecond
-	otherPause     = 100 * time.Millisecond // shortestPause if there are other controls
+	otherPause     = 100 * time.Millisecond // replaces shortestPause if there are other control nodes
 	longestPause   = 5 * time.Second
 )
 
-// maxMessage is the agent's limit for the size of one message.
+// maxMessage is the agent's message size limit.
 const maxMessage = bundle.MaxBytes + 1<<20
 
 // streamWindow is the agent's HTTP/2 flow control window.
 const streamWindow = 4 << 20
 
-// lightNode is a node without a data plane. It keeps its bundle when the connection ends.
+// lightNode is a node without a data plane. It keeps its bundle when disconnected.
 type lightNode struct {
 	name   string
 	number int
@@ -45,7 +45,7 @@ type lightNode struct {
 	mu      sync.Mutex // guards the fields below
 	release *fleetv1.Release
 	bundle  *bundle.Bundle
-	cancel  context.CancelFunc // ends the stream and further attempts; nil: not running
+	cancel  context.CancelFunc // closes the stream and stops reconnecting; nil if not running
 	done    chan struct{}
 }
 
@@ -62,7 +62,7 @@ func (n *lightNode) serve(release *fleetv1.Release, b *bundle.Bundle) {
 	n.release, n.bundle = release, b
 }
 
-// connect keeps a stream to control until disconnect.
+// connect maintains a stream to a control node until disconnect is called.
 func (n *lightNode) connect() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -75,7 +75,7 @@ func (n *lightNode) connect() {
 	}()
 }
 
-// disconnect ends the stream without a message to control, and waits for the goroutine.
+// disconnect closes the stream without notifying the control node and waits for the goroutine.
 func (n *lightNode) disconnect() {
 	n.mu.Lock()
 	cancel, done := n.cancel, n.done
@@ -87,12 +87,12 @@ func (n *lightNode) disconnect() {
 	}
 }
 
-// run reconnects with the agent's pauses: random, up to a limit that doubles after each failure and is reset by a
-// Welcome.
+// run reconnects with the agent's backoff: a random delay up to a limit that doubles after each failure and
+// is reset by a Welcome.
 func (n *lightNode) run(ctx context.Context) {
 	var limit time.Duration
 	addresses := n.fleet.addresses
-	for attempt := n.number; ctx.Err() == nil; attempt++ { // the nodes start with different controls
+	for attempt := n.number; ctx.Err() == nil; attempt++ { // the nodes start with different control nodes
 		welcomed, err := n.runStream(ctx, addresses[attempt%len(addresses)])
 		if ctx.Err() != nil {
 			return
@@ -115,8 +115,8 @@ func (n *lightNode) run(ctx context.Context) {
 	}
 }
 
-// runStream opens one stream and serves it until it breaks or ctx ends. welcomed reports whether control sent a
-// Welcome.
+// runStream opens one stream and serves it until it breaks or ctx is done. welcomed reports whether a Welcome
+// was received.
 func (n *lightNode) runStream(ctx context.Context, address string) (welcomed bool, err error) {
 	conn, err := grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(credentials.NewTLS(n.tls)),
@@ -147,7 +147,7 @@ func (n *lightNode) runStream(ctx context.Context, address string) (welcomed boo
 	return c.welcomed, err
 }
 
-// session is a light node's side of a stream. Only the goroutine of run sends.
+// session is a light node's side of a stream. Only the run goroutine sends.
 type session struct {
 	node     *lightNode
 	stream   grpc.BidiStreamingClient[fleetv1.FromNode, fleetv1.ToNode]
@@ -253,7 +253,7 @@ func (c *session) handle(m *fleetv1.ToNode) error {
 	return nil
 }
 
-// redirected ends the stream to a control that is about to stop.
+// redirected closes the stream to a control node that is shutting down.
 type redirected struct{ spread time.Duration }
 
 // Error implements error.
@@ -271,8 +271,8 @@ func (c *session) startOffer(head *fleetv1.Offer) error {
 	return nil
 }
 
-// addPart adds a part of the offer and, after the last one, prepares the bundle. It refuses an invalid bundle as the
-// agent does, and records it: in the benchmark that is a bug.
+// addPart adds a part of the offer and, after the last one, prepares the bundle. Like the agent, it rejects
+// an invalid bundle. It also records the rejection, which in the benchmark indicates a bug.
 func (c *session) addPart(m *fleetv1.OfferPart) error {
 	o := c.offer
 	fleettest.AppendPart(&o.delta, m)

@@ -15,7 +15,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// operator applies documents as pyservectl does, but without validating them first.
+// operator applies configs as pyservectl does, but without validating them first.
 type operator struct {
 	conn   *grpc.ClientConn
 	client operatorv1.OperatorClient
@@ -35,26 +35,26 @@ func newOperator(c *identity.Context, address string) (*operator, error) {
 
 func (o *operator) close() { o.conn.Close() }
 
-// phases holds the steps of an apply, as the time from the call until this process received the event.
+// phases holds the time from the apply call until this process received each event.
 type phases struct {
-	// Read: control has parsed the document and compared it with the active revision.
+	// Read marks when the control node has parsed the config and compared it with the active revision.
 	Read time.Duration `json:"read"`
-	// Offered: control has started to send the bundle to the nodes.
+	// Offered marks when the control node starts sending the bundle to the nodes.
 	Offered time.Duration `json:"offered"`
-	// Prepared: the last node has prepared the bundle.
+	// Prepared marks when the last node has prepared the bundle.
 	Prepared time.Duration `json:"prepared"`
-	// FirstCommitted: the first node serves the revision, which control has stored before.
+	// FirstCommitted marks when the first node serves the revision, which has been stored by then.
 	FirstCommitted time.Duration `json:"first_committed"`
-	// Returned: the apply has returned its result.
+	// Returned marks when the apply returns its result.
 	Returned time.Duration `json:"returned"`
 }
 
-// partBytes is the size of the document in one message, as in pyservectl.
+// partBytes is the number of config bytes per message, as in pyservectl.
 const partBytes = 512 << 10
 
 const applyTimeout = 3 * time.Minute
 
-// apply applies a document and returns an error unless all nodes serve it.
+// apply applies a config and returns an error unless all nodes serve it.
 func (o *operator) apply(ctx context.Context, document []byte, began time.Time) (phases, error) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
@@ -108,7 +108,7 @@ func send(stream grpc.BidiStreamingClient[operatorv1.ApplyRequest, operatorv1.Ap
 		requests = append(requests, &operatorv1.ApplyRequest{Message: &operatorv1.ApplyRequest_Part{Part: &operatorv1.FilePart{Data: part}}})
 	}
 	for _, request := range requests {
-		// io.EOF: control has ended the call; Recv returns the reason.
+		// io.EOF means that the control node has ended the call; Recv returns the reason.
 		if err := stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
@@ -116,7 +116,7 @@ func send(stream grpc.BidiStreamingClient[operatorv1.ApplyRequest, operatorv1.Ap
 	return stream.CloseSend()
 }
 
-// converged reports whether all connected nodes serve the active revision, according to control.
+// converged reports whether all connected nodes serve the active revision, according to the control node.
 func (o *operator) converged(ctx context.Context) (bool, error) {
 	m, err := o.client.GetStatus(ctx, &operatorv1.GetStatusRequest{})
 	return m.GetConverged(), err

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
-// outages holds the measurements of real nodes without a control.
+// outages holds the measurements of real nodes during a control plane outage.
 type outages struct {
 	Routes int           `json:"routes"`
 	Rounds []outageRound `json:"rounds"`
@@ -30,7 +30,8 @@ const (
 	outageNodes  = 5
 	freshNodes   = 5
 	outageRounds = 5
-	// controlWait is how long a node with a bundle waits for a control before it requests a newer one from other nodes.
+	// controlWait is how long a node with a bundle waits for a control node before asking its peers for a
+	// newer bundle.
 	controlWait = 5 * time.Second
 	// outageTarget is the goal for Newer-controlWait and for Fresh.
 	outageTarget = 5 * time.Second

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// readyTime bounds the start of a program. With a large history on a busy machine a start takes seconds.
+// readyTime is the startup timeout. With a large history on a busy machine, startup takes seconds.
 const readyTime = 60 * time.Second
 
 // awaitReady waits until the process reports on its admin address that it is ready.

@@ -14,13 +14,13 @@ import (
 // realNode is a `pyserve node` process.
 type realNode struct {
 	name          string
-	dir           string // the cluster's
+	dir           string // the cluster's directory
 	process       *proc.Process
 	argv          []string
 	listen, admin string
 }
 
-// newRealNode chooses the addresses and the command line of a node. It starts nothing.
+// newRealNode chooses a node's addresses and command line without starting it.
 func (c *cluster) newRealNode(name string, flags ...string) (*realNode, error) {
 	n := &realNode{name: name, dir: c.dir}
 	n.argv = append([]string{c.bench.pyserve, "node", "--name", name, "--control", c.fleet.addresses[0],
@@ -82,7 +82,7 @@ func (n *realNode) start() (err error) {
 	return err
 }
 
-// startRealNodes starts several nodes. The caller must call killAll with the returned ones, also after an error.
+// startRealNodes starts several nodes. The caller must call killAll on the result, even after an error.
 func (c *cluster) startRealNodes(ctx context.Context, prefix string, count int) (nodes []*realNode, err error) {
 	for i := range count {
 		n, err := c.startRealNode(ctx, fmt.Sprintf("%s%d", prefix, i+1))

@@ -8,38 +8,38 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// reconnects holds the measurements of restarting control.
+// reconnects holds the measurements of control node restarts.
 type reconnects struct {
 	Nodes  int              `json:"nodes"`
 	Routes int              `json:"routes"`
 	Rounds []reconnectRound `json:"rounds"`
 }
 
-// reconnectRound is one restart. Times count from the start of the new process.
+// reconnectRound is one restart. Times are relative to the start of the new process.
 type reconnectRound struct {
 	Ready     time.Duration `json:"ready"`
 	Connected time.Duration `json:"connected"` // the last node has received its Welcome
-	Converged time.Duration `json:"converged"` // control reports that all nodes serve the active revision
-	Busiest   int           `json:"busiest"`   // the highest number of nodes that connected within a second
-	CPU       time.Duration `json:"cpu"`       // CPU time of control until then
-	Peak      int64         `json:"peak"`      // peak memory of control until settledTime later, in bytes
-	// CPU time of control in each second of settledTime, in which nodes sent only their status.
+	Converged time.Duration `json:"converged"` // status shows all nodes on the active revision
+	Busiest   int           `json:"busiest"`   // peak connections per second
+	CPU       time.Duration `json:"cpu"`       // control node CPU time until convergence
+	Peak      int64         `json:"peak"`      // control node peak memory until settledTime later, in bytes
+	// Control node CPU time per second during settledTime, when nodes send only status reports.
 	Rest time.Duration `json:"rest"`
 }
 
 // reconnectRoutes is the number of routes, unless -routes has only smaller ones.
 const reconnectRoutes = 10_000
 
-// settledTime is the pause after the nodes have reconnected. Control reaches its peak memory meanwhile.
+// settledTime is the pause after the nodes have reconnected, during which the control node's memory peaks.
 const settledTime = 5 * time.Second
 
-// downtime is how long control is stopped: long enough for nodes to reach longer reconnect pauses.
+// downtime is how long the control node stays down: long enough for the nodes' reconnect backoff to grow.
 const downtime = 2 * time.Second
 
-// restarts is the highest number of rounds.
+// restarts is the maximum number of rounds.
 const restarts = 5
 
-// measureReconnects kills a control with connected nodes and restarts it.
+// measureReconnects kills and restarts a control node with connected nodes.
 func (b *bench) measureReconnects(ctx context.Context, r *report) error {
 	c, err := b.startCluster(ctx, "reconnect")
 	if err != nil {

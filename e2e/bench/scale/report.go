@@ -14,10 +14,10 @@ import (
 // report is the result of a run. In JSON, durations are in nanoseconds.
 type report struct {
 	harness.Machine
-	// The share of the cores that unrelated programs used.
+	// The fraction of CPU capacity used by unrelated programs.
 	Others     float64     `json:"others"`
 	Applies    []applies   `json:"applies,omitempty"`
-	ApplyPeak  int64       `json:"apply_peak,omitempty"` // peak memory of control, in bytes
+	ApplyPeak  int64       `json:"apply_peak,omitempty"` // control node peak memory, in bytes
 	Reconnects *reconnects `json:"reconnects,omitempty"`
 	Swaps      *swaps      `json:"swaps,omitempty"`
 	Failovers  *failovers  `json:"failovers,omitempty"`
@@ -37,7 +37,7 @@ const (
 	handedTarget    = 200 * time.Millisecond // p99
 )
 
-// sorted returns one figure of each round, in ascending order.
+// sorted returns one figure from each round, in ascending order.
 func sorted[R any, T cmp.Ordered](rounds []R, figure func(R) T) []T {
 	out := make([]T, 0, len(rounds))
 	for _, r := range rounds {
@@ -51,7 +51,7 @@ func median[R any, T cmp.Ordered](rounds []R, figure func(R) T) T {
 	return harness.Quantile(sorted(rounds, figure), 0.5)
 }
 
-// ms formats a duration in milliseconds with about three digits.
+// ms formats a duration in milliseconds, to about three significant digits.
 func ms(d time.Duration) string {
 	switch v := float64(d) / float64(time.Millisecond); {
 	case v < 10:
@@ -74,7 +74,7 @@ func size(bytes int64) string {
 	return fmt.Sprintf("%.0f MB", float64(bytes)/1e6)
 }
 
-// writeTables writes the tables in Markdown, as docs/scale.md contains them.
+// writeTables writes the Markdown tables for docs/scale.md.
 func (r *report) writeTables(w io.Writer) error {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%s, %s. Other programs used %.0f %% of the cores meanwhile.\n",

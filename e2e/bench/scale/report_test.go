@@ -23,7 +23,7 @@ func TestQuantile(t *testing.T) {
 	}
 }
 
-// TestRequestsAreAssignedToThePhasesOfASwap includes a request that was in progress in two phases.
+// TestRequestsAreAssignedToThePhasesOfASwap includes a request that spans two phases.
 func TestRequestsAreAssignedToThePhasesOfASwap(t *testing.T) {
 	began := time.Unix(1000, 0)
 	at := func(from, until time.Duration) sample { return sample{began.Add(from), began.Add(until)} }

@@ -13,8 +13,8 @@ import (
 type swaps struct {
 	Routes int         `json:"routes"`
 	Rounds []swapRound `json:"rounds"`
-	// Latencies of the requests in progress at these times.
-	Quiet latencies  `json:"quiet"` // nothing was applied
+	// Latencies of the requests in flight during each period.
+	Quiet latencies  `json:"quiet"` // no apply in progress
 	Whole duringSwap `json:"whole"`
 	One   duringSwap `json:"one_route"`
 }
@@ -30,24 +30,25 @@ type swapRound struct {
 
 // duringSwap holds the latencies of requests for each phase of an apply.
 type duringSwap struct {
-	Reading   latencies `json:"reading"`   // control reads the document
-	Preparing latencies `json:"preparing"` // control sends the bundle and the node prepares it
+	Reading   latencies `json:"reading"`   // the control node parses the config
+	Preparing latencies `json:"preparing"` // the bundle is sent and the node prepares it
 	Swapping  latencies `json:"swapping"`  // from then until swapTail after the swap
 }
 
 const (
-	// quietTime is the time before each apply in which latencies are measured for comparison.
+	// quietTime is the period before each apply in which baseline latencies are measured.
 	quietTime = 2 * time.Second
-	// swapTail is how long after the swap requests still count as Swapping: the node releases the old generation in
-	// this time.
+	// swapTail is the period after the swap that still counts as Swapping, while the node releases the old
+	// generation.
 	swapTail = time.Second
-	// swapRounds is the highest number of rounds.
+	// swapRounds is the maximum number of rounds.
 	swapRounds = 8
 )
 
 // measureSwaps sends a large bundle to one real node that forwards a steady load.
 func (b *bench) measureSwaps(ctx context.Context, r *report) error {
-	// Control usually runs on another machine. With few cores it must not take CPU time from the node.
+	// The control node usually runs on another machine, so on few cores it must not compete with the node for
+	// CPU.
 	c, err := b.startCluster(ctx, "swap", "nice", "-n", "19")
 	if err != nil {
 		return err
@@ -86,8 +87,8 @@ func (b *bench) measureSwaps(ctx context.Context, r *report) error {
 	return nil
 }
 
-// round replaces one route by all of them and then changes one. Afterwards it restores the single route, which is not
-// measured.
+// round replaces a single-route config with the full one, then changes one route. Finally it restores the
+// single route, which is not measured.
 func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte, port, i int) error {
 	for change, what := range []string{"the whole bundle", "one route of it"} {
 		if err := harness.Sleep(ctx, quietTime); err != nil {
@@ -117,8 +118,7 @@ func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte
 	return err
 }
 
-// assign assigns each request to the phase in which it was in progress. A request counts for two phases if it was in
-// progress in both.
+// assign assigns each request to every phase during which it was in flight.
 func (s *swaps) assign(samples []sample) {
 	for _, r := range s.Rounds {
 		d := &s.One

@@ -11,15 +11,15 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// closedSocket is the end of a WebSocket.
+// closedSocket records how a WebSocket closed.
 type closedSocket struct {
 	at        time.Time
 	goingAway bool // closed with 1001
-	reopened  bool // the client could open another one at another node
+	reopened  bool // the client reconnected to another node
 }
 
-// socketClients hold many idle WebSockets at one node. When a WebSocket is closed, its client opens another one at
-// another node.
+// socketClients hold many idle WebSockets to one node. When one is closed, its client reconnects to another
+// node.
 type socketClients struct {
 	path, node string
 	otherNodes []string // used in turn
@@ -83,7 +83,7 @@ func (c *socketClients) dial(ctx context.Context, dialer *websocket.Dialer, addr
 	return conn, nil
 }
 
-// hold waits until a WebSocket is closed, replaces it, and waits until close ends the replacement.
+// hold waits until a WebSocket is closed, replaces it, and holds the replacement until close is called.
 func (c *socketClients) hold(ctx context.Context, dialer *websocket.Dialer, conn *websocket.Conn) {
 	_, _, err := conn.ReadMessage()
 	c.drop(conn)
