@@ -99,11 +99,13 @@ func TestSecretsInAQuery(t *testing.T) {
 	if !r.Secrets["a{{b&c"] {
 		t.Fatalf("the secrets are %v", r.Secrets)
 	}
-	if got := r.Secrets.HideTarget("/a?x=1&key=a%7Bb%26c&lang=en"); got != "/a?x=1&key=(secret)&lang=en" {
+	if got := r.Secrets.RedactTarget("/a?x=1&key=a%7Bb%26c&lang=en"); got != "/a?x=1&key=(secret)&lang=en" {
 		t.Error(got)
 	}
 	lines := model.PoliciesOf(r.Routes["/a"], r.Pools["/a"])
-	if !slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(r.Secrets.HidePolicy(line), `"key", value "(secret)"`) }) {
+	if !slices.ContainsFunc(lines, func(line string) bool {
+		return strings.Contains(r.Secrets.RedactPolicy(line), `"key", value "(secret)"`)
+	}) {
 		t.Errorf("%q", lines)
 	}
 	if stored := StoredFiles([]byte(document), r); !IsStored(stored, "k") {

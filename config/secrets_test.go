@@ -103,13 +103,13 @@ func TestDiffHidesSecrets(t *testing.T) {
 	}
 	lines := model.PoliciesOf(next.Routes["/a"], next.Pools["/a"])
 	for i := range lines {
-		lines[i] = next.Secrets.HidePolicy(lines[i])
+		lines[i] = next.Secrets.RedactPolicy(lines[i])
 	}
 	if text := strings.Join(lines, "\n"); !strings.Contains(text, `name "X-Zone", value "(secret)"`) {
 		t.Error(text)
 	}
 	for line, want := range map[string]string{"X-Key: k{1}": "X-Key: (secret)", "Authorization: Bearer new": "Authorization: (secret)", "Accept: a": "Accept: a"} {
-		if got := next.Secrets.HideField(line); got != want {
+		if got := next.Secrets.RedactHeader(line); got != want {
 			t.Errorf("%s: %s", line, got)
 		}
 	}

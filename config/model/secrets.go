@@ -34,8 +34,8 @@ func (s Secrets) Cover(other Secrets) bool {
 	return true
 }
 
-// HideField redacts a secret value in a "Name: value" header line.
-func (s Secrets) HideField(line string) string {
+// RedactHeader redacts a secret value in a "Name: value" header line.
+func (s Secrets) RedactHeader(line string) string {
 	name, value, _ := strings.Cut(line, ": ")
 	if s[EscapeTemplate(value)] {
 		return name + ": " + Redacted
@@ -43,8 +43,8 @@ func (s Secrets) HideField(line string) string {
 	return line
 }
 
-// HideTarget redacts secrets in a request target's query.
-func (s Secrets) HideTarget(target string) string {
+// RedactTarget redacts secrets in a request target's query.
+func (s Secrets) RedactTarget(target string) string {
 	path, query, _ := strings.Cut(target, "?")
 	if query == "" || len(s) == 0 {
 		return target
@@ -61,8 +61,8 @@ func (s Secrets) HideTarget(target string) string {
 	return path + "?" + strings.Join(parameters, "&")
 }
 
-// HidePolicy redacts secrets in a line of [PoliciesOf].
-func (s Secrets) HidePolicy(line string) string {
+// RedactPolicy redacts secrets in a line of [PoliciesOf].
+func (s Secrets) RedactPolicy(line string) string {
 	for text := range s {
 		line = strings.ReplaceAll(line, strconv.Quote(text), strconv.Quote(Redacted))
 	}

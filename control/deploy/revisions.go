@@ -238,13 +238,13 @@ func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 		return
 	}
 	for i, line := range m.GetForward().GetHeaders() {
-		m.Forward.Headers[i] = secrets.HideField(line)
+		m.Forward.Headers[i] = secrets.RedactHeader(line)
 	}
 	if m.Forward != nil {
-		m.Forward.Path = secrets.HideTarget(m.Forward.Path)
+		m.Forward.Path = secrets.RedactTarget(m.Forward.Path)
 	}
 	for i, line := range m.GetPolicies() {
-		m.Policies[i] = secrets.HidePolicy(line)
+		m.Policies[i] = secrets.RedactPolicy(line)
 	}
 }
 

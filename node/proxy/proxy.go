@@ -68,7 +68,7 @@ type Tunnels interface {
 // backend.
 type TunnelOwner struct {
 	Route string // its name
-	Key   string // its config.MatchKey
+	Key   string // its model.MatchKey
 	// Listener is the name of the listener that accepted the client.
 	Listener string
 	Backend  *upstream.Backend
