@@ -12,7 +12,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// listed returns the names of the nodes that status shows, and of all registered ones.
+// listed returns the names of the nodes shown by status and of all registered nodes.
 func listed(c *Control) (shown, all string) {
 	names := func(rows []*operatorv1.NodeStatus) string {
 		var out []string
@@ -51,7 +51,7 @@ func TestNodeThatIsGoneForLongNoLongerCounts(t *testing.T) {
 	}
 }
 
-// A control that restarts, or that becomes the leader, does not count the hour anew.
+// A restart or a leader change does not reset the one-hour timer.
 func TestAbsenceIsStored(t *testing.T) {
 	t.Parallel()
 	clock, dir := newClock(), t.TempDir()
@@ -123,7 +123,7 @@ func TestEphemeralNodeIsForgottenWhenItIsGone(t *testing.T) {
 	}
 }
 
-// A container that was killed returns at once, with an empty disk.
+// A killed container restarts immediately with an empty disk.
 func TestNameOfAnEphemeralNodeIsFreeWhenItIsGone(t *testing.T) {
 	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))

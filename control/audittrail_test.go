@@ -53,7 +53,7 @@ func TestAuditTrailHasEnrolmentsButNotCallersWithoutToken(t *testing.T) {
 	if got := trail(t, c, "web-1"); len(got) != 1 || !strings.Contains(got[0], "not for this name") {
 		t.Errorf("the trail holds %v", got)
 	}
-	if _, entries := c.Audit.Entries(); len(entries) != 4 { // two are from the start
+	if _, entries := c.Audit.Entries(); len(entries) != 4 { // two are from startup
 		t.Errorf("the trail holds %v", entries)
 	}
 }
@@ -78,7 +78,7 @@ func TestAuditTrailLimitsRefusedCallsOfOneCaller(t *testing.T) {
 	if got := len(trail(t, c, "alice")); got != 1 {
 		t.Errorf("another caller has %d entries", got)
 	}
-	// The rest has one entry, once the caller may have another.
+	// The remaining calls share one entry, written once the caller's rate limit allows it.
 	clock.advance(refusalInterval)
 	testenv.Eventually(t, "the summary", func() bool { return len(trail(t, c, "eve")) == refusalBurst+1 })
 	if all := trail(t, c, "eve"); !strings.Contains(all[refusalBurst], "90 refused calls, the last one: no") {

@@ -18,7 +18,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// reportAuthority makes a node report the authority that issued its certificate.
+// reportAuthority makes a node report the CA that issued its certificate.
 func reportAuthority(n *fleettest.Node, hash []byte) {
 	n.Send(fleettest.Status(&fleetv1.Status{Authority: hash}))
 }
@@ -26,10 +26,10 @@ func reportAuthority(n *fleettest.Node, hash []byte) {
 func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
 	dir := t.TempDir()
 	o := optionsFor(dir)
-	var ahead atomic.Int64 // how far the clock is ahead
+	var ahead atomic.Int64 // clock offset
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	c := start(t, o)
-	ahead.Store(int64(nodes.ReconnectTime)) // the time for nodes to reconnect is over
+	ahead.Store(int64(nodes.ReconnectTime)) // the reconnect grace period has passed
 	old := c.ca.Hash()
 	me := func() identity.Peer {
 		return identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: c.ca.Hash()}
@@ -107,7 +107,7 @@ func TestRotationWaitsForNodesToReconnectAfterAStart(t *testing.T) {
 	var arm func()
 	o.Now, arm = clockWithHook(func() {
 		defer close(connected)
-		n.Connect(serving(c, peer)) // it has not reported its certificate's authority yet
+		n.Connect(serving(c, peer)) // it has not reported its CA yet
 	})
 	c = start(t, o)
 	arm()
@@ -134,7 +134,7 @@ func TestRotationContinuesAfterARestartWithAnOldIdentityFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	hash := c.ca.Hash()
-	// As after a crash between the write to the store and the files.
+	// Simulate a crash between writing the store and writing the files.
 	if err := c.ca.Install(old); err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +147,7 @@ func TestRotationContinuesAfterARestartWithAnOldIdentityFile(t *testing.T) {
 	}
 }
 
-// Another control began the rotation: this one sees only the store.
+// Another control node started the rotation, so this one sees it only in the store.
 func TestRotationByAnotherControlIsApplied(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	next, err := c.ca.NewIssuer(time.Time{})

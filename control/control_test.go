@@ -99,7 +99,7 @@ func TestMissingTokenFileIsReplaced(t *testing.T) {
 	if err := c.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	// As after a crash between registering the token and writing its file.
+	// Simulate a crash between registering the token and writing its file.
 	if err := os.Remove(filepath.Join(dir, JoinTokenFile)); err != nil {
 		t.Fatal(err)
 	}
@@ -227,7 +227,7 @@ func TestRestartKeepsState(t *testing.T) {
 	if log := n.Log(); len(log) != before {
 		t.Errorf("control sent %v to a node that serves the active revision", log[before:])
 	}
-	// Control can still send a delta against the revision from before the restart.
+	// The control node can still send a delta against the pre-restart revision.
 	mustApply(t, c, document(3))
 	if log := n.Log(); !contains(log[before:], "delta") {
 		t.Errorf("control sent %v", log[before:])
@@ -262,7 +262,7 @@ func TestWelcomeHasGossipSeeds(t *testing.T) {
 	}
 }
 
-// The operator may make the directory readable for others. The files in it are not.
+// The operator may make the directory world-readable, but the files in it must stay private.
 func TestFilesInTheDataDirAreReadableByTheirOwnerOnly(t *testing.T) {
 	dir := t.TempDir()
 	c := start(t, optionsFor(dir))

@@ -11,7 +11,8 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 )
 
-// restartedAfter starts a control, stops it, calls change, and starts it again. warnings is its log at level warn.
+// restartedAfter starts a control node, stops it, calls change, and restarts it. warnings holds its
+// warn-level log.
 func restartedAfter(t *testing.T, change func(dir string)) (c *Control, dir, warnings string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -66,7 +67,7 @@ func TestDamagedFilesAreReplacedAndSetAside(t *testing.T) {
 					t.Errorf("%q is missing in\n%s", text, warnings)
 				}
 			}
-			if strings.Count(warnings, "\n") != 2 { // the other one is of the mode
+			if strings.Count(warnings, "\n") != 2 { // the other warning is about the file mode
 				t.Errorf("the log is\n%s", warnings)
 			}
 			for _, secret := range []string{"PRIVATE KEY", "MIG", string(bytes.TrimSpace(damaged))} {
@@ -90,7 +91,7 @@ func TestDamagedFilesAreReplacedAndSetAside(t *testing.T) {
 	}
 }
 
-// otherSecret returns a token with the same id and another secret.
+// otherSecret returns a token with the same ID and a different secret.
 func otherSecret(token []byte) []byte {
 	fields := strings.Split(string(token), ".")
 	secret := []byte(fields[2])

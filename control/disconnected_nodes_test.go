@@ -35,7 +35,8 @@ func TestDisconnectedNodeDoesNotBlockAnApply(t *testing.T) {
 	}
 }
 
-// TestStoppingNodeDoesNotBlockAnApply stops a node while it prepares a revision, and applies another one before it ends.
+// TestStoppingNodeDoesNotBlockAnApply stops a node while it prepares a revision, and applies another revision
+// before the node exits.
 func TestStoppingNodeDoesNotBlockAnApply(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	stays, stops := &fleettest.Node{Name: "stays"}, &fleettest.Node{Name: "stops"}
@@ -58,7 +59,7 @@ func TestStoppingNodeDoesNotBlockAnApply(t *testing.T) {
 }
 
 func TestApplyNamesDisconnectedNodesAndDoesNotWaitForThem(t *testing.T) {
-	var later atomic.Bool // the time for nodes to reconnect after a start is over
+	var later atomic.Bool // the reconnect grace period has passed
 	options := optionsFor(t.TempDir())
 	options.Now = func() time.Time {
 		if later.Load() {
@@ -89,7 +90,7 @@ func TestApplyNamesDisconnectedNodesAndDoesNotWaitForThem(t *testing.T) {
 	}
 }
 
-// An apply right after a start waits for the nodes that were connected before.
+// An apply right after startup waits for previously connected nodes.
 func TestApplyAfterAStartWaitsForNodesToReconnect(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}
@@ -128,7 +129,7 @@ func TestApplyWaitsForItsOnlyNodeToReconnect(t *testing.T) {
 	checkOutcome(t, <-ended, appliedOutcome, 1, "")
 }
 
-// A control with a full disk sends its nodes to the other controls, at any time.
+// A control node with a full disk may redirect its nodes at any time.
 func TestApplyIsPreparedAgainByANodeThatChangedTheControl(t *testing.T) {
 	for _, test := range []struct {
 		name, bootID string

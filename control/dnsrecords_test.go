@@ -100,7 +100,7 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 	report := func(n *fleettest.Node, m *fleetv1.Status) {
 		t.Helper()
 		m.Applied = n.Applied()
-		sent := proto.CloneOf(m) // the fleet takes m over
+		sent := proto.CloneOf(m) // the fleet takes ownership of m
 		n.Send(fleettest.Status(m))
 		testenv.Eventually(t, "the report of "+n.Name, func() bool {
 			node, _ := c.fleet.Node(n.Name)

@@ -13,7 +13,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// run starts a control that the caller stops.
+// run starts a control node. The caller must stop it.
 func run(t *testing.T, o Options) *Control {
 	t.Helper()
 	c, err := New(o)
@@ -137,8 +137,8 @@ func TestForceSingleAndLostDiskBeginDifferentEpochs(t *testing.T) {
 	stopAll(t, c, n)
 }
 
-// A disk that was replaced by an older copy, without a restore, does not make nodes go back. The advice in status
-// works.
+// Replacing the disk with an older copy, without a restore, does not roll the nodes back. The advice in
+// status works.
 func TestApplyReplacesRevisionsThatControlLost(t *testing.T) {
 	for name, act := range map[string]func(t *testing.T, c *Control) *operatorv1.ApplyResult{
 		"the active document": func(t *testing.T, c *Control) *operatorv1.ApplyResult {

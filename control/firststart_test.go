@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 )
 
-// choose returns options with a chosen join token.
+// choose returns options with a pre-shared join token.
 func choose(t *testing.T, o Options) (Options, preshared.Token) {
 	t.Helper()
 	secret := make([]byte, 32)
@@ -32,13 +32,13 @@ func choose(t *testing.T, o Options) (Options, preshared.Token) {
 	return o, token
 }
 
-// pinned returns the token with the hash of the cluster's authority, as nodes send it.
+// pinned returns the token with the cluster CA's hash, as nodes send it.
 func pinned(c *Control, token preshared.Token) string {
 	hash := c.CAHash()
 	return token.Pinned(hash[:])
 }
 
-// during starts a control and stops it when use returns.
+// during starts a control node and stops it when use returns.
 func during(t *testing.T, o Options, use func(*Control)) {
 	t.Helper()
 	c, err := New(o)
@@ -124,7 +124,7 @@ func TestWrongChosenTokenIsReportedBeforeAnythingExists(t *testing.T) {
 	}
 }
 
-// An operator who lost the store brings identity/ and the token files into an empty data directory.
+// An operator who lost the store copies identity/ and the token files into an empty data directory.
 func TestTokenFilesThatComeWithTheIdentityStayValid(t *testing.T) {
 	before, after := optionsFor(t.TempDir()), optionsFor(t.TempDir())
 	token := ""

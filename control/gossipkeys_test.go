@@ -42,8 +42,8 @@ func newKeyNode(name string) *keyNode {
 	return f
 }
 
-// story returns the key lists that the node received, a word for each. A letter stands for a key, in the order of their
-// first use.
+// story returns one word per key list that the node received. Each letter represents a key, in order of first
+// use.
 func (f *keyNode) story() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -76,7 +76,7 @@ type clock struct{ ahead atomic.Int64 }
 func (c *clock) now() time.Time          { return time.Now().Add(time.Duration(c.ahead.Load())) }
 func (c *clock) advance(d time.Duration) { c.ahead.Add(int64(d)) }
 
-// registeredPeer returns the identity of a node that is enrolled.
+// registeredPeer returns the identity of an enrolled node.
 func registeredPeer(t *testing.T, c *Control, name string) identity.Peer {
 	t.Helper()
 	registered, ok := c.store.Node(name)
@@ -102,8 +102,8 @@ func settled(c *Control) func() bool {
 	}
 }
 
-// checkStageStays fails the test if the rotation continues. It waits until the leader has checked twice; a message of a
-// node causes each check.
+// checkStageStays fails the test if the rotation advances. It waits for two leader checks, each triggered by
+// a node message.
 func checkStageStays(t *testing.T, c *Control, stage keyring.Stage) {
 	t.Helper()
 	for range 100 {
@@ -207,7 +207,7 @@ func TestGossipKeyRotationContinuesAfterARestart(t *testing.T) {
 	if err := c.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	// As after a crash before the identity file was written.
+	// Simulate a crash before the identity file is written.
 	file := filepath.Join(dir, "identity", "gossip.key")
 	if err := os.WriteFile(file, []byte(base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{9}, 32))+"\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -286,7 +286,7 @@ func TestAuditTrailHasGossipKeyRotationWithoutTheKey(t *testing.T) {
 	}
 }
 
-// A node that cannot apply the key must not block the rotation for ever.
+// A node that cannot apply the key must not block the rotation forever.
 func TestPendingGossipKeyRotationCanBeCancelled(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1, n2 := newKeyNode("n1"), newKeyNode("n2")

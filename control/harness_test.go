@@ -37,7 +37,7 @@ func optionsFor(dir string) Options {
 	}
 }
 
-// start starts a control and stops it at the end of the test.
+// start starts a control node and stops it when the test ends.
 func start(t *testing.T, o Options) *Control {
 	t.Helper()
 	c, err := New(o)
@@ -101,7 +101,7 @@ func peerOf(t *testing.T, name string, certificate []byte) identity.Peer {
 	return identity.Peer{Role: identity.RoleNode, Name: name, KeyHash: hash, Key: key, Expires: leaf.NotAfter}
 }
 
-// enrol enrols a node with a new key. It replaces a node of that name.
+// enrol enrolls a node with a new key, replacing any node with the same name.
 func enrol(t *testing.T, c *Control, name string) identity.Peer {
 	t.Helper()
 	token := joinToken(t, c)
@@ -115,12 +115,12 @@ func enrol(t *testing.T, c *Control, name string) identity.Peer {
 	return peerOf(t, name, issued.GetCertificate())
 }
 
-// serving returns the function that serves the streams of a node.
+// serving returns the handler for a node's streams.
 func serving(c *Control, peer identity.Peer) func(fleettest.Stream) error {
 	return func(s fleettest.Stream) error { return c.Nodes.Serve(peer, s) }
 }
 
-// join enrols nodes and connects them until the end of the test.
+// join enrolls nodes and keeps them connected until the test ends.
 func join(t *testing.T, c *Control, nodes ...*fleettest.Node) {
 	t.Helper()
 	for _, n := range nodes {
@@ -135,7 +135,7 @@ func connect(t *testing.T, c *Control, peer identity.Peer, n *fleettest.Node) {
 	testenv.Eventually(t, n.Name+" is connected", func() bool { return c.fleet.Connected(n.Name) })
 }
 
-// document returns a document with one route for each backend port.
+// document returns a config with one route per backend port.
 func document(ports ...int) Document {
 	var b strings.Builder
 	b.WriteString("server:\n  port: 8080\n  reverse_proxy:\n")
@@ -145,7 +145,7 @@ func document(ports ...int) Document {
 	return Document{Data: []byte(b.String())}
 }
 
-// story is the events of an apply, a line for each.
+// story holds the events of an apply, one per line.
 type story []string
 
 func (s *story) emit(e *operatorv1.ApplyEvent) {
@@ -163,7 +163,7 @@ func (s *story) emit(e *operatorv1.ApplyEvent) {
 	}
 }
 
-// of returns the lines that begin with a word, such as the name of a node, without that word.
+// of returns the lines that start with word, such as a node name, with that prefix removed.
 func (s story) of(word string) []string {
 	var out []string
 	for _, line := range s {
@@ -184,7 +184,7 @@ func apply(t *testing.T, c *Control, d Document, o *operatorv1.ApplyOptions) (*o
 	return result, s
 }
 
-// mustApply applies a document and fails the test unless every node serves it.
+// mustApply applies a config and fails the test unless every node serves it.
 func mustApply(t *testing.T, c *Control, d Document) *operatorv1.ApplyResult {
 	t.Helper()
 	result, s := apply(t, c, d, nil)
@@ -201,7 +201,8 @@ func checkOutcome(t *testing.T, result *operatorv1.ApplyResult, want operatorv1.
 	}
 }
 
-// checkRevision fails the test unless the store and all nodes are at the given revision; 0: none.
+// checkRevision fails the test unless the store and all nodes are at the given revision. Zero means no
+// revision.
 func checkRevision(t *testing.T, c *Control, revision uint64, nodes ...*fleettest.Node) {
 	t.Helper()
 	var active uint64
@@ -232,8 +233,8 @@ func errorIs(t *testing.T, err, want error) {
 
 func contains(log []string, word string) bool { return slices.Contains(log, word) }
 
-// awaitNothingPrepared waits until no node holds a revision that is only prepared: it was aborted, or, after an early
-// refusal, never offered.
+// awaitNothingPrepared waits until no node holds an uncommitted revision, because it was aborted or, after an
+// early rejection, never offered.
 func awaitNothingPrepared(t *testing.T, nodes ...*fleettest.Node) {
 	t.Helper()
 	for _, n := range nodes {
@@ -244,7 +245,7 @@ func awaitNothingPrepared(t *testing.T, nodes ...*fleettest.Node) {
 	}
 }
 
-// Limits of the parts that the tests rely on.
+// Component limits that the tests rely on.
 const (
 	refusalBurst      = 10
 	refusalInterval   = 10 * time.Minute

@@ -90,7 +90,7 @@ func TestNodesOfAFollowerAreKnownWhenItHasReportedAll(t *testing.T) {
 	})
 }
 
-// A restored backup begins a new epoch, in which numbers of earlier ones mean nothing.
+// A restore starts a new epoch, in which change numbers from earlier epochs are meaningless.
 func TestNodesConfirmEntriesAfterARestore(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}

@@ -9,7 +9,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// A mistyped --token-file must not mark the data directory as one that has begun to join a cluster.
+// A mistyped --token-file must not mark the data directory as joining a cluster.
 func TestJoinWithoutTokenStoresNothing(t *testing.T) {
 	missing := errors.New("the token file does not exist")
 	o := Options{DataDir: t.TempDir(), Replication: Replication{

@@ -102,7 +102,8 @@ func TestEnrolWithANameThatDiffersInCaseOnly(t *testing.T) {
 	}
 }
 
-// TestRegisteredNodesMayDifferInCaseOnly, because an earlier version did not check names.
+// TestRegisteredNodesMayDifferInCaseOnly covers names registered by an earlier version that did not check
+// them.
 func TestRegisteredNodesMayDifferInCaseOnly(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	enrol(t, c, "n1")
@@ -113,8 +114,8 @@ func TestRegisteredNodesMayDifferInCaseOnly(t *testing.T) {
 	enrol(t, c, "n1")
 }
 
-// clockWithHook returns a clock that stands still, so that the time for nodes to reconnect does not end on a slow
-// machine. After a call of arm, the next use of the clock runs do once, in a new goroutine.
+// clockWithHook returns a frozen clock, so that the reconnect grace period does not expire on a slow machine.
+// After arm is called, the next clock read runs do once, in a new goroutine.
 func clockWithHook(do func()) (now func() time.Time, arm func()) {
 	var armed atomic.Bool
 	at := time.Now()
@@ -200,7 +201,7 @@ func TestNameBelongsToItsFirstKeyUnlessTheTokenReplacesIt(t *testing.T) {
 	connect(t, c, replaced, n)
 }
 
-// A node that is stopped before it has saved its identity enrols with another key at its next start.
+// A node that stops before saving its identity enrolls with a different key on its next start.
 func TestNameOfANodeThatNeverConnectedIsFree(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	enrol(t, c, "n1")
@@ -255,7 +256,7 @@ func TestEnrollingAgainWithTheSameKeyKeepsTheCertificateValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The response was lost, and the node enrols again.
+	// The response was lost, so the node enrolls again.
 	if _, err := c.Nodes.Enroll(t.Context(), joinToken(t, c), "n1", request); err != nil {
 		t.Fatal(err)
 	}
@@ -310,8 +311,8 @@ func TestLeftNodeStaysLeftAfterARestart(t *testing.T) {
 	}
 }
 
-// A machine is replaced: the old node leaves while the new one enrols under its name. Storing that the old one left
-// must not restore its key.
+// A machine is replaced: the old node leaves while the new one enrolls under its name. Recording the
+// departure must not restore the old key.
 func TestDepartureDoesNotRestoreAReplacedKey(t *testing.T) {
 	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))

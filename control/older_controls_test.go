@@ -11,7 +11,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// connectReleasedControl connects the follower c2, which reports no version, as the release does.
+// connectReleasedControl connects the follower c2, which like the old release reports no version.
 func connectReleasedControl(t *testing.T, c *Control) {
 	t.Helper()
 	err := c.store.Membership.PutServer(t.Context(), store.Server{
@@ -37,7 +37,8 @@ func TestApplyWarnsOfControlsThatShowSecrets(t *testing.T) {
 	}
 }
 
-// A control of the release that becomes the leader can neither apply nor roll back while the active revision has a newer option.
+// An older control node that becomes the leader can neither apply nor roll back while the active revision
+// uses a newer option.
 func TestNewerOptionsWaitForTheUpgradeOfAllControls(t *testing.T) {
 	withOption := func(port string) Document {
 		return Document{Data: []byte("server:\n  reverse_proxy: [{path: /, host: a, port: " + port + ", rewrite_redirects: false}]\n")}
@@ -51,7 +52,7 @@ func TestNewerOptionsWaitForTheUpgradeOfAllControls(t *testing.T) {
 	}
 	mustApply(t, c, document(1))
 
-	// A control that went back must not prevent changes.
+	// A downgraded control node must not block changes.
 	c = start(t, optionsFor(t.TempDir()))
 	join(t, c, &fleettest.Node{Name: "n1"})
 	mustApply(t, c, withOption("1"))

@@ -68,7 +68,7 @@ func TestWhatIsOutOfServiceReachesTheNodes(t *testing.T) {
 	}
 }
 
-// The backend is still drained when a later configuration has it again.
+// The backend is still drained when a later config adds it back.
 func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	apply(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: a, port: 1}]}")}, nil)

@@ -9,8 +9,8 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 )
 
-// TestMoveContinuesAfterACrash stops after the store was moved away. The identity must not remain: the control could
-// not join with it.
+// TestMoveContinuesAfterACrash simulates a crash after the store was moved away. The old identity must not
+// remain, because the control node could not join with it.
 func TestMoveContinuesAfterACrash(t *testing.T) {
 	o := optionsFor(t.TempDir())
 	o.Now = time.Now
@@ -26,7 +26,7 @@ func TestMoveContinuesAfterACrash(t *testing.T) {
 	if err := os.Rename(storeDir(o), filepath.Join(aside, "store")); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // the second call must not move the identity that was received meanwhile
+	for range 2 { // the second call must not move the newly received identity
 		if err := finishMove(o); err != nil {
 			t.Fatal(err)
 		}

@@ -22,7 +22,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// trustingNode is a node that trusts release keys while willing returns true. It refuses releases that they have not signed.
+// trustingNode is a node that trusts release keys while willing returns true. It rejects releases not signed
+// by them.
 type trustingNode struct {
 	*fleettest.Node
 	unwilling atomic.Bool
@@ -54,7 +55,8 @@ func (n *trustingNode) newest() *fleetv1.ReleaseKeys {
 	return n.received[len(n.received)-1]
 }
 
-// story returns the number of keys in each message, with a mark if the first key is another one than in the message before.
+// story returns the number of keys in each message, marked if the first key differs from the previous
+// message's.
 func (n *trustingNode) story() (out []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -77,7 +79,7 @@ func releaseSettled(c *Control) func() bool {
 	}
 }
 
-// stepByStep ends the loops of control. The returned function does their work for the release keys once.
+// stepByStep stops the control node's loops. The returned function runs one step of the release key rotation.
 func stepByStep(t *testing.T, c *Control) (step func()) {
 	t.Helper()
 	c.stopLoops()
@@ -143,7 +145,7 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 	if got := gossip.Load(); got == nil || !slices.EqualFunc(*got, keys, bytes.Equal) {
 		t.Errorf("control's gossip verifies vouchers with %v", got)
 	}
-	// A restart of n1 would find the new signature on its disk.
+	// If n1 restarted, it would find the new signature on disk.
 	testenv.Eventually(t, "n1 has the new signature", func() bool { _, err := bundle.VerifyRelease(keys, n1.Applied()); return err == nil })
 	checkRevision(t, c, 1, n1.Node)
 	n2.Connect(serving(c, registeredPeer(t, c, "n2")))
@@ -169,7 +171,7 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 	}
 }
 
-// A node of an older version holds the rotation, and is named.
+// An older node blocks the rotation and is reported by name.
 func TestReleaseKeyWaitsForOlderNodes(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1, old := newTrustingNode("n1"), &fleettest.Node{Name: "old"}
@@ -190,7 +192,7 @@ func TestReleaseKeyWaitsForOlderNodes(t *testing.T) {
 	testenv.Eventually(t, "n1 has dropped the new key", func() bool { return slices.Equal(n1.story(), []string{"k", "kk", "k"}) })
 }
 
-// Whatever a crash leaves in release.key while the log says something else, the next start completes the step.
+// If a crash leaves release.key inconsistent with the log, the next start completes the step.
 func TestReleaseKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 	old, next := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	for _, test := range []struct {
@@ -240,7 +242,7 @@ func TestReleaseKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 	}
 }
 
-// An apply that the old key has signed must be complete before the nodes drop that key.
+// An apply signed with the old key must complete before the nodes drop that key.
 func TestReleaseKeyRotationWaitsForAnApply(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	step := stepByStep(t, c)

@@ -64,7 +64,8 @@ func TestPlanAddsUpWhatNodesReport(t *testing.T) {
 	checkRevision(t, c, 1, nodes...)
 }
 
-// startPlan starts a plan, and returns when the node compares requests. The node goes on when the test calls finish.
+// startPlan starts a plan and returns once the node is comparing requests. The node resumes when the test
+// calls finish.
 func startPlan(t *testing.T, ctx context.Context, c *Control) (n *fleettest.Node, planned <-chan error, finish func()) {
 	t.Helper()
 	comparing, finished := make(chan struct{}), make(chan struct{})
@@ -95,7 +96,7 @@ func TestApplyEndsAPlan(t *testing.T) {
 		}
 		applied <- result
 	}()
-	if err := <-planned; !errors.Is(err, replication.ErrInterrupted) { // although the node is still comparing
+	if err := <-planned; !errors.Is(err, replication.ErrInterrupted) { // even though the node is still comparing
 		t.Errorf("the plan ended with %v", err)
 	}
 	finish()

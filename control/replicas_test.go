@@ -29,8 +29,8 @@ func (f *follower) Recv() (*replicav1.FromFollower, error) {
 	}
 }
 
-// connectFollower connects the follower c2 to c until the end of the test. It returns a function that sends messages as
-// c2.
+// connectFollower connects the follower c2 to c until the test ends. It returns a function that sends
+// messages as c2.
 func connectFollower(t *testing.T, c *Control) func(*replicav1.FromFollower) {
 	t.Helper()
 	ctx, end := context.WithCancel(t.Context())
@@ -56,7 +56,7 @@ func leftAt(name string) *replicav1.FromFollower {
 	return &replicav1.FromFollower{Message: &replicav1.FromFollower_Node{Node: &replicav1.NodeReport{Name: name, Left: true}}}
 }
 
-// logLines is a log that can be read while it is written.
+// logLines is a log that is safe for concurrent use.
 type logLines struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -88,7 +88,7 @@ func TestLeaderStoresDeparturesOfOtherControlsNodes(t *testing.T) {
 	}
 }
 
-// Without a majority of the controls, writes block. The previous leader must still notice that it does not lead.
+// Without a quorum, writes block. The former leader must still notice that it has lost leadership.
 func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
 	log, o := &logLines{}, optionsFor(t.TempDir())
 	o.Logger = slog.New(slog.NewTextHandler(log, nil))

@@ -67,7 +67,7 @@ func TestSealKeyRotationLeavesOneNewKey(t *testing.T) {
 	}
 }
 
-// Whatever a crash leaves in seal.key while the log says something else, the next start completes the step.
+// If a crash leaves seal.key inconsistent with the log, the next start completes the step.
 func TestSealKeyRotationContinuesAfterACrashInEachStep(t *testing.T) {
 	t.Parallel()
 	old, next := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)

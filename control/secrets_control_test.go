@@ -27,7 +27,8 @@ func tsigFile(fill byte) map[string][]byte {
 	return map[string][]byte{"tsig.key": []byte(tsigSecret(fill))}
 }
 
-// storedSecrets returns the content of the stored secrets, and for an unused one the last revision that may need it.
+// storedSecrets returns the contents of the stored secrets and, for each unused one, the last revision that
+// may need it.
 func storedSecrets(t *testing.T, c *Control) map[string]uint64 {
 	t.Helper()
 	out := map[string]uint64{}
@@ -79,7 +80,7 @@ func TestSecretOfControlsIsKeptAndHidden(t *testing.T) {
 		t.Errorf("the secret is shown: %s", shown.String())
 	}
 
-	// The document applies without the file.
+	// The config applies without the file.
 	if held := c.Revisions.StoredFiles([]string{"tsig.key"}); len(held) != 1 {
 		t.Errorf("held are %v", held)
 	}

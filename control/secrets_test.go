@@ -20,7 +20,7 @@ func TestSecretsAreHidden(t *testing.T) {
 	}})
 	files := func(token string) map[string][]byte { return map[string][]byte{"token": []byte(token)} }
 
-	// The same text in the document itself is readable, so that hiding it needs a revision.
+	// The same value is readable when inlined in the config, so hiding it requires a new revision.
 	mustApply(t, c, Document{Data: []byte(strings.Replace(withToken, "{file: token}", "first", 1))})
 	result := mustApply(t, c, Document{Data: []byte(withToken), Files: files("first\n")})
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "")
@@ -46,7 +46,7 @@ func TestSecretsAreHidden(t *testing.T) {
 		t.Errorf("the difference is %v, %v", diff, err)
 	}
 	mustApply(t, c, Document{Data: []byte(withToken), Files: files("second")})
-	if got := explained(); got[0] != "X-Upstream: (secret)" { // the node still serves the revision before
+	if got := explained(); got[0] != "X-Upstream: (secret)" { // the node still serves the previous revision
 		t.Errorf("explained by an older revision: %q", got)
 	}
 	served = 99

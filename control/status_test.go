@@ -134,7 +134,7 @@ server:
 	}
 }
 
-// TestCachedResourcesEqualTheDecodedBundle, because the next apply is compared with them, and status shows them.
+// The cached resources must be exact, because the next apply is diffed against them and status shows them.
 func TestCachedResourcesEqualTheDecodedBundle(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	mustApply(t, c, document(1, 2))
@@ -180,7 +180,7 @@ func TestCollectorReportsEveryState(t *testing.T) {
 	}
 }
 
-// metricsOf returns the values of a control's metrics, by name and labels.
+// metricsOf returns a control node's metric values, keyed by name and labels.
 func metricsOf(t *testing.T, c *Control) map[string]float64 {
 	t.Helper()
 	registry := prometheus.NewPedanticRegistry()

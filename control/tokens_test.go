@@ -47,7 +47,7 @@ func createToken(t *testing.T, c *Control, r access.TokenRequest) (string, store
 	return token, stored
 }
 
-// enrolWith enrols a node with a new key.
+// enrolWith enrolls a node with a new key.
 func enrolWith(t *testing.T, c *Control, token, name string) error {
 	t.Helper()
 	_, err := c.Nodes.Enroll(t.Context(), token, name, requestFor(t, newKey(t)))
@@ -133,7 +133,7 @@ func TestTokenExpires(t *testing.T) {
 	}
 }
 
-// With several controls, the clock that set the expiry may be behind the one that checks it.
+// With several control nodes, the clock that set the expiry may lag the one that checks it.
 func TestTokenOfAnotherClockExpiresLater(t *testing.T) {
 	clock := newClock()
 	o := optionsFor(t.TempDir())
@@ -270,7 +270,7 @@ func TestRevokedNodeIsDisconnectedAndNotListed(t *testing.T) {
 	errorIs(t, err, nodes.ErrNodeNotFound)
 }
 
-// A node that was killed prevents convergence for a day, unless it is revoked.
+// A killed node prevents convergence for a day unless it is revoked.
 func TestRevokingADisconnectedNodeLetsStatusConverge(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n, killed := &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "n2"}
@@ -291,7 +291,7 @@ func TestRevokingADisconnectedNodeLetsStatusConverge(t *testing.T) {
 	}
 }
 
-// Another control revoked the node: this one sees only the store.
+// Another control node revoked the node, so this one sees it only in the store.
 func TestNodeRevokedByAnotherControlIsDisconnected(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}

@@ -16,7 +16,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// checkAborted waits until all nodes have left the rollout of revision 2 because a later epoch has begun, and applies another revision.
+// checkAborted waits until a later epoch has moved all nodes off the rollout of revision 2, then applies
+// another revision.
 func checkAborted(t *testing.T, c *Control, nodes []*fleettest.Node) {
 	t.Helper()
 	testenv.Eventually(t, "the rollout is aborted", func() bool { return c.Waves.Status().GetState() == "aborted" })
@@ -92,7 +93,7 @@ func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	awaitReturn(t, c, append(others, first)...)
 }
 
-// interrupted is a control that stops and starts during a rollout in waves.
+// interrupted is a control node that restarts during a rollout in waves.
 type interrupted struct {
 	*Control
 	options Options
@@ -110,7 +111,8 @@ func startInterrupted(t *testing.T) *interrupted {
 	return i
 }
 
-// restart stops control after its loops, so that the rollout stays as it is, and starts it with the options.
+// restart stops the control node's loops first, so that the rollout is left unchanged, and restarts it with
+// o.
 func (i *interrupted) restart(t *testing.T, o Options, verdict evidence.Verdict) {
 	t.Helper()
 	stopAll(t, i.Control, i.nodes...)
@@ -155,7 +157,7 @@ func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name    string
-		crash   func(*testing.T, *Control, *storev1.Rollout) // the writes before it
+		crash   func(*testing.T, *Control, *storev1.Rollout) // the writes that precede the crash
 		verdict evidence.Verdict
 		state   string
 		number  uint64

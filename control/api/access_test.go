@@ -89,7 +89,7 @@ func TestContextIsIssuedForTheCallersKey(t *testing.T) {
 	}
 }
 
-// readToEnd reads a stream to its end and returns the error.
+// readToEnd drains a stream and returns the final error.
 func readToEnd(stream grpc.BidiStreamingClient[fleetv1.FromNode, fleetv1.ToNode]) error {
 	for {
 		if _, err := stream.Recv(); err != nil {
@@ -131,5 +131,5 @@ func TestRevokedNodeLosesItsStreamAndAccess(t *testing.T) {
 	if status := s.control.Status.Nodes(); len(status.GetNodes()) != 0 {
 		t.Errorf("status shows %v", status)
 	}
-	s.node(t, "n1") // the name can be used again
+	s.node(t, "n1") // the name can be reused
 }

@@ -35,7 +35,7 @@ func newPreshared(t *testing.T, kind preshared.Kind) preshared.Token {
 	return token
 }
 
-// TestStartingControlRespondsToItsPeersOnly checks what a control without a cluster shows to others.
+// TestStartingControlRespondsToItsPeersOnly checks what a control node exposes before it has a cluster.
 func TestStartingControlRespondsToItsPeersOnly(t *testing.T) {
 	token, state := newPreshared(t, preshared.Control), bootstrap.New(bootstrap.Options{})
 	s, err := NewStartingServer("c1", "instance", token, state.State)
@@ -69,7 +69,7 @@ func TestStartingControlRespondsToItsPeersOnly(t *testing.T) {
 	if _, err := newPreshared(t, preshared.Join).Verify(t.Context(), address, dialer.Dial); err == nil || errors.As(err, &refused) {
 		t.Errorf("a node must try again, and not give up: got %v", err)
 	}
-	// A node with an ordinary token would take the temporary certificate for that of another cluster.
+	// A node with an ordinary token would mistake the temporary certificate for another cluster's.
 	conn, err := tls.Dial("tcp", address, &tls.Config{ServerName: identity.ServerName, InsecureSkipVerify: true, NextProtos: []string{"h2"}})
 	if err == nil {
 		conn.Close()
@@ -79,7 +79,7 @@ func TestStartingControlRespondsToItsPeersOnly(t *testing.T) {
 
 func TestMemberProvesThatItKnowsAToken(t *testing.T) {
 	s := newSite(t)
-	// Every token can be proved. That of the file stands for a chosen one.
+	// The proof works with any token, so the token file stands in for a pre-shared token.
 	data, err := os.ReadFile(filepath.Join(s.dir, control.ControlTokenFile))
 	if err != nil {
 		t.Fatal(err)
@@ -122,7 +122,7 @@ func TestAnonymousConnectionsAreBounded(t *testing.T) {
 		defer conn.Close()
 	}
 	buffer := make([]byte, 1<<10)
-	for err == nil { // the server's first frames, and then the end
+	for err == nil { // read the server's first frames until the connection closes
 		_, err = first.Read(buffer)
 	}
 	if _, err := operatorv1.NewOperatorClient(s.operator(t)).GetStatus(deadline(t), &operatorv1.GetStatusRequest{}); err != nil {

@@ -16,7 +16,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// issue creates a context as the administrator. It returns a function that connects to a control with it.
+// issue creates a context as the administrator and returns a function that connects with it.
 func (s *site) issue(t *testing.T, name string, role identity.Role) func(*site) *grpc.ClientConn {
 	t.Helper()
 	request, err := identity.NewContextRequest()
@@ -133,8 +133,8 @@ func TestListContextsAndRevokeAnUnknownOne(t *testing.T) {
 	checkCode(t, err, codes.InvalidArgument, "may contain only")
 }
 
-// A control replaces the revoked context of its data directory: copies become invalid, and the operator is not locked
-// out.
+// A control node replaces the revoked context in its data directory, so copies become invalid but the
+// operator is not locked out.
 func TestControlReplacesItsRevokedAdminContext(t *testing.T) {
 	s := newSite(t)
 	before := dial(t, s.address, credentials.NewTLS(s.admin(t)))
@@ -169,7 +169,7 @@ func TestCallerRevokedDuringAnUploadChangesNothing(t *testing.T) {
 	if err := stream.Send(requests[0]); err != nil {
 		t.Fatal(err)
 	}
-	if err := listControls(t, s.issue(t, "x", identity.RoleViewer)(s)); err != nil { // by now the call has most likely begun
+	if err := listControls(t, s.issue(t, "x", identity.RoleViewer)(s)); err != nil { // by now the call has most likely started
 		t.Fatal(err)
 	}
 	revoke(t, s, "mallory")
@@ -188,7 +188,7 @@ func TestCallerRevokedDuringAnUploadChangesNothing(t *testing.T) {
 
 func TestListContextsNamesThoseOfAReplacedAuthority(t *testing.T) {
 	s := newSite(t)
-	s.issue(t, "alice", identity.RoleViewer) // within the second in which the rotation begins
+	s.issue(t, "alice", identity.RoleViewer) // in the same second as the start of the rotation
 	states := func() (ends, refused []string) {
 		m, err := operatorv1.NewAccessClient(s.operator(t)).ListContexts(deadline(t), &operatorv1.ListContextsRequest{})
 		if err != nil {

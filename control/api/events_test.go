@@ -75,14 +75,14 @@ func TestFollowingEventsEndsWithItsCaller(t *testing.T) {
 	}
 }
 
-// A reader that does not read blocks no other call, and receives the number of missed events.
+// A stalled reader blocks no other call and is told how many events it missed.
 func TestSlowReaderReceivesTheNumberOfMissedEvents(t *testing.T) {
 	s := newSite(t)
 	stream := watchEvents(t, deadline(t), s, &operatorv1.WatchEventsRequest{Follow: true})
 	if _, err := stream.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	const many = 20_000 // far more than fit into the receive window and the journal
+	const many = 20_000 // far more than fit in the receive window and the journal
 	for range many {
 		s.control.Journal.Add(journal.BackendDown, "x", strings.Repeat("x", 1<<10))
 	}

@@ -46,7 +46,7 @@ func TestCallerThatReadsNothingTimesOut(t *testing.T) {
 		if err := to.finish(); !errors.Is(err, errSlowCaller) {
 			t.Errorf("got %v", err)
 		}
-		end() // the end of the call does so
+		end() // as at the end of the call
 		<-to.done
 	})
 }
@@ -57,7 +57,7 @@ func TestCallerThatReadsSlowlyTimesOut(t *testing.T) {
 		defer end()
 		sent := 0
 		to := newEventSender(ctx, func(*operatorv1.ApplyEvent) error {
-			time.Sleep(readTimeout / 2) // in the bubble of synctest
+			time.Sleep(readTimeout / 2) // virtual time
 			sent++
 			return ctx.Err()
 		})
@@ -105,7 +105,7 @@ func TestApplyWhoseCallerReadsNothingDoesNotBlockAnother(t *testing.T) {
 	client := operatorv1.NewOperatorClient(s.operator(t))
 	var large strings.Builder
 	large.WriteString("server:\n  reverse_proxy:\n")
-	for i := range 3000 { // far more changes than fit into the receive window
+	for i := range 3000 { // far more changes than fit in the receive window
 		fmt.Fprintf(&large, "    - {path: /%s-%d, host: 127.0.0.1, port: 3000}\n", strings.Repeat("x", 100), i)
 	}
 	slow, err := client.Apply(deadline(t))

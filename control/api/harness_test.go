@@ -30,10 +30,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience bounds every call of a test.
+// patience is the timeout for every call.
 const patience = time.Minute
 
-// site is a control with its server on a loopback port.
+// site is a control node with its server on a loopback port.
 type site struct {
 	control *control.Control
 	server  *grpc.Server
@@ -49,7 +49,7 @@ func newSite(t *testing.T) *site {
 	return newSiteAt(t, time.Now)
 }
 
-// newSiteAt is newSite with a clock for control and its callers.
+// newSiteAt is like newSite but sets the clock of the control node and its callers.
 func newSiteAt(t *testing.T, now func() time.Time) *site {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -111,7 +111,7 @@ func (s *site) admin(t *testing.T) *tls.Config {
 	return config
 }
 
-// as connects with the given certificates; none: as an anonymous caller.
+// as connects with the given certificates, or anonymously if there are none.
 func (s *site) as(t *testing.T, certificates ...tls.Certificate) *grpc.ClientConn {
 	t.Helper()
 	config := s.admin(t)
@@ -149,14 +149,14 @@ func (s *site) user(t *testing.T, role identity.Role) *grpc.ClientConn {
 	return dial(t, s.address, credentials.NewTLS(config))
 }
 
-// node enrols a node over the wire and connects as that node.
+// node enrolls a node over gRPC and connects as that node.
 func (s *site) node(t *testing.T, name string) *grpc.ClientConn {
 	t.Helper()
 	conn, _, _ := s.enrolled(t, name)
 	return conn
 }
 
-// enrolled is node that also returns the key and the certificate request.
+// enrolled is like node but also returns the key and the certificate request.
 func (s *site) enrolled(t *testing.T, name string) (conn *grpc.ClientConn, key *ecdsa.PrivateKey, request []byte) {
 	t.Helper()
 	token, err := os.ReadFile(filepath.Join(s.dir, control.JoinTokenFile))

@@ -23,8 +23,8 @@ func TestRefusedJoinReturnsTheReason(t *testing.T) {
 	other := newMember(t, "c9", nil)
 	newMember(t, "c2", c1)
 	for text, try := range map[string]struct{ name, token string }{
-		"a join token enrolls only nodes":    {"c4", c1.token(t, control.JoinTokenFile)},
-		"belongs to another cluster":        {"c4", other.token(t, control.ControlTokenFile)},
+		"a join token enrolls only nodes":          {"c4", c1.token(t, control.JoinTokenFile)},
+		"belongs to another cluster":               {"c4", other.token(t, control.ControlTokenFile)},
 		"a control node with that name is running": {"c2", ""},
 	} {
 		if _, err := startMember(t, try.name, c1, try.token); err == nil || !strings.Contains(err.Error(), text) {
@@ -94,7 +94,7 @@ func TestRemovedControlFailsToStart(t *testing.T) {
 	})
 	testenv.Eventually(t, "its start ends with that", func() bool {
 		again, err := startMemberIn(t, c3.dir, "c3", nil, "")
-		if err == nil { // it did not reach the other controls in time
+		if err == nil { // it did not reach the other control nodes in time
 			again.stop()
 		}
 		return errors.Is(err, replication.ErrRemoved) && strings.Contains(err.Error(), "--join")
@@ -124,7 +124,7 @@ func TestTwoControlsJoinConcurrently(t *testing.T) {
 func TestCertificateOfARemovedControlIsRefused(t *testing.T) {
 	t.Parallel()
 	c1, c2, c3 := newCluster(t)
-	config, err := c3.control.PeerTLS() // as its copy of the authority's key can always make it
+	config, err := c3.control.PeerTLS() // its copy of the CA key can always issue this certificate
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +149,7 @@ func TestCertificateOfARemovedControlIsRefused(t *testing.T) {
 		return err == nil && slices.Contains(m.GetTokens(), identity.TokenID(token))
 	})
 	checkCode(t, read(), codes.FailedPrecondition, "was removed from the cluster")
-	// Operators and machines may use copies of what was in its data directory.
+	// Operators and machines may use copies of the credentials in its data directory.
 	if err := listControls(t, copied); err != nil {
 		t.Errorf("with a copy of its admin context: %v", err)
 	}

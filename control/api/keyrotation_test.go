@@ -76,7 +76,7 @@ func TestFollowersForwardCallsAfterTheOldAuthorityIsRemoved(t *testing.T) {
 	}
 	testenv.Eventually(t, "c2 trusts the new authority", forwards(c2))
 	testenv.Eventually(t, "c3 trusts the new authority", forwards(c3))
-	// The response comes over a connection with the old certificate.
+	// The response arrives over a connection with the old certificate.
 	finished, err := operatorv1.NewAccessClient(through[c2]).FinishRotation(deadline(t), &operatorv1.FinishRotationRequest{})
 	if err != nil || finished.GetAuthority().GetOldSha256() != "" {
 		t.Fatalf("%v, %v", finished, err)
@@ -88,7 +88,7 @@ func TestFollowersForwardCallsAfterTheOldAuthorityIsRemoved(t *testing.T) {
 func TestConnectionWithTheCertificateOfARemovedAuthorityIsClosed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	old := s.operator(t) // as an older control would keep it
+	old := s.operator(t) // as an older control node would keep it
 	access := operatorv1.NewAccessClient(old)
 	if _, err := access.RotateAuthority(deadline(t), &operatorv1.RotateAuthorityRequest{}); err != nil {
 		t.Fatal(err)

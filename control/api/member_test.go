@@ -23,7 +23,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// member is a control that is one of several.
+// member is a control node in a replicated cluster.
 type member struct {
 	*site
 	name  string
@@ -31,14 +31,14 @@ type member struct {
 	raft  net.Listener
 	stop  func()
 
-	// Makes the next attempt to listen for other logs fail.
+	// unopened makes the next attempt to listen for raft peers fail.
 	unopened atomic.Bool
 
 	mu      sync.Mutex
-	dialled []net.Conn // to the logs of other controls
+	dialled []net.Conn // connections to raft peers
 }
 
-// newMember starts a control that joins another one, or begins a cluster if joins is nil.
+// newMember starts a control node that joins another, or creates a cluster if joins is nil.
 func newMember(t *testing.T, name string, joins *member, adjust ...func(*control.Options)) *member {
 	t.Helper()
 	m, err := startMemberIn(t, t.TempDir(), name, joins, "", adjust...)
@@ -48,7 +48,7 @@ func newMember(t *testing.T, name string, joins *member, adjust ...func(*control
 	return m
 }
 
-// startMember is newMember with a given token; empty: a valid one.
+// startMember is like newMember but uses the given token, or a valid one if token is empty.
 func startMember(t *testing.T, name string, joins *member, token string) (_ *member, err error) {
 	t.Helper()
 	return startMemberIn(t, t.TempDir(), name, joins, token)
@@ -153,7 +153,7 @@ func (m *member) operators(t *testing.T) operatorv1.OperatorClient {
 	return operatorv1.NewOperatorClient(m.site.operator(t))
 }
 
-// newCluster starts three controls, of which the first leads.
+// newCluster starts three control nodes. The first is the leader.
 func newCluster(t *testing.T, adjust ...func(*control.Options)) (c1, c2, c3 *member) {
 	t.Helper()
 	c1 = newMember(t, "c1", nil, adjust...)

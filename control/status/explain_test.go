@@ -45,7 +45,7 @@ func TestExplainEncodesTheRequest(t *testing.T) {
 	}
 }
 
-// Every command holds exactly one request, no longer than nodes accept.
+// Every command holds exactly one request, within the nodes' size limit.
 func FuzzExplainCommand(f *testing.F) {
 	f.Add("GET", "http://a/x?y#z", "Host: b")
 	f.Add("G\r\nET", "://", ":")

@@ -247,7 +247,7 @@ func FuzzCommand(f *testing.F) {
 	data := written(f, s)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		testSeal.decodeCommand(raw)
-		// The fuzzer cannot produce valid encryption, so it starts below that.
+		// The fuzzer cannot produce valid ciphertext, so fuzz the plaintext.
 		c, err := parseCommand(raw, CommandVersion)
 		if err != nil {
 			return

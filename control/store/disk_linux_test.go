@@ -81,7 +81,7 @@ func TestStoreRecoversFromAFullDisk(t *testing.T) {
 	}
 }
 
-// TestErrorNamesTheUnwritableDirectory drops root's permission to write anywhere for this thread, which ends with the
+// TestErrorNamesTheUnwritableDirectory drops root's write privilege on this thread, which exits with the
 // test.
 func TestErrorNamesTheUnwritableDirectory(t *testing.T) {
 	dir := t.TempDir()
@@ -92,7 +92,7 @@ func TestErrorNamesTheUnwritableDirectory(t *testing.T) {
 	}
 	failed := make(chan error)
 	go func() {
-		runtime.LockOSThread() // not unlocked, so that the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so that the thread exits with the goroutine
 		if os.Getuid() == 0 {
 			if err := syscall.Setfsuid(65534); err != nil {
 				failed <- err

@@ -97,7 +97,7 @@ func TestKilledProcessLosesNoCommit(t *testing.T) {
 		if err := cmd.Process.Kill(); err != nil { // SIGKILL
 			t.Fatal(err)
 		}
-		for lines.Scan() { // the output before it was killed
+		for lines.Scan() { // output written before the kill
 			fmt.Sscan(lines.Text(), &committed)
 		}
 		cmd.Wait()

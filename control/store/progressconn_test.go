@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// sendSlowly sends a message of 1 MiB with raft's deadline to a peer that reads 64 KiB at a time with these pauses, and
+// sendSlowly sends a 1 MiB message with raft's deadline to a peer that pauses between 64 KiB reads, then
 // reads the response.
 func sendSlowly(t *testing.T, pause time.Duration) (err error) {
 	testenv.Bubble(t, func(t *testing.T) {

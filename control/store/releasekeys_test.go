@@ -29,7 +29,7 @@ func TestReleaseKeysReplaceOnlyTheExpectedOnes(t *testing.T) {
 	}
 }
 
-// A restored backup must not bring back a key that was replaced because it was stolen.
+// A restore must not bring back a stolen key that has since been rotated.
 func TestBackupHasNoReleaseKeys(t *testing.T) {
 	s := openIn(t, t.TempDir())
 	mustCommit(t, s, map[string]string{"a": "one"}, "one")

@@ -42,7 +42,7 @@ func TestJoinedStoreHasTheWholeState(t *testing.T) {
 	})
 }
 
-// The history is longer than the log, so a new replica and one that was away receive a snapshot.
+// The history is longer than the log, so both a new replica and one that was offline receive a snapshot.
 func TestJoinAndReturnBySnapshot(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
@@ -337,7 +337,7 @@ func TestForceSingleRecoversFromALostMajority(t *testing.T) {
 			t.Errorf("active is %+v", active.Release)
 		}
 		mustCommit(t, s, map[string]string{"a": "two"}, "two")
-		// The remaining controls join again with empty disks.
+		// The remaining control nodes rejoin with empty disks.
 		delete(c.dirs, "c1")
 		if fresh := c.join("c1"); fresh.Active().Number != 2 {
 			t.Errorf("c1 is at %+v", fresh.Active())
@@ -380,7 +380,7 @@ func (d *slowDisk) SetUint64([]byte, uint64) error {
 func (d *slowDisk) GetUint64([]byte) (uint64, error) { return 0, errors.New("not found") }
 func (d *slowDisk) Close() error                     { return nil }
 
-// writeSlowly writes repeatedly to a disk with this delay and returns what was reported about it.
+// writeSlowly writes repeatedly to a disk with the given latency and returns the resulting reports.
 func writeSlowly(t *testing.T, takes time.Duration) (reported []error) {
 	testenv.Bubble(t, func(t *testing.T) {
 		s := newStorage(&slowDisk{takes: takes}, Options{OnDiskHang: func(err error) { reported = append(reported, err) }, DiskHangTimeout: 10 * time.Second})

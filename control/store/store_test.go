@@ -32,13 +32,13 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/raft.(*deferError).Error"))
 }
 
-// children are the functions that the test binary can run as a separate process, which can be killed.
+// children are the functions that the test binary can run in a killable child process.
 var children = map[string]func(dir string){
 	"commits forever": commitsForever,
 	"full disk":       fullDisk,
 }
 
-// child starts the test binary again. lines returns its output.
+// child re-executes the test binary. lines returns its output.
 func child(t *testing.T, name, dir string) (*exec.Cmd, *bufio.Scanner) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])

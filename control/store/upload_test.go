@@ -18,7 +18,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// largeBody returns the content of a route that needs an upload. It contains text.
+// largeBody returns a route body that contains text and is large enough to need an upload.
 func largeBody(text string) string {
 	return strings.Repeat("0123456789abcdef", minUploadBytes/16) + text
 }
@@ -35,7 +35,7 @@ func uploadOf(t interface{ Fatal(...any) }, s *state, b *bundle.Bundle, document
 	return parts, &storev1.Command{Version: uploadVersion, Action: &storev1.Command_CommitUpload{CommitUpload: commit}}
 }
 
-// reread returns the state that a snapshot of s restores.
+// reread returns the state restored from a snapshot of s.
 func reread(t interface{ Fatal(...any) }, s *state) *state {
 	out, err := readSnapshot(bytes.NewReader(written(t, s)), nil)
 	if err != nil {
@@ -54,7 +54,7 @@ func TestUploadHasTheResultOfOneCommand(t *testing.T) {
 			b := routes(t, rapid.MapOf(rapid.StringMatching(`[a-c]{0,2}`), rapid.StringMatching(`[x-z]{0,9}`)).Draw(t, "bundle"))
 			document := fmt.Sprint("document ", i)
 			parts, last := uploadOf(t, uploaded, b, document)
-			encoded := parts[0].GetUploadPart() // there is only one, of less than partBytes
+			encoded := parts[0].GetUploadPart() // the only part, smaller than partBytes
 			for from := 0; from < len(encoded.GetData()); {
 				to := rapid.IntRange(from+1, len(encoded.GetData())).Draw(t, "end")
 				again := rapid.IntRange(0, from).Draw(t, "start")
@@ -248,7 +248,8 @@ func TestControlJoinsDuringAnUpload(t *testing.T) {
 	})
 }
 
-// TestUploadsWaitForTheLastUpgrade also checks that the cluster version does not fall after the first upload.
+// TestUploadsWaitForTheLastUpgrade also checks that the cluster version never decreases after the first
+// upload.
 func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {

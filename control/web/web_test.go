@@ -110,7 +110,7 @@ func checkContains(t *testing.T, page string, texts ...string) {
 	}
 }
 
-// awaitText waits until the page contains a text.
+// awaitText waits until the page contains text.
 func awaitText(t *testing.T, c *control.Control, text string) string {
 	t.Helper()
 	changed, stop := c.Status.Watch()
@@ -179,7 +179,7 @@ func TestPageEscapesTextFromNodes(t *testing.T) {
 		{Route: "/", Address: "127.0.0.1:1", State: fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, Reason: evil},
 	}}))
 	awaitText(t, c, "alert(1)")
-	_, page := get(t, c, "GET", "/") // the first page may have been made while the status arrived
+	_, page := get(t, c, "GET", "/") // the first page may have been rendered while the status was arriving
 	if strings.Contains(page, "<script") || strings.Count(page, "&lt;script&gt;") < 2 {
 		t.Errorf("the page holds a script:\n%s", page)
 	}

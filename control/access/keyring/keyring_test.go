@@ -115,8 +115,8 @@ func TestInvalidRings(t *testing.T) {
 	}
 }
 
-// TestConnectedMembersAlwaysShareAKey runs rotations among members that follow in any order, disconnect, and
-// return. Two connected members can always decrypt each other's messages.
+// TestConnectedMembersAlwaysShareAKey runs rotations among members that advance in any order, disconnect and
+// reconnect. Any two connected members must be able to decrypt each other's messages.
 func TestConnectedMembersAlwaysShareAKey(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ring := Ring{Keys: [][]byte{key(0)}}

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Let's Encrypt allows five failed validations per name and hour.
+// Let's Encrypt allows five failed validations per name per hour.
 func TestRetriesStayInsideTheRateLimit(t *testing.T) {
 	for n := range 200 {
 		var attempts []time.Duration

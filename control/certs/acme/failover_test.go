@@ -63,7 +63,7 @@ func TestWhenTheFallbackIsUsed(t *testing.T) {
 				}
 				primary.setIntercept(nil)
 				advance(7 * time.Hour)
-				fallback.wantCalls(t, "ari", 2) // its certificate stays, and ARI goes to the issuer
+				fallback.wantCalls(t, "ari", 2) // its certificate is kept, and ARI requests go to the issuer
 				f.wantIssuer(shop, fallback)
 			})
 		})

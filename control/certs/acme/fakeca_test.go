@@ -27,7 +27,7 @@ import (
 type fakeCA struct {
 	CA
 	lifetime time.Duration
-	// validate decides a challenge three seconds after the request. Nil accepts all.
+	// validate decides a challenge three seconds after the request. If nil, all challenges pass.
 	validate func(name string) bool
 
 	mu sync.Mutex // guards the fields below
@@ -39,7 +39,7 @@ type fakeCA struct {
 
 type fakeOrder struct {
 	request rfc8555.Order
-	status  string // of its authorization
+	status  string // authorization status
 	chain   []byte
 }
 

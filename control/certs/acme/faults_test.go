@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// respond builds a response. header holds names and values in turn.
+// respond builds a response. header holds alternating names and values.
 func respond(r *http.Request, status int, kind string, body io.Reader, header ...string) *http.Response {
 	response := &http.Response{StatusCode: status, Header: http.Header{"Content-Type": {kind}}, Body: io.NopCloser(body), Request: r}
 	for i := 0; i < len(header); i += 2 {

@@ -12,7 +12,7 @@ import (
 
 var defaultWaves = Policy{Sizes: []Size{{Number: 1}, {10, true}, {50, true}, {100, true}}, MaxWait: 10 * time.Minute}
 
-// members returns n serving nodes, of which the first ones have the new revision.
+// members returns n serving nodes, the first of which run the new revision.
 func members(n, new int) []Member {
 	out := make([]Member, n)
 	for i := range out {
@@ -89,7 +89,7 @@ func TestWavesDecide(t *testing.T) {
 	}
 }
 
-// TestWavesNeverWidenAfterAFailure draws moments at random and checks the main guarantees.
+// TestWavesNeverWidenAfterAFailure checks the main guarantees on random states.
 func TestWavesNeverWidenAfterAFailure(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := Snapshot{

@@ -12,7 +12,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// sendCommand sends a command in a goroutine. wait returns its result.
+// sendCommand sends a command in the background. wait returns its result.
 func sendCommand(ctx context.Context, f *Fleet, name, head string) (wait func() (*fleetv1.NodeResult, error)) {
 	type result struct {
 		a   *fleetv1.NodeResult

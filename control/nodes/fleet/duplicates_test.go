@@ -10,7 +10,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// connectCopy returns how the stream of a process ends that knows that its identity was copied.
+// connectCopy connects a process that knows its identity was copied, and returns the stream's error.
 func connectCopy(f *Fleet) error {
 	c := fleettest.Open(f.server("a"))
 	c.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{Name: "a", BootId: "another", Copied: true}}})
@@ -20,7 +20,7 @@ func connectCopy(f *Fleet) error {
 	return c.Wait()
 }
 
-// Without this, a copy would become the node as soon as the node restarts.
+// Otherwise a copy would take over the identity as soon as the node restarts.
 func TestCopyDoesNotReplaceARestartingNode(t *testing.T) {
 	vacant := false
 	withFleet(t, Options{Replaceable: func(string) bool { return vacant }}, func(t *testing.T, f *Fleet) {

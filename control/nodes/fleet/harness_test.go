@@ -61,7 +61,7 @@ func connect(f *Fleet, nodes ...*fleettest.Node) {
 	synctest.Wait()
 }
 
-// open connects a node that the test controls itself, and receives its Welcome.
+// open connects a manually driven node and receives its Welcome.
 func open(t *testing.T, f *Fleet, name string, applied *fleetv1.Release) *fleettest.Conn {
 	t.Helper()
 	c := fleettest.Open(f.server(name))
@@ -94,7 +94,7 @@ func receiveOffer(t *testing.T, c *fleettest.Conn) (*fleetv1.Offer, bundle.Delta
 	}
 }
 
-// expectNoMessage fails the test if control sends a message now.
+// expectNoMessage fails the test if the control node sends a message now.
 func expectNoMessage(t *testing.T, c *fleettest.Conn) {
 	t.Helper()
 	synctest.Wait()

@@ -12,7 +12,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// entriesOf builds what a store has. removed is the number of the last removal, and removals their number. Each entry is "key=value@change".
+// entriesOf builds a store's entries. removed is the change number of the last removal, and removals is the
+// removal count. Each entry is "key=value@change".
 func entriesOf(epoch, removed, removals uint64, all ...string) Issued {
 	out := Issued{Epoch: epoch, Removed: removed, Removals: removals}
 	for _, text := range all {
@@ -45,7 +46,7 @@ func helloWith(name string, issued *fleetv1.IssuedVersion) *fleetv1.FromNode {
 	return m
 }
 
-// openWith connects a node that has a version, and receives its Welcome.
+// openWith connects a node with the given issued version and receives its Welcome.
 func openWith(f *Fleet, name string, issued *fleetv1.IssuedVersion) *fleettest.Conn {
 	c := fleettest.Open(f.server(name))
 	c.Send(helloWith(name, issued))
@@ -97,7 +98,7 @@ func TestOnlyChangesAreSent(t *testing.T) {
 			c.Wait()
 		}
 
-		// This control knows what was removed since its start.
+		// This control node tracks removals since its startup.
 		c := openWith(f, "n", &fleetv1.IssuedVersion{Epoch: 7, Number: 4})
 		defer c.Break()
 		f.SetIssued(entriesOf(7, 3, 1, "certificate/a=one@2", "certificate/b=one@4"))
@@ -113,7 +114,8 @@ func TestOnlyChangesAreSent(t *testing.T) {
 	})
 }
 
-// Another control has sent its nodes an entry that this one never had, because it applied several changes at once.
+// Another control node has sent its nodes an entry that this one never saw, because it applied several
+// changes at once.
 func TestRemovalOfAnUnseenEntryIsNotMissed(t *testing.T) {
 	withFleet(t, Options{}, func(t *testing.T, f *Fleet) {
 		f.SetIssued(entriesOf(1, 0, 0, "certificate/a=one@1"))
@@ -209,7 +211,7 @@ func TestProgressNamesNodesWithoutAChange(t *testing.T) {
 	})
 }
 
-// manyCertificates returns as many certificates as a large cluster may have, with their keys and chains.
+// manyCertificates returns a large cluster's worth of certificates, with keys and chains.
 func manyCertificates(count int) Issued {
 	out := Issued{Epoch: 1}
 	for i := range count {
@@ -248,8 +250,8 @@ func TestUpdatesAreSharedAndSentInParts(t *testing.T) {
 	})
 }
 
-// BenchmarkReconnectOf1000Nodes connects nodes that have no certificate yet, or all but one of 2,000. It does not include the cost of
-// network streams.
+// BenchmarkReconnectOf1000Nodes connects nodes that have either none or all but one of 2,000 certificates. It
+// excludes network costs.
 func BenchmarkReconnectOf1000Nodes(b *testing.B) {
 	const nodes, certificates = 1000, 2000
 	for name, has := range map[string]uint64{"new": 0, "returning": certificates - 1} {

@@ -25,7 +25,7 @@ type link struct {
 	down chan *replicav1.FromLeader
 	ctx  context.Context
 	cut  context.CancelCauseFunc
-	done chan struct{} // both sides have returned
+	done chan struct{} // closed when both sides have returned
 }
 
 // end is one side of a link: it sends Out and receives In.
@@ -222,7 +222,7 @@ func TestNodesOfALostFollowerAreAway(t *testing.T) {
 
 func TestNodeThatMovesIsListedOnce(t *testing.T) {
 	withFollower(t, func(t *testing.T, leader, follower *Fleet, _ *link) {
-		first, second := &fleettest.Node{Name: "a"}, &fleettest.Node{Name: "a"} // of the same process: the boot id is equal
+		first, second := &fleettest.Node{Name: "a"}, &fleettest.Node{Name: "a"} // same process, same boot ID
 		connectTo(leader, first)
 		defer first.Close()
 		settle()
@@ -263,7 +263,8 @@ func TestCopiedIdentityIsRejectedAtAnotherControl(t *testing.T) {
 	})
 }
 
-// After a power failure, the node's old connection to the other control stays open until keepalive detects it.
+// After a power failure, the node's old connection to the other control node stays open until keepalive
+// detects it.
 func TestReturningNodeReplacesItsSilentStreamAtAnotherControl(t *testing.T) {
 	for name, tt := range map[string]struct{ from, to int }{"follower to leader": {1, 0}, "leader to follower": {0, 1}, "follower to follower": {1, 2}} {
 		t.Run(name, func(t *testing.T) {
@@ -389,7 +390,7 @@ func TestFollowerGetsTheReasonForItsDisconnection(t *testing.T) {
 }
 
 func TestReportAboutANodeFitsIntoOneMessage(t *testing.T) {
-	const most = 4 << 20 // the receive limit of a control
+	const most = 4 << 20 // the control node's receive limit
 	withFollower(t, func(t *testing.T, leader, follower *Fleet, l *link) {
 		long := make([]byte, 3<<20)
 		huge := &fleetv1.Release{Epoch: 1, Revision: 1, Digest: long, Signature: long}
@@ -415,7 +416,7 @@ func TestReportAboutANodeFitsIntoOneMessage(t *testing.T) {
 	})
 }
 
-// Otherwise the leader would take every control that connects for one of the release.
+// Otherwise the leader would assume that every connecting control node runs the old release.
 func TestFirstMessageOfAFollowerHasItsVersion(t *testing.T) {
 	withFleet(t, Options{}, func(t *testing.T, leader *Fleet) {
 		l := &link{up: make(chan *replicav1.FromFollower, 1), down: make(chan *replicav1.FromLeader)}

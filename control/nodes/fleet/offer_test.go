@@ -12,7 +12,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// drawBundle draws a small set of names with bodies of very different sizes, so that deltas have all shapes.
+// drawBundle draws a small set of names with widely varying body sizes, to cover all kinds of deltas.
 func drawBundle(t *rapid.T, label string) *bundle.Bundle {
 	sizes := rapid.SampledFrom([]int{0, 1, 1000, partBytes / 3, partBytes - 1, partBytes, partBytes + 1, 3 * partBytes})
 	names := rapid.SliceOfNDistinct(rapid.StringMatching(`/[a-z]{1,3}`), 0, 12, rapid.ID).Draw(t, label)

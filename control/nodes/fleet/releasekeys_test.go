@@ -11,7 +11,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// A node of the release learns a new release key only with a new certificate. The hash of no authority makes it renew at once.
+// An older node learns a new release key only with a new certificate. A hash that matches no CA forces it to
+// renew immediately.
 func TestOlderNodeThatMissedTheReleaseKeyRenews(t *testing.T) {
 	digest := newTarget(t, 1, map[string]string{"a": "1"}).Bundle.Digest()
 	replaced := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, ed25519.SeedSize))

@@ -40,8 +40,8 @@ func TestNewStreamOfANodeReplacesTheOldOne(t *testing.T) {
 	})
 }
 
-// Two processes with one identity would replace each other's stream for ever. A restarted process replaces its
-// predecessor as soon as that has been silent for a while.
+// Two processes with one identity would keep replacing each other's stream. A restarted process replaces its
+// predecessor once the latter has been silent for a while.
 func TestSecondProcessWithTheSameIdentityIsRejected(t *testing.T) {
 	withFleet(t, Options{}, func(t *testing.T, f *Fleet) {
 		first := open(t, f, "a", nil)
@@ -153,7 +153,7 @@ func TestRedirectSendsNodesToOtherControls(t *testing.T) {
 		if err := late.Wait(); !errors.Is(err, ErrClosed) {
 			t.Errorf("a stream that came later ended with %v", err)
 		}
-		<-left // although one node reads nothing
+		<-left // even though one node is not reading
 		f.Close()
 		if err := deaf.Wait(); !errors.Is(err, ErrClosed) {
 			t.Errorf("the stream of who takes nothing ended with %v", err)
@@ -183,7 +183,7 @@ func TestStreamBeginsWithHello(t *testing.T) {
 	})
 }
 
-// A node that reads nothing delays no other node, and uses up resources only until SendTimeout.
+// A stalled node delays no other node and holds resources only until SendTimeout.
 func TestBlockedStreamDoesNotDelayOtherNodes(t *testing.T) {
 	withFleet(t, Options{MaxFullSends: 2, SendTimeout: time.Minute}, func(t *testing.T, f *Fleet) {
 		target := newTarget(t, 1, map[string]string{"/": strings.Repeat("x", 3*partBytes)})
@@ -196,9 +196,9 @@ func TestBlockedStreamDoesNotDelayOtherNodes(t *testing.T) {
 		f.Propose(target)
 		synctest.Wait()
 		if state, _ := f.Progress("good", target); state == rollout.Prepared {
-			t.Log("the good node was first") // either order is right
+			t.Log("the good node was first") // either order is valid
 		}
-		// Methods that only read never block.
+		// Read-only methods never block.
 		if len(f.Nodes()) != 3 || len(f.Verdicts()) != 0 {
 			t.Error("a read is blocked")
 		}

@@ -132,18 +132,18 @@ func TestWatchersAreSignalledOnlyOnChanges(t *testing.T) {
 	})
 }
 
-// Each field of Status has to be bounded, so that a node cannot fill control's memory.
+// Every Status field must be bounded, so that a node cannot exhaust the control node's memory.
 func TestEachFieldOfAStatusIsBounded(t *testing.T) {
 	fields := (&fleetv1.Status{}).ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		field, m := fields.Get(i), &fleetv1.Status{}
-		value := protoreflect.ValueOfString(strings.Repeat("\u009b", 1<<20)) // escaped, it is longer
+		value := protoreflect.ValueOfString(strings.Repeat("\u009b", 1<<20)) // grows when escaped
 		switch field.Kind() {
 		case protoreflect.BytesKind:
 			value = protoreflect.ValueOfBytes(make([]byte, 1<<20))
 		case protoreflect.StringKind:
 		default:
-			continue // numbers are small, and messages have bounds of their own
+			continue // numbers are small, and messages have their own limits
 		}
 		if field.IsList() {
 			list := m.ProtoReflect().Mutable(field).List()

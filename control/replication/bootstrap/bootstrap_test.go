@@ -168,7 +168,7 @@ func (w *world) isVoter(m *machine) bool {
 	return ok && disk == m.disk
 }
 
-// hasMajority reports whether m reaches most voters of its cluster, itself included.
+// hasMajority reports whether m can reach a majority of its cluster's voters, including itself.
 func (w *world) hasMajority(m *machine) bool {
 	n := 0
 	for _, other := range w.controls {

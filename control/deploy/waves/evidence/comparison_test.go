@@ -11,15 +11,16 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// noisy has a disturbance of each kind every minute, which is more than most clusters have.
+// noisy has one disturbance of each kind per minute, more than most clusters see.
 var noisy = noise{volume: 0.3, hardware: 0.2, outages: 1, slowdowns: 1, busyNodes: 1, errorBursts: 1, scanners: 1}
 
 var breakages = map[string]breakage{
 	"errors": {errors: 1}, "not found": {notFound: 1}, "three times slower": {slower: 3}, "no route": {lost: true}, "a tenth fails": {errors: 0.1},
 }
 
-// TestSimulatedRollouts simulates rollouts to 20 nodes, and to the few of a small cluster, with 10 routes, of which the revision breaks one or none. EVIDENCE_RUNS, by default 4, is the
-// number of rollouts for each kind of revision; `make evidence` has thousands.
+// TestSimulatedRollouts simulates rollouts to 20 nodes and to a small cluster. The revision breaks at most
+// one of 10 routes. EVIDENCE_RUNS (default 4) is the number of rollouts per kind of revision; `make evidence`
+// runs thousands.
 func TestSimulatedRollouts(t *testing.T) {
 	testenv.SkipIfRace(t, "it slows the simulation down, which has no goroutines")
 	runs := 4
@@ -68,7 +69,8 @@ func TestSimulatedRollouts(t *testing.T) {
 	}
 }
 
-// TestADisturbanceInASmallClusterIsNotTheRevision has simulated rollouts in which one client or one busy node looks like a broken route.
+// TestADisturbanceInASmallClusterIsNotTheRevision simulates rollouts in which one client or one busy node
+// resembles a broken route.
 func TestADisturbanceInASmallClusterIsNotTheRevision(t *testing.T) {
 	for nodes, seeds := range map[int][]uint64{2: {52, 127, 249, 354, 573}, 3: {423, 513, 682, 945}, 4: {28, 97, 395, 404}} {
 		for _, seed := range seeds {
@@ -79,7 +81,8 @@ func TestADisturbanceInASmallClusterIsNotTheRevision(t *testing.T) {
 	}
 }
 
-// TestAThirdOfARoutesRequestsFailsInASmallCluster has partial failures, which a comparison of shares alone does not distinguish from a client's errors.
+// TestAThirdOfARoutesRequestsFailsInASmallCluster simulates partial failures, which error rates alone cannot
+// distinguish from one client's errors.
 func TestAThirdOfARoutesRequestsFailsInASmallCluster(t *testing.T) {
 	const runs = 20
 	found := 0
@@ -97,7 +100,8 @@ func TestAThirdOfARoutesRequestsFailsInASmallCluster(t *testing.T) {
 	}
 }
 
-// TestASlowerRouteIsFoundAfterABusyPast has the traffic of `make rollouts`: each node gets 3 requests per second for the route.
+// TestASlowerRouteIsFoundAfterABusyPast uses the traffic of `make rollouts`: 3 requests per second per node
+// on the route.
 func TestASlowerRouteIsFoundAfterABusyPast(t *testing.T) {
 	const runs = 40
 	var seconds []int
@@ -133,7 +137,7 @@ func TestVerdicts(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		nodes   int
-		rate    float64 // requests per second and node
+		rate    float64 // requests per second per node
 		prepare func(*world)
 		verdict Verdict
 		route   string

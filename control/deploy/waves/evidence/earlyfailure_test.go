@@ -2,7 +2,8 @@ package evidence
 
 import "testing"
 
-// TestARouteThatFailsOutrightIsFoundWithinSeconds has noisy clusters of each size, in which the route gets 8 to 25 requests per second and node.
+// TestARouteThatFailsOutrightIsFoundWithinSeconds simulates noisy clusters of each size, with 8 to 25
+// requests per second per node on the route.
 func TestARouteThatFailsOutrightIsFoundWithinSeconds(t *testing.T) {
 	for name, b := range map[string]breakage{"errors": {errors: 1}, "not found": {notFound: 1}} {
 		for _, nodes := range []int{2, 3, 4, 20} {
@@ -15,7 +16,7 @@ func TestARouteThatFailsOutrightIsFoundWithinSeconds(t *testing.T) {
 					late++
 				}
 			}
-			if late > 2 { // a backend that fails for all nodes, or a quiet one, hides it for a while
+			if late > 2 { // a cluster-wide backend outage or low traffic can mask it for a while
 				t.Errorf("%s on %d nodes: %d of 20 were not found within 4 seconds", name, nodes, late)
 			}
 		}
@@ -37,7 +38,7 @@ func TestAPauseOfGoodRequestsIsNoFailure(t *testing.T) {
 		"they always failed on the node":  {count(10, 10), count(20, 0), count(10, 9), false},
 	} {
 		var s earlyCounts
-		for range outrightLooks { // half of the traffic of the others is expected
+		for range outrightLooks { // half of the other nodes' traffic is expected
 			s.add(&observation{updated: half(test.updated), others: half(test.others), usual: half(test.usual), volume: 1}, &history{volume: 2})
 		}
 		if got := s.failsOutright(Errors); got != test.want {

@@ -16,29 +16,29 @@ type world struct {
 	noise  noise
 }
 
-// noise is what disturbs a comparison without being the fault of a revision.
+// noise describes disturbances that are unrelated to the revision.
 type noise struct {
 	// volume is the standard deviation of the logarithm of each node's traffic, which changes slowly.
 	volume float64
-	// hardware is the same for the speed of nodes.
+	// hardware is the corresponding deviation of node speed.
 	hardware float64
 	// Events per minute.
 	outages     float64 // a backend fails for all nodes
 	slowdowns   float64 // a backend is slower for all nodes
-	busyNodes   float64 // a node is slower for some seconds
-	errorBursts float64 // requests of one client to one node fail
-	scanners    float64 // a client requests files that do not exist from one node
+	busyNodes   float64 // a node slows down for a few seconds
+	errorBursts float64 // one client's requests to one node fail
+	scanners    float64 // a client requests nonexistent files from one node
 }
 
 type simulatedNode struct {
 	Sample
 	speed, traffic float64
-	wander         float64 // logarithm of the momentary traffic, relative to the usual one
+	wander         float64 // logarithm of the current traffic relative to the mean
 	busy           event
 	routes         []nodeRoute
 }
 
-// event multiplies or adds something until a second.
+// event applies a factor or an offset until a given second.
 type event struct {
 	until int
 	size  float64
@@ -51,23 +51,23 @@ func (e event) at(second int) float64 {
 	return 0
 }
 
-// nodeRoute is what happens to one route on one node alone.
+// nodeRoute holds the events that affect one route on a single node.
 type nodeRoute struct{ failing, scanned event }
 
 type simulatedRoute struct {
 	name             string
-	requests         float64 // per second and node
-	errors, notFound float64 // shares
-	median, spread   float64 // of the durations: seconds, and the standard deviation of the logarithm
+	requests         float64 // per second per node
+	errors, notFound float64 // fractions of requests
+	median, spread   float64 // median latency in seconds, and standard deviation of its logarithm
 	outage, slow     event
 	broken           breakage // on nodes with the new revision
 }
 
-// breakage is what a new revision does to a route.
+// breakage describes a new revision's effect on a route.
 type breakage struct {
 	errors, notFound float64
-	slower           float64 // factor; 0: as before
-	lost, renamed    bool    // the requests match no route, or one with another name
+	slower           float64 // latency factor; zero means unchanged
+	lost, renamed    bool    // requests match no route, or a route with a different name
 }
 
 var simulatedBounds = []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
@@ -90,19 +90,19 @@ func newWorld(seed uint64, nodes, routes int, rate float64, n noise) *world {
 		node.Node, node.Routes = fmt.Sprint("n", i), map[string]Counts{}
 		w.nodes = append(w.nodes, node)
 	}
-	for range 10 { // the past
+	for range 10 { // simulate some history
 		w.step(60)
 	}
 	return w
 }
 
-// duration returns the length of an event in seconds: most are short, some are very long.
+// duration returns the length of an event in seconds. Most events are short, but some are very long.
 func (w *world) duration() int { return int(min(math.Pow(1-w.Float64(), -1/1.5), 60)) }
 
 // happens reports whether an event with this rate happens in this second.
 func (w *world) happens(perMinute float64) bool { return w.Float64() < perMinute/60 }
 
-// step simulates one second, with the traffic of several.
+// step simulates one second with the given number of seconds' worth of traffic.
 func (w *world) step(seconds float64) {
 	w.second++
 	if w.happens(w.noise.outages) {
@@ -226,14 +226,15 @@ func (w *world) samples() []Sample {
 	return all
 }
 
-// outcome is how a simulated rollout ends.
+// outcome is the result of a simulated rollout.
 type outcome struct {
 	Result
 	seconds int // since the first node was updated
-	updated int // nodes
+	updated int // number of nodes
 }
 
-// rollOut updates one node, a tenth, half and all, as soon as the nodes are not worse, and gives up after a time.
+// rollOut updates one node, then 10%, 50% and all nodes, advancing whenever the updated nodes are no worse.
+// It gives up after a time limit.
 func (w *world) rollOut(most int) outcome {
 	c := New()
 	for range 5 {
@@ -262,7 +263,7 @@ func (w *world) rollOut(most int) outcome {
 	return o
 }
 
-// restart gives a node other hardware, on which it has served for a while.
+// restart moves a node to different hardware, on which it has already served for a while.
 func (w *world) restart(n *simulatedNode, speed float64) {
 	n.speed, n.Uptime, n.All, n.Routes = speed, 0, Counts{}, map[string]Counts{}
 	for range 10 {
