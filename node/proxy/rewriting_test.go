@@ -8,6 +8,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
@@ -347,5 +350,21 @@ func TestHTTP2BodyOverLimitIs413(t *testing.T) {
 				t.Errorf("%d bytes, length known: %v: %s %d, want %d", size, known, res.Proto, res.StatusCode, status)
 			}
 		}
+	}
+}
+
+func TestFiltersDoNotAllocate(t *testing.T) {
+	testenv.SkipIfRace(t, "it allocates")
+	s := allowing("*", Site{Route: &resourcev1.Route{
+		SecurityHeaders: true,
+		RateLimit:       &resourcev1.RateLimit{Requests: 1e6, Burst: 1e6, Per: durationpb.New(time.Second)},
+	}})
+	a := newAskerOf(t, loads[1], s)
+	if n := testing.AllocsPerRun(1000, func() {
+		if err := a.ask(); err != nil {
+			t.Fatal(err)
+		}
+	}); n != 0 {
+		t.Errorf("got %v allocations, want 0", n)
 	}
 }
