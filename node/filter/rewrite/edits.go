@@ -11,11 +11,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Edits replace parts of header fields, then remove, set and add fields, in this order.
+// Edits applies replacements to header values, and then removes, sets and adds headers, in that order.
 type Edits struct {
 	replaced []replacement
-	removed  []string // names in lower case, of the fields that are set as well
-	lengths  uint64   // a bit for each length of these names; the last bit stands for all from 63 on
+	removed  []string // lower-case names, including the headers that are set
+	lengths  uint64   // a bit for each name length; bit 63 covers all longer names
 	fields   []editedField
 }
 
@@ -24,7 +24,8 @@ type editedField struct {
 	value Template
 }
 
-// newEdits compiles edits; nil: there are none. A Host that they set is returned by itself, since it is no line like others.
+// newEdits compiles edits, or returns nil if there are none. Host is returned separately, because the engine writes
+// it.
 func newEdits(key string, m *resourcev1.FieldEdits, c *compiler) (edits *Edits, host Template, err error) {
 	e := &Edits{}
 	for _, name := range m.GetRemove() {
@@ -41,7 +42,7 @@ func newEdits(key string, m *resourcev1.FieldEdits, c *compiler) (edits *Edits, 
 			case strings.EqualFold(f.GetName(), "host"):
 				host = value
 				continue
-			case i == 0, strings.EqualFold(f.GetName(), forwarded.PrefixField): // two of the latter would count as one path
+			case i == 0, strings.EqualFold(f.GetName(), forwarded.PrefixField): // two prefixes would be read as one path
 				e.remove(f.GetName())
 			}
 			e.fields = append(e.fields, editedField{f.GetName(), value})
@@ -75,7 +76,7 @@ func (e *Edits) removes(name []byte) bool {
 	return false
 }
 
-// Apply edits the lines of out from start on, each of which is "Name: value CRLF". The error is filter.ErrTooLong or about an invalid value.
+// Apply edits the header lines in out[start:]. It fails with filter.ErrTooLong, or if a value is invalid.
 func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 	if len(e.replaced) > 0 {
 		var err error
