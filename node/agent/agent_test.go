@@ -26,7 +26,7 @@ func nowhere(t *testing.T) string {
 	return porttest.Closed(t).String()
 }
 
-// store saves bundles in a node's directory, as commits do.
+// store saves bundles in a node's data directory, as a commit does.
 func store(t *testing.T, dir string, s *fakeControl, bundles ...*bundle.Bundle) {
 	t.Helper()
 	d, err := bundle.OpenDirectory(filepath.Join(dir, "bundles"))
@@ -106,7 +106,7 @@ func TestNodeWithoutAUsableBundleWaitsForControl(t *testing.T) {
 	}
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: &fleetv1.Welcome{}}})
 	b := bundleOf(t, "/c")
-	w.serve(t, 1, s.sign(1, 3, b), nil, b) // the damage is repaired by the next bundle
+	w.serve(t, 1, s.sign(1, 3, b), nil, b) // the next bundle repairs the corruption
 }
 
 func TestBundleOnDiskWithAForeignSignatureIsNotServed(t *testing.T) {
@@ -307,7 +307,7 @@ func TestCertificateIsRenewedWithinAStreamAfterHalfOfItsLife(t *testing.T) {
 		w.next(t)
 		return r.log.Has("cannot renew the node's certificate")
 	})
-	// The next attempt follows after a pause.
+	// The node retries after a delay.
 	for range 2 {
 		w.status(t, "anything", func(*fleetv1.Status) bool { return true })
 	}

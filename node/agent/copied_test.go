@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// refuseCopy refuses the node's next stream as control does while another process uses the identity. It returns what the node's Hello says.
+// refuseCopy rejects the node's next stream, as the control node does while another process uses the
+// identity. It reports whether the Hello was marked as a copy.
 func refuseCopy(t *testing.T, s *fakeControl) (copied bool) {
 	t.Helper()
 	w, hello := s.accept(t)
@@ -18,7 +19,7 @@ func refuseCopy(t *testing.T, s *fakeControl) (copied bool) {
 	return hello.GetCopied()
 }
 
-// After a power failure, control refuses the new process until the old one has been silent for 5 s.
+// After a power failure, the control node rejects the new process until the old one has been silent for 5 s.
 func TestOnlyALateRefusalProvesACopy(t *testing.T) {
 	t.Parallel()
 	s, clock, copied := newFakeControl(t), &clock{}, atomic.Bool{}

@@ -14,7 +14,8 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
-// dataDirWithDamagedIdentity returns the data directory of a node that served revision 1, with the route /1. Its identity file is damaged.
+// dataDirWithDamagedIdentity returns a data directory with a corrupt identity file and revision 1, which has
+// the route /1.
 func dataDirWithDamagedIdentity(t *testing.T, s *fakeControl) (dir string) {
 	t.Helper()
 	dir = t.TempDir()

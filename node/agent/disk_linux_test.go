@@ -12,7 +12,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// smallDisk mounts a file system of 256 KiB. It skips the test without the permission for that.
+// smallDisk mounts a 256 KiB file system. It skips the test if mounting is not permitted.
 func smallDisk(t *testing.T) string {
 	t.Helper()
 	testenv.Root(t, "to mount a small disk")
@@ -68,7 +68,7 @@ func TestFullDiskIsARefusalUntilThereIsSpace(t *testing.T) {
 	}
 	w.serve(t, 10, s.sign(1, 2, b), a, b)
 
-	// A prepared bundle needs no more space.
+	// A prepared bundle needs no additional space.
 	checkPrepared(t, w.offer(t, 11, s.sign(1, 3, c), b, c), 11)
 	fill(t, r.dir)
 	w.commit(t, 11)
@@ -94,7 +94,7 @@ func TestNodeStartsFromAReadOnlyDisk(t *testing.T) {
 	s := newFakeControl(t)
 	dir := smallDisk(t)
 	store(t, dir, s, bundleOf(t, "/1"))
-	left := filepath.Join(dir, "bundles", "next-1.tmp") // by a crash
+	left := filepath.Join(dir, "bundles", "next-1.tmp") // left behind by a crash
 	if err := os.WriteFile(left, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

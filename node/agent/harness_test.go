@@ -25,16 +25,16 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience limits every wait for a network event.
+// patience is the timeout for every network event.
 const patience = time.Minute
 
-// clock is moved by the test.
+// clock is advanced by the test.
 type clock struct{ ahead atomic.Int64 }
 
 func (c *clock) now() time.Time           { return time.Now().Add(time.Duration(c.ahead.Load())) }
 func (c *clock) advance(by time.Duration) { c.ahead.Add(int64(by)) }
 
-// fakeControl is a control whose messages are sent by the test.
+// fakeControl is a control node driven by the test.
 type fakeControl struct {
 	fleetv1.UnimplementedFleetServer
 	clock        *clock
@@ -42,13 +42,13 @@ type fakeControl struct {
 	address      string
 	server       *grpc.Server
 	streams      chan *fakeStream
-	unresponsive bool // streams are opened and nothing is taken off them
+	unresponsive bool // streams are accepted but never read
 
 	renewals   atomic.Int32
 	failRenews atomic.Bool
 }
 
-// newFakeControl starts a control on a loopback port.
+// newFakeControl starts a fakeControl on a loopback port.
 func newFakeControl(t *testing.T) *fakeControl {
 	t.Helper()
 	s := &fakeControl{clock: &clock{}, streams: make(chan *fakeStream, 16)}
@@ -60,7 +60,7 @@ func newFakeControl(t *testing.T) *fakeControl {
 	return s
 }
 
-// listen serves until the end of the test.
+// listen serves until the test ends.
 func (s *fakeControl) listen(t *testing.T, address string) {
 	t.Helper()
 	l, err := net.Listen("tcp", address)
@@ -93,7 +93,7 @@ func (s *fakeControl) Connect(stream grpc.BidiStreamingServer[fleetv1.FromNode, 
 	w := &fakeStream{stream: stream, in: make(chan *fleetv1.FromNode, 1000), left: make(chan struct{}), end: make(chan error, 1)}
 	s.streams <- w
 	if !s.unresponsive {
-		go w.receive() // ends with the stream, which is when the handler has returned
+		go w.receive() // exits when the handler returns and the stream closes
 	}
 	select {
 	case err := <-w.end:
@@ -115,7 +115,7 @@ func (s *fakeControl) Renew(_ context.Context, m *fleetv1.RenewRequest) (*fleetv
 	return &fleetv1.RenewResponse{Identity: id}, err
 }
 
-// identity returns a new identity that this control issued.
+// identity returns a new identity issued by s.
 func (s *fakeControl) identity(t *testing.T) *Identity {
 	t.Helper()
 	keyPEM, request, err := newKey("n1")
@@ -138,11 +138,11 @@ func (s *fakeControl) sign(epoch, revision uint64, b *bundle.Bundle) *fleetv1.Re
 	return bundle.Sign(s.authority.ReleaseKey(), epoch, revision, b.Digest())
 }
 
-// fakeStream is control's end of a stream.
+// fakeStream is the control node's side of a stream.
 type fakeStream struct {
 	stream grpc.BidiStreamingServer[fleetv1.FromNode, fleetv1.ToNode]
 	in     chan *fleetv1.FromNode
-	left   chan struct{} // closed when the node closed the stream
+	left   chan struct{} // closed when the node closes the stream
 	end    chan error
 }
 
@@ -207,7 +207,7 @@ func (w *fakeStream) next(t *testing.T) *fleetv1.FromNode {
 	}
 }
 
-// nextResponse returns the node's next message that is not a Status.
+// nextResponse returns the node's next non-Status message.
 func (w *fakeStream) nextResponse(t *testing.T) *fleetv1.FromNode {
 	t.Helper()
 	for {
@@ -305,7 +305,7 @@ func checkRefused(t *testing.T, m *fleetv1.FromNode, nonce uint64, field, reason
 	}
 }
 
-// bundleOf returns the bundle of a document with one route, to a backend without health checks.
+// bundleOf returns the bundle for a config with one route to a backend without health checks.
 func bundleOf(t *testing.T, path string) *bundle.Bundle {
 	t.Helper()
 	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: 8080\n  reverse_proxy:\n    - {path: %s, host: 127.0.0.1, port: 1, health_check: {type: none}}\n", path)
@@ -326,7 +326,7 @@ type testAgent struct {
 	node *node.Node
 	dir  string
 	log  *nodetest.Journal
-	stop func() // ends Run and waits
+	stop func() // stops Run and waits for it
 }
 
 // testOptions configure newTestAgent. All are optional.
@@ -340,7 +340,7 @@ type testOptions struct {
 	copied      func(bool)
 }
 
-// newTestAgent creates a node with a port of its own and its agent, and boots it.
+// newTestAgent creates and boots a node and its agent on a dedicated port.
 func newTestAgent(t *testing.T, s *fakeControl, o testOptions) *testAgent {
 	t.Helper()
 	if o.dir == "" {
@@ -377,7 +377,7 @@ func newTestAgent(t *testing.T, s *fakeControl, o testOptions) *testAgent {
 	return r
 }
 
-// newConnectedAgent starts a control and a node that is connected to it.
+// newConnectedAgent starts a fakeControl and a node connected to it.
 func newConnectedAgent(t *testing.T) (*fakeControl, *testAgent, *fakeStream) {
 	t.Helper()
 	s := newFakeControl(t)
@@ -385,7 +385,7 @@ func newConnectedAgent(t *testing.T) (*fakeControl, *testAgent, *fakeStream) {
 	return s, r, s.welcome(t)
 }
 
-// run starts the agent until the end of the test.
+// run runs the agent until the test ends.
 func (r *testAgent) run() *testAgent {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -402,7 +402,7 @@ func (r *testAgent) run() *testAgent {
 
 func (r *testAgent) revision() uint64 { return r.node.Applied().GetRevision() }
 
-// recorder is a stream that records what is sent.
+// recorder is a stream that records sent messages.
 type recorder struct {
 	grpc.ClientStream
 	sent []*fleetv1.FromNode

@@ -49,7 +49,7 @@ func (w *fakeStream) issue(t *testing.T, number uint64, m *fleetv1.Issued) *flee
 	return w.status(t, fmt.Sprint("change ", number), func(s *fleetv1.Status) bool { return proto.Equal(s.GetIssued(), m.GetVersion()) })
 }
 
-// secureBundle returns a bundle with a TLS listener, whose own certificate is for www.example.com.
+// secureBundle returns a bundle with a TLS listener and a configured certificate for www.example.com.
 func secureBundle(t *testing.T, authority *certtest.Authority) *bundle.Bundle {
 	t.Helper()
 	pair := authority.Issue(t, "www.example.com")
@@ -66,7 +66,7 @@ func secureBundle(t *testing.T, authority *certtest.Authority) *bundle.Bundle {
 	return b
 }
 
-// served returns the name in the certificate that a client gets.
+// served returns the name in the certificate presented to a client.
 func (r *testAgent) served(t *testing.T, name string) string {
 	t.Helper()
 	c, err := tls.Dial("tcp", r.node.ListenAddress(), &tls.Config{ServerName: name, InsecureSkipVerify: true})
@@ -104,7 +104,7 @@ func TestIssuedCertificatesAreServedAfterARestartWithoutControl(t *testing.T) {
 	w.serve(t, 1, s.sign(1, 1, b), nil, b)
 	r.checkServed(t, "at first")
 
-	// In two parts: nothing is used before the last one.
+	// Send two parts. Nothing takes effect before the last one.
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Issued{Issued: &fleetv1.Issued{
 		Complete: true, Stored: []*fleetv1.IssuedEntry{certificateFor(t, authority, "a.example.com")},
 	}}})
@@ -164,7 +164,7 @@ func TestChallengeIsOpenWhenItIsConfirmed(t *testing.T) {
 		t.Errorf("without the damaged entry, the notes are %q", status.GetNotes())
 	}
 
-	// A control that supposes too much sends everything on the next stream.
+	// If the control node assumes state that the node lacks, it resends everything on the next stream.
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Issued{Issued: &fleetv1.Issued{Complete: true, Kept: []string{"challenge/four"}}}})
 	if _, hello := s.accept(t); hello.GetIssued().GetNumber() != 0 {
 		t.Errorf("the node has %v", hello.GetIssued())

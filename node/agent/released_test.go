@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// testdata/released is the data directory of a node of 0.1.0, which served revision 1 and then 2. Its cluster no longer
-// exists.
+// testdata/released is the data directory of a 0.1.0 node that served revisions 1 and 2. Its cluster no
+// longer exists.
 func TestNodeServesFromADirectoryOfTheRelease(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS("testdata/released")); err != nil {

@@ -11,7 +11,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// setReleaseKeys makes the control sign with the key of the first seed, and returns the public keys.
+// setReleaseKeys makes s sign with the first seed's key and returns the public keys.
 func (s *fakeControl) setReleaseKeys(t *testing.T, seeds ...[]byte) [][]byte {
 	t.Helper()
 	if err := s.authority.SetReleaseKeys(seeds); err != nil {
@@ -20,7 +20,7 @@ func (s *fakeControl) setReleaseKeys(t *testing.T, seeds ...[]byte) [][]byte {
 	return s.authority.PublicReleaseKeys()
 }
 
-// sendReleaseKeys sends keys, and waits until the node confirms those that it should trust.
+// sendReleaseKeys sends keys and waits until the node confirms the expected trusted set.
 func (w *fakeStream) sendReleaseKeys(t *testing.T, keys, trusted [][]byte) {
 	t.Helper()
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_ReleaseKeys{ReleaseKeys: &fleetv1.ReleaseKeys{Keys: keys}}})
@@ -65,7 +65,7 @@ func TestReleaseKeyIsReplaced(t *testing.T) {
 	}
 }
 
-// A node that was away for weeks knows only the first key, and so does its disk.
+// A node that was offline for weeks has only the first key, both in memory and on disk.
 func TestNodeThatMissedTheNewReleaseKeyReturns(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	first, second := bundleOf(t, "/1"), bundleOf(t, "/2")
@@ -98,10 +98,10 @@ func TestNodeThatMissedTheNewReleaseKeyReturns(t *testing.T) {
 		return w
 	}
 	accept()
-	returned.stop() // before it has received a bundle of the new key
+	returned.stop() // before it receives a bundle signed with the new key
 	returned.stop = func() {}
 
-	// The identity file is damaged as well.
+	// The identity file is corrupt as well.
 	path := filepath.Join(r.dir, identityFile)
 	intact, err := os.ReadFile(path)
 	if err != nil {
@@ -134,7 +134,7 @@ func TestCrashWhileReleaseKeysAreSaved(t *testing.T) {
 	}
 	next := *id
 	next.setReleaseKeys(someKeys(7))
-	if err := next.releaseKeys.save(dir); err != nil { // the process ends before it writes the identity
+	if err := next.releaseKeys.save(dir); err != nil { // simulate an exit before the identity is written
 		t.Fatal(err)
 	}
 	saved, err := LoadIdentity(dir)
@@ -158,7 +158,7 @@ func TestUnsavedReleaseKeysAreNotConfirmed(t *testing.T) {
 	t.Parallel()
 	s, r, w := newConnectedAgent(t)
 	w.waitForReleaseKeys(t, s.authority.PublicReleaseKeys())
-	// A file of a later version stays as it is.
+	// A file written by a newer version is left unchanged.
 	path := filepath.Join(r.dir, releaseKeysFile)
 	if err := os.WriteFile(path, []byte(`{"version": 99}`), 0o600); err != nil {
 		t.Fatal(err)

@@ -8,7 +8,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// TestReplacedAgentDoesNotLeave checks that the stream stays open, without a message, until control ends it.
+// TestReplacedAgentDoesNotLeave checks that the stream stays open and silent until the control node closes
+// it.
 func TestReplacedAgentDoesNotLeave(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	w.serve(t, 1, s.sign(1, 1, bundleOf(t, "/a")), nil, bundleOf(t, "/a"))
@@ -35,7 +36,8 @@ func TestReplacedAgentDoesNotLeave(t *testing.T) {
 	}
 }
 
-// TestFreezeWaitsForRollout checks that a prepared bundle is committed or dropped first, and that Thaw continues.
+// TestFreezeWaitsForRollout checks that Freeze waits until a prepared bundle is committed or dropped, and
+// that Thaw resumes the agent.
 func TestFreezeWaitsForRollout(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	b := bundleOf(t, "/a")

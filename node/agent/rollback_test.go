@@ -12,7 +12,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// fillDisk makes writes of bundles fail until makeRoom is called. Files can still be renamed and removed.
+// fillDisk makes bundle writes fail until makeRoom is called. Files can still be renamed and removed.
 func (r *testAgent) fillDisk() (makeRoom func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -26,7 +26,7 @@ func (r *testAgent) fillDisk() (makeRoom func()) {
 	return func() { room.Store(true) }
 }
 
-// offerRollback sends an offer that is marked as a rollback, and returns the response.
+// offerRollback sends an offer marked as a rollback and returns the response.
 func (w *fakeStream) offerRollback(t *testing.T, nonce uint64, release *fleetv1.Release, b *bundle.Bundle) *fleetv1.FromNode {
 	t.Helper()
 	head := &fleetv1.Offer{Nonce: nonce, Release: release, Rollback: true}
@@ -48,7 +48,7 @@ func TestRollbackWithAFullDisk(t *testing.T) {
 		served  []release
 		offered release
 		marked  bool
-		restart uint64 // the revision that a restart serves
+		restart uint64 // revision served after a restart
 		note    string
 	}{
 		{"node of the wave", []release{good, broken}, release{3, 1, "/good", false}, false, 1, "the same config"},

@@ -28,7 +28,7 @@ func TestBundleIsServedAndSavedAfterCommit(t *testing.T) {
 	if r.node.Applied() != nil {
 		t.Fatal("served before Commit")
 	}
-	w.commit(t, 6) // of something else
+	w.commit(t, 6) // for an unknown offer
 	w.commit(t, 7)
 	if m := w.nextResponse(t); !proto.Equal(m.GetCommitted().GetApplied(), release) {
 		t.Fatalf("the response is %v", m)
@@ -48,7 +48,7 @@ func TestAbortDiscardsThePreparedBundle(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	b, c := bundleOf(t, "/a"), bundleOf(t, "/b")
 	checkPrepared(t, w.offer(t, 1, s.sign(1, 1, b), nil, b), 1)
-	w.abort(t, 9) // of something else
+	w.abort(t, 9) // for an unknown offer
 	w.abort(t, 1)
 	w.commit(t, 1) // after the abort
 	// An incomplete offer is discarded too.
@@ -123,7 +123,7 @@ func TestDeltaAppliesToTheServedBundle(t *testing.T) {
 	w.serve(t, 5, s.sign(1, 3, c), nil, c)
 }
 
-// The node must not request the full bundle after a wrong signature: it would get the same one again, endlessly.
+// The node must not request the full bundle after an invalid signature, or it would loop forever.
 func TestUnsignedBundleIsRejected(t *testing.T) {
 	t.Parallel()
 	s, r, w := newConnectedAgent(t)
@@ -151,7 +151,7 @@ func TestUnsignedBundleIsRejected(t *testing.T) {
 		w.commit(t, nonce+1)
 	}
 	checkRefused(t, w.offer(t, 30, other, nil, b), 30, "", bundle.ErrSignature.Error())
-	// With a valid signature of another bundle.
+	// With another bundle's valid signature.
 	checkRefused(t, w.offer(t, 31, good, nil, a), 31, "", "digest")
 	w.status(t, "the refusal", func(m *fleetv1.Status) bool { return len(m.GetRefusals()) == 1 })
 	if r.revision() != 1 {
@@ -213,7 +213,7 @@ func TestRequestedPauseIsUsedOnce(t *testing.T) {
 	}
 }
 
-// A control that has lost its data starts again with lower revisions.
+// A control node that has lost its data restarts with lower revisions.
 func TestNodeNeverGoesBackToAnOlderRevision(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	a, b := bundleOf(t, "/a"), bundleOf(t, "/b")
@@ -272,7 +272,7 @@ func TestDrainingNodeReportsWhatItServes(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.commit(t, 2)
-	// Control has to know that the node is stopping before it reads the response.
+	// The control node must learn that the node is stopping before it reads the response.
 	stopping := false
 	m := w.next(t)
 	for ; m.GetStatus() != nil; m = w.next(t) {
@@ -304,7 +304,7 @@ func TestStatusOfADrainPrecedesItsResult(t *testing.T) {
 	}
 }
 
-// One resource, such as a pool of very many backends, may be larger than gRPC's default limit of 4 MiB.
+// A single resource, such as a very large pool, may exceed gRPC's default limit of 4 MiB.
 func TestLargeResourceArrives(t *testing.T) {
 	s := newFakeControl(t)
 	newTestAgent(t, s, testOptions{}).run()
@@ -357,7 +357,7 @@ func TestUnknownMessagesAreIgnored(t *testing.T) {
 	w.serve(t, 6, s.sign(1, 1, b), nil, b)
 }
 
-// Whatever is offered, the node responds once and continues to serve the same bundle.
+// For any offer, the node responds once and keeps serving the same bundle.
 func FuzzOffer(f *testing.F) {
 	f.Add([]byte{}, []byte{})
 	if head, err := proto.Marshal(&fleetv1.Offer{Nonce: 1, Release: &fleetv1.Release{Digest: make([]byte, 32)}, BaseDigest: make([]byte, 32)}); err == nil {

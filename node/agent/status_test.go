@@ -13,7 +13,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// backends returns verdicts that depend on the arguments only.
+// backends returns deterministic verdicts.
 func backends(n int, state fleetv1.BackendState, reason string) []node.BackendStatus {
 	var out []node.BackendStatus
 	for i := range n {
@@ -68,7 +68,7 @@ func TestStatusCarriesOnlyBackendsThatChanged(t *testing.T) {
 	check("two went", report(false, backends(2, 2, "")), true, 2)
 	check("as many, but others", report(false, backends(4, 2, "")[2:]), true, 2)
 	check("none", report(false, nil), true, 0)
-	// Names of routes can be long.
+	// Route names can be long.
 	many := backends(3000, 2, "")
 	for i := range many {
 		many[i].Route = strings.Repeat("r", 2000)

@@ -21,7 +21,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// specOf returns a backend without TLS that listens at address.
+// specOf returns the spec of a plaintext backend at address.
 func specOf(t testing.TB, address string) Spec {
 	t.Helper()
 	host, port, err := net.SplitHostPort(address)
@@ -119,7 +119,7 @@ func TestTLSBackendIsVerified(t *testing.T) {
 	})
 	for name, c := range map[string]struct {
 		tls  *resourcev1.BackendTls
-		want string // the response; empty: the certificate is rejected
+		want string // expected response; empty if the certificate is rejected
 		err  any
 	}{
 		"by address, no SNI":    {tls: &resourcev1.BackendTls{CaPem: authority.PEM}, want: "HTTP/1.1 "},
@@ -182,7 +182,7 @@ func TestClientCertificateIgnoresAcceptableCAs(t *testing.T) {
 	}
 }
 
-// crypto/tls has no server that renegotiates, so this checks only the settings.
+// crypto/tls servers cannot renegotiate, so this checks only the settings.
 func TestRenegotiation(t *testing.T) {
 	pair := certtest.New(t).Issue(t, "proxy.example")
 	for name, c := range map[string]struct {
@@ -284,5 +284,5 @@ func TestDialHTTP2OffersOnlyHTTP2(t *testing.T) {
 	if err == nil {
 		conn.Close()
 	}
-	traffic("true") // the ticket for requests is still there
+	traffic("true") // the session ticket for requests is still cached
 }

@@ -163,8 +163,8 @@ func TestAPoolWithoutBackendsIsNotFull(t *testing.T) {
 	}
 }
 
-// The pool of the next generation continues the counts. From its first request on, its limits also apply to requests that wait
-// for the old pool.
+// The next generation's pool inherits the counts. From its first request on, its limits also apply to
+// requests queued on the old pool.
 func TestTheNextPoolKeepsTheCounts(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
@@ -233,8 +233,8 @@ func TestAPoolDoesNotKeepItsPredecessor(t *testing.T) {
 	}
 }
 
-// Remembering that a pool is saturated must not change the result: it admits as many requests as if it checked every backend each
-// time.
+// Caching a pool's saturation must not change the result: it admits as many requests as if it checked every
+// backend each time.
 func TestASaturatedPoolFindsFreeBackends(t *testing.T) {
 	for _, policy := range allPolicies {
 		r := rand.New(rand.NewPCG(3, 4))
@@ -287,7 +287,7 @@ func hasRoom(p *Pool, tried []*Backend) bool {
 	})
 }
 
-// An apply that changes a health check creates another backend with the same address.
+// An apply that changes a health check creates a new backend with the same address.
 func TestBackendsOfOneAddressShareItsLimit(t *testing.T) {
 	r := newRegistry(t, Options{})
 	old := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
@@ -378,7 +378,8 @@ func TestAcquireAllocatesNothing(t *testing.T) {
 	}
 }
 
-// In a saturated pool, the cost of a refusal, and of using the only free permit, must not depend on the number of backends.
+// In a saturated pool, the cost of a rejection or of taking the only free permit must not depend on the
+// number of backends.
 func BenchmarkAcquireWhenSaturated(b *testing.B) {
 	for _, n := range []int{1, 1000} {
 		_, backends := poolOf(b, slices.Repeat([]uint32{1}, n)...)

@@ -48,7 +48,7 @@ func get(t testing.TB, c *Conn, path string) string {
 	return string(body)
 }
 
-// request uses the newest idle connection or a new one, and keeps it.
+// request uses the newest idle connection or a new one, and returns it to the pool.
 func request(t testing.TB, b *Backend, path string) string {
 	t.Helper()
 	c := b.Take(0)
@@ -60,7 +60,7 @@ func request(t testing.TB, b *Backend, path string) string {
 	return response
 }
 
-// newPipeBackend returns a backend whose connections lead nowhere, and its registry.
+// newPipeBackend returns a backend whose connections are unconnected pipes, and its registry.
 func newPipeBackend(t testing.TB, o Options) (*Registry, *Backend) {
 	t.Helper()
 	o.DialContext = func(context.Context, string, string) (net.Conn, error) {
@@ -188,7 +188,7 @@ func TestLastReleaseClosesIdleConnectionsAndKeepsNone(t *testing.T) {
 		t.Errorf("after the last release: the idle one closed %v, the busy one %v", isClosed(idle), isClosed(busy))
 	}
 	busy.Keep(0)
-	late := open(t, b) // a running request may need another connection
+	late := open(t, b) // an in-flight request may need another connection
 	late.Keep(0)
 	if got := b.Counters(); !isClosed(busy) || !isClosed(late) || got.Open != 0 || got.Idle != 0 {
 		t.Errorf("closed: %v, %v; %+v", isClosed(busy), isClosed(late), got)
@@ -338,7 +338,7 @@ func TestDeadlineOfTheCallerReplacesTheConnectTimeout(t *testing.T) {
 	}
 }
 
-// Connections opened at the same time offer the same ticket. All but the first must resume the session.
+// Concurrently opened connections offer the same ticket. All but the first must resume the session.
 func TestConnectionsOpenedAtOnceResumeTheSession(t *testing.T) {
 	authority := certtest.New(t)
 	pair := authority.Issue(t, "127.0.0.1")
@@ -353,7 +353,7 @@ func TestConnectionsOpenedAtOnceResumeTheSession(t *testing.T) {
 				t.Errorf("the first connection: resumed %s", got)
 			}
 			first.Keep(0)
-			for range 2 { // the second time with the tickets of the first
+			for range 2 { // the second round uses the first round's tickets
 				checkResumed(t, b, version)
 			}
 		})
@@ -389,7 +389,8 @@ func checkResumed(t *testing.T, b *Backend, version uint16) {
 	wg.Wait()
 }
 
-// Data behind a response may already be decrypted, where the kernel cannot see it. It would be taken for the next response.
+// Data that follows a response may already be decrypted and so invisible to the kernel. It would be mistaken
+// for the next response.
 func TestUnreadDecryptedDataClosesAConnection(t *testing.T) {
 	authority := certtest.New(t)
 	pair := authority.Issue(t, "127.0.0.1")
@@ -410,7 +411,7 @@ func TestUnreadDecryptedDataClosesAConnection(t *testing.T) {
 			c := open(t, b)
 			defer c.Close()
 			read := make([]byte, len(response))
-			for range 2 { // the second time shows that no deadline is left
+			for range 2 { // the second round checks that no deadline is left behind
 				if _, err := io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 					t.Fatal(err)
 				}

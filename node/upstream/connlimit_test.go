@@ -133,7 +133,7 @@ func TestAWaitingRequestReplacesAnIdleConnectionOfItsBackend(t *testing.T) {
 		for range 7 {
 			defer open(t, b).Close()
 		}
-		idle := open(t, b) // the last one of the backend's share
+		idle := open(t, b) // the last connection in the backend's share
 		idle.Keep(0)
 		defer open(t, b).Close()
 		if !isClosed(idle) {
@@ -142,7 +142,7 @@ func TestAWaitingRequestReplacesAnIdleConnectionOfItsBackend(t *testing.T) {
 	})
 }
 
-// Clients that are logged in hold a connection for as long as they keep theirs.
+// Logged-in clients pin a backend connection for the lifetime of their own.
 func TestHeldConnectionsMakeRoomForNewOnes(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 2, DialContext: pipeDialer(t)})
@@ -164,7 +164,7 @@ func TestHeldConnectionsMakeRoomForNewOnes(t *testing.T) {
 	})
 }
 
-// pipeDialer returns an Options.DialContext that connects to nothing.
+// pipeDialer returns an Options.DialContext that creates unconnected pipes.
 func pipeDialer(t *testing.T) func(context.Context, string, string) (net.Conn, error) {
 	return func(context.Context, string, string) (net.Conn, error) {
 		near, far := net.Pipe()

@@ -32,7 +32,8 @@ func TestRequestsThatWaitForAConnectionUseLittleCPU(t *testing.T) {
 		waiting.Go(func() { b.Open(t.Context()) })
 	}
 	waiting.Wait()
-	// With the race detector on a busy machine it is up to 0.3 s, and 1.4 s if every request looks for a connection itself.
+	// With the race detector on a busy machine this takes up to 0.3 s, versus 1.4 s if every request searches
+	// for a connection itself.
 	if used := cpu() - before; used > time.Second {
 		t.Errorf("300 requests that waited for a second used %v of CPU", used)
 	}

@@ -48,7 +48,7 @@ func TestOldestIdleConnectionMakesRoom(t *testing.T) {
 	}
 }
 
-// The connection is kept at several times between two ticks.
+// The connection becomes idle at various offsets between two ticks.
 func TestIdleConnectionIsClosedAtTheEndOfItsTime(t *testing.T) {
 	for _, c := range []struct{ timeout, early time.Duration }{
 		{0, time.Second}, // a minute
@@ -144,7 +144,7 @@ func TestReuseResetsTheIdleTime(t *testing.T) {
 	})
 }
 
-// The idle connections behave like a list that grows and shrinks at one end and is cut at the other.
+// The idle connections behave like a stack that is also trimmed at the bottom.
 func TestIdleConnectionsMatchTheModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		const capacity = 3

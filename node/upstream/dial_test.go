@@ -109,7 +109,7 @@ func TestConnectionThatLostTheRaceIsClosed(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		closed := make(chan string, 1)
 		delays := map[string]time.Duration{"a": 400 * time.Millisecond, "b": 50 * time.Millisecond}
-		dial := func(_ context.Context, _, address string) (net.Conn, error) { // does not respect its context in time
+		dial := func(_ context.Context, _, address string) (net.Conn, error) { // slow to honor its context
 			<-time.After(delays[address])
 			return &closeRecorder{closed: closed, name: address}, nil
 		}
@@ -156,7 +156,7 @@ func TestFamiliesAlternate(t *testing.T) {
 	}
 }
 
-// This measures only the selection of an address, without a network.
+// This measures only address selection, without a network.
 func BenchmarkDial(b *testing.B) {
 	conn, _ := net.Pipe()
 	dial := func(context.Context, string, string) (net.Conn, error) { return conn, nil }

@@ -101,8 +101,8 @@ func TestFailOpenPoolDoesNotUseEjectedBackends(t *testing.T) {
 	}
 }
 
-// The backend already gets its full share. A slow start would move its requests to backends that fail their check and, as soon as
-// verdicts count again, to the few healthy ones.
+// The backend already gets its full share. A slow start would shift its requests to backends that fail their
+// check and then, once verdicts apply again, to the few healthy ones.
 func TestBackendUsedByAFailOpenPoolHasNoSlowStart(t *testing.T) {
 	for _, policy := range []resourcev1.BalancingPolicy{roundRobin, leastRequest, random, p2cEWMA} {
 		p, backends := newPoolWith(t, policy, PoolOptions{PanicPercent: 50, SlowStart: time.Hour}, 1, 1, 1, 1, 1)

@@ -21,7 +21,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// unresolved checks that err is a DialError caused by a name, and returns its text.
+// unresolved checks that err is a DialError caused by name resolution, and returns its message.
 func unresolved(t *testing.T, err error) string {
 	t.Helper()
 	var dial *DialError
@@ -37,7 +37,7 @@ func TestOnlyTheFirstUseWaitsForALookup(t *testing.T) {
 		if took := n.reach(t); took != 2*time.Second {
 			t.Errorf("the first dial took %v, want the 2s of the lookup", took)
 		}
-		pass(resolveInterval + resolveInterval/10) // the next lookup is running or has just ended
+		pass(resolveInterval + resolveInterval/10) // the next lookup is running or has just finished
 		if took := n.reach(t); took != 0 {
 			t.Errorf("a later dial took %v", took)
 		}
@@ -71,7 +71,7 @@ func TestWaitForTheFirstLookupEndsWithTheConnectTimeout(t *testing.T) {
 		if !errors.As(err, &timeout) || !timeout.Timeout() {
 			t.Errorf("%v is no timeout to net", err)
 		}
-		// The lookup has failed after ten seconds, so no request waits any more.
+		// The lookup failed after ten seconds, so requests no longer wait.
 		pass(6 * time.Second)
 		begin = time.Now()
 		if _, err = n.Dial(t.Context()); unresolved(t, err) != "cannot resolve api.internal: lookup timed out" || time.Since(begin) != 0 {
@@ -185,7 +185,8 @@ func TestAddressesOfADeletedNameAreKeptForTenMinutes(t *testing.T) {
 	}
 }
 
-// Addresses are given up only after the DNS reports again that the name does not exist, however old the first such response is.
+// Addresses are dropped only after a second response that the name does not exist, however old the first one
+// is.
 func TestFailedLookupsKeepTheAddressesOfADeletedName(t *testing.T) {
 	inFakeTime(t, newFakeResolver("10.0.0.1"), func(t *testing.T, n *namedBackend) {
 		n.fakeResolver.set(errGone)

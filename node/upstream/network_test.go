@@ -37,7 +37,7 @@ func newFakeResolver(found ...string) *fakeResolver {
 	return n
 }
 
-// after delays results.
+// after delays the results.
 func (n *fakeResolver) after(delay time.Duration) *fakeResolver {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -91,11 +91,11 @@ var (
 	errServers = &net.DNSError{Err: "server misbehaving", Name: "api.internal", Server: "10.0.0.53:53", IsTemporary: true}
 )
 
-// fakeNetwork has a backend at every address, which responds with its own address.
+// fakeNetwork has a backend at every address. Each responds with its own address.
 type fakeNetwork struct {
 	mu     sync.Mutex
-	down   map[string]error // errors of dials, by address
-	silent map[string]bool  // addresses whose dials block until their context ends
+	down   map[string]error // dial errors, by address
+	silent map[string]bool  // addresses whose dials block until their context is done
 	dials  []string
 	open   map[string]int // open connections, by address
 }
@@ -123,7 +123,7 @@ func (m *fakeNetwork) dial(ctx context.Context, _, address string) (net.Conn, er
 	return client, nil
 }
 
-// serve responds to GET requests with the address. A response to /slow is interrupted for a second.
+// serve responds to GET requests with the address. A response to /slow stalls for a second.
 func (m *fakeNetwork) serve(c net.Conn, address string) {
 	defer func() {
 		c.Close()
@@ -149,7 +149,7 @@ func (m *fakeNetwork) serve(c net.Conn, address string) {
 	}
 }
 
-// connections returns the numbers of open connections, by address.
+// connections returns the number of open connections, by address.
 func (m *fakeNetwork) connections() map[string]int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -168,7 +168,7 @@ func (m *fakeNetwork) dialled() map[string]int {
 	return counts
 }
 
-// logRecorder records log messages from level Info.
+// logRecorder records log messages at level Info and above.
 type logRecorder struct{ strings.Builder }
 
 func (j *logRecorder) logger() *slog.Logger { return slog.New(slog.NewTextHandler(j, nil)) }
@@ -179,7 +179,7 @@ func (j *logRecorder) count(words string) int {
 	return strings.Count(j.String(), words)
 }
 
-// namedBackend is a backend api.internal:80 in fake time, with a fakeNetwork and a fakeResolver.
+// namedBackend is the backend api.internal:80 in virtual time, with a fakeNetwork and a fakeResolver.
 type namedBackend struct {
 	*Backend
 	*fakeResolver
@@ -187,7 +187,7 @@ type namedBackend struct {
 	journal *logRecorder
 }
 
-// inFakeTime runs a test with such a backend. Its first lookup has started, and has ended unless it is delayed.
+// inFakeTime runs a test with a namedBackend. Its first lookup has started and, unless delayed, finished.
 func inFakeTime(t *testing.T, resolver *fakeResolver, story func(t *testing.T, n *namedBackend)) {
 	testenv.Bubble(t, func(t *testing.T) {
 		n := &namedBackend{fakeResolver: resolver, fakeNetwork: newFakeNetwork(), journal: &logRecorder{}}
@@ -221,7 +221,7 @@ func (n *namedBackend) reach(t *testing.T) (took time.Duration) {
 	return time.Since(begin)
 }
 
-// pass lets fake time pass.
+// pass advances virtual time.
 func pass(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()

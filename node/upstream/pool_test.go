@@ -25,7 +25,7 @@ func poolOf(t testing.TB, weights ...uint32) (*Pool, []*Backend) {
 	return p, backends
 }
 
-// share selects n times and returns the number for each backend.
+// share selects n times and returns the count for each backend.
 func share(p *Pool, backends []*Backend, n int) []int {
 	counts := make([]int, len(backends))
 	for range n {

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// Requests get permits in the order of their arrival, and no permit is lost.
+// Requests get permits in arrival order, and no permit is lost.
 func TestWaitersGetPermitsInOrder(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
@@ -81,7 +81,7 @@ func TestWaitersLeaveTheQueue(t *testing.T) {
 	})
 }
 
-// The first waiter is cancelled when its permit is granted. The next one gets it.
+// The first waiter is canceled just as its permit is granted, so the next waiter gets it.
 func TestThePermitOfACancelledWaiterIsNotLost(t *testing.T) {
 	for range 200 {
 		testenv.Bubble(t, func(t *testing.T) {
@@ -144,7 +144,7 @@ func TestAReturningBackendServesWaiters(t *testing.T) {
 	})
 }
 
-// Requests that wait for the pools of two generations share one queue.
+// Requests waiting on pools of two generations share one queue.
 func TestGenerationsShareOneQueue(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
@@ -200,7 +200,7 @@ func TestAFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
 	})
 }
 
-// No waiting request could use the free capacity of a backend that only accepts its own clients.
+// No waiter could use the spare capacity of a backend that accepts only its own clients.
 func TestAcquireForDoesNotWaitBehindOthers(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
@@ -218,8 +218,8 @@ func TestAcquireForDoesNotWaitBehindOthers(t *testing.T) {
 	})
 }
 
-// If a waiter is cancelled as its permit is granted, the next waiter gets the permit. If it times out at that moment, it keeps
-// the permit.
+// If a waiter is cancelled as its permit is granted, the next waiter gets the permit. If it times out at that
+// moment, it keeps the permit.
 func TestAPermitThatArrivesAtTheTimeout(t *testing.T) {
 	_, backends := poolOf(t, 1)
 	p := poolWithBreaker(t, breakerWith(0, 1, 1), roundRobin, backends)

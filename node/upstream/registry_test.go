@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// newRegistry returns a registry that does not use the network for names. By default every name is this machine.
+// newRegistry returns a registry with a fake resolver. By default every name resolves to this machine.
 func newRegistry(t testing.TB, o Options) *Registry {
 	if o.Resolver == nil {
 		o.Resolver = newFakeResolver("127.0.0.1")
@@ -72,9 +72,9 @@ func TestLastReleaseRemovesTheBackend(t *testing.T) {
 	b.SetVerdict(Verdict{State: Unhealthy})
 	b.Release()
 	b.Release()
-	b.Release() // once too often: no effect
+	b.Release() // an extra release has no effect
 	again := acquire(t, r, Spec{Host: "10.0.0.1", Port: 80})
-	b.Release() // of the old backend: must not affect the new one
+	b.Release() // releasing the old backend must not affect the new one
 	if again == b || again.Verdict().State != Unknown {
 		t.Error("a removed backend was added with its old verdict")
 	}

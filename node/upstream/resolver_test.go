@@ -13,11 +13,11 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 )
 
-// dnsZone is what a name server returns for api.internal. A family with an error code has no addresses.
+// dnsZone holds a name server's answers for api.internal. A family with an error code has no addresses.
 type dnsZone struct {
 	a, aaaa         []string
 	aCode, aaaaCode dnsmessage.RCode
-	truncated       bool // over UDP, and TCP is not available
+	truncated       bool // UDP responses are truncated, and TCP is unavailable
 }
 
 // nameServer serves DNS on 127.0.0.1 until the test ends. It returns a resolver that uses only this server.
@@ -56,7 +56,7 @@ func nameServer(t *testing.T, current *atomic.Pointer[dnsZone]) func(strict bool
 func (z *dnsZone) respond(m dnsmessage.Message) *dnsmessage.Message {
 	q := m.Questions[0]
 	m.Response, m.RecursionAvailable, m.Additionals = true, true, nil
-	if q.Name.String() != "api.internal." { // with a search domain of this machine
+	if q.Name.String() != "api.internal." { // the name plus one of this machine's search domains
 		m.RCode = dnsmessage.RCodeNameError
 		return &m
 	}
@@ -85,7 +85,7 @@ func TestAddressesOutliveFailuresOfANameServer(t *testing.T) {
 	both := dnsZone{a: []string{"10.0.0.1", "10.0.0.2"}, aaaa: []string{"2001:db8::1"}}
 	all := []string{"[2001:db8::1]:80", "10.0.0.1:80", "10.0.0.2:80"}
 	for what, c := range map[string]struct {
-		zones []dnsZone // one for each lookup
+		zones []dnsZone // one per lookup
 		want  []string
 	}{
 		"A fails":                     {[]dnsZone{both, {aCode: failed, aaaa: both.aaaa}, {aCode: failed, aaaa: both.aaaa}}, all},

@@ -61,7 +61,7 @@ func clients(n int) []uint64 {
 	return all
 }
 
-// shares selects a backend for each of n clients and returns the number for each backend.
+// shares selects a backend for each of n clients and returns the count for each backend.
 func shares(p *Pool, backends []*Backend, n int, tried ...*Backend) []int {
 	counts := make([]int, len(backends))
 	for _, h := range clients(n) {
@@ -179,7 +179,7 @@ func TestLeastRequestPrefersFewerRequestsInFlight(t *testing.T) {
 // The test simulates requests: each backend completes them at its own pace.
 func TestLeastRequestSendsLessToSlowBackends(t *testing.T) {
 	p, backends := newPoolWith(t, leastRequest, PoolOptions{}, 1, 1, 1, 1)
-	pace := []int{8, 1, 1, 1} // ticks for a request
+	pace := []int{8, 1, 1, 1} // ticks per request
 	var served [4]int
 	var ends [4][]int
 	for tick := range 40_000 {
@@ -367,7 +367,7 @@ func TestSlowStartOfAllBackendsFollowsTheWeights(t *testing.T) {
 	}
 }
 
-// If a pool uses avoided backends for lack of others, their clients stay with them.
+// If a pool falls back to avoided backends, their clients stick to them.
 func TestClientsStayWithBackendsThatHaveNoAlternative(t *testing.T) {
 	p, backends := poolOf(t, 1, 1, 0)
 	for _, b := range backends {

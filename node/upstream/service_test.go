@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// fill opens connections until the limit is reached, and returns how many it got. They stay open until the test ends.
+// fill opens connections until the limit is reached and returns their number. They stay open until the test
+// ends.
 func fill(t *testing.T, open func() (net.Conn, error)) int {
 	t.Helper()
 	for n := range 1000 {

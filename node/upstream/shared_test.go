@@ -20,7 +20,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// streamBackend returns a backend whose server allows some concurrent streams, and how many connections it has accepted.
+// streamBackend returns a backend whose server limits concurrent streams, and a count of its accepted
+// connections.
 func streamBackend(t *testing.T, options Options, most uint32, handle http.HandlerFunc) (b *Backend, accepted func() int) {
 	t.Helper()
 	var mu sync.Mutex
@@ -78,7 +79,7 @@ func TestStreamsShareConnections(t *testing.T) {
 	if c := b.Counters(); accepted() != 2 || b.InFlight() != 4 || c.Open != 2 || c.Opened != 2 || c.Reused != 2 {
 		t.Errorf("%d connections, %d requests, counters %+v", accepted(), b.InFlight(), c)
 	}
-	b.Release() // running requests continue, also those that have sent nothing yet
+	b.Release() // in-flight requests continue, including those that have sent nothing yet
 	for _, c := range all {
 		fetch(t, c)
 		c.Close()
@@ -90,7 +91,7 @@ func TestStreamsShareConnections(t *testing.T) {
 	}
 }
 
-// TestStreamStaysWithItsBackend: the sweeper of package deadline may ask a connection for its backend when the request has just ended.
+// The deadline sweeper may ask a connection for its backend just after the request has finished.
 func TestStreamStaysWithItsBackend(t *testing.T) {
 	handle := func(http.ResponseWriter, *http.Request) {}
 	one, _ := streamBackend(t, Options{}, 2, handle)
@@ -104,7 +105,7 @@ func TestStreamStaysWithItsBackend(t *testing.T) {
 	}
 }
 
-// TestStreamDoesNotWaitForHTTP1 has a backend that selects HTTP/1.1 if it can, and gets a gRPC call meanwhile.
+// TestStreamDoesNotWaitForHTTP1 sends a concurrent gRPC call to a backend that prefers HTTP/1.1.
 func TestStreamDoesNotWaitForHTTP1(t *testing.T) {
 	s := sharedConns{http1: true}
 	if _, _, first := s.join(nil, Identity{offer: offerBoth}, 0); !first {
@@ -115,7 +116,7 @@ func TestStreamDoesNotWaitForHTTP1(t *testing.T) {
 	}
 }
 
-// TestConnectionsWithoutStreams has servers that accept a connection, and no request. None of the connections stays.
+// TestConnectionsWithoutStreams checks that connections to servers that accept no streams are not kept.
 func TestConnectionsWithoutStreams(t *testing.T) {
 	noStreams := append([]byte{0, 0, 6, 4, 0, 0, 0, 0, 0}, 0, 3, 0, 0, 0, 0)
 	for name, test := range map[string]struct {
@@ -158,7 +159,8 @@ func TestConnectionsWithoutStreams(t *testing.T) {
 	}
 }
 
-// TestImpatientRequestDoesNotFailOthers has a request with a short timeout open the connection that others wait for.
+// In TestImpatientRequestDoesNotFailOthers, a request with a short timeout opens the connection that others
+// wait for.
 func TestImpatientRequestDoesNotFailOthers(t *testing.T) {
 	dialing := make(chan struct{})
 	var once sync.Once
@@ -194,8 +196,8 @@ func TestImpatientRequestDoesNotFailOthers(t *testing.T) {
 	impatient.Wait()
 }
 
-// TestConnectionsOpenTogether has a server with one stream for each connection. Requests that come at the same time do not wait for each other's
-// connection.
+// TestConnectionsOpenTogether uses a server that allows one stream per connection. Concurrent requests must
+// not wait for each other's dials.
 func TestConnectionsOpenTogether(t *testing.T) {
 	const requests = 5
 	var dials, serving sync.WaitGroup
@@ -203,7 +205,7 @@ func TestConnectionsOpenTogether(t *testing.T) {
 	dials.Add(requests + 1)
 	r := NewRegistry(Options{DialContext: func(context.Context, string, string) (net.Conn, error) {
 		if dials.Done(); dialed.Add(1) > 1 {
-			dials.Wait() // for all others
+			dials.Wait() // wait for all other dials
 		}
 		near, far := net.Pipe()
 		serving.Go(func() {
@@ -246,7 +248,7 @@ func TestIdleSharedConnectionsMakeRoom(t *testing.T) {
 	if c := b.Counters(); c.Open != 1 || c.Idle != 1 {
 		t.Errorf("without a request: %+v", c)
 	}
-	c, err := b.OpenStream(t.Context(), Identity{Accepted: "other.example"}) // which must not share the connection
+	c, err := b.OpenStream(t.Context(), Identity{Accepted: "other.example"}) // must not share the connection
 	if err != nil {
 		t.Fatal(err)
 	}

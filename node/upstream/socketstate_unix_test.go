@@ -18,8 +18,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// connected returns a connection to a backend, and its other end. One byte has been read, so that with TLS the server's tickets
-// are not unread data.
+// connected returns both ends of a backend connection. One byte has been read, so that TLS session tickets do
+// not count as unread data.
 func connected(t testing.TB, secured bool) (c *Conn, peer net.Conn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -67,7 +67,7 @@ func awaitBytes(t *testing.T, c *Conn) {
 	}
 }
 
-// awaitClosed waits until the connection is not Alive: the peer's FIN takes a moment.
+// awaitClosed waits until the connection is no longer Alive, since the peer's FIN takes a moment to arrive.
 func awaitClosed(t *testing.T, c *Conn, after string) {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); c.Alive(); runtime.Gosched() {

@@ -18,7 +18,7 @@ func failRequests(b *Backend, n int) {
 	}
 }
 
-// waitRequests reports n requests that wait for the first backend, while the second one responds to others.
+// waitRequests reports n requests stalled on the first backend while the second responds to others.
 func waitRequests(backends []*Backend, n int) {
 	pass(5 * time.Second)
 	backends[1].Responded()
@@ -72,7 +72,7 @@ func TestThreeRequestsInARowWithoutAResponseEject(t *testing.T) {
 func TestAnEjectionDuringAResponseEndsWithTheNextOne(t *testing.T) {
 	inFakePool(t, 2, roundRobin, func(t *testing.T, p *Pool, backends []*Backend) {
 		failRequests(backends[0], 3)
-		backends[0].responses.missing.Store(0) // by a response that found no ejection yet
+		backends[0].responses.missing.Store(0) // reset by a response that raced with the ejection
 		backends[0].Responded()
 		if got := share(p, backends, 100); !slices.Equal(got, []int{50, 50}) {
 			t.Errorf("shares %v", got)
@@ -233,7 +233,7 @@ func TestStickyClientsLeaveABackendThatHangsForAMinute(t *testing.T) {
 			var moved time.Duration
 			for begin := time.Now(); moved == 0 && time.Since(begin) < 5*time.Minute; {
 				pass(5 * time.Second)
-				backends[0].NoResponse(LongWait, false) // the client leaves before a timeout
+				backends[0].NoResponse(LongWait, false) // the client disconnects before the timeout
 				if !p.AcceptsReturning(backends[0]) {
 					moved = time.Since(begin)
 				}

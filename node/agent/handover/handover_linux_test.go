@@ -17,7 +17,7 @@ import (
 	"go.uber.org/goleak"
 )
 
-// TestMain also runs the new process of the tests.
+// TestMain also serves as the entry point of the successor process.
 func TestMain(m *testing.M) {
 	if _, ok := os.LookupEnv(environment); ok {
 		os.Exit(successor(os.Args[1]))
@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// successor is the new process. It sends back what it receives.
+// successor is the new process. It echoes what it receives.
 func successor(mode string) int {
 	c, err := Predecessor("2.0")
 	if err != nil {
@@ -33,7 +33,7 @@ func successor(mode string) int {
 		return 1
 	}
 	if _, ok := os.LookupEnv(environment); ok {
-		return 4 // its own children would take it for a hand-over
+		return 4 // its children would mistake it for a handover
 	}
 	if mode == "parent" {
 		c.Send(mode, os.Getppid())
@@ -44,7 +44,7 @@ func successor(mode string) int {
 			return 0
 		}
 		if mode == "fails" {
-			io.WriteString(os.Stderr, "first line\n<3>no config\n\n") // with a priority for the journal
+			io.WriteString(os.Stderr, "first line\n<3>no config\n\n") // with a journald priority prefix
 			return 3
 		}
 		var body string
@@ -126,7 +126,7 @@ func TestFailureOfNewProcess(t *testing.T) {
 	}
 }
 
-// systemd drains a main process only if it is its child.
+// systemd drains the main process only if it is systemd's child.
 func TestParentOfNewProcess(t *testing.T) {
 	for parent, pid := range map[Parent]int{ThisProcess: os.Getpid(), ParentOfThis: os.Getppid()} {
 		s := startWith(t, "parent", parent)
@@ -156,7 +156,7 @@ func TestFailureOfSibling(t *testing.T) {
 	}
 }
 
-// A script may have started the program, which has the connection too.
+// The program may have been started by a script that also holds the connection.
 func TestStopDoesNotWaitForChildren(t *testing.T) {
 	started := filepath.Join(t.TempDir(), "started")
 	if err := syscall.Mkfifo(started, 0o600); err != nil {
@@ -187,7 +187,7 @@ func TestStopDoesNotWaitForChildren(t *testing.T) {
 	syscall.Kill(child, syscall.SIGKILL)
 }
 
-// TestDescriptorKeepsMode checks that both processes can go on using a socket.
+// TestDescriptorKeepsMode checks that both processes can keep using a socket.
 func TestDescriptorKeepsMode(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -211,7 +211,8 @@ func TestForeignVariable(t *testing.T) {
 	}
 }
 
-// TestMessageSentInPart lets a message time out while the receiver is busy. The receiver must not get another one as the rest of it.
+// TestMessageSentInPart lets a message time out while the receiver is busy. The receiver must not mistake the
+// next message for its remainder.
 func TestMessageSentInPart(t *testing.T) {
 	ours, theirs, err := socketPair()
 	if err != nil {

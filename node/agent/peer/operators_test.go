@@ -108,7 +108,7 @@ func TestAuthorizationByRole(t *testing.T) {
 	if err != nil || sample.GetConnections() != 9 {
 		t.Errorf("a node's sample: %v, %v", sample, err)
 	}
-	// The standard TLS settings of a context accept controls only.
+	// A context's default TLS config accepts only control nodes.
 	strict, err := admin.ClientTLS()
 	if err != nil {
 		t.Fatal(err)

@@ -53,7 +53,7 @@ func newMember(t *testing.T, a *identity.CA, name string) *member {
 	return m
 }
 
-// apply serves a route that allows burst requests for each value of X-Key, and the next one after an hour.
+// apply serves a route that allows burst requests per X-Key value, and one more per hour.
 func (m *member) apply(t *testing.T, burst uint32) {
 	t.Helper()
 	b := nodetest.NewBuild().Route("/", 1)
@@ -107,8 +107,9 @@ func introduce(members ...*member) {
 	}
 }
 
-// Three nodes together allow about as many requests as one would, and so do two if the third is gone. On a slow machine, a call that times
-// out may grant quota twice or lose it. So the test uses many keys, and single outliers do not matter.
+// Three nodes together allow about as many requests as one would, and so do two if the third is gone. On a
+// slow machine, a timed-out call may duplicate or lose quota, so the test uses many keys to tolerate
+// outliers.
 func TestNodesShareQuotaOverTheNetwork(t *testing.T) {
 	const burst, share, keys = 30, 10, 6
 	a := newAuthority(t, nil)
@@ -128,7 +129,8 @@ func TestNodesShareQuotaOverTheNetwork(t *testing.T) {
 		}
 		return passed
 	}
-	// lent uses new keys until the nodes allow more than their shares, or the whole burst, and returns how many requests they allow then.
+	// lent tries new keys until the nodes allow more than their shares, or the whole burst, and returns the
+	// number of requests allowed.
 	lent := func(asked ...*member) (passed int) {
 		t.Helper()
 		round, enough := 0, min(burst, share*len(asked)+1)
@@ -273,7 +275,7 @@ func TestQuotaClientReconnectsToAMovedNode(t *testing.T) {
 	if err := server.Stop(ctx); err != nil {
 		t.Fatal(err)
 	}
-	for range redialAfter { // each fails at once, or when the connection fails
+	for range redialAfter { // each fails immediately or when the connection fails
 		if ask() == nil {
 			t.Fatal("a server that has stopped answers")
 		}

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// BenchmarkLog measures the cost of logging for a request. It reports the entries that the writer could not keep up with.
+// BenchmarkLog measures the per-request cost of logging. It also reports the entries dropped because the
+// writer fell behind.
 func BenchmarkLog(b *testing.B) {
 	for _, c := range []struct {
 		name   string

@@ -102,7 +102,7 @@ func TestCloseEndsTheWaitForAReader(t *testing.T) {
 	})
 }
 
-// pipeRecorder is a pipe that records the calls of Write.
+// pipeRecorder is a pipe that records Write calls.
 type pipeRecorder struct {
 	*os.File
 	writes []string

@@ -132,7 +132,7 @@ func TestFullFileIsRotated(t *testing.T) {
 	}
 }
 
-// A file is full again after logrotate has renamed it for its age, and the files of logrotate stay.
+// The file fills up again after a time-based logrotate run. The files that logrotate created must be kept.
 func TestFullFileIsRotatedBesideLogrotate(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "access.log")
 	f := openFile(t, path)
@@ -151,7 +151,8 @@ func TestFullFileIsRotatedBesideLogrotate(t *testing.T) {
 	}
 }
 
-// A process and the one that replaces it share the file for a while. The new one must continue to rename it when the old one has ended.
+// A process and its replacement share the file for a while. The new process must keep rotating it after the
+// old one exits.
 func TestBothProcessesOfAReplacementRotate(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "access.log")
 	old, next := openFile(t, path), openFile(t, path)
@@ -302,6 +303,6 @@ func TestReopen(t *testing.T) {
 		if old, now := read(t, path+".1"), read(t, path); !strings.Contains(old, "/one") || !strings.Contains(now, "/two") {
 			t.Errorf("the old file has %q, the new one %q", old, now)
 		}
-		l.Reopen() // after Close it does nothing
+		l.Reopen() // a no-op after Close
 	})
 }

@@ -278,7 +278,8 @@ func unescape(t *testing.T, s string) string {
 	return read
 }
 
-// truncateText truncates independently of appendValue: to the longest prefix that does not end within a character.
+// truncateText is a reference implementation of appendValue's truncation: the longest prefix that does not
+// split a character.
 func truncateText(s string, limit int) string {
 	if len(s) <= limit {
 		return s

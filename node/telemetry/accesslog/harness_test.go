@@ -54,9 +54,9 @@ type disk struct {
 	mu     sync.Mutex
 	data   bytes.Buffer
 	writes int
-	room   int // bytes that it takes; below 0: any
+	room   int // remaining capacity in bytes; negative means unlimited
 	err    error
-	hangs  chan struct{} // not nil: each write waits until it is closed
+	hangs  chan struct{} // if non-nil, writes block until it is closed
 }
 
 func (d *disk) Write(p []byte) (int, error) {

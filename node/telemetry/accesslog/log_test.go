@@ -18,7 +18,7 @@ import (
 
 var errFull = errors.New("no space left on device")
 
-// small returns Options with a queue that few entries fill: 8 KiB hold 16 entries of logTarget.
+// small returns Options with an 8 KiB queue, which holds 16 logTarget entries.
 func small(w io.Writer) Options { return Options{Writer: w, Queue: 8 << 10, MaxValue: 100} }
 
 func TestEntriesAreBatched(t *testing.T) {
@@ -70,7 +70,7 @@ func TestFullQueueDropsEntries(t *testing.T) {
 		d := &disk{hangs: make(chan struct{})}
 		l := newLog(t, small(d))
 		logTarget(l, "/first")
-		time.Sleep(time.Second) // the writer hangs in its write
+		time.Sleep(time.Second) // the writer is blocked in Write
 		synctest.Wait()
 		begun := time.Now()
 		for range 1000 {
@@ -215,7 +215,7 @@ func TestFullQueueIsReported(t *testing.T) {
 		o.Logger = slog.New(slog.NewTextHandler(&reports, nil))
 		l := newLog(t, o)
 		for range 100 {
-			logTarget(l, "/") // the writer has no turn in between
+			logTarget(l, "/") // the writer does not run in between
 		}
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
@@ -227,7 +227,7 @@ func TestFullQueueIsReported(t *testing.T) {
 	})
 }
 
-// The disk becomes full in the middle of a line, and has space again later.
+// The disk fills up in the middle of a line, and space is freed later.
 func TestPartialLineIsCompleted(t *testing.T) {
 	for _, room := range []int{0, 1, 300, 500} {
 		testenv.Bubble(t, func(t *testing.T) {

@@ -95,8 +95,8 @@ func TestClosedRing(t *testing.T) {
 	}
 }
 
-// Many producers and a slower consumer: no record is lost, duplicated or corrupted, and the records of each producer stay in
-// order.
+// Many producers and a slower consumer: no record is lost, duplicated or corrupted, and the records of each
+// producer stay in order.
 func TestRingUnderLoad(t *testing.T) {
 	const producers, records = 4, 20_000
 	r := newRing(64)
@@ -108,7 +108,7 @@ func TestRingUnderLoad(t *testing.T) {
 				blocks := 1 + random.Uint64N(16)
 				at, _, ok := r.reserve(blocks)
 				if !ok {
-					runtime.Gosched() // there may be one processor
+					runtime.Gosched() // GOMAXPROCS may be 1
 					continue
 				}
 				b := r.bytes(at, blocks)

@@ -103,4 +103,4 @@ func TestFailureLogRun(t *testing.T) {
 	})
 }
 
-// The first line has the details of its failure. All lines together account for every failure.
+// The first line includes the failure's details. Together, the lines account for every failure.

@@ -21,7 +21,7 @@ func TestAttemptsAreCountedByResultAndDuration(t *testing.T) {
 		})
 	}
 	group.Wait()
-	c := Counts{Requests: 1} // of another backend with the same address
+	c := Counts{Requests: 1} // from another backend with the same address
 	a.AddTo(&c)
 	if !a.Used() || c.Requests != 701 || c.ClientErrors != 100 || c.Errors != 200 || c.Buckets[1] != 600 || c.Buckets[len(bounds)] != 100 {
 		t.Errorf("got %+v", c)

@@ -23,7 +23,7 @@ func BenchmarkEnded(b *testing.B) {
 	})
 }
 
-// BenchmarkEndedOneShard counts requests of all cores on one shard.
+// BenchmarkEndedOneShard counts requests from all cores on one shard.
 func BenchmarkEndedOneShard(b *testing.B) {
 	s := newSet(b, Options{})
 	r := s.Route("/")
@@ -35,7 +35,8 @@ func BenchmarkEndedOneShard(b *testing.B) {
 	})
 }
 
-// BenchmarkPrometheus measures the Prometheus vectors that Ended replaces, with the series looked up once. It does not count bytes.
+// BenchmarkPrometheus measures the Prometheus vectors that Ended replaces, with the series looked up once. It
+// does not count bytes.
 func BenchmarkPrometheus(b *testing.B) {
 	requests := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "r"}, []string{"route", "code_class"})
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "s", Buckets: boundsInSeconds[:]}, []string{"route"})

@@ -88,7 +88,7 @@ func countAll(s *Set, worker uint32, requests int) {
 	}
 }
 
-// compareScrape checks a scrape against the one before and returns its counters by name and labels.
+// compareScrape checks a scrape against the previous one and returns its counters by name and labels.
 func compareScrape(t *testing.T, g prometheus.Gatherer, before map[string]float64) map[string]float64 {
 	t.Helper()
 	families, err := g.Gather()

@@ -280,7 +280,7 @@ func TestForget(t *testing.T) {
 	s.Forget("/old")
 	s.Forget("/never")
 	old.Ended(0, 200, 0, 0, 0)
-	old.Ended(1, 200, 0, 0, 0) // on a shard that it was not used on before
+	old.Ended(1, 200, 0, 0, 0) // on a previously unused shard
 	old.Failed(1, 0)
 	old.Retried(1)
 	if n := series(t, registered(t, s), "pyserve_retries_total"); n != 1 {

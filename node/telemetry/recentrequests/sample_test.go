@@ -15,7 +15,7 @@ func offer(s *Sample, m *Mark, connection uint32, at time.Time, key string) {
 	}
 }
 
-// sums returns the number of keys, and the sum of their weights, by key.
+// sums returns the count and the total weight of the samples for each key.
 func sums(s *Sample, now time.Time) (count, weight map[string]float64) {
 	count, weight = map[string]float64{}, map[string]float64{}
 	keys, _ := s.All(now)
@@ -95,7 +95,7 @@ func TestKeysAreForgottenAfterAnHour(t *testing.T) {
 	if s.ring[1].first != nil || s.ring[31].first == nil {
 		t.Error("Tidy keeps old keys, or removes young ones")
 	}
-	offer(s, m, 0, s.start, "late") // a request that began long ago does not replace a younger minute
+	offer(s, m, 0, s.start, "late") // a request that started long ago does not replace a more recent minute
 	s.Clear()
 	if count, _ := sums(s, later); len(count) != 0 {
 		t.Errorf("after Clear there are %v", count)

@@ -17,7 +17,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// fakeClient records exports. respond gets the number of earlier exports.
+// fakeClient records exports. respond receives the number of earlier exports.
 type fakeClient struct {
 	respond func(n int) (partialSuccess, error)
 

@@ -18,7 +18,7 @@ func TestParentIsRead(t *testing.T) {
 		"cc" + parent[2:] + "-later": parent,
 		"":                           "",
 		parent[1:]:                   "",
-		parent + "-more":             "", // version 00 has nothing behind the flags
+		parent + "-more":             "", // version 00 allows nothing after the flags
 		"cc" + parent[2:] + "later":  "",
 		"ff" + parent[2:]:            "",
 		strings.ToUpper(parent):      "",

@@ -15,7 +15,7 @@ import (
 
 var begun = time.Unix(1_800_000_000, 0)
 
-// journal is a log that several goroutines may write and read.
+// journal is a log that is safe for concurrent use.
 type journal struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -54,7 +54,7 @@ func newExporter(t *testing.T, log *journal, c *Collector) *Exporter {
 	return e
 }
 
-// record makes a trace of a request that succeeds at the second attempt.
+// record records the trace of a request that succeeds on the second attempt.
 func record(e *Exporter, request *RequestSpan) {
 	r := NewPolicy(e, 1, true).Begin(begun, []byte(parent), false)
 	r.BeginAttempt()
@@ -110,7 +110,7 @@ func TestFailureIsLoggedOnce(t *testing.T) {
 	collector, log := nodetest.NewCollector(t), &journal{}
 	collector.Refuse(http.StatusUnauthorized)
 	e := newExporter(t, log, collectorAt(t, collector.URL, true))
-	c := batchSender{exporter: NewExporter("", e.logger)} // without a goroutine, so that no pause has to pass
+	c := batchSender{exporter: NewExporter("", e.logger)} // no goroutine, so there is no delay to wait for
 	c.exporter.to = e.to
 	defer c.setDestination(nil)
 	for range 3 {
@@ -159,7 +159,7 @@ func TestSpansWaitForACollectorThatIsAway(t *testing.T) {
 	}
 }
 
-// A wrong address is corrected by another apply, while spans wait for it.
+// Another apply corrects a wrong address while spans are queued for it.
 func TestCollectorIsReplacedWhileItIsAway(t *testing.T) {
 	away, collector := nodetest.NewCollector(t), nodetest.NewCollector(t)
 	away.Refuse(http.StatusServiceUnavailable)
@@ -180,7 +180,7 @@ func TestCollectorIsReplacedWhileItIsAway(t *testing.T) {
 
 func TestQueueIsBounded(t *testing.T) {
 	e := NewExporter("", slog.New(slog.DiscardHandler))
-	e.to = &destination{} // and nothing sends
+	e.to = &destination{} // with no sender
 	span, added := make([]byte, 1000), uint64(3000)
 	for range added {
 		e.add(span, 1)

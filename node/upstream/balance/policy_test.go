@@ -53,7 +53,7 @@ func TestEverySelectorFollowsWeightsAndHandlesFewCandidates(t *testing.T) {
 		for range 10_000 {
 			counts[s.Next()]++
 		}
-		if !p.MeasuresLatency { // without any measurement, all candidates are equal to it
+		if !p.MeasuresLatency { // without measurements, all candidates are tied
 			near(t, policy.String(), counts, weights)
 		}
 	}

@@ -49,7 +49,7 @@ func TestRoundRobinWithoutWeightsReturnsMinusOne(t *testing.T) {
 	}
 }
 
-// Shares are exact over one schedule, and less than one turn off at any time.
+// Shares are exact over a full schedule and off by less than one turn at any time.
 func TestSharesAreExactAtAnyTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		weights := rapid.SliceOfN(rapid.Uint32Range(0, 50), 1, 20).Draw(t, "weights")

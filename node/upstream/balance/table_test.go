@@ -10,12 +10,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// kinds are the two tables. uneven is how far the share of one of up to 100 equal members may be off, relative to the share.
+// kinds lists the two table types. uneven is the maximum relative error in a member's share, for up to 100
+// equal members.
 var kinds = []struct {
 	name   string
 	make   func([]Member) *Table
 	uneven float64
-	// moved is the part of the hashes that may move between the remaining members if one of ten leaves.
+	// moved is the fraction of hashes that may move between the remaining members when one of ten leaves.
 	moved float64
 }{
 	{"maglev", NewMaglev, 0.03, 0.03},
@@ -124,7 +125,7 @@ func TestOrderOfMembersDoesNotMatter(t *testing.T) {
 	})
 }
 
-// TestFewHashesMove logs how many hashes a change of the members moves.
+// TestFewHashesMove logs the number of hashes that move when membership changes.
 func TestFewHashesMove(t *testing.T) {
 	all := hashes(100_000)
 	for _, kind := range kinds {
@@ -146,7 +147,8 @@ func TestFewHashesMove(t *testing.T) {
 	}
 }
 
-// moved returns the part of the hashes that moved to another member. It ignores the hashes of members for which has returns true.
+// moved returns the fraction of hashes that moved to another member, ignoring members for which has returns
+// true.
 func moved(all []uint64, before, after *Table, has func(int) bool) float64 {
 	n, of := 0, 0
 	for _, h := range all {
@@ -184,7 +186,7 @@ func TestHashesOfAFailedMemberAreSpreadOverAllOthers(t *testing.T) {
 	}
 }
 
-// Nodes of two versions must select the same backends during an upgrade.
+// Nodes of different versions must select the same backends during an upgrade.
 func TestHashesAreStableAcrossVersions(t *testing.T) {
 	for text, want := range map[string]uint64{"": 0xf52a15e9a9b5e89b, "10.0.0.1:8000": 0x9201c0cea293f846} {
 		if got := Hash([]byte(text)); got != want {

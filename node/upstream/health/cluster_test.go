@@ -134,7 +134,7 @@ func TestDutiesMoveAtOnceWhenAMemberLeaves(t *testing.T) {
 	})
 }
 
-// A new node takes over the duty of the third in rank, which continues for exactly two intervals.
+// A new node takes over from the third-ranked prober, which continues for exactly two intervals.
 func TestOldProberOverlapsTwoIntervals(t *testing.T) {
 	inFleet(t, 1, 5, []string{backend}, func(fl *fleet) {
 		wait(time.Minute)
@@ -211,7 +211,7 @@ func TestIsolatedNodeUsesItsOwnProbes(t *testing.T) {
 		wait(lifetime)
 		fl.nodes[lost].prober.SetMembers(nil)
 		fl.network(func(node, _ string) bool { return node != lost })
-		wait(17 * time.Second) // a single node has a jitter, so its interval may be a tenth longer
+		wait(17 * time.Second) // a lone node adds jitter, so its interval may be 10% longer
 		for name, n := range fl.nodes {
 			if v := n.backends[0].Verdict(); (v.State == upstream.Unhealthy) != (name == lost) {
 				t.Errorf("the verdict of %s is %v", name, v.State)
@@ -220,8 +220,8 @@ func TestIsolatedNodeUsesItsOwnProbes(t *testing.T) {
 	})
 }
 
-// Two of the three probers do not vote, like nodes that have not received the revision. The next in rank stand in, but not all
-// nodes.
+// Two of the three probers do not vote, as if they had not received the revision. The next-ranked nodes stand
+// in, but not all nodes do.
 func TestNodesStandInForSilentProbers(t *testing.T) {
 	inFleet(t, 1, 30, nil, func(fl *fleet) {
 		ghosts := vote.NewMembers(fl.names()).First(keyOf(t), 2)
@@ -379,7 +379,7 @@ func TestNodesBehindOneBrokenSwitchReportNoFailures(t *testing.T) {
 	})
 }
 
-// A node ends its distrust by its own probes, but it may have no probe left to run.
+// A node regains trust in itself through its own probes, but it may have none left to run.
 func TestNodeWithoutProbesDoesNotDistrustItself(t *testing.T) {
 	inFleet(t, 1, 4, addresses(4), func(fl *fleet) {
 		wait(time.Minute)
@@ -401,7 +401,8 @@ func TestNodeWithoutProbesDoesNotDistrustItself(t *testing.T) {
 	})
 }
 
-// Two of three nodes restart without a network. They join the third after all their probes have failed, and would be a majority.
+// Two of three nodes restart without a network. They rejoin the third after all their probes have failed, and
+// would form a majority.
 func TestRestartedNodesListenBeforeTheyReportFailures(t *testing.T) {
 	inFleet(t, 1, 3, addresses(20), func(fl *fleet) {
 		wait(time.Minute)

@@ -18,20 +18,21 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/vote"
 )
 
-// fleet runs the probers of many nodes in one bubble. Its gossip loses, delays and reorders messages, and each connection of its
-// network can be cut.
+// fleet runs the probers of many nodes in one bubble. Its gossip drops, delays and reorders messages, and any
+// network link can be cut.
 type fleet struct {
 	t *testing.T
 
 	mu     sync.Mutex // guards the fields below
 	random *rand.Rand
-	// The probability that a transmission is lost. As in gossip, members repeat each message.
+	// The probability that a transmission is lost. As in gossip, members retransmit each message.
 	loss  float64
 	nodes map[string]*fleetNode
-	// reaches reports whether a node can connect to an address; delivers reports whether messages pass from one node to another.
+	// reaches reports whether a node can connect to an address; delivers reports whether messages pass from
+	// one node to another.
 	reaches  func(node, address string) bool
 	delivers func(from, to string) bool
-	errno    syscall.Errno // returned by failed dials; 0: ECONNREFUSED
+	errno    syscall.Errno // returned by failed dials; ECONNREFUSED if zero
 	dials    []dial
 
 	cancel context.CancelFunc
@@ -43,7 +44,7 @@ type fleetNode struct {
 	registry *upstream.Registry
 	backends []*upstream.Backend
 	// Guarded by fleet.mu.
-	downs []time.Time // when one of its backends became unhealthy
+	downs []time.Time // times at which one of its backends became unhealthy
 	gone  bool
 }
 
@@ -53,12 +54,13 @@ type dial struct {
 }
 
 const (
-	sendInterval = 200 * time.Millisecond // between two transmissions of a message
-	exchange     = 10 * time.Second       // between two full exchanges of a node
-	lifetime     = 6 * time.Second        // until an isolated node is removed from the members
+	sendInterval = 200 * time.Millisecond // interval between retransmissions of a message
+	exchange     = 10 * time.Second       // interval between a node's full exchanges
+	lifetime     = 6 * time.Second        // time until an isolated node is removed from the members
 )
 
-// inFleet runs f in a bubble with n nodes that watch the same backends, each with a check of 5 s and 3 failures.
+// inFleet runs f in a bubble with n nodes that watch the same backends, with a 5 s interval and a threshold
+// of 3 failures.
 func inFleet(t *testing.T, seed uint64, n int, backends []string, f func(fl *fleet)) {
 	t.Helper()
 	testenv.Bubble(t, func(t *testing.T) {
@@ -85,7 +87,7 @@ func (fl *fleet) close() {
 	for _, name := range fl.names() {
 		fl.stop(name)
 	}
-	wait(time.Minute) // for messages that are still on their way
+	wait(time.Minute) // let in-flight messages arrive
 }
 
 // names returns the names of the running nodes.
@@ -157,14 +159,14 @@ func (fl *fleet) recordDial(name, address string) bool {
 	return fl.reaches(name, address)
 }
 
-// network replaces the rule for which node reaches which address.
+// network sets which nodes can reach which addresses.
 func (fl *fleet) network(reaches func(node, address string) bool) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 	fl.reaches = reaches
 }
 
-// gossip replaces the rule for which node receives messages from which.
+// gossip sets which nodes can exchange messages.
 func (fl *fleet) gossip(reaches func(from, to string) bool) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
@@ -178,7 +180,7 @@ func (fl *fleet) connected(from, to string) bool {
 	return !fl.nodes[from].gone && !fl.nodes[to].gone && fl.delivers(from, to)
 }
 
-// downs returns, and resets, when each node found a backend unhealthy.
+// downs returns and resets the times at which each node found a backend unhealthy.
 func (fl *fleet) downs() map[string][]time.Time {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
@@ -217,13 +219,13 @@ func (fl *fleet) stop(name string) {
 // signed returns a message in its signed form.
 func signed(from string, message []byte) string { return from + " " + string(message) }
 
-// received decodes what signed returns.
+// received decodes the output of signed.
 func received(text string, age time.Duration) Received {
 	from, message, _ := strings.Cut(text, " ")
 	return Received{From: from, Payload: []byte(message), Age: age, Signed: text}
 }
 
-// publish sends a message to all other nodes, repeatedly: each transmission may be lost.
+// publish sends a message to all other nodes repeatedly, since any transmission may be lost.
 func (fl *fleet) publish(from string, message []byte) string {
 	text := signed(from, message)
 	if len(message) > MaxMessage {
@@ -277,14 +279,14 @@ func (fl *fleet) exchange(ctx context.Context, n *fleetNode) {
 	}
 }
 
-// members sets the members at all nodes.
+// members sets the member list on all nodes.
 func (fl *fleet) members(names ...string) {
 	for _, name := range names {
 		time.AfterFunc(fl.randomBelow(sendInterval), func() { fl.nodes[name].prober.SetMembers(names) })
 	}
 }
 
-// probes counts the dials to an address since a time, by node.
+// probes counts the dials to an address since the given time, by node.
 func (fl *fleet) probes(address string, since time.Time) (all int, by map[string]int) {
 	by = make(map[string]int)
 	fl.mu.Lock()
@@ -298,7 +300,7 @@ func (fl *fleet) probes(address string, since time.Time) (all int, by map[string
 	return all, by
 }
 
-// rank returns the nodes in their rank for the first backend.
+// rank returns the nodes in rank order for the first backend.
 func (fl *fleet) rank() []string {
 	names := fl.names()
 	b := fl.nodes[names[0]].backends[0]

@@ -69,7 +69,7 @@ func (l *countingListener) cut() {
 	l.open = nil
 }
 
-// serveGRPC runs a server until the test ends. h nil: without a health service.
+// serveGRPC runs a server until the test ends. If h is nil, it has no health service.
 func serveGRPC(t *testing.T, h healthv1.HealthServer, options ...grpc.ServerOption) *countingListener {
 	t.Helper()
 	l := &countingListener{Listener: porttest.Listen(t)}
@@ -184,7 +184,7 @@ func TestSilentGRPCBackendTimesOut(t *testing.T) {
 	}
 }
 
-// A gRPC server accepts only "h2" by ALPN, which requests do not offer.
+// A gRPC server accepts only the ALPN protocol "h2", which ordinary requests do not offer.
 func TestGRPCProbeOverTLS(t *testing.T) {
 	authority, stranger := certtest.New(t), certtest.New(t)
 	pair := authority.Issue(t, "127.0.0.1")

@@ -24,19 +24,20 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// fakeNetwork is a prober and a registry over a simulated network in fake time. It records when each address is dialled.
+// fakeNetwork is a prober and a registry on a simulated network in virtual time. It records when each address
+// is dialed.
 type fakeNetwork struct {
 	prober   *Prober
 	registry *upstream.Registry
 
 	mu    sync.Mutex
-	hosts []string // the address of a host is 10.0.0.0 plus its index here
+	hosts []string // a host's address is 10.0.0.0 plus its index
 	dials map[string][]time.Time
-	down  error         // the result of dials; nil: success
-	delay time.Duration // the duration of dials
+	down  error         // dial error, or nil
+	delay time.Duration // dial latency
 }
 
-// newFakeNetwork is called inside a synctest bubble, and close before the bubble ends.
+// newFakeNetwork must be called inside a synctest bubble. Call close before the bubble ends.
 func newFakeNetwork(random func(time.Duration) time.Duration) *fakeNetwork {
 	w := &fakeNetwork{prober: NewProber(Options{Random: random}), dials: make(map[string][]time.Time)}
 	w.registry = upstream.NewRegistry(upstream.Options{Added: w.prober.Watch, Removed: w.prober.Unwatch, DialContext: w.dial, ConnectTimeout: time.Hour})
@@ -74,7 +75,7 @@ func (w *fakeNetwork) set(down error, delay time.Duration) {
 	w.down, w.delay = down, delay
 }
 
-// probes returns when an address was dialled, relative to begin.
+// probes returns the times at which an address was dialed, relative to begin.
 func (w *fakeNetwork) probes(address string, begin time.Time) []time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -101,7 +102,7 @@ func (w *fakeNetwork) acquire(t *testing.T, host string, c *resourcev1.HealthChe
 	return b
 }
 
-// wait lets fake time pass.
+// wait advances virtual time.
 func wait(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
@@ -284,14 +285,14 @@ func TestRemovedBackendIsNotProbed(t *testing.T) {
 	})
 }
 
-// Unwatch returns at once while a probe is running, and that probe has no result.
+// Unwatch returns immediately while a probe is running, and the probe's result is discarded.
 func TestUnwatchCancelsARunningProbe(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
 		w.set(nil, time.Hour)
 		b := w.acquire(t, "a", tcpCheck())
-		wait(time.Second) // the probe began at 0.5 s and would time out at 2.5 s
+		wait(time.Second) // the probe started at 0.5 s and would time out at 2.5 s
 		b.Release()
 		if took := time.Since(begin); took != time.Second {
 			t.Errorf("the release waited %v", took-time.Second)

@@ -31,7 +31,7 @@ func selects(pool *upstream.Pool, b *upstream.Backend) bool {
 	return first == b || second == b
 }
 
-// withPair runs a test in a bubble of synctest, with a pool of two healthy backends.
+// withPair runs a test in a synctest bubble with a pool of two healthy backends.
 func withPair(t *testing.T, run func(t *testing.T, w *fakeNetwork, pool *upstream.Pool, a, b *upstream.Backend)) {
 	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
@@ -55,7 +55,7 @@ func TestBackendIsAvoidedFromAConnectFailureUntilAProbeConnects(t *testing.T) {
 		if e := w.prober.Evidence(a); e.AvoidReason != "connection refused" {
 			t.Errorf("the evidence is %+v", e)
 		}
-		wait(250 * time.Millisecond) // connect probes run at once, after 100 ms and after 200 ms more
+		wait(250 * time.Millisecond) // connect probes run immediately, after 100 ms, and after another 200 ms
 		if selects(pool, a) {
 			t.Error("it is selected though no probe has reached it")
 		}
@@ -83,7 +83,7 @@ func TestConnectProbesAreAtMostTenASecond(t *testing.T) {
 	})
 }
 
-// Connect probes run more often than the thresholds are meant for.
+// Connect probes run more often than the thresholds assume.
 func TestConnectProbesDoNotCountTowardsThresholds(t *testing.T) {
 	withPair(t, func(t *testing.T, w *fakeNetwork, pool *upstream.Pool, a, _ *upstream.Backend) {
 		w.set(syscall.ECONNREFUSED, 0)
@@ -156,8 +156,8 @@ func TestSlotsAreEvenlySpacedAndWithinTheInterval(t *testing.T) {
 	})
 }
 
-// If two of three backends are down, two of three requests must not wait for a connect timeout, although their pool ignores the
-// verdicts.
+// If two of three backends are down, requests must not wait for a connect timeout, even though the pool
+// ignores the verdicts.
 func TestFailOpenPoolAvoidsBackendsWithConnectFailures(t *testing.T) {
 	withPair(t, func(t *testing.T, w *fakeNetwork, pool *upstream.Pool, a, b *upstream.Backend) {
 		open := upstream.NewPool(pool.Members(), upstream.PoolOptions{PanicPercent: 51})
@@ -207,8 +207,8 @@ func TestUnusedBackendGetsNoConnectProbes(t *testing.T) {
 	})
 }
 
-// The other nodes cannot reach most of these backends either and are unsure. A single old healthy vote must not count against
-// that: after all backends have failed, it would keep all nodes unsure until it expires.
+// The other nodes cannot reach most of these backends either and are unsure. A single stale healthy vote must
+// not outweigh that, or it would keep all nodes unsure after a total outage until it expired.
 func TestNodeThatReachesNothingIsSureIfOthersAreUnsure(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
@@ -255,8 +255,8 @@ func TestNodeThatReachesNothingIsSureIfOthersAreUnsure(t *testing.T) {
 	})
 }
 
-// If a connect failure were forgotten as soon as the verdict is unhealthy, the pool that then fails open would use all failed
-// backends again, and most requests would wait for a connect timeout.
+// If a connect failure were forgotten as soon as the verdict is unhealthy, the pool that then fails open
+// would use all failed backends again, and most requests would wait for a connect timeout.
 func TestConnectFailuresAreRememberedWhenAPoolFailsOpen(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
@@ -290,13 +290,14 @@ func TestConnectFailuresAreRememberedWhenAPoolFailsOpen(t *testing.T) {
 	})
 }
 
-// A new version with a wrong check refuses connections while it starts. After that, requests succeed.
+// A new backend version with a misconfigured check refuses connections during startup. After that, requests
+// succeed.
 func TestFailOpenPoolUsesAReachableBackendThatFailsItsCheck(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		w := newFakeNetwork(middle)
 		defer w.close()
 		check := tcpCheck()
-		check.Type = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP // the simulated connections do not support it
+		check.Type = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP // the simulated connections do not speak HTTP
 		var members []upstream.Member
 		for _, host := range []string{"a", "b", "c"} {
 			members = append(members, upstream.Member{Backend: w.acquire(t, host, check), Weight: 1})

@@ -62,7 +62,7 @@ func TestVotesOnTooManyUnknownChecksAreRejectedAndCounted(t *testing.T) {
 	})
 }
 
-// A new node knows the verdict from the first exchange, before any probe.
+// A new node learns the verdict from the first exchange, before any probe.
 func TestNewNodeGetsTheVerdictWithTheFirstExchange(t *testing.T) {
 	inFleet(t, 1, 5, []string{backend}, func(fl *fleet) {
 		fl.network(nowhere)
@@ -135,7 +135,8 @@ func TestSyncMessagesBeginWithFailuresAndRotate(t *testing.T) {
 	})
 }
 
-// A message is passed on only if it is signed and has a fresh vote. Votes that share a message are passed on together.
+// A message is relayed only if it is signed and has a fresh vote. Votes that share a message are relayed
+// together.
 func TestSyncMessagesAreSignedAndFresh(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		p := NewProber(Options{Self: "n0"})
@@ -168,7 +169,8 @@ func TestSyncMessagesAreSignedAndFresh(t *testing.T) {
 	})
 }
 
-// If a hundred backends fail at once, the first is published at once and the others share a few messages.
+// If a hundred backends fail together, the first failure is published immediately and the others share a few
+// messages.
 func TestABurstOfVotesNeedsFewMessages(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var mu sync.Mutex

@@ -13,7 +13,8 @@ import (
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
-// TestReasonNamesMissingAuthorities runs itself again with an environment in which crypto/x509 finds no CA certificates.
+// TestReasonNamesMissingAuthorities re-executes itself in an environment where crypto/x509 finds no CA
+// certificates.
 func TestReasonNamesMissingAuthorities(t *testing.T) {
 	if os.Getenv("SSL_CERT_DIR") != "/missing" {
 		again := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")

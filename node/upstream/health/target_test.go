@@ -55,7 +55,7 @@ func try(t *testing.T, address string, c *resourcev1.HealthCheck, settings *reso
 	return reason
 }
 
-// listen handles connections one after the other.
+// listen handles connections sequentially.
 func listen(t *testing.T, handle func(net.Conn)) (address string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -171,8 +171,8 @@ func TestHTTPProbeChecksTheBody(t *testing.T) {
 	}
 }
 
-// A probe succeeds as soon as the expected text has arrived, even if the body never ends. It fails if the text does not arrive
-// before the timeout.
+// A probe succeeds as soon as the expected text has arrived, even if the body never ends. It fails if the
+// text does not arrive before the timeout.
 func TestHTTPProbeOfAnEndlessBody(t *testing.T) {
 	over := make(chan struct{})
 	defer close(over)
@@ -214,9 +214,9 @@ func TestHTTPProbeOfUnusualResponses(t *testing.T) {
 	}
 }
 
-// responseConn is a connection on which the whole response can be read at once.
+// responseConn is a connection that returns the whole response in one read.
 type responseConn struct {
-	net.Conn // nil: no other method is called
+	net.Conn // nil; no other method is called
 	io.Reader
 }
 
@@ -249,7 +249,8 @@ func FuzzResponse(f *testing.F) {
 	})
 }
 
-// tryLonger probes with a timeout of 50 ms, and with longer ones while a probe gets no response: on a busy machine that takes longer.
+// tryLonger probes with a 50 ms timeout and increases it while there is no response, to tolerate a busy
+// machine.
 func tryLonger(t *testing.T, address string, c *resourcev1.HealthCheck) (reason string, timeout time.Duration) {
 	t.Helper()
 	for timeout = 50 * time.Millisecond; ; timeout *= 4 {
@@ -271,7 +272,7 @@ func TestSilentBackendTimesOut(t *testing.T) {
 	}
 }
 
-// An event stream never ends. Its status decides, so it is healthy.
+// An event stream never ends, so its status alone decides that it is healthy.
 func TestEndlessBodyIsHealthy(t *testing.T) {
 	over := make(chan struct{})
 	defer close(over)
@@ -319,7 +320,7 @@ func TestTLSProbeVerifies(t *testing.T) {
 	}
 }
 
-// End to end over real sockets: a backend fails, leaves the pool, starts again and returns.
+// End to end over real sockets: a backend fails, leaves the pool, restarts and returns.
 func TestFailedBackendLeavesAndReturns(t *testing.T) {
 	l := porttest.Listen(t)
 	address := l.Addr().(*net.TCPAddr)

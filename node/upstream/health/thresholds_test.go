@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Each case is a sequence of results: "." is a success, a letter is a failure. Below each result is the verdict after it: "?"
-// unknown, "+" healthy, otherwise the letter of the reason.
+// Each case is a sequence of results: "." is a success, a letter is a failure. Below each result is the
+// verdict after it: "?" unknown, "+" healthy, otherwise the letter of the reason.
 func TestThresholds(t *testing.T) {
 	for _, c := range []struct {
 		name             string
@@ -63,7 +63,7 @@ func letter(v upstream.Verdict) string {
 	}
 }
 
-// For any results, the state is that of the last sufficiently long run of equal ones.
+// For any sequence of results, the last sufficiently long run of equal results determines the state.
 func TestStateIsThatOfTheLastLongEnoughRun(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		up, down := rapid.Uint32Range(1, 4).Draw(t, "up"), rapid.Uint32Range(1, 4).Draw(t, "down")

@@ -97,7 +97,7 @@ func TestWebSocketProbeOverTLS(t *testing.T) {
 	}
 }
 
-// upgrades completes the handshake by hand and passes the connection on.
+// upgrades completes the handshake manually and hands off the connection.
 func upgrades(then func(c net.Conn, in *bufio.Reader)) func(net.Conn) {
 	return func(c net.Conn) {
 		in := bufio.NewReader(c)
@@ -159,7 +159,7 @@ func TestWebSocketProbeTimesOut(t *testing.T) {
 	}
 }
 
-// A backend that does not respond to our Close is healthy, and delays the probe by closeWait at most.
+// A backend that ignores our Close frame is healthy and delays the probe by at most closeWait.
 func TestConnectionWithoutACloseResponseIsCut(t *testing.T) {
 	address := listen(t, upgrades(frames("\x8a\x07"+pingData)))
 	check := webSocketCheck("/")

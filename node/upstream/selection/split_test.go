@@ -12,7 +12,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// splitPolicy is a policy with a part for each weight, of two backends each; those of the parts in down take no requests.
+// splitPolicy returns a policy with a two-backend part for each weight. The backends of the parts in down
+// accept no requests.
 func splitPolicy(t testing.TB, weights []uint32, down ...int) (*Policy, map[*upstream.Backend]int) {
 	t.Helper()
 	registry := upstream.NewRegistry(upstream.Options{})
@@ -43,7 +44,7 @@ func splitPolicy(t testing.TB, weights []uint32, down ...int) (*Policy, map[*ups
 	return &p, of
 }
 
-// asking is the selection of a new request.
+// asking returns the selection for a new request.
 func asking(p *Policy, path string) *Selection {
 	s := &Selection{}
 	s.Begin(p, &http1.Request{}, []byte(path), netip.Addr{})
@@ -69,8 +70,8 @@ func TestPartsGetTheirShares(t *testing.T) {
 		for _, hashed := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, hashed: %t", name, hashed), func(t *testing.T) {
 				r, of := splitPolicy(t, c.weights, c.down...)
-				tolerance := 0.002           // of a sequence; a hash is as chance has it
-				if hashed || c.down != nil { // as is who gets the share of another
+				tolerance := 0.002           // for a sequence; hashing is subject to random variation
+				if hashed || c.down != nil { // so is redistributing an unavailable part's share
 					tolerance = 0.02
 				}
 				if hashed {
@@ -93,7 +94,8 @@ func TestPartsGetTheirShares(t *testing.T) {
 	}
 }
 
-// With fail-open, a part whose backends are all unhealthy could take requests, but the other part can serve them.
+// With fail-open, a part whose backends are all unhealthy could accept requests, but the other part can serve
+// them.
 func TestAnUnhealthyPartGetsNoRequests(t *testing.T) {
 	registry := upstream.NewRegistry(upstream.Options{})
 	t.Cleanup(registry.Close)

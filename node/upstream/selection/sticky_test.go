@@ -8,7 +8,7 @@ import (
 func TestTheSameSecretsKeepTheTokens(t *testing.T) {
 	c, shared := NewCookies(), [][]byte{bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)}
 	var made []*keys
-	for range 2 { // as with every stream to control
+	for range 2 { // as on every new control stream
 		if err := c.SetSecrets(shared); err != nil {
 			t.Fatal(err)
 		}

@@ -11,8 +11,8 @@ import (
 
 var epoch = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// Each case lists the votes in the rank of their origins: "+" healthy, "-" unhealthy, "?" unsure, "o" healthy but expired, "."
-// none. The expected state and the counted voters follow.
+// Each case lists the votes in rank order: "+" healthy, "-" unhealthy, "?" unsure, "o" healthy but expired,
+// "." none. The expected state and the counted voters follow.
 func TestDecide(t *testing.T) {
 	key := keyOf("a")
 	members := NewMembers(nodes(6))

@@ -127,7 +127,7 @@ func TestMessagesAreKeptAsLongAsTheirVotesCount(t *testing.T) {
 	}
 }
 
-// Whatever arrives, the table stays bounded and its count of unexpected votes is correct.
+// For any input, the table stays bounded and its count of unexpected votes is correct.
 func TestTableIsBounded(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table := NewTable()

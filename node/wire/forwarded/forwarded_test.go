@@ -12,7 +12,7 @@ func TestNearestUntrusted(t *testing.T) {
 	peer := netip.MustParseAddr("10.0.0.9")
 	for _, c := range []struct {
 		line, want string
-		on         bool // the walk goes on to the line before
+		on         bool // the scan continues with the previous line
 	}{
 		{"", "10.0.0.9", true},
 		{" \t", "10.0.0.9", true},
@@ -22,7 +22,7 @@ func TestNearestUntrusted(t *testing.T) {
 		{"1.2.3.4,10.2.2.2,\t10.1.1.1 ", "1.2.3.4", false},
 		{"10.3.3.3, fd00::1, 10.1.1.1", "10.3.3.3", true},
 		{"1.2.3.4, nonsense, 10.1.1.1", "10.1.1.1", false},
-		{"1.2.3.4, , 10.1.1.1", "10.1.1.1", false}, // an empty entry is none either
+		{"1.2.3.4, , 10.1.1.1", "10.1.1.1", false}, // an empty entry is not an address either
 		{"1.2.3.4,", "10.0.0.9", false},
 		{",10.1.1.1", "10.1.1.1", true},
 		{"unknown", "10.0.0.9", false},
@@ -55,7 +55,7 @@ func FuzzForwardedFor(f *testing.F) {
 	})
 }
 
-// addressByTheBook is parseAddress by net/netip alone.
+// addressByTheBook is a reference implementation of parseAddress that uses only net/netip.
 func addressByTheBook(s string) (netip.Addr, bool) {
 	a, err := netip.ParseAddr(strings.Trim(s, "[]"))
 	if err != nil {
@@ -78,7 +78,7 @@ func FuzzParseAddress(f *testing.F) {
 		if got, ok := parseAddress([]byte(s)); ok != valid || ok && got != want {
 			t.Errorf("parseAddress(%q) = %v %t, want %v %t", s, got, ok, want, valid)
 		}
-		// The short way must not take more, or another, than net/netip does.
+		// The fast path must not accept more than net/netip or return a different address.
 		strict, err := netip.ParseAddr(s)
 		if got, ok := parseIPv4([]byte(s)); ok != (err == nil && strict.Is4()) || ok && got != strict {
 			t.Errorf("parseIPv4(%q) = %v %t, want %v %v", s, got, ok, strict, err)

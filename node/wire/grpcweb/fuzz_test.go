@@ -6,7 +6,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// The result must not depend on the pieces in which a message comes.
+// The result must not depend on how the message is split.
 func FuzzRequest(f *testing.F) {
 	f.Add("POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-web-text\r\nContent-Length: 12\r\n\r\nAAAAAANhYmM=", 5)
 	f.Add("POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nConnect-Timeout-Ms: 1\r\nContent-Length: 2\r\n\r\n{}", 3)
@@ -31,7 +31,7 @@ func FuzzRequest(f *testing.F) {
 		if n, err := translated.Parse([]byte(whole)); err != nil || n == 0 || !translated.TakesTrailers {
 			t.Fatalf("%q became %q: %v", text, whole, err)
 		}
-		if p != WebText && whole != pieces { // chunks are as long as the pieces
+		if p != WebText && whole != pieces { // chunk sizes follow the piece sizes
 			t.Errorf("%q, but in pieces %q", whole, pieces)
 		}
 	})

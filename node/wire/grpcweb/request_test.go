@@ -23,7 +23,7 @@ func parseRequest(t testing.TB, text string) *http1.Request {
 	return r
 }
 
-// translateRequest translates a request that comes in pieces of this size.
+// translateRequest translates a request that arrives in pieces of the given size.
 func translateRequest(text string, p Protocol, piece int) (string, error) {
 	q, out := request{protocol: p}, []byte(nil)
 	for len(text) > 0 {

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// translateResponse translates a response that comes in pieces of this size.
+// translateResponse translates a response that arrives in pieces of the given size.
 func translateResponse(text string, q request, piece int) (string, error) {
 	a, out := response{call: &q}, []byte(nil)
 	for len(text) > 0 {
@@ -24,13 +24,13 @@ func translateResponse(text string, q request, piece int) (string, error) {
 	return string(out), nil
 }
 
-// reply is a response of a gRPC server with this body and these trailers.
+// reply returns a gRPC response with the given body and trailers.
 func reply(body string, trailers ...string) string {
 	return lines("HTTP/1.1 200 OK", "content-type: application/grpc+proto", "x-own: 1", "grpc-encoding: gzip", "trailer: grpc-status", "Transfer-Encoding: chunked", "") +
 		string(appendChunk(nil, []byte(body))) + "0\r\n" + strings.Join(append(trailers, "", ""), "\r\n")
 }
 
-// refusal is a response of a gRPC server without messages.
+// refusal returns a gRPC response without messages.
 func refusal(fields ...string) string {
 	return "HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\nContent-Length: 0\r\n" + strings.Join(append(fields, "", ""), "\r\n")
 }
@@ -120,7 +120,8 @@ func TestResponses(t *testing.T) {
 	}
 }
 
-// A long message is sent before the status is known. Its end waits, so that an error breaks the response.
+// A long message is sent before the status is known. Its end is held back, so that an error can still abort
+// the response.
 func TestLongUnaryMessageIsStreamed(t *testing.T) {
 	long := strings.Repeat("x", maxHeld+1)
 	body := string(appendPrefix(nil, 0, len(long))) + long

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// HTTP/2 can transport these values, which would be several lines in HTTP/1 (RFC 9113 section 10.3).
+// HTTP/2 can carry these values, which would span several lines in HTTP/1 (RFC 9113 section 10.3).
 var injections = []string{
 	"a\r\nB: c", "a\nB: c", "a\rB", "a\x00b", "\r\n\r\nGET / HTTP/1.1", "a\x7f", "a\x1b[m", "a\v", " a", "a ", "\ta", "a\t",
 }

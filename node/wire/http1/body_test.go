@@ -105,7 +105,7 @@ func TestChunkedBodies(t *testing.T) {
 	}
 }
 
-// Backends may send these bodies, and clients may not.
+// Backends may send these bodies, but clients may not.
 func TestChunkedBodiesOfBackends(t *testing.T) {
 	backend := &Head{Framing: Chunked, Fields: Fields{tolerant: true}}
 	for body, want := range map[string]Reason{
@@ -122,7 +122,7 @@ func TestChunkedBodiesOfBackends(t *testing.T) {
 		" 5\r\nhello\r\n0\r\n\r\n":                     BadChunkSize,
 		"5\nhello\r\n0\r\n\r\n":                        BareLF,
 		"5;a\nhello\r\n0\r\n\r\n":                      BareLF,
-		"5\r\nhell\r\n0\r\n\r\n":                       BareLF, // the size is wrong by one
+		"5\r\nhell\r\n0\r\n\r\n":                       BareLF, // the size is off by one
 		"5\r\nhello\r\n0\r\nA: b\r\n c\r\n\r\n":        ObsFold,
 	} {
 		for at := range body {

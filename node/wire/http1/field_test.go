@@ -17,7 +17,7 @@ func TestIdentify(t *testing.T) {
 				t.Errorf("%q is %d, want %d", spelt, got, id)
 			}
 		}
-		// A name that differs in one byte is another name.
+		// Names that differ in one byte do not match.
 		for i := range name {
 			changed := []byte(name)
 			changed[i] = '~'
@@ -146,7 +146,7 @@ func TestNextElement(t *testing.T) {
 	}
 }
 
-// Testing eight bytes at once gives the same result as testing each byte.
+// Checking eight bytes at once gives the same result as checking each byte.
 func TestSkips(t *testing.T) {
 	for c := range 256 {
 		for at := range 20 {

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// FuzzRequest checks that the result does not depend on how the bytes are split, that an accepted request keeps the
-// promises of the package comment and means the same to net/http, and that the request is unchanged after writing and
-// parsing it again.
+// FuzzRequest checks that the result does not depend on how the bytes are split, and that an accepted request
+// meets the package's guarantees, means the same to net/http, and survives a round trip.
 func FuzzRequest(f *testing.F) {
 	for _, c := range acceptedRequests {
 		if len(c.head) < 2<<10 { // large seeds slow down the fuzzer
@@ -62,7 +61,8 @@ func checkFeeding(t *testing.T, data []byte, at int, reset func(), parse func([]
 		n2, err2 := way()
 		got := reasonOf(t, err2)
 		if got == none && want != none {
-			// The invalid line has no end yet, so it was not parsed again. With an end it must be rejected.
+			// The invalid line is still unterminated, so it was not reparsed. Once terminated, it must be
+			// rejected.
 			_, err2 = parse(append(bytes.Clone(data), '\n'))
 			got = reasonOf(t, err2)
 		}
@@ -75,7 +75,7 @@ func checkFeeding(t *testing.T, data []byte, at int, reset func(), parse func([]
 	}
 }
 
-// checkRequest checks the promises for an accepted request, and writes it again.
+// checkRequest checks the guarantees for an accepted request and serializes it again.
 func checkRequest(t *testing.T, r *Request, head []byte) {
 	checkHead(t, &r.Head, head)
 	if !isToken(r.MethodName()) || bytes.ContainsAny(r.RawTarget(), "\x00\t\n\r #\x7f") {
@@ -107,13 +107,14 @@ func checkRequest(t *testing.T, r *Request, head []byte) {
 	}
 	out = appendFields(t, out, &r.Fields)
 	again := request(t, string(out))
-	// The version written is always 1.1, so properties that HTTP/1.0 does not have may differ.
+	// The output is always HTTP/1.1, so properties that HTTP/1.0 lacks may differ.
 	if r.Minor == 1 && describeRequest(again) != describeRequest(r) {
 		t.Fatalf("%q\nis written as %q\nand read as %s\nnot as %s", head, out, describeRequest(again), describeRequest(r))
 	}
 }
 
-// appendFields writes all fields with AppendField and with AppendLine, which must agree, and the end of the head.
+// appendFields writes all headers with both AppendField and AppendLine, which must agree, and terminates the
+// head.
 func appendFields(t *testing.T, out []byte, f *Fields) []byte {
 	for i := range f.List() {
 		checked, err := AppendField(out, f.Name(i), f.Value(i))
@@ -212,7 +213,7 @@ func FuzzChunked(f *testing.F) {
 		for name, ends := range ways {
 			got := decode(t, chunked, data, ends...)
 			if got.reason == none && want.reason != none {
-				// An invalid trailer without an end, as in checkFeeding.
+				// An unterminated invalid trailer, as in checkFeeding.
 				got = decode(t, chunked, append(bytes.Clone(data), '\n'), append(ends, len(data))...)
 			}
 			if got != want {

@@ -18,7 +18,7 @@ func reasonOf(t testing.TB, err error) Reason {
 	return r
 }
 
-// request parses a valid head without bytes after it.
+// request parses a valid head with no trailing bytes.
 func request(t testing.TB, text string) *Request {
 	t.Helper()
 	r := new(Request)
@@ -50,7 +50,8 @@ func ok(lines ...string) string {
 	return "HTTP/1.1 200 OK\r\n" + strings.Join(append(lines, "", ""), "\r\n")
 }
 
-// parse feeds text to a parser in some way. It returns the first result, or the last one after all of text.
+// parse is a strategy for feeding text to a parser. It returns the first result, or the last one once text is
+// exhausted.
 type parse func(feed func(buf []byte) (int, error), text []byte) (int, error)
 
 func whole(feed func([]byte) (int, error), text []byte) (int, error) { return feed(text) }

@@ -15,8 +15,8 @@ import (
 	"testing"
 )
 
-// The oracle is net/http. It must read each message that we accept in the same way: method, target, host, status,
-// fields, framing, body, trailers and the start of the next message. differences lists all exceptions.
+// The oracle is net/http. It must agree on every message that we accept: method, target, host, status,
+// headers, framing, body, trailers and the start of the next message. differences lists all exceptions.
 
 // difference is a message that net/http and this package deliberately read differently.
 type difference struct {
@@ -100,7 +100,7 @@ func TestKnownDifferences(t *testing.T) {
 	}
 }
 
-// reading is a whole message as one parser reads it.
+// reading is one parser's interpretation of a whole message.
 type reading struct {
 	reason    Reason // our reason for a rejection
 	undecided bool   // the head is incomplete
@@ -137,7 +137,7 @@ func readResponse(t testing.TB, data []byte, method Method) (out reading) {
 	}
 	out.first = fmt.Sprintf("%d %s 1.%d", r.Status, r.ReasonPhrase(), r.Minor)
 	readRest(t, &out, &r.Head, data[n:])
-	delete(out.fields, "Connection") // net/http removes the field if it contains "close"
+	delete(out.fields, "Connection") // net/http removes the header if it contains "close"
 	if out.close = out.close || r.Status == 204 && r.ContentLength > 0; r.Status == 204 {
 		out.close = false // a known difference
 	}
@@ -169,7 +169,7 @@ func fieldMap(f *Fields) map[string][]string {
 	return m
 }
 
-// comparable removes fields that the two parsers represent differently.
+// comparable removes headers that the two parsers represent differently.
 func comparable(h map[string][]string, chunked bool) {
 	for _, name := range []string{"Content-Length", "Transfer-Encoding"} {
 		delete(h, name)
@@ -302,8 +302,8 @@ func compareResponse(t testing.TB, data []byte, method Method) {
 	compare(t, data, ours, want, theirs.TransferEncoding != nil)
 }
 
-// passedOn returns an accepted response as a client receives it, with the bytes after its head. Syntax that only we
-// tolerate must be gone.
+// passedOn returns an accepted response as a client receives it, with the bytes after its head. Syntax that
+// only we tolerate must have been normalized.
 func passedOn(t testing.TB, data []byte, method Method) []byte {
 	var r Response
 	n, err := r.Parse(data, method)
@@ -364,7 +364,7 @@ func compare(t testing.TB, data []byte, ours, theirs reading, chunked bool) {
 	}
 }
 
-// pieces are the parts of generated messages. Each list begins with valid parts.
+// pieces are the parts of generated messages. Each list starts with valid parts.
 var pieces = struct{ methods, targets, versions, statuses, names, values, separators, ends, chunks []string }{
 	methods:    []string{"GET", "GET", "POST", "PUT", "HEAD", "OPTIONS", "CONNECT", "X-Y", "get", "G T", ""},
 	targets:    []string{"/", "/a/b?c=d", "/a%20b", "//a/../b", "/?", "*", "http://a/", "http://A:80", "a:80", "/%zz", "/é", "/a#b", "HTTP://a/?b", "", "https://u@a/"},
@@ -377,7 +377,7 @@ var pieces = struct{ methods, targets, versions, statuses, names, values, separa
 	chunks:     []string{"5\r\nhello\r\n", "0\r\n", "0\r\n", "\r\n", "\r\n", "1;a=b\r\nx\r\n", "00005\r\nhello\r\n", "A: b\r\n", "A\r\n", "5 \r\nhello\r\n", "5\nhello\r\n", "5\r\nhello", "0x5\r\nhello\r\n", "g\r\n", "hello", "Content-Length: 5\r\n"},
 }
 
-// mostly selects an item of a list, with a preference for the first ones.
+// mostly selects an item from a list, favoring the first ones.
 func mostly(r *rand.Rand, from []string) string {
 	return from[min(r.IntN(len(from)), r.IntN(len(from)), r.IntN(len(from)+2))]
 }

@@ -142,7 +142,7 @@ var refusedRequests = []struct {
 	{"9112-3.2 zone", "GET / HTTP/1.1\r\nHost: [fe80::1%25eth0]\r\n\r\n", BadHost},
 	{"9112-3.2 space before the colon of Host", "GET / HTTP/1.1\r\nHost : a\r\n\r\n", SpaceBeforeColon},
 
-	// Fields.
+	// Headers.
 	{"9112-5.1 space before the colon", get("A : b"), SpaceBeforeColon},
 	{"9112-5.1 tab before the colon", get("A\t: b"), SpaceBeforeColon},
 	{"9112-5.1 space in the name", get("A B: c"), SpaceBeforeColon},

@@ -83,7 +83,7 @@ func TestAcceptedRequests(t *testing.T) {
 	}
 }
 
-// Each prefix of a valid head is incomplete and not invalid, and each split gives the same result.
+// Each prefix of a valid head is incomplete rather than invalid, and each split gives the same result.
 func TestAcceptedRequestsInParts(t *testing.T) {
 	var r Request
 	for _, c := range acceptedRequests {
@@ -174,7 +174,7 @@ func TestRequestFraming(t *testing.T) {
 		{"POST / HTTP/1.0\r\n\r\n", None, -1},
 		{"POST / HTTP/1.0\r\nContent-Length: 3\r\n\r\n", Length, 3},
 		{"HEAD / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\n", Length, 3},
-		// Fields that only resemble framing.
+		// Headers that only resemble framing headers.
 		{get("Content_Length: 7", "Transfer_Encoding: chunked", "X-Content-Length: 7", "Content-Lengt: 7", "Content-Lengthy: 7"), None, -1},
 	} {
 		if r := request(t, c.head); r.Framing != c.framing || r.ContentLength != c.length {
@@ -240,7 +240,7 @@ func TestExpectAndTE(t *testing.T) {
 	}
 }
 
-// hops returns the names of the fields that must not be forwarded.
+// hops returns the names of the hop-by-hop headers.
 func hops(f *Fields) string {
 	var names []string
 	for i, l := range f.List() {
@@ -263,7 +263,7 @@ func TestHopByHopFields(t *testing.T) {
 		{get("Connection: X_Forwarded_For", "X-Forwarded-For: a", "X_Forwarded_For: b", "X_Real_IP: c"), "Connection X_Forwarded_For"},
 		{get("Content_Length: 5", "transfer_encoding: chunked", "HOST_: a", "Host_: b", "Proxy_Connection: c", "X_Forwarded_For: d"),
 			"Content_Length transfer_encoding Proxy_Connection"},
-		// Callers write these fields anew, so naming them has no effect.
+		// Callers regenerate these headers, so naming them has no effect.
 		{get("Connection: Host, Content-Length", "Content-Length: 3"), "Connection"},
 		{get("Connection: Host, Content-Length, X-A", "Content-Length: 3", "X-A: 1"), "Connection X-A"},
 		{get("Connection: close, trailer", "Trailer: a", "Close: b"), "Connection Trailer"},

@@ -38,7 +38,7 @@ func TestReserve(t *testing.T) {
 	}
 }
 
-// Callers drop some fields by their ID, because clients can forge them.
+// Callers drop some headers by ID, because clients can forge them.
 func TestReservedFieldIsNoneOfTheClient(t *testing.T) {
 	for _, name := range []string{"X-Forwarded-User", "X_Forwarded_User", "X-Forwarded-Port", "Forwarded"} {
 		var r Request

@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
-// dialStatic returns a client of a server that allocates nothing.
+// dialStatic returns a client connected to an allocation-free server.
 func dialStatic(t testing.TB) *Client {
 	t.Helper()
 	near, far := connected(t)
@@ -94,7 +94,7 @@ func BenchmarkRequest(b *testing.B) {
 	}
 }
 
-// BenchmarkConcurrentRequests has 32 requests at a time on one connection.
+// BenchmarkConcurrentRequests runs 32 concurrent requests on one connection.
 func BenchmarkConcurrentRequests(b *testing.B) {
 	c := dialStatic(b)
 	b.SetParallelism(16)

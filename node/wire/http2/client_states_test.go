@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// FuzzResponseStates sends frames for a few requests to a backend in any order, and compares what the client does with a model of RFC 9113 section 5.1. Each
-// step is three bytes of the input: see take.
+// FuzzResponseStates sends frames for a few backend requests in arbitrary order and compares the client's
+// behavior with a model of RFC 9113 section 5.1. Each step consumes three bytes of input; see take.
 func FuzzResponseStates(f *testing.F) {
 	const request, headers, data, reset, update, finish = 0, 1, 2, 3, 4, 5
 	const whole, interim, length, trailer = 1, 2, 4, 6
-	f.Add([]byte{request, 0, whole, headers, 1, interim, headers, 1, length, data, 1, 3, data, 1, 0})         // a response that ends, and data behind it
+	f.Add([]byte{request, 0, whole, headers, 1, interim, headers, 1, length, data, 1, 3, data, 1, 0})         // data after a complete response
 	f.Add([]byte{request, 0, 0, headers, 1, 0, headers, 1, trailer | whole, headers, 1, trailer | whole})     // trailers, twice, before the request has ended
-	f.Add([]byte{request, 0, 0, request, 0, whole, data, 3, 0, headers, 1, whole, finish, 1, 0, reset, 1, 0}) // data before the header
+	f.Add([]byte{request, 0, 0, request, 0, whole, data, 3, 0, headers, 1, whole, finish, 1, 0, reset, 1, 0}) // data before the headers
 	f.Add([]byte{request, 0, 0, headers, 1, whole, reset, 1, 0, finish, 1, 0, update, 1, 0, headers, 5, 0})   // a frame for a request that was not sent
 	for seed := range uint64(8) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -43,15 +43,15 @@ func FuzzResponseStates(f *testing.F) {
 	})
 }
 
-// modelResponse is a stream that the client has opened, as RFC 9113 describes it.
+// modelResponse models a client-initiated stream according to RFC 9113.
 type modelResponse struct {
 	stream   *Stream
-	sent     bool // the whole request
-	heads    int  // header sections, without trailers
-	final    bool // the last of them is not a 1xx response
-	ended    bool // the response
+	sent     bool // the whole request was sent
+	heads    int  // header sections, excluding trailers
+	final    bool // a non-1xx header section has arrived
+	ended    bool // the response is complete
 	closed   bool
-	left     int // of the Content-Length; -1: it has none
+	left     int // remaining Content-Length, or -1
 	received int
 }
 
@@ -65,11 +65,11 @@ func (s *modelResponse) end() {
 	s.closed = s.sent
 }
 
-// responseTest has the model and a client whose requests read nothing until the connection has ended.
+// responseTest holds the model and a client whose requests read nothing until the connection closes.
 type responseTest struct {
 	*testing.T
 	client  *Client
-	conn    net.Conn // of the server
+	conn    net.Conn // the server's side
 	streams map[uint32]*modelResponse
 }
 
@@ -88,7 +88,8 @@ func newResponseTest(t *testing.T) *responseTest {
 	return m
 }
 
-// take does what three bytes stand for: it begins or ends a request, or returns a frame of the server and what the client must do about it.
+// take interprets three input bytes. It starts or finishes a request, or returns a server frame and the
+// client's expected reaction.
 func (m *responseTest) take(kind byte, id uint32, option byte) (frame []byte, want reaction) {
 	end := option&1 != 0
 	switch kind % 6 {
@@ -123,7 +124,7 @@ func (m *responseTest) take(kind byte, id uint32, option byte) (frame []byte, wa
 	return nil, reaction{}
 }
 
-// request begins a request, with or without a body.
+// request starts a request, with or without a body.
 func (m *responseTest) request(whole bool) {
 	if len(m.streams) == 4 {
 		return
@@ -139,7 +140,7 @@ func (m *responseTest) request(whole bool) {
 	m.streams[conn.stream.id] = &modelResponse{stream: conn.stream, sent: whole, left: -1}
 }
 
-// finish ends a request with a body.
+// finish completes a request that has a body.
 func (m *responseTest) finish(id uint32) {
 	s := m.streams[id]
 	if s == nil || s.closed || s.sent {
@@ -228,7 +229,7 @@ func (m *responseTest) update(id, increment uint32) reaction {
 	return reaction{}
 }
 
-// checkReceived ends the connection and compares what the requests can still read.
+// checkReceived closes the connection and checks what the requests can still read.
 func (m *responseTest) checkReceived() {
 	m.conn.Close()
 	<-m.client.Done()

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// dial starts a server of net/http and returns a client of it.
+// dial starts a net/http server and returns a client connected to it.
 func dial(t testing.TB, handle http.HandlerFunc, change func(*http.Server)) *Client {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -59,7 +59,7 @@ func open(t testing.TB, c *Client) *Conn {
 	return conn
 }
 
-// exchange sends a request in the form of HTTP/1.1, and returns the response.
+// exchange sends a request given in HTTP/1.1 syntax and returns the response.
 func exchange(t testing.TB, c *Conn, method, head string, body io.Reader) (*http.Response, []byte) {
 	t.Helper()
 	if _, err := io.WriteString(c, method+" "+head+"\r\n\r\n"); err != nil {
@@ -104,7 +104,7 @@ func TestRequestAndResponse(t *testing.T) {
 		"chunked": {"PATCH", head + "Trailer: X-End\r\nTransfer-Encoding: chunked", "5\r\nhello\r\n1;a=b\r\n!\r\n0\r\nX-End: yes\r\n\r\n",
 			`PATCH /a?b example.org:8080 ["1" "2"] map[X-End:[yes]] <nil>`, "hello!"},
 	} {
-		for _, size := range []int{1, 7, 4096} { // of each write
+		for _, size := range []int{1, 7, 4096} { // bytes per write
 			var body io.Reader
 			if test.body != "" {
 				body = struct{ io.Reader }{io.MultiReader(parts(test.body, size)...)}
@@ -158,7 +158,7 @@ func TestResponsesWithoutBody(t *testing.T) {
 	}
 }
 
-// TestManyStreams moves bodies over one connection in both directions at the same time.
+// TestManyStreams transfers bodies in both directions concurrently over one connection.
 func TestManyStreams(t *testing.T) {
 	c := dial(t, func(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).EnableFullDuplex()
@@ -190,7 +190,7 @@ func TestAbandonedStreams(t *testing.T) {
 		group.Go(func() {
 			for round := range 10 {
 				conn := NewConn()
-				if err := c.Open(conn); err == ErrFull { // a slow server accepts no data at the moment
+				if err := c.Open(conn); err == ErrFull { // a slow server is temporarily not accepting data
 					continue
 				} else if err != nil {
 					t.Error(err)

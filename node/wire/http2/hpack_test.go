@@ -19,7 +19,8 @@ func text(f *Fields) string {
 	return b.String()
 }
 
-// TestDecoderReadsTheEncoderOfTheLibrary compares with golang.org/x/net/http2/hpack, which uses Huffman codes and the dynamic table.
+// TestDecoderReadsTheEncoderOfTheLibrary compares with golang.org/x/net/http2/hpack, which uses Huffman codes
+// and the dynamic table.
 func TestDecoderReadsTheEncoderOfTheLibrary(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var wire bytes.Buffer
@@ -90,7 +91,7 @@ func FuzzDecoder(f *testing.F) {
 		}
 		d, got := decoder{limit: 1 << 16}, Fields{}
 		err := d.decode(block, &got)
-		if err == nil && errLibrary != nil { // the library also accepts a change of the table's size between fields
+		if err == nil && errLibrary != nil { // the library also accepts a table size update between headers
 			t.Fatalf("%q: %v, and the library: %v", block, err, errLibrary)
 		}
 		if err == nil && text(&got) != strings.Join(want, "") {
@@ -100,14 +101,14 @@ func FuzzDecoder(f *testing.F) {
 }
 
 func TestLargeSections(t *testing.T) {
-	// Each byte stands for a field of 4,000 bytes.
+	// Each byte references a 4,000-byte header.
 	block := append([]byte("\x40\x01a"), appendText(nil, bytes.Repeat([]byte("v"), 4000))...)
 	block = append(block, bytes.Repeat([]byte{0x80 | 62}, 1<<20)...)
 	d, got := decoder{limit: 64 << 10}, Fields{}
 	if err := d.decode(block, &got); err != nil || !got.TooLarge || got.Len() != 16 || cap(got.text) > 256<<10 {
 		t.Errorf("%v, %d fields, %d bytes of memory", err, got.Len(), cap(got.text))
 	}
-	// The table is still right afterwards.
+	// The table is still correct afterwards.
 	got.Reset()
 	if err := d.decode(append([]byte{0x80 | 62}, "\x40\x01b\x01c"...), &got); err != nil || got.Len() != 2 || got.TooLarge {
 		t.Errorf("%v, %d fields", err, got.Len())

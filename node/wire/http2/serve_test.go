@@ -52,7 +52,7 @@ func serve(t testing.TB, handle func(*Stream)) (*Server, net.Conn) {
 	return s, ours
 }
 
-// echo sends the request's body back.
+// echo echoes the request body.
 func echo(s *Stream) {
 	defer s.Close()
 	s.Respond(AppendStatus(nil, 200), false)
@@ -69,7 +69,7 @@ func echo(s *Stream) {
 	}
 }
 
-// TestClientOfTheLibrary moves bodies in both directions over one connection, larger than all windows.
+// TestClientOfTheLibrary transfers bodies larger than all windows in both directions over one connection.
 func TestClientOfTheLibrary(t *testing.T) {
 	_, conn := serve(t, echo)
 	transport := &library.Transport{DisableCompression: true}
@@ -97,7 +97,7 @@ func TestClientOfTheLibrary(t *testing.T) {
 	group.Wait()
 }
 
-// peer is a client whose frames the test sends.
+// peer is a client driven frame by frame by the test.
 type peer struct {
 	*library.Framer
 	t     testing.TB
@@ -129,7 +129,7 @@ func (p *peer) request(stream uint32, end bool, more ...string) {
 	p.WriteHeaders(library.HeadersFrameParam{StreamID: stream, BlockFragment: p.block.Bytes(), EndStream: end, EndHeaders: true})
 }
 
-// await returns the first frame that fits, or nil if the connection ends before.
+// await returns the first matching frame, or nil if the connection closes first.
 func (p *peer) await(fits func(library.Frame) bool) library.Frame {
 	for {
 		f, err := p.ReadFrame()
@@ -149,7 +149,7 @@ func (p *peer) awaitEnd(stream uint32) bool {
 	}) != nil
 }
 
-// TestFloods sends more frames without effect than allowed.
+// TestFloods exceeds the limit on no-op frames.
 func TestFloods(t *testing.T) {
 	for name, c := range map[string]struct {
 		most  int
@@ -203,7 +203,7 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestRequestsAfterGoAway serves a request that was on its way when the server sent GOAWAY.
+// TestRequestsAfterGoAway serves a request that was in transit when the server sent GOAWAY.
 func TestRequestsAfterGoAway(t *testing.T) {
 	s, conn := serve(t, echo)
 	p := newPeer(t, conn)
@@ -225,7 +225,8 @@ func TestRequestsAfterGoAway(t *testing.T) {
 	}
 }
 
-// TestClientThatIgnoresGoAway sends requests on a connection long after GOAWAY. The one in progress is served, the others are refused, and the connection ends.
+// TestClientThatIgnoresGoAway sends requests long after GOAWAY. The in-flight request is served, the others
+// are refused, and the connection is closed.
 func TestClientThatIgnoresGoAway(t *testing.T) {
 	s, conn := serve(t, echo)
 	p := newPeer(t, conn)
@@ -260,10 +261,11 @@ func TestClientThatIgnoresGoAway(t *testing.T) {
 	}
 }
 
-// TestResetWithItsRequest has resets that come in the same read as the requests: by the client, and because of its errors.
+// TestResetWithItsRequest covers resets in the same read as their requests, both sent by the client and
+// caused by its errors.
 func TestResetWithItsRequest(t *testing.T) {
 	handled := make(chan uint32, 4)
-	t.Cleanup(func() { // after the connection has ended
+	t.Cleanup(func() { // runs after the connection has closed
 		close(handled)
 		for id := range handled {
 			if id != 5 {
@@ -291,7 +293,7 @@ func TestResetWithItsRequest(t *testing.T) {
 	}
 }
 
-// TestWaitingRequests has a client that resets requests whose handlers are slow. Those beyond the limit wait.
+// TestWaitingRequests resets requests whose handlers are slow. Requests beyond the limit are queued.
 func TestWaitingRequests(t *testing.T) {
 	release, started := make(chan struct{}), make(chan struct{}, MaxStreams+1)
 	var most, now atomic.Int32
@@ -306,7 +308,7 @@ func TestWaitingRequests(t *testing.T) {
 	p := newPeer(t, conn)
 	for i := range uint32(MaxStreams) {
 		p.request(2*i+1, true)
-		<-started // a reset that comes with its request would prevent it
+		<-started // a reset in the same read would keep the handler from starting
 		p.WriteRSTStream(2*i+1, library.ErrCodeCancel)
 	}
 	const last = 2*MaxStreams + 1
@@ -321,7 +323,7 @@ func TestWaitingRequests(t *testing.T) {
 	}
 }
 
-// TestUrgentResponsesFirst has streams that wait for the client to read.
+// TestUrgentResponsesFirst checks the order of streams that are blocked until the client reads.
 func TestUrgentResponsesFirst(t *testing.T) {
 	var w writer
 	wakes := func(all []*Stream) (woken string) {
@@ -350,7 +352,7 @@ func TestUrgentResponsesFirst(t *testing.T) {
 			t.Errorf("woken: %q, want %q", got, want)
 		}
 	}
-	download, other := newStream(), newStream() // the download fills each write that it takes part in
+	download, other := newStream(), newStream() // the download fills every write it is part of
 	other.urgency = leastUrgent
 	w.await(other)
 	woken := ""
@@ -364,11 +366,12 @@ func TestUrgentResponsesFirst(t *testing.T) {
 	}
 }
 
-// TestUploadWindows grow where the client is the slower side, as over a distant link, and together up to a limit.
+// TestUploadWindows checks that windows grow, up to a combined limit, when the client is the bottleneck, as
+// on a high-latency link.
 func TestUploadWindows(t *testing.T) {
 	const roundTrip = 100 * time.Millisecond
 	for name, c := range map[string]struct {
-		pause time.Duration // of the reader, for each half of a window
+		pause time.Duration // the reader's pause per half window
 		spare int
 		want  int
 	}{
@@ -388,7 +391,7 @@ func TestUploadWindows(t *testing.T) {
 	}
 }
 
-// wire is a connection in memory on which the test sends requests one by one.
+// wire is an in-memory connection on which the test sends requests sequentially.
 type wire struct {
 	net.Conn
 	requests chan []byte
@@ -483,7 +486,7 @@ func BenchmarkServer(b *testing.B) {
 	}
 }
 
-// FuzzClient reads what a client sends, which may be anything. Every request ends, and nothing is left.
+// FuzzClient feeds the server arbitrary client input. Every request must finish, and nothing may leak.
 func FuzzClient(f *testing.F) {
 	begin := appendFrameHeader([]byte(preface), 0, frameSettings, 0, 0)
 	head := appendSection(nil, []byte{0x83, 0x86, 0x84, 0x01, 1, 'a'}, 1, false) // POST http / with :authority a
@@ -532,7 +535,7 @@ func FuzzFields(f *testing.F) {
 		}
 		d, got := decoder{limit: maxHeaderList}, new(Fields)
 		if d.decode(block, got) != nil {
-			return // we are stricter; the tests of the encoders show what must be valid
+			return // we are stricter; the encoder tests cover what must be accepted
 		}
 		if err != nil {
 			t.Fatalf("accepted, but the library: %v", err)

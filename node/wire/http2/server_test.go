@@ -21,7 +21,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// scripted is a server whose frames the test sends.
+// scripted is a server driven frame by frame by the test.
 type scripted struct {
 	*library.Framer
 	t    *testing.T
@@ -56,7 +56,7 @@ func connect(t *testing.T) (*Client, *scripted) {
 	return c, &scripted{library.NewFramer(conn, conn), t, conn}
 }
 
-// begin is connect with a server that has sent its settings.
+// begin is like connect, but the server has already sent its settings.
 func begin(t *testing.T, settings ...library.Setting) (*Client, *scripted) {
 	t.Helper()
 	c, s := connect(t)
@@ -74,7 +74,7 @@ func (s *scripted) sent(err error) {
 	}
 }
 
-// next returns the next frame of a type.
+// next returns the next frame of the given type.
 func (s *scripted) next(kind library.FrameType) library.Frame {
 	s.t.Helper()
 	for {
@@ -111,7 +111,8 @@ const (
 	chunked = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 )
 
-// TestHeadGoesBeforeBody has a client that sends its body only after a response, as with Expect, or in a gRPC call where the server speaks first.
+// TestHeadGoesBeforeBody covers a client that sends its body only after a response, as with Expect or a gRPC
+// call in which the server speaks first.
 func TestHeadGoesBeforeBody(t *testing.T) {
 	for name, begun := range map[string]string{"nothing": "", "a part of a chunk header": "1"} {
 		c, s := begin(t)
@@ -126,7 +127,8 @@ func TestHeadGoesBeforeBody(t *testing.T) {
 	}
 }
 
-// TestTrailersAfterLength has a server that sends Content-Length, and trailers which it has not announced, as gRPC servers may.
+// TestTrailersAfterLength covers a server that sends both Content-Length and unannounced trailers, as gRPC
+// servers may.
 func TestTrailersAfterLength(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
@@ -146,7 +148,7 @@ func TestTrailersAfterLength(t *testing.T) {
 	}
 }
 
-// TestLengthForClientThatTakesTrailers has a request as Firefox sends them.
+// TestLengthForClientThatTakesTrailers sends a request like Firefox's.
 func TestLengthForClientThatTakesTrailers(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
@@ -164,7 +166,7 @@ func TestLengthForClientThatTakesTrailers(t *testing.T) {
 	}
 }
 
-// TestLengthWithoutBody has a server that ends the responses to HEAD, and those with 304, in a frame of its own.
+// TestLengthWithoutBody covers a server that ends HEAD and 304 responses with a separate frame.
 func TestLengthWithoutBody(t *testing.T) {
 	for request, status := range map[string]string{"HEAD": "200", "GET": "304"} {
 		c, s := begin(t)
@@ -186,7 +188,7 @@ func (c *Conn) readText() (string, error) {
 	return string(buf[:n]), err
 }
 
-// TestWindowBelowZero ends a body after the server has lowered the window below what is in flight.
+// TestWindowBelowZero ends a body after the server has shrunk the window below the amount in flight.
 func TestWindowBelowZero(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
@@ -201,7 +203,8 @@ func TestWindowBelowZero(t *testing.T) {
 	}
 }
 
-// TestResponseBeforeConnectionError reads a response that comes together with a frame that ends the connection.
+// TestResponseBeforeConnectionError reads a response that arrives together with a frame that causes a
+// connection error.
 func TestResponseBeforeConnectionError(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
@@ -240,7 +243,7 @@ func TestPaddingIsReturned(t *testing.T) {
 	}
 }
 
-// TestReaderBehindServer has a reader that is always one frame behind.
+// TestReaderBehindServer uses a reader that is always one frame behind.
 func TestReaderBehindServer(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
@@ -272,11 +275,12 @@ func TestReaderBehindServer(t *testing.T) {
 	}
 }
 
-// TestInvalidResponses sends what would mean something else in HTTP/1.1. Other streams of the connection continue.
+// TestInvalidResponses sends responses that would change meaning in HTTP/1.1. The connection's other streams
+// are unaffected.
 func TestInvalidResponses(t *testing.T) {
 	for name, test := range map[string]struct {
 		send func(*scripted)
-		want error // nil: any
+		want error // nil matches any error
 	}{
 		"line end in a value":   {func(s *scripted) { s.fields(1, true, ":status", "200", "a", "b\r\nSet-Cookie: c") }, http1.ControlInValue},
 		"line end in a name":    {func(s *scripted) { s.fields(1, true, ":status", "200", "a: b\r\nc", "d") }, http1.BadName},
@@ -378,7 +382,7 @@ func TestServerThatAllowsNoStreams(t *testing.T) {
 	}
 }
 
-// TestReservedStreams uses streams that were reserved before their connection took no new ones.
+// TestReservedStreams uses streams that were reserved before their connection stopped accepting new ones.
 func TestReservedStreams(t *testing.T) {
 	c, s := begin(t)
 	conn, late := open(t, c), open(t, c)
@@ -401,7 +405,7 @@ func TestReservedStreams(t *testing.T) {
 	late.Close()
 }
 
-// TestResponseBeforeRequestEnds has a server that responds early, and needs the rest of the request all the same.
+// TestResponseBeforeRequestEnds covers a server that responds early but still needs the rest of the request.
 func TestResponseBeforeRequestEnds(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
@@ -434,7 +438,8 @@ func TestResponseBeforeRequestEnds(t *testing.T) {
 	waiting.Wait()
 }
 
-// TestEndAfterBody has a server that sends the end of a stream after the last byte of its body. It gets a reset only if it sends more than that.
+// TestEndAfterBody covers a server that ends a stream separately, after the last body byte. The stream is
+// reset only if the server sends more data.
 func TestEndAfterBody(t *testing.T) {
 	for _, more := range []string{"", "more"} {
 		c, s := begin(t)
@@ -464,7 +469,7 @@ func TestEndAfterBody(t *testing.T) {
 	}
 }
 
-// TestStalledUpload has a server that does not read an upload, which uses up the window of the connection.
+// TestStalledUpload covers a server that does not read an upload, which exhausts the connection window.
 func TestStalledUpload(t *testing.T) {
 	c, s := begin(t, library.Setting{ID: library.SettingInitialWindowSize, Val: 1 << 20})
 	conn := open(t, c)
@@ -508,7 +513,7 @@ func TestServerThatEndsNoStream(t *testing.T) {
 	}
 }
 
-// TestServerThatReadsNothing has requests that can be interrupted while a write waits for the server.
+// TestServerThatReadsNothing checks that requests can be interrupted while a write is blocked on the server.
 func TestServerThatReadsNothing(t *testing.T) {
 	ours, theirs := net.Pipe()
 	c := NewClient(ours, false)
@@ -526,7 +531,7 @@ func TestServerThatReadsNothing(t *testing.T) {
 	conn.Close()
 }
 
-// FuzzServer reads what a server sends, which may be anything. No request waits forever, and nothing is left.
+// FuzzServer feeds the client arbitrary server input. No request may hang, and nothing may leak.
 func FuzzServer(f *testing.F) {
 	settings := appendFrameHeader(nil, 0, frameSettings, 0, 0)
 	head := appendSection(nil, []byte{0x88}, 1, false) // :status 200

@@ -8,13 +8,13 @@ import (
 	"testing"
 )
 
-// FuzzStreamStates sends frames for a few streams in any order, and compares what the server does with a model of RFC 9113 section 5.1. Each frame is three
-// bytes of the input: see take.
+// FuzzStreamStates sends frames for a few streams in arbitrary order and compares the server's behavior with
+// a model of RFC 9113 section 5.1. Each frame consumes three bytes of input; see take.
 func FuzzStreamStates(f *testing.F) {
 	const headers, data, reset, update, priority, respond = 0, 1, 2, 3, 4, 5
 	f.Add([]byte{headers, 1, 0, data, 1, 2, data, 1, 3, respond, 1, 0, data, 1, 0})    // a body that ends, and data after the response
 	f.Add([]byte{headers, 1, 0, respond, 1, 0, headers, 1, 9, headers, 1, 9})          // an early response, and trailers, twice
-	f.Add([]byte{headers, 3, 4, data, 3, 4, data, 3, 0, headers, 3, 0, headers, 1, 0}) // more than Content-Length, and a stream that was left out
+	f.Add([]byte{headers, 3, 4, data, 3, 4, data, 3, 0, headers, 3, 0, headers, 1, 0}) // more than Content-Length, and a skipped stream
 	f.Add([]byte{headers, 5, 1, reset, 5, 0, data, 5, 0, update, 5, 0, priority, 5, 1, reset, 7, 0})
 	f.Add([]byte{headers, 1, 0, data, 1, 6, data, 1, 6, data, 1, 6, data, 1, 6, data, 1, 2, data, 1, 6}) // more than the window
 	for seed := range uint64(8) {
@@ -42,23 +42,23 @@ func FuzzStreamStates(f *testing.F) {
 	})
 }
 
-// reaction is what the server does about a frame: nothing, or it resets the stream or ends the connection.
+// reaction is the server's response to a frame: nothing, a stream reset or a connection error.
 type reaction struct {
 	reset, ended bool
 	code         ErrorCode
 }
 
-// modelStream is a stream that the client has opened, as RFC 9113 describes it.
+// modelStream models a client-initiated stream according to RFC 9113.
 type modelStream struct {
-	ended     bool // by the client
+	ended     bool // the client has ended the stream
 	responded bool // the server has sent the end of the response
-	reset     bool // by the server: the client's frames on their way are ignored
+	reset     bool // the server has reset the stream and ignores frames in transit
 	closed    bool
-	left      int // of the Content-Length; -1: it has none
+	left      int // remaining Content-Length, or -1
 	received  int
 }
 
-// stateTest has the model and a server whose handlers read nothing until the connection has ended.
+// stateTest holds the model and a server whose handlers read nothing until the connection closes.
 type stateTest struct {
 	*testing.T
 	conn     net.Conn
@@ -66,12 +66,12 @@ type stateTest struct {
 	end      func() // lets the handlers read
 	received chan result
 
-	last     uint32 // the highest stream that was opened
+	last     uint32 // highest stream ID opened
 	streams  map[uint32]*modelStream
 	handlers map[uint32]*Stream
 }
 
-// result is what the handler of a stream has received.
+// result holds the data that a stream's handler received.
 type result struct {
 	id    uint32
 	size  int
@@ -105,7 +105,7 @@ func newStateTest(t *testing.T) *stateTest {
 	return m
 }
 
-// exchangeFrames sends frames and a PING, and returns what the peer has done before it responds to that.
+// exchangeFrames sends frames and a PING, and returns the peer's reactions up to the acknowledgment.
 func exchangeFrames(t *testing.T, conn net.Conn, frames []byte) (did reaction) {
 	t.Helper()
 	if _, err := conn.Write(append(appendFrameHeader(frames, 8, framePing, 0, 0), make([]byte, 8)...)); err != nil {
@@ -132,7 +132,7 @@ func exchangeFrames(t *testing.T, conn net.Conn, frames []byte) (did reaction) {
 	}
 }
 
-// take returns the frame that three bytes stand for, and what the server must do about it.
+// take decodes three input bytes into a frame and the server's expected reaction.
 func (m *stateTest) take(kind byte, id uint32, option byte) (frame []byte, want reaction) {
 	switch kind % 6 {
 	case 0:
@@ -167,7 +167,7 @@ func (m *stateTest) take(kind byte, id uint32, option byte) (frame []byte, want 
 
 func end(code ErrorCode) reaction { return reaction{ended: true, code: code} }
 
-// abort is a reset by the server.
+// abort models a reset by the server.
 func (s *modelStream) abort(code ErrorCode) reaction {
 	s.reset, s.closed = true, true
 	return reaction{reset: true, code: code}
@@ -267,7 +267,7 @@ func (m *stateTest) priority(id, on uint32) reaction {
 	return reaction{reset: true, code: ProtocolError}
 }
 
-// respond makes the handler of a stream send a response.
+// respond makes a stream's handler send a response.
 func (m *stateTest) respond(id uint32) {
 	s := m.streams[id]
 	if s == nil || s.closed || s.responded {
@@ -283,7 +283,7 @@ func (m *stateTest) respond(id uint32) {
 	s.responded, s.closed = true, s.ended
 }
 
-// checkReceived ends the connection and compares what the handlers have received.
+// checkReceived closes the connection and checks what the handlers received.
 func (m *stateTest) checkReceived() {
 	m.conn.Close()
 	m.end()

@@ -14,7 +14,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// TestUnreadResponses has a client that reads no response for a while. Flow control does not limit responses without a body.
+// TestUnreadResponses covers a client that temporarily stops reading. Flow control does not limit bodiless
+// responses.
 func TestUnreadResponses(t *testing.T) {
 	const size, requests = 15 << 10, 1000
 	section := AppendField(AppendStatus(nil, 204), []byte("x-long"), bytes.Repeat([]byte("x"), size))
@@ -48,7 +49,8 @@ func TestUnreadResponses(t *testing.T) {
 	}
 }
 
-// TestResetsAfterResponses has a client that resets its side once it has the response, as gRPC clients do.
+// TestResetsAfterResponses covers a client that resets its side after receiving the response, as gRPC clients
+// do.
 func TestResetsAfterResponses(t *testing.T) {
 	s, conn := serve(t, func(s *Stream) {
 		s.Respond(AppendStatus(nil, 204), true)
@@ -67,7 +69,8 @@ func TestResetsAfterResponses(t *testing.T) {
 	}
 }
 
-// TestTrailersAfterManyResets has a client that has sent trailers before it receives the resets of all its streams.
+// TestTrailersAfterManyResets covers a client that sends trailers before it learns that all its streams were
+// reset.
 func TestTrailersAfterManyResets(t *testing.T) {
 	const next = 2*MaxStreams + 1
 	_, conn := serve(t, func(s *Stream) {
@@ -94,7 +97,7 @@ func TestTrailersAfterManyResets(t *testing.T) {
 
 func isGoAway(f library.Frame) bool { return f.Header().Type == library.FrameGoAway }
 
-// TestClientThatLeaves sends GOAWAY and waits for the server to end the connection.
+// TestClientThatLeaves sends GOAWAY and waits for the server to close the connection.
 func TestClientThatLeaves(t *testing.T) {
 	_, conn := serve(t, echo)
 	p := newPeer(t, conn)
@@ -104,7 +107,8 @@ func TestClientThatLeaves(t *testing.T) {
 	}
 }
 
-// TestGoAwayAfterTheClient is called while the last requests of a client that has gone end. Serve does not wait for a write that begins so late.
+// TestGoAwayAfterTheClient calls GoAway while a disconnected client's last requests are finishing. Serve does
+// not wait for such a late write.
 func TestGoAwayAfterTheClient(t *testing.T) {
 	release := make(chan struct{})
 	s, conn := serve(t, func(s *Stream) {
@@ -122,7 +126,8 @@ func TestGoAwayAfterTheClient(t *testing.T) {
 	}
 }
 
-// TestSmallDynamicTable checks that only a client that allows less than the default is sent an update of the table's size.
+// TestSmallDynamicTable checks that a table size update is sent only to a client that allows less than the
+// default.
 func TestSmallDynamicTable(t *testing.T) {
 	for size, want := range map[uint32]string{0: "2088", 4095: "2088", 4096: "88", 65536: "88"} {
 		_, conn := serve(t, func(s *Stream) {

@@ -39,7 +39,7 @@ func TestBufferIsNoLargerThanTheWindow(t *testing.T) {
 	var want []byte
 	for i := range 1000 {
 		frame := bytes.Repeat([]byte{byte(i)}, maxFrameSize)
-		if len(want)+len(frame) > s.window.size { // the reader takes a part
+		if len(want)+len(frame) > s.window.size { // the reader consumes part of the data
 			s.unread, want = s.unread+300_000, want[300_000:]
 		}
 		s.store(frame)

@@ -35,7 +35,7 @@ func TestWorkersAreUsedAgain(t *testing.T) {
 	if second := w.goroutine(); second != first {
 		t.Errorf("%s, then %s", first, second)
 	}
-	w.Keep(false) // goleak finds one that stays
+	w.Keep(false) // goleak reports any leftover worker
 	if third := w.goroutine(); third == first {
 		t.Errorf("%s was used after it had to end", first)
 	}
@@ -53,7 +53,7 @@ func TestWorkersRunEverything(t *testing.T) {
 	for range callers {
 		calling.Go(func() {
 			for i := range functions {
-				w.Keep(i%50 != 0) // connections come and go meanwhile
+				w.Keep(i%50 != 0) // connections come and go concurrently
 				w.Go(func() {
 					ran.Add(1)
 					running.Done()

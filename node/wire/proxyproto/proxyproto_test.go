@@ -53,7 +53,7 @@ func text(a netip.AddrPort) string {
 	return a.String()
 }
 
-// one returns a single byte for each Read.
+// one returns a single byte per Read.
 type one struct{ io.Reader }
 
 func (o one) Read(b []byte) (int, error) { return o.Reader.Read(b[:1]) }
@@ -129,8 +129,8 @@ func TestMalformedHeader(t *testing.T) {
 	}
 }
 
-// FuzzRead checks that Read never reads more than MaxSize bytes, and that the result for a valid header depends neither on how it
-// is split into reads nor on the data that follows.
+// FuzzRead checks that Read never reads more than MaxSize bytes, and that the result for a valid header
+// depends neither on how it is split into reads nor on the data that follows.
 func FuzzRead(f *testing.F) {
 	for _, c := range headers {
 		f.Add([]byte(c.header))

@@ -50,8 +50,8 @@ func expect(t testing.TB, from io.Reader, want string) {
 	}
 }
 
-// arrived waits until data or the end of the stream has reached c, without reading. A read would consume the error of a reset
-// that the test expects later.
+// arrived waits until data or the end of the stream has reached c, without reading. A read would consume the
+// error of a reset that the test expects later.
 func arrived(t testing.TB, c *Conn) {
 	t.Helper()
 	c.SetReadDeadline(time.Now().Add(10 * time.Second))
@@ -153,7 +153,7 @@ func TestCloseUnblocksRead(t *testing.T) {
 	}
 }
 
-// The send buffer cannot hold all of it, so Write has to wait.
+// The data exceeds the send buffer, so Write has to block.
 func TestLargeWriteIsComplete(t *testing.T) {
 	c, peer := pair(t)
 	want := bytes.Repeat([]byte("0123456789abcdef"), 1<<20)
@@ -341,7 +341,8 @@ func BenchmarkExchange(b *testing.B) {
 	}
 }
 
-// TestWaitGoesOn responds to a request within the wait for it, while the next one comes. The wait must notice that.
+// TestWaitGoesOn responds to a request from within the wait while the next request arrives. The wait must
+// notice the new request.
 func TestWaitGoesOn(t *testing.T) {
 	unregistered, itsPeer := acceptedPair(t, listening(t, "tcp4", "127.0.0.1:0"), "")
 	plain, peer := pair(t)

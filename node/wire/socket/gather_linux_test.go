@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// lowWater returns how many bytes make the socket readable.
+// lowWater returns the number of bytes that make the socket readable.
 func lowWater(t *testing.T, c *Conn) (bytes int) {
 	t.Helper()
 	c.raw.Control(func(fd uintptr) { bytes, _ = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVLOWAT) })

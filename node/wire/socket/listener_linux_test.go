@@ -15,7 +15,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// listening returns a Listener on the loopback.
+// listening returns a loopback Listener.
 func listening(t testing.TB, network, address string) *Listener {
 	t.Helper()
 	tcp, err := net.Listen(network, address)
@@ -159,7 +159,7 @@ func TestCloseEndsWaitOfAcceptedConnection(t *testing.T) {
 	}
 }
 
-// TestConcurrentFirstWaits has a reader and a writer that have to wait for the first time at the same moment.
+// In TestConcurrentFirstWaits, a reader and a writer both block for the first time concurrently.
 func TestConcurrentFirstWaits(t *testing.T) {
 	c, _ := acceptedPair(t, listening(t, "tcp4", "127.0.0.1:0"), "")
 	var both sync.WaitGroup
@@ -173,8 +173,8 @@ func TestConcurrentFirstWaits(t *testing.T) {
 	both.Wait()
 }
 
-// TestCloseWaitsWithoutLock closes a connection while a tunnel writes its data to another one. The deadlines, which the sweeper of all connections sets,
-// must not wait for that.
+// TestCloseWaitsWithoutLock closes a connection while a tunnel is writing its data to another one. This must
+// not block the shared sweeper from setting deadlines.
 func TestCloseWaitsWithoutLock(t *testing.T) {
 	c, _ := acceptedPair(t, listening(t, "tcp4", "127.0.0.1:0"), "data")
 	reading, release := make(chan struct{}), make(chan struct{})
@@ -250,7 +250,8 @@ func TestAcceptWithoutFreeDescriptor(t *testing.T) {
 	c.Close()
 }
 
-// TestAcceptQueuedConnections accepts connections that came together, with one event, and then one that it has to wait for.
+// TestAcceptQueuedConnections accepts several connections signaled by one event, and then one that it has to
+// wait for.
 func TestAcceptQueuedConnections(t *testing.T) {
 	l := listening(t, "tcp4", "127.0.0.1:0")
 	dial := func() {

@@ -19,10 +19,10 @@ func processTime(b *testing.B) int64 {
 	return use.Utime.Nano() + use.Stime.Nano()
 }
 
-// BenchmarkBody transfers bodies one after the other. cpu-ns/op includes the client and the server, whose cost is the same for
-// both methods.
+// BenchmarkBody transfers bodies sequentially. cpu-ns/op includes the client and the server, whose cost is
+// the same for both methods.
 func BenchmarkBody(b *testing.B) {
-	copyBuffer := make([]byte, 36<<10) // the buffer size of package forward
+	copyBuffer := make([]byte, 36<<10) // the buffer size used by package proxy
 	for _, size := range []int{16 << 10, 32 << 10, 64 << 10, 128 << 10, 256 << 10, 1 << 20, 16 << 20} {
 		b.Run(fmt.Sprintf("%dKiB/copy", size>>10), func(b *testing.B) {
 			benchmarkBody(b, size, func(dst, src *net.TCPConn) error { return copyBody(dst, src, size, copyBuffer) })

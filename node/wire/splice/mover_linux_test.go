@@ -38,7 +38,7 @@ func (r *relayed) mover(t testing.TB) *Mover {
 	return m
 }
 
-// fill calls Fill and ends the test if it fails.
+// fill calls Fill and fails the test on error.
 func fill(t testing.TB, m *Mover, limit int64) int64 {
 	t.Helper()
 	n, err := m.Fill(limit)
@@ -48,7 +48,7 @@ func fill(t testing.TB, m *Mover, limit int64) int64 {
 	return n
 }
 
-// readAll reads from the sink in the background. The function it returns waits for the end and returns the data.
+// readAll reads from the sink in the background. The returned function waits for EOF and returns the data.
 func (r *relayed) readAll(t testing.TB) func() []byte {
 	var got []byte
 	var reading sync.WaitGroup
@@ -64,7 +64,7 @@ func (r *relayed) readAll(t testing.TB) func() []byte {
 	}
 }
 
-// pump transfers data until the source ends, at most limit bytes per Fill.
+// pump transfers data until EOF, at most limit bytes per Fill.
 func pump(m *Mover, limit int64) (read, written int64, err error) {
 	for {
 		n, err := m.Fill(limit)
