@@ -12,7 +12,7 @@ import (
 
 var defaultWaves = Policy{Sizes: []Size{{Number: 1}, {10, true}, {50, true}, {100, true}}, MaxWait: 10 * time.Minute}
 
-// members returns n serving nodes, the first of which run the new revision.
+// members returns n serving nodes. The first new of them run the new revision.
 func members(n, new int) []Member {
 	out := make([]Member, n)
 	for i := range out {
