@@ -51,7 +51,7 @@ func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
 		t.Errorf("held are %v", held)
 	}
 
-	// A file sent with the document has priority. A name that control does not hold is an error.
+	// A file sent with the config takes precedence. Naming a file that is not stored is an error.
 	renewed := certtest.New(t).Issue(t, "a.example.com")
 	result, _ = apply(t, c, Document{Data: back, Files: map[string][]byte{"./cert.pem": renewed.ChainPEM, "./key.pem": renewed.KeyPEM}}, nil)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "")

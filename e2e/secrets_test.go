@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestTextFromAFileIsSentAndNotShown uses an older node as well, which serves secrets like any other text.
+// TestTextFromAFileIsSentAndNotShown also runs an older node, which treats secrets like any other string.
 func TestTextFromAFileIsSentAndNotShown(t *testing.T) {
 	t.Parallel()
 	old := released(t, "0.1.0")
