@@ -10,7 +10,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// backend is one server of a route as written.
+// backend is a backend entry as written in the config.
 type backend struct {
 	at     place
 	host   option[string]
@@ -18,10 +18,10 @@ type backend struct {
 	weight option[uint32]
 	ssl    option[bool]
 	http2  option[resourcev1.Http2]
-	part   int // index of the part of a split, from 1; 0 without a split
+	part   int // 1-based index of its part in a split, or 0
 }
 
-// written returns the places of host, port and ssl.
+// written returns the positions of the host, port and ssl keys.
 func (b *backend) written() []place { return []place{b.host.At, b.port.At, b.ssl.At} }
 
 type backendDecoder struct{ *syntax.Reader }
@@ -42,13 +42,12 @@ var backendSection = section[backendDecoder, backend]{
 		{Name: "http2", Form: "auto, true or false", Doc: "as in a route; the default is that of the route",
 			Read: func(r backendDecoder, v value, b *backend) {
 				if b.http2.Take(v, r.http2); b.http2.IsSet() && b.http2.Value == resourcev1.Http2_HTTP2_UNSPECIFIED {
-					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // although the route may have another value
+					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // explicit, so that it overrides the route's value
 				}
 			}},
 	},
 }
 
-// http2 reads when HTTP/2 is used.
 func (r backendDecoder) http2(v value) (resourcev1.Http2, bool) {
 	if r.RecordsShape(v, func() shape { return shape{"enum": []any{"auto", true, false}} }) {
 		return 0, false
@@ -84,10 +83,11 @@ func (r backendDecoder) backends(v value) ([]backend, bool) {
 	return out, r.ErrorCount() == before
 }
 
-// foreignSocket matches the path of a socket as other programs write it: "/run/app.sock", "unix//run/app.sock" or "http://unix:/run/app.sock:/".
+// foreignSocket matches socket paths in other proxies' syntax: "/run/app.sock", "unix//run/app.sock" or
+// "http://unix:/run/app.sock:/".
 var foreignSocket = regexp.MustCompile(`^(?:http://)?(?:unix[:/]/*)?(/[^:]+)(?::/?)?$`)
 
-// backendHost reads a host, or "unix:" and the path of a socket.
+// backendHost reads a host, or a socket path prefixed with "unix:".
 func (r backendDecoder) backendHost(v value) (string, bool) {
 	text := v.Node.Value
 	if at, ok := syntax.SocketPath(text); ok {

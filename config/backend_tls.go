@@ -5,7 +5,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// tlsSettings is the tls section of a route as written: TLS to its backends.
+// tlsSettings is a route's tls section, which configures TLS to its backends.
 type tlsSettings struct {
 	caFile, certFile, keyFile, serverName option[string]
 	insecure, renegotiation               option[bool]
@@ -32,7 +32,7 @@ var tlsSection = section[backendTLSDecoder, tlsSettings]{
 	},
 }
 
-// serverName reads a host. Empty text means no name.
+// serverName reads a host name. An empty string leaves it unset.
 func (r backendTLSDecoder) serverName(v value) (string, bool) {
 	if v.Node.Value == "" && v.Node.Tag == syntax.StringTag {
 		return "", false
@@ -40,7 +40,6 @@ func (r backendTLSDecoder) serverName(v value) (string, bool) {
 	return r.Host(v, syntax.Address.HostOnly)
 }
 
-// decode reads the tls section of a route.
 func (r backendTLSDecoder) decode(v value) (*resourcev1.BackendTls, bool) {
 	before := r.ErrorCount()
 	var s tlsSettings
@@ -48,7 +47,7 @@ func (r backendTLSDecoder) decode(v value) (*resourcev1.BackendTls, bool) {
 		return nil, false
 	}
 	out := &resourcev1.BackendTls{ServerName: s.serverName.Value, InsecureSkipVerify: s.insecure.Value}
-	if s.renegotiation.IsSet() && s.renegotiation.Value != s.certFile.IsSet() { // a written default must not change the digest
+	if s.renegotiation.IsSet() && s.renegotiation.Value != s.certFile.IsSet() { // an explicit default must not change the digest
 		out.Renegotiation = new(s.renegotiation.Value)
 	}
 	if s.caFile.IsSet() {

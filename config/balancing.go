@@ -14,17 +14,17 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// balancingPolicies are the policies that a document may name: all values of the enum.
+// balancingPolicies lists the valid policy names.
 var balancingPolicies = enumWords(resourcev1.BalancingPolicy(0).Descriptor())
 
-// hashPolicies select a backend by a hash of the request. They accept the key hash, and ignore slow_start. A test
-// compares them with the declarations in node/upstream/balance.
+// hashPolicies select a backend by hashing the request. They accept the hash key and ignore slow_start. A
+// test keeps the list in sync with node/upstream/balance.
 var hashPolicies = []resourcev1.BalancingPolicy{
 	resourcev1.BalancingPolicy_BALANCING_POLICY_RING_HASH,
 	resourcev1.BalancingPolicy_BALANCING_POLICY_MAGLEV,
 }
 
-// enumWords returns the words for all values of an enum but the first, which is UNSPECIFIED.
+// enumWords returns the config names of an enum's values, skipping the first (UNSPECIFIED).
 func enumWords(e protoreflect.EnumDescriptor) []string {
 	var words []string
 	for i := 1; i < e.Values().Len(); i++ {
@@ -72,7 +72,7 @@ var hashSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 	},
 }
 
-// decode reads a load_balancing section. It returns nil for the defaults, even if they are written.
+// decode reads a load_balancing section. It returns nil if all settings equal their defaults.
 func (r balancingDecoder) decode(v value) (*resourcev1.LoadBalancing, bool) {
 	l := &resourcev1.LoadBalancing{}
 	if !balancingSection.ReadValid(r, v, l) {
@@ -100,7 +100,6 @@ func (r balancingDecoder) decode(v value) (*resourcev1.LoadBalancing, bool) {
 	return l, true
 }
 
-// hash reads a hash section.
 func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
 	if !hashSection.ReadValid(r, v, l) {
 		return
@@ -125,10 +124,10 @@ func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
 	}
 }
 
-// The bounds of slow starts.
+// Bounds of slow_start.
 const leastSlowStart, mostSlowStart = time.Second, time.Hour
 
-// slowStart reads the duration of a slow start. It returns nil for 0, which is no slow start.
+// slowStart reads the slow start duration. It returns nil for 0, which disables slow start.
 func (r balancingDecoder) slowStart(v value) (*durationpb.Duration, bool) {
 	d, ok := r.Duration(v, 0, mostSlowStart)
 	switch {

@@ -5,7 +5,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxBuffering is the greatest max_bytes of buffering. A node buffers four such bodies at a time.
+// maxBuffering is the upper bound of max_bytes. A node can buffer four bodies of this size at once.
 const maxBuffering = 64 << 20
 
 type bufferingDecoder struct{ *syntax.Reader }
@@ -22,7 +22,7 @@ var bufferingSection = section[bufferingDecoder, resourcev1.Buffering]{
 	},
 }
 
-// decode reads a buffering section. It returns nil if the section switches it off.
+// decode reads a buffering section. It returns nil if buffering is disabled.
 func (r bufferingDecoder) decode(v value) (*resourcev1.Buffering, bool) {
 	b := &resourcev1.Buffering{}
 	if !bufferingSection.ReadValid(r, v, b) {

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// certificateFiles are an item of ssl.certificates as written.
+// certificateFiles is an item of ssl.certificates.
 type certificateFiles struct{ certFile, keyFile option[string] }
 
 var certificateSection = section[sslDecoder, certificateFiles]{
@@ -26,7 +26,7 @@ var certificateSection = section[sslDecoder, certificateFiles]{
 	},
 }
 
-// maxCertificates limits ssl.certificates: nodes keep all of them in memory.
+// maxCertificates limits ssl.certificates, because nodes keep them all in memory.
 const maxCertificates = 10_000
 
 func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
@@ -47,9 +47,11 @@ func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
 	return all
 }
 
-// addCertificates reads the files of all certificates if a listener uses them; otherwise they may not exist. usedByOther is whether a listener
-// other than the main one does. The default certificate is always called [CertificateName], and the others like their file, so that control
-// finds its stored copy by the name in the document. It returns the certificates whose content is known.
+// addCertificates loads the certificates and returns those whose content is known. It reads no files unless a
+// listener uses TLS, since they may not exist. usedByOther reports whether an additional listener does.
+//
+// The default certificate is always named [model.CertificateName]. The others are named after their files, so
+// that the control node can find its stored copy by the name in the config.
 func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, out *model.Resources) []filePair {
 	all := s.certificates
 	hasAny := s.certFile.IsSet() || len(all) > 0 || s.hasACME
@@ -97,7 +99,7 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 	return pairs
 }
 
-// fileResource returns the name of a further certificate's resource.
+// fileResource returns the resource name of an additional certificate.
 func fileResource(file string) string {
 	if file == model.CertificateName {
 		return "./" + file
@@ -110,8 +112,8 @@ type filePair struct {
 	leaf *x509.Certificate
 }
 
-// warnOfSharedNames reports certificates that clients do not get for one of their names, because another one has it, too. Certificates with
-// different kinds of keys complement each other.
+// warnOfSharedNames warns about certificates that are shadowed by another certificate for the same name.
+// Certificates with different key types do not conflict.
 func (r sslDecoder) warnOfSharedNames(pairs []filePair) {
 	type claim struct {
 		name string
@@ -142,10 +144,11 @@ func (r sslDecoder) warnOfSharedNames(pairs []filePair) {
 	}
 }
 
-// warnOfHostsWithoutCertificate reports hosts of routes with TLS that no certificate from a file is for. Clients reject such connections,
-// because they get the certificate of another host. With ssl.acme, control gets the missing certificates.
+// warnOfHostsWithoutCertificate warns about TLS hosts that no certificate file covers. Clients would be
+// served another host's certificate and reject it. With ssl.acme, the control node obtains the missing
+// certificates.
 func (r sslDecoder) warnOfHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
-	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // otherwise only control has the content of a file
+	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // else some exist only in the store
 	if !isKnown || !model.HasTLS(out.Listener) || out.ACME != nil || r.ErrorCount() > 0 {
 		return
 	}

@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	// maxConcurrency is the greatest limit of concurrent or waiting requests.
+	// maxConcurrency is the upper bound of the limits on concurrent and pending requests.
 	maxConcurrency = 1_000_000
-	// The bounds and the default of pending_timeout.
+	// Bounds and default of pending_timeout.
 	leastPending, mostPending = time.Millisecond, time.Hour
 	defaultPending            = 5 * time.Second
 )
 
-// breakerSettings are the circuit_breaker section as written.
+// breakerSettings is the circuit_breaker section as written.
 type breakerSettings struct {
 	connections, requests, pending option[uint32]
 	timeout                        option[time.Duration]
@@ -43,7 +43,7 @@ var circuitBreakerSection = section[breakerDecoder, breakerSettings]{
 	},
 }
 
-// decode reads a circuit_breaker section. It returns nil if the section has no limit.
+// decode reads a circuit_breaker section. It returns nil if no limit is set.
 func (r breakerDecoder) decode(v value) (*resourcev1.CircuitBreaker, bool) {
 	var s breakerSettings
 	if !circuitBreakerSection.ReadValid(r, v, &s) {

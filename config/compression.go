@@ -10,7 +10,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// codings are the algorithms that a document may name, in the order of the default.
+// codings lists the valid algorithm names in their default order.
 var codings = enumWords(resourcev1.Coding(0).Descriptor())
 
 const (
@@ -18,7 +18,7 @@ const (
 	maxTypes        = 64
 )
 
-// compressionSettings are the compression section as written.
+// compressionSettings is the compression section as written.
 type compressionSettings struct {
 	algorithms option[[]resourcev1.Coding]
 	types      option[[]string]
@@ -47,7 +47,7 @@ func (r compressionDecoder) decode(v value) (*resourcev1.Compression, bool) {
 	before := r.ErrorCount()
 	var s compressionSettings
 	if isScalar := v.Node.Kind == yaml.ScalarNode && !syntax.IsNull(v.Node); isScalar || r.Recording() {
-		if _, ok := r.Bool(v); !ok && isScalar && !r.Recording() { // false was read before
+		if _, ok := r.Bool(v); !ok && isScalar && !r.Recording() { // the caller handles false
 			return nil, false
 		}
 	}
@@ -58,7 +58,8 @@ func (r compressionDecoder) decode(v value) (*resourcev1.Compression, bool) {
 		r.ErrorCount() == before
 }
 
-// checkCoding rejects a change of Content-Encoding in a route with compression: the field would not say how the body is encoded.
+// checkCoding rejects edits to Content-Encoding in a route with compression, because the header would no
+// longer match the body.
 func (g *routeGroup) checkCoding(r *reader) {
 	edits, names := g.responseHeaders.Value, []string(nil)
 	for _, f := range slices.Concat(edits.GetSet(), edits.GetAdd()) {
@@ -81,7 +82,7 @@ func codingOf(word string) resourcev1.Coding {
 	return resourcev1.Coding(resourcev1.Coding_value["CODING_"+strings.ToUpper(word)])
 }
 
-// codings reads a list of algorithms. Its order is the order of preference.
+// codings reads a list of algorithms in order of preference.
 func (r compressionDecoder) codings(v value) ([]resourcev1.Coding, bool) {
 	before := r.ErrorCount()
 	var out []resourcev1.Coding
@@ -101,7 +102,7 @@ func (r compressionDecoder) codings(v value) ([]resourcev1.Coding, bool) {
 	return out, r.ErrorCount() == before
 }
 
-// compressedType reads a media type without parameters, or all types such as text/*.
+// compressedType reads a media type without parameters, or a wildcard such as text/*.
 func (r compressionDecoder) compressedType(v value) (string, bool) {
 	text, ok := r.MediaType(v)
 	if !ok {

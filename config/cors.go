@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// maxOrigins is the maximum number of origins. Each request is compared with one after the other.
+	// maxOrigins limits the origins list, which is scanned linearly for each request.
 	maxOrigins = 256
-	// defaultPreflightAge is how long browsers may keep the response to a preflight.
+	// defaultPreflightAge is the default cache lifetime of a preflight response.
 	defaultPreflightAge = 10 * time.Minute
 )
 
-// corsSettings are the cors section as written.
+// corsSettings is the cors section as written.
 type corsSettings struct {
 	origins, methods, headers, expose option[[]string]
 	credentials                       option[bool]
@@ -61,7 +61,7 @@ func (r corsDecoder) decode(v value) (*resourcev1.Cors, bool) {
 		return nil, false
 	}
 	if s.origins.IsSet() && len(s.origins.Value) == 0 {
-		return nil, true // as without the option
+		return nil, true // equivalent to omitting cors
 	}
 	if !s.origins.IsSet() {
 		r.Errorf(v, `origins is missing: write the sites whose pages may use the route, such as [https://app.example.com], or ["*"] for every site`)
@@ -84,7 +84,7 @@ func orAll(list []string) []string {
 	return list
 }
 
-// checkCredentials rejects what browsers refuse or misread if pages may send credentials.
+// checkCredentials rejects settings that browsers disallow or misinterpret when credentials are enabled.
 func (r corsDecoder) checkCredentials(s *corsSettings) {
 	switch {
 	case slices.Contains(s.origins.Value, syntax.Wildcard):
@@ -96,7 +96,7 @@ func (r corsDecoder) checkCredentials(s *corsSettings) {
 	}
 }
 
-// orEverything accepts "*" beside what one reads.
+// orEverything wraps a reader so that it also accepts "*".
 func (r corsDecoder) orEverything(one func(value) (string, bool)) func(value) (string, bool) {
 	return func(v value) (string, bool) {
 		if syntax.IsWildcard(v, syntax.Wildcard) {
@@ -115,7 +115,7 @@ func (r corsDecoder) headerName(v value) (string, bool) {
 	return strings.ToLower(name), ok
 }
 
-// origin reads the origin of a page in the form in which browsers send it: in lower case, without a default port.
+// origin reads an origin and normalizes it to the form browsers send: lower case, without a default port.
 func (r corsDecoder) origin(v value) (string, bool) {
 	written, ok := r.Text(v, "an origin such as https://app.example.com")
 	if !ok {
@@ -155,7 +155,7 @@ func (r corsDecoder) origin(v value) (string, bool) {
 	return "", false
 }
 
-// isScheme reports whether text is the scheme of a URL. Apps have schemes of their own, such as capacitor.
+// isScheme reports whether text is a valid URL scheme. Apps use custom schemes such as capacitor.
 func isScheme(text string) bool {
 	odd := func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < '0' || c > '9') && !strings.ContainsRune("+.-", c)

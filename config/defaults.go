@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// defaultsSection declares server.defaults, which has the options that routes can share.
+// defaultsSection declares server.defaults, the options that routes inherit.
 var defaultsSection = section[*reader, entry]{
 	Form: "a mapping such as {preserve_host: true}",
 	Keys: slices.Concat(optionKeys(false), ofOneRoute(destinationKeys), ofOneRoute(optionKeys(true)), ofOneRoute(formerKeys)),
@@ -21,7 +21,7 @@ func ofOneRoute(keys []key[*reader, entry]) []key[*reader, entry] {
 	return out
 }
 
-// defaults reads server.defaults and reports its problems once, not for each route.
+// defaults reads server.defaults. Its problems are reported once rather than per route.
 func (r *reader) defaults(v value) (*entry, bool) {
 	if r.RecordsShape(v, defaultsShape) {
 		return nil, false
@@ -36,7 +36,7 @@ func (r *reader) defaults(v value) (*entry, bool) {
 	return e, r.ErrorCount() == before
 }
 
-// defaultsShape refers to the options of a route, because copies would double the schema.
+// defaultsShape references the route options, because copying them would double the schema's size.
 func defaultsShape() shape {
 	options := make(map[string]shape)
 	for _, k := range optionKeys(false) {
@@ -45,13 +45,13 @@ func defaultsShape() shape {
 	return shape{"type": []string{"object", "null"}, "additionalProperties": false, "properties": options}
 }
 
-// fromDefaults reports whether an option comes from server.defaults.
+// fromDefaults reports whether an option was inherited from server.defaults.
 func fromDefaults(p place) bool {
 	return p.Step != nil && p.Step.Parent != nil && p.Step.Parent.Key == "defaults"
 }
 
-// inherit takes over the options of server.defaults that the route does not set itself. A route that redirects or responds
-// takes over those that apply without a backend.
+// inherit copies the options that the route leaves unset from server.defaults. A route with redirect or
+// respond inherits only the options that need no backend.
 func (g *routeGroup) inherit(r *reader, defaults *entry) {
 	g.ownPolicies()
 	isRegex, ownHost, toBackend := g.first.match.Value == "regex", setsHost(g.requestHeaders.Value), !g.directResponse().IsSet()
@@ -61,7 +61,7 @@ func (g *routeGroup) inherit(r *reader, defaults *entry) {
 			own.Assign(o.value(defaults.policies))
 		}
 	}
-	if isRegex && fromDefaults(g.stripPath.At) { // an expression cannot be stripped from a path
+	if isRegex && fromDefaults(g.stripPath.At) { // a regex cannot be stripped from a path
 		g.stripPath = option[bool]{}
 	}
 	if ownHost && fromDefaults(g.preserveHost.At) {
@@ -75,7 +75,7 @@ func (g *routeGroup) inherit(r *reader, defaults *entry) {
 	}
 }
 
-// checkInherited rejects an expression whose group has the name of a variable in inherited headers.
+// checkInherited rejects a regex whose group name collides with a variable in an inherited template.
 func (g *routeGroup) checkInherited(r *reader, templates []templateUse) {
 	groups := g.first.groups()
 	for _, use := range templates {

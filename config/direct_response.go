@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// longestBody is the maximum length of a response body in a document, in bytes. Every node keeps it in memory.
+	// longestBody limits the size of a configured response body, because every node keeps it in memory.
 	longestBody = 64 << 10
 )
 
-// redirectSettings are the redirect section as written.
+// redirectSettings is the redirect section as written.
 type redirectSettings struct {
 	to     option[string]
 	status option[uint32]
@@ -60,10 +60,10 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	return out, r.ErrorCount() == before
 }
 
-// backReference matches a group in the syntax of sed and HAProxy.
+// backReference matches a group reference in sed or HAProxy syntax.
 var backReference = regexp.MustCompile(`\\[1-9]`)
 
-// redirectStatuses are the statuses that clients follow to the Location of the response (RFC 9110 section 15.4).
+// redirectStatuses are the statuses for which clients follow Location (RFC 9110 section 15.4).
 var redirectStatuses = []uint32{301, 302, 303, 307, 308}
 
 func (r responseDecoder) redirectStatus(v value) (uint32, bool) {
@@ -78,7 +78,7 @@ func (r responseDecoder) redirectStatus(v value) (uint32, bool) {
 	return status, ok
 }
 
-// keepQuery removes "?{query}" from the end of a redirect's template, because the request's query is added by default.
+// keepQuery trims a trailing "?{query}" from a redirect template, because the query is appended by default.
 func keepQuery(to string) string {
 	if rest, ok := strings.CutSuffix(to, "?{query}"); ok && !strings.ContainsAny(rest, "?#") && !strings.Contains(rest, "{query}") {
 		return rest
@@ -86,7 +86,7 @@ func keepQuery(to string) string {
 	return to
 }
 
-// respondSettings are the respond section as written.
+// respondSettings is the respond section as written.
 type respondSettings struct {
 	status      option[uint32]
 	body, media option[string]
@@ -137,12 +137,11 @@ func (r responseDecoder) body(v value) (string, bool) {
 	return r.Text(v, `a text such as "ok"`)
 }
 
-// respondsDirectly reports whether nodes respond to the entry's requests without a backend, because it has redirect or
-// respond.
+// respondsDirectly reports whether the entry uses redirect or respond instead of a backend.
 func (e *entry) respondsDirectly() bool { return e.redirect.IsSet() || e.respond.IsSet() }
 
-// checkDirectResponse rejects backends in an entry that redirects or responds, and warns of options that only backends
-// need.
+// checkDirectResponse rejects backends in an entry with redirect or respond, and warns about options that
+// require a backend.
 func (r *reader) checkDirectResponse(e *entry) {
 	name, at := "redirect", e.redirect.At
 	if e.respond.IsSet() {
@@ -164,7 +163,7 @@ func (r *reader) checkDirectResponse(e *entry) {
 	}
 }
 
-// backendKeys returns the places of the keys that set the backends.
+// backendKeys returns the positions of the keys that define backends.
 func (e *entry) backendKeys() []place {
 	return append(e.single[0].written(), e.backends.At, e.split.At)
 }

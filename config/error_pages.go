@@ -18,17 +18,17 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// pageTypes are the media types of error pages, by the ending of the file's name.
+// pageTypes maps file extensions to the media types of error pages.
 var pageTypes = map[string]string{".html": "text/html", ".htm": "text/html", ".txt": "text/plain", ".json": "application/json"}
 
 const pagesForm = "write a mapping such as {404: not-found.html, 5xx: error.html}"
 
-// statusKey matches a status of an error, or all that begin with the same digit.
+// statusKey matches an error status such as 404, or a class such as 5xx.
 var statusKey = regexp.MustCompile(`^[45]([0-9][0-9]|[xX][xX])$`)
 
 type errorPagesDecoder struct{ *fileReader }
 
-// decode reads a mapping of statuses to files. Its key backend is an option.
+// decode reads a mapping of statuses to files. The special key "backend" is an option, not a status.
 func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 	if r.RecordsShape(v, func() shape {
 		return shape{"type": []string{"object", "null"}, "additionalProperties": false, "properties": map[string]shape{"backend": syntax.BooleanShape},
@@ -68,7 +68,7 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 }
 
 func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.ErrorPage, bool) {
-	first, _ := strconv.ParseUint(strings.ReplaceAll(statuses, "x", "0"), 10, 32) // statusKey has only digits beside x
+	first, _ := strconv.ParseUint(strings.ReplaceAll(statuses, "x", "0"), 10, 32) // cannot fail: statuses matched statusKey
 	page := &resourcev1.ErrorPage{First: uint32(first), Last: uint32(first)}
 	if strings.HasSuffix(statuses, "x") {
 		page.Last += 99
@@ -83,7 +83,7 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 		return nil, false
 	}
 	as := list{file.Value, "an error page"}
-	if page.Text = r.files.normalized[as]; page.Text != "" { // 100,000 routes can have the same page
+	if page.Text = r.files.normalized[as]; page.Text != "" { // 100,000 routes may share a page
 		return page, true
 	}
 	data, ok := r.textOf(file)
@@ -106,7 +106,7 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 	return page, page.Text != ""
 }
 
-// shareText stores a text that several routes can have, and returns its name.
+// shareText stores text as a resource that routes can share, and returns its name.
 func (r *fileReader) shareText(text string) string {
 	sum := sha256.Sum256([]byte(text))
 	name := hex.EncodeToString(sum[:])
@@ -117,7 +117,7 @@ func (r *fileReader) shareText(text string) string {
 	return name
 }
 
-// pagesWithoutRoute returns the pages of server.defaults for requests that no route matches; nil: there are none.
+// pagesWithoutRoute returns the error pages of server.defaults, if any, which apply to unmatched requests.
 func (e *entry) pagesWithoutRoute() []*resourcev1.ErrorPage {
 	if e == nil {
 		return nil
@@ -125,7 +125,7 @@ func (e *entry) pagesWithoutRoute() []*resourcev1.ErrorPage {
 	return e.errorPages.Value.GetPages()
 }
 
-// addTexts adds the texts of error pages, and returns the size of those that out did not have.
+// addTexts adds the content of the error pages to out and returns the number of bytes added.
 func (r *fileReader) addTexts(pages []*resourcev1.ErrorPage, out *model.Resources) (size int) {
 	for _, page := range pages {
 		text := r.texts[page.GetText()]

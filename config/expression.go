@@ -13,13 +13,13 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// beginning is what all paths that an expression matches have in common.
+// beginning describes the common prefix of all paths that a regex matches.
 type beginning struct {
-	// literal is the text that all of them begin with; at least "/".
+	// literal is the prefix of every matching path. It is at least "/".
 	literal string
-	// covered is a prefix whose paths all match. It is empty if there is none or it is not known.
+	// covered is a prefix under which every path matches. It is empty if none is known.
 	covered string
-	// segment reports whether literal ends at a segment boundary in all of them.
+	// segment reports whether literal always ends at a segment boundary.
 	segment bool
 	// only reports whether literal is the only matching path.
 	only bool
@@ -54,7 +54,7 @@ func beginningOf(expression string) beginning {
 	return b
 }
 
-// sequence returns the consecutive parts of an expression, without the groups around them.
+// sequence flattens a regex into its concatenated parts, dropping enclosing groups.
 func sequence(e *resyntax.Regexp, into []*resyntax.Regexp) []*resyntax.Regexp {
 	switch e.Op {
 	case resyntax.OpEmptyMatch:
@@ -68,7 +68,7 @@ func sequence(e *resyntax.Regexp, into []*resyntax.Regexp) []*resyntax.Regexp {
 	return append(into, e)
 }
 
-// matchesAnything reports whether the rest of an expression matches every text.
+// matchesAnything reports whether the remaining parts of a regex match any string.
 func matchesAnything(parts []*resyntax.Regexp) bool {
 	if len(parts) > 0 && parts[0].Op == resyntax.OpStar && isAnyCharacter(parts[0].Sub[0]) {
 		return len(parts) == 1 || len(parts) == 2 && parts[1].Op == resyntax.OpEndText
@@ -83,7 +83,8 @@ func isAnyCharacter(e *resyntax.Regexp) bool {
 	return e.Op == resyntax.OpAnyChar || e.Op == resyntax.OpAnyCharNotNL
 }
 
-// endsSegment reports whether only a slash or the end of the path can follow. It returns false after too many steps.
+// endsSegment reports whether parts must start with a slash or the end of the path. It returns false once
+// steps is exhausted.
 func endsSegment(parts []*resyntax.Regexp, steps *int) bool {
 	if *steps--; *steps < 0 || len(parts) == 0 {
 		return false
@@ -103,11 +104,11 @@ func endsSegment(parts []*resyntax.Regexp, steps *int) bool {
 	return false
 }
 
-// placeInBraces matches "{id}", which is not a group in an expression.
+// placeInBraces matches a placeholder such as "{id}", which is not a group in a regex.
 var placeInBraces = regexp.MustCompile(`\\?\{([A-Za-z_]\w*)\\?\}`)
 
-// unmatchable explains why an expression cannot match any path, and what to write. It returns "" if it can, or if that
-// is not known.
+// unmatchable explains why a regex cannot match any path and suggests a fix. It returns "" if the regex may
+// match.
 func unmatchable(expression string) string {
 	parsed, err := resyntax.Parse(expression, resyntax.Perl)
 	if err != nil {
@@ -146,7 +147,7 @@ func unmatchable(expression string) string {
 	return fmt.Sprintf("%s is percent-encoded in a path: write %s", quote(missing), encoded)
 }
 
-// needsText reports whether a part cannot match empty text. It may return false for some parts that cannot.
+// needsText reports whether e must consume at least one character. False negatives are possible.
 func needsText(e *resyntax.Regexp) bool {
 	switch e.Op {
 	case resyntax.OpLiteral, resyntax.OpCharClass, resyntax.OpAnyChar, resyntax.OpAnyCharNotNL:
@@ -163,11 +164,11 @@ func needsText(e *resyntax.Regexp) bool {
 	return false
 }
 
-// lowerEncoding matches a percent-encoding in lower case, which normalized paths do not have.
+// lowerEncoding matches a lower-case percent-encoding, which never occurs in a normalized path.
 var lowerEncoding = regexp.MustCompile(`%(?:[a-f][0-9A-Fa-f]|[0-9A-F][a-f])`)
 
-// foreignCharacter returns a character or percent-encoding that an expression requires and that normalized paths do not
-// have. It returns "" if there is none.
+// foreignCharacter returns a character or percent-encoding that e requires but that never occurs in a
+// normalized path, or "" if there is none.
 func foreignCharacter(e *resyntax.Regexp) string {
 	switch e.Op {
 	case resyntax.OpLiteral:

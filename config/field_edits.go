@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// maxEdits is the maximum number of fields in each of set, add and remove.
+	// maxEdits is the maximum number of headers in each of set, add and remove.
 	maxEdits = 64
-	// longestFieldValue is the maximum length of a value as written, in bytes.
+	// longestFieldValue is the maximum length of a header value as written, in bytes.
 	longestFieldValue = 4096
-	// longestFieldName is the maximum length of a name, in bytes.
+	// longestFieldName is the maximum length of a header name, in bytes.
 	longestFieldName = 128
 )
 
-// fieldRules has the header fields that a document cannot change. It maps the name in lower case to the reason.
+// fieldRules maps the lower-case names of headers that a config cannot change to the reason.
 type fieldRules map[string]string
 
 const (
@@ -48,7 +48,8 @@ var (
 		"via": "is set by the proxy, which uses it to detect loops",
 	}
 	responseFields = fieldRules{"date": "is required in every response", "sec-websocket-protocol": ofHandshake}
-	// replacedFields are set by the proxy and cannot occur twice. A document can set them, but not add to them.
+	// replacedFields are set by the proxy and must not be repeated. A config can set them but not add to
+	// them.
 	replacedFields = []string{"host", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-real-ip", "x-request-id"}
 )
 
@@ -56,7 +57,7 @@ var (
 type fieldEdits struct {
 	entry *entry
 	rules fieldRules
-	// request is set for request_headers.
+	// request is true for request_headers.
 	request bool
 	resourcev1.FieldEdits
 }
@@ -97,7 +98,8 @@ func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.Fiel
 	return &edits.FieldEdits, true
 }
 
-// fields reads names and values. They are sorted, because the order of different fields has no meaning.
+// fields reads header names and values. It sorts them by name, since the order of distinct headers is
+// insignificant.
 func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Field {
 	if syntax.IsNull(v.Node) {
 		return nil
@@ -113,7 +115,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 			continue
 		}
 		same := func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name.Value) }
-		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // more are refused anyway
+		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
 			r.Errorf(at, "is listed twice, in two spellings: keep one of them")
 			continue
 		}
@@ -156,10 +158,10 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 	return out
 }
 
-// requestOnly are the fields that only requests have, in lower case.
+// requestOnly lists the request-only headers in lower case.
 var requestOnly = []string{"authorization", "cookie", "user-agent", "referer", "if-none-match", "if-modified-since", "if-match", "if-unmodified-since", "range"}
 
-// checkSide reports a field of responses that is set in requests, and a field of requests that is set in responses.
+// checkSide warns about response headers that are set on requests, and vice versa.
 func (r headerDecoder) checkSide(at place, name string, request bool) {
 	folded := strings.ToLower(name)
 	switch {
@@ -171,12 +173,12 @@ func (r headerDecoder) checkSide(at place, name string, request bool) {
 	}
 }
 
-// removed reads a list of names. They are sorted and in lower case.
+// removed reads a list of header names and returns them sorted and in lower case.
 func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 	var out []string
 	r.List(v, "a list of names such as [Server]", func(item value) {
 		name, ok := r.Text(item, "a header's name such as Server")
-		via := e.request && strings.EqualFold(name, "via") // some servers do not compress for requests with it
+		via := e.request && strings.EqualFold(name, "via") // Via disables compression on some servers
 		if !ok || !via && !r.fieldName(item, name, e, false) {
 			return
 		}
@@ -196,8 +198,8 @@ func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 	return out
 }
 
-// fieldName checks a name, and whether the field may be changed. An underscore is equal to a hyphen, because many
-// servers do not distinguish them.
+// fieldName reports whether name is a valid header that may be edited. Underscores are treated as hyphens,
+// because many servers do not distinguish them.
 func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add bool) bool {
 	folded := strings.ReplaceAll(strings.ToLower(name), "_", "-")
 	reason, fixed := fixedFields[folded]
@@ -219,7 +221,7 @@ func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add boo
 	return false
 }
 
-// isSetByDefault reports whether a field from an nginx configuration is one that the proxy sends to every backend.
+// isSetByDefault reports whether an nginx-style header is one that the proxy already sends to every backend.
 func isSetByDefault(name, value string) bool {
 	switch strings.ToLower(name) + ": " + strings.NewReplacer("{", "", "}", "").Replace(value) {
 	case "x-forwarded-for: $proxy_add_x_forwarded_for", "x-forwarded-for: $remote_addr", "x-real-ip: $remote_addr",
@@ -229,7 +231,7 @@ func isSetByDefault(name, value string) bool {
 	return false
 }
 
-// fieldValue reads a value. Its template is checked later, when the groups of the path are known.
+// fieldValue reads a header value. Its template is validated later, once the path's groups are known.
 func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, bool) {
 	text, ok := r.Template(v, `a value such as "nosniff"`)
 	switch {
@@ -254,7 +256,8 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 	return text, true
 }
 
-// checkHostTemplate rejects variables other than {host}, so that clients cannot choose the Host by their path or query.
+// checkHostTemplate rejects variables other than {host}, so that clients cannot control Host through the path
+// or query.
 func checkHostTemplate(t model.Template) error {
 	if len(t) == 0 {
 		return errors.New("the value is missing: write the host to send to the backend")

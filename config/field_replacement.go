@@ -12,7 +12,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// replacementSettings are a replacement in a header field as written.
+// replacementSettings is a regex replacement in a header, as written.
 type replacementSettings struct{ regex, to option[string] }
 
 var replacementSection = section[headerDecoder, replacementSettings]{
@@ -29,7 +29,7 @@ var replacementSection = section[headerDecoder, replacementSettings]{
 	},
 }
 
-// replacements reads the replace section of request_headers or response_headers. They are sorted by name.
+// replacements reads the replace section of request_headers or response_headers, sorted by header name.
 func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldReplacement {
 	if syntax.IsNull(v.Node) {
 		return nil
@@ -49,7 +49,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 			continue
 		}
 		same := func(f *resourcev1.FieldReplacement) bool { return strings.EqualFold(f.Name, name.Value) }
-		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // more are refused anyway
+		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
 			r.Errorf(at, "is listed twice, in two spellings: keep one of them")
 			continue
 		}
@@ -88,7 +88,7 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 	one := &resourcev1.FieldReplacement{Regex: s.regex.Value, To: s.to.Value}
 	own, err := resyntax.Parse(one.Regex, resyntax.Perl)
 	if err != nil {
-		return nil // r.expression has reported it
+		return nil // already reported by CheckRegex
 	}
 	r.WarnOfInvisible(value{Node: v.Node, Step: s.to.At.Step}, one.To)
 	rewriteDecoder{r.fileReader}.ownTemplate(e.entry, s.to.At, &one.To, own, nil)

@@ -16,7 +16,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// keepControlSecret adds a file to [Resources.ControlSecrets] and returns its SHA-256.
+// keepControlSecret adds a file to [model.Resources.ControlSecrets] and returns its SHA-256.
 func (r *fileReader) keepControlSecret(data []byte) []byte {
 	if r.controlSecrets == nil {
 		r.controlSecrets = make(map[[sha256.Size]byte][]byte)
@@ -36,38 +36,39 @@ func (r *fileReader) source(file option[string]) ([]byte, bool) {
 	return data, !r.isNameOnly(file)
 }
 
-// fileReader reads the files that a config names, and collects the resources made from them.
+// fileReader reads the files that a config references and collects the resulting resources.
 type fileReader struct {
 	*syntax.Reader
 	files *fileCache
 	now   time.Time // for certificate warnings
-	// secrets and controlSecrets become the fields of the same name in the resources.
+	// secrets and controlSecrets are copied to the corresponding fields of the resources.
 	secrets        model.Secrets
 	controlSecrets map[[sha256.Size]byte][]byte
 	// texts are shared by routes, and keyed by resource name.
 	texts map[string]*resourcev1.Text
 }
 
-// maxFileBytes is the size limit of a file that a document names. A bundle of all public authorities has 220 KiB.
+// maxFileBytes is the size limit of a referenced file. A bundle of all public CAs is about 220 KiB.
 const maxFileBytes = 1 << 20
 
-// Files returns the content of a file that a document names, by the name in the document. An error is reported as a
-// problem of the line that names the file. [ErrStored] is reported as a warning, and the returned content is used.
+// Files returns the content of a referenced file, given its name in the config. An error is reported as a
+// problem on the referencing line. [ErrStored] is reported as a warning, and the returned content is used.
 type Files func(name string) ([]byte, error)
 
-// ErrStored means that a file does not exist next to the document, but control has stored its content in an earlier
-// apply. If [Files] returns no content with it, the resources contain the file name in place of the content; they only
-// serve to check the rest of the document.
+// ErrStored means that a file is missing locally, but the control node stored it during an earlier apply. If
+// [Files] returns it without content, the resources contain the file name as a placeholder and are only good
+// for validating the rest of the config.
 var ErrStored = errors.New("only control has the file")
 
-// fileCache reads and parses each file once, even if many routes name it. Problems of a file are therefore also
-// reported once.
+// fileCache ensures that each file is read and parsed once, and its problems reported once, however many
+// routes reference it.
 type fileCache struct {
 	read        Files
 	content     map[string]fileContent
 	keyPairs    map[[2]string]keyPair
 	authorities map[string][]byte
-	// normalized has the resource of each list and error page, and forNodes the texts of the lists.
+	// normalized holds the resource name of each list and error page. forNodes holds the content of the
+	// lists.
 	normalized map[list]string
 	forNodes   map[string][]byte
 }
@@ -104,7 +105,7 @@ func (r *fileReader) content(name option[string]) ([]byte, bool) {
 	return r.contentUpTo(name, maxFileBytes)
 }
 
-// contentUpTo returns the content of a file with at most limit bytes.
+// contentUpTo returns the content of a file, which must not exceed limit bytes.
 func (r *fileReader) contentUpTo(name option[string], limit int) ([]byte, bool) {
 	data, err := r.files.get(name.Value)
 	if len(data) > limit {
@@ -122,7 +123,7 @@ func (r *fileReader) contentUpTo(name option[string], limit int) ([]byte, bool) 
 	return data, true
 }
 
-// isNameOnly reports whether only the name of a file is known, not its content; see [ErrStored].
+// isNameOnly reports whether the content of a file is unavailable; see [ErrStored].
 func (r *fileReader) isNameOnly(file option[string]) bool {
 	if !file.IsSet() {
 		return false
@@ -131,10 +132,10 @@ func (r *fileReader) isNameOnly(file option[string]) bool {
 	return data == nil && errors.Is(err, ErrStored)
 }
 
-// ReadFile returns the config at path, and a function that reads the files it names relative to its directory. If stdin
-// is not nil, the path "-" reads from it, and file names are relative to the working directory.
+// ReadFile returns the config at path and a function that reads referenced files relative to its directory.
+// If stdin is not nil, the path "-" reads from it, and file names are relative to the working directory.
 //
-// Reads stop one byte after the size limits, so that [Parse] reports a file that is too large.
+// Reads stop one byte past the size limit, so that [Parse] can report an oversized file.
 func ReadFile(path string, stdin io.Reader) (text []byte, files Files, err error) {
 	if path == "-" && stdin != nil {
 		text, err = io.ReadAll(io.LimitReader(stdin, yamltext.MaxBytes+1))
@@ -161,21 +162,22 @@ func readAtMost(path string, limit int64) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, limit))
 }
 
-// maxListBytes is the size limit of a file with users, keys or addresses. A list of 500,000 networks has 8 MB.
+// maxListBytes is the size limit of a list of users, keys or addresses. 500,000 networks take about 8 MB.
 const maxListBytes = 8 << 20
 
-// listKind is what a file should contain.
+// listKind describes the expected content of a file.
 type listKind string
 
-// list is a file that was read as a kind of list.
+// list identifies a file and the kind of list it was parsed as.
 type list struct {
 	file string
 	as   listKind
 }
 
-// nodeFile returns the name of the resource with the normalized content of a file: its SHA-256, so that routes with the same file share it, and a
-// new content is a new resource. normalize reports what is wrong with a file. It is called once for each file and content. If only the file's name is known, that
-// is returned; see [ErrStored].
+// nodeFile stores the normalized content of a file as a resource and returns its name. The name is the
+// content's SHA-256, so routes share identical files and changed content yields a new resource. normalize
+// reports the file's problems and is called once per file and kind. If the content is unavailable, nodeFile
+// returns the file name; see [ErrStored].
 func (r *fileReader) nodeFile(file option[string], content listKind, normalize func(option[string], []byte) []byte) string {
 	if !file.IsSet() {
 		return ""
@@ -198,14 +200,14 @@ func (r *fileReader) nodeFile(file option[string], content listKind, normalize f
 	return name
 }
 
-// refuseLines reports what is wrong with the lines of a file.
+// refuseLines reports the invalid lines of a file.
 func (r *fileReader) refuseLines(file option[string], problems []error) {
 	for _, problem := range problems {
 		r.Errorf(file.At, "%s, %s", quote(file.Value), problem)
 	}
 }
 
-// addFiles adds the files that the routes use.
+// addFiles adds the files referenced by routes to out.
 func (r *fileReader) addFiles(out *model.Resources) {
 	for _, route := range out.Routes {
 		for _, name := range model.FilesOf(route) {

@@ -10,10 +10,10 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// ownSection matches a top-level section that only PyServe has.
+// ownSection matches a top-level section that is specific to PyServe.
 var ownSection = regexp.MustCompile(`(?m)^"?(?:server|ssl|extensions)"?\s*:`)
 
-// otherTexts recognizes files that are not YAML, or hold several YAML documents. The first match counts.
+// otherTexts recognizes files that are not YAML or contain several YAML documents. The first match wins.
 var otherTexts = []struct {
 	has *regexp.Regexp
 	is  string
@@ -26,7 +26,7 @@ var otherTexts = []struct {
 	{regexp.MustCompile(`(?m)^apiVersion:[^\n]*\n(?:[^\n]*\n)*?kind:`), "a Kubernetes manifest"},
 }
 
-// otherKeys recognizes YAML files by a top-level key and, if below is set, by one of the keys below it.
+// otherKeys recognizes YAML files by a top-level key and, if below is set, one of its child keys.
 var otherKeys = []struct {
 	key   string
 	below []string
@@ -43,7 +43,7 @@ var otherKeys = []struct {
 	{"services", nil, "a Docker Compose file"},
 }
 
-// otherProgram names the kind of file that a mapping comes from, or returns "" if nothing indicates another program.
+// otherProgram describes the file type if top looks like another program's config. Otherwise it returns "".
 func otherProgram(top value) string {
 	if top.Has("server") || top.Has("extensions") {
 		return ""
@@ -68,10 +68,10 @@ func otherProgram(top value) string {
 
 const writeRoutes = "write its routes below server.reverse_proxy"
 
-// foreignFile is the cause of a problem with a file of another program, which is names.
+// foreignFile returns the error message for another program's file, described by is.
 func foreignFile(is string) string { return "this is not a PyServe configuration but " + is }
 
-// otherText returns the problem of a document that belongs to another program and is not a YAML mapping, or nil.
+// otherText returns a problem if the text looks like another program's config and is not a YAML mapping.
 func otherText(document []byte) Problems {
 	text, p := yamltext.Readable(document)
 	if p != nil || ownSection.Match(text) {
@@ -85,7 +85,7 @@ func otherText(document []byte) Problems {
 	return nil
 }
 
-// refuseOther reports a document that belongs to another program. Its keys need no problems of their own.
+// refuseOther rejects another program's config with a single error rather than one per key.
 func (r *reader) refuseOther(top value) bool {
 	for name := range syntax.Pairs(top.Node) {
 		if documentSection.Knows(name.Value) {
@@ -104,7 +104,7 @@ func (r *reader) refuseOther(top value) bool {
 	return false
 }
 
-// foreignTree returns the problem of a file without any key of a document.
+// foreignTree returns the problem for a file that contains no known top-level key.
 func foreignTree(document []byte, root *yaml.Node) Problems {
 	if other := otherText(document); other != nil {
 		return other

@@ -18,17 +18,17 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// The bounds of a health check. Shorter intervals would overload the backends, and longer ones would find failures too
+// Health check bounds. Shorter intervals would overload backends, and longer ones would detect failures too
 // late.
 const (
 	leastInterval, mostInterval = 100 * time.Millisecond, time.Hour
 	leastTimeout                = 10 * time.Millisecond
 	mostThreshold               = 100
-	// longestExpectedBody is the maximum length of expected_body, in bytes. Every probe searches for it.
+	// longestExpectedBody limits expected_body, in bytes, because every probe searches for it.
 	longestExpectedBody = 1 << 10
 )
 
-// checkSettings are the health_check section as written.
+// checkSettings is the health_check section as written.
 type checkSettings struct {
 	kind, path         option[string]
 	interval, timeout  option[time.Duration]
@@ -69,7 +69,6 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 	},
 }
 
-// decode reads a health_check section.
 func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 	before := r.ErrorCount()
 	var s checkSettings
@@ -114,7 +113,7 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 	return check, r.ErrorCount() == before
 }
 
-// refuseKeys rejects keys that belong to other types of health checks.
+// refuseKeys rejects keys that do not apply to the health check type.
 func (s *checkSettings) refuseKeys(r healthCheckDecoder, kind string) {
 	if s.path.IsSet() && (kind == "tcp" || kind == "none") {
 		r.Errorf(s.path.At, "is for type: http, grpc and websocket, and the type is %s: write one of them, or delete this key", kind)
@@ -126,8 +125,8 @@ func (s *checkSettings) refuseKeys(r healthCheckDecoder, kind string) {
 	}
 }
 
-// grpcService checks a path with the name of a gRPC service. Servers can register any name, so it only rejects names
-// with a method, a query or a percent-encoding, which is not decoded.
+// grpcService validates a path that names a gRPC service. Servers can register any name, so it rejects only a
+// method, a query or a percent-encoding, which would not be decoded.
 func (r healthCheckDecoder) grpcService(at place, path string) {
 	name := path[1:]
 	if service, _, method := strings.Cut(name, "/"); method && service != "" {
@@ -137,8 +136,8 @@ func (r healthCheckDecoder) grpcService(at place, path string) {
 	}
 }
 
-// escapes checks the percent-encoding of a path. Only the WebSocket client needs it to be valid; type http sends the
-// path unchanged.
+// escapes validates the percent-encoding of a path. Only the WebSocket client requires this; type http sends
+// the path unchanged.
 func (r healthCheckDecoder) escapes(at place, path string) {
 	if _, err := url.ParseRequestURI(path); err != nil {
 		r.Errorf(at, "%s has a %% without two hexadecimal digits after it: write %%25", quote(path))
@@ -173,7 +172,7 @@ func (r healthCheckDecoder) probePath(v value) (string, bool) {
 	return "", false
 }
 
-// expectedBody reads the text that a response body must contain.
+// expectedBody reads the string that a response body must contain.
 func (r healthCheckDecoder) expectedBody(v value) (string, bool) {
 	text, ok := r.Text(v, `a text such as "ready"`)
 	switch {
@@ -188,7 +187,8 @@ func (r healthCheckDecoder) expectedBody(v value) (string, bool) {
 	return "", false
 }
 
-// statuses reads "200-299,404". The ranges are sorted and merged, so that equal sets have equal resources.
+// statuses reads a list such as "200-299,404". Ranges are sorted and merged, so that equal sets yield equal
+// resources.
 func (r healthCheckDecoder) statuses(v value) ([]*resourcev1.StatusRange, bool) {
 	const form = `statuses such as 200, "200,204" or "200-399"`
 	text, ok := r.Text(v, form)

@@ -29,7 +29,7 @@ var addressSection = section[ipDecoder, addressSettings]{
 	},
 }
 
-// decode reads which clients a route serves, by their address. It returns nil if it serves all.
+// decode reads an ip section. It returns nil if all clients are allowed.
 func (r ipDecoder) decode(v value) (*resourcev1.AddressFilter, bool) {
 	before := r.ErrorCount()
 	var s addressSettings
@@ -59,7 +59,7 @@ func networkTexts(networks []netip.Prefix) (texts []string) {
 	return texts
 }
 
-// ranges checks a file with addresses. An empty block list is valid.
+// ranges validates an address file. An empty block list is valid.
 func (r ipDecoder) ranges(file option[string], data []byte) []byte {
 	return r.rangesOfAtLeast(0, file, data)
 }

@@ -48,7 +48,7 @@ func (l *location) entry(r *reader) *entry {
 	case l.ProxyPass.IsSet():
 		l.applyProxyPass(r, e)
 	default:
-		// Without a route here, another location would receive these requests.
+		// Without this route, the requests would fall through to another location.
 		r.Warnf(l.At, "has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches")
 		e.respond = syntax.OptionAt(&resourcev1.Respond{Status: 404}, l.At)
 		e.isUnserved = true
@@ -60,7 +60,7 @@ func (l *location) entry(r *reader) *entry {
 	return e
 }
 
-// warnUnused reports settings that have no effect on this location.
+// warnUnused warns about settings that have no effect on this location.
 func (l *location) warnUnused(r *reader, e *entry) {
 	if l.Timeout.IsSet() && l.Return.IsSet() {
 		r.Warnf(l.Timeout.At, "is not used: return needs no backend")
@@ -73,11 +73,12 @@ func (l *location) warnUnused(r *reader, e *entry) {
 	}
 }
 
-// prefix translates a prefix into an expression. PyServe compares prefixes by character: "/api" also matches "/apix".
+// prefix converts a prefix to a regex. The Python server ignores segment boundaries: "/api" also matches
+// "/apix".
 func (l *location) prefix(r *reader, e *entry) {
 	text := strings.TrimPrefix(l.Pattern, "^~")
 	if rest := strings.TrimRight(text, "*"); strings.HasPrefix(rest, "/") {
-		text = rest // "/api/*" and the prefix "/api/" are the same
+		text = rest // "/api/*" is equivalent to the prefix "/api/"
 	}
 	advice := syntax.PatternAdvice(text, e.regexForm)
 	if !strings.HasPrefix(text, "/") && strings.HasPrefix(text, "^") && advice != "" {
@@ -141,7 +142,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 	}
 }
 
-// warnOfGroupsInBody warns about a group of the pattern in the text of return, which has no variables.
+// warnOfGroupsInBody warns about a group reference in the body of return, which does not expand variables.
 func (l *location) warnOfGroupsInBody(r *reader, text string, e *entry) {
 	for _, word := range wordsInBraces(text) {
 		if visible.Nearest(word, e.groups()) != "" {
@@ -151,7 +152,7 @@ func (l *location) warnOfGroupsInBody(r *reader, text string, e *entry) {
 	}
 }
 
-// template translates the variables of PyServe and nginx into a template. Other braces remain literal.
+// template converts Python server and nginx variables to template syntax. Other braces remain literal.
 func (l *location) template(r *reader, at place, text string, e *entry) string {
 	if r.IsLiteral(at) {
 		return text
@@ -166,10 +167,10 @@ func (l *location) template(r *reader, at place, text string, e *entry) string {
 	})
 }
 
-// nginxNames maps the variables of routes to those that locations have instead.
+// nginxNames maps route variables to their equivalents in locations.
 var nginxNames = map[string]string{"path": "$uri", "host": "$host", "query": "$args", "client_ip": "$remote_addr", "scheme": "$scheme"}
 
-// warnOfUnknownGroups warns about references to groups that the pattern does not have, which stay literal text.
+// warnOfUnknownGroups warns about references to undefined groups, which remain literal text.
 func (l *location) warnOfUnknownGroups(r *reader, at place, text string, e *entry) {
 	groups := e.groups()
 	if group := syntax.GroupReference.FindString(text); group != "" {
@@ -192,7 +193,7 @@ func (l *location) warnOfUnknownGroups(r *reader, at place, text string, e *entr
 	}
 }
 
-// location converts a location of the Python server to a route entry.
+// location converts a Python server location to a route entry.
 type location struct{ *legacy.Location }
 
 // applyHeaders translates headers and cache_control.
@@ -228,11 +229,12 @@ func (l *location) applyHeaders(r *reader, e *entry) {
 	}
 }
 
-// addedFields may occur several times in a response. They are added to the backend's fields instead of replacing them.
+// addedFields may be repeated in a response, so they are appended to the backend's headers instead of
+// replacing them.
 var addedFields = []string{"set-cookie", "vary", "server-timing", "www-authenticate"}
 
-// setField sets a field, or adds it if a response may have several. For several fields with one name, the last one
-// counts.
+// setField sets a header, or adds it if it is in addedFields. If a header is set more than once, the last
+// value wins.
 func (l *location) setField(r *reader, into *fieldEdits, at value, name, text string) {
 	if !(headerDecoder{r.fileReader}).fieldName(at, name, into, false) {
 		return

@@ -13,16 +13,17 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// locationSet has the locations of all routing extensions.
+// locationSet holds the locations of all routing extensions.
 type locationSet struct {
 	all []*legacy.Location
-	// matchers are compared with the paths of redirects. They are collected only if there are redirects.
+	// matchers are checked against redirect paths. They are collected only if there are redirects.
 	matchers  []pathMatcher
 	redirects bool
 }
 
-// entries returns the routes of the locations, in the order in which PyServe tries them. Only exact paths stay exact;
-// prefixes become expressions, because PyServe tries them after expressions and nodes would match them before.
+// entries converts the locations to entries, in the Python server's matching order. Exact paths remain exact.
+// Prefixes become regexes, because the Python server tries prefixes after regexes, whereas nodes try them
+// first.
 func (s *locationSet) entries(r *reader) []*entry {
 	slices.SortStableFunc(s.all, func(a, b *legacy.Location) int { return cmp.Compare(a.Kind(), b.Kind()) })
 	var out []*entry
@@ -41,8 +42,8 @@ func (s *locationSet) entries(r *reader) []*entry {
 	return out
 }
 
-// addTo adds the locations to the routes of server.reverse_proxy. Their expressions come before those of the routes, as
-// in PyServe.
+// addTo merges the locations into the routes of server.reverse_proxy. As in the Python server, location
+// regexes precede route regexes.
 func (s *locationSet) addTo(routes *routeSet) {
 	r := routes.r
 	located := s.entries(r)
@@ -67,13 +68,13 @@ func (s *locationSet) addTo(routes *routeSet) {
 		if ok && !e.isFallback() {
 			refuse := r.Errorf
 			if e.respond.Value.GetStatus() == http.StatusNotFound {
-				refuse = r.Refusef // 0.1.0 accepted it, but the backend is left open
+				refuse = r.Refusef // 0.1.0 accepted this, but it leaves the backend unprotected
 			}
 			refuse(e.at, "in PyServe, this location comes before the route on %s, which would get its requests here: write that route as a location, or delete it", r.LineOf(shadow.at))
 		}
 		entries = append(entries, e)
 	}
-	// The moved routes come after the last specific location and before the fallbacks, with the longest prefix first.
+	// Moved routes go between the last specific location and the fallbacks, longest prefix first.
 	slices.SortStableFunc(moved, func(a, b *routeGroup) int { return len(b.first.path.Or("/")) - len(a.first.path.Or("/")) })
 	last := len(entries)
 	for last > 0 && entries[last-1].isFallback() {
@@ -103,7 +104,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 	routes.groups = append(routes.groups, already...)
 }
 
-// addMoved adds routes after the present locations.
+// addMoved appends routes after the locations added so far.
 func (s *locationSet) addMoved(routes *routeSet, moved []*routeGroup) {
 	for _, g := range moved {
 		routes.addAsExpression(g)
@@ -120,13 +121,14 @@ func (e *entry) isFallback() bool {
 	return e.path.Value == "^/" && e.match.Value == "regex" || e.isUnserved
 }
 
-// routePaths are the exact and prefix paths of the routes without hosts, sorted. Nodes match them before expressions.
+// routePaths is the sorted list of exact and prefix paths of routes without hosts. Nodes match these before
+// regexes.
 type routePaths []routePath
 
 type routePath struct {
 	path        string
 	exact       bool
-	conditional bool // the route has conditions, so other routes may receive requests for its path
+	conditional bool // other routes may also receive requests for this path
 	at          place
 	group       *routeGroup
 }
@@ -142,13 +144,13 @@ func (s *routeSet) paths() routePaths {
 	return out
 }
 
-// from returns the paths from path on.
+// from returns the paths that sort at or after path.
 func (p routePaths) from(path string) routePaths {
 	i, _ := slices.BinarySearchFunc(p, path, func(r routePath, path string) int { return strings.Compare(r.path, path) })
 	return p[i:]
 }
 
-// shadowing returns a route that would receive requests of e, which is a route with an exact path or an expression.
+// shadowing returns a route that would intercept requests for e, which must be an exact or regex route.
 func (p routePaths) shadowing(e *entry) (found routePath, ok bool) {
 	if e.match.Value == "exact" {
 		return p.at(e.path.Value, true)
@@ -178,8 +180,7 @@ func (p routePaths) at(path string, exact bool) (found routePath, ok bool) {
 	return routePath{}, false
 }
 
-// literalStart returns the literal text that all matches of an expression begin with. It is empty if there is none or
-// it is not known.
+// literalStart returns the literal prefix of all matches of a regex, or "" if none is known.
 func literalStart(expression string) string {
 	parsed, err := resyntax.Parse(expression, resyntax.Perl)
 	if err != nil {
@@ -198,23 +199,23 @@ func literalStart(expression string) string {
 	return ""
 }
 
-// maxMoved limits the routes that become expressions, because a request is compared with one after the other.
+// maxMoved limits the number of routes converted to regexes, because regexes are matched sequentially.
 const maxMoved = 100
 
-// canMove reports whether a route can become an expression. This works only for routes with PyServe's own keys.
+// canMove reports whether a route can be converted to a regex. It must use only the Python server's keys.
 func (s *routeSet) canMove(p routePath) bool {
 	return !p.exact && s.defaults == nil && p.group.first.isOfPyServe() && !p.group.first.split.IsSet() && reflect.ValueOf(*p.group.policies).IsZero()
 }
 
-// remove removes a route, which addAsExpression adds again.
+// remove removes a route so that addAsExpression can add it again.
 func (s *routeSet) remove(g *routeGroup) {
 	delete(s.byKey, g.first.key())
 	delete(s.byName, g.name)
 	s.groups = slices.DeleteFunc(s.groups, func(other *routeGroup) bool { return other == g })
 }
 
-// addAsExpression turns a prefix into an expression after all present ones. PyServe tries locations before
-// server.reverse_proxy, but nodes match prefixes before expressions.
+// addAsExpression converts a prefix route to a regex route and appends it. The Python server tries locations
+// before server.reverse_proxy, but nodes match prefixes before regexes.
 func (s *routeSet) addAsExpression(g *routeGroup) {
 	e, path := g.first, g.first.path.Or("/")
 	e.ownExtras().match = syntax.OptionAt("regex", e.at)

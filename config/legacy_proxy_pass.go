@@ -55,14 +55,15 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 	case !slash || path == "":
 	case hasPath:
 		l.forwardAs(e, strings.TrimRight(l.template(r, at, "/"+path, e), "/")+"{path}")
-	case written != l.ProxyPass.Value: // as in nginx, a URL with variables contains the whole path
+	case written != l.ProxyPass.Value: // as in nginx, a URL with variables specifies the full path
 		l.forwardAs(e, l.template(r, at, "/"+path, e))
 	default:
 		l.forwardPath(r, e, "/"+path)
 	}
 }
 
-// backendAt returns the backend for the scheme and authority of a URL. The authority of a Unix socket is "unix:" and its path.
+// backendAt returns the backend for a URL's scheme and authority. For a Unix socket, the authority is
+// "unix:PATH".
 func (l *location) backendAt(r *reader, scheme, authority string) (b backend, ok bool) {
 	at, tls := l.ProxyPass.At, scheme == "https"
 	b = backend{at: at, ssl: syntax.OptionAt(tls, at)}
@@ -100,8 +101,8 @@ func (l *location) backendAt(r *reader, scheme, authority string) (b backend, ok
 	return b, true
 }
 
-// withoutPath removes a final variable for the request's path from proxy_pass, and reports whether there was one. A
-// group of the same name is not the request's path.
+// withoutPath trims a trailing request path variable from proxy_pass and reports whether it found one. A
+// regex group of the same name does not count.
 func (l *location) withoutPath(e *entry) (rest string, is bool) {
 	for _, word := range []string{"{path}", "$request_uri", "${request_uri}", "$uri", "${uri}", "$document_uri"} {
 		if rest, is := strings.CutSuffix(l.ProxyPass.Value, word); is && !slices.Contains(e.groups(), strings.Trim(word, "{}")) {
@@ -116,8 +117,8 @@ func (l *location) forwardAs(e *entry, template string) {
 	e.forwardPath = template
 }
 
-// forwardPath replaces the part of the path that the pattern matched with the path in proxy_pass. A path with groups
-// replaces the whole path.
+// forwardPath replaces the matched part of the request path with the path in proxy_pass. A path that
+// references groups replaces the entire request path.
 func (l *location) forwardPath(r *reader, e *entry, path string) {
 	template := l.template(r, l.ProxyPass.At, path, e)
 	switch {
@@ -138,7 +139,7 @@ func (l *location) forwardPath(r *reader, e *entry, path string) {
 	l.forwardAs(e, template)
 }
 
-// beginsAtStart reports whether an expression matches only at the beginning of the path.
+// beginsAtStart reports whether a regex is anchored at the start of the path.
 func beginsAtStart(expression string) bool {
 	parsed, err := resyntax.Parse(expression, resyntax.Perl)
 	return err == nil && anchored(parsed)
@@ -156,8 +157,8 @@ func anchored(e *resyntax.Regexp) bool {
 	return false
 }
 
-// checkForwardPath accepts templates that always yield a path. They may contain the request's path and the groups of
-// the expression.
+// checkForwardPath verifies that a template always yields a path. It may reference the request path and regex
+// groups.
 func checkForwardPath(t model.Template) error {
 	var sample strings.Builder
 	for _, part := range t {

@@ -12,11 +12,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxComparedExpressions is the maximum number of expressions that the targets of redirects are compared with.
+// maxComparedExpressions limits the number of regexes that redirect targets are checked against.
 const maxComparedExpressions = 100
 
-// redirect adds PyServe's redirects to the routes. PyServe tries locations and reverse_proxy first, so it never uses a
-// redirect whose path one of them matches.
+// redirect adds routes for the Python server's redirects. That server tries locations and reverse_proxy
+// first, so a redirect whose path they match is never used.
 func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 	if len(all) == 0 {
 		return
@@ -63,8 +63,8 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 	}
 }
 
-// served returns a function that reports whether a route could match a path, regardless of its host and conditions.
-// With more than [maxComparedExpressions] expressions, it reports true for every path.
+// served returns a function that reports whether any route could match a path, ignoring hosts and conditions.
+// With more than [maxComparedExpressions] regexes, the function always returns true.
 func (s *routeSet) served() func(path string) bool {
 	exact, prefixes := make(map[string]bool), make(map[string]bool)
 	var expressions []*regexp.Regexp
@@ -96,7 +96,7 @@ func (s *routeSet) served() func(path string) bool {
 	}
 }
 
-// find returns the place of the route that matches a path. Expressions are not compared.
+// find returns the position of the route that matches path, ignoring regex routes.
 func (p routePaths) find(path string) (at place, ok bool) {
 	found, ok := p.at(path, true)
 	for end := len(path); end > 0 && !ok; end = strings.LastIndexByte(path[:end], '/') {
@@ -108,15 +108,16 @@ func (p routePaths) find(path string) (at place, ok bool) {
 	return found.at, ok
 }
 
-// pathMatcher is a location that has a backend or a response, or a route that is tried together with the locations.
+// pathMatcher matches the paths of a location with a backend or response, or of a route moved among the
+// locations.
 type pathMatcher struct {
 	at         place
 	expression *regexp.Regexp // nil for an exact path
 	path       string
 }
 
-// find returns the place of the first location that matches a path. __default__ is not compared, because it only
-// matches if nothing else does.
+// find returns the position of the first location that matches path. It skips __default__, which is only a
+// fallback.
 func (s *locationSet) find(path string) (place, bool) {
 	i := slices.IndexFunc(s.matchers, func(m pathMatcher) bool {
 		if m.expression == nil {
@@ -130,7 +131,8 @@ func (s *locationSet) find(path string) (place, bool) {
 	return s.matchers[i].at, true
 }
 
-// matchers returns the matcher of a location, or none for __default__ and for locations without a backend or response.
+// matchers returns the location's matcher, or nil for __default__ and for locations without a backend or
+// response.
 func (l *location) matchers(e *entry) []pathMatcher {
 	if l.Kind() == legacy.DefaultPattern || !l.ProxyPass.IsSet() && !l.Return.IsSet() {
 		return nil

@@ -12,7 +12,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// covering returns the route with the longest prefix that has a path, among those that get every request for their path. Nil: there is none.
+// covering returns the unconditional route with the longest prefix of path, or nil.
 func (s *routeSet) covering(path string) *routeGroup {
 	for _, rule := range placesOf(path)[1:] { // the first is the exact path
 		if g := s.claimant(claim{rule: rule}); g != nil {
@@ -22,12 +22,13 @@ func (s *routeSet) covering(path string) *routeGroup {
 	return nil
 }
 
-// tooMany reports whether it would take too long to compare so many paths with all routes. Expressions take longer.
+// tooMany reports whether checking this many paths against all routes would take too long. Regexes cost more.
 func (s *routeSet) tooMany(paths int) bool {
 	return paths*(len(s.groups)+100*int(s.regexes)) > maxReachSteps
 }
 
-// particular returns a route that matches a path, but only some of the requests for it. A route for the path alone would not get those.
+// particular returns a route that matches only some requests for path. A route added for the path alone would
+// miss those requests.
 func (s *routeSet) particular(path string) *routeGroup {
 	return s.firstGroup(func(g *routeGroup) bool {
 		e := g.first
@@ -43,7 +44,7 @@ func (s *routeSet) firstGroup(is func(*routeGroup) bool) *routeGroup {
 	return nil
 }
 
-// matches reports whether the path of the route matches a path.
+// matches reports whether the route matches path, ignoring other conditions.
 func (g *routeGroup) matches(path string) bool {
 	switch own := g.first.path.Or("/"); g.first.match.Value {
 	case "exact":
@@ -62,7 +63,8 @@ func (g *routeGroup) matches(path string) bool {
 	}
 }
 
-// narrow adds a route for a part of another route's paths. It forwards requests in the same way, and can have policies of its own.
+// narrow adds a route for a subset of parent's paths. It forwards requests like parent but can have separate
+// policies.
 func (s *routeSet) narrow(parent *routeGroup, path, match string, at place) *routeGroup {
 	e := parent.first.copy()
 	e.at, e.label = at, option[string]{}
@@ -76,15 +78,15 @@ func (s *routeSet) narrow(parent *routeGroup, path, match string, at place) *rou
 	switch above := parent.first.path.Or("/"); {
 	case parent.order > 0, above == "/", !e.stripPath.Or(true):
 		e.stripPath = syntax.OptionAt(false, at)
-	case e.stripPrefix == "": // otherwise the parent is a part of another route, too
+	case e.stripPrefix == "": // otherwise parent is itself a narrowed route
 		e.stripPrefix = above
 	}
 	s.add(e)
 	return s.byKey[e.key()]
 }
 
-// protect asks for the password of each location. It covers exactly this path, as in PyServe, which checks it only for files. Here the files are on a server behind a
-// route, so the route asks.
+// protect requires a password for each location. As in the Python server, only the exact path is protected.
+// That server protects only files; here a backend serves the files, so the route enforces the password.
 func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 	if s.tooMany(len(locations)) {
 		s.r.Restrictf(locations[0].At, "there are too many locations and routes to compare them: write auth in the routes")
@@ -119,19 +121,19 @@ func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 			s.r.Restrictf(l.At, "the route on %s gets these requests: write a route for %s with auth", s.r.LineOf(parent.first.at), l.Path)
 			continue
 		}
-		if g := s.narrow(parent, l.Path, "exact", l.At); g != nil && g.auth.Value == nil { // auth: off is for the other paths of the parent
+		if g := s.narrow(parent, l.Path, "exact", l.At); g != nil && g.auth.Value == nil { // auth: off covers only the parent's other paths
 			g.ownPolicies()
 			g.auth = auth
 		}
 	}
 }
 
-// matching returns the first route whose expression matches a path.
+// matching returns the first regex route that matches path.
 func (s *routeSet) matching(path string) *routeGroup {
 	return s.firstGroup(func(g *routeGroup) bool { return g.order > 0 && !g.first.isUnserved && g.matches(path) })
 }
 
-// applyTo adds the policies to a route. Those of the route and of server.defaults take precedence.
+// applyTo adds the policies to a route. The route's options and server.defaults take precedence.
 func (s *securitySettings) applyTo(g *routeGroup) {
 	if s == nil || !s.Rate.IsSet() && len(s.Rules) == 0 && !s.Ip.IsSet() && !s.Cors.IsSet() && len(s.Headers) == 0 {
 		return
@@ -149,7 +151,7 @@ func (s *securitySettings) applyTo(g *routeGroup) {
 	s.addHeaders(g)
 }
 
-// rateFor returns the rate limit of the longest rule that has all paths of a route, or the general one.
+// rateFor returns the rate limit of the longest rule that covers the entire route, or else the global limit.
 func (s *securitySettings) rateFor(g *routeGroup) option[*resourcev1.RateLimit] {
 	if len(s.Rules) == 0 {
 		return s.Rate
@@ -171,7 +173,8 @@ func isBelow(path, prefix string) bool {
 	return path == prefix || strings.HasPrefix(path, strings.TrimSuffix(prefix, "/")+"/")
 }
 
-// addHeaders sets the headers in the responses of a route, except for those that the route changes itself.
+// addHeaders sets the security headers on a route's responses, except for headers that the route already
+// edits.
 func (s *securitySettings) addHeaders(g *routeGroup) {
 	if len(s.Headers) == 0 {
 		return
@@ -201,7 +204,7 @@ func (s *securitySettings) addHeaders(g *routeGroup) {
 	}
 }
 
-// narrow makes a route for each rule whose path is only a part of a route.
+// narrow adds a route for each rule that covers only part of an existing route.
 func (s *securitySettings) narrow(routes *routeSet) {
 	if routes.tooMany(len(s.Rules)) {
 		routes.r.Restrictf(s.Rules[0].At, "there are too many rules and routes to compare them: write rate_limit in the routes")
@@ -220,7 +223,7 @@ func (s *securitySettings) narrow(routes *routeSet) {
 	}
 }
 
-// warnPartial warns of expressions that match paths of a rule and others.
+// warnPartial warns about regex routes that a rule covers only in part.
 func (s *securitySettings) warnPartial(routes *routeSet, rule legacy.RateRule) {
 	for _, g := range routes.groups {
 		if g.order > 0 && isBelow(rule.Path, beginningOf(g.first.path.Value).literal) && !g.first.isUnserved {

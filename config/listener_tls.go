@@ -16,15 +16,15 @@ type sslSettings struct {
 	enabled           option[bool]
 	certFile, keyFile option[string]
 	certificates      []certificateFiles
-	hasInvalidList    bool // the problems of certificates are reported
+	hasInvalidList    bool // errors in certificates were already reported
 	minVersion        option[string]
 	hsts              option[time.Duration]
 	clientAuth        option[clientAuth]
 	acme              option[*resourcev1.Acme]
-	hasACME           bool // also if it has problems
+	hasACME           bool // true even if the section is invalid
 }
 
-// mostHSTS is twice what browsers require for their preload lists.
+// mostHSTS is twice the minimum for browser preload lists.
 const mostHSTS = 2 * 365 * 24 * time.Hour
 
 type sslDecoder struct{ *fileReader }
@@ -66,13 +66,13 @@ func (r sslDecoder) tlsVersion(v value) (string, bool) {
 	return r.Choice(v, []string{"1.2", "1.3"})
 }
 
-// hasOnlyACME reports whether there are no certificates from files.
+// hasOnlyACME reports whether ACME is the only source of certificates.
 func (s *sslSettings) hasOnlyACME() bool {
 	return s.hasACME && !s.certFile.IsSet() && !s.keyFile.IsSet() && len(s.certificates) == 0
 }
 
-// secure adds the TLS settings to the listeners that have a certificate. The main listener always has the name of the subject header, which
-// no listener lets clients send.
+// secure adds the TLS settings to every listener with a certificate. The main listener always carries the
+// name of the subject header, which all listeners strip from client requests.
 func (s *sslSettings) secure(out *model.Resources) {
 	if s.clientAuth.IsSet() {
 		out.Listener.ClientAuth = s.clientAuth.Value.resource(false)
@@ -136,7 +136,7 @@ func (r sslDecoder) clientAuth(v value) (clientAuth, bool) {
 	return c, r.ErrorCount() == before
 }
 
-// subjectHeader reads the name of a header field that requests have only from the proxy.
+// subjectHeader reads the name of a request header that only the proxy may set.
 func (r sslDecoder) subjectHeader(v value) (string, bool) {
 	name, ok := r.Text(v, "the name of a header field, such as "+defaultSubjectHeader)
 	if !ok {
@@ -159,7 +159,8 @@ func (r sslDecoder) subjectHeader(v value) (string, bool) {
 	return "", false
 }
 
-// resource returns the section for a listener. Without TLS, only the header matters: it is removed from all requests.
+// resource returns the settings for a listener. Without TLS only the header name is needed, to strip it from
+// requests.
 func (c *clientAuth) resource(secure bool) *resourcev1.ClientAuth {
 	out := &resourcev1.ClientAuth{SubjectHeader: c.subjectHeader.Or(defaultSubjectHeader)}
 	if !secure {

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxListeners limits server.listeners. Every node opens a port for each.
+	// maxListeners limits server.listeners. Every node opens a port per listener.
 	maxListeners = 100
-	// longestListenerName is the length limit of a listener's name, in bytes.
+	// longestListenerName is the maximum length of a listener name, in bytes.
 	longestListenerName = 64
 )
 
@@ -55,7 +55,7 @@ var listenersSection = section[listenerDecoder, listenerSettings]{
 	},
 }
 
-// checkHTTP3 reports why a listener cannot have HTTP/3.
+// checkHTTP3 rejects HTTP/3 on a listener that cannot support it.
 func (r listenerDecoder) checkHTTP3(on, proxyProtocol option[bool], tls bool, enable string) {
 	switch {
 	case !on.Value:
@@ -91,7 +91,7 @@ func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 	return all, ok
 }
 
-// newListenerName reads the name of a further listener.
+// newListenerName reads the name of an additional listener.
 func (r listenerDecoder) newListenerName(v value) (string, bool) {
 	name, ok := r.listenerName(v)
 	if ok && (name == model.ListenerName || name == model.PlainListenerName) {
@@ -102,7 +102,7 @@ func (r listenerDecoder) newListenerName(v value) (string, bool) {
 	return name, ok
 }
 
-// listenerName reads the name of a listener, and returns that of its resource.
+// listenerName reads a listener name and returns the corresponding resource name.
 func (r listenerDecoder) listenerName(v value) (string, bool) {
 	name, ok := r.Text(v, "a name such as internal")
 	if !ok {
@@ -119,7 +119,7 @@ func (r listenerDecoder) listenerName(v value) (string, bool) {
 	return name, true
 }
 
-// listenersOfRoute reads the key listeners of a route. The names are sorted, because their order has no meaning.
+// listenersOfRoute reads a route's listeners and sorts them, since their order is insignificant.
 func (r matchDecoder) listenersOfRoute(v value) ([]string, bool) {
 	before := r.ErrorCount()
 	var names []string
@@ -140,7 +140,8 @@ func (r matchDecoder) listenersOfRoute(v value) ([]string, bool) {
 	return names, r.ErrorCount() == before
 }
 
-// addListeners adds the further listeners to out, which has the main one. certificate is whether the document has a certificate.
+// addListeners adds the additional listeners to out, which already contains the main listener. certificate
+// reports whether the config has a certificate.
 func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, certificate bool) {
 	ports := listenerPorts{r: r.Reader}
 	ports.add(model.MainListener, s.port, out.Listener)
@@ -182,7 +183,7 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 	}
 }
 
-// listenerPorts finds listeners that cannot listen at the same time.
+// listenerPorts detects address conflicts between listeners.
 type listenerPorts struct {
 	r    *syntax.Reader
 	used []usedPort
@@ -208,7 +209,7 @@ func (p *listenerPorts) add(name string, port option[uint32], l *resourcev1.List
 	p.used = append(p.used, usedPort{name, port.At, l})
 }
 
-// overlap reports whether two hosts to listen on certainly have an address in common. Empty is every address.
+// overlap reports whether two listen hosts are known to share an address. An empty host means all addresses.
 func overlap(a, b string) bool {
 	if a == b {
 		return true
@@ -220,12 +221,12 @@ func overlap(a, b string) bool {
 	case every(a, first) || every(b, second):
 		return true
 	case errFirst != nil || errSecond != nil:
-		return false // a name
+		return false // a host name
 	}
 	return first.Is4() && second.Is4() && (first.IsUnspecified() || second.IsUnspecified())
 }
 
-// checkListeners reports routes for listeners that do not exist, and those that a listener would serve twice.
+// checkListeners rejects routes that reference unknown listeners or duplicate another route on a listener.
 func (s *routeSet) checkListeners(all map[string]*resourcev1.Listener) {
 	for _, g := range s.groups {
 		for _, name := range g.first.listeners.Value {
@@ -241,7 +242,7 @@ func (s *routeSet) checkListeners(all map[string]*resourcev1.Listener) {
 	}
 }
 
-// refuseTwice reports a route if another one without listeners matches the same requests.
+// refuseTwice rejects g if a route without listeners matches the same requests.
 func (s *routeSet) refuseTwice(g *routeGroup, listener string) {
 	rule := g.first.rule()
 	for _, host := range g.first.claimedHosts() {

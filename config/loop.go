@@ -14,7 +14,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// warnOfLoops reports redirects that lead back to their own route, at one of the listeners.
+// warnOfLoops warns about redirects that lead back to the same route on any listener.
 func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
 	steps := maxReachSteps
 	for _, g := range s.groups {
@@ -36,14 +36,15 @@ func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
 	}
 }
 
-// repeats reports whether a redirected request can meet the route's conditions again.
+// repeats reports whether a redirected request can satisfy the route's conditions again.
 func repeats(g *routeGroup) bool {
 	to, c := g.redirect.Value, g.first.conditions()
 	sameMethod := to.Status >= 307 || len(c.Methods) == 0 || slices.Contains(c.Methods, "GET")
 	return sameMethod && len(c.Headers) == 0 && (len(c.Query) == 0 || !strings.ContainsAny(to.To, "?#"))
 }
 
-// loops follows a redirect a few times, at one of the route's listeners and hosts.
+// loops follows a redirect for a few hops and reports whether it keeps hitting g on the given listener and
+// host.
 func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev1.Listener, steps *int) bool {
 	path, expression := g.first.path.Or("/"), (*regexp.Regexp)(nil)
 	if g.first.match.Value == "regex" {
@@ -91,7 +92,7 @@ func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev
 		if u.Host != "" {
 			listener := listenerOf(u, listeners)
 			if listeners[listener].GetHttpsRedirect() && !slices.Contains(g.first.listeners.Value, listener) {
-				listener = model.ListenerName // it redirects there
+				listener = model.ListenerName // follow the HTTPS redirect
 			}
 			if listener == "" || !strings.EqualFold(u.Hostname(), name) {
 				return false
@@ -113,7 +114,8 @@ func schemeAt(l *resourcev1.Listener) string {
 	return "http"
 }
 
-// listenerOf returns the name of the listener that a URL leads to, or "". A URL without a port may get there by a port mapping.
+// listenerOf returns the name of the listener that serves u, or "". A URL without a port may reach it through
+// port mapping.
 func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) string {
 	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	for name, l := range listeners {
@@ -129,7 +131,7 @@ func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) string {
 	return ""
 }
 
-// serves reports whether this route, and no other, matches a path at a listener.
+// serves reports whether g is the only route that matches path on a listener.
 func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path string, steps *int) bool {
 	own := site{host: at.host}
 	if g.first.listeners.IsSet() {
@@ -146,7 +148,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 	}
 	sites := []site{own}
 	if other := (site{cmp.Or(at.listener, model.ListenerName), at.host}); other != own {
-		sites = append(sites, other) // routes for this listener only
+		sites = append(sites, other) // routes specific to this listener
 	} else if l.GetAdditional() == nil || l.GetAdditional().GetDefault() {
 		sites = append(sites, site{host: at.host})
 	}
@@ -181,7 +183,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 	return false
 }
 
-// placesOf returns the rules, other than expressions, that match a path, in the order of precedence.
+// placesOf returns the exact and prefix rules that match path, in order of precedence.
 func placesOf(path string) []string {
 	rules := []string{"= " + path}
 	for end := len(path); end > 0; end = strings.LastIndexByte(path[:end], '/') {
@@ -192,7 +194,7 @@ func placesOf(path string) []string {
 	return append(rules, "/")
 }
 
-// shortest returns a short text that an expression matches.
+// shortest returns a short string that e matches.
 func shortest(e *resyntax.Regexp) string {
 	switch e.Op {
 	case resyntax.OpLiteral:

@@ -13,18 +13,17 @@ import (
 )
 
 const (
-	// maxMethods and maxFieldMatches are small enough to compare a request with one after the other.
+	// maxMethods and maxFieldMatches are small enough for a linear scan per request.
 	maxMethods, maxFieldMatches = 32, 32
 	// longestMatchName and longestMatchValue are in bytes.
 	longestMatchName, longestMatchValue = 128, 1 << 10
-	// maxAlike is the number of routes with conditions for one host and path. A request is compared with one after the
-	// other.
+	// maxAlike limits the conditional routes per host and path, which are matched sequentially.
 	maxAlike = 1000
 )
 
 type matchDecoder struct{ *syntax.Reader }
 
-// methods reads a list of methods and sorts it, because their order has no meaning.
+// methods reads a list of methods and sorts it, since the order is insignificant.
 func (r matchDecoder) methods(v value) ([]string, bool) {
 	before := r.ErrorCount()
 	every := false
@@ -55,18 +54,17 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 	return methods, r.ErrorCount() == before
 }
 
-// headerMatches reads conditions on header fields, sorted by name.
+// headerMatches reads header conditions, sorted by name.
 func (r matchDecoder) headerMatches(v value) ([]*resourcev1.FieldMatch, bool) {
 	return r.fieldMatches(v, `a mapping such as {X-Version: "2"}`, r.headerMatch)
 }
 
-// queryMatches reads conditions on query parameters, sorted by name.
+// queryMatches reads query parameter conditions, sorted by name.
 func (r matchDecoder) queryMatches(v value) ([]*resourcev1.FieldMatch, bool) {
 	return r.fieldMatches(v, `a mapping such as {beta: "1"}`, r.parameterMatch)
 }
 
-// fieldMatches reads a mapping of names to conditions. one returns the condition for a key and its value, and reports
-// its problems.
+// fieldMatches reads a mapping of names to conditions. It calls one to parse and validate each entry.
 func (r matchDecoder) fieldMatches(v value, form string, one func(at place, name string, v value) (*resourcev1.FieldMatch, bool)) ([]*resourcev1.FieldMatch, bool) {
 	before := r.ErrorCount()
 	if v.Node.Kind != yaml.MappingNode || len(v.Node.Content) == 0 {
@@ -131,7 +129,7 @@ func (r matchDecoder) parameterMatch(at place, name string, v value) (*resourcev
 	return m, r.condition(v, m)
 }
 
-// condition is the long form of a condition on a value, as written.
+// condition is the long form of a header or query condition, as written.
 type condition struct {
 	regex   option[string]
 	present option[bool]
@@ -182,7 +180,7 @@ func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	return true
 }
 
-// checkExact reports patterns of other programs, which would be compared literally.
+// checkExact reports values that look like other proxies' patterns but would be compared literally.
 func (r matchDecoder) checkExact(v value, text string) {
 	expression := strings.TrimPrefix(strings.TrimPrefix(text, "~"), "*")
 	if inner, ok := strings.CutSuffix(text, "/"); ok && strings.HasPrefix(inner, "/^") {
@@ -201,7 +199,6 @@ func (r matchDecoder) valueExpression(v value) (string, bool) {
 	return text, ok && r.CheckRegex(v, text)
 }
 
-// conditions returns the conditions of an entry.
 func (e *entry) conditions() model.Conditions {
 	return model.Conditions{Methods: e.methods.Value, Headers: e.headers.Value, Query: e.query.Value, Priority: e.priority.Value}
 }

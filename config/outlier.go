@@ -10,8 +10,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// The bounds of outlier detection. An ejection that is shorter than a request has no effect. A backend that needs more
-// than a day should be deleted from the document.
+// Outlier detection bounds. An ejection shorter than a request has no effect, and a backend that needs more
+// than a day should be removed from the config.
 const (
 	leastEjection, mostEjection             = 100 * time.Millisecond, 24 * time.Hour
 	leastOutlierWindow, mostOutlierWindow   = time.Second, time.Hour
@@ -70,7 +70,7 @@ var outlierSection = section[outlierDecoder, resourcev1.OutlierDetection]{
 	},
 }
 
-// decode reads an outlier_detection section. Missing keys have their defaults.
+// decode reads an outlier_detection section, using defaults for omitted keys.
 func (r outlierDecoder) decode(v value) (*resourcev1.OutlierDetection, bool) {
 	before := r.ErrorCount()
 	o := defaultOutlierDetection()

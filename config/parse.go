@@ -32,16 +32,17 @@ const (
 // Text returns a config in UTF-8, as [Parse] reads it. A config with an invalid encoding is returned unchanged.
 func Text(document []byte) []byte { return syntax.ToUTF8(document) }
 
-// Parse returns the resources of a document and of the files that it names. It returns all problems at once: up to
-// [MaxProblems], and a count of the others. The resources are nil if any problem is an error.
+// Parse converts a config and the files it references to resources. It reports all problems at once, up to
+// [syntax.MaxProblems], followed by a count of the rest. The resources are nil if any problem is an error.
 //
-// It calls files at most once for each name. If files is nil, no file can be read. Parse does not keep the document.
+// It calls files at most once per name. If files is nil, every file read fails. Parse does not retain
+// document.
 func Parse(document []byte, files Files, tolerate ...Tolerance) (*model.Resources, Problems) {
 	return parse(document, files, time.Now(), tolerate...)
 }
 
-// NamedFiles returns the names of the files that [Parse] would read, without duplicates and in the same order. The
-// document may have problems, but must be valid YAML.
+// NamedFiles returns the names of the files that [Parse] would read, in order and without duplicates. The
+// config may have problems but must be valid YAML.
 func NamedFiles(document []byte) []string {
 	var names []string
 	parse(document, func(name string) ([]byte, error) {
@@ -57,7 +58,7 @@ func parse(document []byte, files Files, now time.Time, tolerate ...Tolerance) (
 	return parseInPieces(syntax.PieceBytes, document, files, now, tolerate...)
 }
 
-// parseInPieces is parse with another limit for the length of a piece. 0: the document is parsed as a whole.
+// parseInPieces is like parse with a custom piece size. Zero parses the config in one piece.
 func parseInPieces(size int, document []byte, files Files, now time.Time, tolerate ...Tolerance) (*model.Resources, Problems) {
 	if files == nil {
 		files = func(string) ([]byte, error) { return nil, errors.New("files are not available") }
@@ -112,7 +113,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	return resources, r.Problems()
 }
 
-// schemeOf returns the scheme of client requests. Templates may need it before the ssl section is read.
+// schemeOf returns the URL scheme of client requests. Templates may need it before the ssl section is read.
 func schemeOf(top value) string {
 	for name, node := range syntax.Pairs(top.Node) {
 		if ssl := top.Child(name.Value, node); name.Value == "ssl" && ssl.Node.Kind == yaml.MappingNode {
@@ -128,7 +129,7 @@ func schemeOf(top value) string {
 	return "http"
 }
 
-// documentSettings is the top level of a document, as written.
+// documentSettings is the top level of a config, as written.
 type documentSettings struct {
 	server    serverSettings
 	ssl       option[sslSettings]
@@ -265,7 +266,7 @@ func (r *reader) routes(v value) (*routeSet, bool) {
 	return set, ok
 }
 
-// document reads a whole document.
+// document reads an entire config.
 func (r *reader) document(top value) *model.Resources {
 	var d documentSettings
 	if !documentSection.Read(r, top, &d) {
@@ -278,7 +279,7 @@ func (r *reader) document(top value) *model.Resources {
 	}
 	out := &model.Resources{
 		Listener: &resourcev1.Listener{
-			Host: d.server.host.Value, // empty: all addresses
+			Host: d.server.host.Value, // empty means all addresses
 			Port: d.server.port.Or(8000),
 
 			ProxyProtocol: d.server.proxyProtocol.Value,
@@ -342,8 +343,8 @@ func (r *reader) document(top value) *model.Resources {
 	return out
 }
 
-// refuseEmpty reports a document without routes. It protects the active routes from a file of another program, a
-// truncated file, and a PyServe configuration that only serves files.
+// refuseEmpty rejects a config without routes. This prevents the active routes from being wiped out by
+// another program's config, a truncated file, or a Python server config that only serves files.
 func (r *reader) refuseEmpty(top value) {
 	cause, advice := "the document has no route, so every request would get 404", "write a route"
 	switch is := otherProgram(top); {

@@ -20,12 +20,12 @@ import (
 // keyPair is a certificate chain and its private key, in PEM.
 type keyPair struct {
 	chain, key []byte
-	leaf       *x509.Certificate // nil if only the names of the files are known
+	leaf       *x509.Certificate // nil if only the file names are known
 }
 
-// keyPair reads a certificate and its private key, once for each pair of files. It returns only the certificates of
-// certFile and only the key of keyFile: certificates are shown to operators, and a file may contain both. If either is
-// missing or invalid, it reports a problem and returns an empty pair.
+// keyPair reads a certificate and its private key, once per pair of files. It takes only certificates from
+// certFile and only the key from keyFile, because a file may contain both and certificates are shown to
+// operators. If either is missing or invalid, it reports a problem and returns an empty pair.
 func (r *fileReader) keyPair(certFile, keyFile option[string]) keyPair {
 	names := [2]string{certFile.Value, keyFile.Value}
 	pair, ok := r.files.keyPairs[names]
@@ -66,8 +66,8 @@ func (r *fileReader) readKeyPair(certFile, keyFile option[string]) keyPair {
 	return pair
 }
 
-// nameKeyPair returns the file names in place of the content if the content of a file is not known. It still checks the
-// other file.
+// nameKeyPair returns the file names as placeholders when the content of either file is unavailable. It still
+// validates the other file.
 func (r *fileReader) nameKeyPair(certFile, keyFile option[string]) keyPair {
 	if certFile.IsSet() && !r.isNameOnly(certFile) {
 		r.certificates(certFile, true)
@@ -78,9 +78,9 @@ func (r *fileReader) nameKeyPair(certFile, keyFile option[string]) keyPair {
 	return keyPair{chain: []byte(certFile.Value), key: []byte(keyFile.Value)}
 }
 
-// certificates returns the certificates of a file. If there are none, or one is invalid, it reports a problem and
-// returns nil. A corrupt PEM block is skipped in a list of CAs, but not in a chain: that is usually a file that is still
-// being written, and clients would reject the rest.
+// certificates returns the certificates in a file. If there are none or one is invalid, it reports a problem
+// and returns nil. A corrupt PEM block is skipped in a CA bundle but not in a chain, where it usually
+// indicates a partially written file that clients would reject.
 func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Certificate {
 	data, ok := r.content(file)
 	if !ok {
@@ -136,8 +136,8 @@ func (r *fileReader) warnOfDates(file option[string], certificate *x509.Certific
 	}
 }
 
-// privateKey returns the private key of a file. If there is none, it reports a problem and returns nil. Problems never
-// quote the file, and neither do they contain errors of the standard library, which may.
+// privateKey returns the private key in a file. If there is none, it reports a problem and returns nil.
+// Problems never quote the file's content or include standard library errors, which might.
 func (r *fileReader) privateKey(file option[string]) *pem.Block {
 	data, ok := r.content(file)
 	if !ok {
@@ -162,7 +162,7 @@ func (r *fileReader) privateKey(file option[string]) *pem.Block {
 	return nil
 }
 
-// authorities returns the certificates of a file in PEM. It parses each file once.
+// authorities returns the CA certificates in a file as PEM. Each file is parsed once.
 func (r *fileReader) authorities(file option[string]) []byte {
 	bundle, ok := r.files.authorities[file.Value]
 	if !ok {
@@ -176,8 +176,8 @@ func (r *fileReader) authorities(file option[string]) []byte {
 	return bundle
 }
 
-// orderChain puts the certificate of the key first, and then each issuer after what it has issued, as TLS 1.2 requires. Certificates that
-// are not part of the chain stay at the end. If no certificate fits the key, the order stays.
+// orderChain puts the key's certificate first, followed by each issuer in turn, as TLS 1.2 requires.
+// Unrelated certificates go last. If no certificate matches the key, the order is unchanged.
 func orderChain(all []*x509.Certificate, key []byte) []*x509.Certificate {
 	public := publicKey(key)
 	leaf := slices.IndexFunc(all, func(c *x509.Certificate) bool {
@@ -200,7 +200,7 @@ func orderChain(all []*x509.Certificate, key []byte) []*x509.Certificate {
 	return append(chain, rest...)
 }
 
-// publicKey returns the public key of a private one in DER, or nil if its format is unknown.
+// publicKey returns the public key for a DER-encoded private key, or nil if the format is unknown.
 func publicKey(der []byte) crypto.PublicKey {
 	for _, parse := range []func([]byte) (any, error){
 		x509.ParsePKCS8PrivateKey,
@@ -216,24 +216,25 @@ func publicKey(der []byte) crypto.PublicKey {
 	return nil
 }
 
-// isIssuer reports whether parent has signed child.
+// isIssuer reports whether parent signed child.
 func isIssuer(parent, child *x509.Certificate) bool {
 	if !bytes.Equal(parent.RawSubject, child.RawIssuer) {
 		return false
 	}
 	err := parent.CheckSignature(child.SignatureAlgorithm, child.RawTBSCertificate, child.Signature)
 	var insecure x509.InsecureAlgorithmError
-	return err == nil || errors.As(err, &insecure) // old private authorities sign with SHA-1
+	return err == nil || errors.As(err, &insecure) // old private CAs sign with SHA-1
 }
 
 var (
-	// signedTimestamps is in every certificate of a public authority (RFC 6962 section 3.3).
+	// signedTimestamps is present in every certificate from a public CA (RFC 6962 section 3.3).
 	signedTimestamps = asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 11129, 2, 4, 2}
-	// tlsFeature demands a stapled OCSP response (RFC 7633).
+	// tlsFeature requires a stapled OCSP response (RFC 7633).
 	tlsFeature = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 24}
 )
 
-// warnOfChain reports what makes clients reject a certificate although its dates are valid. chain has the certificate first.
+// warnOfChain warns about defects other than validity dates that cause clients to reject a chain. The leaf
+// must be first.
 func (r *fileReader) warnOfChain(file option[string], chain []*x509.Certificate) {
 	leaf := chain[0]
 	has := func(id asn1.ObjectIdentifier) bool {
@@ -242,7 +243,7 @@ func (r *fileReader) warnOfChain(file option[string], chain []*x509.Certificate)
 	if len(leaf.DNSNames)+len(leaf.IPAddresses) == 0 {
 		r.Warnf(file.At, "the certificate in %s has only a common name: most clients will reject it; request one with the host as subject alternative name", quote(file.Value))
 	}
-	// Public authorities never sign a server's certificate with a root that clients know. Private ones may.
+	// Public CAs never sign a leaf directly with a trusted root. Private CAs may.
 	isPublic := len(leaf.IssuingCertificateURL) > 0 || has(signedTimestamps)
 	switch isSelfSigned := isIssuer(leaf, leaf); {
 	case isSelfSigned:

@@ -69,7 +69,7 @@ func (index priorityIndex) hiding(g *routeGroup) (by *routeGroup) {
 	return by
 }
 
-// above returns a route for one of the rules that covers a site with a higher priority, or nil.
+// above returns a higher-priority route that has one of the rules and covers the site, or nil.
 func (index priorityIndex) above(priority int32, rules []string, of site) *routeGroup {
 	hosts := []string{of.host, ""}
 	for rest, more := strings.TrimPrefix(of.host, "*."), true; more; {
@@ -87,8 +87,8 @@ func (index priorityIndex) above(priority int32, rules []string, of site) *route
 	return nil
 }
 
-// rivalled reports whether a route that may take precedence over g through priorities also matches a path. It
-// ignores hosts and conditions, and returns true once steps are used up.
+// rivalled reports whether path is also matched by a route that may outrank g by priority. It ignores hosts
+// and conditions, and returns true once steps is exhausted.
 func (s *routeSet) rivalled(g *routeGroup, path string, steps *int) bool {
 	return s.prioritized && slices.ContainsFunc(s.groups, func(other *routeGroup) bool {
 		if *steps--; other.order > 0 {

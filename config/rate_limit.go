@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// The bounds of per.
+	// Bounds of the per key.
 	leastPer, mostPer = 100 * time.Millisecond, 24 * time.Hour
-	// mostFill is the maximum time until a full burst is available again.
+	// mostFill is the maximum time to refill a full burst.
 	mostFill = 30 * 24 * time.Hour
 )
 
-// rateSettings are the rate_limit section as written.
+// rateSettings is the rate_limit section as written.
 type rateSettings struct {
 	requests, burst option[uint32]
 	per             option[time.Duration]
@@ -73,7 +73,6 @@ func (r rateLimitDecoder) rateKey(v value) (string, bool) {
 	return word, true
 }
 
-// decode reads a rate_limit section.
 func (r rateLimitDecoder) decode(v value) (*resourcev1.RateLimit, bool) {
 	var s rateSettings
 	if !rateLimitSection.ReadValid(r, v, &s) {

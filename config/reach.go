@@ -11,23 +11,23 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxReachSteps limits the comparisons between routes, because a document may have 100,000 of them.
+// maxReachSteps limits the number of route comparisons, because a config may have 100,000 routes.
 const maxReachSteps = 5_000_000
 
-// reach finds routes that never get a request because another route always takes precedence. Package node/proxy/route defines
-// the precedence.
+// reach finds unreachable routes, which are always shadowed by another route. Package node/proxy/route
+// defines the precedence.
 type reach struct {
 	*routeSet
-	// conditional has the routes with conditions for each path and host, in the order of precedence.
+	// conditional holds the conditional routes for each path and host, in order of precedence.
 	conditional map[claim][]*routeGroup
-	// wide marks the places with a condition that may include another one.
+	// wide marks the places where one condition may subsume another.
 	wide map[claim]bool
-	// expressions has, for each literal and host, the expressions that match every path with that literal as a prefix.
+	// expressions maps a literal prefix and host to the regex routes that match every path with that prefix.
 	expressions map[claim][]*routeGroup
-	// lengths are the distinct lengths of these literals.
+	// lengths holds the distinct lengths of those prefixes.
 	lengths []int
 	begins  map[*entry]beginning
-	// first maps each expression and host to the order of its first route.
+	// first maps each regex and host to the order of its first route.
 	first map[claim]uint32
 	steps int
 	// priorities is nil if every priority is 0.
@@ -90,7 +90,7 @@ func (s *routeSet) reach() *reach {
 	return f
 }
 
-// checkUnreached reports routes that never get a request, and advice in other problems that would create such routes.
+// checkUnreached reports unreachable routes, including routes that other problems suggest as a fix.
 func (s *routeSet) checkUnreached() {
 	f := s.reach()
 	for _, g := range s.groups {
@@ -132,7 +132,8 @@ func (f *reach) check(g *routeGroup) {
 		f.r.Warnf(at, "that expression would get no requests: %s", f.advice(g, by))
 		return
 	}
-	// A hidden route with auth or ip leaves the backend open. Behind a prefix, 0.2.0 accepted that.
+	// A shadowed route with auth or ip leaves the backend unprotected. 0.2.0 accepted this if a prefix
+	// shadows it.
 	behindPrefix := by.first.match.Or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
 	report := f.r.Warnf
 	if !behindPrefix && by.priority() == g.priority() && (g.auth.Value != nil || g.ip.Value != nil) {
@@ -141,7 +142,7 @@ func (f *reach) check(g *routeGroup) {
 	report(at, "this route gets no requests: %s", f.advice(g, by))
 }
 
-// winner returns a route that takes precedence for all requests that g matches at a listener and host, or nil if none is known.
+// winner returns a route that shadows g on a listener and host, or nil if none is known.
 func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 	if at := g.place(of); f.wide[at] {
 		if by := f.samePathWinner(g, f.conditional[at]); by != nil {
@@ -190,7 +191,7 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 	return nil
 }
 
-// winnerAt returns a route in a place with an exact path or a prefix whose conditions include those of g.
+// winnerAt returns a route at an exact or prefix place whose conditions subsume g's.
 func (f *reach) winnerAt(g *routeGroup, at claim) *routeGroup {
 	f.steps += len(at.rule)
 	if f.steps > maxReachSteps {
@@ -207,8 +208,8 @@ func (f *reach) winnerAt(g *routeGroup, at claim) *routeGroup {
 	return nil
 }
 
-// samePathWinner returns a route for the same path that takes precedence. Several routes together can cover the methods of
-// g.
+// samePathWinner returns a route with the same path that shadows g. Several routes may jointly cover g's
+// methods.
 func (f *reach) samePathWinner(g *routeGroup, all []*routeGroup) *routeGroup {
 	conditions := g.first.conditions()
 	if conditions.Count() == 0 {
@@ -241,7 +242,7 @@ func isWide(c model.Conditions) bool {
 	return len(c.Methods) > 1 || slices.ContainsFunc(c.Headers, notExact) || slices.ContainsFunc(c.Query, notExact)
 }
 
-// covers reports whether all requests that meet b also meet a. It may return false for some conditions that do.
+// covers reports whether every request that satisfies b also satisfies a. False negatives are possible.
 func covers(a, b model.Conditions) bool {
 	if len(a.Methods) > 0 && (len(b.Methods) == 0 || slices.ContainsFunc(b.Methods, func(m string) bool { return !slices.Contains(a.Methods, m) })) {
 		return false
@@ -277,7 +278,7 @@ func coversField(wide, one *resourcev1.FieldMatch) bool {
 	return false
 }
 
-// advice names the route that takes precedence, and what to write so that both get requests.
+// advice describes the shadowing route and suggests how to make both routes reachable.
 func (f *reach) advice(g, by *routeGroup) string {
 	path, line := by.first.path.Or("/"), f.r.LineOf(by.first.at)
 	below := by.first.at.Line > g.first.at.Line
@@ -308,7 +309,7 @@ func (f *reach) advice(g, by *routeGroup) string {
 	return fmt.Sprintf("the route on %s has the prefix %s, and prefixes come before expressions: write a route here for each longer prefix that is meant, such as %s/v1", line, path, path)
 }
 
-// shared returns the methods that both routes have.
+// shared returns the methods common to both routes.
 func shared(a, b *routeGroup) []string {
 	return slices.DeleteFunc(slices.Clone(a.first.methods.Value), func(m string) bool { return !slices.Contains(b.first.methods.Value, m) })
 }

@@ -30,7 +30,7 @@ type reader struct {
 	scheme string
 	// defaultGuards are the restrictions that routes inherit from server.defaults.
 	defaultGuards guards
-	// advised are the routes that problems suggest rewriting with a regex.
+	// advised holds the regex routes that problems have suggested as fixes.
 	advised []*entry
 	// trustedHeaders are the entries of forward.request_headers that only trusted proxies can supply.
 	trustedHeaders []place

@@ -8,15 +8,16 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// MissingRestrictions returns the problems of a stored document that are about restrictions of access: those that nodes do not support, and those that
-// served, the resources that were made from it, do not have, because an earlier version did not support them. The document's files are not needed.
+// MissingRestrictions returns the access control problems of a stored config: restrictions that nodes do not
+// support, and restrictions missing from served because an earlier version generated those resources. It does
+// not need the config's files.
 func MissingRestrictions(document []byte, served *model.Resources) Problems {
 	all := []Tolerance{legacy.WithoutAddresses, legacy.WithoutPasswords, legacy.WithoutRates}
 	problems := accessProblems(document, all)
 	if len(problems) == 0 {
-		return nil // most documents have no such setting, and need no comparison
+		return nil // the common case: no such settings, so nothing to compare
 	}
-	missing := all // for a document that cannot be parsed
+	missing := all // in case the config cannot be parsed
 	parseNames(document, func(names *model.Resources) bool {
 		missing = lackingIn(served, names)
 		return len(missing) == 0
@@ -27,13 +28,14 @@ func MissingRestrictions(document []byte, served *model.Resources) Problems {
 	return accessProblems(document, missing)
 }
 
-// accessProblems returns the problems of a stored document that are about restrictions of access. Settings for the policies in missing are problems.
+// accessProblems returns the access control problems of a stored config, treating the policies in missing as
+// unsupported.
 func accessProblems(document []byte, missing []Tolerance) Problems {
 	_, problems := Parse(document, nil, append([]Tolerance{AllowEmpty, AcceptedBefore}, missing...)...)
 	return slices.DeleteFunc(problems, func(p Problem) bool { return !p.Access })
 }
 
-// lackingIn returns which policies a route of wanted has and the same route of served does not.
+// lackingIn returns the policies that are set on a route in wanted but not on the same route in served.
 func lackingIn(served, wanted *model.Resources) (missing []Tolerance) {
 	routes := model.RoutesByKey(served.Routes)
 	lacks := func(has func(*resourcev1.Route) bool) bool {

@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	// maxAttempts is the maximum number of retries of one request. More would only add load to backends that are down.
+	// maxAttempts is the maximum number of retries per request. More would only add load to failing backends.
 	maxAttempts = 10
-	// maxBudgetPercent allows maxAttempts retries of every request, so it is no limit.
+	// maxBudgetPercent allows maxAttempts retries for every request, and so is effectively unlimited.
 	maxBudgetPercent = 100 * maxAttempts
 	// connectFailure is the only value of `on` that is not a status.
 	connectFailure = "connect_failure"
-	// The statuses that can be retried: those of errors.
+	// Only error statuses can be retried.
 	leastRetried, mostRetried = 400, 599
 )
 
@@ -53,7 +53,7 @@ var retriesSection = section[retriesDecoder, resourcev1.Retries]{
 	},
 }
 
-// decode reads a retries section. Missing keys have their defaults.
+// decode reads a retries section, using defaults for omitted keys.
 func (r retriesDecoder) decode(v value) (*resourcev1.Retries, bool) {
 	before := r.ErrorCount()
 	t := defaultRetries()
@@ -61,7 +61,7 @@ func (r retriesDecoder) decode(v value) (*resourcev1.Retries, bool) {
 	return t, r.ErrorCount() == before
 }
 
-// retriedOn reads the failures that are retried. They are sorted, because their order has no meaning.
+// retriedOn reads the retry conditions and sorts them, since their order is insignificant.
 func (r retriesDecoder) retriedOn(v value, t *resourcev1.Retries) {
 	if syntax.IsNull(v.Node) {
 		return
@@ -88,12 +88,12 @@ func (r retriesDecoder) retriedOn(v value, t *resourcev1.Retries) {
 	slices.Sort(t.Statuses)
 }
 
-// retryWords translates the names that nginx, Envoy and Traefik have for failures. "0" is connect_failure.
+// retryWords translates the failure names of nginx, Envoy and Traefik. "0" stands for connect_failure.
 var retryWords = map[string]string{
 	connectFailure: "0", "connect-failure": "0", "error": "0", "reset": "0", "timeout": "504", "invalid_header": "502", "gateway-error": "502-504",
 }
 
-// retriedStatuses reads a range of statuses, a gRPC status, or connect_failure, for which it returns 0.
+// retriedStatuses reads a status range, a gRPC status, or connect_failure, for which it returns 0.
 func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	if r.Recording() {
 		r.RecordsShape(v, func() shape { return syntax.NumberShape(leastRetried, mostRetried) })
@@ -126,7 +126,7 @@ func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	return 0, 0, false
 }
 
-// timeLimitInto reads a time limit. It leaves into unset for 0, which means no limit.
+// timeLimitInto reads a timeout. Zero means no limit and leaves into unset.
 func (r retriesDecoder) timeLimitInto(v value, into **durationpb.Duration) {
 	var d time.Duration
 	if (timeoutsDecoder{r.Reader}).timeLimit(v, &d); d > 0 {
@@ -134,7 +134,8 @@ func (r retriesDecoder) timeLimitInto(v value, into **durationpb.Duration) {
 	}
 }
 
-// grpcStatus returns the number of an error status. The name may have hyphens, as Envoy writes it. 0: there is none with this name.
+// grpcStatus returns the code of the named gRPC error status, or 0 if unknown. It accepts hyphens, as Envoy
+// does.
 func grpcStatus(name string) uint32 {
 	name = strings.ReplaceAll(strings.ToUpper(name), "-", "_")
 	return uint32(max(slices.Index(model.GRPCStatuses[:], name), 0))

@@ -15,13 +15,13 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// rewriteSettings are a rewrite section as written.
+// rewriteSettings is the rewrite section as written.
 type rewriteSettings struct {
 	regex, to, prefix option[string]
 	query             queryEdits
 }
 
-// queryEdits are the query section as written. templates has the place of each value of Set that is a template, and not a secret.
+// queryEdits is the query section as written. templates holds the position of each non-secret value in Set.
 type queryEdits struct {
 	resourcev1.QueryEdits
 	templates map[*resourcev1.Field]place
@@ -142,8 +142,8 @@ func (r rewriteDecoder) decode(v value, e *entry) (*resourcev1.Rewrite, bool) {
 	return out, true
 }
 
-// checkReplacement accepts templates that yield a normalized path. own is the expression whose match they replace; nil: they are the
-// beginning of the path.
+// checkReplacement verifies that a template yields a normalized path. own is the regex whose match the
+// template replaces. If own is nil, the template starts the path.
 func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 	var sample strings.Builder
 	for _, part := range t {
@@ -181,7 +181,8 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 	return checkSample(t, own)
 }
 
-// checkSample replaces the match in a sample path. The result of a real path would not begin with a slash either.
+// checkSample applies the replacement to sample paths. If a result lacks the leading slash, so would real
+// paths.
 func checkSample(t model.Template, own *resyntax.Regexp) error {
 	expression, err := regexp.Compile(own.String())
 	if err != nil {
@@ -215,7 +216,7 @@ func checkSample(t model.Template, own *resyntax.Regexp) error {
 	return nil
 }
 
-// warnStripped warns of an expression that begins with the prefix that strip_path has already removed.
+// warnStripped warns about a rewrite regex that expects the prefix already removed by strip_path.
 func (r *reader) warnStripped(e *entry) {
 	path := e.path.Or("/")
 	if e.rewrite.Value.GetRegex() == "" || e.match.Value == "regex" || !e.stripPath.Or(true) || path == "/" {

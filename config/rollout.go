@@ -11,7 +11,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// The values of server.rollout.
+// Limits of server.rollout.
 const (
 	maxWaves = 20
 )
@@ -45,7 +45,6 @@ var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 	},
 }
 
-// decode reads server.rollout.
 func (r rolloutDecoder) decode(v value) (*resourcev1.Rollout, bool) {
 	var s rolloutSettings
 	if !rolloutSection.ReadValid(r, v, &s) {
@@ -57,7 +56,7 @@ func (r rolloutDecoder) decode(v value) (*resourcev1.Rollout, bool) {
 	}, true
 }
 
-// waves reads the sizes of waves.
+// waves reads the list of wave sizes.
 func (r rolloutDecoder) waves(v value) ([]string, bool) {
 	var sizes []string
 	before := r.ErrorCount()

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// maxHosts is the maximum number of hosts of a route.
+	// maxHosts is the maximum number of hosts per route.
 	maxHosts = 200
-	// maxWeight is the greatest weight of a backend.
+	// maxWeight is the maximum backend weight.
 	maxWeight = 1000
 )
 
@@ -23,45 +23,46 @@ type entry struct {
 	at   place
 	path option[string]
 	*entryConditions
-	// single is the backend of the keys host, port and ssl. Without other ones, backends consists of it.
+	// single is the backend defined by the host, port and ssl keys. It backs the backends slice if no list is
+	// given.
 	single   [1]backend
 	backends option[[]backend]
 	*policies
 	*entryExtras
 }
 
-// entryExtras are the settings that few of 100,000 entries have.
+// entryExtras holds rarely used settings, to keep entries small in configs with 100,000 routes.
 type entryExtras struct {
 	label     option[string] // the route's name, as written
 	match     option[string]
 	split     option[[]part]
 	templates []templateUse
-	// forwardPath is the template of the forwarded path. Only locations have it. Empty: the path of the request, after
-	// strip_path.
+	// forwardPath is the template for the forwarded path. Only locations set it. If it is empty, the request
+	// path is forwarded after strip_path.
 	forwardPath string
-	// stripPrefix is what strip_path removes, if it is not the path.
+	// stripPrefix is the prefix that strip_path removes, if it differs from path.
 	stripPrefix string
-	// bodyHasVariables is set if the body of respond has variables.
+	// bodyHasVariables is set if the respond body contains variables.
 	bodyHasVariables bool
 	// isUnserved is set for a location without a backend or a response.
 	isUnserved bool
-	// isDeadEnd is set for a redirect of PyServe to a path that no route matches.
+	// isDeadEnd is set for a Python server redirect whose target matches no route.
 	isDeadEnd bool
 }
 
-// entryConditions are the conditions of an entry in addition to its path.
+// entryConditions holds an entry's match conditions other than the path.
 type entryConditions struct {
 	hosts          option[[]string]
-	listeners      option[[]string] // names of resources
+	listeners      option[[]string] // resource names
 	methods        option[[]string]
 	headers, query option[[]*resourcev1.FieldMatch]
 	priority       option[int32]
 }
 
-// noConditions are shared by all entries without conditions, as noPolicies are.
+// noConditions is shared by all entries without conditions, like noPolicies.
 var noConditions entryConditions
 
-// ownConditions returns the entry's conditions for a change.
+// ownConditions returns the entry's conditions for modification, allocating them if needed.
 func (e *entry) ownConditions() *entryConditions {
 	if e.entryConditions == &noConditions || e.entryConditions == nil { // the schema reads into an empty entry
 		e.entryConditions = new(entryConditions)
@@ -69,10 +70,10 @@ func (e *entry) ownConditions() *entryConditions {
 	return e.entryConditions
 }
 
-// noExtras are shared by all entries without extras, as noPolicies are.
+// noExtras is shared by all entries without extras, like noPolicies.
 var noExtras entryExtras
 
-// ownExtras returns the entry's extras for a change.
+// ownExtras returns the entry's extras for modification, allocating them if needed.
 func (e *entry) ownExtras() *entryExtras {
 	if e.entryExtras == &noExtras || e.entryExtras == nil { // the schema reads into an empty entry
 		e.entryExtras = new(entryExtras)
@@ -80,7 +81,7 @@ func (e *entry) ownExtras() *entryExtras {
 	return e.entryExtras
 }
 
-// copy returns a copy whose extras can be changed.
+// copy returns a shallow copy of e whose extras can be modified independently.
 func (e *entry) copy() *entry {
 	own, extras := *e, *e.entryExtras
 	own.entryExtras = &extras
@@ -91,7 +92,7 @@ func newEntry(at place) *entry {
 	return &entry{at: at, entryConditions: &noConditions, policies: &noPolicies, entryExtras: &noExtras}
 }
 
-// newPathEntry returns an entry that PyServe's sections imply. It has policies of its own.
+// newPathEntry returns an entry derived from a Python server section. Its policies are not shared.
 func newPathEntry(at place, match, path string) *entry {
 	return &entry{at: at, path: syntax.OptionAt(path, at), entryConditions: &noConditions, policies: new(policies), entryExtras: &entryExtras{match: syntax.OptionAt(match, at)}}
 }
@@ -104,7 +105,7 @@ var entrySection = section[*reader, entry]{
 	Advise: syntax.AddressAdvice,
 }
 
-// destinationKeys are the matching conditions and the backends of a route.
+// destinationKeys declares a route's match conditions and backends.
 var destinationKeys = []key[*reader, entry]{
 	{Name: "name", Form: "text, at most 128 bytes", Doc: "the route's name in metrics, logs and commands; the default consists of the route's conditions, with a short hash instead of each value",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().label.Take(v, matchDecoder{r.Reader}.routeName) }},
@@ -147,13 +148,13 @@ var destinationKeys = []key[*reader, entry]{
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().split.Take(v, backendDecoder{r.Reader}.split) }},
 }
 
-// formerKeys are reported with what to write instead.
+// formerKeys are unsupported keys, reported with a suggested replacement.
 var formerKeys = []key[*reader, entry]{
 	{Name: "websocket", Use: syntax.Unused, Note: "is not used, because nodes detect upgrades by their headers: delete it"},
 	{Name: "weight", Use: syntax.Misplaced, Note: "write backends, and a weight for each"},
 }
 
-// routePath reads a path or an expression. It is checked later, because the key match may come after it.
+// routePath reads a path or regex. It is validated later, because the match key may follow it.
 func (r matchDecoder) routePath(v value) (string, bool) {
 	return r.Text(v, `a path such as "/api"`)
 }
@@ -162,7 +163,7 @@ func (r matchDecoder) match(v value) (string, bool) {
 	return r.Choice(v, []string{"prefix", "exact", "regex"})
 }
 
-// hostPatterns reads a list of hosts. They are sorted, because their order has no meaning.
+// hostPatterns reads a list of hosts and sorts it, since the order is insignificant.
 func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 	before := r.ErrorCount()
 	every := false
@@ -193,7 +194,7 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 	return hosts, r.ErrorCount() == before
 }
 
-// entry reads and checks one item of reverse_proxy, without comparing it with others. It returns false if the entry has
+// entry reads one item of reverse_proxy and validates it in isolation. It returns false if the entry has
 // errors.
 func (r *reader) entry(v value) (*entry, bool) {
 	before := r.ErrorCount()
@@ -273,7 +274,7 @@ func (r *reader) checkPath(e *entry) {
 	e.path.Value = path
 }
 
-// regexForm returns a regular expression as written in a document, in the syntax of a location or of a route.
+// regexForm formats a regex in the config syntax of a location or a route.
 func (e *entry) regexForm(expression string) string {
 	if e.path.At == e.at {
 		return quote("~" + expression)
@@ -281,8 +282,8 @@ func (e *entry) regexForm(expression string) string {
 	return "match: regex and path: '" + strings.ReplaceAll(expression, "'", "''") + "'"
 }
 
-// advise returns the entry's path written as an expression. It also adds that route to r.advised, which is later
-// checked for other routes that match its requests first.
+// advise formats a suggested regex for the entry. It also records the suggested route in r.advised, so that
+// it can later be checked for reachability.
 func (r *reader) advise(e *entry, expression string) string {
 	if e.path.At != e.at && len(r.advised) < syntax.MaxProblems {
 		advised := e.copy()
@@ -316,7 +317,7 @@ func (r *reader) refuseBackendKeys(e *entry) {
 	}
 }
 
-// pathMatch returns the value of match in a resource.
+// pathMatch returns the match key as an enum.
 func (e *entry) pathMatch() resourcev1.PathMatch {
 	switch e.match.Value {
 	case "exact":
@@ -327,10 +328,10 @@ func (e *entry) pathMatch() resourcev1.PathMatch {
 	return resourcev1.PathMatch_PATH_MATCH_PREFIX
 }
 
-// guards says which access restrictions a route has.
+// guards records which access restrictions a route has.
 type guards struct{ auth, ip bool }
 
-// guardsOf returns the restrictions of a route, or of server.defaults. Its own keys replace the inherited ones.
+// guardsOf returns the restrictions of a route or of server.defaults. Explicit keys override inherited ones.
 func (r *reader) guardsOf(options value, inherited guards) guards {
 	if options.Node.Kind != yaml.MappingNode {
 		return inherited

@@ -8,11 +8,10 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// longestRouteName is the length limit of a route's name, in bytes. The name is a label of metrics and a field of each
-// log line.
+// longestRouteName limits route names, in bytes, because they appear in metric labels and in every log line.
 const longestRouteName = 128
 
-// key returns the [RouteKey] of the entry's route.
+// key returns the [model.RouteKey] of the entry's route.
 func (e *entry) key() string {
 	return model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"), model.WithListeners(e.conditions().String(), e.listeners.Value))
 }
@@ -22,7 +21,7 @@ func (e *entry) rule() string {
 	return model.RuleText(nil, e.pathMatch(), e.path.Or("/"), e.conditions().String())
 }
 
-// name returns the name in the document, or the key without values.
+// name returns the configured name, or else the key with condition values hidden.
 func (e *entry) name(key string) string {
 	if e.label.IsSet() {
 		return e.label.Value
@@ -42,8 +41,8 @@ func (e *entry) name(key string) string {
 	return name[:end] + " " + model.ShortHash(key)
 }
 
-// routeName reads the name of a route, which is generated if it is empty. A name cannot end with a bracket, because generated names
-// do.
+// routeName reads a route name. If it is empty, a name is generated. A trailing bracket is reserved for
+// generated names.
 func (r matchDecoder) routeName(v value) (string, bool) {
 	name, ok := r.Text(v, "a name such as shop")
 	switch {

@@ -12,8 +12,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// policies hold the values of a route's options, as one entry or all entries of the route set them. Their types are
-// those of the fields in the resource.
+// policies holds the option values set by one entry, or by all entries of a route. The value types match the
+// resource fields.
 type policies struct {
 	stripPath       option[bool]
 	preserveHost    option[bool]
@@ -47,7 +47,8 @@ type policies struct {
 	fault           option[*resourcev1.Fault]
 }
 
-// noPolicies are shared by all entries without options, which most of 100,000 routes are. [entry.ownPolicies] comes before each change.
+// noPolicies is shared by all entries without options, which saves memory in large configs. Call
+// [entry.ownPolicies] before modifying an entry's policies.
 var noPolicies policies
 
 func (e *entry) ownPolicies() {
@@ -66,23 +67,23 @@ func (g *routeGroup) ownPolicies() {
 type routeOption struct {
 	// name is the option's key, and the name of its field in resourcev1.Route or resourcev1.Pool.
 	name string
-	// form, initial and about are the type, the default and the meaning, as in key.
+	// form, initial and about correspond to Form, Default and Doc in key.
 	form, initial, about string
-	// read parses the value into its field of policies, which value returns.
+	// read parses the option into its field in policies, and value returns that field.
 	read  func(r *reader, v value, e *entry)
 	value func(p *policies) syntax.Setting
 
-	// The rest is for options that differ from most.
+	// The remaining fields are for special cases.
 
 	// withoutBackend is set if the option also applies to routes that redirect or respond.
 	withoutBackend bool
-	// perRoute is set if server.defaults cannot have the option.
+	// perRoute is set if the option is not allowed in server.defaults.
 	perRoute bool
-	// emptyAgrees is set if an entry with an empty value agrees with any other entry of its route.
+	// emptyAgrees is set if an empty value never conflicts with another entry of the same route.
 	emptyAgrees bool
 }
 
-// routeOptions are in the order in which the reference lists them.
+// routeOptions lists the options in the order of the reference documentation.
 var routeOptions = []routeOption{
 	{name: "strip_path", form: "true or false", initial: "true", about: "`/api/x` is forwarded as `/x`; false for match regex",
 		value: func(p *policies) syntax.Setting { return &p.stripPath },
@@ -234,7 +235,7 @@ var routeOptions = []routeOption{
 		withoutBackend: true},
 }
 
-// maxBodyLimit is the greatest max_body_bytes, a tebibyte.
+// maxBodyLimit is the upper bound of max_body_bytes, 1 TiB.
 const maxBodyLimit = 1 << 40
 
 // routeFields and poolFields are the options stored in a Route and in a Pool.
@@ -243,7 +244,7 @@ var (
 	poolFields  = optionsIn(model.PoolOptions)
 )
 
-// optionField is an option with its field in the resource.
+// optionField pairs an option with its resource field.
 type optionField struct {
 	*routeOption
 	protoreflect.FieldDescriptor
@@ -259,7 +260,7 @@ func optionsIn(stored []model.Option) (out []optionField) {
 	return out
 }
 
-// optionKeys returns the keys of the options that server.defaults has, or of the others.
+// optionKeys returns the keys of either the per-route options or the options allowed in server.defaults.
 func optionKeys(perRoute bool) (keys []key[*reader, entry]) {
 	for _, o := range routeOptions {
 		if o.perRoute == perRoute {
@@ -273,7 +274,7 @@ func optionKeys(perRoute bool) (keys []key[*reader, entry]) {
 	return keys
 }
 
-// join adds the options of another entry of the same route, and reports those that differ.
+// join merges the options of another entry of the same route and reports conflicts.
 func (p *policies) join(r *reader, other *policies) {
 	for i := range routeOptions {
 		o := &routeOptions[i]
@@ -289,7 +290,7 @@ func (p *policies) join(r *reader, other *policies) {
 	}
 }
 
-// agree takes over an option from a later entry of the same route, or reports that the two differ.
+// agree adopts an option from a later entry of the same route, or reports a conflict.
 func agree(r *reader, have, other syntax.Setting) {
 	switch {
 	case !other.IsSet():

@@ -13,50 +13,52 @@ import (
 )
 
 const (
-	// MaxRoutes is the number of routes that a document may have.
+	// MaxRoutes is the maximum number of routes in a config.
 	MaxRoutes = 100_000
-	// MaxBackends is the number of backends that all routes of a document may have together.
+	// MaxBackends is the maximum number of backends across all routes.
 	MaxBackends = 500_000
-	// maxNameBytes limits the total length of all route names. Only documents with aliases can reach it.
+	// maxNameBytes limits the total length of route names. Only configs with YAML aliases can reach it.
 	maxNameBytes = 32 << 20
-	// maxResourceBytes limits the total size of all resources, which must fit into a bundle. Only documents with
-	// aliases, or with large files that many routes name, can reach it.
+	// maxResourceBytes limits the total size of the resources, which must fit in a bundle. Only configs with
+	// YAML aliases, or with large files that many routes reference, can reach it.
 	maxResourceBytes = 128 << 20
 )
 
 // routeGroup is one route: all entries that match the same requests.
 type routeGroup struct {
 	name      string
-	label     option[string] // the name in the document
+	label     option[string] // the configured name
 	first     *entry
 	order     uint32
-	*policies // those of first, with the changes of later entries
+	*policies // first's policies, merged with those of later entries
 	backends  []backend
-	// secondEntry is the second entry of the route, if all entries have only PyServe's own keys.
+	// secondEntry is the position of the route's second entry, if all entries use only the Python server's
+	// keys.
 	secondEntry place
-	// expression is that of the path, once it was compared with a path.
+	// expression is the path regex, compiled on first use.
 	expression *regexp.Regexp
 }
 
-// routeSet combines entries into routes, in the order of the document.
+// routeSet merges entries into routes, in config order.
 type routeSet struct {
 	r *reader
-	// defaults are from server.defaults. They may be nil.
+	// defaults is server.defaults, or nil.
 	defaults *entry
-	// security are the policies of PyServe's security settings. They may be nil.
+	// security holds the Python server's security settings. It may be nil.
 	security *securitySettings
 	groups   []*routeGroup
 	byKey    map[string]*routeGroup
-	// byName has the routes whose name is not their key; see named.
+	// byName indexes the routes whose name differs from their key; see named.
 	byName map[string]*routeGroup
-	// claims maps each rule and site to its route, without the routes for every site, whose rule is their key; see claimant.
+	// claims maps each rule and site to its route. Routes that match every site are found in byKey instead;
+	// see claimant.
 	claims map[claim]*routeGroup
-	// alike counts the routes with conditions for each path and host.
+	// alike counts the conditional routes for each path and host.
 	alike               map[claim]int
 	regexes             uint32
 	backends, nameBytes int
 	full                bool
-	prioritized         bool // some route has a priority other than 0
+	prioritized         bool // some route has a nonzero priority
 }
 
 type claim struct {
@@ -64,8 +66,8 @@ type claim struct {
 	site
 }
 
-// site is a listener and a host. An empty listener stands for those that serve every route without listeners, an empty host for every
-// request.
+// site is a listener and a host. An empty listener means the default listeners, and an empty host means any
+// host.
 type site struct {
 	listener, host string
 }
@@ -104,7 +106,7 @@ func (s *routeSet) add(e *entry) {
 	s.index(group, key, rule)
 }
 
-// index makes a route known under its key, its name and its claims. Most of 100,000 routes need one entry for all of them.
+// index registers a route by key, name and claims. Most routes need only the byKey entry, which saves memory.
 func (s *routeSet) index(g *routeGroup, key, rule string) {
 	s.byKey[key] = g
 	if g.name != key {
@@ -117,7 +119,7 @@ func (s *routeSet) index(g *routeGroup, key, rule string) {
 	}
 }
 
-// named returns the route with a name, or nil.
+// named returns the route with the given name, or nil.
 func (s *routeSet) named(name string) *routeGroup {
 	if g := s.byKey[name]; g != nil && g.name == name {
 		return g
@@ -125,7 +127,7 @@ func (s *routeSet) named(name string) *routeGroup {
 	return s.byName[name]
 }
 
-// claimant returns the route with a rule at a site, or nil.
+// claimant returns the route that holds a claim, or nil.
 func (s *routeSet) claimant(of claim) *routeGroup {
 	if of.site == (site{}) {
 		return s.byKey[of.rule]
@@ -133,7 +135,7 @@ func (s *routeSet) claimant(of claim) *routeGroup {
 	return s.claims[of]
 }
 
-// nameIsFree reports whether no other route has the name. It reports a problem otherwise.
+// nameIsFree reports whether name is unused, and records a problem if it is taken.
 func (s *routeSet) nameIsFree(name string, e *entry) bool {
 	other := s.named(name)
 	if other != nil {
@@ -146,7 +148,7 @@ func (s *routeSet) nameIsFree(name string, e *entry) bool {
 	return other == nil
 }
 
-// rename names the route if a later entry has its name.
+// rename applies the name set by a later entry of the route.
 func (s *routeSet) rename(group *routeGroup, e *entry) {
 	if e.label.IsSet() && !group.label.IsSet() && s.nameIsFree(e.label.Value, e) {
 		delete(s.byName, group.name)
@@ -182,14 +184,14 @@ func (e *entry) sites() []site {
 	return all
 }
 
-// everyone has the empty listener, and the empty host.
+// everyone is the wildcard list of listeners or hosts.
 var everyone = []string{""}
 
-// everySite has the site that stands for every request.
+// everySite is the wildcard list of sites.
 var everySite = []site{{}}
 
-// claim rejects an entry if another route with different hosts already has the same rule for one of its hosts. Only the
-// order of the two routes could decide which one gets a request, and the order has no meaning.
+// claim rejects an entry if a route with a different host list already has the same rule for one of its
+// hosts. Only their order could break the tie, and route order is insignificant.
 func (s *routeSet) claim(e *entry, rule string) bool {
 	for _, at := range e.sites() {
 		if other := s.claimant(claim{rule, at}); other != nil {
@@ -206,7 +208,7 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 	return e.conditions().Count() == 0 || s.countConditional(e)
 }
 
-// countConditional counts a route with conditions, and reports whether the limit allows it.
+// countConditional counts a conditional route and reports whether it is within the limit.
 func (s *routeSet) countConditional(e *entry) bool {
 	path := model.RuleText(nil, e.pathMatch(), e.path.Or("/"), "")
 	for _, of := range e.sites() {
@@ -220,7 +222,8 @@ func (s *routeSet) countConditional(e *entry) bool {
 	return true
 }
 
-// withinLimits counts an entry. It reports a problem for the first entry beyond a limit; later entries are ignored.
+// withinLimits counts an entry against the limits. The first entry to exceed one is reported; later entries
+// are ignored.
 func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	s.backends += backends
 	s.nameBytes += nameBytes
@@ -238,7 +241,7 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	return false
 }
 
-// join adds the backends of another entry. Options that both entries have must be equal.
+// join merges another entry into the route. Options set in both must be equal.
 func (g *routeGroup) join(r *reader, e *entry) {
 	if g.first.split.IsSet() || e.split.IsSet() {
 		r.Errorf(e.at, "belongs to the same route as the entry on line %d, and only one entry can have a split: write all parts there", g.first.at.Line)
@@ -259,14 +262,14 @@ func (g *routeGroup) join(r *reader, e *entry) {
 	}
 }
 
-// isOfPyServe reports whether an entry has only PyServe's own keys: path, host, port and ssl.
+// isOfPyServe reports whether an entry uses only the Python server's keys: path, host, port and ssl.
 func (e *entry) isOfPyServe() bool {
 	return !e.label.IsSet() && !e.match.IsSet() && e.conditions().Count() == 0 && !e.priority.IsSet() &&
 		!e.hosts.IsSet() && !e.listeners.IsSet() && !e.backends.IsSet() && reflect.ValueOf(*e.policies).IsZero()
 }
 
-// warnShared warns of several entries for one route: PyServe sends all requests to the first, and the cluster balances
-// them.
+// warnShared warns about multiple entries for one route. The Python server sends all requests to the first,
+// whereas the cluster balances across them.
 func (g *routeGroup) warnShared(r *reader) {
 	first := model.BackendAddress(g.backends[0].resource())
 	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {
@@ -274,7 +277,8 @@ func (g *routeGroup) warnShared(r *reader) {
 	}
 }
 
-// directResponse returns the place of the route's own response, which is unset if the route has backends.
+// directResponse returns the position of the route's redirect or respond key. It is unset if the route has
+// backends.
 func (g *routeGroup) directResponse() place {
 	if g.redirect.IsSet() {
 		return g.redirect.At
@@ -284,7 +288,7 @@ func (g *routeGroup) directResponse() place {
 
 // resources adds the routes and pools to out. The set cannot be used afterwards.
 func (s *routeSet) resources(out *model.Resources) {
-	check := model.DefaultHealthCheck() // shared by all routes without their own, because resources are immutable
+	check := model.DefaultHealthCheck() // safe to share, because resources are immutable
 	size := s.r.addTexts(out.Listener.GetErrorPages(), out)
 	if s.defaults != nil {
 		for _, g := range s.groups {
@@ -298,7 +302,7 @@ func (s *routeSet) resources(out *model.Resources) {
 	s.byKey, s.byName, s.claims, s.alike = nil, nil, nil, nil
 	out.Routes, out.Pools = make(map[string]*resourcev1.Route, len(s.groups)), make(map[string]*resourcev1.Pool, len(s.groups))
 	for i, g := range s.groups {
-		s.groups[i] = nil // frees its memory for the resources
+		s.groups[i] = nil // release memory as the resources grow
 		g.checkCoding(s.r)
 		route := g.route()
 		if parts := g.addPools(s.r, check, out); parts != nil {
@@ -378,8 +382,7 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	return pool
 }
 
-// uniqueBackends returns the backends in the order of the document. A backend that is listed twice gets the sum of the
-// weights.
+// uniqueBackends returns the backends in config order, merging duplicates by adding their weights.
 func (g *routeGroup) uniqueBackends(r *reader) []*resourcev1.Backend {
 	if len(g.backends) == 1 {
 		return []*resourcev1.Backend{g.backends[0].resource()}
@@ -411,7 +414,7 @@ func (b *backend) resource() *resourcev1.Backend {
 	return one
 }
 
-// addWeight adds the weight of a duplicate backend. A backend cannot have both TLS and plain connections.
+// addWeight adds the weight of a duplicate backend. The duplicates must agree on TLS.
 func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int) {
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:

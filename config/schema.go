@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Schema returns a JSON Schema for documents. It is draft 7, which all editors support. The schema rejects structural
-// errors: unknown keys, wrong types, numbers out of range and unknown words. [Parse] also rejects other documents.
+// Schema returns a JSON Schema for config files. It uses draft 7, which editors support widely. The schema
+// catches structural errors: unknown keys, wrong types, out-of-range numbers and invalid enum values. [Parse]
+// is stricter.
 //
 // The schema is recorded from the parser, so it contains every key that the parser reads.
 func Schema() []byte {
@@ -16,7 +17,7 @@ func Schema() []byte {
 	document["title"] = "The config file of a PyServe cluster"
 	out, err := json.MarshalIndent(document, "", "  ")
 	if err != nil {
-		panic(err) // shapes have only types that JSON supports
+		panic(err) // shapes contain only JSON types
 	}
 	return append(out, '\n')
 }

@@ -27,10 +27,10 @@ var secretSection = section[*fileReader, secretSettings]{
 	},
 }
 
-// isSecret reports whether a file is named in place of a text.
+// isSecret reports whether v is a file reference rather than an inline value.
 func isSecret(v value) bool { return v.Node.Kind == yaml.MappingNode && !v.Has("literal") }
 
-// secretField reads the value of a header field, which is a template, from a file.
+// secretField reads a header value from a file and escapes it as a template.
 func (r *fileReader) secretField(v value, name string) (string, bool) {
 	text, ok := r.secretValue(v, name)
 	if !ok || isFileMarker(text) {
@@ -39,7 +39,7 @@ func (r *fileReader) secretField(v value, name string) (string, bool) {
 	return r.keepSecret(model.EscapeTemplate(text)), true
 }
 
-// secretValue reads the value of a header field from a file, as it is sent.
+// secretValue reads a header value from a file, without escaping it.
 func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	text, file, ok := r.secret(v)
 	text = strings.Trim(text, " \t\r\n")
@@ -64,7 +64,7 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	return "", false
 }
 
-// secretBody reads the body of a response from a file. Its length is checked with the other settings of the response.
+// secretBody reads a response body from a file. The caller checks its length.
 func (r *fileReader) secretBody(v value) (string, bool) {
 	text, file, ok := r.secret(v)
 	text = strings.TrimRight(text, "\r\n")
@@ -80,10 +80,10 @@ func (r *fileReader) secretBody(v value) (string, bool) {
 	return r.keepSecret(text), true
 }
 
-// secret reads the text of a file, in UTF-8 and without a byte order mark.
+// secret returns the content of a UTF-8 file without its byte order mark.
 func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	var s secretSettings
-	r.RecordsShape(v, func() shape { return syntax.LiteralSection.Shape(r.Reader) }) // valid wherever a secret is
+	r.RecordsShape(v, func() shape { return syntax.LiteralSection.Shape(r.Reader) }) // {literal: TEXT} is valid too
 	if !secretSection.ReadValid(r, v, &s) {
 		return "", "", false
 	}
@@ -105,8 +105,9 @@ func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	return strings.TrimLeft(string(data), "\uFEFF"), file, true
 }
 
-// textOf returns the content of a file that has a text. If the file was not sent, control has a stored copy only if the active
-// document uses the file as a text, too. Otherwise anyone who may apply a document could have a stored private key sent to clients.
+// textOf returns the content of a text file. If the file was not uploaded, the stored copy is used only if
+// the active config also uses it as text. Otherwise anyone allowed to apply a config could serve a stored
+// private key to clients.
 func (r *fileReader) textOf(file option[string]) ([]byte, bool) {
 	data, err := r.files.get(file.Value)
 	if err == nil || data == nil && errors.Is(err, ErrStored) {
@@ -134,16 +135,16 @@ func (r *fileReader) keepSecret(text string) string {
 	return text
 }
 
-// fileMarker begins a text of which only the file is known; see [ErrStored]. No other text has a NUL. It also begins the name
-// under which [StoredFiles] has a text.
+// fileMarker prefixes the file name that stands in for unavailable content; see [ErrStored]. No other value
+// contains a NUL. It also prefixes the keys of text files in [StoredFiles].
 const fileMarker = "\x00file:"
 
 func isFileMarker(text string) bool { return strings.HasPrefix(text, fileMarker) }
 
-// mayHaveSecrets matches documents that may take texts from files. cert_file and the like do not match.
+// mayHaveSecrets matches configs that may read values from files. Keys such as cert_file do not match.
 var mayHaveSecrets = regexp.MustCompile(`\bfile\b`)
 
-// SecretsOf returns the secrets of resources that were made of a document and decoded from a bundle.
+// SecretsOf returns the secrets in made, the resources generated from document and decoded from a bundle.
 func SecretsOf(document []byte, made *model.Resources) model.Secrets {
 	if made == nil || !mayHaveSecrets.Match(document) {
 		return nil
@@ -162,8 +163,8 @@ func SecretsOf(document []byte, made *model.Resources) model.Secrets {
 	return secrets
 }
 
-// eachSecret calls yield for each secret of a route, with its file and that file's content. named is the route with only the
-// names of the files, and made is the route itself, or nil.
+// eachSecret calls yield with each secret of a route, its file name and the file's content. named is the
+// route parsed with file names as placeholders, and made is the real route or nil.
 func eachSecret(named, made *resourcev1.Route, yield func(text, file, content string)) {
 	texts := model.SentTexts(made)
 	for i, t := range model.SentTexts(named) {

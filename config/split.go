@@ -26,7 +26,7 @@ var splitSection = section[backendDecoder, part]{
 	},
 }
 
-// split reads the parts of a route.
+// split reads the parts of a traffic split.
 func (r backendDecoder) split(v value) ([]part, bool) {
 	before := r.ErrorCount()
 	var parts []part
@@ -57,7 +57,7 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 	return parts, true
 }
 
-// takeSplit sets the entry's backends to those of all parts.
+// takeSplit collects the backends of all parts into the entry.
 func (r *reader) takeSplit(e *entry) {
 	const message = "cannot be combined with split: delete it"
 	for _, at := range append(e.single[0].written(), e.backends.At) {
@@ -74,10 +74,10 @@ func (r *reader) takeSplit(e *entry) {
 	}
 }
 
-// partPool returns the name of a part's pool. It cannot collide with the name of a route; see routeName.
+// partPool returns the name of a part's pool. It cannot collide with a route name; see routeName.
 func partPool(route string, part int) string { return fmt.Sprintf("%s [part %d]", route, part) }
 
-// addPools adds the pools of the route to out. It returns the parts that refer to them, if the route has a split.
+// addPools adds the route's pools to out. If the route has a split, it returns the parts that reference them.
 func (g *routeGroup) addPools(r *reader, check *resourcev1.HealthCheck, out *model.Resources) (parts []*resourcev1.Part) {
 	if !g.first.split.IsSet() {
 		out.Pools[g.name] = g.pool(r, check)
@@ -95,8 +95,8 @@ func (g *routeGroup) addPools(r *reader, check *resourcev1.HealthCheck, out *mod
 	return parts
 }
 
-// refuseShared rejects a backend in several parts. Sticky clients stay in the part of their backend, so it must be
-// unique.
+// refuseShared rejects a backend that appears in several parts, because a sticky client's backend determines
+// its part.
 func (g *routeGroup) refuseShared(r *reader) {
 	first := make(map[string]*backend)
 	for i := range g.backends {

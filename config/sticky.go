@@ -41,7 +41,8 @@ func (r stickyDecoder) decode(v value) (*resourcev1.Sticky, bool) {
 	return s, stickySection.Read(r, v, s) && r.ErrorCount() == before
 }
 
-// sameSite reads a SameSite attribute. It leaves into unset for lax, the default, as in resources of earlier versions.
+// sameSite reads a SameSite attribute. It leaves into unset for the default, lax, to match earlier versions'
+// resources.
 func (r stickyDecoder) sameSite(v value, into *resourcev1.SameSite) {
 	word, ok := r.Choice(v, []string{"lax", "strict", "none"})
 	switch {
@@ -53,12 +54,12 @@ func (r stickyDecoder) sameSite(v value, into *resourcev1.SameSite) {
 	}
 }
 
-// cookieScope is the name of a cookie and the host for which clients keep it. The host is empty for routes without
-// hosts.
+// cookieScope is a cookie name and the host it is scoped to. The host is empty for routes without hosts.
 type cookieScope struct{ cookie, host string }
 
-// sharedCookies warns of sticky routes with the same cookie and different backends. A client of both routes would get
-// another backend and another cookie at each switch. Hosts are compared as written, so some conflicts may be missed.
+// sharedCookies warns about sticky routes that share a cookie but have different backends. A client
+// alternating between them would be reassigned each time. Hosts are compared as written, so some conflicts
+// may be missed.
 func (s *routeSet) sharedCookies() {
 	first := make(map[cookieScope]*routeGroup)
 	sets := make(map[*routeGroup][]string) // cached, because one route may be compared with many others
@@ -88,11 +89,11 @@ func (s *routeSet) sharedCookies() {
 	}
 }
 
-// anyHost is the key of the first route with a cookie, regardless of its hosts. It is not a valid host name.
+// anyHost keys the first route that uses a cookie on any host. It is not a valid host name.
 const anyHost = "/"
 
-// sharesCookie returns an earlier route with the same cookie and a common host, or nil. first has the first route of
-// each scope, and g is added to it.
+// sharesCookie returns an earlier route with the same cookie and an overlapping host, or nil. It also records
+// g in first, which holds the first route of each scope.
 func (g *routeGroup) sharesCookie(first map[cookieScope]*routeGroup, cookie string) (other *routeGroup) {
 	hosts := g.first.claimedHosts()
 	sharing := append([]string{""}, hosts...)

@@ -8,14 +8,14 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// StoredFiles recovers the files of a document from the resources that were made of it: certificates, keys, authorities and
-// [Secrets], by the names that the document uses; use [IsStored] to look for one. The document yields the same resources again with these files. A
-// document with errors has none.
+// StoredFiles recovers a config's files (certificates, keys, CA bundles and [model.Secrets]) from the
+// resources generated from it. Use [IsStored] to look up a file by its name in the config. Parsing the config
+// with these files yields the same resources. An invalid config yields no files.
 func StoredFiles(document []byte, made *model.Resources) map[string][]byte {
 	if made == nil {
 		return nil
 	}
-	stored, routes := storedFiles{}, model.RoutesByKey(made.Routes) // by key, because another version may have chosen other names
+	stored, routes := storedFiles{}, model.RoutesByKey(made.Routes) // by key: names may differ across versions
 	parseNames(document, func(names *model.Resources) bool { return stored.addAll(names, made, routes) })
 	if len(stored) == 0 {
 		return nil
@@ -23,13 +23,13 @@ func StoredFiles(document []byte, made *model.Resources) map[string][]byte {
 	return stored
 }
 
-// IsStored reports whether stored, the result of [StoredFiles], has a file of that name.
+// IsStored reports whether stored, the result of [StoredFiles], contains the named file.
 func IsStored(stored map[string][]byte, name string) bool {
 	return stored[name] != nil || stored[fileMarker+name] != nil
 }
 
-// parseNames parses a document without its files: the resources have the names of the files in place of their contents. If
-// use returns false, the document is parsed again as earlier versions did.
+// parseNames parses a config with file names as placeholders for file contents. If use returns false, it
+// parses the config again with the rules of earlier versions.
 func parseNames(document []byte, use func(names *model.Resources) bool) {
 	for _, tolerate := range [][]Tolerance{{AllowEmpty, syntax.NamesOnly}, {AcceptedBefore, syntax.NamesOnly}} {
 		names, _ := Parse(document, func(string) ([]byte, error) { return nil, ErrStored }, tolerate...)
@@ -39,8 +39,8 @@ func parseNames(document []byte, use func(names *model.Resources) bool) {
 	}
 }
 
-// addAll adds the files of all routes. It reports whether made has all routes of names: an earlier version may have
-// read the paths differently.
+// addAll adds all referenced files. It reports whether made contains every route in names; an earlier version
+// may have parsed the paths differently.
 func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*resourcev1.Route) bool {
 	for name, c := range names.Certificates {
 		f.add(c.GetChainPem(), made.Certificates[name].GetChainPem())
@@ -71,7 +71,7 @@ func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*res
 		f.addNodeFiles(route, same, made)
 		f.addPages(route.GetErrorPages().GetPages(), same.GetErrorPages().GetPages(), made)
 		eachSecret(route, same, func(_, name, content string) {
-			if name = fileMarker + name; len(content) > len(f[name]) { // a header's value lacks the spaces around it, which a body has
+			if name = fileMarker + name; len(content) > len(f[name]) { // prefer a body: header values are trimmed
 				f[name] = []byte(content)
 			}
 		})
@@ -79,7 +79,7 @@ func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*res
 	return all
 }
 
-// addPages adds the files of error pages. named has their names in place of the texts.
+// addPages adds the error page files. named holds their names as placeholders.
 func (f storedFiles) addPages(named, same []*resourcev1.ErrorPage, made *model.Resources) {
 	for i, page := range same {
 		if i < len(named) && isFileMarker(named[i].GetText()) {
@@ -88,11 +88,11 @@ func (f storedFiles) addPages(named, same []*resourcev1.ErrorPage, made *model.R
 	}
 }
 
-// addNodeFiles adds the files of a route that nodes have as resources of their own.
+// addNodeFiles adds the route's files that nodes receive as separate resources.
 func (f storedFiles) addNodeFiles(named, same *resourcev1.Route, made *model.Resources) {
 	contents := model.FilesOf(same)
 	for i, name := range model.FilesOf(named) {
-		if contents != nil && name != contents[i] { // else the document itself has the content
+		if contents != nil && name != contents[i] { // otherwise the content is inline in the config
 			f.add([]byte(name), made.Files[contents[i]])
 		}
 	}

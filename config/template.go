@@ -20,7 +20,7 @@ var isPrice = regexp.MustCompile(`^\$[0-9][.,][0-9]`)
 // %DOWNSTREAM_REMOTE_ADDRESS%.
 var otherVariables = regexp.MustCompile(`%\{[^{}]*\}[a-z]?|%\[[^\]]*\]|%[A-Z]+(?:(?:_[A-Z]+)+(?:\([^)]*\))?|\([^)]*\))%`)
 
-// checkOtherVariables reports a variable of another program, with its replacement.
+// checkOtherVariables reports another proxy's variable and suggests its equivalent.
 func (r *reader) checkOtherVariables(at place, text string) {
 	found := otherVariables.FindString(text)
 	if found == "" || syntax.InCredential(at) {
@@ -37,11 +37,11 @@ func (r *reader) checkOtherVariables(at place, text string) {
 	r.Suspectf(at, at, "%s is literal text here: write %s", quote(found), write)
 }
 
-// redirectPlace matches the placeholders of other programs in the target of a redirect: "/new/:splat", "/new/*".
+// redirectPlace matches other programs' placeholders in a redirect target, as in "/new/:splat" and "/new/*".
 var redirectPlace = regexp.MustCompile(`/(:[A-Za-z]\w*|\*)(?:/|$)`)
 
-// fromNginx translates text with nginx variables into a template, and warns of variables without an equivalent. literal
-// translates the text between the variables; nil means that it is already a template.
+// fromNginx converts text with nginx variables to a template, and warns about unsupported variables. literal
+// converts the text between variables. If it is nil, that text is already in template syntax.
 func (r *reader) fromNginx(at located, text string, e *entry, literal func(string) string) string {
 	if literal == nil {
 		literal = func(text string) string { return text }
@@ -66,7 +66,7 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 	if template, ok := syntax.NginxTemplates[name]; ok {
 		return template, true
 	}
-	if slices.Contains(e.groups(), name) { // nginx writes named groups as variables
+	if slices.Contains(e.groups(), name) { // nginx exposes named groups as variables
 		return "{" + name + "}", true
 	}
 	if variable, ours := model.VariableNames[name]; ours && variable.IsReserved() {
@@ -87,7 +87,7 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 	return "", false
 }
 
-// expressionGroups returns the names of the groups of an expression, or nil if the expression is invalid.
+// expressionGroups returns the group names of a regex, or nil if it is invalid.
 func expressionGroups(text string) []string {
 	parsed, err := resyntax.Parse(text, resyntax.Perl)
 	if err != nil {
@@ -96,8 +96,8 @@ func expressionGroups(text string) []string {
 	return slices.DeleteFunc(parsed.CapNames(), func(name string) bool { return name == "" })
 }
 
-// numberedGroup returns the template for the nth group of the route's expression. Templates refer to groups by name
-// only, so it names the group if necessary.
+// numberedGroup returns a template reference to the nth group of the route's regex. Templates reference
+// groups only by name, so it names the group if necessary.
 func (e *entry) numberedGroup(n int) (string, bool) {
 	if e.match.Value != "regex" {
 		return "", false
@@ -123,7 +123,7 @@ func (e *entry) numberedGroup(n int) (string, bool) {
 	return "{" + name + "}", true
 }
 
-// groupStart returns the index at which the content of the nth group begins.
+// groupStart returns the index just after the opening parenthesis of the nth group.
 func groupStart(expression string, n int) int {
 	for i := 0; i < len(expression); i++ {
 		switch rest := expression[i:]; {
@@ -144,7 +144,7 @@ func groupStart(expression string, n int) int {
 	return len(expression)
 }
 
-// groups returns the names of the groups that templates of the route may use.
+// groups returns the group names available to the route's templates.
 func (e *entry) groups() []string {
 	if e.match.Value != "regex" {
 		return nil
@@ -156,12 +156,12 @@ func (e *entry) groups() []string {
 type templateUse struct {
 	at    place
 	text  string
-	check func(model.Template) error // optional further check
-	// into receives the template if text may contain nginx variables. It is nil otherwise.
+	check func(model.Template) error // optional additional check
+	// into receives the converted template if text may contain nginx variables. Otherwise it is nil.
 	into *string
-	// isHeader is set for the value of a header.
+	// isHeader is set for a header value.
 	isHeader bool
-	// groups are those of an expression next to the template. Nil: those of the route's path.
+	// groups holds the groups of the template's regex. If it is nil, the groups of the route's path apply.
 	groups []string
 }
 
@@ -228,11 +228,11 @@ func (r *reader) checkTemplates(e *entry) {
 	}
 }
 
-// ownReference matches a group in the syntax of other programs: $1, ${1}, ${name} and \1.
+// ownReference matches a group reference in other programs' syntax: $1, ${1}, ${name} and \1.
 var ownReference = regexp.MustCompile(`\$([0-9]+)|\$\{(\w+)\}|\\([0-9])`)
 
-// ownTemplate registers a template with the groups of an expression of its own. If there is none, it has those of the route's path. text
-// receives the template in our syntax.
+// ownTemplate registers a template that uses the groups of the regex own, or of the route's path if own is
+// nil. It converts text to PyServe's template syntax in place.
 func (r rewriteDecoder) ownTemplate(e *entry, at place, text *string, own *resyntax.Regexp, check func(model.Template) error) {
 	use := templateUse{at: at, check: check, into: text}
 	if own != nil && !r.IsLiteral(at) {

@@ -20,7 +20,8 @@ var (
 	operandBefore = regexp.MustCompile(`(?:[(,]|\s=|\breturn)\s*$`)
 )
 
-// warnOfBodyVariables warns about the first variable of a body that looks accidental, or the first misspelled group.
+// warnOfBodyVariables warns about the first variable in a body that looks accidental, or the first misspelled
+// group.
 func (r *reader) warnOfBodyVariables(at place, respond *resourcev1.Respond, groups []string) {
 	const context = 32 // bytes on each side
 	body := respond.Body
@@ -43,8 +44,8 @@ func (r *reader) warnOfBodyVariables(at place, respond *resourcev1.Respond, grou
 	}
 }
 
-// warnOfHeaderVariables warns about the first nginx variable of a header value that looks accidental: one in a
-// credential, in prose or in a word, or after what other programs use to escape it.
+// warnOfHeaderVariables warns about the first nginx variable in a header value that looks accidental, because
+// it appears in a credential, in prose, inside a word, or after another program's escape character.
 func (r *reader) warnOfHeaderVariables(at place, text string, e *entry) {
 	if syntax.InCredential(at) && syntax.NginxVariable.FindString(text) != text {
 		r.Warnf(at, "a $ in the value begins a variable, which is replaced: write {literal: TEXT} or {file: NAME} to send the text as written")
@@ -79,7 +80,7 @@ func wordsInBraces(text string) (words []string) {
 	return words
 }
 
-// checkBody finds out whether the body of respond has variables.
+// checkBody determines whether the respond body contains variables.
 func (r *reader) checkBody(e *entry) {
 	respond, at := e.respond.Value, e.respond.At
 	if respond == nil || !strings.Contains(respond.Body, "{") || r.secrets[respond.Body] || isFileMarker(respond.Body) || r.IsLiteral(at) {

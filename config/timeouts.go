@@ -9,11 +9,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// noTimeouts are those of `timeouts: off`. Connecting is always limited.
+// noTimeouts is the value of `timeouts: off`. The connect timeout still applies.
 var noTimeouts = model.Timeouts{Connect: model.DefaultTimeouts.Connect, KeepAlive: model.DefaultTimeouts.KeepAlive}
 
-// The bounds of timeouts. A shorter one could be rounded to 0, which means no limit. Connecting is always limited, because the
-// request cannot go to another backend before it fails.
+// The connect timeout cannot be disabled, because a request cannot fail over until its connection attempt
+// fails.
 const (
 	mostConnect = 10 * time.Minute
 )
@@ -43,7 +43,7 @@ var timeoutsSection = section[timeoutsDecoder, model.Timeouts]{
 	},
 }
 
-// decode reads a timeouts section. Keys that are left out have their defaults.
+// decode reads a timeouts section, using defaults for omitted keys.
 func (r timeoutsDecoder) decode(v value) (*resourcev1.Timeouts, bool) {
 	before := r.ErrorCount()
 	t := model.DefaultTimeouts
@@ -57,7 +57,7 @@ func (r timeoutsDecoder) connectTimeout(v value, into *time.Duration) {
 	}
 }
 
-// timeLimit reads a time, or 0 for none.
+// timeLimit reads a timeout. Zero means no limit.
 func (r timeoutsDecoder) timeLimit(v value, into *time.Duration) {
 	d, ok := r.Duration(v, 0, model.MaxTimeout)
 	switch {
@@ -69,7 +69,7 @@ func (r timeoutsDecoder) timeLimit(v value, into *time.Duration) {
 	}
 }
 
-// The upper bounds of client timeouts. Upgraded connections may need a drain of hours.
+// Upper bounds of client timeouts. Upgraded connections may need hours to drain.
 const (
 	mostRequestHeader = 10 * time.Minute
 	mostKeepAlive     = time.Hour
